@@ -103,7 +103,7 @@ fn receive_lent(inbound: &mut Inbound, bytes: &[u8]) -> Given {
     inbound.relax();
     let room = memory.room();
     let taken = fill(memory.slices(), bytes);
-    assert!(memory.received(taken).flatten().eq(&bytes[..taken]));
+    assert!(memory.received(taken).collect::<Vec<_>>().concat() == bytes[..taken]);
     inbound.take_back(memory, taken);
     Given { taken, room, lent: true, foreign: false }
 }

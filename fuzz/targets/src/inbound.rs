@@ -6,7 +6,7 @@ pub(crate) mod delivery;
 pub(crate) mod pair;
 mod queue;
 mod script;
-mod sockets;
+pub(crate) mod sockets;
 
 use arbitrary::Unstructured;
 

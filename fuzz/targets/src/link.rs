@@ -2,8 +2,10 @@
 //! reject (K-5, section 4, H-9).
 
 use std::ops::Range;
+use std::sync::LazyLock;
 
 use arbitrary::Unstructured;
+use bytes::Bytes;
 use replink_frame::{GenericHeader, GoodbyeReason, ReplicaId, ReplicatedHeader, Status, Version};
 use replink_handshake::{
     Authenticated, Availability, ChannelBinding, ControlError, ControlMessage, DialTarget, Peer, PeerReject,
@@ -259,7 +261,23 @@ pub fn control(knobs: &Knobs, command: u8, counter: u64) -> Frame {
     frame
 }
 
-fn sign(frame: &mut Frame, key: &[u8; 32]) {
+/// The longest body of [`prepare`].
+pub const BODY_MAX: usize = 256 * 1024 - 256;
+
+/// A Prepare with a body of `len` bytes. Those of different numbers differ all over.
+pub fn prepare(number: u8, len: usize) -> (Frame, Bytes) {
+    // Made once: a fuzzer counts each step of a loop.
+    static PATTERN: LazyLock<Vec<u8>> =
+        LazyLock::new(|| (0..BODY_MAX + 256).map(|at| (at ^ at >> 8 ^ at >> 16) as u8).collect());
+    let mut header = [number; 256];
+    header[wire::CLUSTER].copy_from_slice(&*CLUSTER);
+    header[wire::SIZE].copy_from_slice(&(256 + len as u32).to_le_bytes());
+    header[wire::COMMAND] = 6;
+    header[wire::RESERVED_FRAME].fill(0);
+    (header, Bytes::copy_from_slice(&PATTERN[number.into()..][..len]))
+}
+
+pub fn sign(frame: &mut Frame, key: &[u8; 32]) {
     let mac = mac::control(key, frame);
     frame[wire::CONTROL_MAC].copy_from_slice(&mac);
 }

@@ -1,5 +1,11 @@
 //! Tickets of format 2: what is issued for a link that was used, byte for byte; what becomes of one that someone
 //! changed, with and without the key; and that who redeems one goes on with the very next control frame and record.
+//! And [whole links](whole), which go from process to process with their tickets and with all that is under way on them.
+
+mod forgery;
+mod state;
+mod transfer;
+mod whole;
 
 use arbitrary::Unstructured;
 use replink_frame::{ClusterId, Flags, GenericHeader, KeyId, ReplicaId, Version};
@@ -72,6 +78,22 @@ pub struct Reached {
     pub mac: usize,
     pub terms: usize,
     pub elsewhere: usize,
+    /// Whole links that went on in another process, and such that did so more than once.
+    pub handed_over: usize,
+    pub handed_on: usize,
+    /// What they had with them: a control frame that was found, the beginning of a large body, frames that nobody took,
+    /// records that were not opened, records that were not sent, frames that wait, and the rest of one.
+    pub with_control: usize,
+    pub with_body: usize,
+    pub with_unread: usize,
+    pub with_unopened: usize,
+    pub with_unsent: usize,
+    pub with_waiting: usize,
+    pub with_rest: usize,
+    /// Links that were refused for their state and for their ticket, and such with another state that was signed anew.
+    pub state_refused: usize,
+    pub ticket_refused: usize,
+    pub forged: usize,
 }
 
 pub fn run(data: &[u8]) -> Reached {
@@ -83,6 +105,10 @@ pub fn run(data: &[u8]) -> Reached {
         1 => Pair::new(false, false, choice & 4 != 0),
         _ => Pair::sealed(choice & 4 != 0),
     };
+    if choice & 0x80 != 0 {
+        whole::play(&pair, input, &mut reached);
+        return reached;
+    }
     let used = Used::read(&pair, input, &mut reached);
     let near = pair.near();
     let expected = used.ticket(&pair);
@@ -381,8 +407,7 @@ fn go_on(ticket: &[u8], (mut receiving, mut sending): Halves, reached: &mut Reac
     let control = |near: bool, key: &[u8; 32], counter: u64| {
         let (replica, release) = if near { (fields[20], release(48)) } else { (fields[21], release(28)) };
         let mut frame = link::control(&node(replica, release), wire::PING, counter);
-        let mac = mac::control(key, &frame);
-        frame[wire::CONTROL_MAC].copy_from_slice(&mac);
+        link::sign(&mut frame, key);
         frame
     };
     let sent = u64_at(fields, 72) + 1;

@@ -80,7 +80,7 @@ fn give_back(outbound: &mut Outbound, mut batch: SendBatch, slots: usize, most: 
     assert!(outbound.lend().is_none() && outbound.slices(&mut [IoSlice::new(&[])]) == 0, "it is lent once");
     outbound.relax();
     assert_eq!(outbound.queued_bytes() == 0, batch.is_empty());
-    let all: Vec<u8> = batch.iter().flatten().copied().collect();
+    let all = batch.iter().collect::<Vec<_>>().concat();
     assert!(batch.only().is_none_or(|only| only == all));
     let mut slices = vec![IoSlice::new(&[]); slots];
     let count = batch.slices(&mut slices, most);
@@ -90,7 +90,7 @@ fn give_back(outbound: &mut Outbound, mut batch: SendBatch, slots: usize, most: 
     assert_eq!(batch.can_be_shared(), !is_sealed(outbound), "S-4");
     if slots % 2 == 1 && batch.can_be_shared() {
         let shared = batch.share(slots);
-        assert_eq!(shared.iter().flatten().copied().take(bytes.len()).collect::<Vec<u8>>(), bytes);
+        assert!(shared.concat().starts_with(&bytes));
         outbound.take_back(batch, bytes.len());
         assert!(all.starts_with(&shared.concat()), "what is shared stays as it is");
     } else {
@@ -106,5 +106,5 @@ fn is_sealed(outbound: &Outbound) -> bool {
 
 fn joined(slices: &[IoSlice<'_>]) -> Vec<u8> {
     assert!(slices.iter().all(|slice| !slice.is_empty()));
-    slices.iter().flat_map(|slice| slice.iter().copied()).collect()
+    slices.iter().map(|slice| &**slice).collect::<Vec<_>>().concat()
 }

@@ -39,7 +39,9 @@ reaches! {
     sealed: frames controls by_codec cut_anywhere full_record tiny_record body_record beyond_body split_header
         split_frame stepped flipped dropped repeated swapped spliced dripped cut honest broken_tag broken_length
         frame_fault clear_reject forged_reject late inside short lent foreign;
-    ticket: v1 unsealed sealed stepped redeemed signed_anew last_number length format field key mac terms elsewhere;
+    ticket: v1 unsealed sealed stepped redeemed signed_anew last_number length format field key mac terms elsewhere
+        handed_over handed_on with_control with_body with_unread with_unopened with_unsent with_waiting with_rest
+        state_refused ticket_refused forged;
     config: valid inline files environment disabled mistakes secrets_in_mistakes;
     pair_file: valid several unused unfit header lines of_two_pairs too_many;
 }

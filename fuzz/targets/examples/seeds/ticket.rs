@@ -27,5 +27,31 @@ pub fn seeds() -> Vec<Vec<u8>> {
             }
         }
     }
+    seeds.extend(whole_links());
+    seeds
+}
+
+/// Every kind of link with something under way everywhere, handed over twice; and then with each change on the way.
+fn whole_links() -> Vec<Vec<u8>> {
+    let (come, control_comes, arrive, take, queue, control, write, hand_over) = (0, 1, 2, 3, 4, 5, 6, 7);
+    let receiving: [&[u8]; 3] = [
+        &[control_comes, 0, 0, come, 9, 0, 255, arrive, 200, 1, 0, take, 0],
+        &[come, 200, 7, 40, come, 1, 0, 255, arrive, 200, 6, 2, take, 1],
+        &[come, 200, 7, 255, control_comes, 1, 5, arrive, 255, 8, 3, take, 0],
+    ];
+    let sending = [queue, 9, 0, 3, queue, 200, 7, 1, control, 0, 0, write, 100, 1, 9, queue, 1, 0, 1];
+    let mut seeds = Vec::new();
+    for kind in (0x80..0x88).filter(|kind| kind % 4 != 3) {
+        for receiving in receiving {
+            let used = [&[kind], receiving, &sending, &[hand_over, 0]].concat();
+            seeds.push([&used[..], &[write, 10, 0, 5, hand_over, 0]].concat());
+            seeds.push([&used[..], &[hand_over, 0x10]].concat());
+            for change in (0..8).filter(|_| kind < 0x84) {
+                for (signed, place) in [(0, 0), (4, 1), (4, 3)] {
+                    seeds.push([&used[..], &[hand_over, 1 | signed, change, place, 1]].concat());
+                }
+            }
+        }
+    }
     seeds
 }

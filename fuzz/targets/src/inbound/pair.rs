@@ -78,6 +78,18 @@ impl Pair {
         mac::subkey(&self.session, label)
     }
 
+    /// A control frame to the near end, or from there. `value` is the echo of a pong and the reason of a goodbye.
+    pub fn control(&self, to_near: bool, command: u8, counter: u64, value: u8) -> Frame {
+        let mut frame = link::control(&if to_near { self.far() } else { self.near() }, command, counter);
+        match command {
+            wire::PONG => frame[wire::ECHO.start] = value,
+            wire::GOODBYE => frame[wire::REASON] = value,
+            _ => {}
+        }
+        link::sign(&mut frame, &self.control_key(to_near));
+        frame
+    }
+
     pub fn is_sealed(&self) -> bool {
         self.sealed
     }

@@ -2,7 +2,6 @@
 //! cuts records anywhere and puts into them what no honest end would.
 
 use arbitrary::Unstructured;
-use bytes::Bytes;
 use replink_frame::{GenericHeader, GoodbyeReason};
 use replink_handshake::{RecordSealer, SendingControl};
 use replink_transport::{Outbound, OutboundLimits};
@@ -10,8 +9,7 @@ use replink_transport::{Outbound, OutboundLimits};
 use super::FRAME_LIMIT;
 use crate::inbound::pair::Pair;
 use crate::link;
-use crate::mac;
-use crate::node::{CLUSTER, Refusal};
+use crate::node::Refusal;
 use crate::patch::{self, byte};
 use crate::records::{CIPHERTEXT_MAX, OVERHEAD};
 use crate::wire::{self, Frame};
@@ -102,20 +100,14 @@ impl<'a, 'b> Sender<'a, 'b> {
         let len = usize::from(byte(self.input)) << (byte(self.input) % 11);
         let near = byte(self.input) & 7 == 0;
         // Near the size from which on a body has memory, and records, of its own.
-        let len = if near { len + 16 * 1024 - 128 } else { len }.min(FRAME_LIMIT as usize - 256);
+        let len = if near { len + 16 * 1024 - 128 } else { len }.min(link::BODY_MAX);
         let times = [1, 1, 1, 2, 7, 40, 100, 300][usize::from(byte(self.input) % 8)];
         for _ in 0..times {
             if self.sent.plaintext.len() + len + 256 > PLAINTEXT_MAX {
                 break;
             }
-            let number = self.frames as u8;
+            let (header, body) = link::prepare(self.frames as u8, len);
             self.frames += 1;
-            let mut header = [number; 256];
-            header[wire::CLUSTER].copy_from_slice(&*CLUSTER);
-            header[wire::SIZE].copy_from_slice(&(256 + len as u32).to_le_bytes());
-            header[wire::COMMAND] = 6;
-            header[wire::RESERVED_FRAME].fill(0);
-            let body: Bytes = (0..len).map(|at| number ^ at as u8 ^ (at >> 8) as u8).collect();
             if let End::Codec { outbound, .. } = &mut self.end {
                 outbound.push(GenericHeader::view(&header), body.clone()).expect("there is room");
             }
@@ -128,7 +120,6 @@ impl<'a, 'b> Sender<'a, 'b> {
         let frame = match &mut self.end {
             // What it makes is compared with a second opinion by the target `inbound`; here it is what verifies.
             End::Codec { outbound, .. } => {
-                let mut frame = link::control(&self.pair.far(), command, 0);
                 let queued = outbound.queued_frames();
                 match command {
                     wire::PING => _ = outbound.ping(),
@@ -137,16 +128,7 @@ impl<'a, 'b> Sender<'a, 'b> {
                 }
                 assert_eq!(outbound.queued_frames(), queued + 1, "no limit is reached");
                 self.controls += 1;
-                frame[wire::COUNTER].copy_from_slice(&self.controls.to_le_bytes());
-                match command {
-                    wire::PONG => frame[wire::ECHO.start] = value,
-                    wire::GOODBYE => frame[wire::REASON] = value,
-                    _ => {}
-                }
-                let key = self.pair.signing.as_ref().expect("version 2");
-                let mac = mac::control(key, &frame);
-                frame[wire::CONTROL_MAC].copy_from_slice(&mac);
-                frame
+                self.pair.control(true, command, self.controls, value)
             }
             End::Cutting { control, .. } => {
                 let frame = match command {

@@ -1,0 +1,298 @@
+//! A link that is handed over in the middle of whatever it does, any number of times. What comes out of it and what it sends is
+//! what would have without that; what goes between the processes is what `docs/hand-off.md` says; and a state that was changed
+//! is taken only with a new MAC, and only where the page allows it.
+
+use arbitrary::Unstructured;
+use replink_frame::{GenericHeader, Version};
+use replink_handshake::TICKET_LEN;
+use replink_transport::hand_off::RefusedLink;
+use replink_transport::{Endpoint, EndpointSettings, Inbound, Outbound, OutboundLimits};
+
+use super::forgery::forge;
+use super::state::State;
+use super::transfer::Transfer;
+use super::{FIELDS_LEN, Reached};
+use crate::giving::Giving;
+use crate::inbound::delivery::compare;
+use crate::inbound::pair::{Item, Pair};
+use crate::inbound::sockets;
+use crate::patch::byte;
+use crate::records::{Direction, Opened};
+use crate::writing::Writing;
+use crate::{link, mac, wire};
+
+const STEPS_MAX: usize = 32;
+
+/// Most bytes of frames in each direction.
+const STREAM_MAX: usize = 320 * 1024;
+
+/// Those of the first process; and less, for one that follows it.
+const LIMITS: [OutboundLimits; 3] = [
+    OutboundLimits { frame_size: 256 * 1024, queue_frames: 128, queue_bytes: 1 << 20 },
+    OutboundLimits { frame_size: 256 * 1024, queue_frames: 1, queue_bytes: 1 << 20 },
+    OutboundLimits { frame_size: 1024, queue_frames: 2, queue_bytes: 1024 },
+];
+
+/// The near end of a link, in whichever process has it.
+struct Process {
+    inbound: Inbound,
+    outbound: Outbound,
+    writing: Writing,
+    limits: OutboundLimits,
+}
+
+/// One direction of the link.
+#[derive(Default)]
+struct Stream {
+    frames: Vec<u8>,
+    /// What goes over the wire of them.
+    bytes: Vec<u8>,
+    /// Of the last control frame.
+    counter: u64,
+}
+
+struct Course<'a> {
+    pair: &'a Pair,
+    coming: Stream,
+    /// What seals that.
+    records: Direction,
+    /// Bytes of it that have arrived, its frames, and how many of them were handed up.
+    arrived: usize,
+    items: Vec<Item>,
+    handed_up: usize,
+    going: Stream,
+    /// Whether nobody knows any more what is to come of the link: its state was forged, or a process has too little room for
+    /// its frames. It must not panic or hang all the same.
+    is_astray: bool,
+}
+
+pub fn play(pair: &Pair, input: &mut Unstructured<'_>, reached: &mut Reached) {
+    let ((receiving, sending), limits) = (pair.halves(), LIMITS[0]);
+    let (inbound, outbound) = (Inbound::new(receiving, limits.frame_size), Outbound::new(sending, limits));
+    let mut process = Process { inbound, outbound, writing: Writing::default(), limits };
+    let mut course = Course::new(pair);
+    for index in 0..STEPS_MAX {
+        if input.is_empty() {
+            break;
+        }
+        match byte(input) % 8 {
+            0 => course.frame_comes(length(input), 1 + (usize::from(byte(input)) << 8)),
+            1 => course.control_comes(wire::PING + byte(input) % 3, byte(input)),
+            2 => _ = course.arrive(&mut process, length(input), Giving::new(byte(input)), index),
+            3 => course.take(&mut process, byte(input).into()),
+            4 => course.queue(&mut process, length(input), byte(input)),
+            5 => course.control(&mut process, wire::PING + byte(input) % 2, byte(input)),
+            6 => course.write(&mut process, length(input), byte(input)),
+            _ if course.is_astray => break,
+            _ => match course.hand_over(process, input, reached) {
+                Some(next) => process = next,
+                None => return,
+            },
+        }
+    }
+    course.finish(&mut process);
+}
+
+fn length(input: &mut Unstructured<'_>) -> usize {
+    (usize::from(byte(input)) << (byte(input) % 11)).min(link::BODY_MAX)
+}
+
+impl<'a> Course<'a> {
+    fn new(pair: &'a Pair) -> Self {
+        let (coming, going, records) = (Stream::default(), Stream::default(), pair.records(true));
+        Self { pair, coming, records, arrived: 0, items: Vec::new(), handed_up: 0, going, is_astray: false }
+    }
+
+    fn frame_comes(&mut self, len: usize, record_len: usize) {
+        if self.coming.frames.len() + len <= STREAM_MAX {
+            let (header, body) = link::prepare(self.items.len() as u8, len);
+            self.comes(&[&header[..], &body].concat(), record_len.max(len / 16));
+        }
+    }
+
+    fn control_comes(&mut self, command: u8, value: u8) {
+        if !self.pair.is_v1() {
+            self.coming.counter += 1;
+            self.comes(&self.pair.control(true, command, self.coming.counter, value), 256);
+        }
+    }
+
+    /// The far end sends `frame`; on a sealed link in records of this length.
+    fn comes(&mut self, frame: &[u8], record_len: usize) {
+        self.coming.frames.extend_from_slice(frame);
+        if self.pair.is_sealed() {
+            frame.chunks(record_len).for_each(|part| self.coming.bytes.append(&mut self.records.seal(part)));
+        } else {
+            self.coming.bytes.extend_from_slice(frame);
+        }
+        self.items = self.pair.judge(&self.coming.frames, LIMITS[0].frame_size).items;
+    }
+
+    /// At most `len` more bytes arrive; how many did.
+    fn arrive(&mut self, process: &mut Process, len: usize, giving: Giving, index: usize) -> usize {
+        let rest = &self.coming.bytes[self.arrived..];
+        let taken = giving.give(&mut process.inbound, &rest[..len.min(rest.len())], index).taken;
+        self.arrived += taken;
+        taken
+    }
+
+    /// Takes at most so many frames, and finds the one behind them.
+    fn take(&mut self, process: &mut Process, count: usize) {
+        for _ in 0..count {
+            let Ok(Some(received)) = process.inbound.next() else { break };
+            if !self.is_astray {
+                let (index, frames) = (self.handed_up, &self.coming.frames);
+                _ = compare(received, &self.items[index], frames, index, index.is_multiple_of(3));
+                self.handed_up += 1;
+            }
+        }
+        assert!(process.inbound.find().is_ok() || self.is_astray, "an honest end breaks no rule");
+    }
+
+    fn queue(&mut self, process: &mut Process, len: usize, times: u8) {
+        for number in 0..times {
+            let (header, body) = link::prepare(number, len);
+            if self.going.frames.len() + len > STREAM_MAX
+                || process.outbound.push(GenericHeader::view(&header), body.clone()).is_err()
+            {
+                break;
+            }
+            self.going.frames.extend_from_slice(&[&header[..], &body].concat());
+        }
+    }
+
+    fn control(&mut self, process: &mut Process, command: u8, echo: u8) {
+        let queued = process.outbound.queued_frames();
+        match command {
+            wire::PING => _ = process.outbound.ping(),
+            _ => process.outbound.pong(echo.into()),
+        }
+        if process.outbound.queued_frames() > queued {
+            self.going.counter += 1;
+            self.going.frames.extend_from_slice(&self.pair.control(false, command, self.going.counter, echo));
+        }
+    }
+
+    fn write(&mut self, process: &mut Process, most: usize, way: u8) {
+        let Process { outbound, writing, .. } = process;
+        self.going.bytes.append(&mut writing.write(outbound, way / 65, 1 + usize::from(way % 65), most));
+    }
+
+    /// The next process, unless it has refused the link.
+    fn hand_over(
+        &mut self,
+        mut process: Process,
+        input: &mut Unstructured<'_>,
+        reached: &mut Reached,
+    ) -> Option<Process> {
+        if process.writing.has_some() {
+            self.write(&mut process, 0, 0);
+        }
+        let choice = byte(input);
+        let (changes, is_signed) = (choice & 3, choice & 4 != 0);
+        let limits = LIMITS[usize::from(choice >> 3) % LIMITS.len()];
+        let near = self.pair.near();
+        let key = near.keys().next().expect("a key");
+        let hand_over = |transfer: Transfer<'_>| {
+            let given = transfer.give(&self.endpoint(process.limits), process.inbound, process.outbound);
+            let (ticket, genuine) = given.split_at(TICKET_LEN);
+            let (fields, mac) = ticket.split_at(FIELDS_LEN);
+            let sign = |state| mac::ticket(&key, transfer.nonce(), 0, &transfer.socket(), fields, state);
+            assert!(mac::same(mac, sign(genuine)), "the ticket is for this socket and this state");
+            let state = State::read(genuine).expect("a state as the page has it");
+            self.check(&state, reached);
+
+            let bytes = forge(input, state, changes);
+            let is_forged = bytes != genuine;
+            let mac = sign(if is_signed { &bytes } else { genuine });
+            let (is_v1, is_sealed) = (self.pair.is_v1(), self.pair.is_sealed());
+            let is_fit = State::read(&bytes).is_some_and(|state| state.is_taken(limits, is_v1, is_sealed));
+            let is_proved = is_signed || !is_forged;
+            let taken = transfer.take(&self.endpoint(limits), &[fields, &mac, &bytes].concat());
+            match &taken {
+                Ok(_) => assert!(is_fit && is_proved, "it is to be refused"),
+                Err(RefusedLink::State(why)) => assert!(!is_fit, "{why}"),
+                Err(why) => assert!(!is_proved, "{why}"),
+            }
+            (taken, is_forged)
+        };
+        let (taken, is_forged) = sockets::with(|sockets| Transfer::with(&near, &sockets.near, hand_over));
+        let counter = match &taken {
+            Ok(_) if is_forged => &mut reached.forged,
+            Ok(_) if reached.handed_over > 0 => &mut reached.handed_on,
+            Ok(_) => &mut reached.handed_over,
+            Err(RefusedLink::State(_)) => &mut reached.state_refused,
+            Err(_) => &mut reached.ticket_refused,
+        };
+        *counter += 1;
+        self.is_astray = is_forged || limits.frame_size < LIMITS[0].frame_size;
+        let (inbound, outbound) = taken.ok()?;
+        Some(Process { inbound, outbound, writing: Writing::default(), limits })
+    }
+
+    fn endpoint(&self, limits: OutboundLimits) -> Endpoint {
+        let near = self.pair.near();
+        let mut settings = EndpointSettings::new(near.local(), Some(near.ring()), near.roster());
+        (settings.min_version, settings.limits) = (Version::V1, limits);
+        Endpoint::new(settings).expect("settings that fit together")
+    }
+
+    /// A state has what is under way, each byte where the page has it.
+    fn check(&self, state: &State, reached: &mut Reached) {
+        let has_control = state.control.0 != 0;
+        let found = self.handed_up + usize::from(has_control);
+        let from = found.checked_sub(1).map_or(0, |last| self.items[last].end());
+        let header = state.header.as_ref().map_or(&[][..], |header| header);
+        let received = [header, &state.body, &state.unread].concat();
+        assert!(self.coming.frames[from..].starts_with(&received), "what has come and was not handed up");
+        assert!(self.coming.bytes[..self.arrived].ends_with(&state.unopened), "records as they have come");
+        assert!(self.going.frames.ends_with(&state.waiting), "what waits was queued last");
+        if !state.is_sealed {
+            assert_eq!(from + received.len(), self.arrived);
+            assert_eq!(self.going.bytes.len() + state.waiting.len(), self.going.frames.len());
+        }
+        reached.with_control += usize::from(has_control);
+        reached.with_body += usize::from(state.header.is_some());
+        reached.with_unread += usize::from(!state.unread.is_empty());
+        reached.with_unopened += usize::from(!state.unopened.is_empty());
+        reached.with_unsent += usize::from(!state.unsent.is_empty());
+        reached.with_waiting += usize::from(!state.waiting.is_empty());
+        reached.with_rest += usize::from(state.sizes.first().is_some_and(|&size| size < 256));
+    }
+
+    /// All that is under way arrives, in both directions.
+    fn finish(mut self, process: &mut Process) {
+        self.take(process, usize::MAX);
+        while self.arrived < self.coming.bytes.len() && process.inbound.find().is_ok() {
+            assert!(
+                self.arrive(process, usize::MAX, Giving::new(1), 0) > 0,
+                "there is room once all was taken"
+            );
+            self.take(process, usize::MAX);
+        }
+        while !process.outbound.is_empty() {
+            let written = self.going.bytes.len();
+            self.write(process, usize::MAX, 32);
+            assert!(self.going.bytes.len() > written, "what waits can be written");
+        }
+        assert_eq!(process.outbound.queued_frames(), 0);
+        if self.is_astray {
+            return;
+        }
+        assert!(
+            self.handed_up == self.items.len() && process.inbound.is_at_frame_boundary(),
+            "nothing is lost"
+        );
+        let Stream { frames, bytes, .. } = self.going;
+        if self.pair.is_sealed() {
+            // S-4: so no number was used twice, and none left out.
+            let opened = Opened::of(&bytes, self.pair.records(false));
+            assert!(
+                opened.end() == bytes.len() && opened.plaintext == frames,
+                "what is sealed is what was queued"
+            );
+        } else {
+            assert!(bytes == frames, "what is written is what was queued");
+        }
+    }
+}

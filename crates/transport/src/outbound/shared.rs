@@ -241,14 +241,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     ///
     /// As [`SharedOutbound::send`].
     pub fn flush(&self) -> io::Result<Flushed> {
-        let mut queue = self.lock();
-        if let Some(error) = queue.end.and_then(End::error) {
-            return Err(error);
-        }
-        if let Writer::Writing { flush_again } = &mut queue.role {
-            *flush_again = true;
-            return Ok(Flushed::Elsewhere);
-        }
+        let Some(queue) = self.lock_to_write()? else { return Ok(Flushed::Elsewhere) };
         match self.write(queue).stop {
             Stop::Empty => Ok(Flushed::Empty),
             Stop::Blocked => Ok(Flushed::Blocked),
@@ -306,6 +299,20 @@ impl<W: GatherWrite> SharedOutbound<W> {
             writes: queue.writes,
             dropped_frames: queue.dropped_frames,
         }
+    }
+
+    /// The queue, for an owner who wants to write. `None` where somebody else is at it, who then knows that the owner was here.
+    #[inline]
+    fn lock_to_write(&self) -> io::Result<Option<MutexGuard<'_, Queue>>> {
+        let mut queue = self.lock();
+        if let Some(error) = queue.end.and_then(End::error) {
+            return Err(error);
+        }
+        if let Writer::Writing { flush_again } = &mut queue.role {
+            *flush_again = true;
+            return Ok(None);
+        }
+        Ok(Some(queue))
     }
 
     /// After something was queued: writes it, unless that is another's to do.

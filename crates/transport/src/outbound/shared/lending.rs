@@ -26,14 +26,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     ///
     /// As [`SharedOutbound::flush`].
     pub fn lend(&self) -> io::Result<Loan> {
-        let mut queue = self.lock();
-        if let Some(error) = queue.end.and_then(End::error) {
-            return Err(error);
-        }
-        if let Writer::Writing { flush_again } = &mut queue.role {
-            *flush_again = true;
-            return Ok(Loan::Nothing(Flushed::Elsewhere));
-        }
+        let Some(mut queue) = self.lock_to_write()? else { return Ok(Loan::Nothing(Flushed::Elsewhere)) };
         let mut segments = mem::take(&mut queue.front);
         let mut sealing = queue.outbound.sealing.take();
         if !queue.fill(&mut segments, sealing.as_deref()) {
@@ -73,14 +66,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     /// is [`Flushed::More`].
     #[cfg(feature = "node")]
     pub(crate) fn lend_nothing(&self) -> io::Result<Loan> {
-        let mut queue = self.lock();
-        if let Some(error) = queue.end.and_then(End::error) {
-            return Err(error);
-        }
-        if let Writer::Writing { flush_again } = &mut queue.role {
-            *flush_again = true;
-            return Ok(Loan::Nothing(Flushed::Elsewhere));
-        }
+        let Some(mut queue) = self.lock_to_write()? else { return Ok(Loan::Nothing(Flushed::Elsewhere)) };
         queue.role = Writer::Idle;
         if !queue.outbound.held().is_none_or(crate::Outbound::is_empty) {
             return Ok(Loan::Nothing(Flushed::More));

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, Seen, connected, poll_until, prepare};
+use replink_tests::nodes::{Ground, QUICK, Replica, Seen, connected, poll_until, poll_while, prepare};
 use replink_tests::watchdog::watched;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{Event, Node, NodeOptions, Placement};
@@ -79,6 +79,32 @@ fn work_for_longer_than_it_may_take_ends_the_link() {
     watched(|| {
         let [downs, _] = work_on_a_frame(Duration::from_millis(200));
         assert!(matches!(downs[..], [DownReason::Lost(Loss::Silent(_)), ..]), "{downs:?}");
+    });
+}
+
+/// The link's shard sees the peer's time go by, and then all shards are at work. The peer may have spoken meanwhile.
+#[test]
+fn a_silence_is_told_as_long_as_somebody_looked() {
+    watched(|| {
+        let ground = Ground::new(2, "");
+        let options = NodeOptions::new(ReplicaId(1)).placement(Placement::Function(Arc::new(|_| 1)));
+        let mut node = [Replica::start(&ground, ground.config(AUTH, HEARTBEATS), options, 2)];
+        let began = Instant::now();
+        let _silent = poll_while(&mut node, || ground.dial(&ground.endpoint(0, 6), 1, 1).unwrap());
+        poll_until(&mut node, "it is up", |node| node[0].links() == 1);
+        // Shard 0 gives up no link whose shard has not looked.
+        let up = Instant::now();
+        while up.elapsed() < Duration::from_secs(1) {
+            node[0].poll_shard(0, Duration::from_millis(5));
+        }
+        node[0].poll_shard(0, Duration::ZERO);
+        node[0].poll_shard(1, Duration::ZERO);
+        let looked_for = began.elapsed();
+        thread::sleep(Duration::from_secs(1)); // this is the work
+        node[0].poll_shard(0, Duration::ZERO);
+        poll_until(&mut node, "it is given up", |node| node[0].downs().count() == 1);
+        let reason = node[0].downs().next().unwrap().reason;
+        assert!(matches!(reason, DownReason::Lost(Loss::Silent(told)) if told <= looked_for), "{reason:?}");
     });
 }
 

@@ -128,6 +128,14 @@ impl Place {
         silent_at <= now && since < silent_at
     }
 
+    /// Where the owner, whose `clock` this is, saw the peer's `timeout` go by and has not looked since: when the silence would
+    /// have begun, had it lasted until now and no longer than it was seen. The peer may have spoken behind that look.
+    pub(super) fn seen_silent(&self, clock: &ShardClock, timeout: Duration, now: u64) -> Option<u64> {
+        let seen = clock.looked.load(Ordering::Relaxed).saturating_sub(self.heard.load(Ordering::Relaxed));
+        (!clock.waits.load(Ordering::Relaxed) && Duration::from_nanos(seen) >= timeout)
+            .then(|| now.saturating_sub(seen))
+    }
+
     /// When the peer counts as heard of although nothing was: `before` the time at which it may have shown life that
     /// nobody saw. That is now, if it `may_have_life`, and when the owner got the link. The latter stays where it is
     /// however often this is asked: a peer that dies while its link moves is found out all the same.
@@ -197,6 +205,20 @@ mod tests {
         clock.waits.store(false, Ordering::Relaxed);
         clock.looked.store(152, Ordering::Relaxed);
         assert!(!may_have_life(900), "there was nothing at 152");
+    }
+
+    /// The owner saw the time go by, and shard 0 gets to it much later: nobody knows of the time between.
+    #[test]
+    fn a_silence_is_as_long_as_it_was_seen() {
+        let (place, clock, timeout) =
+            (Place::new(LinkId(1), 0, 100), ShardClock::default(), Duration::from_nanos(50));
+        let silence = |now| place.seen_silent(&clock, timeout, now).map(|since| now - since);
+        clock.looked.store(149, Ordering::Relaxed);
+        assert_eq!(silence(900), None, "its time was not over");
+        clock.looked.store(150, Ordering::Relaxed);
+        assert_eq!(silence(900), Some(50));
+        clock.waits.store(true, Ordering::Relaxed);
+        assert_eq!(silence(900), None, "it would have been seen");
     }
 
     /// A frame came just behind the end of the peer's time, and is life, though it has to wait for those of another link.

@@ -328,7 +328,8 @@ impl<D: Driver> Control<D> {
                 self.shared.post.wake(owner);
             }
             let excused = place.excused(may_have_life, timeout.saturating_sub(window), nanos);
-            self.mesh.heard(id, self.shared.instant(excused));
+            let seen = place.seen_silent(&self.shared.clocks[owner], timeout, nanos);
+            self.mesh.heard(id, self.shared.instant(excused.max(seen.unwrap_or(0))));
         }
     }
 

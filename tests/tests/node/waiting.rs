@@ -1,7 +1,7 @@
 //! Threads and tasks that wait until something can be sent.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use replink_tests::links::AUTH;
 use replink_tests::nodes::{Ground, QUICK, Replica, Seen, connected, poll_until, poll_while, prepare};
 use replink_tests::watchdog::{TEST_TIME_MAX, watched};
 use replink_transport::SendCause;
-use replink_transport::node::{NodeOptions, WaitError};
+use replink_transport::node::{Handle, NodeOptions, WaitError};
 
 const PATIENCE: Duration = TEST_TIME_MAX;
 
@@ -178,5 +178,39 @@ fn who_waits_for_a_replica_that_is_taken_out_is_told() {
         });
         assert_eq!(look(), [Poll::Pending, Poll::Ready(Err(WaitError::Removed)), Poll::Pending]);
         assert_eq!(handle.wait_until_up(ReplicaId(2), 0, PATIENCE).map(drop), Err(WaitError::Removed));
+    });
+}
+
+/// Looks at the counters whenever it is woken.
+struct Scraping(Handle, Mutex<Vec<u64>>);
+
+impl Wake for Scraping {
+    fn wake(self: Arc<Self>) {
+        self.1.lock().unwrap().push(self.0.stats().sent().written_frames);
+    }
+}
+
+/// Who waits for some peer is woken by each link that comes up: at the very moment at which it has the place of another one. To
+/// whoever keeps metrics a counter that goes back is a restart, behind which all of it is new traffic.
+#[test]
+fn counters_do_not_go_back_when_a_link_is_made_anew() {
+    watched(|| {
+        let ground = Ground::new(3, "");
+        let unsealed = ground.config(AUTH, &format!("{QUICK}sealed = \"off\"\n"));
+        let mut nodes =
+            [Replica::start(&ground, unsealed, NodeOptions::new(ReplicaId(0)), 1), replica(&ground, 1)];
+        poll_until(&mut nodes, "they are linked", |nodes| nodes[0].links() == 1);
+        let handle = nodes[0].handle();
+        handle.send(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap();
+        poll_until(&mut nodes, "the frame is out", |_| handle.stats().sent().written_frames > 0);
+        let before = handle.stats().sent().written_frames;
+
+        let scraping = Arc::new(Scraping(nodes[0].handle(), Mutex::default()));
+        let mut waits = Box::pin(handle.when_up(ReplicaId(2), 0));
+        assert!(waits.as_mut().poll(&mut Context::from_waker(&Arc::clone(&scraping).into())).is_pending());
+        handle.reload(ground.config(AUTH, QUICK)).unwrap(); // so the link can be sealed
+        poll_until(&mut nodes, "there is another link", |nodes| nodes[0].ups().count() == 2);
+        let scraped = scraping.1.lock().unwrap().clone();
+        assert!(!scraped.is_empty() && scraped.iter().all(|&frames| frames >= before), "{scraped:?}");
     });
 }

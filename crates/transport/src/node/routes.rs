@@ -41,10 +41,10 @@ impl<S: Socket> Routes<S> {
         self.table.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
+    /// Gives `link` its place, whichever had it. Nobody is woken.
     pub(super) fn insert(&self, link: &Arc<SharedLink<S>>) {
         let key = (link.peer().replica, link.peer().lane);
         self.table.write().unwrap_or_else(PoisonError::into_inner).insert(key, Arc::clone(link));
-        self.arrivals.wake();
     }
 
     /// Takes `link` out, unless another one has its place already.

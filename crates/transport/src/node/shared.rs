@@ -465,11 +465,16 @@ impl Counters {
         lock(&self.ended).count(link.received.stats(), link.outbound.stats(), counted);
     }
 
-    /// A link is no longer up: it goes out of `routes` and into the counts at once, so that nobody
+    /// A link is no longer up. It goes into the counts at once with the `change` that takes it out of the routes, so that nobody
     /// sees it twice, or not at all.
-    pub(super) fn retire<S: Socket>(&self, link: &SharedLink<S>, routes: &Routes<S>, counted: &mut Counted) {
+    pub(super) fn retire<S: Socket>(
+        &self,
+        link: &SharedLink<S>,
+        counted: &mut Counted,
+        change: impl FnOnce(),
+    ) {
         let mut ended = lock(&self.ended);
-        routes.remove(link);
+        change();
         ended.links += u64::from(counted.begin());
         ended.count(link.received.stats(), link.outbound.stats(), counted);
         drop(ended); // a waker may do anything

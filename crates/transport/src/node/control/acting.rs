@@ -32,7 +32,7 @@ impl<D: Driver> Control<D> {
                     let Some(known) = self.links.get_mut(&link) else { continue };
                     known.shared.outbound.goodbye(reason);
                     // It may deliver for a while yet; nobody sends on it any more.
-                    self.shared.counters.retire(&known.shared, &self.shared.routes, &mut known.counted);
+                    known.retire(&self.shared);
                 }
                 Action::HandOver { link } => self.surrender(link, turn),
                 Action::Close { link } => self.close(link, turn),
@@ -99,8 +99,22 @@ impl<D: Driver> Control<D> {
         };
         self.links.insert(link, known);
         // Whoever sends now finds it, although its owner may not have said yet that it is up.
-        self.shared.routes.insert(&opened.shared);
+        self.route_by(&opened.shared);
         self.give(owner, opened);
+    }
+
+    /// Frames go out on `link` from now on. One that it takes the place of is in the counts from the same moment: else they
+    /// would go back until that one is down.
+    fn route_by(&mut self, link: &Arc<SharedLink<D::Socket>>) {
+        let routes = &self.shared.routes;
+        let before = routes.find(link.peer().replica, link.peer().lane);
+        match before.and_then(|before| self.links.get_mut(&before.id())) {
+            Some(before) => {
+                self.shared.counters.retire(&before.shared, &mut before.counted, || routes.insert(link))
+            }
+            None => routes.insert(link),
+        }
+        routes.arrivals.wake();
     }
 
     /// The shard that has the fewest links.
@@ -151,7 +165,7 @@ impl<D: Driver> Control<D> {
             return;
         };
         let shared = Arc::clone(&known.shared);
-        self.shared.counters.retire(&shared, &self.shared.routes, &mut known.counted);
+        known.retire(&self.shared);
         let owner = shared.place.owner();
         let owed = Owed::of(&collector, &shared);
         self.tell(owner, Message::Surrender { link: shared, owed });
@@ -165,7 +179,7 @@ impl<D: Driver> Control<D> {
         let down = Standing::Down { in_peace: end.is_in_peace() };
         let over = mem::replace(&mut known.standing, down) == Standing::Over;
         let shared = Arc::clone(&known.shared);
-        self.shared.counters.retire(&shared, &self.shared.routes, &mut known.counted);
+        known.retire(&self.shared);
         if over {
             self.links.remove(&link);
             if end.is_in_peace() {

@@ -118,6 +118,11 @@ struct Known<S> {
 }
 
 impl<S: Socket> Known<S> {
+    /// Nobody sends on it any more.
+    fn retire(&mut self, node: &Shared<S>) {
+        node.counters.retire(&self.shared, &mut self.counted, || node.routes.remove(&self.shared));
+    }
+
     /// Whether something waits to be written, and the peer's machine has not owed an answer for `silence_max`.
     fn still_sends(&self, silence_max: Duration) -> bool {
         let owes = || self.shared.socket().unacknowledged_for();

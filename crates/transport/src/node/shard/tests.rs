@@ -305,7 +305,7 @@ fn whoever_is_woken_may_ask_for_statistics_at_once() {
     thread::spawn(move || {
         let asking = Arc::new(Asking(Arc::clone(&shard.shared), AtomicU32::new(0)));
         link.room.add(&mut None, &task::Waker::from(Arc::clone(&asking)));
-        shard.shared.counters.retire(&link, &shard.shared.routes, &mut Counted::default());
+        shard.shared.counters.retire(&link, &mut Counted::default(), || {});
         done.send(asking.1.load(Ordering::Relaxed))
     });
     assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(1), "it waits for itself");

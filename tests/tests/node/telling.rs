@@ -10,6 +10,7 @@ use replink_tests::nodes::{Ground, Replica, Seen, poll_until, poll_while, prepar
 use replink_tests::raw_peer::{RawLink, RawPeer};
 use replink_tests::warnings::Warnings;
 use replink_tests::watchdog::watched;
+use replink_transport::config::Config;
 use replink_transport::exchange::UnreachableReason;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, NodeStats, RejectedBy, Unreachable};
@@ -20,6 +21,10 @@ use super::mesh::{acceptor, dialed_by_hand};
 fn dialer(ground: &Ground) -> [Replica; 1] {
     let config = ground.config(AUTH, "reconnect_min = \"1ms\"\nreconnect_max = \"2ms\"\n");
     [Replica::start(ground, config, NodeOptions::new(ReplicaId(0)), 1)]
+}
+
+fn with_another_key(ground: &Ground) -> Config {
+    ground.config(&format!("shared_secret = \"{}\"", std::str::from_utf8(OTHER_SECRET).unwrap()), "")
 }
 
 fn unreachable(replica: &Replica) -> Vec<&Unreachable> {
@@ -54,14 +59,29 @@ fn a_peer_that_is_not_there_is_told_of_once_and_counted_each_time() {
     });
 }
 
+/// The address of replica 1 leads to replica 2, with which nothing is wrong as far as this one knows.
+#[test]
+fn a_refusal_is_told_of_the_peer_that_was_dialed() {
+    watched(|| {
+        let ground = Ground::new(3, "");
+        let config = ground.roster(AUTH, "", |id| (id < 2).then_some(""));
+        let mut nodes = [
+            Replica::start(&ground, config, NodeOptions::new(ReplicaId(0)), 1),
+            Replica::start_at(&ground, 1, with_another_key(&ground), NodeOptions::new(ReplicaId(2)), 1),
+        ];
+        poll_until(&mut nodes, "it is refused", |nodes| nodes[0].refusals().count() > 0);
+        let refusal = nodes[0].refusals().next().unwrap();
+        assert_eq!((refusal.peer, refusal.by), (Some(ReplicaId(1)), RejectedBy::Peer));
+        assert!(refusal.explanation.contains("replica 2"), "{}", refusal.explanation);
+    });
+}
+
 #[test]
 fn a_peer_that_refuses_is_told_of_once_for_each_status() {
     watched(|| {
         let ground = Ground::new(2, "");
         let mut node = dialer(&ground);
-        let other =
-            ground.config(&format!("shared_secret = \"{}\"", std::str::from_utf8(OTHER_SECRET).unwrap()), "");
-        let one = Replica::start(&ground, other, NodeOptions::new(ReplicaId(1)), 1);
+        let one = Replica::start(&ground, with_another_key(&ground), NodeOptions::new(ReplicaId(1)), 1);
         let mut both = [node.into_iter().next().unwrap(), one];
         let rejected = UnreachableReason::Rejected;
         poll_until(&mut both, "many have failed", |both| failures(&both[0].handle().stats(), rejected) >= 10);

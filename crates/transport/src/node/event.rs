@@ -179,7 +179,7 @@ impl RejectedBy {
 pub struct Refusal {
     /// Where the other end is.
     pub address: SocketAddr,
-    /// Who the other end is, or claims to be.
+    /// Whom we dialed there; of somebody who dialed us, who he is or claims to be.
     pub peer: Option<ReplicaId>,
     /// Why.
     pub status: Status,

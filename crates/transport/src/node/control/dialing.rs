@@ -89,7 +89,10 @@ impl<D: Driver> Control<D> {
             _ => None,
         };
         let refusal = error.zip(address).map(|(error, address)| match error {
-            DialError::Rejected(reject) => Refusal::by_peer(address, *reject, self.settings.mesh.flags),
+            // An address may lead to another replica: that one has no trouble of its own by this.
+            DialError::Rejected(reject) => {
+                Refusal { peer: Some(peer), ..Refusal::by_peer(address, *reject, self.settings.mesh.flags) }
+            }
             error => Refusal {
                 address,
                 peer: Some(peer),

@@ -39,6 +39,11 @@ impl Clones {
             .is_some_and(|before| (before.from, before.by) == (by, from) && now <= before.at + THERE_AND_BACK)
     }
 
+    /// The link `of` a peer and lane is to go elsewhere. If that is where it was before, it says nothing of who is there.
+    pub(super) fn forget(&mut self, of: (ReplicaId, u16)) {
+        self.0.remove(&of);
+    }
+
     pub(super) fn retain(&mut self, stays: impl Fn(ReplicaId) -> bool) {
         self.0.retain(|&(peer, _), _| stays(peer));
     }

@@ -118,6 +118,7 @@ impl Mesh {
             self.links.values_mut().filter(|link| link.peer.replica == peer && link.may_be_renewed());
         for link in dialed.filter(|link| !places.contains(&link.address)) {
             link.upgrade_at.get_or_insert_with(|| now + jitter.within(RETIRE_SPREAD));
+            self.clones.forget((peer, link.peer.lane));
         }
     }
 

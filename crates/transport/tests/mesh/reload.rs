@@ -394,3 +394,17 @@ fn links_are_made_anew_where_a_peer_is_now() {
     one.mesh.is_now_at(ReplicaId(1), &[address(2)], one.now, one.random);
     assert_eq!(dials(&one.wait(RETIRE_SPREAD)), 0);
 }
+
+/// One process has two addresses, and an operator tries the other one and goes back.
+#[test]
+fn a_peer_that_is_moved_there_and_back_is_no_copy() {
+    let mut one = One::new(0, calm());
+    one.actions();
+    one.establish(&peer(1, Side::Dialer), 1);
+    for place in [2, 1, 2] {
+        one.mesh.is_now_at(ReplicaId(1), &[address(place)], one.now, one.random);
+        assert_eq!(dials(&one.wait(RETIRE_SPREAD)), 1);
+        let (_, actions) = one.establish(&peer(1, Side::Dialer), place);
+        assert!(!actions.iter().any(|action| matches!(action, Action::Warn(_))), "{actions:?}");
+    }
+}

@@ -22,11 +22,11 @@ impl Cluster {
                 process.check(&self.plan, &mut self.ledger)?;
                 if process.stopping.is_none() {
                     let live = self.ledger.live(process.id);
-                    // The lower id dials (H-1).
-                    for peer in process.replica.0 + 1..REPLICAS {
+                    let this = (process.id, process.replica);
+                    for peer in (0..REPLICAS).filter(|&peer| peer != process.replica.0) {
                         let is_linked = live.iter().any(|&(linked, ..)| linked.0 == peer);
                         let is_wanted = settings.without != Some(HostId(peer));
-                        self.ledger.told.look(process.id, ReplicaId(peer), is_linked || !is_wanted, now)?;
+                        self.ledger.told.look(this, ReplicaId(peer), is_linked || !is_wanted, now)?;
                     }
                 }
             }

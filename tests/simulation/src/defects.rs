@@ -42,6 +42,8 @@ pub enum Defect {
     MistakeTaken,
     /// Nobody says why a peer can't be reached.
     PeerUntold,
+    /// Nobody says that a peer which is to dial does not come.
+    AbsenceUntold,
     /// Everything is logged twenty times.
     LinesRepeated,
     /// Links that were handed over are reset.
@@ -54,7 +56,7 @@ pub enum Defect {
 
 impl Defect {
     /// All of them: one for each rule at least.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::KeyLeaks,
         Self::FrameComesTwice,
         Self::FrameBehindGoodbye,
@@ -73,6 +75,7 @@ impl Defect {
         Self::ResetIsEnd,
         Self::MistakeTaken,
         Self::PeerUntold,
+        Self::AbsenceUntold,
         Self::LinesRepeated,
         Self::HandedOverIsReset,
         Self::RivalUntold,
@@ -97,7 +100,7 @@ impl Defect {
             Self::BytesSentAgain => Rule::Numbers,
             Self::ResetIsEnd => Rule::Reasons,
             Self::MistakeTaken => Rule::Reloads,
-            Self::PeerUntold => Rule::Told,
+            Self::PeerUntold | Self::AbsenceUntold => Rule::Told,
             Self::RivalUntold => Rule::Rivals,
         }
     }

@@ -407,11 +407,18 @@ impl Watcher<'_> {
                 self.count(match &warning {
                     Warning::Mesh(MeshWarning::Duplicate { .. }) => "warned of two processes",
                     Warning::Mesh(MeshWarning::Cloned { .. }) => "warned of a copy",
+                    Warning::Mesh(MeshWarning::Absent { .. }) => "warned of a peer that does not come",
                     Warning::Accept { .. } => "warned of accept",
                     _ => "warned of something else",
                 });
                 self.note(format_args!("warning: {warning}"));
-                self.tell(None, ledger)?;
+                let absent = match warning {
+                    Warning::Mesh(MeshWarning::Absent { peer }) if !self.has(Defect::AbsenceUntold) => {
+                        Some(peer)
+                    }
+                    _ => None,
+                };
+                self.tell(absent, ledger)?;
             }
             Event::Reloaded(_) => {
                 self.note(format_args!("reloaded"));

@@ -26,6 +26,9 @@ const MINUTE: u64 = 60 * SECOND;
 /// A peer that stays away is told of within this: an attempt that hangs, the wait before it, and an embedder that is busy.
 const TOLD_WITHIN: u64 = 8 * SECOND;
 
+/// Whoever is dialed can't know why nobody comes, and waits this long before it says so.
+const ABSENCE: u64 = 30 * SECOND;
+
 /// Lines of one minute. It may have two windows of the node's own limits in it: of each 20 for strangers, 20 for each
 /// replica's address, and each cause once that a peer has.
 const LINES_MAX: usize = 250;
@@ -56,10 +59,10 @@ impl Told {
         self.missing.remove(&(process, peer));
     }
 
-    /// Whether `process` has a link with `peer`, which it dials. If not, its operator has to know.
+    /// Whether `process`, which is `replica`, has a link with `peer`. If not, its operator has to know.
     pub(super) fn look(
         &mut self,
-        process: ProcessId,
+        (process, replica): (ProcessId, ReplicaId),
         peer: ReplicaId,
         is_linked: bool,
         now: u64,
@@ -71,7 +74,8 @@ impl Told {
         }
         let since = *self.missing.entry(key).or_insert(now);
         let told = self.of_peers.get(&key).copied();
-        if now > since + TOLD_WITHIN && told.is_none_or(|told| now > told + MINUTE + TOLD_WITHIN) {
+        let within = TOLD_WITHIN + if replica < peer { 0 } else { ABSENCE }; // H-1
+        if now > since + within && told.is_none_or(|told| now > told + MINUTE + TOLD_WITHIN) {
             return Err(broken!(
                 Told,
                 "{process:?} has had no link with {peer} since {since} ns, and said so last at {told:?}"
@@ -105,21 +109,30 @@ mod tests {
     use super::*;
 
     const NODE: ProcessId = ProcessId(1);
+    const DIALER: (ProcessId, ReplicaId) = (NODE, ReplicaId(1));
     const PEER: ReplicaId = ReplicaId(2);
 
     #[test]
     fn who_stays_away_is_told_of_again_and_again() {
         let mut told = Told::default();
-        told.look(NODE, PEER, false, 0).unwrap();
-        told.look(NODE, PEER, false, TOLD_WITHIN).unwrap();
-        assert!(told.look(NODE, PEER, false, TOLD_WITHIN + 1).is_err());
+        told.look(DIALER, PEER, false, 0).unwrap();
+        told.look(DIALER, PEER, false, TOLD_WITHIN).unwrap();
+        assert!(told.look(DIALER, PEER, false, TOLD_WITHIN + 1).is_err());
         assert!(!told.of_peer(NODE, PEER, TOLD_WITHIN));
-        told.look(NODE, PEER, false, MINUTE).unwrap();
-        assert!(told.look(NODE, PEER, false, MINUTE + 2 * TOLD_WITHIN + 1).is_err());
-        told.look(NODE, PEER, true, 2 * MINUTE).unwrap();
-        told.look(NODE, PEER, false, 3 * MINUTE).unwrap();
+        told.look(DIALER, PEER, false, MINUTE).unwrap();
+        assert!(told.look(DIALER, PEER, false, MINUTE + 2 * TOLD_WITHIN + 1).is_err());
+        told.look(DIALER, PEER, true, 2 * MINUTE).unwrap();
+        told.look(DIALER, PEER, false, 3 * MINUTE).unwrap();
         told.linked(NODE, PEER); // between two looks
-        told.look(NODE, PEER, false, 5 * MINUTE).unwrap();
+        told.look(DIALER, PEER, false, 5 * MINUTE).unwrap();
+    }
+
+    #[test]
+    fn who_is_to_dial_and_does_not_come_is_told_of_later() {
+        let (mut told, acceptor) = (Told::default(), (NODE, ReplicaId(3)));
+        told.look(acceptor, PEER, false, 0).unwrap();
+        told.look(acceptor, PEER, false, ABSENCE + TOLD_WITHIN).unwrap();
+        assert!(told.look(acceptor, PEER, false, ABSENCE + TOLD_WITHIN + 1).is_err());
     }
 
     #[test]

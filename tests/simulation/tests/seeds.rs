@@ -137,6 +137,7 @@ const TO_MEET: &[&str] = &[
     "told of an unreachable peer",
     "two processes of one replica",
     "warned of a copy",
+    "warned of a peer that does not come",
     "warned of accept",
     "warned of two processes",
     "woken for nothing",

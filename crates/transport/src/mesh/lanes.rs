@@ -43,6 +43,12 @@ impl Lanes {
         }
     }
 
+    /// There are other `settings`, and perhaps other lanes: who has some of his links has time for the rest once more. Who has
+    /// none has been away for as long as he has, however often the settings change.
+    pub(super) fn begin_anew(&mut self, settings: &MeshSettings) {
+        self.0.retain(|peer, missing| missing.up == 0 && settings.members.contains_key(peer));
+    }
+
     /// No links of `peer` are to come.
     pub(super) fn forget(&mut self, peer: ReplicaId) {
         self.0.remove(&peer);

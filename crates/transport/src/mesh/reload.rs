@@ -7,7 +7,6 @@ use replink_frame::{Flags, GoodbyeReason};
 use replink_handshake::Side;
 
 use super::jitter::Jitter;
-use super::lanes::Lanes;
 use super::{Action, DownReason, LinkId, Mesh, MeshSettings, RETIRE_SPREAD};
 
 impl Mesh {
@@ -73,7 +72,7 @@ impl Mesh {
         for id in gone {
             self.leave(id, GoodbyeReason::OPERATOR, now, &mut jitter);
         }
-        self.lanes = Lanes::default();
+        self.lanes.begin_anew(&self.settings);
         self.count_all_lanes(now);
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replink_transport::frame::{Command, GoodbyeReason, ReplicaId};
 use replink_transport::handshake::Side;
-use replink_transport::mesh::{Action, DownReason, Loss, MeshWarning};
+use replink_transport::mesh::{Action, DownReason, Loss, MeshSettings, MeshWarning};
 
 use crate::one::{One, address, changed, peer, settings};
 
@@ -103,6 +103,19 @@ fn a_peer_that_does_not_come_is_told_of_each_minute() {
     assert_eq!(told(&mut one, 100), []);
     one.mesh.closed(link, DownReason::Lost(Loss::Ended), one.now, 0);
     assert_eq!(told(&mut one, 31), [(230, absent)]);
+}
+
+/// Some tools have the configuration read again every few seconds.
+#[test]
+fn reloads_hide_no_peer_that_does_not_come() {
+    let mut one = One::new(1, settings(2));
+    let mut told = |settings: MeshSettings| {
+        one.mesh.reconfigure(settings, one.now, one.random);
+        one.wait_ms(20_000).into_iter().filter(|(_, action)| matches!(action, Action::Warn(_))).count()
+    };
+    assert_eq!([(); 5].map(|()| told(settings(2))), [0, 1, 0, 0, 1], "after 30 s, and a minute later");
+    let alone = || changed(settings(2), |settings| _ = settings.members.remove(&ReplicaId(0)));
+    assert_eq!([(); 5].map(|()| told(alone())), [0; 5], "who was taken out is not missed");
 }
 
 /// Whoever comes at last has time for all lanes, and is told of once, however often one of them is made anew.

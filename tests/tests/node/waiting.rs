@@ -207,9 +207,12 @@ fn counters_do_not_go_back_when_a_link_is_made_anew() {
 
         let scraping = Arc::new(Scraping(nodes[0].handle(), Mutex::default()));
         let mut waits = Box::pin(handle.when_up(ReplicaId(2), 0));
-        assert!(waits.as_mut().poll(&mut Context::from_waker(&Arc::clone(&scraping).into())).is_pending());
+        let waker = Waker::from(Arc::clone(&scraping));
         handle.reload(ground.config(AUTH, QUICK)).unwrap(); // so the link can be sealed
-        poll_until(&mut nodes, "there is another link", |nodes| nodes[0].ups().count() == 2);
+        poll_until(&mut nodes, "there is another link", |nodes| {
+            assert!(waits.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+            nodes[0].ups().count() == 2
+        });
         let scraped = scraping.1.lock().unwrap().clone();
         assert!(!scraped.is_empty() && scraped.iter().all(|&frames| frames >= before), "{scraped:?}");
     });

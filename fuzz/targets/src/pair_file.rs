@@ -28,6 +28,8 @@ pub struct Reached {
     /// Files with several secrets for a pair, and with some for replicas that are not there.
     pub several: usize,
     pub unused: usize,
+    /// Files of a replica that has yet to join.
+    pub joining: usize,
     /// Files that could be read, and are not what the cluster needs.
     pub unfit: usize,
     /// What is wrong: the first line, others, secrets of two pairs, and one too many.
@@ -63,8 +65,7 @@ pub fn run(data: &[u8]) -> Reached {
             assert_eq!(errors.iter().map(|error| error.line).collect::<Vec<_>>(), lines, "{errors}");
         }
         Ok(file) => {
-            let fits = NODES.contains(&file.owner)
-                && replica.is_none_or(|replica| replica == file.owner)
+            let fits = replica.is_none_or(|replica| replica == file.owner)
                 && NODES
                     .iter()
                     .all(|&node| node == file.owner || file.keys.iter().any(|(peer, _)| *peer == node));
@@ -172,7 +173,12 @@ impl Reading {
         // Those of replicas that are yet to come serve nobody.
         let ids: BTreeSet<_> = self.keys.iter().map(|(_, id)| *id).collect();
         assert_eq!(ring.ids().map(|id| id.0).collect::<BTreeSet<_>>(), ids);
-        let endpoint = config.endpoint(ReplicaId(self.owner), 1, 2).expect("what is valid can be run");
+        let endpoint = config.endpoint(ReplicaId(self.owner), 1, 2);
+        assert_eq!(endpoint.is_ok(), NODES.contains(&self.owner), "who has yet to join can't be run");
+        let Ok(endpoint) = endpoint else {
+            reached.joining += 1;
+            return;
+        };
         for &node in NODES.iter().filter(|&&node| node != self.owner) {
             let of_pair: BTreeSet<_> =
                 used.iter().filter(|(peer, _)| *peer == node).map(|(_, id)| *id).collect();

@@ -43,5 +43,5 @@ reaches! {
         handed_over handed_on with_control with_body with_unread with_unopened with_unsent with_waiting with_rest
         state_refused ticket_refused forged;
     config: valid inline files environment disabled mistakes secrets_in_mistakes;
-    pair_file: valid several unused unfit header lines of_two_pairs too_many;
+    pair_file: valid several unused joining unfit header lines of_two_pairs too_many;
 }

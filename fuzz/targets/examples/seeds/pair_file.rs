@@ -15,6 +15,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         [head("0"), line("0", 0xc0), both.clone()].concat(),
         [head("1"), line("0", 0xc0), line("2", 0xf6)].concat(),
         [head("7"), both.clone()].concat(),
+        [head("7"), both.clone(), line("0", 0xf7)].concat(),
         [head("256"), both.clone()].concat(),
         [head("0"), line("1", 0xf5).repeat(8), line("2", 0xf7)].concat(),
         [head("0"), line("1", 0xf5).repeat(9), line("2", 0xf7)].concat(),

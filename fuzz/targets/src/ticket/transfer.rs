@@ -71,9 +71,8 @@ impl Transfer<'_> {
         let (mut stream, its) = UnixStream::pair().expect("two sockets");
         stream.write_all(&[&self.greeting[..], &TAKEN, &TAKEN, &TAKEN].concat()).expect("there is room");
         let mut sent = Vec::new();
-        thread::scope(|scope| {
-            // It may be more than a socket holds.
-            scope.spawn(|| stream.read_to_end(&mut sent));
+        let read = || stream.read_to_end(&mut sent);
+        beside(read, || {
             let its = its; // closed, whatever happens
             let mut predecessor = Predecessor::begin(&its, endpoint, Instant::now() + TIME).expect("greeted");
             let link = self.link.try_clone().expect("a descriptor");
@@ -94,8 +93,8 @@ impl Transfer<'_> {
         let link_head = head(LINK, body.len());
         let sent = sendmsg(&self.stream, &[IoSlice::new(&link_head)], &mut control, SendFlags::empty());
         assert_eq!(sent, Ok(link_head.len()));
-        let taken = thread::scope(|scope| {
-            scope.spawn(|| (&self.stream).write_all(&[body, &head(END, 0)].concat()));
+        let write = || (&self.stream).write_all(&[body, &head(END, 0)].concat());
+        let taken = beside(write, || {
             let taken = [(); 2].map(|()| self.successor.next(endpoint));
             self.stream.shutdown(Shutdown::Write).expect("it is open"); // nobody waits for room
             taken
@@ -111,6 +110,17 @@ impl Transfer<'_> {
         assert_eq!(answers[..], [&TAKEN[..], &answer, &[0; 6], &TAKEN].concat());
         taken
     }
+}
+
+/// Does `work` while another thread `moves` its bytes, which may be more than a socket holds.
+fn beside<T, U: Send>(moves: impl FnOnce() -> U + Send, work: impl FnOnce() -> T) -> T {
+    thread::scope(|scope| {
+        let moving = scope.spawn(moves);
+        let done = work();
+        // The scope does not wait for all of a thread's end, and a sanitizer would take what that has yet to free for a leak.
+        moving.join().expect("it only moves bytes");
+        done
+    })
 }
 
 fn head(kind: u8, len: usize) -> [u8; 16] {

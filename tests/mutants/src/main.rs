@@ -1,5 +1,5 @@
-//! Changes of the source that no test notices, tried in minutes: `replink-mutants [FILES…]`, which are patterns as
-//! cargo-mutants takes them. Without any it is the pure part.
+//! Changes of the source that no test notices, tried in minutes: `replink-mutants [--since REVISION] [FILES…]`, which are
+//! patterns as cargo-mutants takes them. Without any it is the pure part; with a revision, the lines that have changed since.
 //!
 //! What is changed, and how, says cargo-mutants. It builds the tests once for each change; this builds them once with all
 //! changes, each behind a question whether it is on, and then runs for each one the tests that come by it. What is
@@ -59,10 +59,14 @@ const SURVIVORS: &str = include_str!("../survivors");
 
 fn main() -> ExitCode {
     let mut files: Vec<String> = env::args().skip(1).collect();
+    let since = match &files[..] {
+        [option, _, ..] if option == "--since" => files.drain(..2).next_back(),
+        _ => None,
+    };
     if files.is_empty() {
         files = PURE.map(str::to_owned).into();
     }
-    match try_all(&files) {
+    match try_all(&files, since.as_deref()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprintln!("failed: {failure}");
@@ -71,7 +75,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn try_all(files: &[String]) -> Result<(), Failure> {
+fn try_all(files: &[String], since: Option<&str>) -> Result<(), Failure> {
     let root = env::current_dir()?;
     let folder = root.join("target/mutants");
     fs::create_dir_all(&folder)?;
@@ -80,7 +84,11 @@ fn try_all(files: &[String]) -> Result<(), Failure> {
     let mut known = by_name(&known);
     let mut file = fs::OpenOptions::new().append(true).create(true).open(&outcomes)?;
 
-    let mutants = mutant::list(&root, files)?;
+    let diff = folder.join("changes.diff");
+    if let Some(since) = since {
+        mutant::write_diff(&root, since, &diff)?;
+    }
+    let mutants = mutant::list(&root, files, since.and(Some(&diff)))?;
     let can_be_built = |name: &str| known.get(name) != Some(&NOT_BUILT);
     let mut tree = Tree::new(&root, folder.join("tree"), &mutants, can_be_built);
     let programs = tree.build(&TESTS)?;

@@ -1,5 +1,6 @@
 //! The changes, as cargo-mutants lists them.
 
+use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
@@ -49,12 +50,15 @@ pub(crate) struct Place {
     pub(crate) column: usize,
 }
 
-/// Those of the files that these patterns mean.
-pub(crate) fn list(root: &Path, files: &[String]) -> Result<Vec<Mutant>, Failure> {
+/// Those of the files that these patterns mean; with a `diff`, those in the lines that it has changed.
+pub(crate) fn list(root: &Path, files: &[String], diff: Option<&Path>) -> Result<Vec<Mutant>, Failure> {
     let mut cargo = Command::new("cargo");
     cargo.current_dir(root).args(["mutants", "--list", "--json", "--workspace"]);
     for pattern in files {
         cargo.args(["-f", pattern]);
+    }
+    if let Some(diff) = diff {
+        cargo.arg("--in-diff").arg(diff);
     }
     let output = cargo.output()?;
     if !output.status.success() {
@@ -65,4 +69,17 @@ pub(crate) fn list(root: &Path, files: &[String]) -> Result<Vec<Mutant>, Failure
     }
     let mutants: Vec<Mutant> = serde_json::from_slice(&output.stdout)?;
     if mutants.is_empty() { Err(format!("nothing to change in {files:?}").into()) } else { Ok(mutants) }
+}
+
+/// Writes what has changed in the sources of the crates `since` a revision into `file`.
+pub(crate) fn write_diff(root: &Path, since: &str, file: &Path) -> Result<(), Failure> {
+    let mut git = Command::new("git");
+    git.current_dir(root)
+        .args(["diff", "--no-color", since, "--", "crates/*.rs"])
+        .stdout(File::create(file)?);
+    if git.status()?.success() {
+        Ok(())
+    } else {
+        Err(format!("git knows of no changes since {since}").into())
+    }
 }

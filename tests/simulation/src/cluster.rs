@@ -245,7 +245,7 @@ impl Cluster {
         let mut seen = Seen::default();
         process.poll(index, &self.network, &mut self.ledger, &mut seen)?;
         if self.random.once_in(8) {
-            process.check_limits(&self.plan)?;
+            process.check_stats(&self.plan)?;
         }
         let is_over = process.is_over();
         let mut downs = seen.downs.iter().filter(|reason| **reason != DownReason::HandedOver);

@@ -52,11 +52,19 @@ pub enum Defect {
     RivalUntold,
     /// Two processes are one replica for all, and nobody knows of the second one.
     RivalUnknown,
+    /// Nobody says that a queue has room again.
+    RoomUntold,
+    /// A link that is lost is said to have got all its frames out.
+    LossUntold,
+    /// Nobody says that a link which was left did not get all its frames out.
+    RestUntold,
+    /// What links have done is counted only while they are up.
+    EndedUncounted,
 }
 
 impl Defect {
     /// All of them: one for each rule at least.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 27] = [
         Self::KeyLeaks,
         Self::FrameComesTwice,
         Self::FrameBehindGoodbye,
@@ -80,6 +88,10 @@ impl Defect {
         Self::HandedOverIsReset,
         Self::RivalUntold,
         Self::RivalUnknown,
+        Self::RoomUntold,
+        Self::LossUntold,
+        Self::RestUntold,
+        Self::EndedUncounted,
     ];
 
     /// The rule that it breaks.
@@ -102,6 +114,9 @@ impl Defect {
             Self::MistakeTaken => Rule::Reloads,
             Self::PeerUntold | Self::AbsenceUntold => Rule::Told,
             Self::RivalUntold => Rule::Rivals,
+            Self::RoomUntold => Rule::Room,
+            Self::LossUntold | Self::RestUntold => Rule::Losses,
+            Self::EndedUncounted => Rule::Counters,
         }
     }
 }

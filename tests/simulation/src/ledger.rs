@@ -11,6 +11,7 @@ use super::plan::OLD;
 use super::reasons::Causes;
 use super::rivals::Rivals;
 use super::rules::{Broken, broken};
+use super::senders::Senders;
 use super::telling::Told;
 
 /// One link at one of its ends.
@@ -46,6 +47,8 @@ pub(super) struct Ledger {
     pub(super) causes: Causes,
     /// What operators were told.
     pub(super) told: Told,
+    /// What those who send were told.
+    pub(super) senders: Senders,
     /// Which replicas are two processes.
     pub(super) rivals: Rivals,
     /// What someone on the way has done.
@@ -153,6 +156,7 @@ impl Ledger {
 
     /// A queue has room again.
     pub(super) fn drained(&mut self, key: Key, shard: usize) -> Result<(), Broken> {
+        self.senders.drained(key);
         self.on(key, shard, "room").map(|_| ())
     }
 
@@ -182,6 +186,9 @@ impl Ledger {
         page.place = Place::Down;
         let (peer, lane, sender, is_weak) = (page.peer, page.lane, page.end.peer(), page.is_weak);
         let before = page.before;
+        if *reason != DownReason::HandedOver {
+            self.senders.ended(key, sender.peer(), self.taken_over.contains(&sender.connection));
+        }
         self.changed.check_down(sender, reason)?;
         // Of links on several shards the newer one may be told of first.
         let is_newer = |(&other_key, other): (&Key, &Page)| {
@@ -233,6 +240,7 @@ impl Ledger {
         let page = self.on(key, shard, "a renewal")?;
         page.place = Place::Down;
         let (sender, place, age) = (page.end.peer(), (page.peer, page.lane), now - page.since);
+        self.senders.ended(key, sender.peer(), self.taken_over.contains(&sender.connection));
         let counts_as_old = age >= OLD || self.taken_over.contains(&sender.connection);
         if self.in_peace && !counts_as_old {
             self.retire(key, place)?;

@@ -24,6 +24,7 @@ mod reasons;
 mod rivals;
 mod rotation;
 mod rules;
+mod senders;
 mod telling;
 mod trace;
 mod traffic;

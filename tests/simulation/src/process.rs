@@ -11,7 +11,8 @@ use replink_transport::config::Config;
 use replink_transport::driver::Token;
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
 use replink_transport::node::{
-    Event, Handle, LinkDown, LinkUp, NodeOptions, RejectedBy, Resolver, Shard, Warning, with_drivers,
+    EndedStats, Event, Handle, LinkDown, LinkUp, NodeOptions, RejectedBy, Resolver, Shard, Warning,
+    with_drivers,
 };
 
 use super::defects::Defect;
@@ -49,6 +50,8 @@ pub(super) struct Process {
     lanes: u16,
     /// Frames that the embedder has kept.
     kept: Vec<Bytes>,
+    /// Its counters, when they were looked at last.
+    counters: [u64; 6],
 }
 
 /// One shard, and when its embedder gets to it.
@@ -143,6 +146,7 @@ impl Process {
             network,
             lanes,
             kept,
+            counters: [0; 6],
         }
     }
 
@@ -240,10 +244,17 @@ impl Process {
         if held > most {
             return Err(broken!(Limits, "{:?} holds {held} sockets where {most} have a use", self.id));
         }
-        let network = self.network.lock();
+        let mut network = self.network.lock();
+        if ledger.senders.check_losses(self.id, |end| network.written(end))? {
+            network.trace.count("frames never went out");
+        }
         let now = network.now();
         let busy = self.shards.iter().map(|slot| slot.busy_until.max(slot.slow_until)).max().unwrap_or(0);
         for link in &stats.links {
+            // Where sending has failed the link's end is told, once all has come.
+            if link.sent.queued_bytes == 0 && link.sent.dropped_frames == 0 {
+                ledger.senders.check_room((self.id, link.link))?;
+            }
             let end = network.end_of(self.id, Token(link.link.0));
             let silence_max = plan.silence_max(link.peer.version);
             // Where there are no heartbeats it is the peer's machine that must not be silent.
@@ -262,9 +273,20 @@ impl Process {
         Ok(())
     }
 
-    /// What strangers and slow peers can bring about must be bounded at any time.
-    pub(super) fn check_limits(&self, plan: &Plan) -> Result<(), Broken> {
-        let stats = self.handle.stats();
+    /// At any time, what strangers and slow peers can bring about must be bounded, and no counter may have gone back.
+    pub(super) fn check_stats(&mut self, plan: &Plan) -> Result<(), Broken> {
+        let mut stats = self.handle.stats();
+        if self.network.lock().has(Defect::EndedUncounted) {
+            stats.ended = EndedStats::default();
+        }
+        let (received, sent) = (stats.received(), stats.sent());
+        let (links, accepted) = (stats.ended.links + stats.links.len() as u64, stats.accepted);
+        let counters =
+            [received.bytes, received.frames, sent.written_bytes, sent.written_frames, links, accepted];
+        let before = std::mem::replace(&mut self.counters, counters);
+        if counters.iter().zip(before).any(|(&now, before)| now < before) {
+            return Err(broken!(Counters, "{:?} had {before:?}, and has {counters:?}", self.id));
+        }
         if stats.pending > self.max_pending {
             let (found, most) = (stats.pending, self.max_pending);
             return Err(broken!(Limits, "{found} connections are pending, at most {most} may"));
@@ -360,6 +382,9 @@ impl Watcher<'_> {
                     self.tell(None, ledger)?; // The log has a warning.
                 }
                 self.count(name_of(&down.reason));
+                if !self.has(Defect::LossUntold) {
+                    ledger.senders.undelivered((id, down.link), down.undelivered);
+                }
                 ledger.down((id, down.link), shard, &down.reason)?;
                 seen.downs.push(down.reason);
             }
@@ -370,7 +395,9 @@ impl Watcher<'_> {
             }
             Event::Drained { link, .. } => {
                 self.count("drained");
-                ledger.drained((id, link), shard)?;
+                if !self.has(Defect::RoomUntold) {
+                    ledger.drained((id, link), shard)?;
+                }
             }
             Event::Released { link, to, .. } => {
                 self.note(format_args!("{link} released to shard {to}"));
@@ -402,24 +429,7 @@ impl Watcher<'_> {
                 self.tell(Some(unreachable.peer), ledger)?;
                 self.note(format_args!("unreachable: {unreachable:?}"));
             }
-            Event::Warning(warning) => {
-                self.check_accusation(&warning, ledger)?;
-                self.count(match &warning {
-                    Warning::Mesh(MeshWarning::Duplicate { .. }) => "warned of two processes",
-                    Warning::Mesh(MeshWarning::Cloned { .. }) => "warned of a copy",
-                    Warning::Mesh(MeshWarning::Absent { .. }) => "warned of a peer that does not come",
-                    Warning::Accept { .. } => "warned of accept",
-                    _ => "warned of something else",
-                });
-                self.note(format_args!("warning: {warning}"));
-                let absent = match warning {
-                    Warning::Mesh(MeshWarning::Absent { peer }) if !self.has(Defect::AbsenceUntold) => {
-                        Some(peer)
-                    }
-                    _ => None,
-                };
-                self.tell(absent, ledger)?;
-            }
+            Event::Warning(warning) => self.check_warning(&warning, ledger)?,
             Event::Reloaded(_) => {
                 self.note(format_args!("reloaded"));
                 ledger.told.reloaded(id)?;
@@ -454,6 +464,30 @@ impl Watcher<'_> {
             return Err(broken!(Identity, "{up:?} is wrong about its peer, {peer:?}, which is {identity:?}"));
         }
         Ok(end)
+    }
+
+    fn check_warning(&self, warning: &Warning, ledger: &mut Ledger) -> Result<(), Broken> {
+        self.check_accusation(warning, ledger)?;
+        self.count(match warning {
+            Warning::Mesh(MeshWarning::Duplicate { .. }) => "warned of two processes",
+            Warning::Mesh(MeshWarning::Cloned { .. }) => "warned of a copy",
+            Warning::Mesh(MeshWarning::Absent { .. }) => "warned of a peer that does not come",
+            Warning::Accept { .. } => "warned of accept",
+            Warning::Undelivered { .. } => "warned of frames that did not go out",
+            _ => "warned of something else",
+        });
+        self.note(format_args!("warning: {warning}"));
+        let mut absent = None;
+        match *warning {
+            Warning::Mesh(MeshWarning::Absent { peer }) if !self.has(Defect::AbsenceUntold) => {
+                absent = Some(peer)
+            }
+            Warning::Undelivered { link, frames, .. } if !self.has(Defect::RestUntold) => {
+                ledger.senders.undelivered((self.id, link), frames);
+            }
+            _ => {}
+        }
+        self.tell(absent, ledger)
     }
 
     /// Who is said to be two processes is.

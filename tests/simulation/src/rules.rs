@@ -23,6 +23,9 @@ pub enum Rule {
     Reloads = 15,
     Told = 16,
     Rivals = 17,
+    Room = 18,
+    Losses = 19,
+    Counters = 20,
 }
 
 /// Which rule was broken, and with what. A panic says it the same way.
@@ -44,7 +47,7 @@ pub(super) const NUMBERS: Rule = Rule::Numbers;
 
 impl Rule {
     /// All of them.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 20] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -62,6 +65,9 @@ impl Rule {
         Self::Reloads,
         Self::Told,
         Self::Rivals,
+        Self::Room,
+        Self::Losses,
+        Self::Counters,
     ];
 
     /// Which rule it is that `broken` names. Panics of the code under test name none.

@@ -60,11 +60,17 @@ impl Traffic {
                 process.handle.send((ReplicaId(to), lane), &header, body.clone())
             };
             match sent {
-                Ok(_) => ledger.accepted(end, read_stamp(&header, &body).digest),
+                Ok(_) => {
+                    ledger.accepted(end, read_stamp(&header, &body).digest);
+                    ledger.senders.accepted(end, header.size.get());
+                }
                 Err(error) => {
                     let mut state = network.lock();
                     match error.cause() {
-                        SendCause::Backpressure { .. } => state.trace.count("backpressure"),
+                        SendCause::Backpressure { .. } => {
+                            state.trace.count("backpressure");
+                            ledger.senders.refused((process.id, link));
+                        }
                         SendCause::Leaving | SendCause::Closed | SendCause::Failed(_) => {
                             state.trace.count("sent on a link at its end");
                         }

@@ -118,7 +118,8 @@ pub struct LinkDown {
     pub reason: DownReason,
     /// Frames that were queued on it and will not be written, pings and pongs included. What was written may be
     /// lost as well, unless the link was left: then nothing is, and this is 0. What waits on such a link still goes out;
-    /// [`Warning::Undelivered`] says where it does not.
+    /// [`Warning::Undelivered`] says where it does not. All that another process had sealed before it handed the link over counts
+    /// as one frame, here and there.
     pub undelivered: u64,
 }
 

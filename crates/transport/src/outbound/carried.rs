@@ -68,7 +68,7 @@ impl Outbound {
     }
 
     /// Goes on with what another [`Outbound`] of this link held. The caller has checked that the sizes
-    /// add up to the bytes, and that there is ciphertext on sealed links only.
+    /// add up to the bytes, and that there is ciphertext on sealed links only, and no more than is sealed at once.
     pub(crate) fn resume(
         sending: Sending,
         limits: OutboundLimits,
@@ -78,10 +78,10 @@ impl Outbound {
     ) -> Self {
         let mut outbound = Self::new(sending, limits);
         let sealed = ciphertext.len() as u64;
-        if let Some(sealing) = &mut outbound.sealing {
+        if let Some(sealing) = outbound.sealing.as_mut().filter(|_| sealed > 0) {
             sealing.resume_with(ciphertext);
-            // As if it were a frame that has begun to go out.
-            (outbound.queued, outbound.last_end) = (sealed, sealed);
+            // Nobody here knows how many frames are in it. It counts as one: if it is lost, that is told.
+            outbound.count(u32::try_from(sealed).expect("no more than is sealed at once"));
         }
         frame_sizes.for_each(|size| outbound.count(size));
         assert_eq!(outbound.queued, sealed + unwritten.len() as u64, "the sizes of the frames add up");
@@ -111,12 +111,39 @@ mod tests {
         assert_eq!(frames as u64, limits.held_frames_max());
         assert!(bytes <= limits.held_bytes_max());
 
+        let waiting = |outbound: &Outbound| outbound.segments.batch().iter().collect::<Vec<_>>().concat();
+        let unwritten = waiting(&outbound);
+        assert_eq!(unwritten.len() as u64, bytes);
+        let resumed = elsewhere(outbound);
+        assert_eq!(resumed.queued_frames(), frames);
+        assert!(waiting(&resumed) == unwritten);
+    }
+
+    /// Whoever asks how many frames did not go out must not hear that all did.
+    #[test]
+    fn records_of_the_process_before_wait_as_a_frame() {
+        let mut outbound = Outbound::new(session().split().1, OutboundLimits::default());
+        (0..3).for_each(|_| assert!(outbound.ping().is_some()));
+        let batch = outbound.lend().unwrap();
+        let len = batch.len();
+        outbound.take_back(batch, 1);
+        let mut outbound = elsewhere(elsewhere(outbound));
+        outbound.advance(len - 2);
+        assert_eq!(outbound.queued_frames(), 1);
+        outbound.advance(1);
+        assert!(outbound.is_empty() && outbound.queued_frames() == 0);
+    }
+
+    fn elsewhere(outbound: Outbound) -> Outbound {
+        let limits = outbound.limits;
         let (sending, carried) = outbound.carry();
         let unwritten = carried.unwritten().collect::<Vec<_>>().concat();
-        assert_eq!(unwritten.len() as u64, bytes);
-        let sizes = carried.frame_sizes.iter().copied();
-        let resumed = Outbound::resume(sending, limits, carried.ciphertext, sizes, unwritten.clone().into());
-        assert_eq!(resumed.queued_frames(), frames);
-        assert!(resumed.segments.batch().iter().collect::<Vec<_>>().concat() == unwritten);
+        Outbound::resume(
+            sending,
+            limits,
+            carried.ciphertext,
+            carried.frame_sizes.into_iter(),
+            unwritten.into(),
+        )
     }
 }

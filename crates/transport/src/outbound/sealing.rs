@@ -157,11 +157,9 @@ mod carried {
         /// Has `ciphertext` be written first. Which frames are in it was known elsewhere: here it counts as it
         /// is.
         pub(in crate::outbound) fn resume_with(&mut self, ciphertext: Vec<u8>) {
-            if !ciphertext.is_empty() {
-                let unwritten = ciphertext.len();
-                self.records = Some(Box::new(Records { bytes: ciphertext, from: 0, to: unwritten }));
-                self.lens.push_back(RecordLens { unwritten, plaintext: unwritten });
-            }
+            let unwritten = ciphertext.len();
+            self.records = Some(Box::new(Records { bytes: ciphertext, from: 0, to: unwritten }));
+            self.lens.push_back(RecordLens { unwritten, plaintext: unwritten });
         }
     }
 }

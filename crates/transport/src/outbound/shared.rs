@@ -66,6 +66,9 @@ struct Queue {
     /// Whether the role is that of who has a [`Loan`].
     lent: bool,
     end: Option<End>,
+    /// Whether a goodbye was queued: none is in version 1, nor where the link had ended before.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes tell what did not go out"))]
+    has_goodbye: bool,
     written_frames: u64,
     written_bytes: u64,
     writes: u64,
@@ -130,6 +133,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             role: Writer::Idle,
             lent: false,
             end: None,
+            has_goodbye: false,
             written_frames: 0,
             written_bytes: 0,
             writes: 0,
@@ -225,7 +229,9 @@ impl<W: GatherWrite> SharedOutbound<W> {
     pub fn goodbye(&self, reason: GoodbyeReason) {
         let mut queue = self.lock();
         if queue.end.is_none() {
+            let before = queue.outbound.ever_queued;
             queue.outbound.goodbye(reason);
+            queue.has_goodbye = queue.outbound.ever_queued > before;
             queue.end = Some(End::Leaving);
             self.write_or_leave(queue);
         }
@@ -281,6 +287,14 @@ impl<W: GatherWrite> SharedOutbound<W> {
     #[cfg(feature = "node")]
     pub(crate) fn has_left(&self) -> bool {
         self.lock().end == Some(End::Left)
+    }
+
+    /// How many frames are not written, or were dropped. A goodbye is the last of them, and does not count.
+    #[cfg(feature = "node")]
+    pub(crate) fn undelivered(&self) -> u64 {
+        let queue = self.lock();
+        let queued = queue.outbound.held().map_or(0, Outbound::queued_frames) as u64;
+        (queue.dropped_frames + queued).saturating_sub(queue.has_goodbye.into())
     }
 
     /// Whether all that was queued is written.

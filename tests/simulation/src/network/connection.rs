@@ -18,6 +18,8 @@ pub(crate) struct End {
     pub(crate) process: Option<ProcessId>,
     pub(super) address: SocketAddr,
     pub(super) heard: Heard,
+    /// Bytes that its socket has taken.
+    pub(super) written: u64,
     pub(super) watched: Option<(DriverId, Token)>,
     /// The end is in nobody's hands any more: what arrives is answered with a reset.
     pub(super) gone: bool,
@@ -39,6 +41,7 @@ impl End {
             process,
             address,
             heard: Heard::default(),
+            written: 0,
             watched: None,
             gone: false,
             others: Vec::new(),

@@ -67,6 +67,7 @@ impl State {
         }
         pipe.send(bytes, arrival);
         let at = pipe.last_arrival();
+        connection.ends[end.side].written += taken as u64;
         self.trace.mix(taken as u64);
         self.schedule(at, News::Arrives { from: end });
         Ok(taken)
@@ -228,6 +229,12 @@ impl State {
     /// When something last came to `end`.
     pub(crate) fn heard(&self, end: EndId) -> Option<u64> {
         self.connections.get(&end.connection).map(|connection| connection.ends[end.side].heard.last)
+    }
+
+    /// How many bytes were written at `end`, once it is closed.
+    pub(crate) fn written(&self, end: EndId) -> Option<u64> {
+        let end = &self.connections.get(&end.connection)?.ends[end.side];
+        end.gone.then_some(end.written)
     }
 
     /// The process is no more. What it held is reset, or falls silent.

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use replink_frame::{ReplicaId, Status, Version};
+use replink_frame::{ReplicaId, Status};
 use replink_handshake::PeerReject;
 
 use super::refusals::{Attempt, Origin};
@@ -22,10 +22,7 @@ impl<D: Driver> Control<D> {
 
     /// A link that was left has ended: what still waited on it may not have gone out.
     pub(super) fn tell_of_rest(&self, link: &SharedLink<D::Socket>, turn: &mut Turn<'_, D>) {
-        let (peer, sent) = (link.peer(), link.outbound.stats());
-        // The last of them is our goodbye.
-        let goodbye = u64::from(peer.version == Version::V2);
-        let frames = (sent.dropped_frames + sent.queued_frames as u64).saturating_sub(goodbye);
+        let (peer, frames) = (link.peer(), link.outbound.undelivered());
         if frames > 0 {
             let (peer, lane, link) = (peer.replica, peer.lane, link.id());
             self.warn(Warning::Undelivered { peer, lane, link, frames }, turn);

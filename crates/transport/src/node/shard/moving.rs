@@ -210,10 +210,8 @@ impl<D: Driver> Shard<D> {
             Ending::Renewed(by) => Event::Renewed { link: id, peer: peer.replica, lane: peer.lane, by },
             Ending::Down(reason) => {
                 // What waits on a link that is left still goes out, or is told of later.
-                let sent = link.outbound.stats();
-                let lost = sent.dropped_frames + sent.queued_frames as u64;
-                let undelivered =
-                    if end.is_in_peace() || reason == DownReason::HandedOver { 0 } else { lost };
+                let goes_on = end.is_in_peace() || reason == DownReason::HandedOver;
+                let undelivered = if goes_on { 0 } else { link.outbound.undelivered() };
                 Event::Down(LinkDown { link: id, peer, address, reason, undelivered })
             }
         });

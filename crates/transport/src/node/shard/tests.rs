@@ -373,6 +373,32 @@ fn a_link_that_had_failed_is_not_told_as_handed_over() {
     assert_eq!((down.reason, down.undelivered), (DownReason::Lost(Loss::Reset), 1));
 }
 
+/// A link is left, and its goodbye does not get out: it is behind a frame, or could not even be queued.
+#[test]
+fn a_goodbye_is_no_lost_frame_and_hides_none() {
+    for is_queued in [true, false] {
+        let (_shard, link, _) = shard();
+        link.outbound.queue(&prepare(), "").expect("there is room for one");
+        let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("there is something to send") };
+        if is_queued {
+            link.outbound.goodbye(GoodbyeReason::SHUTDOWN);
+        }
+        link.outbound.take_back(batch, Err(io::ErrorKind::ConnectionReset.into()));
+        link.outbound.goodbye(GoodbyeReason::SHUTDOWN);
+        assert_eq!(link.outbound.undelivered(), 1, "{is_queued}");
+    }
+}
+
+/// The peer has said its last, and this end sends on until there is the next link.
+#[test]
+fn room_is_told_of_behind_a_peers_goodbye() {
+    let (mut shard, link, _) = shard();
+    shard.links.get_mut(link.id()).unwrap().phase = Phase::Left;
+    while shard.shared.queue_on(Some(&link), &prepare(), bytes::Bytes::new()).is_ok() {}
+    let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
+    assert!(matches!(events.next(), Some(Event::Drained { .. })));
+}
+
 /// C-3: all that the peer has sent was delivered, with its goodbye; ours can't go out any more.
 #[test]
 fn a_link_that_both_leave_ends_where_sending_has_failed() {

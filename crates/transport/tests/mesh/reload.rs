@@ -81,6 +81,16 @@ fn a_link_of_another_process_counts_as_old() {
     }
 }
 
+/// A process that is upgraded again and again makes links no more often than it dials a peer that never comes.
+#[test]
+fn a_link_of_another_process_stays_for_the_longest_wait() {
+    let mut one = One::new(0, changed(calm(), |settings| settings.link_max_age = Duration::from_secs(1000)));
+    one.actions();
+    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
+    one.mesh.taken_over(link, one.now, 0);
+    assert_eq!([1990, 20].map(|millis| dials(&one.wait_ms(millis))), [0, 1]);
+}
+
 /// However small `link_max_age` is, a link is made anew no more often than one that never comes is dialed.
 #[test]
 fn no_link_is_too_old_before_the_longest_wait_is_over() {
@@ -377,6 +387,20 @@ fn a_dialer_has_time_for_all_of_its_lanes() {
     }
 }
 
+/// Lanes are waited for while their own peer makes new ones. Who has a retired key gains no time by what others do.
+#[test]
+fn links_of_other_peers_put_off_no_retiring() {
+    let quiet = changed(settings(3), |settings| settings.heartbeat_interval = Duration::ZERO);
+    let mut one = One::new(2, quiet.clone());
+    let (retired, _) = one.establish(&peer(0, Side::Acceptor), 9);
+    one.mesh.reconfigure(changed(quiet, |settings| settings.keys = Some(vec![OTHER_KEY])), one.now, 0);
+    one.wait(RETIRE_SPREAD / 2);
+    let key = Authentication::PreSharedKey(OTHER_KEY);
+    one.establish(&changed(peer(1, Side::Acceptor), |peer| peer.authentication = key), 8);
+    let goodbye = Action::Goodbye { link: retired, reason: GoodbyeReason::KEY_RETIRED };
+    assert!(one.wait(RETIRE_SPREAD / 2).iter().any(|(_, action)| *action == goodbye));
+}
+
 /// The other end of a link that was made elsewhere may be the machine that was replaced.
 #[test]
 fn links_are_made_anew_where_a_peer_is_now() {
@@ -386,8 +410,8 @@ fn links_are_made_anew_where_a_peer_is_now() {
     one.mesh.is_now_at(ReplicaId(1), &[address(2), address(1)], one.now, one.random);
     assert_eq!(one.wait(RETIRE_SPREAD), [], "it is there");
     one.mesh.is_now_at(ReplicaId(1), &[address(2)], one.now, one.random);
-    let wanted = one.wait(RETIRE_SPREAD);
-    assert_eq!(dials(&wanted), 1);
+    assert_eq!(dials(&one.wait(RETIRE_SPREAD / 2)), 0, "not all at once");
+    assert_eq!(dials(&one.wait(RETIRE_SPREAD / 2)), 1);
     assert_eq!(one.mesh.link(ReplicaId(1), 0), Some(link), "until the next one is there");
     let (next, _) = one.establish(&peer(1, Side::Dialer), 2);
     assert_eq!(one.mesh.link(ReplicaId(1), 0), Some(next));

@@ -243,3 +243,20 @@ fn a_peer_that_drips_is_cut_by_the_one_deadline() {
     written(&mut accepting, later);
     assert_eq!(accepting.until(), now + TIME);
 }
+
+/// A hand-over waits for the handshakes of which the peer may think that they are over, and for no others: anybody can begin one.
+#[cfg(feature = "node")]
+#[test]
+fn each_end_knows_when_the_other_may_take_the_link_for_made() {
+    let now = Instant::now();
+    assert!(!accept(&endpoint(ACCEPTOR), now).may_be_taken_for_made());
+    // H-12: a dialer without a key waits for no answer.
+    assert!(accept(&disabled(ACCEPTOR), now).may_be_taken_for_made());
+    assert!(accept(&migrating(ACCEPTOR), now).may_be_taken_for_made());
+
+    let mut dialing = dial(&endpoint(DIALER), 1, now);
+    hello(&mut dialing, now);
+    assert!(!dialing.may_be_taken_for_made());
+    let (dialing, accepting) = challenged(&endpoint(DIALER), &endpoint(ACCEPTOR), now);
+    assert!(dialing.may_be_taken_for_made() && accepting.may_be_taken_for_made());
+}

@@ -43,6 +43,8 @@ pub(super) struct Ledger {
     /// Links that are said to have lost their place to a newer one, which is not up yet. The value is when their process had
     /// nothing more to say, once that is so.
     displaced: BTreeMap<(ProcessId, ReplicaId, u16), Option<u64>>,
+    /// When a link was last told to be over, by process, peer and lane.
+    pub(super) last_ends: BTreeMap<(ProcessId, ReplicaId, u16), u64>,
     /// What was done that links leave for.
     pub(super) causes: Causes,
     /// What operators were told.

@@ -261,6 +261,9 @@ impl Process {
             let heard = |end| if silence_max.is_some() { network.heard(end) } else { network.answered(end) };
             // What a link was like with another process is not known.
             let heard = end.and_then(heard).unwrap_or(0).max(busy).max(self.since);
+            // C-3: what waits for the end of the link before is looked at then, and nobody knows when it has come.
+            let turn = ledger.last_ends.get(&(self.id, link.peer.replica, link.peer.lane));
+            let heard = heard.max(turn.copied().unwrap_or(0));
             if now > heard + silence_max.unwrap_or(VANISHED_WITHIN) {
                 return Err(broken!(
                     Silence,
@@ -386,9 +389,11 @@ impl Watcher<'_> {
                     ledger.senders.undelivered((id, down.link), down.undelivered);
                 }
                 ledger.down((id, down.link), shard, &down.reason)?;
+                ledger.last_ends.insert((id, down.peer.replica, down.peer.lane), self.now());
                 seen.downs.push(down.reason);
             }
-            Event::Renewed { link, by, .. } => {
+            Event::Renewed { link, peer, lane, by, .. } => {
+                ledger.last_ends.insert((id, peer, lane), self.now());
                 self.count("renewed");
                 self.note(format_args!("{link} renewed by {by}"));
                 ledger.renewed((id, link), by, shard, self.now())?;
@@ -480,7 +485,7 @@ impl Watcher<'_> {
         let mut absent = None;
         match *warning {
             Warning::Mesh(MeshWarning::Absent { peer }) if !self.has(Defect::AbsenceUntold) => {
-                absent = Some(peer)
+                absent = Some(peer);
             }
             Warning::Undelivered { link, frames, .. } if !self.has(Defect::RestUntold) => {
                 ledger.senders.undelivered((self.id, link), frames);
@@ -507,9 +512,13 @@ impl Watcher<'_> {
     fn check_reason(&self, down: &LinkDown, ledger: &Ledger) -> Result<(), Broken> {
         let state = self.network.lock();
         let Some(end) = state.end_of(self.id, Token(down.link.0)) else { return Ok(()) };
-        let peer = state.process_at(end.peer()).map(|peer| (peer, state.identity(peer).replica));
         let (this, fate) = ((self.id, state.identity(self.id).replica), state.fate(end, self.since));
-        ledger.causes.check(this, peer, &down.reason, &fate)
+        let check = |peer: Option<ProcessId>| {
+            let peer = peer.map(|peer| (peer, state.identity(peer).replica));
+            ledger.causes.check(this, peer, &down.reason, &fate)
+        };
+        check(state.process_at(end.peer()))
+            .or_else(|broken| check(state.given_to(end.peer())).map_err(|_| broken))
     }
 
     /// The operator is told something, perhaps why there is no link with `peer`.

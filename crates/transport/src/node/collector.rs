@@ -158,13 +158,15 @@ impl<S> Collector<S> {
 impl<S: Socket> Collector<S> {
     fn put(&self, link: Surrendered<S>) {
         let mut state = self.lock();
-        if state.fetched {
-            let _ = link.shared.ended.set(DownReason::Lost(Loss::Unserved)); // too late
-            link.shared.socket().shutdown();
-        } else {
+        if !state.fetched {
             state.links.push(link);
+            return self.count(state);
         }
+        let Surrendered { shared, outbound, .. } = link;
+        let _ = shared.ended.set(DownReason::Lost(Loss::Unserved)); // too late
+        shared.socket().shutdown();
         self.count(state);
+        shared.outbound.drop_taken(outbound);
     }
 }
 

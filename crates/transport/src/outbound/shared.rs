@@ -3,6 +3,8 @@
 mod end;
 mod lending;
 mod outcome;
+#[cfg(feature = "node")]
+mod parting;
 mod queueing;
 mod take;
 
@@ -275,26 +277,6 @@ impl<W: GatherWrite> SharedOutbound<W> {
     /// [`SendCause::Closed`], [`SendCause::HandedOff`] or [`SendCause::Failed`].
     pub fn ended(&self) -> Option<SendCause> {
         self.lock().end.map(SendCause::from)
-    }
-
-    /// Whether somebody has a [`Loan`].
-    #[cfg(feature = "node")]
-    pub(crate) fn is_lent(&self) -> bool {
-        self.lock().lent
-    }
-
-    /// Whether the goodbye is out, and all that was queued before it.
-    #[cfg(feature = "node")]
-    pub(crate) fn has_left(&self) -> bool {
-        self.lock().end == Some(End::Left)
-    }
-
-    /// How many frames are not written, or were dropped. A goodbye is the last of them, and does not count.
-    #[cfg(feature = "node")]
-    pub(crate) fn undelivered(&self) -> u64 {
-        let queue = self.lock();
-        let queued = queue.outbound.held().map_or(0, Outbound::queued_frames) as u64;
-        (queue.dropped_frames + queued).saturating_sub(queue.has_goodbye.into())
     }
 
     /// Whether all that was queued is written.

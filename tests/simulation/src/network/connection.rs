@@ -25,6 +25,8 @@ pub(crate) struct End {
     pub(super) gone: bool,
     /// Processes that have a socket of it besides: one is being given it, or has given it away.
     pub(super) others: Vec<ProcessId>,
+    /// The last process that was given it by another one. What that has said may come when it is the other's alone again.
+    pub(super) given_to: Option<ProcessId>,
     /// Its last socket was dropped: it is closed when no driver has it either.
     pub(super) dropped: bool,
     /// Ended in both directions by this end.
@@ -45,6 +47,7 @@ impl End {
             watched: None,
             gone: false,
             others: Vec::new(),
+            given_to: None,
             dropped: false,
             shut: false,
             failed: None,

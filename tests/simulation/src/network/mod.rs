@@ -283,6 +283,11 @@ impl State {
         self.connections.get(&end.connection)?.ends[end.side].process
     }
 
+    /// The last process that was given `end` by another one.
+    pub(super) fn given_to(&self, end: EndId) -> Option<ProcessId> {
+        self.connections.get(&end.connection)?.ends[end.side].given_to
+    }
+
     /// Where an end is.
     fn address_at(&self, end: EndId) -> SocketAddr {
         self.connections[&end.connection].ends[end.side].address
@@ -308,6 +313,7 @@ impl State {
         if let Some(connection) = self.connections.get_mut(&end.connection) {
             let this = &mut connection.ends[end.side];
             this.others.extend(this.process.replace(process));
+            this.given_to = Some(process);
         }
         self.take_hold(process);
     }

@@ -110,7 +110,7 @@ impl<D: Driver> Control<D> {
         let before = routes.find(link.peer().replica, link.peer().lane);
         match before.and_then(|before| self.links.get_mut(&before.id())) {
             Some(before) => {
-                self.shared.counters.retire(&before.shared, &mut before.counted, || routes.insert(link))
+                self.shared.counters.retire(&before.shared, &mut before.counted, || routes.insert(link));
             }
             None => routes.insert(link),
         }

@@ -360,17 +360,32 @@ fn fail(link: &SharedLink<Full>) {
     link.outbound.take_back(batch, Err(io::ErrorKind::ConnectionReset.into()));
 }
 
+/// What the embedder is told of a link that is asked for by a hand-over, and how many frames did not go out.
+fn handed_over(shard: &mut Shard<AtOnce>, link: Arc<SharedLink<Full>>, is_late: bool) -> (DownReason, u64) {
+    let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
+    collector.expect(1);
+    if is_late {
+        collector.take();
+    }
+    shard.obey(Message::Surrender { link: Arc::clone(&link), owed: Owed::to(&collector) });
+    shard.obey(Message::Down { link, end: Ending::Down(DownReason::HandedOver) });
+    let mut events = shard.poll(Some(Duration::ZERO)).expect("it does not wait");
+    let Some(Event::Down(down)) = events.next() else { panic!("it is down") };
+    (down.reason, down.undelivered)
+}
+
 #[test]
 fn a_link_that_had_failed_is_not_told_as_handed_over() {
     let (mut shard, link, _) = shard();
     fail(&link);
-    let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
-    collector.expect(1);
-    shard.obey(Message::Surrender { link: Arc::clone(&link), owed: Owed::to(&collector) });
-    shard.obey(Message::Down { link, end: Ending::Down(DownReason::HandedOver) });
-    let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
-    let Some(Event::Down(down)) = events.next() else { panic!("it is down") };
-    assert_eq!((down.reason, down.undelivered), (DownReason::Lost(Loss::Reset), 1));
+    assert_eq!(handed_over(&mut shard, link, false), (DownReason::Lost(Loss::Reset), 1));
+}
+
+#[test]
+fn what_waits_on_a_link_that_is_too_late_for_a_hand_over_is_told_as_lost() {
+    let (mut shard, link, _) = shard();
+    link.outbound.queue(&prepare(), "").expect("there is room for one");
+    assert_eq!(handed_over(&mut shard, link, true), (DownReason::Lost(Loss::Unserved), 1));
 }
 
 /// A link is left, and its goodbye does not get out: it is behind a frame, or could not even be queued.

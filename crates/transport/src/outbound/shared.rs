@@ -14,7 +14,7 @@ use std::mem;
 use std::sync::PoisonError;
 
 use bytes::Bytes;
-use replink_frame::{GenericHeader, GoodbyeReason};
+use replink_frame::{GenericHeader, GoodbyeReason, Version};
 use replink_handshake::Peer;
 
 use self::end::End;
@@ -231,9 +231,8 @@ impl<W: GatherWrite> SharedOutbound<W> {
     pub fn goodbye(&self, reason: GoodbyeReason) {
         let mut queue = self.lock();
         if queue.end.is_none() {
-            let before = queue.outbound.ever_queued;
             queue.outbound.goodbye(reason);
-            queue.has_goodbye = queue.outbound.ever_queued > before;
+            queue.has_goodbye = self.peer.version == Version::V2; // H-13
             queue.end = Some(End::Leaving);
             self.write_or_leave(queue);
         }

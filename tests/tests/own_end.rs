@@ -3,20 +3,21 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::fs;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use replink_frame::ReplicaId;
 use replink_handshake::DialTarget;
-use replink_tests::alone::in_own_network;
+use replink_tests::alone::{dial_only_from, in_own_network, is_free};
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{Ground, Replica, Seen, poll_until};
 use replink_tests::watchdog::{soon, watched};
 use replink_transport::blocking;
+use replink_transport::config::DriverChoice;
+use replink_transport::driver::{Driver, SystemDriver, Token};
 use replink_transport::exchange::UnreachableReason;
 use replink_transport::node::NodeOptions;
-use socket2::{Domain, SockRef, Socket, Type};
+use socket2::SockRef;
 
 #[test]
 fn who_meets_himself_meets_nobody() {
@@ -27,8 +28,7 @@ fn meet() {
     let mut ground = Ground::new(2, "");
     let address = ground.address(1);
     ground.close(1);
-    let only = format!("{0} {0}", address.port());
-    fs::write("/proc/sys/net/ipv4/ip_local_port_range", only).unwrap();
+    dial_only_from(address);
     // As it is for everybody who does not look.
     let itself = TcpStream::connect(address).unwrap();
     assert_eq!(itself.local_addr().unwrap(), itself.peer_addr().unwrap());
@@ -53,8 +53,26 @@ fn meet() {
         assert_eq!(node[0].count(|seen| matches!(seen, Seen::Rejected(_) | Seen::Up(_))), 0, "{driver}");
         assert_eq!(node[0].handle().stats().accepted, 0);
         drop(node);
-        // Nothing is left of it, so nothing has to be reused.
-        let listener = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        listener.bind(&address.into()).unwrap();
+        assert!(is_free(address), "{driver}");
     }
+}
+
+/// As when a node ends, or a reload names another address, before the driver has looked whom it has met.
+#[test]
+fn who_gives_up_before_he_looks_leaves_the_port_free() {
+    in_own_network("who_gives_up_before_he_looks_leaves_the_port_free", || {
+        let mut taken = Vec::new();
+        for (choice, port) in [(DriverChoice::Auto, 7101), (DriverChoice::Poll, 7102)] {
+            let address = SocketAddr::from(([127, 0, 0, 1], port));
+            dial_only_from(address);
+            let mut driver = SystemDriver::choose(choice, Duration::ZERO, 1).unwrap().remove(0);
+            drop(driver.connect(Token(1), address, None).unwrap());
+            // A ring connects only now, and hears behind it that it was not to.
+            driver.wait(Some(Duration::ZERO), &mut Vec::new()).unwrap();
+            let name = driver.name();
+            drop(driver);
+            taken.extend((!is_free(address)).then_some(name));
+        }
+        assert!(taken.is_empty(), "the port is still taken with {taken:?}");
+    });
 }

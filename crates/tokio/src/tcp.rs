@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
+use replink_transport::connecting;
 use tokio::net::{TcpSocket, TcpStream};
 
 use crate::StreamEndpoint;
@@ -13,13 +14,12 @@ use crate::StreamEndpoint;
 ///
 /// # Errors
 ///
-/// What the system says; also where `address` is of another family than the source.
+/// What the system says; also where `address` is of another family than the source. A socket that has
+/// [met itself](connecting::confirm) counts as refused.
 pub async fn connect_tcp(endpoint: &StreamEndpoint, address: SocketAddr) -> io::Result<TcpStream> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    if let Some(source) = endpoint.endpoint().source() {
-        socket.bind(SocketAddr::new(source, 0))?;
-    }
-    let stream = socket.connect(address).await?;
-    stream.set_nodelay(true)?;
+    let socket = connecting::socket(address, endpoint.endpoint().source())?;
+    socket.set_nonblocking(true)?;
+    let stream = TcpSocket::from_std_stream(socket).connect(address).await?;
+    connecting::confirm(&stream)?;
     Ok(stream)
 }

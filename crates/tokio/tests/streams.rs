@@ -386,15 +386,49 @@ fn what_comes_before_the_handshake_has_no_more_time() {
 fn connections_come_from_the_source_of_the_configuration() {
     run(|| async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut settings = EndpointSettings::new(
-            endpoint(0, AUTH, SILENT).endpoint().local().clone(),
-            None,
-            (0..3).map(ReplicaId).collect(),
-        );
-        settings.source = Some([127, 0, 0, 2].into());
-        let endpoint = Endpoint::new(settings).unwrap().into();
+        let endpoint = with_source([127, 0, 0, 2]);
         let connected = connect_tcp(&endpoint, listener.local_addr().unwrap()).await.unwrap();
         assert!(connected.nodelay().unwrap());
         assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from([127, 0, 0, 2]));
     });
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn who_meets_himself_is_refused_and_leaves_the_port_free() {
+    use futures_util::FutureExt;
+    use replink_tests::alone::{dial_only_from, in_own_network, is_free};
+
+    in_own_network("who_meets_himself_is_refused_and_leaves_the_port_free", || {
+        run(|| async {
+            let (endpoint, address) = (endpoint(0, AUTH, SILENT), SocketAddr::from(([127, 0, 0, 1], 7101)));
+            dial_only_from(address);
+            let error = connect_tcp(&endpoint, address).await.unwrap_err();
+            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
+            assert!(is_free(address));
+            // Given up before it has looked, as by a timeout.
+            assert!(connect_tcp(&endpoint, address).now_or_never().is_none());
+            assert!(is_free(address));
+        });
+    });
+}
+
+#[test]
+fn a_source_serves_an_address_of_its_family_in_the_clothes_of_the_other() {
+    run(|| async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mapped = (Ipv4Addr::LOCALHOST.to_ipv6_mapped(), listener.local_addr().unwrap().port());
+        if std::net::TcpListener::bind("[::1]:0").is_err() {
+            return replink_tests::skipped::skipped("there is no IPv6 here");
+        }
+        let _connected = connect_tcp(&with_source([127, 0, 0, 2]), mapped.into()).await.unwrap();
+        assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from([127, 0, 0, 2]));
+    });
+}
+
+fn with_source(source: [u8; 4]) -> StreamEndpoint {
+    let local = endpoint(0, AUTH, SILENT).endpoint().local().clone();
+    let mut settings = EndpointSettings::new(local, None, (0..3).map(ReplicaId).collect());
+    settings.source = Some(source.into());
+    Endpoint::new(settings).unwrap().into()
 }

@@ -57,6 +57,8 @@
 pub mod blocking;
 #[cfg(feature = "config")]
 pub mod config;
+#[cfg(feature = "sockets")]
+pub mod connecting;
 #[cfg(feature = "node")]
 pub mod driver;
 pub mod exchange;

@@ -1,17 +1,17 @@
 use std::fmt;
 use std::io::{self, IoSlice, IoSliceMut, Read};
 #[cfg(any(feature = "node", feature = "blocking"))]
-use std::net::{IpAddr, SocketAddrV6};
+use std::net::IpAddr;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-#[cfg(any(feature = "node", feature = "blocking"))]
-use socket2::{Domain, Protocol, Socket, Type};
 use socket2::{SockRef, TcpKeepalive};
 
 use crate::GatherWrite;
+#[cfg(any(feature = "node", feature = "blocking"))]
+use crate::connecting;
 
 /// A connected TCP socket between two replicas: plain, and dup-able.
 ///
@@ -128,10 +128,9 @@ impl Link {
         source: Option<IpAddr>,
         timeout: Duration,
     ) -> io::Result<Self> {
-        let socket = new_socket(address, source)?;
-        socket.connect_timeout(&address.into(), timeout)?;
-        let stream = TcpStream::from(socket);
-        refuse_own_end(&stream)?;
+        let stream = connecting::socket(address, source)?;
+        SockRef::from(&stream).connect_timeout(&address.into(), timeout)?;
+        connecting::confirm(&stream)?;
         Self::connected(stream, address)
     }
 
@@ -166,20 +165,20 @@ impl Link {
 
     /// Begins to connect from `source`, without blocking then or later.
     pub(crate) fn begin_connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Self> {
-        let socket = new_socket(address, source)?;
+        let socket = connecting::socket(address, source)?;
         socket.set_nonblocking(true)?;
-        match socket.connect(&address.into()) {
+        match SockRef::from(&socket).connect(&address.into()) {
             Ok(()) => {}
             Err(error) if is_under_way(&error) => {}
             Err(error) => return Err(error),
         }
-        Ok(Self::accepted(socket.into(), address))
+        Ok(Self::accepted(socket, address))
     }
 
     /// A socket that has yet to connect to `address`, which is somebody else's to do.
     #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
     pub(crate) fn unconnected(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Self> {
-        Ok(Self::accepted(new_socket(address, source)?.into(), address))
+        Ok(Self::accepted(connecting::socket(address, source)?, address))
     }
 
     /// What an operation under way holds, so that the descriptor stays this socket's.
@@ -191,58 +190,6 @@ impl Link {
     #[cfg(all(feature = "hand-off", target_os = "linux"))]
     pub(crate) fn without_waiting(self) -> Self {
         Self { dont_wait: true, ..self }
-    }
-}
-
-/// Fails for a socket that is connected to itself. TCP allows that: who dials a port of his own host that
-/// nobody listens on, may be given that very port to dial from, and meets himself.
-#[cfg(any(feature = "node", feature = "blocking"))]
-pub(crate) fn refuse_own_end(socket: &TcpStream) -> io::Result<()> {
-    if !is_own_end(socket.local_addr()?, socket.peer_addr()?) {
-        return Ok(());
-    }
-    // Else its port would be taken for a minute (TIME_WAIT), and could not be listened on.
-    let _ = SockRef::from(socket).set_linger(Some(Duration::ZERO));
-    Err(io::ErrorKind::ConnectionRefused.into())
-}
-
-#[cfg(any(feature = "node", feature = "blocking"))]
-fn is_own_end(own: SocketAddr, peer: SocketAddr) -> bool {
-    own.port() == peer.port() && own.ip() == peer.ip()
-}
-
-/// A socket to connect to `address` with, from `source` and any port of it that is free.
-#[cfg(any(feature = "node", feature = "blocking"))]
-fn new_socket(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_tcp_nodelay(true)?;
-    if let Some(source) = source {
-        socket.bind(&bound_to(source, address)?.into()).map_err(|error| {
-            let problem = format!("cluster.source is {source}, and nobody can dial from that here: {error}");
-            io::Error::new(error.kind(), problem)
-        })?;
-    }
-    Ok(socket)
-}
-
-/// Where a socket to `address` is bound whose own address is `source`.
-#[cfg(any(feature = "node", feature = "blocking"))]
-fn bound_to(source: IpAddr, address: SocketAddr) -> io::Result<SocketAddr> {
-    match (source, address) {
-        (IpAddr::V4(_), SocketAddr::V4(_)) => Ok(SocketAddr::new(source, 0)),
-        // A socket to an IPv4 address in the clothes of IPv6 wants its own address in them too.
-        (IpAddr::V4(source), SocketAddr::V6(address)) if address.ip().to_ipv4_mapped().is_some() => {
-            Ok(SocketAddr::new(source.to_ipv6_mapped().into(), 0))
-        }
-        // An address within a link belongs to an interface: to the one that the peer is behind.
-        (IpAddr::V6(source), SocketAddr::V6(address)) => {
-            let scope = if source.is_unicast_link_local() { address.scope_id() } else { 0 };
-            Ok(SocketAddrV6::new(source, 0, 0, scope).into())
-        }
-        _ => Err(io::Error::new(
-            io::ErrorKind::AddrNotAvailable,
-            format!("cluster.source is {source}, which is not of the same family"),
-        )),
     }
 }
 
@@ -285,35 +232,5 @@ impl AsRawFd for Link {
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Link({})", self.peer_address)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_end_is_its_own_where_host_and_port_are_the_same() {
-        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let own = address("127.0.0.1:7101");
-        assert!(is_own_end(own, own));
-        assert!(!is_own_end(own, address("127.0.0.1:7102")));
-        assert!(!is_own_end(own, address("127.0.0.2:7101")));
-        assert!(is_own_end(address("[::1]:7101"), address("[::1]:7101")));
-    }
-
-    /// Connected to itself for certain: bound to the very address that it connects to.
-    #[test]
-    fn who_meets_himself_is_refused_and_leaves_his_port_free() {
-        use socket2::{Domain, Socket, Type};
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
-        let own = socket.local_addr().unwrap();
-        socket.connect(&own).unwrap();
-        let stream = TcpStream::from(socket);
-        assert_eq!(refuse_own_end(&stream).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
-        drop(stream);
-        let listener = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        listener.bind(&own).expect("nothing of it is left, so nothing has to be reused");
     }
 }

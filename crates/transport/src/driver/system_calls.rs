@@ -8,8 +8,8 @@ use rustix::net::{RecvAncillaryBuffer, RecvFlags, recv, recvmsg};
 use socket2::SockRef;
 
 use super::Token;
+use crate::connecting;
 use crate::link::SEND_AT_ONCE;
-pub(super) use crate::link::refuse_own_end;
 use crate::memory::{ReceiveMemory, SEND_MAX, SLICES_MAX, SendBatch};
 
 /// Connections that may wait to be accepted; the system may allow fewer. The standard library asks
@@ -124,7 +124,7 @@ pub(super) fn connected(socket: &TcpStream) -> io::Result<()> {
         return Err(error);
     }
     match socket.peer_addr() {
-        Ok(_) => refuse_own_end(socket),
+        Ok(_) => connecting::confirm(socket),
         Err(error) if error.kind() == io::ErrorKind::NotConnected => Err(io::ErrorKind::WouldBlock.into()),
         Err(error) => Err(error),
     }

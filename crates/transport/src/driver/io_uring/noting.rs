@@ -4,9 +4,9 @@ use std::io;
 
 use super::connection::Connection;
 use super::{Connecting, IoUringDriver, Registered, start_connecting};
-use crate::Link;
-use crate::driver::{Completion, Token, system_calls};
+use crate::driver::{Completion, Token};
 use crate::sys::ring::{self, OperationId, Wait, Work};
+use crate::{Link, connecting};
 
 impl IoUringDriver {
     /// Takes note of all that has come to an end, without waiting.
@@ -104,7 +104,7 @@ impl IoUringDriver {
         let Some(Registered::Connecting(Connecting { link, .. })) = self.registered.remove(&token) else {
             return None;
         };
-        let result = system_calls::refuse_own_end(link.stream()).map(|()| {
+        let result = connecting::confirm(link.stream()).map(|()| {
             let connection = Connection::new(token, &link, self.ring.features(), &self.outer_loop);
             self.registered.insert(token, Registered::Connected(connection));
             link

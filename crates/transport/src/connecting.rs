@@ -105,12 +105,16 @@ mod tests {
 
     /// Connected to itself for certain: bound to the very address that it connects to.
     #[test]
-    fn who_meets_himself_is_refused_and_does_not_linger() {
+    fn who_meets_himself_is_refused_and_leaves_his_port_free() {
         let host = IpAddr::from([127, 0, 0, 1]);
         let stream = socket(SocketAddr::new(host, 1), Some(host)).unwrap();
-        SockRef::from(&stream).connect(&stream.local_addr().unwrap().into()).unwrap();
+        let own = stream.local_addr().unwrap().into();
+        SockRef::from(&stream).connect(&own).unwrap();
         assert_eq!(confirm(&stream).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
         assert_eq!(SockRef::from(&stream).linger().unwrap(), Some(Duration::ZERO));
+        drop(stream);
+        let listener = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        listener.bind(&own).expect("nothing of it is left, so nothing has to be reused");
     }
 
     /// A reset would throw away what has not gone out yet: a goodbye, for instance.

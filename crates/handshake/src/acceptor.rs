@@ -23,8 +23,10 @@ use crate::{
 };
 
 /// How this node answers those who connect.
+///
+/// Callers may build this struct with a literal, so it will never gain a field.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
+#[expect(clippy::exhaustive_structs, reason = "released code builds it with a literal")]
 pub struct AcceptorConfig {
     /// Who this node is.
     pub local: Local,

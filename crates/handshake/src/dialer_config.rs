@@ -6,8 +6,10 @@ use replink_frame::{ReplicaId, Version};
 use crate::{FlagPolicy, KeyRing, Local};
 
 /// How this node dials its peers.
+///
+/// Callers may build this struct with a literal, so it will never gain a field.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
+#[expect(clippy::exhaustive_structs, reason = "released code builds it with a literal")]
 pub struct DialerConfig {
     /// Who this node is.
     pub local: Local,

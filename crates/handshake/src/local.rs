@@ -3,8 +3,10 @@ use replink_frame::{ClusterId, ReplicaId};
 use crate::App;
 
 /// Who this node is, as it tells its peers.
+///
+/// Callers may build this struct with a literal, so it will never gain a field.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
+#[expect(clippy::exhaustive_structs, reason = "released code builds it with a literal")]
 pub struct Local {
     /// The embedding product.
     pub app: App,

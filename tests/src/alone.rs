@@ -1,44 +1,46 @@
-//! Tests that need a process to themselves: for its limits, its threads, its file descriptors or its network.
+//! Runs a test in a process of its own, so that it can change or count limits, threads, descriptors or the network.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
-use std::{env, fs};
+use std::{env, fs, thread};
 
 use socket2::{Domain, Socket, Type};
 
 use crate::skipped::{pass_on, skipped};
 
-/// Set in a process that runs one test alone.
+/// Holds the test's name in a child process that runs only that test.
 const VARIABLE: &str = "REPLINK_TEST_ALONE";
-/// Set where that process has a network of its own.
+/// Set if that child process also has its own network namespace.
 const OWN_NETWORK: &str = "REPLINK_TEST_OWN_NETWORK";
 
-/// Runs `test` in a process of its own, with at most `files` open file descriptors: this very test
-/// program, told to run only the test that is called `name`, which is the one that called this.
+/// Runs `test` in a child process with at most `files` open descriptors.
+///
+/// The child is this test binary, filtered to the calling test. Call this from the test's own thread.
 ///
 /// # Panics
 ///
-/// When the test fails there.
-pub fn alone(name: &str, files: Option<u32>, test: impl FnOnce()) {
-    if is_alone(name) {
+/// If the test fails in the child.
+pub fn alone(files: Option<u32>, test: impl FnOnce()) {
+    if is_child() {
         return test();
     }
     let limit =
         files.map_or_else(|| "exec \"$@\"".to_owned(), |files| format!("ulimit -n {files}; exec \"$@\""));
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", &limit, "sh"]);
-    run_alone(name, shell);
+    run_child(shell);
 }
 
-/// As [`alone`], in a network of the process's own, which has nothing but loopback, and with mounts of its own. Says so
-/// and skips the test where there can be none.
+/// Like [`alone`], but the child has its own mounts and its own network, which contains only loopback.
+///
+/// Reports the test as skipped if the machine does not allow namespaces.
 ///
 /// # Panics
 ///
-/// When the test fails there.
-pub fn in_own_network(name: &str, test: impl FnOnce()) {
+/// If the test fails in the child.
+pub fn in_own_network(test: impl FnOnce()) {
     const LOOPBACK_UP: [&str; 5] = ["ip", "link", "set", "lo", "up"];
-    if is_alone(name) {
+    if is_child() {
         assert!(Command::new(LOOPBACK_UP[0]).args(&LOOPBACK_UP[1..]).status().unwrap().success());
         return test();
     }
@@ -48,33 +50,35 @@ pub fn in_own_network(name: &str, test: impl FnOnce()) {
         unshare
     };
     if !network().args(LOOPBACK_UP).output().is_ok_and(|output| output.status.success()) {
-        return skipped("there can be no network namespace here (unshare, ip)");
+        return skipped("cannot create a network namespace (needs unshare and ip)");
     }
-    run_alone(name, network());
+    run_child(network());
 }
 
-/// From here on whoever dials `address`, where nobody listens, meets himself: there is no other port to dial from.
+/// Makes the port of `address` the only ephemeral port. A dial to `address` then connects to itself.
 ///
 /// # Panics
 ///
-/// Unless this runs [in a network of its own](in_own_network).
+/// If called outside [`in_own_network`].
 pub fn dial_only_from(address: SocketAddr) {
-    assert!(env::var_os(OWN_NETWORK).is_some(), "the ports of the machine are not a test's to change");
+    assert!(env::var_os(OWN_NETWORK).is_some(), "a test must not change the host's port range");
     fs::write("/proc/sys/net/ipv4/ip_local_port_range", format!("{0} {0}", address.port())).unwrap();
 }
 
-/// Whether no connection is left at `address`, so that it can be listened on without reusing it.
+/// Returns whether `address` can be bound without `SO_REUSEADDR`, which means that no connection holds it.
 pub fn is_free(address: SocketAddr) -> bool {
     Socket::new(Domain::for_address(address), Type::STREAM, None).unwrap().bind(&address.into()).is_ok()
 }
 
-/// Whether this is the process that runs only this test.
-fn is_alone(name: &str) -> bool {
-    env::var(VARIABLE).is_ok_and(|alone| alone == name)
+fn is_child() -> bool {
+    env::var_os(VARIABLE).is_some()
 }
 
-/// This test program again, as arguments of `command`. What it says of tests that it skips is passed on.
-fn run_alone(name: &str, mut command: Command) {
+/// Appends this test binary to `command`, runs it, and repeats the child's "skipped" lines.
+fn run_child(mut command: Command) {
+    // The harness names each test's thread after the test, module path included.
+    let thread = thread::current();
+    let name = thread.name().unwrap();
     let output = command
         .arg(env::current_exe().unwrap())
         .args([name, "--exact", "--include-ignored", "--test-threads=1", "--nocapture"])
@@ -83,7 +87,7 @@ fn run_alone(name: &str, mut command: Command) {
         .output()
         .unwrap();
     let [out, error] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
-    assert!(output.status.success(), "{name} fails alone:\n{out}{error}");
-    assert!(out.contains("1 passed"), "there is no test {name}:\n{out}");
+    assert!(output.status.success(), "{name} failed in its child process:\n{out}{error}");
+    assert!(out.contains("1 passed"), "no test is named {name}:\n{out}");
     pass_on(&error);
 }

@@ -1,15 +1,25 @@
 //! What is logged as a warning.
 
 use std::fmt::{Debug, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
 /// All warnings, in order.
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, Debug)]
 pub struct Warnings(Arc<Mutex<Vec<String>>>);
+
+impl Default for Warnings {
+    fn default() -> Self {
+        // While only one subscriber exists, `tracing` asks the current thread's subscriber whether a call site is
+        // enabled and caches the answer. Another test's thread could then disable a warning for this test.
+        static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Warnings(Arc::default())));
+        LazyLock::force(&SECOND);
+        Self(Arc::default())
+    }
+}
 
 impl Warnings {
     /// Those that this thread logs while `work` is done.

@@ -33,7 +33,7 @@ fn names(found: &[Found]) -> Vec<&str> {
 
 #[test]
 fn nothing_is_left_of_a_node_and_its_links() {
-    alone("nothing_is_left_of_a_node_and_its_links", None, || {
+    alone(None, || {
         let scanner = Scanner::start();
         let folder = tempfile::tempdir().unwrap();
         work::write_configuration(folder.path());
@@ -81,7 +81,7 @@ fn nothing_is_left_of_a_node_and_its_links() {
 
 #[test]
 fn nothing_is_left_of_ephemeral_secrets() {
-    alone("nothing_is_left_of_ephemeral_secrets", None, || {
+    alone(None, || {
         let scanner = Scanner::start();
         let folder = tempfile::tempdir().unwrap();
         work::write_configuration(folder.path());
@@ -101,7 +101,7 @@ fn nothing_is_left_of_ephemeral_secrets() {
 /// A secret in the configuration itself, with and without an escape in it, in a list, in a file of pairs.
 #[test]
 fn nothing_is_left_of_a_secret_whatever_its_source() {
-    alone("nothing_is_left_of_a_secret_whatever_its_source", None, || {
+    alone(None, || {
         let scanner = Scanner::start();
         let folder = tempfile::tempdir().unwrap();
         sources::write(folder.path());
@@ -119,7 +119,7 @@ fn nothing_is_left_of_a_secret_whatever_its_source() {
 /// The text of a configuration that is no TOML, or contradicts itself, is wiped as well: a reload has met one.
 #[test]
 fn nothing_is_left_of_a_secret_after_a_mistake() {
-    alone("nothing_is_left_of_a_secret_after_a_mistake", None, || {
+    alone(None, || {
         let scanner = Scanner::start();
         let folder = tempfile::tempdir().unwrap();
         sources::write(folder.path());

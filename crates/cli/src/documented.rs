@@ -290,7 +290,7 @@ fn every_metric_has_its_row_and_there_is_no_other() {
         "replink_requests",
         "replink_c",
     ];
-    let rules = ["alerts.yml", "alerts_test.yml"].map(|name| root().join("observability").join(name));
+    let rules = ["alerts.yml", "alerts_test.yml"].map(|name| root().join("deploy/observability").join(name));
     let rules = rules.map(|path| (path.clone(), fs::read_to_string(path).unwrap()));
     for (path, text) in documents().into_iter().chain(rules) {
         let words = text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');

@@ -176,7 +176,7 @@ fn a_waker_ends_a_poll_without_timeout() {
 
 #[test]
 fn a_node_starts_no_thread_but_to_speak_for_a_busy_embedder() {
-    alone("embedding::a_node_starts_no_thread_but_to_speak_for_a_busy_embedder", None, || {
+    alone(None, || {
         let threads = || fs::read_dir("/proc/self/task").map(Iterator::count);
         let Ok(before) = threads() else { return }; // no such files here
         let ground = Ground::new(3, "");

@@ -6,6 +6,7 @@ mod dialing;
 mod embedding;
 mod first;
 mod gate;
+mod hand_off;
 mod leaving;
 mod life;
 mod mesh;

@@ -11,7 +11,7 @@ use replink_transport::node::{NodeOptions, Warning};
 
 #[test]
 fn a_node_without_file_descriptors_waits_and_recovers() {
-    alone("short_of_files::a_node_without_file_descriptors_waits_and_recovers", Some(128), || {
+    alone(Some(128), || {
         watched(|| {
             let ground = Ground::new(2, "");
             let options = NodeOptions::new(ReplicaId(1));

@@ -5,7 +5,7 @@ use replink_tests::soak::Soak;
 
 #[test]
 fn a_thousand_links_and_failed_handshakes_leave_nothing_behind() {
-    alone("soak::a_thousand_links_and_failed_handshakes_leave_nothing_behind", None, || {
+    alone(None, || {
         let mut soak = Soak::new();
         soak.run(200);
         let Some(before) = soak.held() else { return }; // the system does not say

@@ -58,10 +58,10 @@ pub const BACK: Duration = Duration::from_secs(8);
 /// On a link that nothing is wrong with an answer never takes longer, however busy the machine is with other tests.
 const PAUSE_MAX: Duration = Duration::from_millis(2500);
 
-/// Runs `test`, which is called `name`, where it has a network that can be told what to do wrong. Says so and skips it
+/// Runs `test` where it has a network that can be told what to do wrong. Says so and skips it
 /// where there can be none.
-pub fn in_network(name: &str, test: impl FnOnce(&Router)) {
-    in_own_network(name, || {
+pub fn in_network(test: impl FnOnce(&Router)) {
+    in_own_network(|| {
         let Some(router) = Router::new() else { return };
         match router.try_rules() {
             Ok(()) => test(&router),

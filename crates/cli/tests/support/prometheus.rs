@@ -36,7 +36,7 @@ impl Prometheus {
             "global: {{scrape_interval: {INTERVAL}, scrape_timeout: {INTERVAL}, evaluation_interval: {INTERVAL}}}\n\
              rule_files: [\"{}\"]\n\
              scrape_configs: [{{job_name: replicas, static_configs: [{{targets: {targets:?}}}]}}]\n",
-            root().join("observability/alerts.yml").display(),
+            root().join("deploy/observability/alerts.yml").display(),
         );
         fs::write(&config, text).unwrap();
         let started = Command::new("prometheus")

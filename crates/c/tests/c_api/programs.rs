@@ -1,0 +1,137 @@
+//! Programs in C and C++ with loops of their own, against each other.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use replink_tests::c_programs::{Language, Linked};
+use replink_tests::free_addresses::free_addresses;
+use replink_tests::watchdog::watched;
+use tempfile::TempDir;
+
+/// A folder with a `cluster.toml` for two replicas on loopback, and their key.
+fn cluster() -> TempDir {
+    cluster_with("shared_secret_file = \"cluster.key\"")
+}
+
+/// The same with these lines in `[cluster.auth]`.
+fn cluster_with(auth: &str) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let addresses = free_addresses(2);
+    let key = folder.path().join("cluster.key");
+    fs::write(&key, "a secret for this test, 32 bytes or more").unwrap();
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
+    let config = format!(
+        "[cluster]\nname = \"orders\"\n[cluster.auth]\n{auth}\n\
+         [cluster.link]\nsend_queue_frames = 16\nreconnect_min = \"5ms\"\nreconnect_max = \"50ms\"\n\
+         [[cluster.nodes]]\nid = 0\naddress = \"{}\"\n[[cluster.nodes]]\nid = 1\naddress = \"{}\"\n",
+        addresses[0], addresses[1]
+    );
+    fs::write(folder.path().join("cluster.toml"), config).unwrap();
+    folder
+}
+
+/// A process that does not outlive the test.
+struct Running(Option<Child>);
+
+impl Running {
+    fn start(program: &Path, folder: &Path, arguments: &[&str]) -> Self {
+        let mut command = Command::new(program);
+        command.arg(folder.join("cluster.toml")).args(arguments).stdin(Stdio::null());
+        Self(Some(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()))
+    }
+
+    /// What it printed, once it has come to a good end.
+    fn finish(mut self) -> String {
+        let output = self.0.take().unwrap().wait_with_output().unwrap();
+        let [out, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+        assert!(output.status.success(), "{:?}\n{out}\n{error}", output.status);
+        out
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Some(child) = &mut self.0 {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+fn source(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs").join(name)
+}
+
+/// The programs in both languages, or `None` where this machine can't compile them.
+fn programs(folder: &Path, linked: Linked) -> Option<[PathBuf; 2]> {
+    let both = [(Language::C, "replica.c"), (Language::Cpp, "replica.cpp")];
+    let mut programs = Vec::new();
+    for (language, name) in both {
+        let program = folder.join(name).with_extension(format!("{language:?}"));
+        if !language.compile(&source(name), linked, &program) {
+            return None;
+        }
+        programs.push(program);
+    }
+    programs.try_into().ok()
+}
+
+fn against_each_other(linked: Linked) {
+    let folder = cluster();
+    let Some([c, cpp]) = programs(folder.path(), linked) else { return };
+    for [leads, follows] in [[&c, &cpp], [&cpp, &c]] {
+        let follower = Running::start(follows, folder.path(), &["1", "follow"]);
+        let leader = Running::start(leads, folder.path(), &["0", "lead", "100"]);
+        let (leader_said, follower_said) = (leader.finish(), follower.finish());
+        assert!(leader_said.contains("done: 100 acknowledged, 0 answered"), "{leader_said}");
+        assert!(follower_said.contains("done: 0 acknowledged, 100 answered"), "{follower_said}");
+    }
+}
+
+#[test]
+fn c_and_cpp_work_with_each_other() {
+    watched(|| against_each_other(Linked::Dynamically));
+}
+
+#[test]
+fn c_and_cpp_work_with_each_other_with_the_library_in_them() {
+    watched(|| against_each_other(Linked::Statically));
+}
+
+/// The example in the README, or `None` where this machine can't compile it.
+fn example(folder: &Path) -> Option<PathBuf> {
+    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
+    let (file, program) = (folder.join("example.c"), folder.join("example"));
+    fs::write(&file, readme.split("```c\n").nth(1).unwrap().split("```").next().unwrap()).unwrap();
+    Language::C.compile(&file, Linked::Dynamically, &program).then_some(program)
+}
+
+#[test]
+fn the_example_of_the_readme_works() {
+    watched(|| {
+        let folder = cluster();
+        let Some(example) = example(folder.path()) else { return };
+        let Some([_, cpp]) = programs(folder.path(), Linked::Dynamically) else { return };
+        let example = Running::start(&example, folder.path(), &["1"]);
+        let led = Running::start(&cpp, folder.path(), &["0", "lead", "20"]).finish();
+        assert!(led.contains("done: 20 acknowledged"), "{led}");
+        let said = example.finish();
+        assert!(said.contains("replica 0 proved itself"), "{said}");
+    });
+}
+
+#[test]
+fn without_a_log_of_its_own_a_program_is_warned_on_stderr() {
+    watched(|| {
+        let folder = cluster_with("enabled = false");
+        let Some(example) = example(folder.path()) else { return };
+        let mut running = Running::start(&example, folder.path(), &["1"]);
+        let stderr = running.0.as_mut().unwrap().stderr.take().unwrap();
+        let is_warned =
+            |line: &String| line.starts_with("replink: warning: ") && line.contains("authentication");
+        assert!(BufReader::new(stderr).lines().map_while(Result::ok).any(|line| is_warned(&line)));
+    });
+}

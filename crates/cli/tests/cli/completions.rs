@@ -1,0 +1,81 @@
+//! What shells and manuals are given is what they take.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use crate::support::process::{finish, replink};
+use replink_tests::skipped::skipped;
+
+/// What a program says, or nothing where it is not installed.
+fn run(program: &str, arguments: &[&str], file: &Path) -> Option<Output> {
+    let mut command = Command::new(program);
+    let output = command.args(arguments).arg(file).env("LC_ALL", "C.UTF-8").stdin(Stdio::null()).output();
+    if output.is_err() {
+        skipped(format_args!("there is no {program} here"));
+    }
+    output.ok()
+}
+
+#[test]
+fn shells_take_their_completions() {
+    let folder = tempfile::tempdir().unwrap();
+    let checks = [("bash", "-n"), ("zsh", "-n"), ("fish", "-n"), ("elvish", "-compileonly")];
+    for (shell, check) in checks.into_iter().chain([("powershell", "")]) {
+        let completions = finish(replink().args(["completions", shell]));
+        assert!(completions.status.success(), "{}", completions.stderr);
+        for shown in ["status", "rotate", "print-frames"] {
+            assert!(completions.stdout.contains(shown), "{shell} has no {shown}");
+        }
+        assert!(!completions.stdout.contains("demo-replica"), "{shell} is told of what is hidden");
+        let script = folder.path().join(shell);
+        fs::write(&script, completions.stdout).unwrap();
+        if check.is_empty() {
+            continue;
+        }
+        let Some(checked) = run(shell, &[check], &script) else { continue };
+        assert!(checked.status.success() && checked.stderr.is_empty(), "{shell}: {checked:?}");
+    }
+    assert_eq!(finish(replink().args(["completions", "cmd"])).status.code(), Some(1));
+}
+
+/// Bash itself is asked what it would complete.
+#[test]
+fn bash_completes_subcommands_and_options() {
+    let folder = tempfile::tempdir().unwrap();
+    let script = folder.path().join("complete");
+    let completions = finish(replink().args(["completions", "bash"])).stdout;
+    let ask = r#"
+ask() { COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _replink replink "${COMP_WORDS[COMP_CWORD]}" "${COMP_WORDS[COMP_CWORD-1]}"; echo "${COMPREPLY[@]}"; }
+ask replink sta
+ask replink status --w
+"#;
+    fs::write(&script, completions + ask).unwrap();
+    let Some(said) = run("bash", &[], &script) else { return };
+    assert_eq!(String::from_utf8_lossy(&said.stdout), "status\n--watch\n", "{said:?}");
+}
+
+#[test]
+fn manual_pages_render_without_warnings() {
+    let folder = tempfile::tempdir().unwrap();
+    let pages = folder.path().join("man1");
+    let written = finish(replink().args(["man", "--out"]).arg(&pages));
+    assert!(written.status.success(), "{}", written.stderr);
+    let printed = finish(replink().arg("man")).stdout;
+    assert_eq!(fs::read_to_string(pages.join("replink.1")).unwrap().trim_end(), printed.trim_end());
+    let files: Vec<_> = fs::read_dir(&pages).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(files.len() > 10 && pages.join("replink-rotate.1").exists(), "{files:?}");
+    for page in &files {
+        for (program, arguments) in [
+            ("man", &["--warnings", "-l"][..]),
+            ("groff", &["-man", "-Tutf8", "-ww"]),
+            ("mandoc", &["-Tutf8", "-Wunsupp"]),
+        ] {
+            let Some(rendered) = run(program, arguments, page) else { continue };
+            assert!(rendered.status.success() && rendered.stderr.is_empty(), "{program}: {rendered:?}");
+            let text = String::from_utf8(rendered.stdout).unwrap();
+            let version = concat!("replink ", env!("CARGO_PKG_VERSION"));
+            assert!(text.lines().count() > 10 && text.contains(version), "{program}: {text}");
+        }
+    }
+}

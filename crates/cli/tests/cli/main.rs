@@ -1,0 +1,32 @@
+//! Tests of the `replink` binary as an operator runs it, on loopback.
+#![allow(clippy::unwrap_used, unreachable_pub, reason = "tests fail by panicking and share support code")]
+
+mod bench;
+mod c_programs;
+mod check;
+mod completions;
+mod demo;
+mod flood;
+mod metrics;
+mod migration;
+#[cfg(target_os = "linux")]
+mod outputs;
+mod pairwise;
+mod policy;
+#[cfg(target_os = "linux")]
+mod probe;
+#[cfg(target_os = "linux")]
+mod procedures;
+mod proxy;
+mod readme;
+#[cfg(target_os = "linux")]
+mod rotate;
+mod rotation;
+#[cfg(target_os = "linux")]
+mod secrets;
+mod serve;
+mod shards;
+#[cfg(target_os = "linux")]
+mod status;
+#[path = "../support/mod.rs"]
+mod support;

@@ -1,0 +1,136 @@
+//! `replink probe` where a replica has a name.
+
+use std::fs;
+use std::net::UdpSocket;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use crate::support::cluster::Cluster;
+use crate::support::process::{Running, finish, replink};
+use replink_tests::skipped::skipped;
+use serde_json::Value;
+
+/// Longer than a handshake may take.
+const ANSWERS_AFTER: Duration = Duration::from_millis(1500);
+
+/// The first question of a query has a name, which ends with a zero, a type and a class.
+fn answer(query: &[u8], address: [u8; 4]) -> Vec<u8> {
+    let name_len = query[12..].iter().position(|&byte| byte == 0).unwrap() + 1;
+    let question = &query[12..12 + name_len + 4];
+    let asks_for_v4 = question[name_len..name_len + 2] == [0, 1];
+    let counts = [0, 1, 0, u8::from(asks_for_v4), 0, 0, 0, 0];
+    let mut answer = [&query[..2], &[0x81, 0x80], &counts, question].concat();
+    if asks_for_v4 {
+        // For the name of the question an address of the internet, for a minute.
+        answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4]);
+        answer.extend(address);
+    }
+    answer
+}
+
+/// A name server that takes its time, on an address of loopback, and knows one address only.
+fn slow_name_server(server: UdpSocket, address: [u8; 4]) {
+    let server = Arc::new(server);
+    thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((len, from)) = server.recv_from(&mut query) {
+            let (server, answer) = (Arc::clone(&server), answer(&query[..len], address));
+            thread::spawn(move || {
+                thread::sleep(ANSWERS_AFTER);
+                let _ = server.send_to(&answer, from);
+            });
+        }
+    });
+}
+
+/// One handshake as replica 0, with a configuration of its own, with replica 1: the exit code and the report.
+fn probe(cluster: &Cluster, auth: &str, link: &str) -> (Option<i32>, Value) {
+    let config = cluster.write_config_of(0, auth, link);
+    let mut probe = replink();
+    probe.args(["probe", "--json", "--replica-id", "0", "--peer", "1", "--config"]).arg(config);
+    let finished = finish(&mut probe);
+    (finished.status.code(), serde_json::from_str(&finished.stdout).expect(&finished.stderr))
+}
+
+const SHARED: &str = "shared_secret_file = \"cluster.key\"";
+
+/// The probe takes the place of the link there, and the replica takes it back at once.
+#[test]
+fn a_running_replica_of_version_1_does_not_make_its_peer_unreachable() {
+    let (version, link) =
+        ("version = 1\nmin_version = 1", "reconnect_min = \"1ms\"\nreconnect_max = \"2ms\"");
+    let cluster = Cluster::new(version, link);
+    let mut acceptor = Running::serve(&cluster.config(), 1, &[]);
+    let _dialer = Running::serve(&cluster.config(), 0, &[]);
+    for _ in 0..5 {
+        acceptor.event("up");
+        let (code, report) = probe(&cluster, &format!("{SHARED}\n{version}"), link);
+        assert_eq!((code, &report["result"]), (Some(0), &"up".into()), "{report}");
+        acceptor.event("up"); // the probe
+    }
+}
+
+#[test]
+fn what_the_peer_has_proved_is_not_called_a_hint() {
+    let cluster = Cluster::new("", "sealed = \"off\"");
+    let _serve = Running::serve(&cluster.config(), 1, &[]);
+    let (code, report) = probe(&cluster, SHARED, "sealed = \"required\"");
+    assert_eq!(code, Some(2), "{report}");
+    assert_eq!((&report["by"], &report["status"]), (&"us".into(), &"policy_mismatch".into()));
+    assert_eq!(report["authenticated"], true, "{report}");
+}
+
+/// A probe does not go on without a key.
+#[test]
+fn a_migrating_replica_is_said_to_go_on_without_its_key() {
+    let cluster = Cluster::new("", "");
+    cluster.write_config("enabled = false", "");
+    let _serve = Running::serve(&cluster.config(), 1, &[]);
+    for (auth, told) in [(SHARED.to_owned(), false), (format!("{SHARED}\nmigrating = true"), true)] {
+        let (code, report) = probe(&cluster, &auth, "");
+        assert_eq!(code, Some(2), "{report}");
+        let explanation = report["explanation"].as_str().unwrap();
+        assert_eq!(explanation.contains("itself goes on without its key"), told, "{explanation}");
+    }
+}
+
+/// In a view of the file system of its own, where another file says which name server to ask.
+#[test]
+fn the_time_of_a_name_server_is_not_the_peers() {
+    let Ok(server) = UdpSocket::bind("127.0.26.3:53") else {
+        return skipped("there can be no name server here (port 53 of loopback)");
+    };
+    let cluster = Cluster::at([127, 0, 26, 3].into(), "handshake_timeout = \"1s\"", "");
+    slow_name_server(server, [127, 0, 26, 3]);
+    let _serve = Running::serve(&cluster.config(), 1, &[]);
+    let named = fs::read_to_string(cluster.config()).unwrap();
+    let port = cluster.addresses[1].port();
+    let named = named.replace(&cluster.addresses[1].to_string(), &format!("replica-1.example:{port}"));
+    assert!(named.contains("replica-1.example"));
+    cluster.write_secret("named.toml", named.as_bytes());
+    let resolver = cluster.path("resolv.conf");
+    fs::write(&resolver, "nameserver 127.0.26.3\n").unwrap();
+
+    let script = "mount --bind \"$1\" /etc/resolv.conf || exit 99; shift; exec \"$@\"";
+    let mut probe = Command::new("unshare");
+    probe.args(["--mount", "sh", "-c", script, "sh"]).arg(resolver).arg(env!("CARGO_BIN_EXE_replink"));
+    probe.args(["probe", "--json", "--replica-id", "0", "--peer", "1", "--config"]);
+    probe.arg(cluster.path("named.toml")).env_remove("RES_OPTIONS").stdin(Stdio::null());
+    let Ok(probe) = probe.output() else { return skipped("there is no unshare here") };
+    let stderr = String::from_utf8_lossy(&probe.stderr);
+    if probe.status.code() == Some(99) || stderr.starts_with("unshare:") {
+        return skipped(format_args!(
+            "no file can be put in the place of another here (unshare, mount): {stderr}"
+        ));
+    }
+    assert_eq!(probe.status.code(), Some(0), "{stderr}{}", String::from_utf8_lossy(&probe.stdout));
+    let report: Value = serde_json::from_slice(&probe.stdout).unwrap();
+    assert_eq!(
+        (&report["result"], &report["address"]),
+        (&"up".into(), &cluster.addresses[1].to_string().into())
+    );
+    let took = report["handshake_ms"].as_f64().unwrap();
+    assert!(took < 1000.0, "{took} ms, with what the name server took");
+}

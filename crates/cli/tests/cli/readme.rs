@@ -1,0 +1,24 @@
+//! What the README says to type works.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use replink_transport::config::SECRET_VARIABLE;
+
+/// A key, a configuration that has it, and a look at both, in a shell as there.
+#[test]
+fn a_cluster_begins_as_the_readme_says() {
+    let readme = include_str!("../../README.md");
+    let scripts: Vec<_> =
+        readme.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
+    let [install, cluster] = scripts[..] else { panic!("two blocks, not {}", scripts.len()) };
+    assert_eq!(install, "cargo install replink\nreplink demo\n", "the demo has tests of its own");
+    let folder = tempfile::tempdir().unwrap();
+    let command = Path::new(env!("CARGO_BIN_EXE_replink"));
+    let path = format!("{}:{}", command.parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let mut shell = Command::new("sh");
+    shell.args(["-euc", cluster]).env("PATH", path).env_remove(SECRET_VARIABLE).stdin(Stdio::null());
+    let shown = shell.current_dir(folder.path()).output().unwrap();
+    assert!(shown.status.success(), "{}", String::from_utf8_lossy(&shown.stderr));
+    assert!(String::from_utf8(shown.stdout).unwrap().contains("orders"));
+}

@@ -1,0 +1,369 @@
+//! `replink rotate`, with replicas that run, under load, stopped and gone on with.
+
+use std::fs::{self, Permissions};
+use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::support::cluster::Cluster;
+use crate::support::embedder::{follow_configuration, serve_metrics, serve_page};
+use crate::support::load::Load;
+use crate::support::process::{Finished, PATIENCE, Running, finish, replink, serve_command};
+use replink_tests::fixtures::{OTHER_SECRET, SECRET};
+use replink_tests::free_addresses::free_addresses;
+use replink_transport::config::Config;
+use replink_transport::frame::KeyId;
+
+const OLD: &str = "shared_secret_file = \"cluster.key\" # the key\naccept_secret_files = []";
+const GONE: &str = "Take a replica that is gone for good out of cluster.nodes";
+const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
+
+/// Three processes, and replica 0 in this test, which sends to all of them without a pause.
+struct Operated {
+    cluster: Cluster,
+    metrics: Vec<SocketAddr>,
+    serves: Vec<Running>,
+    load: Load,
+    /// Whether replica 0 takes in what its file says.
+    follows: Arc<AtomicBool>,
+}
+
+impl Operated {
+    fn start() -> Self {
+        let cluster = Cluster::of(free_addresses(4));
+        cluster.write_secret("new.key", OTHER_SECRET);
+        let configs: Vec<_> = (0..4).map(|replica| cluster.write_config_of(replica, OLD, LINK)).collect();
+        // Who says in its file which replica it is needs no process that is known.
+        let named =
+            fs::read_to_string(&configs[0]).unwrap().replace("[cluster]\n", "[cluster]\nreplica_id = 0\n");
+        fs::write(&configs[0], named).unwrap();
+        let metrics = free_addresses(4);
+        let serve = |replica: u8| {
+            let address = metrics[usize::from(replica)].to_string();
+            Running::serve(&configs[usize::from(replica)], replica, &["--metrics", &address])
+        };
+        let mut serves: Vec<_> = (1..4).map(serve).collect();
+        let load = Load::start(Config::load(&configs[0]).unwrap());
+        let follows = Arc::new(AtomicBool::new(true));
+        serve_metrics(load.handle.clone(), metrics[0]);
+        follow_configuration(load.handle.clone(), configs[0].clone(), Arc::clone(&follows));
+        for serve in &mut serves {
+            (0..3).for_each(|_| drop(serve.event("up")));
+        }
+        Self { cluster, metrics, serves, load, follows }
+    }
+
+    fn config(&self, replica: u8) -> PathBuf {
+        self.cluster.path(&format!("replica-{replica}.toml"))
+    }
+
+    /// A rotation of the files of these replicas, which asks all replicas.
+    fn rotate(&self, replicas: &[u8]) -> Command {
+        let mut command = replink();
+        command.arg("rotate").arg("--new-key").arg(self.cluster.path("new.key"));
+        command.arg("--config").args(replicas.iter().map(|&replica| self.config(replica)));
+        command.arg("--metrics").args(self.metrics.iter().map(ToString::to_string));
+        command
+    }
+
+    fn key(&self, name: &str) -> KeyId {
+        self.cluster.write_config_of(9, &format!("shared_secret_file = \"{name}\""), LINK);
+        Config::load(self.config(9)).unwrap().auth.keys.unwrap().offered().id()
+    }
+
+    /// What is left when all is over: one key, one link more for each pair, and nothing lost.
+    fn end(mut self) {
+        let (old, new) = (self.key("cluster.key"), self.key("new.key"));
+        assert_eq!((self.load.handle.key_in_use(old), self.load.handle.key_in_use(new)), (0, 3));
+        for replica in 0..4 {
+            let text = fs::read_to_string(self.config(replica)).unwrap();
+            assert!(text.contains("shared_secret_file = \"new.key\" # the key\n"), "{text}");
+            assert!(!text.contains("cluster.key"), "{text}");
+        }
+        for serve in &mut self.serves {
+            // Every link was made anew, and its successor was there before it left: no pair was without one.
+            assert_eq!(serve.events("down"), [] as [serde_json::Value; 0]);
+            let keys: Vec<_> = serve.events("up").iter().map(|up| up["key_id"].clone()).collect();
+            assert_eq!(keys.iter().filter(|key| **key == new.to_string()).count(), 3, "{keys:?}");
+            assert_eq!(keys.len(), 6, "{keys:?}");
+        }
+        let report = self.load.stop();
+        assert_eq!((report.downs, report.refused), (vec![], vec![]));
+        assert_eq!((report.undelivered, report.sent_again), (0, 0));
+        assert!(report.acknowledged > 1000, "{}", report.acknowledged);
+    }
+}
+
+fn assert_code(found: &Finished, code: i32, says: &str) {
+    assert_eq!(found.status.code(), Some(code), "{}{}", found.stdout, found.stderr);
+    let told = format!("{}{}", found.stdout, found.stderr);
+    assert!(told.contains(says), "{says:?} is not in {told}");
+}
+
+#[test]
+fn a_cluster_gets_a_new_key_under_load_without_losing_a_link_or_a_frame() {
+    let operated = Operated::start();
+    // Whatever the order in which they are named.
+    let rotated = finish(&mut operated.rotate(&[3, 1, 0, 2]));
+    assert_code(&rotated, 0, "the key in cluster.key is retired");
+    assert_code(&rotated, 0, "done: the new key is the only one on every replica\n");
+    assert_code(&finish(&mut operated.rotate(&[0, 1, 2, 3])), 0, "nothing was rotated");
+    operated.end();
+}
+
+/// As on machines of their own, where each command changes its own files.
+#[test]
+fn commands_on_several_machines_wait_for_each_other() {
+    let operated = Operated::start();
+    let start = |replicas: &[u8]| {
+        let mut command = operated.rotate(replicas);
+        Running::new(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+    };
+    let commands = [start(&[2]), start(&[3, 0]), start(&[1])];
+    for command in commands {
+        assert_code(&command.finish(), 0, "done");
+    }
+    operated.end();
+}
+
+#[test]
+fn a_rotation_that_was_stopped_goes_on() {
+    let operated = Operated::start();
+    let old = operated.key("cluster.key");
+    // The mode of a file stays, and a link stays one.
+    let [linked, moved] = [operated.config(2), operated.cluster.path("moved.toml")];
+    fs::rename(&linked, &moved).unwrap();
+    symlink(&moved, &linked).unwrap();
+    fs::set_permissions(&moved, Permissions::from_mode(0o640)).unwrap();
+
+    // Replica 0 takes nothing in: the command says so, and stops in step 1.
+    operated.follows.store(false, Ordering::Release);
+    let stopped = finish(operated.rotate(&[0, 1, 2, 3]).args(["--wait", "0.5"]));
+    assert_code(&stopped, 4, "replica 0 at");
+    assert_code(&stopped, 4, "run this command again");
+    assert!(
+        fs::read_to_string(operated.config(3)).unwrap().contains("new.key"),
+        "nobody waits for another one"
+    );
+    // One that is killed leaves nothing half-written.
+    let mut command = operated.rotate(&[1, 2, 3]);
+    let mut killed = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let deadline = Instant::now() + PATIENCE;
+    while !fs::read_to_string(&moved).unwrap().contains("new.key") {
+        assert!(Instant::now() < deadline, "step 1 is not done");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    for replica in 0..4 {
+        let keys = Config::load(operated.config(replica)).unwrap().auth.keys.unwrap();
+        assert!(keys.accepts(old), "nothing is dropped before all offer the new one");
+    }
+
+    operated.follows.store(true, Ordering::Release);
+    assert_code(&finish(&mut operated.rotate(&[0, 1, 2, 3])), 0, "done");
+    assert!(fs::symlink_metadata(&linked).unwrap().is_symlink());
+    assert_eq!(fs::metadata(&moved).unwrap().permissions().mode() & 0o7777, 0o640);
+    let left = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with('.');
+    assert!(!fs::read_dir(operated.cluster.path("")).unwrap().any(|entry| left(&entry.unwrap())));
+    operated.end();
+}
+
+/// As the unit for systemd does it: credentials of a service, which it has from its start on.
+#[test]
+fn keys_that_a_service_manager_hands_out_are_rotated_by_restarts() {
+    let cluster = Cluster::of(free_addresses(2));
+    fs::create_dir(cluster.path("keys")).unwrap();
+    cluster.write_secret("keys/cluster.key", SECRET);
+    cluster.write_secret("keys/new.key", OTHER_SECRET);
+    let config = cluster.path("cluster.toml");
+    cluster.write_config("shared_secret_file = \"$CREDENTIALS_DIRECTORY/keys_cluster.key\"", LINK);
+    let metrics = free_addresses(2);
+    let start = |replica: u8| {
+        let credentials = tempfile::tempdir().unwrap();
+        for key in fs::read_dir(cluster.path("keys")).unwrap().map(Result::unwrap) {
+            let name = format!("keys_{}", key.file_name().to_str().unwrap());
+            fs::copy(key.path(), credentials.path().join(name)).unwrap();
+        }
+        let mut serve = serve_command(&config, replica);
+        serve.args(["--metrics", &metrics[usize::from(replica)].to_string()]);
+        let serve = Running::listening(serve.env("CREDENTIALS_DIRECTORY", credentials.path()));
+        (serve, credentials)
+    };
+    let mut running = [0, 1].map(start);
+    let mut command = replink();
+    command.arg("rotate").arg("--config").arg(&config).arg("--new-key").arg(cluster.path("keys/new.key"));
+    command.arg("--metrics").args(metrics.iter().map(ToString::to_string));
+    let mut rotation = command.stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(rotation.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let (mut restarts, mut settings) = (Vec::new(), Vec::new());
+    for line in lines {
+        if let Some((_, setting)) = line.split_once("LoadCredential=") {
+            settings.push((restarts.len(), setting.to_owned()));
+        }
+        if let Some((replica, _)) =
+            line.trim().strip_prefix("replica ").and_then(|line| line.split_once(": restart"))
+        {
+            let replica: u8 = replica.parse().unwrap();
+            running[usize::from(replica)].0.signal("TERM");
+            running[usize::from(replica)].0.wait();
+            running[usize::from(replica)] = start(replica);
+            restarts.push(replica);
+        }
+    }
+    assert!(rotation.wait().unwrap().success());
+    assert_eq!(restarts, [0, 1, 0, 1], "one after the other, in both steps");
+    // A unit that names each key has to name the new one before the replica is restarted for it.
+    let setting = format!("keys_new.key:{}", cluster.path("keys/new.key").display());
+    assert_eq!(settings, [(0, setting.clone()), (1, setting)]);
+    let text = fs::read_to_string(&config).unwrap();
+    assert!(text.contains("shared_secret_file = \"$CREDENTIALS_DIRECTORY/keys_new.key\"\n"), "{text}");
+    assert!(!text.contains("accept_secret_files"), "{text}");
+}
+
+#[test]
+fn nothing_is_changed_while_a_replica_can_not_be_reached() {
+    let mut operated = Operated::start();
+    let texts = |operated: &Operated| [0, 1, 2, 3].map(|replica| fs::read(operated.config(replica)).unwrap());
+    let before = texts(&operated);
+    drop(operated.serves.pop());
+    let stopped = finish(&mut operated.rotate(&[0, 1, 2, 3]));
+    assert_code(
+        &stopped,
+        4,
+        &format!("nothing was changed: the replica at {} can't be asked", operated.metrics[3]),
+    );
+    assert_code(&stopped, 4, GONE);
+    assert_eq!(texts(&operated), before);
+
+    // One that nobody asks could still need the old key, which therefore stays.
+    let mut command = replink();
+    command.arg("rotate").arg("--new-key").arg(operated.cluster.path("new.key"));
+    command.arg("--config").arg(operated.config(1)).args(["--wait", "1", "--metrics"]);
+    let stopped = finish(command.arg(operated.metrics[1].to_string()));
+    assert_code(&stopped, 4, "whether replica 0, 2, 3 offers the new key");
+    assert_code(&stopped, 4, GONE);
+    assert!(
+        fs::read_to_string(operated.config(1)).unwrap().contains("accept_secret_files = [\"cluster.key\"]")
+    );
+}
+
+#[test]
+fn a_replica_that_can_not_take_its_file_in_stops_the_rotation() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_secret("new.key", OTHER_SECRET);
+    cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
+    let (config, metrics) = (cluster.config(), free_addresses(1)[0].to_string());
+    let _serve = Running::serve(&config, 0, &["--metrics", &metrics]);
+    // Somebody has changed what can't change while it runs.
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(&config, text.replace("name = \"orders\"", "name = \"orders\"\nrelease = 5")).unwrap();
+    let rotate = || {
+        let mut command = replink();
+        command.arg("rotate").arg("--config").arg(&config).arg("--new-key").arg(cluster.path("new.key"));
+        finish(command.args(["--metrics", &metrics]))
+    };
+    assert_code(&rotate(), 4, "replica 0 can't take in");
+    fs::write(&config, fs::read_to_string(&config).unwrap().replace("release = 5", "")).unwrap();
+    assert_code(&rotate(), 0, "done");
+}
+
+/// Whoever draws the next key under the name of the last one has written it over the key in use: nobody is to follow him.
+#[test]
+fn a_key_that_was_written_over_the_one_in_use_is_not_taken_in() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
+    let (config, metrics) = (cluster.config(), free_addresses(1)[0].to_string());
+    let mut serve = Running::serve(&config, 0, &["--metrics", &metrics]);
+    cluster.write_secret("cluster.key", OTHER_SECRET);
+    let mut command = replink();
+    command.arg("rotate").arg("--config").arg(&config).arg("--new-key").arg(cluster.path("cluster.key"));
+    assert_code(&finish(command.args(["--metrics", &metrics])), 4, "was written over that one");
+    serve.signal("TERM");
+    serve.wait();
+    assert_eq!(serve.events("reloaded"), [] as [serde_json::Value; 0]);
+}
+
+/// The configuration may name one file in two ways: as it was written by hand, and as this command writes it.
+#[test]
+fn a_rotation_back_does_not_retire_the_key_in_use() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_secret("new.key", OTHER_SECRET);
+    let old = cluster.path("cluster.key");
+    // One to the new key was stopped after its first step.
+    let between = format!("shared_secret_file = \"new.key\"\naccept_secret_files = [\"{}\"]", old.display());
+    cluster.write_config(&between, LINK);
+    let (config, metrics) = (cluster.config(), free_addresses(1)[0].to_string());
+    let _serve = Running::serve(&config, 0, &["--metrics", &metrics]);
+    let mut command = replink();
+    command.arg("rotate").arg("--config").arg(&config).arg("--new-key").arg(&old);
+    assert_code(&finish(command.args(["--metrics", &metrics])), 0, "the key in new.key is retired");
+}
+
+/// SIGHUP ends most programs, so nobody gets it because a page says so.
+#[test]
+fn only_a_replica_is_sent_a_signal() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_secret("new.key", OTHER_SECRET);
+    cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
+    let (config, metrics) = (cluster.config(), free_addresses(1)[0]);
+    let mut bystander = Command::new("sleep").arg("60").spawn().unwrap();
+    let stat = fs::read_to_string(format!("/proc/{}/stat", bystander.id())).unwrap();
+    let ticks: f64 = stat.rsplit(") ").next().unwrap().split(' ').nth(19).unwrap().parse().unwrap();
+    let boot = fs::read_to_string("/proc/stat").unwrap();
+    let boot: f64 = boot.split("btime ").nth(1).unwrap().lines().next().unwrap().parse().unwrap();
+    let page = format!(
+        "replink_build_info{{replica=\"0\"}} 1\nprocess_start_time_seconds {}\n\
+         replink_reload_info{{pid=\"{}\",config=\"{}\"}} 1\n",
+        boot + ticks / 100.0,
+        bystander.id(),
+        config.display()
+    );
+    serve_page(metrics, move || page.clone());
+    let mut command = replink();
+    command.arg("rotate").arg("--config").arg(&config).arg("--new-key").arg(cluster.path("new.key"));
+    command.args(["--wait", "0.5", "--metrics", &metrics.to_string()]);
+    assert_code(&finish(&mut command), 4, "does not offer the new key yet");
+    assert_eq!(bystander.try_wait().unwrap(), None, "it was sent SIGHUP");
+    bystander.kill().unwrap();
+    bystander.wait().unwrap();
+}
+
+#[test]
+fn what_can_not_be_rotated_is_said_and_stays_as_it_is() {
+    let cluster = Cluster::new("", "");
+    cluster.write_secret("new.key", OTHER_SECRET);
+    cluster.write_secret("short.key", b"short");
+    cluster.write_secret("group.key", SECRET);
+    fs::set_permissions(cluster.path("group.key"), Permissions::from_mode(0o640)).unwrap();
+    let inline = format!("shared_secret = \"{}\"", std::str::from_utf8(SECRET).unwrap());
+    let rotate = |config: &Path, key: &str| {
+        let mut command = replink();
+        finish(command.arg("rotate").arg("--config").arg(config).arg("--new-key").arg(cluster.path(key)))
+    };
+    let old = "shared_secret_file = \"cluster.key\"";
+    for (auth, key, problem) in [
+        (old, "missing.key", "missing.key"),
+        (old, "short.key", "a secret of 5 bytes"),
+        ("shared_secret_file = \"group.key\"", "new.key", "chmod --reference="),
+        ("enabled = false", "new.key", "no secret to rotate"),
+        ("", "new.key", "has no secret"),
+        ("nonsense = 1", "new.key", "nonsense"),
+        // Fine as it is, but nobody runs at the default address.
+        (&inline, "missing.key", "missing.key"),
+    ] {
+        let config = cluster.write_config_of(0, auth, "");
+        let before = fs::read(&config).unwrap();
+        assert_code(&rotate(&config, key), 1, problem);
+        assert_eq!(fs::read(&config).unwrap(), before);
+    }
+    // A secret in the file is read by whoever reads the file.
+    let config = cluster.write_config_of(0, &inline, "");
+    fs::set_permissions(&config, Permissions::from_mode(0o640)).unwrap();
+    assert_code(&rotate(&config, "new.key"), 1, "chmod --reference=");
+}

@@ -1,0 +1,297 @@
+//! `replink status`, of replicas that run and of what is none.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::support::cluster::Cluster;
+use crate::support::peer::{connect, read_frame};
+use crate::support::process::{PATIENCE, Running, finish, replink};
+use crate::support::terminal::Terminal;
+use replink_tests::fixtures::OTHER_SECRET;
+use replink_tests::free_addresses::free_addresses;
+use replink_tests::raw_peer::RawPeer;
+use serde_json::Value;
+
+fn status(metrics: SocketAddr) -> Command {
+    let mut command = replink();
+    command.env_remove("NO_COLOR").args(["status", "--metrics", &metrics.to_string()]);
+    command
+}
+
+/// What `status --json` says once `wanted` is so.
+fn json_when(metrics: SocketAddr, wanted: impl Fn(&Value) -> bool) -> Value {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let found = finish(status(metrics).arg("--json"));
+        let shown: Value = serde_json::from_str(&found.stdout).unwrap();
+        if found.status.success() && wanted(&shown) {
+            return shown;
+        }
+        assert!(Instant::now() < deadline, "{shown:#}");
+    }
+}
+
+/// A listener that answers every request with the bytes that `answer` writes.
+fn answering(answer: impl Fn(&mut dyn Write) -> std::io::Result<()> + Send + 'static) -> SocketAddr {
+    let listener = TcpListener::bind(free_addresses(1)[0]).unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            let _ = stream.read(&mut [0; 4096]);
+            let _ = answer(&mut stream);
+        }
+    });
+    address
+}
+
+#[test]
+fn links_that_are_up_and_down_are_shown_with_the_reason() {
+    let cluster = Cluster::new("", "heartbeat_interval = \"20ms\"");
+    let metrics = free_addresses(2);
+    let serve = |replica: u8| {
+        let address = metrics[usize::from(replica)].to_string();
+        Running::serve(&cluster.config(), replica, &["--metrics", &address])
+    };
+    // In this order, so that the first attempt of the one that dials succeeds.
+    let (one, mut zero) = (serve(1), serve(0));
+    let up = zero.event("up");
+    // Replica 2 does not run, and somebody calls himself replica 0 who has another key.
+    let stranger = RawPeer::new(0, OTHER_SECRET);
+    let mut stream = connect(cluster.addresses[1]);
+    stream.write_all(&stranger.hello()).unwrap();
+    read_frame(&mut stream);
+
+    let shown = json_when(metrics[0], |shown| {
+        !shown["links"][0]["round_trip_ms"].is_null() && !shown["links"][1]["last_refusal"].is_null()
+    });
+    assert_eq!(
+        (&shown["replica"], &shown["healthy"], &shown["ready"]),
+        (&0.into(), &true.into(), &true.into())
+    );
+    let [first, second] = &shown["links"].as_array().unwrap()[..] else { panic!("{shown:#}") };
+    assert_eq!((&first["peer"], &first["lane"], &first["up"]), (&1.into(), &0.into(), &true.into()));
+    assert_eq!((&first["sealed"], &first["key_id"]), (&true.into(), &up["key_id"]));
+    assert_eq!((&first["queue_frames"], &first["last_refusal"]), (&0.into(), &Value::Null));
+    // The moment that the event tells.
+    let moment = |text: &Value| humantime::parse_rfc3339(text.as_str().unwrap()).unwrap();
+    let (since, event) = (moment(&first["up_since"]), moment(&up["time"]));
+    let apart = since.duration_since(event).unwrap_or_else(|error| error.duration());
+    assert!(apart < Duration::from_secs(2), "{apart:?}");
+    assert_eq!((&second["up"], &second["last_refusal"]["reason"]), (&false.into(), &"refused".into()));
+
+    let table = finish(&mut status(metrics[0]));
+    assert_eq!(table.status.code(), Some(0));
+    let rows: Vec<Vec<&str>> = table
+        .stdout
+        .lines()
+        .map(|line| line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect())
+        .collect();
+    let heads =
+        ["PEER", "LANE", "LINK", "UP SINCE", "ROUND TRIP", "SEALED", "KEY ID", "QUEUE", "LAST REFUSAL"];
+    assert_eq!(rows[3], heads, "{}", table.stdout);
+    assert_eq!((rows[4][..3].join(" "), rows[4][6]), ("1 0 up".to_owned(), up["key_id"].as_str().unwrap()));
+    assert_eq!(rows[5][..3].join(" "), "2 0 down");
+    assert!(table.stdout.contains("no link to replica 2: it can't be reached: refused (is the peer started"));
+    assert!(!table.stdout.contains('\x1b'), "it is no terminal");
+
+    let shown = json_when(metrics[1], |shown| !shown["links"][0]["last_refusal"].is_null());
+    let refusal = &shown["links"][0]["last_refusal"];
+    assert_eq!((&refusal["by"], &refusal["reason"]), (&"us".into(), &"unknown_key".into()));
+
+    let expecting = |what| finish(status(metrics[1]).args(["--expect", what])).status.code();
+    assert_eq!([expecting("healthy"), expecting("ready")], [Some(0); 2]);
+    // Once it is gone, so is the link, and it says how that ended.
+    drop(zero);
+    let shown = json_when(metrics[1], |shown| {
+        let link = &shown["links"][0];
+        link["up"] == false && !link["last_down"].is_null()
+    });
+    assert!(
+        ["ended", "reset"].map(Value::from).contains(&shown["links"][0]["last_down"]["reason"]),
+        "{shown:#}"
+    );
+    assert_eq!([expecting("healthy"), expecting("ready")], [Some(0), Some(2)], "it is alone");
+    let gone = finish(&mut status(metrics[0]));
+    assert_eq!((gone.status.code(), gone.stdout.as_str()), (Some(3), ""));
+    assert!(
+        gone.stderr.contains("nobody answers") && gone.stderr.contains("serve --metrics"),
+        "{}",
+        gone.stderr
+    );
+    drop(one);
+}
+
+#[test]
+fn what_is_no_replica_is_told_and_never_waited_for() {
+    let page = |head: &'static str, body: &'static str| {
+        answering(move |stream| write!(stream, "HTTP/1.1 {head}\r\nConnection: close\r\n\r\n{body}"))
+    };
+    let endless = answering(|stream| {
+        write!(stream, "HTTP/1.1 200 OK\r\n\r\n")?;
+        loop {
+            stream.write_all(&[b'#'; 8192])?;
+        }
+    });
+    for (address, problem) in [
+        (page("404 Not Found", ""), "/metrics is 404"),
+        (page("200 OK", "<html>"), "line 1 is not in the text format"),
+        (page("200 OK", "up 1\n"), "there is no replink_build_info"),
+        (answering(|stream| stream.write_all(b"SSH-2.0\r\n")), "no replica's metrics"),
+        (endless, "64 MiB"),
+        (
+            answering(|_| {
+                thread::sleep(PATIENCE);
+                Ok(())
+            }),
+            "no answer within 5s",
+        ),
+    ] {
+        let asked = Instant::now();
+        let found = finish(&mut status(address));
+        assert_eq!(found.status.code(), Some(3), "{}", found.stderr);
+        assert!(found.stderr.contains(problem), "{problem}: {}", found.stderr);
+        assert!(asked.elapsed() < Duration::from_secs(10), "{problem}");
+        let json = finish(status(address).arg("--json"));
+        let json: Value = serde_json::from_str(&json.stdout).unwrap();
+        assert_eq!(json["answered"], false, "{json}");
+    }
+}
+
+/// Others may write the format in another way, and whatever they say stays out of the terminal.
+#[test]
+fn another_exposition_is_understood() {
+    let address = answering(|stream| {
+        stream.write_all(
+            concat!(
+                "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n",
+                "replink_link_info{sealed=\"false\",key_id=\"\u{1b}[2Jab\\n\\\"c\",lane=\"0\",peer=\"7\",x=\"}\"} 1 17000\n",
+                "\treplink_peer_up { lane = \"0\", peer = \"7\", } 1.0e0\r\n",
+                "# a remark\n\nreplink_link_up_seconds{lane=\"0\",peer=\"7\"} NaN\n",
+                "replink_key_links{key_id=\"0123456789abcdef\",offered=\"true\"} 1\n",
+                "replink_key_links{offered=\"false\",key_id=\"fedcba9876543210\"} 0\n",
+                "replink_build_info{replica=\"3\",job=\"x\"} 1"
+            )
+            .as_bytes(),
+        )
+    });
+    let found = finish(&mut status(address));
+    assert_eq!(found.status.code(), Some(0), "{}", found.stderr);
+    assert!(found.stdout.starts_with("replica 3: 1 of 1 links up\n"), "{}", found.stdout);
+    assert!(found.stdout.contains("\u{fffd}[2Jab\u{fffd}\"c"), "{}", found.stdout);
+    // Whoever holds a key that is accepted gets in, whether a link has it or not.
+    assert!(
+        found.stdout.contains("\nkeys accepted, but not offered: fedcba9876543210\n"),
+        "{}",
+        found.stdout
+    );
+    assert!(!found.stdout.contains("0123456789abcdef"), "{}", found.stdout);
+}
+
+#[test]
+fn a_terminal_has_colors_and_a_width() {
+    let cluster = Cluster::new("", "");
+    let metrics = free_addresses(1)[0];
+    let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics.to_string()]);
+    json_when(metrics, |shown| !shown["links"][1]["last_refusal"].is_null());
+    for (columns, no_color) in [(80, None), (40, None), (200, None), (80, Some("1"))] {
+        let terminal = Terminal::new(columns);
+        let mut command = status(metrics);
+        if let Some(value) = no_color {
+            command.env("NO_COLOR", value);
+        }
+        let mut child = command.stdout(terminal.stdio()).spawn().unwrap();
+        drop(command);
+        let shown = terminal.read_to_end();
+        assert!(child.wait().unwrap().success());
+        assert_eq!(shown.contains('\x1b'), no_color.is_none(), "{shown}");
+        let plain = without_colors(&shown);
+        let widest = plain.lines().map(|line| line.trim_end().chars().count()).max().unwrap();
+        assert!(widest <= columns.into(), "{widest} of {columns}:\n{plain}");
+    }
+}
+
+/// What is shown of a replica at `metrics` on a terminal that is so wide.
+fn shown_on(columns: u16, metrics: SocketAddr) -> String {
+    let terminal = Terminal::new(columns);
+    let mut command = status(metrics);
+    let mut child = command.stdout(terminal.stdio()).spawn().unwrap();
+    drop(command);
+    let shown = terminal.read_to_end();
+    assert!(child.wait().unwrap().success());
+    without_colors(&shown)
+}
+
+/// A long queue takes no room from the refusals beside it.
+#[test]
+fn no_word_is_broken_in_a_terminal_of_80_columns() {
+    let page = |queue: u32| {
+        let link = "{peer=\"1\",lane=\"0\"}";
+        format!(
+            "replink_build_info{{replica=\"0\"}} 1\nreplink_peer_up{link} 1\nreplink_link_up_seconds{link} 1120000\n\
+             replink_link_info{{peer=\"1\",lane=\"0\",sealed=\"true\",key_id=\"0123456789abcdef\"}} 1\n\
+             replink_link_round_trip_seconds{link} 0.12345\nreplink_link_queue_frames{link} {queue}\n\
+             replink_link_queue_bytes{link} 134217728\n\
+             replink_peer_last_refusal_seconds{{peer=\"1\",by=\"them\",reason=\"unknown_key\"}} 4000\n"
+        )
+    };
+    for queue in [0, 1024] {
+        let page = page(queue);
+        let metrics = answering(move |stream| write!(stream, "HTTP/1.1 200 OK\r\n\r\n{page}"));
+        let shown = shown_on(80, metrics);
+        let words: Vec<_> = shown.split_whitespace().collect();
+        for word in ["REFUSAL", "0123456789abcdef", "unknown_key"] {
+            assert!(words.contains(&word), "{word} is broken:\n{shown}");
+        }
+        assert!(shown.lines().all(|line| line.trim_end().chars().count() <= 80), "{shown}");
+        assert!(shown.lines().count() <= 8, "{shown}");
+    }
+}
+
+fn without_colors(text: &str) -> String {
+    let mut parts = text.split('\x1b');
+    let first = parts.next().unwrap().to_owned();
+    parts.fold(first, |text, part| text + part.split_once('m').unwrap().1)
+}
+
+#[test]
+fn watching_goes_on_until_it_is_interrupted() {
+    let cluster = Cluster::new("", "");
+    let metrics = free_addresses(1)[0];
+    let watch =
+        |stdout: Stdio| status(metrics).arg("--watch").stdout(stdout).stderr(Stdio::piped()).spawn().unwrap();
+    // Nobody is there yet: it says so, and goes on.
+    let mut child = status(metrics)
+        .args(["--watch", "--json"])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map(Running::new)
+        .unwrap();
+    child.line_where("failure", |line| line["answered"] == false);
+    let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics.to_string()]);
+    child.line_where("answer", |line| line["replica"] == 0);
+    child.signal("INT");
+    assert_eq!(child.finish().status.code(), Some(0));
+
+    // Whoever reads has gone.
+    let (_, gone) = std::io::pipe().unwrap();
+    let ended = watch(OwnedFd::from(gone).into()).wait_with_output().unwrap();
+    assert_eq!(ended.status.code(), Some(1));
+
+    // On a terminal each look goes over the one before, and the last one stays.
+    let terminal = Terminal::new(80);
+    let mut child = watch(terminal.stdio());
+    thread::sleep(Duration::from_secs(5));
+    let kill = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
+    assert!(kill.unwrap().success());
+    let shown = terminal.read_to_end();
+    assert!(child.wait().unwrap().success());
+    let (watched, left) = shown.split_once("\x1b[?1049l").unwrap();
+    assert!(watched.starts_with("\x1b[?1049h"), "{shown}");
+    assert!(watched.matches("\x1b[H").count() >= 2 && !watched.contains("\x1b[2J"), "{shown}");
+    assert!(left.contains("PEER") && !left.contains("\x1b[H"), "{shown}");
+}

@@ -1,0 +1,104 @@
+//! deploy/firewall: the rules let a replica through and drop a stranger, on machines that the test makes.
+
+use std::fs;
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use crate::support::cluster::Cluster;
+use crate::support::hosts::{Host, Router};
+use crate::support::process::{Running, finish, replink, serve_command};
+use replink_tests::alone::in_own_network;
+use replink_tests::packages::root;
+use replink_tests::skipped::skipped;
+
+fn rules(name: &str) -> PathBuf {
+    root().join("deploy/firewall").join(name)
+}
+
+#[test]
+fn nftables_lets_replicas_through_and_drops_strangers() {
+    in_own_network(|| {
+        let checked = Command::new("nft").args(["-c", "-f"]).arg(rules("replink.nft")).output();
+        match checked {
+            Ok(output) => assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr)),
+            Err(error) => return skipped(format_args!("nft can't be run here: {error}")),
+        }
+        if let Some(router) = Router::new() {
+            keep_strangers_out(&router);
+        }
+    });
+}
+
+fn keep_strangers_out(router: &Router) {
+    let [zero, one, stranger] = [1, 2, 9].map(|last| router.host(last));
+    let cluster = Cluster::of(vec![(zero.address, 7400).into(), (one.address, 7400).into()]);
+    cluster.write_for_hosts("shared_secret_file = \"cluster.key\"\nhandshake_timeout = \"500ms\"", "");
+    let serve = |host: &Host, replica: u8| {
+        let metrics = format!("{}:9400", host.address);
+        Running::listening(
+            &mut host.command(serve_command(&cluster.config(), replica).args(["--metrics", &metrics])),
+        )
+    };
+    // Who has the key gets in from anywhere: it is the rules that keep the stranger out.
+    let probe = |from: &Host| {
+        let mut probe = replink();
+        probe.args(["probe", "--json", "--replica-id", "0", "--peer", "1", "--config"]).arg(cluster.config());
+        let probe = finish(&mut from.command(&probe));
+        let report: serde_json::Value = serde_json::from_str(&probe.stdout).unwrap();
+        (probe.status.code(), report["reason"].as_str().unwrap_or_default().to_owned())
+    };
+    let mut served = serve(&one, 1);
+    assert_eq!(probe(&stranger).0, Some(0));
+    let mut load = Command::new("nft");
+    load.arg("-f").arg(rules("replink.nft"));
+    for _ in 0..2 {
+        assert!(one.command(&load).status().unwrap().success(), "the second time in the place of the first");
+    }
+    assert_eq!(probe(&stranger), (Some(3), "timed_out".to_owned()));
+    assert_eq!(probe(&zero).0, Some(0));
+    let _dials = serve(&zero, 0);
+    served.event("up");
+
+    // Metrics are for Prometheus, in whose place this test is, and for `replink rotate` on replicas' machines.
+    let metrics = (one.address, 9400).into();
+    let connects = || TcpStream::connect_timeout(&metrics, Duration::from_millis(500)).is_ok();
+    assert!(connects() && one.run(connects));
+    assert!(zero.run(connects) && !stranger.run(connects));
+}
+
+#[test]
+fn firewalld_takes_the_rules() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    // Without its daemon there is the command that writes what the daemon reads.
+    let offline = format!("firewall-offline-cmd --system-config={}", folder.path().display());
+    let as_root = |command: &str| {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--map-root-user", command]);
+        unshare
+    };
+    let tried = as_root("firewall-offline-cmd").arg("--version").output();
+    if !tried.as_ref().is_ok_and(|output| output.status.success()) {
+        return skipped(format_args!("firewalld is not here: {tried:?}"));
+    }
+    let stand_in = format!(
+        "#!/bin/sh\n[ $1 = --reload ] && exit\n[ $1 = --permanent ] && shift\nexec {offline} \"$@\"\n"
+    );
+    fs::write(path("firewall-cmd"), stand_in).unwrap();
+    fs::set_permissions(path("firewall-cmd"), PermissionsExt::from_mode(0o755)).unwrap();
+    let search = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
+    let output = as_root("sh").arg(rules("firewalld.sh")).env("PATH", search).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let zone = fs::read_to_string(path("zones/public.xml")).unwrap();
+    for (port, count) in [("7400", 3), ("9400", 4)] {
+        assert_eq!(
+            zone.matches(&format!("<port port=\"{port}\" protocol=\"tcp\"/>")).count(),
+            count,
+            "{zone}"
+        );
+    }
+    assert_eq!(zone.matches("<accept/>").count(), zone.matches("<source address=").count(), "{zone}");
+}

@@ -1,0 +1,173 @@
+//! deploy/kubernetes: manifests that fit the published schemas, and a configuration and a command line that work.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use crate::support::cluster::Cluster;
+use crate::support::process::{Running, finish, replink};
+use crate::support::scrape::http;
+use replink_tests::free_addresses::free_addresses;
+use replink_tests::packages::root;
+use replink_tests::skipped::skipped;
+use replink_transport::config::Config;
+use yaml_rust2::{Yaml, YamlLoader};
+
+/// Every version from the one that gives pods their number.
+const KUBERNETES: [&str; 2] = ["1.28", "1.34"];
+
+fn manifests() -> Vec<PathBuf> {
+    let folder = fs::read_dir(root().join("deploy/kubernetes")).unwrap();
+    folder.map(|entry| entry.unwrap().path()).collect()
+}
+
+/// The one object of a kind.
+fn object(kind: &str) -> Yaml {
+    let texts = manifests().into_iter().map(|path| fs::read_to_string(path).unwrap());
+    let mut objects: Vec<_> = texts
+        .flat_map(|text| YamlLoader::load_from_str(&text).unwrap())
+        .filter(|object| object["kind"].as_str() == Some(kind))
+        .collect();
+    assert_eq!(objects.len(), 1, "{kind}");
+    objects.remove(0)
+}
+
+fn configuration() -> String {
+    object("ConfigMap")["data"]["cluster.toml"].as_str().unwrap().to_owned()
+}
+
+/// A command that validates manifests, in an environment of Python that is made where it is missing.
+fn validator() -> Result<PathBuf, String> {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kubernetes-validate");
+    let command = folder.join("bin/kubernetes-validate");
+    let run = |command: &mut Command| -> Result<Output, String> {
+        let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
+        let problem = || format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+        if output.status.success() { Ok(output) } else { Err(problem()) }
+    };
+    if !command.exists() {
+        run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;
+        let install =
+            ["-m", "pip", "install", "--quiet", "--retries=1", "--timeout=10", "kubernetes-validate==1.37.0"];
+        run(Command::new("timeout").arg("120").arg(folder.join("bin/python")).args(install))?;
+    }
+    Ok(command)
+}
+
+#[test]
+fn manifests_fit_the_published_schemas() {
+    let validator = match validator() {
+        Ok(validator) => validator,
+        Err(problem) => return skipped(format_args!("kubernetes-validate can't be had here: {problem}")),
+    };
+    for version in KUBERNETES {
+        let mut validate = Command::new(&validator);
+        let output = validate.args(["--strict", "-k", version]).args(manifests()).output().unwrap();
+        let [out, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+        assert!(output.status.success(), "{version}: {out}{error}");
+    }
+}
+
+#[test]
+fn check_has_no_fault_to_find_with_the_configuration() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::new("", "");
+    let path = folder.path().join("cluster.toml");
+    let toml = configuration().replace("/run/replink/keys", cluster.path("").to_str().unwrap());
+    fs::write(&path, toml).unwrap();
+    let mut check = replink();
+    check.args(["check", "--json", "--config"]).arg(path);
+    let checked = finish(&mut check);
+    assert!(checked.status.success(), "{}{}", checked.stdout, checked.stderr);
+    let report: serde_json::Value = serde_json::from_str(&checked.stdout).unwrap();
+    assert_eq!(report["warnings"], serde_json::json!([]), "{report}");
+}
+
+/// A pod that comes back has another address. Were the next one ended as soon as it has found that, the last one would still
+/// dial the old address, and nobody had a majority.
+#[test]
+fn a_rollout_waits_until_every_peer_has_found_the_pod() {
+    const NAMES_ARE_CACHED: Duration = Duration::from_secs(30); // CoreDNS, as Kubernetes sets it up
+    let cluster = Cluster::new("", "");
+    let toml = configuration().replace("/run/replink/keys", cluster.path("").to_str().unwrap());
+    fs::write(cluster.config(), toml).unwrap();
+    let config = Config::load(cluster.config()).unwrap();
+    let set = object("StatefulSet");
+    let probe = &set["spec"]["template"]["spec"]["containers"][0]["readinessProbe"];
+    let number = |name: &str| u32::try_from(probe[name].as_i64().unwrap_or(1)).unwrap();
+    let (period, looks) = (Duration::from_secs(number("periodSeconds").into()), number("successThreshold"));
+    let found = NAMES_ARE_CACHED + config.auth.handshake_timeout + config.link.reconnect_max;
+    assert!(period * (looks - 1) >= found, "{looks} looks, {period:?} apart, for {found:?}");
+}
+
+/// The schemas know no Pod Security Standard: this is what the restricted one asks for, and a key that the pod can read.
+#[test]
+fn pods_may_do_little_and_read_their_keys() {
+    let level = &object("Namespace")["metadata"]["labels"]["pod-security.kubernetes.io/enforce"];
+    assert_eq!(level.as_str(), Some("restricted"));
+    let set = object("StatefulSet");
+    let pod = &set["spec"]["template"]["spec"];
+    let (user, container) = (&pod["securityContext"], &pod["containers"][0]["securityContext"]);
+    assert_eq!(user["runAsNonRoot"].as_bool(), Some(true));
+    assert_eq!(user["seccompProfile"]["type"].as_str(), Some("RuntimeDefault"));
+    assert_eq!(container["allowPrivilegeEscalation"].as_bool(), Some(false));
+    assert_eq!(container["readOnlyRootFilesystem"].as_bool(), Some(true));
+    assert_eq!(container["capabilities"]["drop"][0].as_str(), Some("ALL"));
+    let account = object("ServiceAccount");
+    for holder in [pod, &account] {
+        assert_eq!(holder["automountServiceAccountToken"].as_bool(), Some(false));
+    }
+    // Its files are root's. This reader takes the number as it stands, Kubernetes takes it as octal.
+    let keys =
+        pod["volumes"].as_vec().unwrap().iter().find(|volume| !volume["secret"].is_badvalue()).unwrap();
+    assert_eq!(keys["secret"]["defaultMode"].as_i64(), Some(440));
+    assert!(user["fsGroup"].as_i64().is_some_and(|group| Some(group) == user["runAsGroup"].as_i64()));
+}
+
+#[test]
+fn pods_of_a_first_start_get_ready() {
+    let set = object("StatefulSet");
+    let (spec, service) = (&set["spec"], object("Service"));
+    // None of them is ready before others are linked, and links need names.
+    assert_eq!(spec["podManagementPolicy"].as_str(), Some("Parallel"));
+    assert_eq!(service["spec"]["publishNotReadyAddresses"].as_bool(), Some(true));
+    let count = u8::try_from(spec["replicas"].as_i64().unwrap()).unwrap();
+
+    let (peers, metrics) = (free_addresses(count.into()), free_addresses(count.into()));
+    let cluster = Cluster::of(peers.clone());
+    let mut toml = configuration().replace("listen = \"0.0.0.0:7400\"\n", "");
+    toml = toml.replace("/run/replink/keys", cluster.path("").to_str().unwrap());
+    for (id, address) in peers.iter().enumerate() {
+        let name = format!("{0}-{id}.{0}:7400", service["metadata"]["name"].as_str().unwrap());
+        assert!(toml.contains(&name), "{toml}");
+        toml = toml.replace(&name, &address.to_string());
+    }
+    fs::write(cluster.config(), toml).unwrap();
+
+    let container = &spec["template"]["spec"]["containers"][0];
+    let page = |id: usize, probe: &str| {
+        let path = container[probe]["httpGet"]["path"].as_str().unwrap();
+        http(metrics[id], &format!("GET {path} HTTP/1.1\r\nHost: replink\r\n\r\n"))
+    };
+    let mut pods = Vec::new();
+    for id in 0..count {
+        let arguments = container["args"].as_vec().unwrap().iter().map(|argument| {
+            let argument = argument.as_str().unwrap().replace("$(REPLICA_ID)", &id.to_string());
+            let argument = argument.replace("$(POD_IP):9400", &metrics[usize::from(id)].to_string());
+            let argument = argument.replace("/etc/replink/cluster.toml", cluster.config().to_str().unwrap());
+            assert!(!argument.contains('$'), "{argument}");
+            argument
+        });
+        let mut command = replink();
+        pods.push(Running::listening(command.args(arguments)));
+        if id == 0 {
+            assert!(page(0, "livenessProbe").starts_with("HTTP/1.1 200"));
+            assert!(page(0, "readinessProbe").starts_with("HTTP/1.1 503"));
+        }
+    }
+    for (id, pod) in pods.iter_mut().enumerate() {
+        pod.event("up");
+        assert!(page(id, "readinessProbe").starts_with("HTTP/1.1 200"));
+    }
+}

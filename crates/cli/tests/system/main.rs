@@ -1,0 +1,21 @@
+//! Tests that need network namespaces or other programs: deployment files, network and machine faults,
+//! Prometheus and the Python client. Only `.ci/run` runs them.
+#![allow(clippy::unwrap_used, unreachable_pub, reason = "tests fail by panicking and share support code")]
+
+#[cfg(target_os = "linux")]
+mod deploy_cluster;
+#[cfg(target_os = "linux")]
+mod deploy_container;
+#[cfg(target_os = "linux")]
+mod deploy_firewall;
+mod deploy_kubernetes;
+#[cfg(target_os = "linux")]
+mod deploy_systemd;
+mod interop;
+#[cfg(target_os = "linux")]
+mod machine_faults;
+#[cfg(target_os = "linux")]
+mod network_faults;
+mod observability;
+#[path = "../support/mod.rs"]
+mod support;

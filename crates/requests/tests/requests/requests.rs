@@ -1,0 +1,356 @@
+//! The asking side alone: what each frame and each event means to the table.
+
+use std::time::{Duration, Instant};
+
+use crate::support::{CLUSTER, COMMANDS, at, plain, read, reply, route};
+use bytes::Bytes;
+use replink_frame::{Command, GenericHeader};
+use replink_requests::{Reply, RequestId, RequestStats, Requests, Stray, Terms, TooMany, Unsent};
+use replink_transport::mesh::LinkId;
+
+const LIFE: u64 = 0x1234_5678_9abc_def0;
+const WHOLE: u8 = 0;
+const PART: u8 = 1;
+const LAST: u8 = 2;
+const REFUSED: u8 = 3;
+const MORE: u8 = 1;
+const STOP: u8 = 2;
+
+type Table = Requests<&'static str>;
+
+/// Looks at one count, less what the cases before have made of it.
+type Count = fn(&RequestStats) -> u64;
+
+fn table(pending_max: usize) -> Table {
+    Requests::new(COMMANDS, CLUSTER, LIFE, pending_max)
+}
+
+fn start(table: &mut Table, link: u64, terms: Terms, waiter: &'static str) -> RequestId {
+    table.start(route(link), &mut plain(0), terms, waiter).unwrap()
+}
+
+/// Starts a request on `link` whose answer is to come in four parts at a time, and takes the first one.
+fn begin(table: &mut Table, link: u64, waiter: &'static str) -> RequestId {
+    let mut header = plain(0);
+    let request = table.start(route(link), &mut header, later().parts(4), waiter).unwrap();
+    let part = table.take(route(link), &reply(LIFE, read(&header).1, PART, 0));
+    assert!(matches!(part, Ok(Reply::Part { index: 0, .. })), "{part:?}");
+    request
+}
+
+fn later() -> Terms {
+    Terms::until(Instant::now() + Duration::from_secs(3600))
+}
+
+fn owed(table: &mut Table) -> Vec<(u64, u64, u8, u32)> {
+    let mut owed = Vec::new();
+    table.flush(|route, header, body| {
+        assert!(body.is_empty() && header.body_len() == 0 && header.cluster == CLUSTER);
+        assert_eq!(header.command, COMMANDS.request());
+        let (life, number, kind, value) = read(header);
+        assert_eq!(life, LIFE);
+        owed.push((route.link.0, number, kind, value));
+        Ok(())
+    });
+    owed
+}
+
+#[test]
+fn a_request_takes_the_command_and_the_mark_of_its_header_and_nothing_else() {
+    let mut table = table(2);
+    let mut header = plain(77);
+    header.view = 5.into();
+    header.reserved_command[..104].fill(8);
+    let mut expected = header;
+    table.start(route(1), &mut header, later().parts(9), "a").unwrap();
+    assert_eq!(read(&header), (LIFE, 1, 0, 9));
+    expected.command = COMMANDS.request();
+    assert_eq!(header.bytes()[..232], expected.bytes()[..232]);
+    let mut second = plain(0);
+    table.start(route(1), &mut second, later(), "b").unwrap();
+    assert_eq!(read(&second), (LIFE, 2, 0, 0));
+}
+
+#[test]
+fn each_answer_goes_to_whoever_asked_and_goes_there_once() {
+    let mut table = table(9);
+    for (link, waiter) in [(1, "a"), (2, "b"), (1, "c")] {
+        start(&mut table, link, later(), waiter);
+    }
+    assert_eq!(table.take(route(1), &reply(LIFE, 3, WHOLE, 0)), Ok(Reply::Whole("c")));
+    assert_eq!(table.take(route(2), &reply(LIFE, 2, WHOLE, 0)), Ok(Reply::Whole("b")));
+    assert_eq!(table.take(route(2), &reply(LIFE, 2, WHOLE, 0)), Err(Stray::Late));
+    assert_eq!(
+        table.take(route(1), &reply(LIFE, 1, REFUSED, 404)),
+        Ok(Reply::Refused { reason: 404, waiter: "a" })
+    );
+    assert_eq!(table.pending(), 0);
+    let stats = table.stats();
+    assert_eq!((stats.started, stats.answered, stats.refused, stats.late), (3, 2, 1, 1));
+}
+
+#[test]
+fn what_is_for_nobody_is_told_apart_and_changes_nothing() {
+    let mut table = table(9);
+    start(&mut table, 1, later(), "a");
+    let mut no_mark = reply(LIFE, 1, WHOLE, 0);
+    no_mark.reserved_command[127] = 1;
+    let mut another_command = reply(LIFE, 1, WHOLE, 0);
+    another_command.command = Command::REPLY;
+    let cases: [(u64, GenericHeader, Stray, Count); 7] = [
+        (2, reply(LIFE, 1, WHOLE, 0), Stray::WrongLink, |stats| stats.wrong_link),
+        (1, reply(LIFE ^ 1, 1, WHOLE, 0), Stray::Foreign, |stats| stats.foreign),
+        (1, reply(LIFE, 2, WHOLE, 0), Stray::Foreign, |stats| stats.foreign - 1),
+        (1, reply(LIFE, 0, WHOLE, 0), Stray::Foreign, |stats| stats.foreign - 2),
+        (1, reply(LIFE, 1, 4, 0), Stray::Malformed, |stats| stats.malformed),
+        (1, no_mark, Stray::Malformed, |stats| stats.malformed - 1),
+        (1, another_command, Stray::Malformed, |stats| stats.malformed - 2),
+    ];
+    for (link, header, stray, count) in cases {
+        assert_eq!(table.take(route(link), &header), Err(stray));
+        assert_eq!(count(&table.stats()), 1, "{stray}");
+        assert_eq!(table.pending(), 1);
+    }
+    assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Ok(Reply::Whole("a")));
+}
+
+#[test]
+fn no_more_wait_than_may() {
+    let mut table = table(2);
+    let first = start(&mut table, 1, later(), "a");
+    start(&mut table, 1, later(), "b");
+    assert_eq!(table.start(route(2), &mut plain(0), later(), "c"), Err(TooMany("c")));
+    assert_eq!(table.cancel(first), Some("a"));
+    // Where parts have come, the other end has to be told: that takes its place until it is.
+    let second = begin(&mut table, 1, "c");
+    assert_eq!(table.cancel(second), Some("c"));
+    assert_eq!(table.start(route(2), &mut plain(0), later(), "d"), Err(TooMany("d")));
+    assert_eq!(owed(&mut table), [(1, 3, STOP, 0)]);
+    start(&mut table, 2, later(), "d");
+}
+
+/// A peer knows the numbers of what it was asked, and could send parts of answers that nobody waits for any more.
+#[test]
+fn parts_that_come_late_keep_nobody_from_asking() {
+    let mut table = table(2);
+    for number in 1..=200 {
+        let request = start(&mut table, 1, later(), "a");
+        assert_eq!(table.cancel(request), Some("a"));
+        assert_eq!(table.take(route(1), &reply(LIFE, number, PART, 0)), Err(Stray::Late));
+    }
+    start(&mut table, 2, later(), "b");
+    // The other end may have good reasons, and is told that it can stop; not of more than there is any use in.
+    let owed = owed(&mut table);
+    assert!(owed.starts_with(&[(1, 1, STOP, 0), (1, 2, STOP, 0)]) && owed.len() == 64, "{owed:?}");
+}
+
+/// A request with parts that its full queue did not take is cancelled. Its peer knows nothing of it, and may take no word
+/// of that for as long as it likes.
+#[test]
+fn a_peer_that_reads_nothing_keeps_nobody_from_asking() {
+    let mut table = table(2);
+    for _ in 0..2 {
+        let request = start(&mut table, 1, later().parts(4), "a");
+        assert_eq!(table.cancel(request), Some("a"));
+        table.flush(|_, _, body| Err(Unsent::Full(body)));
+    }
+    start(&mut table, 2, later(), "b");
+    assert_eq!(owed(&mut table), [], "there is nothing to stop");
+}
+
+/// What was forgotten before its first part came is told of by that part, however many of them come at once: a window of
+/// one is used up then, and nothing else would ever end the stream.
+#[test]
+fn as_many_streams_are_stopped_late_as_may_be_asked_for() {
+    let mut table = table(200);
+    let requests: Vec<_> = (0..200).map(|_| start(&mut table, 1, later().parts(1), "a")).collect();
+    for request in requests {
+        table.cancel(request).unwrap();
+    }
+    for number in 1..=200 {
+        assert_eq!(table.take(route(1), &reply(LIFE, number, PART, 0)), Err(Stray::Late));
+    }
+    assert!(owed(&mut table).into_iter().eq((1..=200).map(|number| (1, number, STOP, 0))));
+}
+
+#[test]
+fn a_deadline_ends_those_that_have_waited_long_enough() {
+    let (mut table, epoch) = (table(9), Instant::now());
+    assert_eq!(table.next_deadline(), None);
+    let [a, b, c] = [("a", 30), ("b", 10), ("c", 20)].map(|(waiter, seconds)| {
+        table.start(route(1), &mut plain(0), Terms::until(at(epoch, seconds)), waiter).unwrap()
+    });
+    assert_eq!(table.next_deadline(), Some(at(epoch, 10)));
+    assert_eq!(table.expire(at(epoch, 9)), []);
+    assert!(table.set_deadline(a, at(epoch, 15)));
+    assert_eq!(table.expire(at(epoch, 15)), [(b, "b"), (a, "a")]);
+    assert!(!table.set_deadline(a, at(epoch, 99)));
+    assert_eq!(table.next_deadline(), Some(at(epoch, 20)));
+    assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Err(Stray::Late));
+    assert_eq!(table.take(route(1), &reply(LIFE, 3, WHOLE, 0)), Ok(Reply::Whole("c")));
+    assert_eq!(table.cancel(c), None);
+    assert_eq!((table.next_deadline(), table.expire(at(epoch, 999))), (None, vec![]));
+    assert_eq!(table.stats().expired, 2);
+}
+
+#[test]
+fn a_link_takes_what_waits_on_it_along() {
+    let mut table = table(9);
+    let [a, _, c] =
+        [(1, "a"), (2, "b"), (1, "c")].map(|(link, waiter)| start(&mut table, link, later(), waiter));
+    assert_eq!(table.link_down(LinkId(1)), [(a, "a"), (c, "c")]);
+    assert_eq!(table.link_down(LinkId(1)), []);
+    assert_eq!(table.stats().lost, 2);
+    // The next link of the same peer is another one.
+    assert_eq!(table.take(route(3), &reply(LIFE, 1, WHOLE, 0)), Err(Stray::Late));
+    assert_eq!(table.take(route(2), &reply(LIFE, 2, WHOLE, 0)), Ok(Reply::Whole("b")));
+}
+
+#[test]
+fn a_link_that_is_made_anew_loses_nothing() {
+    let mut table = table(9);
+    for waiter in ["a", "b"] {
+        start(&mut table, 1, later(), waiter);
+    }
+    table.link_renewed(LinkId(1), LinkId(2));
+    assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Err(Stray::WrongLink));
+    assert_eq!(table.take(route(2), &reply(LIFE, 1, WHOLE, 0)), Ok(Reply::Whole("a")));
+    assert_eq!(table.link_down(LinkId(1)), []);
+    table.link_renewed(LinkId(2), LinkId(3));
+    assert_eq!(table.link_down(LinkId(3)).len(), 1);
+}
+
+#[test]
+fn parts_come_in_order_until_the_last_one() {
+    let mut table = table(9);
+    let request = start(&mut table, 1, later().parts(3), "a");
+    for index in 0..8 {
+        let part = table.take(route(1), &reply(LIFE, 1, PART, index));
+        assert_eq!(part, Ok(Reply::Part { request, index, waiter: &mut "a" }));
+        table.consumed(request);
+    }
+    // Half of the window at a time: 2 of 3.
+    assert_eq!(owed(&mut table), [(1, 1, MORE, 8)], "one frame for all that was not said yet");
+    table.consumed(request);
+    assert_eq!(owed(&mut table), [], "there is none that it could be done with");
+    assert_eq!(table.take(route(1), &reply(LIFE, 1, LAST, 8)), Ok(Reply::Last { index: 8, waiter: "a" }));
+    table.consumed(request);
+    assert_eq!((owed(&mut table), table.pending(), table.stats().answered), (vec![], 0, 1));
+}
+
+/// This end leaves a link before the next one is there. The other end would wait for that word for ever.
+#[test]
+fn room_for_more_parts_is_told_on_the_next_link() {
+    let mut table = table(9);
+    let request = start(&mut table, 1, later().parts(1), "a");
+    assert!(matches!(table.take(route(1), &reply(LIFE, 1, PART, 0)), Ok(Reply::Part { .. })));
+    table.consumed(request);
+    table.flush(|_, _, body| Err(Unsent::Gone(body)));
+    table.link_renewed(LinkId(1), LinkId(2));
+    assert_eq!(owed(&mut table), [(2, 1, MORE, 1)]);
+}
+
+/// The same where no more parts are wanted: with its window used up, the other end sends none that could be a reason to
+/// say so again.
+#[test]
+fn that_no_more_parts_are_wanted_is_told_on_the_next_link() {
+    let mut table = table(9);
+    let cancelled = start(&mut table, 1, later().parts(1), "a");
+    let late = start(&mut table, 1, later().parts(1), "b");
+    assert!(matches!(table.take(route(1), &reply(LIFE, 1, PART, 0)), Ok(Reply::Part { .. })));
+    assert_eq!((table.cancel(cancelled), table.cancel(late)), (Some("a"), Some("b")));
+    assert_eq!(table.take(route(1), &reply(LIFE, 2, PART, 0)), Err(Stray::Late));
+    table.flush(|_, _, body| Err(Unsent::Gone(body)));
+    table.link_renewed(LinkId(1), LinkId(2));
+    assert_eq!(owed(&mut table), [(2, 1, STOP, 0), (2, 2, STOP, 0)]);
+}
+
+#[test]
+fn a_part_too_many_or_out_of_order_breaks_the_stream() {
+    // The window, the parts that are taken and consumed before, and the one that is one too many.
+    for (window, taken, consumed, index) in
+        [(4, 0, 0, 1), (4, 2, 0, 1), (4, 2, 2, 3), (2, 2, 0, 2), (2, 3, 1, 3), (0, 0, 0, 0)]
+    {
+        let mut table = table(9);
+        let request = start(&mut table, 1, later().parts(window), "a");
+        for index in 0..taken {
+            if index >= window {
+                table.consumed(request);
+            }
+            assert!(matches!(table.take(route(1), &reply(LIFE, 1, PART, index)), Ok(Reply::Part { .. })));
+        }
+        if taken <= window {
+            (0..consumed).for_each(|_| table.consumed(request));
+        }
+        assert_eq!(table.take(route(1), &reply(LIFE, 1, LAST, index)), Ok(Reply::Broken { waiter: "a" }));
+        assert_eq!((table.pending(), table.stats().broken), (0, 1));
+        let stops = if window == 0 { vec![] } else { vec![(1, 1, STOP, 0)] };
+        assert_eq!(owed(&mut table), stops);
+    }
+}
+
+#[test]
+fn who_wants_no_more_parts_says_so_and_says_it_again_where_one_comes() {
+    let mut table = table(9);
+    let whole = start(&mut table, 1, later(), "a");
+    let streamed = begin(&mut table, 1, "b");
+    assert_eq!(
+        (table.cancel(whole), table.cancel(streamed), table.cancel(streamed)),
+        (Some("a"), Some("b"), None)
+    );
+    assert_eq!(owed(&mut table), [(1, 2, STOP, 0)]);
+    assert_eq!(owed(&mut table), []);
+    for index in 1..3 {
+        assert_eq!(table.take(route(1), &reply(LIFE, 2, PART, index)), Err(Stray::Late));
+    }
+    assert_eq!(owed(&mut table), [(1, 2, STOP, 0)]);
+    assert_eq!(table.take(route(1), &reply(LIFE, 2, LAST, 3)), Err(Stray::Late));
+    assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Err(Stray::Late));
+    assert_eq!(owed(&mut table), [], "what has ended needs no word");
+    assert_eq!((table.stats().cancelled, table.stats().late), (2, 4));
+}
+
+#[test]
+fn answers_to_the_process_before_are_stopped() {
+    let mut before = table(9);
+    begin(&mut before, 1, "a");
+    start(&mut before, 1, later(), "b");
+    assert_eq!(before.cancel_all().into_iter().map(|(_, waiter)| waiter).collect::<Vec<_>>(), ["a", "b"]);
+    assert_eq!((before.pending(), before.stats().cancelled, before.next_deadline()), (0, 2, None));
+    assert_eq!(owed(&mut before), [(1, 1, STOP, 0)]);
+
+    let mut after: Table = Requests::new(COMMANDS, CLUSTER, LIFE + 1, 9);
+    for kind in [WHOLE, LAST, REFUSED, PART] {
+        let header = reply(LIFE, 3, kind, 0);
+        assert_eq!(after.take(route(1), &header), Err(Stray::Foreign));
+        assert_eq!(owed(&mut after), [], "another table of this process may know it");
+        after.disown(route(1), &header);
+        assert_eq!(owed(&mut after), if kind == PART { vec![(1, 3, STOP, 0)] } else { vec![] });
+    }
+    start(&mut after, 1, later().parts(4), "c");
+    after.disown(route(1), &reply(LIFE + 1, 1, PART, 1));
+    assert_eq!(owed(&mut after), [], "that one is its own");
+}
+
+#[test]
+fn what_a_full_queue_does_not_take_stays_owed() {
+    let mut table = table(9);
+    for link in [1, 1, 2] {
+        let request = begin(&mut table, link, "a");
+        table.cancel(request).unwrap();
+    }
+    let mut asked = Vec::new();
+    table.flush(|route, header, body| {
+        asked.push((route.link.0, read(header).1));
+        if route.link.0 == 1 { Err(Unsent::Full(body)) } else { Err(Unsent::Gone(body)) }
+    });
+    assert_eq!(asked, [(1, 1), (2, 3)], "a link that is full is asked once");
+    table.link_renewed(LinkId(1), LinkId(5));
+    assert_eq!(owed(&mut table), [(2, 3, STOP, 0), (5, 1, STOP, 0), (5, 2, STOP, 0)]);
+    // With the link, what is owed on it goes.
+    let request = begin(&mut table, 5, "a");
+    table.cancel(request).unwrap();
+    assert_eq!(table.link_down(LinkId(5)), []);
+    assert_eq!(owed(&mut table), []);
+    table.flush(|_, _, _: Bytes| panic!("nothing is owed"));
+}

@@ -1,0 +1,575 @@
+//! Links over pipes in memory: what comes out at the other end, and how they end.
+
+use std::future::{Future, poll_fn, ready};
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{self, Context, Poll};
+use std::time::Duration;
+
+use crate::support::{PLAIN, SILENT, arrived, endpoint, frame, linked, run, run_paused};
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use replink_tests::links::{ACCEPTOR, AUTH};
+use replink_tokio::{LinkEnd, SendFailure, accept, connect};
+use replink_transport::SendCause;
+use replink_transport::frame::{GoodbyeReason, ReplicaId};
+use tokio::io::{
+    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufStream, DuplexStream, ReadBuf, duplex,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+/// A ping each second, and after five without a sign of life the peer is gone.
+const BEATING: &str = "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"5s\"\n";
+
+const BODIES: [usize; 8] = [0, 1, 64, 1024, 1025, 20_000, 70_000, 300_000];
+
+#[test]
+fn frames_arrive_as_they_were_sent_however_they_are_cut() {
+    run(|| async {
+        for (settings, sealed) in [(SILENT, true), (PLAIN, false)] {
+            for size in [7, 255, 1 << 20] {
+                let [mut near, mut far] = linked(size, settings, settings).await;
+                assert_eq!((near.is_sealed(), far.is_sealed()), (sealed, sealed));
+                assert_eq!((near.peer().replica, far.peer().replica), (ReplicaId(ACCEPTOR), ReplicaId(0)));
+                let bodies = if size == 7 { &BODIES[..6] } else { &BODIES };
+                let sending = async {
+                    for (view, &body) in (0..).zip(bodies) {
+                        let (header, body) = frame(view, body);
+                        near.send(&header, body).await.unwrap();
+                    }
+                };
+                let receiving = async {
+                    for (view, &body) in (0..).zip(bodies) {
+                        let frame = far.receive().await.unwrap();
+                        assert_eq!(frame.into_owned(), arrived(view, body));
+                    }
+                };
+                tokio::join!(sending, receiving);
+            }
+        }
+    });
+}
+
+/// In both directions at once, each end with a task for each: nobody waits for the other to let go.
+#[test]
+fn two_tasks_have_a_direction_each() {
+    run(|| async {
+        for settings in [SILENT, PLAIN] {
+            let both = linked(100, settings, settings).await;
+            let mut tasks = Vec::new();
+            for link in both {
+                let (mut sink, mut stream) = link.split();
+                tasks.push(tokio::spawn(async move {
+                    for view in 0..300 {
+                        let frame = frame(view, view as usize);
+                        if view % 7 == 0 { sink.send(frame).await } else { sink.feed(frame).await }.unwrap();
+                    }
+                    sink.close().await.unwrap();
+                }));
+                tasks.push(tokio::spawn(async move {
+                    for view in 0..300 {
+                        assert_eq!(stream.next().await.unwrap().unwrap(), arrived(view, view as usize));
+                    }
+                    let end = stream.next().await;
+                    assert!(matches!(end, Some(Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN)))), "{end:?}");
+                    assert!(stream.next().await.is_none());
+                }));
+            }
+            for task in tasks {
+                task.await.unwrap();
+            }
+        }
+    });
+}
+
+/// A peer that always has something more gets its answers all the same: pongs among them, without which it gives up.
+#[test]
+fn what_is_queued_goes_out_although_more_and_more_comes() {
+    run_paused(|| async {
+        for settings in [SILENT, PLAIN] {
+            let [mut near, mut far] = linked(8 << 20, settings, settings).await;
+            for view in 0..40 {
+                let (header, body) = frame(view, 70_000);
+                near.send(&header, body).await.unwrap();
+            }
+            assert_eq!(far.receive().await.unwrap().header().view.get(), 0);
+            let (header, body) = frame(7, 7);
+            far.queue(&header, body).unwrap();
+            for view in 1..30 {
+                assert_eq!(far.receive().await.unwrap().header().view.get(), view);
+            }
+            let answer = timeout(Duration::from_secs(1), near.receive()).await.expect("nothing was written");
+            assert_eq!(answer.unwrap().into_owned(), arrived(7, 7));
+        }
+    });
+}
+
+/// Waiting is given up after each bit of progress: what was begun goes on.
+#[test]
+fn giving_up_waiting_loses_and_doubles_nothing() {
+    run_paused(|| async {
+        for settings in [SILENT, PLAIN] {
+            let [mut near, mut far] = linked(7, settings, settings).await;
+            let a_moment = Duration::from_millis(1);
+            let sending = tokio::spawn(async move {
+                for view in 0..40 {
+                    let (header, body) = frame(view, 100);
+                    while timeout(a_moment, near.ready()).await.is_err() {}
+                    near.queue(&header, body).unwrap();
+                    while timeout(a_moment, near.flush()).await.is_err() {}
+                }
+                near
+            });
+            for view in 0..40 {
+                let received = loop {
+                    // Not more than one look at a time.
+                    if let Ok(received) = timeout(Duration::ZERO, far.next()).await {
+                        break received;
+                    }
+                    sleep(Duration::from_micros(100)).await;
+                };
+                assert_eq!(received.unwrap().unwrap(), arrived(view, 100));
+            }
+            drop(sending.await.unwrap());
+            assert!(matches!(far.next().await, Some(Err(LinkEnd::Closed))));
+        }
+    });
+}
+
+/// A frame whose sending was given up has gone out as a whole, or not at all, and in order.
+#[test]
+fn a_send_that_is_given_up_leaves_no_half_of_a_frame() {
+    run_paused(|| async {
+        let settings = format!("{SILENT}send_queue_frames = 1\n");
+        let [mut near, mut far] = linked(64, &settings, &settings).await;
+        let sending = tokio::spawn(async move {
+            let mut given_up = 0;
+            for view in 0..200 {
+                let (header, body) = frame(view, 300);
+                let patience = Duration::from_millis(u64::from(view % 5));
+                given_up += u32::from(timeout(patience, near.send(&header, body)).await.is_err());
+            }
+            assert!(given_up > 20, "{given_up}");
+            let (header, body) = frame(1000, 5);
+            near.send(&header, body).await.unwrap();
+        });
+        let mut last = None;
+        loop {
+            sleep(Duration::from_micros(700)).await;
+            let frame = far.next().await.unwrap().unwrap();
+            let view = frame.header.view.get();
+            assert!(last.is_none_or(|last| last < view), "{view} behind {last:?}");
+            if view == 1000 {
+                break;
+            }
+            assert_eq!(frame, arrived(view, 300));
+            last = Some(view);
+        }
+        sending.await.unwrap();
+    });
+}
+
+#[test]
+fn a_full_queue_is_told_and_waited_for() {
+    run(|| async {
+        let settings = format!("{PLAIN}send_queue_frames = 3\n");
+        let [mut near, mut far] = linked(1000, &settings, &settings).await;
+        let (header, body) = frame(0, 64);
+        for _ in 0..3 {
+            near.queue(&header, body.clone()).unwrap();
+        }
+        let Err(SendFailure::Refused(refused)) = near.queue(&header, body.clone()) else {
+            panic!("not full")
+        };
+        assert!(matches!(refused.cause(), SendCause::Backpressure { frames: 3, .. }));
+        assert_eq!(refused.into_frame(), (header, body.clone()));
+        // A sink has taken it before it knows, and keeps the order.
+        let sending = async {
+            for view in 1..50 {
+                near.feed(frame(view, 64)).await.unwrap();
+            }
+            SinkExt::<(_, Bytes)>::flush(&mut near).await.unwrap();
+        };
+        let receiving = async {
+            for view in [0, 0, 0].into_iter().chain(1..50) {
+                assert_eq!(far.next().await.unwrap().unwrap(), arrived(view, 64));
+            }
+        };
+        tokio::join!(sending, receiving);
+    });
+}
+
+/// C-3: what was queued comes before the goodbye, and what the peer still has to say comes as well.
+#[test]
+fn leaving_loses_nothing() {
+    run(|| async {
+        let [mut near, mut far] = linked(300, SILENT, SILENT).await;
+        let ours = tokio::spawn(async move {
+            for view in 0..50 {
+                let (header, body) = frame(view, 300);
+                near.queue(&header, body).unwrap();
+            }
+            near.leave(GoodbyeReason::OPERATOR);
+            let (header, body) = frame(50, 0);
+            let Err(SendFailure::Refused(refused)) = near.queue(&header, body) else { panic!("it was sent") };
+            assert_eq!(refused.cause(), SendCause::Leaving);
+            for view in 0..20 {
+                assert_eq!(near.next().await.unwrap().unwrap(), arrived(view, 500));
+            }
+            let end = near.next().await;
+            assert!(matches!(end, Some(Err(LinkEnd::Left(GoodbyeReason::OPERATOR)))), "{end:?}");
+            assert!(near.next().await.is_none());
+        });
+        for view in 0..20 {
+            let (header, body) = frame(view, 500);
+            far.queue(&header, body).unwrap();
+        }
+        for view in 0..50 {
+            assert_eq!(far.next().await.unwrap().unwrap(), arrived(view, 300));
+        }
+        let end = far.next().await;
+        assert!(matches!(end, Some(Err(LinkEnd::Left(GoodbyeReason::OPERATOR)))), "{end:?}");
+        ours.await.unwrap();
+    });
+}
+
+#[test]
+fn both_may_close_at_once() {
+    run(|| async {
+        let [near, far] = linked(300, SILENT, SILENT).await;
+        let (near, far) = tokio::join!(near.close(), far.close());
+        near.unwrap();
+        far.unwrap();
+    });
+}
+
+#[test]
+fn a_peer_that_is_gone_is_no_goodbye() {
+    run(|| async {
+        let [near, mut far] = linked(1 << 16, SILENT, SILENT).await;
+        drop(near);
+        assert!(matches!(far.receive().await, Err(LinkEnd::Closed)));
+        assert!(matches!(far.receive().await, Err(LinkEnd::Over)));
+        let (header, body) = frame(0, 5);
+        assert!(far.send(&header, body).await.is_err());
+
+        let [mut near, mut far] = linked(1000, PLAIN, PLAIN).await;
+        let (header, body) = frame(0, 5000);
+        assert!(timeout(Duration::from_millis(20), near.send(&header, body)).await.is_err());
+        drop(near);
+        assert!(matches!(far.receive().await, Err(LinkEnd::Truncated)));
+    });
+}
+
+/// Heartbeats keep a link up on which nothing else goes, and find out a peer that does not answer.
+#[test]
+fn a_silent_peer_is_given_up_and_a_quiet_one_is_not() {
+    run_paused(|| async {
+        for theirs in [BEATING, SILENT] {
+            let [mut near, mut far] = linked(1 << 16, BEATING, theirs).await;
+            let hour = Duration::from_secs(3600);
+            let (quiet, still) = tokio::join!(timeout(hour, near.receive()), timeout(hour, far.receive()));
+            assert!(quiet.is_err() && still.is_err(), "{quiet:?}, {still:?}");
+            // And it still carries frames.
+            let (header, body) = frame(3, 70_000);
+            let (sent, received) = tokio::join!(near.send(&header, body), far.next());
+            sent.unwrap();
+            assert_eq!(received.unwrap().unwrap(), arrived(3, 70_000));
+            // From here on nobody looks at the other end.
+            let before = Instant::now();
+            let end = near.receive().await;
+            assert!(matches!(end, Err(LinkEnd::Silent(_))), "{end:?}");
+            let after = before.elapsed();
+            assert!(after >= Duration::from_secs(4) && after < Duration::from_secs(6), "{after:?}");
+        }
+    });
+}
+
+/// Both ends had other things to do for longer than either may be silent, and so nobody has pinged.
+#[test]
+fn who_was_not_asked_is_not_silent() {
+    run_paused(|| async {
+        for theirs in [BEATING, SILENT] {
+            let [mut near, mut far] = linked(1 << 16, BEATING, theirs).await;
+            for view in 0..3 {
+                sleep(Duration::from_secs(6)).await;
+                let (header, body) = frame(view, 10);
+                let sending = async {
+                    sleep(Duration::from_millis(1)).await;
+                    far.send(&header, body).await.unwrap();
+                };
+                let (received, ()) = tokio::join!(near.receive(), sending);
+                assert_eq!(received.unwrap().into_owned(), arrived(view, 10));
+            }
+            // That is done for it once.
+            for _ in 0..2 {
+                sleep(Duration::from_secs(6)).await;
+                let _ = timeout(Duration::from_millis(1), near.receive()).await;
+            }
+            let end = near.receive().await;
+            assert!(matches!(end, Err(LinkEnd::Silent(_) | LinkEnd::Over)), "{end:?}");
+        }
+    });
+}
+
+/// Its goodbye says nothing of whether it has read what was queued here.
+#[test]
+fn closing_says_whether_something_was_lost() {
+    run(|| async {
+        let [mut near, mut far] = linked(1024, SILENT, SILENT).await;
+        let (header, body) = frame(0, 300_000);
+        near.queue(&header, body).unwrap();
+        far.leave(GoodbyeReason::SHUTDOWN);
+        far.flush().await.unwrap();
+        drop(far);
+        assert!(near.close().await.is_err());
+
+        // That it is lost was found out before, while a frame came.
+        let [mut near, mut far] = linked(1024, SILENT, SILENT).await;
+        let (last, nothing) = frame(1, 0);
+        far.queue(&last, nothing).unwrap();
+        far.leave(GoodbyeReason::SHUTDOWN);
+        far.flush().await.unwrap();
+        drop(far);
+        let (header, body) = frame(0, 300_000);
+        near.queue(&header, body).unwrap();
+        near.receive().await.unwrap();
+        assert!(near.close().await.is_err());
+    });
+}
+
+/// What is in a buffer of the stream's has not left this process.
+#[test]
+fn closing_says_whether_a_buffer_was_lost() {
+    run(|| async {
+        let (near, far) = duplex(1024);
+        let (dialer, acceptor) = (endpoint(0, AUTH, SILENT), endpoint(ACCEPTOR, AUTH, SILENT));
+        let near = BufStream::with_capacity(1024, 8192, near);
+        let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+        let (mut near, mut far) = (near.unwrap(), far.unwrap());
+        let (header, body) = frame(0, 5000);
+        near.queue(&header, body).unwrap();
+        far.leave(GoodbyeReason::SHUTDOWN);
+        far.flush().await.unwrap();
+        drop(far);
+        assert!(near.close().await.is_err());
+    });
+}
+
+/// One that sends what it has received flushes each time that nothing has come.
+#[test]
+fn a_task_that_has_both_directions_sleeps() {
+    run_paused(|| async {
+        let [near, mut far] = linked(1 << 16, BEATING, BEATING).await;
+        let (sink, stream) = near.split();
+        let echo = stream.filter_map(|frame| ready(frame.ok().map(|frame| Ok((frame.header, frame.body)))));
+        let (mut echo, mut polls) = (pin!(echo.forward(sink)), 0);
+        let echoing = poll_fn(|context| {
+            polls += 1;
+            assert!(polls < 1000, "it is woken without end");
+            echo.as_mut().poll(context).map(drop)
+        });
+        let (header, body) = frame(7, 100);
+        far.send(&header, body).await.unwrap();
+        let answered = async {
+            assert_eq!(far.receive().await.unwrap().into_owned(), arrived(7, 100));
+            let _ = timeout(Duration::from_secs(60), far.receive()).await;
+        };
+        tokio::select! {
+            () = echoing => panic!("the link has ended"),
+            () = answered => {}
+        }
+    });
+}
+
+/// C-1, C-2: on a link that is not sealed bytes show life; and an end without heartbeats pings while a frame is arriving,
+/// since the other end's own pings wait behind it.
+#[test]
+fn a_frame_that_takes_longer_than_the_heartbeat_ends_no_link() {
+    run_paused(|| async {
+        let pings = "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"5s\"\n";
+        let plain = format!("{pings}sealed = \"off\"\n");
+        for ours in [&plain, SILENT] {
+            let (near, mid) = duplex(1 << 16);
+            let (far, other) = duplex(1 << 16);
+            // Slow in one direction: a byte each 10 milliseconds.
+            let relay = tokio::spawn(async move {
+                let ((mut from_near, mut to_near), (mut from_far, mut to_far)) =
+                    (tokio::io::split(mid), tokio::io::split(other));
+                let back = tokio::spawn(async move { tokio::io::copy(&mut from_far, &mut to_near).await });
+                for _ in 0..2 {
+                    let mut frame = [0; 256]; // Hello, Finish
+                    from_near.read_exact(&mut frame).await.unwrap();
+                    to_far.write_all(&frame).await.unwrap();
+                }
+                let mut byte = [0; 20];
+                while let Ok(count @ 1..) = from_near.read(&mut byte).await {
+                    sleep(Duration::from_millis(200)).await;
+                    to_far.write_all(&byte[..count]).await.unwrap();
+                }
+                back.abort();
+            });
+            let (dialer, acceptor) = (endpoint(0, AUTH, pings), endpoint(ACCEPTOR, AUTH, ours));
+            let (near, far) =
+                tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+            let (mut near, mut far) = (near.unwrap(), far.unwrap());
+            let (header, body) = frame(1, 3000); // half a minute
+            near.queue(&header, body).unwrap();
+            tokio::select! {
+                end = near.receive() => panic!("{end:?}"),
+                frame = far.next() => assert_eq!(frame.unwrap().unwrap(), arrived(1, 3000)),
+            }
+            drop(near);
+            relay.await.unwrap();
+        }
+    });
+}
+
+/// A peer at fault is told so before the link ends (C-3).
+#[test]
+fn a_frame_that_is_too_large_ends_the_link_for_both_with_the_reason() {
+    run(|| async {
+        let small = format!("{SILENT}max_frame_size = \"8KiB\"\n");
+        for plain in ["", "sealed = \"off\"\n"] {
+            let (ours, theirs) = (format!("{SILENT}{plain}"), format!("{small}{plain}"));
+            let [mut near, mut far] = linked(1000, &ours, &theirs).await;
+            let (header, body) = frame(1, 100_000);
+            near.queue(&header, body).unwrap();
+            let (near, far) = tokio::join!(near.receive(), far.receive());
+            assert!(matches!(near, Err(LinkEnd::Left(GoodbyeReason::FRAME_TOO_LARGE))), "{near:?}");
+            assert!(matches!(far, Err(LinkEnd::Violation(_))), "{far:?}");
+        }
+    });
+}
+
+/// A peer that does not answer a goodbye is not waited for for ever.
+#[test]
+fn leaving_ends_without_an_answer() {
+    run_paused(|| async {
+        let [near, far] = linked(1 << 16, "heartbeat_timeout = \"7s\"\n", SILENT).await;
+        let before = Instant::now();
+        let closed = near.close().await;
+        assert!(matches!(closed, Err(LinkEnd::Unanswered(_))), "{closed:?}");
+        assert!(before.elapsed() >= Duration::from_secs(7) && before.elapsed() < Duration::from_secs(8));
+        drop(far);
+    });
+}
+
+/// A pipe in memory that knows whether it was read to its end, and may not end its own direction.
+struct Pipe {
+    stream: DuplexStream,
+    ends: bool,
+    was_read_to_its_end: bool,
+}
+
+impl Pipe {
+    fn new(stream: DuplexStream, ends: bool) -> Self {
+        Self { stream, ends, was_read_to_its_end: false }
+    }
+}
+
+impl AsyncRead for Pipe {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        task::ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        self.was_read_to_its_end |= buffer.filled().len() == before;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Pipe {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.ends { Pin::new(&mut self.stream).poll_shutdown(context) } else { Poll::Ready(Ok(())) }
+    }
+}
+
+/// C-3: behind a goodbye the stream may have closing words of its own, as TLS has. Who closes a socket in which they lie
+/// unread destroys what it has sent last.
+#[test]
+fn a_peer_that_leaves_is_read_to_the_end_of_its_stream() {
+    run_paused(|| async {
+        for (ends, patience) in [(true, 0), (false, 7)] {
+            let settings = format!("{SILENT}heartbeat_timeout = \"7s\"\n");
+            let (near, far) = duplex(1 << 16);
+            let (near, far) = (Pipe::new(near, ends), Pipe::new(far, true));
+            let (dialer, acceptor) = (endpoint(0, AUTH, &settings), endpoint(ACCEPTOR, AUTH, &settings));
+            let (near, far) =
+                tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+            let (mut near, mut far) = (near.unwrap(), far.unwrap());
+            near.leave(GoodbyeReason::SHUTDOWN);
+            near.flush().await.unwrap();
+            let (header, body) = frame(1, 300);
+            far.queue(&header, body).unwrap();
+            let before = Instant::now();
+            let end = far.receive().await;
+            assert!(matches!(end, Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN))), "{end:?}");
+            assert_eq!(far.stream().was_read_to_its_end, ends);
+            assert_eq!(before.elapsed().as_secs(), patience, "not for ever");
+            assert_eq!(near.next().await.unwrap().unwrap(), arrived(1, 300));
+        }
+    });
+}
+
+/// `ready` can't know how large the next frame is: whoever has waited for it is not sent back.
+#[test]
+fn whoever_was_told_that_there_is_room_has_it() {
+    run(|| async {
+        const SMALL: &str =
+            "heartbeat_interval = \"0s\"\nmax_frame_size = \"80KiB\"\nsend_queue_bytes = \"100KiB\"\n";
+        let [mut near, mut far] = linked(1 << 10, SMALL, SMALL).await;
+        let sending = async {
+            for view in 0..9 {
+                let (header, body) = frame(view, 60_000);
+                near.ready().await.unwrap();
+                near.queue(&header, body).unwrap();
+            }
+            near.flush().await.unwrap();
+        };
+        let receiving = async {
+            for view in 0..9 {
+                assert_eq!(far.next().await.unwrap().unwrap(), arrived(view, 60_000));
+            }
+        };
+        tokio::join!(sending, receiving);
+    });
+}
+
+/// C-2: the frames came at once, and the embedder works on each for a while. The peer's pings lie behind them.
+#[test]
+fn whoever_works_on_what_has_come_is_not_taken_for_dead() {
+    run_paused(|| async {
+        for theirs in [BEATING, SILENT] {
+            let [mut near, mut far] = linked(1 << 20, BEATING, theirs).await;
+            for view in 0..300 {
+                let (header, body) = frame(view, 100);
+                near.queue(&header, body).unwrap();
+            }
+            let working = async {
+                for view in 0..300 {
+                    assert_eq!(far.receive().await.unwrap().into_owned(), arrived(view, 100));
+                    sleep(Duration::from_millis(50)).await;
+                }
+            };
+            tokio::select! {
+                end = near.receive() => panic!("{end:?}"),
+                () = working => {}
+            }
+        }
+    });
+}

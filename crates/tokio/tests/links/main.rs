@@ -1,0 +1,7 @@
+//! Tests of framed links, handshakes over streams, and shards as tasks.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod framed;
+mod shard;
+mod streams;
+mod support;

@@ -1,0 +1,431 @@
+//! Handshakes over streams, with everybody who speaks the protocol, and with who does not.
+#![allow(clippy::similar_names, reason = "who dials is the dialer, and what comes of it is dialed")]
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use crate::support::{PLAIN, SILENT, arrived, endpoint, frame, run, run_paused};
+use bytes::Bytes;
+use replink_tests::links::{ACCEPTOR, AUTH, Got, receive, receive_control};
+use replink_tests::nodes::{Ground, Replica, Seen, poll_while, start_all};
+use replink_tests::warnings::Warnings;
+use replink_tests::watchdog::{soon, watched};
+use replink_tokio::{Acceptor, LinkEnd, StreamEndpoint, accept, connect, connect_tcp, dial};
+use replink_transport::exchange::{AcceptFailure, DialFailure, StreamError};
+use replink_transport::frame::{GoodbyeReason, ReplicaId, Status};
+use replink_transport::gate::{Refused, Terms};
+use replink_transport::handshake::{Availability, ChannelBinding, ControlMessage, DialError, DialTarget};
+use replink_transport::mesh::DownReason;
+use replink_transport::{Endpoint, EndpointSettings, Link, OwnedFrame, blocking};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Builder;
+
+const OTHER: &str = "shared_secret = \"another secret, which is as long as it must be\"";
+const BOTH: &str = "shared_secret = \"another secret, which is as long as it must be\"\n\
+                    accept_secrets = [\"a secret for tests, 32 bytes or more\"]";
+
+/// Both ends of one handshake in memory.
+async fn outcome(
+    dialer: &StreamEndpoint,
+    acceptor: &StreamEndpoint,
+) -> (Result<bool, DialFailure>, Result<bool, AcceptFailure>) {
+    let (near, far) = duplex(1 << 16);
+    let (near, far) = tokio::join!(connect(dialer, near, ReplicaId(ACCEPTOR)), accept(acceptor, far));
+    (near.map(|link| link.is_sealed()), far.map(|link| link.is_sealed()))
+}
+
+fn with_runtime<T>(work: impl Future<Output = T>) -> T {
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
+}
+
+/// The blocking driver at either end, on sockets of the system.
+#[test]
+fn the_blocking_driver_speaks_with_us_in_both_roles() {
+    watched(|| {
+        for settings in ["", "sealed = \"off\"\n"] {
+            for we_dial in [true, false] {
+                let (ours, theirs) = replink_tests::links::sockets();
+                let (us, them) = if we_dial { (0, ACCEPTOR) } else { (ACCEPTOR, 0) };
+                let (us, them) = (endpoint(us, AUTH, settings), endpoint(them, AUTH, settings));
+                let other = thread::spawn(move || {
+                    let (link, endpoint) = (Link::new(theirs).unwrap(), them.endpoint());
+                    let made = if we_dial {
+                        blocking::accept(link, endpoint, Availability::Open, soon()).unwrap()
+                    } else {
+                        blocking::dial(link, endpoint, DialTarget::new(ReplicaId(ACCEPTOR)), soon()).unwrap()
+                    };
+                    let (mut sender, mut receiver) =
+                        blocking::open(made, endpoint.outbound_limits()).unwrap();
+                    sender.ping().unwrap();
+                    let mut ponged = false;
+                    for view in 0..100 {
+                        let got = loop {
+                            match receive(&mut receiver).unwrap() {
+                                Got::Frame(frame) => break *frame,
+                                Got::Control(ControlMessage::Pong { .. }) => ponged = true,
+                                Got::Control(ControlMessage::Ping { counter }) => {
+                                    sender.pong(counter).unwrap();
+                                }
+                                got @ Got::Control(_) => panic!("{got:?}"),
+                            }
+                        };
+                        assert_eq!(got, arrived(view, 100 * view as usize));
+                        sender.send(&got.header, got.body).unwrap();
+                    }
+                    assert!(ponged, "pings are answered");
+                    sender.goodbye(GoodbyeReason::OPERATOR).unwrap();
+                    assert!(matches!(receive_control(&mut receiver), ControlMessage::Goodbye(_)));
+                });
+                with_runtime(async {
+                    ours.set_nonblocking(true).unwrap();
+                    let stream = TcpStream::from_std(ours).unwrap();
+                    let mut link = if we_dial {
+                        connect(&us, stream, ReplicaId(ACCEPTOR)).await.unwrap()
+                    } else {
+                        accept(&us, stream).await.unwrap()
+                    };
+                    assert_eq!(link.is_sealed(), settings.is_empty());
+                    for view in 0..100 {
+                        let (header, body) = frame(view, 100 * view as usize);
+                        link.send(&header, body).await.unwrap();
+                        assert_eq!(link.next().await.unwrap().unwrap(), arrived(view, 100 * view as usize));
+                    }
+                    let end = link.receive().await;
+                    assert!(matches!(end, Err(LinkEnd::Left(GoodbyeReason::OPERATOR))), "{end:?}");
+                });
+                other.join().unwrap();
+            }
+        }
+    });
+}
+
+/// A node takes us for a replica like any other, and both may be the one that leaves.
+#[test]
+fn a_node_speaks_with_us() {
+    for the_node_leaves in [true, false] {
+        watched(move || {
+            // Replica 2 is not there; we are replica 0.
+            let ground = Ground::new(3, "");
+            let mut replicas: Vec<Replica> = start_all(&ground, AUTH, "reconnect_min = \"5ms\"\n", 1);
+            let address = ground.address(1);
+            let config = ground.config(AUTH, "");
+            let us = StreamEndpoint::of(&config, ReplicaId(0), 7, 1234).unwrap();
+            let mut node = vec![replicas.remove(1)];
+            drop(replicas);
+            let handle = node[0].handle();
+            poll_while(&mut node, move || {
+                with_runtime(async {
+                    let stream = TcpStream::connect(address).await.unwrap();
+                    let mut link = connect(&us, stream, ReplicaId(1)).await.unwrap();
+                    assert!(link.is_sealed() && link.lack().is_none());
+                    for view in 0..20 {
+                        let (header, body) = frame(view, 1000);
+                        link.send(&header, body).await.unwrap();
+                    }
+                    let (header, body) = frame(77, 100_000);
+                    while handle.queue(ReplicaId(0), &header, body.clone()).is_err() {
+                        tokio::task::yield_now().await;
+                    }
+                    assert_eq!(link.next().await.unwrap().unwrap(), arrived(77, 100_000));
+                    if the_node_leaves {
+                        handle.shutdown();
+                        let end = link.receive().await;
+                        assert!(matches!(end, Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN))), "{end:?}");
+                    } else {
+                        link.close().await.unwrap();
+                    }
+                });
+            });
+            assert_eq!(node[0].frames().filter(|(peer, ..)| *peer == ReplicaId(0)).count(), 20);
+            if !the_node_leaves {
+                replink_tests::nodes::poll_until(&mut node, "the link is down", |node| {
+                    let left = DownReason::Left(GoodbyeReason::SHUTDOWN);
+                    node[0].seen.iter().any(|seen| matches!(seen, Seen::Down(down) if down.reason == left))
+                });
+            }
+        });
+    }
+}
+
+#[test]
+fn another_key_is_refused_with_a_status() {
+    run(|| async {
+        let (dialer, acceptor) = (endpoint(0, OTHER, SILENT), endpoint(ACCEPTOR, AUTH, SILENT));
+        let (dialed, accepted) = outcome(&dialer, &acceptor).await;
+        let Err(DialFailure::Handshake(error)) = dialed else { panic!("{dialed:?}") };
+        assert!(matches!(&error, DialError::Rejected(reject) if reject.status == Status::UNKNOWN_KEY));
+        let Err(AcceptFailure::Rejected(rejection)) = accepted else { panic!("{accepted:?}") };
+        assert_eq!(rejection.status, Status::UNKNOWN_KEY);
+    });
+}
+
+/// K-2: the key that the other end still has is found over another connection.
+#[test]
+fn while_a_key_is_rotated_the_next_one_is_tried() {
+    run(|| async {
+        let (dialer, acceptor) = (endpoint(0, BOTH, SILENT), endpoint(ACCEPTOR, AUTH, SILENT));
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let nobody = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let (closed, address) = (nobody.local_addr().unwrap(), listener.local_addr().unwrap());
+        drop(nobody);
+        let accepting = tokio::spawn(async move {
+            let refused = accept(&acceptor, listener.accept().await.unwrap().0).await;
+            assert!(matches!(refused, Err(AcceptFailure::Rejected(_))), "{refused:?}");
+            accept(&acceptor, listener.accept().await.unwrap().0).await.unwrap()
+        });
+        let connections = AtomicUsize::new(0);
+        let connect = async |address| {
+            connections.fetch_add(1, Ordering::Relaxed);
+            TcpStream::connect(address).await
+        };
+        let mut link = dial(&dialer, ReplicaId(ACCEPTOR), [closed, address], connect).await.unwrap();
+        assert_eq!(connections.into_inner(), 3, "nobody, the offered key, the next one");
+        let (header, body) = frame(1, 10);
+        link.send(&header, body).await.unwrap();
+        assert_eq!(accepting.await.unwrap().next().await.unwrap().unwrap(), arrived(1, 10));
+        // Over one connection there is no next key.
+    });
+}
+
+#[test]
+fn a_peer_that_says_nothing_has_as_long_as_the_configuration_says() {
+    run_paused(|| async {
+        let auth = format!("{AUTH}\nhandshake_timeout = \"3s\"\n");
+        let (dialer, acceptor) = (endpoint(0, &auth, SILENT), endpoint(ACCEPTOR, &auth, SILENT));
+        let ((near, _kept), (far, _too)) = (duplex(1000), duplex(1000));
+        let before = tokio::time::Instant::now();
+        let (dialed, accepted) =
+            tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+        assert!(matches!(dialed, Err(DialFailure::Stream(StreamError::TimedOut { .. }))), "{dialed:?}");
+        assert!(matches!(accepted, Err(AcceptFailure::Stream(StreamError::TimedOut { .. }))), "{accepted:?}");
+        assert!(before.elapsed() >= Duration::from_secs(3) && before.elapsed() < Duration::from_secs(4));
+    });
+}
+
+/// H-12: a peer that sends its frames at once gets to know why it is turned away.
+#[test]
+fn who_is_turned_away_gets_to_know_it_though_it_said_too_much() {
+    run(|| async {
+        let acceptor = endpoint(ACCEPTOR, AUTH, SILENT);
+        let (mut near, far) = duplex(1 << 20);
+        near.write_all(&vec![0; 100_000]).await.unwrap();
+        let accepting = tokio::spawn(async move { accept(&acceptor, far).await.map(drop) });
+        let mut answer = [0; 256];
+        near.read_exact(&mut answer).await.unwrap();
+        assert_eq!(near.read(&mut [0; 1]).await.unwrap(), 0, "and the end behind it");
+        drop(near);
+        assert!(matches!(accepting.await.unwrap(), Err(AcceptFailure::Rejected(_))));
+    });
+}
+
+/// What a file wants of a link is there, or its absence is an error or a warning.
+#[test]
+fn no_link_is_weaker_than_configured_without_a_word() {
+    run(|| async {
+        let off = "sealed = \"off\"\n";
+        for (ours, theirs, sealed, warnings) in [
+            ("", "", Some(true), 0),
+            ("sealed = \"required\"\n", "", Some(true), 0),
+            ("", off, Some(false), 1),
+            (off, "", Some(false), 1),
+            (off, off, Some(false), 0),
+            ("sealed = \"required\"\n", off, None, 0),
+            (off, "sealed = \"required\"\n", None, 0),
+            ("", "forward_secrecy = \"off\"\n", Some(true), 1),
+        ] {
+            let told = Warnings::default();
+            let guard = tracing::subscriber::set_default(told.clone());
+            let (dialer, acceptor) = (endpoint(0, AUTH, ours), endpoint(ACCEPTOR, AUTH, theirs));
+            let (dialed, accepted) = outcome(&dialer, &acceptor).await;
+            drop(guard);
+            let told = told.all();
+            assert_eq!(told.len(), warnings, "{ours:?} with {theirs:?}: {told:?}");
+            assert!(told.iter().all(|text| text.contains("weaker than this end would have it")), "{told:?}");
+            let Some(sealed) = sealed else {
+                let refused = matches!(
+                    (&dialed, &accepted),
+                    (
+                        Err(DialFailure::Handshake(_)),
+                        Err(AcceptFailure::Rejected(_) | AcceptFailure::RejectedByPeer(_))
+                    )
+                );
+                assert!(refused, "{dialed:?}, {accepted:?}");
+                continue;
+            };
+            assert_eq!((dialed.unwrap(), accepted.unwrap()), (sealed, sealed));
+        }
+    });
+}
+
+const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
+
+/// Strangers are bounded, and a place is free again however a connection ends.
+#[test]
+fn an_acceptor_has_only_so_many_places() {
+    run(|| async {
+        let mut terms = Terms::new();
+        terms.allow = vec!["127.0.0.0/8".parse().unwrap()];
+        terms.max_pending = 4;
+        terms.max_pending_per_address = 2;
+        let acceptor = Acceptor::new(endpoint(ACCEPTOR, AUTH, SILENT), terms, []);
+        assert_eq!(acceptor.admit(ELSEWHERE).map(drop), Err(Refused::NotAllowed));
+        let (one, two) = (acceptor.admit(HERE).unwrap(), acceptor.admit(HERE).unwrap());
+        assert!(matches!(acceptor.admit(HERE), Err(Refused::Address { pending: 2 })));
+        drop(one); // as a task that is aborted does
+        assert_eq!(acceptor.pending(), 1);
+
+        // One that is answered, and fails.
+        let (near, far) = duplex(1000);
+        drop(near);
+        assert!(two.accept(far).await.is_err());
+        assert_eq!(acceptor.pending(), 0);
+
+        // And one that proves itself.
+        let (near, far) = duplex(1000);
+        let dialer = endpoint(0, AUTH, SILENT);
+        let admission = acceptor.admit(HERE).unwrap();
+        let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), admission.accept(far));
+        assert_eq!((near.unwrap().peer().replica.0, far.unwrap().peer().replica.0), (ACCEPTOR, 0));
+        assert_eq!(acceptor.pending(), 0);
+        assert!(acceptor.admit(HERE).is_ok() && acceptor.admit(HERE).is_ok(), "it has proved itself");
+
+        // What is changed counts from the next connection on.
+        acceptor.replace(endpoint(ACCEPTOR, OTHER, SILENT), Terms::new(), [HERE]);
+        let (near, far) = duplex(1000);
+        let admission = acceptor.admit(ELSEWHERE).unwrap();
+        let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), admission.accept(far));
+        assert!(near.is_err() && far.is_err());
+
+        acceptor.drain();
+        let (near, far) = duplex(1000);
+        let dialer = endpoint(0, OTHER, SILENT);
+        let admission = acceptor.admit(HERE).unwrap();
+        let (near, _far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), admission.accept(far));
+        let Err(DialFailure::Handshake(DialError::Rejected(reject))) = near else { panic!("{near:?}") };
+        assert_eq!(reject.status, Status::DRAINING);
+    });
+}
+
+/// D-6: in version 1, where a Hello names no key.
+#[test]
+fn only_who_comes_from_the_roster_has_a_say_in_which_key_is_next() {
+    const THIRD: &str = "shared_secret = \"a third secret, which is as long as it must be\"";
+    run(|| async {
+        for (from, has_a_say) in [(ELSEWHERE, false), (HERE, true)] {
+            let version_one = |replica, secrets: &str| {
+                endpoint(replica, &format!("{secrets}\nmin_version = 1\nversion = 1"), SILENT)
+            };
+            let acceptor = Acceptor::new(version_one(ACCEPTOR, BOTH), Terms::new(), [HERE]);
+            let is_linked = async |from, secrets| {
+                let ((near, far), dialer) = (duplex(1000), version_one(0, secrets));
+                let accepting = acceptor.admit(from).unwrap().accept(far);
+                let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accepting);
+                near.is_ok() && far.is_ok()
+            };
+            assert!(!is_linked(from, THIRD).await, "it leaves after the Challenge");
+            assert_eq!(is_linked(HERE, OTHER).await, !has_a_say, "after one from {from}");
+        }
+    });
+}
+
+/// In a runtime of several threads links go from one to the other.
+#[test]
+fn links_are_at_home_in_a_runtime_of_several_threads() {
+    watched(|| {
+        Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(async {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+            let address: SocketAddr = listener.local_addr().unwrap();
+            let accepting = tokio::spawn(async move {
+                let acceptor = endpoint(ACCEPTOR, AUTH, PLAIN);
+                let mut link = accept(&acceptor, listener.accept().await.unwrap().0).await.unwrap();
+                while let Ok(frame) = link.receive().await {
+                    let OwnedFrame { header, body, .. } = frame.into_owned();
+                    link.queue(&header, body).unwrap();
+                }
+            });
+            let dialing = tokio::spawn(async move {
+                let dialer = endpoint(0, AUTH, PLAIN);
+                let connect = |address| async move { TcpStream::connect(address).await };
+                let mut link = dial(&dialer, ReplicaId(ACCEPTOR), [address], connect).await.unwrap();
+                for view in 0..200 {
+                    let (header, _) = frame(view, 64);
+                    link.queue(&header, Bytes::from(vec![1; 64])).unwrap();
+                }
+                for view in 0..200 {
+                    assert_eq!(link.receive().await.unwrap().header().view.get(), view);
+                }
+                link.close().await.unwrap();
+            });
+            dialing.await.unwrap();
+            accepting.await.unwrap();
+        });
+    });
+}
+
+/// A stranger who never goes on with his TLS handshake has his place for no longer than any other.
+#[test]
+fn what_comes_before_the_handshake_has_no_more_time() {
+    run_paused(|| async {
+        let acceptor = Acceptor::new(endpoint(ACCEPTOR, AUTH, SILENT), Terms::new(), []);
+        let admission = acceptor.admit(HERE).unwrap();
+        let never = std::future::pending::<std::io::Result<(tokio::io::DuplexStream, ChannelBinding)>>();
+        let failure = admission.accept_over(never).await.unwrap_err();
+        assert!(matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { .. })), "{failure}");
+        assert_eq!(acceptor.pending(), 0);
+    });
+}
+
+#[test]
+fn connections_come_from_the_source_of_the_configuration() {
+    run(|| async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = with_source([127, 0, 0, 2]);
+        let connected = connect_tcp(&endpoint, listener.local_addr().unwrap()).await.unwrap();
+        assert!(connected.nodelay().unwrap());
+        assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from([127, 0, 0, 2]));
+    });
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn who_meets_himself_is_refused_and_leaves_the_port_free() {
+    use futures_util::FutureExt;
+    use replink_tests::alone::{dial_only_from, in_own_network, is_free};
+
+    in_own_network(|| {
+        run(|| async {
+            let (endpoint, address) = (endpoint(0, AUTH, SILENT), SocketAddr::from(([127, 0, 0, 1], 7101)));
+            dial_only_from(address);
+            let error = connect_tcp(&endpoint, address).await.unwrap_err();
+            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
+            assert!(is_free(address));
+            // Given up before it has looked, as by a timeout.
+            assert!(connect_tcp(&endpoint, address).now_or_never().is_none());
+            assert!(is_free(address));
+        });
+    });
+}
+
+#[test]
+fn a_source_serves_an_address_of_its_family_in_the_clothes_of_the_other() {
+    run(|| async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mapped = (Ipv4Addr::LOCALHOST.to_ipv6_mapped(), listener.local_addr().unwrap().port());
+        if std::net::TcpListener::bind("[::1]:0").is_err() {
+            return replink_tests::skipped::skipped("there is no IPv6 here");
+        }
+        let _connected = connect_tcp(&with_source([127, 0, 0, 2]), mapped.into()).await.unwrap();
+        assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from([127, 0, 0, 2]));
+    });
+}
+
+fn with_source(source: [u8; 4]) -> StreamEndpoint {
+    let local = endpoint(0, AUTH, SILENT).endpoint().local().clone();
+    let mut settings = EndpointSettings::new(local, None, (0..3).map(ReplicaId).collect());
+    settings.source = Some(source.into());
+    Endpoint::new(settings).unwrap().into()
+}

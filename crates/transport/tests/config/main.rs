@@ -1,0 +1,10 @@
+//! Tests of `cluster.toml`, key files and the configuration builder.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod builder;
+#[cfg(unix)]
+mod files;
+mod pairwise;
+mod secrets;
+mod settings;
+mod support;

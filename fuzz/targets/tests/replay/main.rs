@@ -1,0 +1,7 @@
+//! Runs the fuzz targets without the fuzzer.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod corpus;
+mod random;
+mod records;
+mod support;

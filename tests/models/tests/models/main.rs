@@ -1,0 +1,6 @@
+//! Checks the protocol models.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod handshake;
+mod links;
+mod verifpal;

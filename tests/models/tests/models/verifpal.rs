@@ -1,0 +1,202 @@
+//! The protocol as Verifpal sees it, with an attacker who holds the network: what holds, what is known not to, and for each
+//! claim a protocol that is weaker by one thing, in which the attack is found.
+
+use std::fs;
+use std::io::{Write, stderr};
+use std::path::Path;
+use std::process::Command;
+
+const MODELS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/verifpal");
+
+struct Case {
+    /// What is asked, for people.
+    name: &'static str,
+    model: &'static str,
+    /// What is another way than in the file: each text that is there, and what takes its place.
+    changes: &'static [(&'static str, &'static str)],
+    /// How many runs each end makes at once. Attacks that need one are found with one, and sooner.
+    sessions: u8,
+    /// The queries that an attack is found for. All others hold.
+    broken: &'static [&'static str],
+}
+
+const VERSION_2: &[Case] = &[
+    Case {
+        name: "version 2 with flags 4 and 8, and the secret known later",
+        model: "version_2",
+        changes: &[],
+        sessions: 2,
+        broken: &[],
+    },
+    Case {
+        name: "without flag 4 whoever gets the secret reads the recording",
+        model: "version_2",
+        changes: &[("DH_KEX(share_a, private_d)", "nil"), ("DH_KEX(share_d, private_a)", "nil")],
+        sessions: 1,
+        broken: &["confidentiality? frame_d", "confidentiality? frame_a"],
+    },
+    Case {
+        name: "without flag 8 frames are read and changed",
+        model: "version_2",
+        changes: &[
+            ("AEAD_ENC(MAC(session_d, to_acceptor), number, frame_d, nil)", "CONCAT(number, frame_d)"),
+            ("AEAD_DEC(MAC(session_a, to_acceptor), number, record_d, nil)?", "HASH(record_d)"),
+        ],
+        sessions: 1,
+        broken: &["confidentiality? frame_d", "authentication? Dialer -> Acceptor: record_d"],
+    },
+    Case {
+        name: "who has the shared secret speaks as everybody",
+        model: "version_2",
+        changes: &[("generates nonce_d", "leaks secret\n\tgenerates nonce_d")],
+        sessions: 1,
+        broken: &[
+            "confidentiality? frame_d",
+            "confidentiality? frame_a",
+            "authentication? Dialer -> Acceptor: mac_d",
+            "authentication? Acceptor -> Dialer: mac_a",
+            "authentication? Dialer -> Acceptor: record_d",
+            "authentication? Acceptor -> Dialer: record_a",
+            "authentication? Dialer -> Acceptor: fields_d",
+            "authentication? Acceptor -> Dialer: fields_a",
+            "equivalence? session_d, session_a",
+        ],
+    },
+    Case {
+        name: "weakened: the MACs leave the fields of the Challenge out",
+        model: "version_2",
+        changes: &[("CONCAT(nonce_a, fields_a, share_a)", "CONCAT(nonce_a, share_a)")],
+        sessions: 1,
+        broken: &["authentication? Acceptor -> Dialer: fields_a"],
+    },
+    Case {
+        name: "weakened: the MACs leave the fields of the Hello out",
+        model: "version_2",
+        changes: &[("CONCAT(nonce_d, fields_d, share_d)", "CONCAT(nonce_d, share_d)")],
+        sessions: 1,
+        broken: &["authentication? Dialer -> Acceptor: fields_d"],
+    },
+    Case {
+        name: "weakened: the MACs leave the shares out",
+        model: "version_2",
+        changes: &[
+            ("CONCAT(nonce_d, fields_d, share_d)", "CONCAT(nonce_d, fields_d)"),
+            ("CONCAT(nonce_a, fields_a, share_a)", "CONCAT(nonce_a, fields_a)"),
+        ],
+        sessions: 1,
+        broken: &["equivalence? session_d, session_a"],
+    },
+    Case {
+        name: "weakened: both directions have the same key for records",
+        model: "version_2",
+        changes: &[("to_dialer)", "to_acceptor)")],
+        sessions: 1,
+        broken: &["authentication? Acceptor -> Dialer: record_a"],
+    },
+];
+
+/// What version 1 does not protect.
+const CLEAR: [&str; 3] = [
+    "confidentiality? frame_d",
+    "authentication? Dialer -> Acceptor: frame_d",
+    "authentication? Acceptor -> Dialer: status",
+];
+
+const VERSION_1: &[Case] = &[
+    Case {
+        name: "version 1 proves both ends, and nothing else",
+        model: "version_1",
+        changes: &[],
+        sessions: 2,
+        broken: &CLEAR,
+    },
+    Case {
+        name: "weakened: version 1 without the direction in its MACs",
+        model: "version_1",
+        changes: &[("dialer_dir))", "acceptor_dir))")],
+        sessions: 1,
+        broken: &["authentication? Dialer -> Acceptor: mac_d", CLEAR[0], CLEAR[1], CLEAR[2]],
+    },
+    Case {
+        name: "weakened: version 1 without the acceptor's nonce in its MACs",
+        model: "version_1",
+        changes: &[("nonce_d, nonce_a)", "nonce_d)")],
+        sessions: 2,
+        broken: &["authentication? Dialer -> Acceptor: mac_d", CLEAR[0], CLEAR[1], CLEAR[2]],
+    },
+];
+
+const PAIR_SECRETS: &[Case] = &[
+    Case {
+        name: "who owns a replica does not speak as others to others, with pair secrets",
+        model: "pair_secrets",
+        changes: &[],
+        sessions: 2,
+        broken: &[],
+    },
+    Case {
+        name: "weakened: a pair has the secret of another one",
+        model: "pair_secrets",
+        changes: &[("pair_01, pair_label", "pair_02, pair_label")],
+        sessions: 1,
+        broken: &[
+            "confidentiality? mac_key_0",
+            "authentication? Zero -> One: mac_d",
+            "authentication? One -> Zero: mac_a",
+        ],
+    },
+];
+
+#[test]
+#[allow(clippy::print_stdout, reason = "what was asked and answered is to be read")]
+fn every_query_has_the_expected_answer() {
+    if Command::new("verifpal").arg("--version").output().is_err() {
+        // Past the harness, which shows nothing of a test that passes.
+        let _ = writeln!(stderr(), "skipped: there is no verifpal here (cargo install verifpal --locked)");
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    for case in VERSION_2.iter().chain(VERSION_1).chain(PAIR_SECRETS) {
+        let mut text = fs::read_to_string(format!("{MODELS}/{}.vp", case.model)).unwrap();
+        for (from, to) in case.changes {
+            assert!(text.contains(from), "{}: {from} is not in {}.vp", case.name, case.model);
+            text = text.replace(from, to);
+        }
+        let file = folder.path().join("case.vp");
+        fs::write(&file, &text).unwrap();
+        let broken = broken(&file, case.sessions, &queries(&text));
+        println!("{}: {}", case.name, if broken.is_empty() { "all holds".into() } else { broken.join("; ") });
+        assert_eq!(
+            broken,
+            queries(&text).into_iter().filter(|query| case.broken.contains(query)).collect::<Vec<_>>()
+        );
+        assert_eq!(broken.len(), case.broken.len(), "{}: a query that is not in the model", case.name);
+    }
+}
+
+/// The queries of a model, in order, without their preconditions.
+fn queries(text: &str) -> Vec<&str> {
+    let (_, block) = text.split_once("\nqueries[\n").unwrap();
+    let lines = block.lines().filter_map(|line| line.strip_prefix('\t'));
+    lines.filter(|line| line.contains("? ")).map(|line| line.trim_end_matches('[')).collect()
+}
+
+/// Those of the queries that an attack was found for.
+fn broken<'a>(file: &Path, sessions: u8, queries: &[&'a str]) -> Vec<&'a str> {
+    let mut verifpal = Command::new("verifpal");
+    verifpal.args([
+        "verify",
+        "--quiet",
+        "--result-code",
+        "--color=never",
+        "--sessions",
+        &sessions.to_string(),
+    ]);
+    let output = verifpal.arg(file).output().unwrap();
+    let [code, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+    assert!(output.status.success(), "{error}");
+    // A letter and a digit for each query; 1 is an attack.
+    let verdicts: Vec<char> = code.trim().chars().skip(1).step_by(2).collect();
+    assert_eq!(verdicts.len(), queries.len(), "{code}");
+    queries.iter().zip(verdicts).filter(|(_, verdict)| *verdict == '1').map(|(query, _)| *query).collect()
+}

@@ -1,0 +1,9 @@
+//! Tests of the inbound and outbound codecs and of sealed records, without a node.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod frame_memory;
+mod inbound;
+mod outbound;
+mod sealed;
+mod shared_outbound;
+mod withdrawal;

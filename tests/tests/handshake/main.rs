@@ -1,0 +1,14 @@
+//! Tests of the sans-I/O handshake: known answers, attacks, policies and tickets.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod attacks;
+mod constant_time;
+mod dialer_reject;
+mod distinctions;
+mod pairwise;
+mod policy;
+mod redaction;
+mod reject_order;
+mod state_table;
+mod ticket;
+mod vectors;

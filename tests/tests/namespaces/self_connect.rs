@@ -1,0 +1,76 @@
+//! Who dials a port of his own host that nobody listens on may be given that very port to dial from, and meets himself:
+//! in a network of the test's own, where there is no other port. Skipped where there can be no such network.
+
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use replink_frame::ReplicaId;
+use replink_handshake::DialTarget;
+use replink_tests::alone::{dial_only_from, in_own_network, is_free};
+use replink_tests::links::AUTH;
+use replink_tests::nodes::{Ground, Replica, Seen, poll_until};
+use replink_tests::watchdog::{soon, watched};
+use replink_transport::blocking;
+use replink_transport::config::DriverChoice;
+use replink_transport::driver::{Driver, SystemDriver, Token};
+use replink_transport::exchange::UnreachableReason;
+use replink_transport::node::NodeOptions;
+use socket2::SockRef;
+
+#[test]
+fn who_meets_himself_meets_nobody() {
+    in_own_network(|| watched(meet));
+}
+
+fn meet() {
+    let mut ground = Ground::new(2, "");
+    let address = ground.address(1);
+    ground.close(1);
+    dial_only_from(address);
+    // As it is for everybody who does not look.
+    let itself = TcpStream::connect(address).unwrap();
+    assert_eq!(itself.local_addr().unwrap(), itself.peer_addr().unwrap());
+    SockRef::from(&itself).set_linger(Some(Duration::ZERO)).unwrap();
+    drop(itself);
+
+    let target = DialTarget::new(ReplicaId(1));
+    let failed = blocking::connect(&ground.endpoint(0, 1), target, &[address], soon()).unwrap_err();
+    assert_eq!(failed.reason(), UnreachableReason::Refused, "{failed}");
+
+    for driver in ["auto", "poll"] {
+        let link = format!("driver = \"{driver}\"\nreconnect_min = \"1ms\"\nreconnect_max = \"2ms\"\n");
+        let options = NodeOptions::new(ReplicaId(0));
+        let mut node = [Replica::start(&ground, ground.config(AUTH, &link), options, 1)];
+        let failures = |one: &Replica| one.handle().stats().dial_failures;
+        poll_until(&mut node, "it has met itself often", |node| {
+            failures(&node[0]).iter().map(|(.., count)| count).sum::<u64>() >= 20
+        });
+        for (_, reason, count) in failures(&node[0]) {
+            assert!(count == 0 || reason == UnreachableReason::Refused, "{driver}: {reason:?}");
+        }
+        assert_eq!(node[0].count(|seen| matches!(seen, Seen::Rejected(_) | Seen::Up(_))), 0, "{driver}");
+        assert_eq!(node[0].handle().stats().accepted, 0);
+        drop(node);
+        assert!(is_free(address), "{driver}");
+    }
+}
+
+/// As when a node ends, or a reload names another address, before the driver has looked whom it has met.
+#[test]
+fn who_gives_up_before_he_looks_leaves_the_port_free() {
+    in_own_network(|| {
+        let mut taken = Vec::new();
+        for (choice, port) in [(DriverChoice::Auto, 7101), (DriverChoice::Poll, 7102)] {
+            let address = SocketAddr::from(([127, 0, 0, 1], port));
+            dial_only_from(address);
+            let mut driver = SystemDriver::choose(choice, Duration::ZERO, 1).unwrap().remove(0);
+            drop(driver.connect(Token(1), address, None).unwrap());
+            // A ring connects only now, and hears behind it that it was not to.
+            driver.wait(Some(Duration::ZERO), &mut Vec::new()).unwrap();
+            let name = driver.name();
+            drop(driver);
+            taken.extend((!is_free(address)).then_some(name));
+        }
+        assert!(taken.is_empty(), "the port is still taken with {taken:?}");
+    });
+}

@@ -1,0 +1,85 @@
+//! Peers whose machine vanishes, where there is no heartbeat: in a network of the test's own, whose only
+//! interface goes down. Skipped where there can be no such network.
+
+use std::io;
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use replink_frame::ReplicaId;
+use replink_tests::alone::in_own_network;
+use replink_tests::links::{ACCEPTOR, AUTH, endpoint, shake_hands};
+use replink_tests::nodes::{Ground, poll_until, prepare, start_all};
+use replink_transport::blocking::{self, LinkEnd, Receiver};
+use replink_transport::mesh::{DownReason, Loss};
+
+/// As docs/operations.md says it.
+const NOTICED_WITHIN: Duration = Duration::from_secs(30);
+
+#[test]
+fn a_machine_that_vanishes_is_noticed_without_heartbeats() {
+    in_own_network(vanish);
+}
+
+fn vanish() {
+    let link = || {
+        let (dialed, accepted) = shake_hands(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
+        let limits = endpoint(0, AUTH).outbound_limits();
+        let [dialed, accepted] =
+            [dialed.unwrap(), accepted.unwrap()].map(|link| blocking::open(link, limits).unwrap());
+        (dialed, accepted)
+    };
+    let ((_idle, receives_nothing), _theirs) = link();
+    let ((mut sends, receives), _theirs) = link();
+    let mut nodes: Vec<_> = [format!("{AUTH}\nversion = 1\nmin_version = 1"), AUTH.to_owned()]
+        .iter()
+        .map(|auth| {
+            let ground = Ground::new(2, "");
+            let mut nodes = start_all(&ground, auth, "heartbeat_interval = \"0s\"\n", 1);
+            poll_until(&mut nodes, "they are linked", |all| all.iter().all(|one| one.links() == 1));
+            nodes
+        })
+        .collect();
+    ip(&["link", "set", "lo", "down"]);
+    let began = Instant::now();
+    sends.send(&prepare(1, 5), Bytes::from_static(b"hello")).unwrap();
+    thread::scope(|scope| {
+        for mut receiver in [receives_nothing, receives] {
+            scope.spawn(move || {
+                let end = end_of(&mut receiver, began);
+                assert!(
+                    matches!(&end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::TimedOut),
+                    "{end:?}"
+                );
+                assert!(began.elapsed() > Duration::from_secs(15), "after {:?}", began.elapsed());
+            });
+        }
+        // One of each two has sent something.
+        for nodes in &nodes {
+            nodes[0].handle().send(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap();
+        }
+        let mut nodes: Vec<_> = nodes.iter_mut().flatten().collect();
+        while nodes.iter().any(|node| node.downs().count() == 0) {
+            assert!(began.elapsed() < NOTICED_WITHIN, "{nodes:?}");
+            for node in &mut nodes {
+                node.poll(Duration::from_millis(1));
+            }
+        }
+        let mut reasons = nodes.iter().flat_map(|node| node.downs().map(|down| down.reason));
+        assert!(reasons.all(|reason| reason == DownReason::Lost(Loss::TimedOut)), "{nodes:?}");
+    });
+}
+
+fn end_of(receiver: &mut Receiver, began: Instant) -> LinkEnd {
+    loop {
+        match receiver.receive() {
+            Ok(_) => assert!(began.elapsed() < NOTICED_WITHIN, "it is not noticed"),
+            Err(end) => return end,
+        }
+    }
+}
+
+fn ip(arguments: &[&str]) {
+    assert!(Command::new("ip").args(arguments).status().unwrap().success());
+}

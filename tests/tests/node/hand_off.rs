@@ -1,0 +1,473 @@
+//! A node hands its links to the next process while frames flow; the peers notice nothing.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use replink_frame::{GoodbyeReason, ReplicaId};
+use replink_handshake::cluster_id;
+use replink_tests::alone::alone;
+use replink_tests::fixtures::SECRET;
+use replink_tests::links::{AUTH, receive, shake_hands};
+use replink_tests::nodes::{
+    Ground, QUICK, Replica, Seen, connected, poll_until, poll_while, prepare, replaced,
+};
+use replink_tests::raw_peer::RawPeer;
+use replink_tests::watchdog::{soon, watched};
+use replink_transport::blocking::{self, LinkEnd};
+use replink_transport::config::{Address, Config};
+use replink_transport::hand_off::{HandOffError, Predecessor, RefusalCode};
+use replink_transport::mesh::{DownReason, Loss, MeshWarning};
+use replink_transport::node::{
+    HandOverError, LinkDown, Node, NodeOptions, Placement, ReloadError, TakeOverError, Warning,
+};
+use replink_transport::{Inbound, Outbound, SendCause};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// What one end of a link has to get: views that count up from 1, and how far it is.
+#[derive(Default)]
+struct Counted(BTreeMap<(u8, u16), u32>);
+
+impl Counted {
+    /// Takes the frames that have come, which must be the next ones.
+    fn take(&mut self, replica: &mut Replica) {
+        replica.seen.retain(|seen| {
+            let Seen::Frame(_, peer, lane, frame) = seen else { return true };
+            let last = self.0.entry((peer.0, *lane)).or_default();
+            *last += 1;
+            assert_eq!(frame.header.view.get(), *last, "from {peer} on lane {lane}");
+            assert_eq!(frame.body, body(*last));
+            false
+        });
+    }
+}
+
+/// Small ones, and now and then one that does not fit the read-ahead.
+fn body(view: u32) -> Bytes {
+    let len = if view.is_multiple_of(64) { 300_000 } else { (view as usize * 37) % 3000 };
+    vec![u8::try_from(view % 251).unwrap(); len].into()
+}
+
+/// Sends the next frame on a lane, if it is taken.
+fn send(from: &Replica, to: u8, lane: u16, sent: &mut BTreeMap<(u8, u8, u16), u32>) -> bool {
+    let next = sent.entry((from.id.0, to, lane)).or_default();
+    let body = body(*next + 1);
+    match from.handle().send((ReplicaId(to), lane), &prepare(*next + 1, body.len()), body) {
+        Ok(_) => {
+            *next += 1;
+            true
+        }
+        Err(error) => {
+            let cause = error.cause();
+            assert!(
+                matches!(
+                    cause,
+                    SendCause::Backpressure { .. } | SendCause::NotConnected | SendCause::HandedOff
+                ),
+                "{cause:?}"
+            );
+            false
+        }
+    }
+}
+
+#[test]
+fn the_next_process_goes_on_with_all_links_and_no_frame_is_lost() {
+    watched(|| {
+        let link = "lanes = 2\n";
+        let (ground, mut replicas) = connected(2, link);
+        let mut sent = BTreeMap::new();
+        let mut got: Vec<Counted> = (0..3).map(|_| Counted::default()).collect();
+        // Replica 0 dials both others; replica 1 is dialed by it and dials replica 2.
+        for generation in 0..3 {
+            let upgraded = [1u8, 0, 1][generation];
+            let (ours, theirs) = UnixStream::pair().unwrap();
+            let config = ground.config(AUTH, &format!("{QUICK}{link}"));
+            let handle = replicas[usize::from(upgraded)].handle();
+            let incarnation = incarnations(&replicas, upgraded);
+            let giving = thread::spawn(move || handle.hand_over(&ours, soon()));
+            let taking = thread::spawn(move || {
+                let options = NodeOptions::new(ReplicaId(upgraded)).release(8);
+                Node::take_over(config, options, &theirs, soon())
+            });
+            while !(giving.is_finished() && taking.is_finished()) {
+                pump(&mut replicas, &mut sent, &mut got);
+            }
+            let handed = giving.join().unwrap().unwrap();
+            assert_eq!((handed.links, handed.lost.len()), (4, 0));
+            let node = taking.join().unwrap().unwrap();
+            assert_eq!(node.taken_over(), 4);
+            let next = Replica::of(ReplicaId(upgraded), replink_tests::drivers::shards(node, 2));
+            let mut old = std::mem::replace(&mut replicas[usize::from(upgraded)], next);
+            // The old process has nothing more to yield but the end.
+            old.poll(Duration::ZERO);
+            got[usize::from(upgraded)].take(&mut old);
+            assert!(old.downs().all(|down| down.reason == DownReason::HandedOver), "{:?}", old.seen);
+            assert_eq!(old.downs().count(), 4);
+            assert_eq!(old.seen.iter().filter(|seen| matches!(seen, Seen::Stopped)).count(), 2);
+            drop(old);
+            for _ in 0..50 {
+                pump(&mut replicas, &mut sent, &mut got);
+            }
+            assert_eq!(incarnations(&replicas, upgraded), incarnation);
+        }
+        // Everything that was taken arrives, and no peer has noticed anything.
+        poll_until(&mut replicas, "every frame has arrived", |replicas| {
+            for (replica, got) in replicas.iter_mut().zip(&mut got) {
+                got.take(replica);
+            }
+            sent.iter().all(|(&(from, to, lane), &count)| {
+                got[usize::from(to)].0.get(&(from, lane)).copied().unwrap_or(0) == count
+            })
+        });
+        assert_eq!(replicas[2].downs().count(), 0);
+        assert_eq!(replicas[2].ups().count(), 4);
+        assert!(sent.values().all(|&count| count > 200), "{sent:?}");
+    });
+}
+
+/// The upgrade has brought the configuration along: a peer is on another machine, and the old one is still there.
+#[test]
+fn the_next_process_looks_for_peers_where_they_are_now() {
+    watched(|| {
+        let (_ground, mut replicas, moved) = replaced();
+        upgrade_first(&mut replicas, moved);
+        let is_told = |warning: &Warning| matches!(warning, Warning::Mesh(MeshWarning::Duplicate { .. }));
+        poll_until(&mut replicas, "both are told of", |all| all[0].warnings().any(is_told));
+    });
+}
+
+/// It listens where the one before did, whatever the configuration says.
+#[test]
+fn the_next_process_may_have_another_address_of_its_own() {
+    watched(|| {
+        let (ground, mut replicas) = connected(1, "");
+        let moved = |port: u16| {
+            let mut config = ground.config(AUTH, QUICK);
+            config.nodes[0].address = Address::Ip(([127, 0, 0, 1], port).into());
+            config
+        };
+        upgrade_first(&mut replicas, moved(1));
+        assert_eq!(replicas[0].handle().reload(moved(2)), Ok(()));
+        // One that it was bound to can't change.
+        upgrade_first(&mut replicas, ground.config(AUTH, QUICK));
+        assert!(matches!(replicas[0].handle().reload(moved(2)), Err(ReloadError::Fixed(_))));
+    });
+}
+
+/// Another process has the links of the first replica from here on.
+fn upgrade_first(replicas: &mut [Replica], config: Config) {
+    let (ours, theirs) = UnixStream::pair().unwrap();
+    let (id, handle) = (replicas[0].id, replicas[0].handle());
+    let links = replicas[0].links();
+    let node = poll_while(replicas, || {
+        let giving = thread::spawn(move || handle.hand_over(&ours, soon()));
+        let taken = Node::take_over(config, NodeOptions::new(id), &theirs, soon());
+        assert_eq!(giving.join().unwrap().unwrap().links, links);
+        taken.unwrap()
+    });
+    replicas[0] = Replica::of(id, replink_tests::drivers::shards(node, 1));
+    poll_until(replicas, "it has the links", |all| all[0].links() == links);
+}
+
+/// The embedder of one shard works on and on. Its link is lost, and no other.
+#[test]
+fn a_shard_that_is_late_costs_the_others_no_link() {
+    watched(|| {
+        let ground = Ground::new(3, "");
+        let config = || ground.config(AUTH, QUICK);
+        let options = |id| NodeOptions::new(ReplicaId(id)).placement(Placement::ByPeer);
+        let mut replicas: Vec<_> = [(0, 2), (1, 1), (2, 1)]
+            .map(|(id, shards)| Replica::start(&ground, config(), options(id), shards))
+            .into();
+        poll_until(&mut replicas, "they are connected", |replicas| {
+            replicas.iter().all(|one| one.links() == 2)
+        });
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        let (handle, next) = (replicas[0].handle(), config());
+        let deadline = Instant::now() + Duration::from_secs(6);
+        // More than a socket takes: the rest is for the late shard to write.
+        let body = vec![1; 30 << 20];
+        replicas[0].handle().send(ReplicaId(1), &prepare(1, body.len()), body).unwrap();
+        let giving = thread::spawn(move || handle.hand_over(&ours, deadline));
+        let taking = thread::spawn(move || Node::take_over(next, options(0), &theirs, deadline));
+        while !(giving.is_finished() && taking.is_finished()) {
+            replicas[0].poll_shard(0, Duration::from_millis(1));
+            replicas[1..].iter_mut().for_each(|peer| peer.poll(Duration::ZERO));
+        }
+        let handed = giving.join().unwrap().unwrap();
+        assert!(matches!((handed.links, &handed.lost[..]), (1, [HandOffError::Late])), "{handed:?}");
+        let node = taking.join().unwrap().unwrap();
+        replicas.push(Replica::of(ReplicaId(0), replink_tests::drivers::shards(node, 1)));
+        let (mut old, mut peers) = (replicas.remove(0), replicas);
+        poll_until(&mut peers, "the one that was lost is made anew", |peers| peers[2].links() == 2);
+        // Replica 1 was the late shard's.
+        assert_eq!([0, 1].map(|peer: usize| peers[peer].downs().count()), [1, 0]);
+
+        // The others wait for that shard no longer, and what it hears of its link is what became of that.
+        while !old.shards[0].is_stopped() {
+            assert!(Instant::now() < deadline + Duration::from_secs(5), "{old:?}");
+            old.poll_shard(0, Duration::from_millis(1));
+        }
+        old.poll_shard(1, Duration::from_millis(1));
+        let (given, kept): (Vec<&LinkDown>, Vec<&LinkDown>) =
+            old.downs().partition(|down| down.reason == DownReason::HandedOver);
+        assert_eq!((given.len(), given[0].peer.replica), (1, ReplicaId(2)), "{given:?}");
+        assert_eq!((kept[0].reason, kept[0].undelivered), (DownReason::Lost(Loss::Unserved), 1), "{kept:?}");
+    });
+}
+
+/// Where it is shard 0, nobody says how many links there are, and all of them are lost.
+#[test]
+fn a_node_that_is_late_has_lost_all_links_and_says_so() {
+    watched(|| {
+        let (ground, mut replicas) = connected(1, "");
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        let (handle, config) = (replicas[0].handle(), ground.config(AUTH, QUICK));
+        let deadline = Instant::now() + Duration::from_secs(8);
+        let giving = thread::spawn(move || handle.hand_over(&ours, deadline));
+        let taking =
+            thread::spawn(move || Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, deadline));
+        poll_until(&mut replicas[1..], "the peers see them end", |peers| {
+            peers.iter().all(|peer| peer.links() == 1)
+        });
+        let handed = giving.join().unwrap().unwrap();
+        assert_eq!((handed.links, handed.lost.len()), (0, 2), "{handed:?}");
+        assert_eq!(taking.join().unwrap().unwrap().taken_over(), 0);
+    });
+}
+
+/// The successor would get the listener, and be told that there are no links.
+#[test]
+fn a_node_that_is_shut_down_is_not_handed_over() {
+    watched(|| {
+        let (_ground, replicas) = connected(1, "");
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        replicas[0].handle().shutdown();
+        let handed = replicas[0].handle().hand_over(&ours, soon());
+        assert!(matches!(handed, Err(HandOverError::Stopping)), "{handed:?}");
+        theirs.set_nonblocking(true).unwrap();
+        assert!((&theirs).read(&mut [0]).is_err(), "the successor was told nothing");
+    });
+}
+
+/// A thread that panics as the node is handed over gives no link, and nobody waits for it.
+#[test]
+fn a_shard_that_is_gone_keeps_no_hand_over_waiting() {
+    watched(|| {
+        let (_ground, mut replicas) = connected(2, "lanes = 2\n");
+        let surrender = replicas[0].handle().surrender().unwrap();
+        drop(replicas[0].shards.remove(1));
+        poll_until(&mut replicas, "it has stopped", |replicas| replicas[0].shards[0].is_stopped());
+        assert!(surrender.is_complete());
+    });
+}
+
+/// One round of everybody sending and receiving.
+fn pump(replicas: &mut [Replica], sent: &mut BTreeMap<(u8, u8, u16), u32>, got: &mut [Counted]) {
+    for from in 0..3u8 {
+        for to in (0..3u8).filter(|&to| to != from) {
+            for lane in 0..2 {
+                for _ in 0..8 {
+                    if !send(&replicas[usize::from(from)], to, lane, sent) {
+                        break;
+                    }
+                }
+            }
+        }
+    }
+    for (replica, got) in replicas.iter_mut().zip(got) {
+        replica.poll(Duration::ZERO);
+        got.take(replica);
+    }
+}
+
+/// What the others know `replica` by.
+fn incarnations(replicas: &[Replica], replica: u8) -> Vec<u64> {
+    let others = replicas.iter().filter(|other| other.id.0 != replica);
+    let links = others.flat_map(|other| other.handle().stats().links);
+    links.filter(|link| link.peer.replica.0 == replica).map(|link| link.peer.incarnation).collect()
+}
+
+/// A shard reads the peer's last word when shard 0 has given the link away already: nobody here answers it any more.
+#[test]
+fn a_goodbye_that_comes_meanwhile_is_answered_by_the_next_process() {
+    watched(|| {
+        let ground = Ground::new(2, "");
+        let config = || ground.config(AUTH, QUICK);
+        let options = || NodeOptions::new(ReplicaId(0)).placement(Placement::Function(Arc::new(|_| 1)));
+        let mut replicas = vec![
+            Replica::start(&ground, config(), options(), 2),
+            Replica::start(&ground, config(), NodeOptions::new(ReplicaId(1)), 1),
+        ];
+        poll_until(&mut replicas, "they are connected", |replicas| {
+            replicas.iter().all(|replica| replica.links() == 1)
+        });
+        let [old, peer] = &mut replicas[..] else { unreachable!() };
+        peer.handle().shutdown();
+        (0..5).for_each(|_| peer.poll(Duration::from_millis(1)));
+        let began = Instant::now();
+
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        let (handle, next) = (old.handle(), config());
+        let giving = thread::spawn(move || handle.hand_over(&ours, soon()));
+        let taking = thread::spawn(move || Node::take_over(next, options(), &theirs, soon()));
+        let handle = old.handle();
+        let (first, second) = old.shards.split_at_mut(1);
+        let mut events = second[0].poll(Some(Duration::ZERO)).unwrap();
+        while handle.link(ReplicaId(1), 0).is_some() {
+            let mut events = first[0].poll(Some(Duration::from_millis(1))).unwrap();
+            while events.next().is_some() {}
+        }
+        while events.next().is_some() {}
+        while !(giving.is_finished() && taking.is_finished()) {
+            old.poll(Duration::from_millis(1));
+        }
+        assert_eq!(giving.join().unwrap().unwrap().links, 1);
+        let node = taking.join().unwrap().unwrap();
+        replicas[0] = Replica::of(ReplicaId(0), replink_tests::drivers::shards(node, 1));
+        poll_until(&mut replicas, "the peer has left", |replicas| replicas[1].shards[0].is_stopped());
+        assert!(
+            began.elapsed() < Duration::from_secs(3),
+            "it has waited for an answer: {:?}",
+            began.elapsed()
+        );
+        let left = DownReason::Left(GoodbyeReason::SHUTDOWN);
+        assert!(replicas[0].downs().any(|down| down.reason == left), "{:?}", replicas[0].seen);
+    });
+}
+
+#[test]
+fn without_a_successor_the_node_goes_on() {
+    watched(|| {
+        let (_ground, mut replicas) = connected(1, "");
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        drop(theirs);
+        replicas[0].handle().hand_over(&ours, soon()).unwrap_err();
+        let body = Bytes::from_static(b"still here");
+        replicas[0].handle().send(ReplicaId(1), &prepare(1, body.len()), body).unwrap();
+        poll_until(&mut replicas, "the frame is there", |replicas| replicas[1].frames().count() == 1);
+    });
+}
+
+/// It would take the listener, and this process would end although nobody has its links.
+#[test]
+fn another_replica_gets_nothing_and_the_node_goes_on() {
+    watched(|| {
+        let (ground, mut replicas) = connected(1, "");
+        let config = || ground.config(AUTH, QUICK);
+        let mut other_cluster = config();
+        (other_cluster.name, other_cluster.cluster) = ("payments".to_owned(), cluster_id("payments"));
+        for (id, config) in [(1, config()), (0, other_cluster)] {
+            let (ours, theirs) = UnixStream::pair().unwrap();
+            let handle = replicas[0].handle();
+            let (given, taken) = poll_while(&mut replicas, || {
+                let giving = thread::spawn(move || handle.hand_over(&ours, soon()));
+                let taken = Node::take_over(config, NodeOptions::new(ReplicaId(id)), &theirs, soon());
+                (giving.join().unwrap(), taken)
+            });
+            let refused = HandOffError::Refused(RefusalCode::NODE);
+            assert_eq!(given.unwrap_err().to_string(), HandOverError::NotBegun(refused).to_string());
+            assert!(matches!(taken, Err(TakeOverError::HandOff(HandOffError::Another { .. }))), "{taken:?}");
+        }
+        assert!(replicas.iter().all(|replica| replica.links() == 2 && replica.downs().count() == 0));
+    });
+}
+
+/// The system says nothing but that something is missing.
+#[test]
+fn a_successor_without_room_for_files_says_so() {
+    alone(None, || {
+        let ground = Ground::new(2, "");
+        let (config, endpoint) = (ground.config(AUTH, QUICK), ground.endpoint(0, 1));
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        let listener = ground.listener(0);
+        let limit = Rlimit { current: Some(0), ..getrlimit(Resource::Nofile) };
+        setrlimit(Resource::Nofile, limit).unwrap();
+        let giving = thread::spawn(move || {
+            Predecessor::begin(&ours, &endpoint, soon()).unwrap().listener(&listener).unwrap_err().to_string()
+        });
+        let taken = Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, soon());
+        let error = taken.unwrap_err().to_string();
+        assert!(
+            error.starts_with("can't take over the listener: ") && error.contains("open files"),
+            "{error}"
+        );
+        let told = HandOffError::Refused(RefusalCode::DESCRIPTOR).to_string();
+        assert_eq!(giving.join().unwrap(), told);
+    });
+}
+
+/// What [`HandOverError::BrokenOff`] says of it.
+#[test]
+fn a_node_that_did_not_get_all_keeps_no_link() {
+    watched(|| {
+        let ground = Ground::new(2, "");
+        let (node, peer) = (ground.endpoint(0, 1), ground.endpoint(1, 1));
+        let (dialed, accepted) = shake_hands(&node, &peer);
+        let (link, session) = dialed.unwrap().into_parts();
+        let ((receiving, sending), limits) = (session.split(), node.outbound_limits());
+        let (inbound, outbound) =
+            (Inbound::new(receiving, limits.frame_size), Outbound::new(sending, limits));
+        let (_sender, mut receiver) = blocking::open(accepted.unwrap(), peer.outbound_limits()).unwrap();
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        let config = ground.config(AUTH, QUICK);
+        let taking =
+            thread::spawn(move || Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, soon()));
+        let mut predecessor = Predecessor::begin(&ours, &node, soon()).unwrap();
+        predecessor.listener(&ground.listener(0)).unwrap();
+        predecessor.link(link, inbound, outbound).unwrap();
+        ours.shutdown(Shutdown::Both).unwrap();
+        let taken = taking.join().unwrap();
+        assert!(matches!(taken, Err(TakeOverError::HandOff(HandOffError::Closed))), "{taken:?}");
+        assert!(matches!(receive(&mut receiver), Err(LinkEnd::Closed)));
+    });
+}
+
+#[test]
+fn a_successor_with_another_key_gets_no_link_and_the_peers_make_new_ones() {
+    watched(|| {
+        let ground = Ground::new(2, "");
+        let mut replicas = replink_tests::nodes::start_all(&ground, AUTH, QUICK, 1);
+        poll_until(&mut replicas, "they are connected", |replicas| {
+            replicas.iter().all(|replica| replica.links() == 1)
+        });
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        let handle = replicas[0].handle();
+        let config = ground.config("shared_secret = \"quite another secret of 32 bytes or more\"", QUICK);
+        let giving = thread::spawn(move || handle.hand_over(&ours, soon()));
+        let taking =
+            thread::spawn(move || Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, soon()));
+        poll_until(&mut replicas, "the transfer is over", |_| giving.is_finished() && taking.is_finished());
+        let handed = giving.join().unwrap().unwrap();
+        assert_eq!((handed.links, handed.lost.len()), (0, 1), "{handed:?}");
+        assert_eq!(taking.join().unwrap().unwrap().taken_over(), 0);
+        poll_until(&mut replicas, "the peer has lost its link", |replicas| replicas[1].downs().count() == 1);
+    });
+}
+
+/// A dialer has a link as soon as it has answered the challenge. What it sent there would be lost.
+#[test]
+fn a_link_that_its_peer_takes_for_made_goes_along() {
+    watched(|| {
+        let ground = Ground::new(2, "");
+        let options = NodeOptions::new(ReplicaId(1));
+        let mut node = [Replica::start(&ground, ground.config(AUTH, QUICK), options, 1)];
+        let (peer, mut link, _silent) = (RawPeer::new(0, SECRET), ground.raw(1, 1), ground.raw(1, 1));
+        let hello = peer.hello();
+        link.send(&hello);
+        let challenge = poll_while(&mut node, || link.read());
+        let surrender = node[0].handle().surrender().unwrap();
+        node[0].poll(Duration::ZERO);
+        link.send(&peer.finish(&hello, &challenge));
+        poll_until(&mut node, "it is there", |_| surrender.is_complete());
+        assert_eq!(node[0].ups().count(), 1);
+        assert_eq!(node[0].downs().next().unwrap().reason, DownReason::HandedOver);
+        poll_until(&mut node, "it has stopped", |node| node[0].shards[0].is_stopped());
+    });
+}

@@ -1,0 +1,8 @@
+//! Tests that run cargo or the compiler. Only `.ci/run` runs them.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod compile_fail;
+#[cfg(unix)]
+mod public_api;
+mod publishing;
+mod sans_io;

@@ -1,0 +1,163 @@
+//! What goes to the registry is complete, and holds nothing else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use replink_tests::packages::{Published, cargo, dependencies, metadata, published, root};
+use serde_json::Value;
+
+/// What may be at the top of a package, beside `src`.
+const AT_THE_TOP: [&str; 9] = [
+    ".cargo_vcs_info.json",
+    "Cargo.lock",
+    "Cargo.toml",
+    "Cargo.toml.orig",
+    "LICENSE",
+    "README.md",
+    "build.rs",
+    "cbindgen.toml",
+    "include",
+];
+
+#[test]
+fn every_package_says_what_it_is() {
+    let license = fs::read_to_string(root().join("LICENSE")).unwrap();
+    let root_manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    for Published { name, folder, metadata } in published() {
+        for key in ["description", "license", "repository", "rust_version"] {
+            assert!(metadata[key].is_string(), "{name} has no {key}");
+        }
+        let repository = metadata["repository"].as_str().unwrap();
+        assert_eq!(root_manifest.matches(repository).count(), 1, "{name} has a repository of its own");
+        assert_eq!(metadata["readme"], "README.md", "{name}");
+        let readme = fs::read_to_string(folder.join("README.md")).unwrap();
+        assert!(readme.starts_with(&format!("# {name}\n")), "{name}'s README is of something else");
+        assert!(readme.contains("\n```"), "{name}'s README has no example");
+        let own = fs::symlink_metadata(folder.join("LICENSE"));
+        assert!(own.is_ok_and(|own| own.is_file()), "{name} has no LICENSE; links are none in a package");
+        assert_eq!(fs::read_to_string(folder.join("LICENSE")).unwrap(), license, "{name}");
+    }
+}
+
+#[test]
+fn documentation_is_made_with_every_feature() {
+    for package in published() {
+        let docs = &package.metadata["metadata"]["docs"]["rs"];
+        assert!(docs.is_object(), "{} has no package.metadata.docs.rs", package.name);
+        if !package.features().is_empty() {
+            assert_eq!(docs["all-features"], true, "{}", package.name);
+            assert_eq!(docs["rustdoc-args"], serde_json::json!(["--cfg", "docsrs"]), "{}", package.name);
+        }
+    }
+}
+
+/// Neither tests, which need what is not published, nor anything that somebody has left lying about.
+#[test]
+fn a_package_holds_its_sources_and_nothing_else() {
+    for package in published() {
+        let output = cargo(&["package", "--list", "--allow-dirty", "--locked", "-p", &package.name]);
+        let list = String::from_utf8(output.stdout).unwrap();
+        let files: BTreeSet<&str> = list.lines().collect();
+        for needed in ["Cargo.toml", "LICENSE", "README.md"] {
+            assert!(files.contains(needed), "{} has no {needed}", package.name);
+        }
+        for file in files {
+            let top = file.split('/').next().unwrap();
+            let known = top == "src" || AT_THE_TOP.contains(&top);
+            assert!(known, "{} would hold {file}: name in `include` what it needs", package.name);
+        }
+    }
+}
+
+/// All together, as they need each other and none is in a registry yet. That they build is seen before a release.
+#[test]
+fn packages_can_be_made() {
+    let published = published();
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packages");
+    let mut arguments = vec!["package", "--no-verify", "--allow-dirty", "--locked", "--quiet"];
+    arguments.extend(["--target-dir", target.to_str().unwrap()]);
+    arguments.extend(published.iter().flat_map(|package| ["-p", &*package.name]));
+    cargo(&arguments);
+    for package in &published {
+        let version = package.metadata["version"].as_str().unwrap();
+        let made = target.join(format!("package/{}-{version}.crate", package.name));
+        assert!(fs::metadata(&made).is_ok_and(|made| made.len() > 1000), "{} is not there", made.display());
+    }
+}
+
+/// A package that is published can't need one that is not, nor one of another version.
+#[test]
+fn packages_need_published_ones_alone() {
+    let all = metadata(&["--no-deps"]);
+    let members: BTreeSet<&str> =
+        all["packages"].as_array().unwrap().iter().filter_map(|package| package["name"].as_str()).collect();
+    let published = published();
+    for package in &published {
+        for (kind, dependency) in dependencies(&package.metadata) {
+            let name = dependency["name"].as_str().unwrap();
+            if kind == Some("dev") || !members.contains(name) {
+                continue;
+            }
+            let other = published.iter().find(|other| other.name == name);
+            let other = other.unwrap_or_else(|| panic!("{} needs {name}", package.name));
+            let wanted = format!("^{}", other.metadata["version"].as_str().unwrap());
+            assert_eq!(dependency["req"], *wanted, "{} and {name}", package.name);
+        }
+    }
+}
+
+/// RELEASING.md has them all, each one behind those that it needs.
+#[test]
+fn they_are_released_in_an_order_that_works() {
+    let page = fs::read_to_string(root().join("RELEASING.md")).unwrap();
+    let order = page.split("cargo publish").skip(1).filter_map(|rest| rest.trim_start().strip_prefix("-p "));
+    let order: Vec<&str> = order.filter_map(|rest| rest.split_whitespace().next()).collect();
+    let published = published();
+    let names: BTreeSet<&str> = published.iter().map(|package| &*package.name).collect();
+    assert_eq!(order.iter().copied().collect::<BTreeSet<_>>(), names);
+    let position = |name: &str| order.iter().position(|other| *other == name);
+    for package in &published {
+        for needed in package.needs(&published) {
+            assert!(position(needed) < position(&package.name), "{} comes before {needed}", package.name);
+        }
+    }
+}
+
+/// Those that state which compiler they need. What the others use is found out by a build with ours at its oldest.
+#[test]
+fn no_dependency_needs_a_newer_compiler_than_we_say() {
+    let all = metadata(&[]); // within the workspace published packages have all of their features
+    let array = |value: &Value| value.as_array().unwrap().clone();
+    let packages: BTreeMap<String, Value> =
+        array(&all["packages"]).into_iter().map(|package| (text(&package["id"]), package)).collect();
+    let nodes: BTreeMap<String, Value> =
+        array(&all["resolve"]["nodes"]).into_iter().map(|node| (text(&node["id"]), node)).collect();
+    let published: BTreeSet<String> =
+        published().iter().map(|package| text(&package.metadata["id"])).collect();
+    let oldest = published.iter().map(|id| version(&packages[id]["rust_version"])).min().unwrap();
+    let (mut waiting, mut seen) = (published.into_iter().collect::<Vec<_>>(), BTreeSet::new());
+    while let Some(id) = waiting.pop() {
+        let needed = &packages[&id]["rust_version"];
+        assert!(needed.is_null() || version(needed) <= oldest, "{id} needs {needed}");
+        for dependency in array(&nodes[&id]["deps"]) {
+            let builds = array(&dependency["dep_kinds"]).iter().any(|kind| kind["kind"] != "dev");
+            if builds && !seen.contains(&text(&dependency["pkg"])) {
+                seen.insert(text(&dependency["pkg"]));
+                waiting.push(text(&dependency["pkg"]));
+            }
+        }
+    }
+    assert!(seen.len() > 50, "looked in the wrong place");
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap().to_owned()
+}
+
+/// Major, minor and patch.
+fn version(value: &Value) -> Vec<u32> {
+    let mut parts: Vec<u32> = value.as_str().unwrap().split('.').map(|part| part.parse().unwrap()).collect();
+    parts.resize(3, 0);
+    parts
+}

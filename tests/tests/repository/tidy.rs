@@ -1,0 +1,258 @@
+//! What no compiler checks about the source itself.
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stderr,
+    reason = "tests fail by panicking, and say what they skip"
+)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use replink_tests::rules;
+use replink_tests::skipped::skipped;
+
+fn root() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+}
+
+fn files_under(folder: &Path, extension: &str, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        let path = entry.path();
+        if path.is_dir() {
+            if !path.ends_with("target") {
+                files_under(&path, extension, found);
+            }
+        } else if path.extension().is_some_and(|found| found == extension) {
+            found.push(path);
+        }
+    }
+}
+
+fn sources() -> Vec<(PathBuf, String)> {
+    let mut files = Vec::new();
+    files_under(&root().join("crates"), "rs", &mut files);
+    assert!(files.len() > 50, "looked in the wrong place");
+    files.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
+}
+
+#[test]
+fn unsafe_code_is_in_sys_and_at_the_border_to_c_alone_and_says_why_it_is_sound() {
+    for (path, text) in sources() {
+        // Where functions of a system are called; and the package whose functions C calls, with the test that calls
+        // them as C does.
+        let may_have = path.components().any(|part| part.as_os_str() == "sys")
+            || path.starts_with(root().join("crates/c"));
+        let blocks = text.matches("unsafe {").count() + text.matches("unsafe fn").count();
+        let implementations = text.matches("unsafe impl").count();
+        assert!(blocks + implementations == 0 || may_have, "{} has unsafe code", path.display());
+        // What C calls is unsafe to call because it takes pointers, each of which null or good: its comment in the
+        // header says what they are.
+        let called_by_c = text.matches("pub unsafe extern \"C\" fn").count();
+        assert_eq!(
+            called_by_c,
+            text.matches("#[unsafe(no_mangle)]\npub unsafe").count(),
+            "{}",
+            path.display()
+        );
+        // A block says why it is sound, a function what its callers have to see to.
+        let reasons = text.matches("SAFETY:").count() + text.matches("/// # Safety").count();
+        assert!(reasons >= blocks + implementations, "{} does not say why", path.display());
+    }
+}
+
+/// Every rule that the code cites is one that the protocol has, and every rule is cited.
+#[test]
+fn code_and_protocol_cite_the_same_rules() {
+    let rules_in = |text: &str| rules::cited(text).map(|(_, rule)| rule.to_owned()).collect::<Vec<_>>();
+    let protocol = rules_in(&fs::read_to_string(root().join("docs/protocol.md")).unwrap());
+    let mut cited = Vec::new();
+    for (path, text) in sources() {
+        for rule in rules_in(&text) {
+            assert!(protocol.contains(&rule), "{} cites {rule}, which is no rule", path.display());
+            cited.push(rule);
+        }
+    }
+    for rule in &protocol {
+        assert!(cited.contains(rule), "no code cites {rule}");
+    }
+}
+
+/// Whoever reads a folder has to know those that it imports, and no other.
+#[test]
+fn no_folder_of_the_transport_crate_imports_itself_by_way_of_others() {
+    let imports = imports_between_modules(&root().join("crates/transport/src"));
+    let circle = imports.keys().find_map(|from| circle_from(from, &imports));
+    assert_eq!(circle, None, "modules that import each other in a circle");
+}
+
+/// The modules at the top of a crate, and which others of them each one imports.
+fn imports_between_modules(crate_root: &Path) -> BTreeMap<String, BTreeSet<String>> {
+    let mut files = Vec::new();
+    files_under(crate_root, "rs", &mut files);
+    let module_of = |path: &Path| {
+        let below = path.strip_prefix(crate_root).unwrap().with_extension("");
+        below.iter().next().unwrap().to_str().unwrap().to_owned()
+    };
+    let modules: BTreeSet<String> = files.iter().map(|path| module_of(path)).collect();
+    assert!(modules.len() > 10, "looked in the wrong place");
+    let whole = without_comments(&fs::read_to_string(crate_root.join("lib.rs")).unwrap());
+    // What the root exports, and where it is from.
+    let mut exported = BTreeMap::new();
+    for item in whole.split("pub use ").skip(1).filter_map(|rest| rest.split_once(';')) {
+        if let Some((module, names)) = item.0.split_once("::").filter(|(module, _)| modules.contains(*module))
+        {
+            exported.extend(words(names).map(|name| (name.to_owned(), module.to_owned())));
+        }
+    }
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for path in files.iter().filter(|path| !path.ends_with("lib.rs") && !path.ends_with("tests.rs")) {
+        let (module, text) = (module_of(path), without_comments(&fs::read_to_string(path).unwrap()));
+        let text = text.split("#[cfg(test)]\nmod tests").next().unwrap();
+        for rest in text.split("crate::").skip(1) {
+            for name in first_names(rest) {
+                let target = modules.get(name).or_else(|| exported.get(name));
+                if let Some(target) = target.filter(|target| **target != module) {
+                    imports.entry(module.clone()).or_default().insert(target.clone());
+                }
+            }
+        }
+    }
+    imports
+}
+
+/// The first name of each path that follows `crate::`: one, or those of a list in braces.
+fn first_names(rest: &str) -> Vec<&str> {
+    let Some(list) = rest.strip_prefix('{') else { return words(rest).take(1).collect() };
+    let (mut names, mut depth, mut start) = (Vec::new(), 0, 0);
+    for (at, char) in list.char_indices() {
+        match char {
+            '{' => depth += 1,
+            ',' | '}' if depth == 0 => {
+                names.extend(words(&list[start..at]).next());
+                start = at + 1;
+                if char == '}' {
+                    break;
+                }
+            }
+            '}' => depth -= 1,
+            _ => {}
+        }
+    }
+    names
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.is_empty())
+}
+
+fn without_comments(text: &str) -> String {
+    let code = |line: &str| line.split("//").next().unwrap_or_default().to_owned() + "\n";
+    text.lines().map(code).collect()
+}
+
+/// A way from `start` back to itself, if there is one.
+fn circle_from(start: &str, imports: &BTreeMap<String, BTreeSet<String>>) -> Option<Vec<String>> {
+    let mut ways = vec![vec![start.to_owned()]];
+    let mut seen = BTreeSet::new();
+    while let Some(way) = ways.pop() {
+        for next in imports.get(way.last()?).into_iter().flatten() {
+            let longer: Vec<_> = way.iter().chain([next]).cloned().collect();
+            if next == start {
+                return Some(longer);
+            }
+            if seen.insert(next.clone()) {
+                ways.push(longer);
+            }
+        }
+    }
+    None
+}
+
+/// What the test above relies on.
+#[test]
+fn circles_are_found() {
+    assert_eq!(first_names("gate::{Terms, Gate};"), ["gate"]);
+    assert_eq!(
+        first_names("{Endpoint, mesh::{self, Role}, gate::Terms}; more"),
+        ["Endpoint", "mesh", "gate"]
+    );
+    let graph = |edges: &[(&str, &str)]| {
+        let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for (from, to) in edges {
+            imports.entry((*from).to_owned()).or_default().insert((*to).to_owned());
+        }
+        imports
+    };
+    let tree = graph(&[("a", "b"), ("a", "c"), ("b", "d"), ("c", "d")]);
+    assert_eq!(circle_from("a", &tree), None);
+    let circle = graph(&[("a", "b"), ("b", "c"), ("c", "b")]);
+    assert_eq!(circle_from("a", &circle), None, "a is in none");
+    assert_eq!(circle_from("b", &circle).unwrap(), ["b", "c", "b"]);
+}
+
+/// What a page says of a test that is not there any more shows nothing.
+#[test]
+fn tests_that_pages_name_are_there() {
+    let mut files = Vec::new();
+    for folder in ["crates", "tests", "fuzz"] {
+        files_under(&root().join(folder), "rs", &mut files);
+    }
+    let mut found = 0;
+    for page in ["faults.md", "security.md"] {
+        let text = fs::read_to_string(root().join("docs").join(page)).unwrap();
+        let pieces: Vec<&str> = text.split('`').collect();
+        let mut named = None;
+        // What is between two of them, and the second one: a file, or what is in the file before it.
+        for piece in pieces.chunks_exact(2) {
+            let (between, name) = (piece[0], piece[1]);
+            if Path::new(name).extension().is_some_and(|extension| extension == "rs") {
+                named = Some(name);
+            } else if let Some(file) =
+                named.filter(|_| [": ", ", "].contains(&between) && !name.contains("::"))
+            {
+                let has = |path: &&PathBuf| {
+                    path.ends_with(file) && fs::read_to_string(path).unwrap().contains(&format!("fn {name}("))
+                };
+                assert!(files.iter().any(|path| has(&path)), "{page} names {name}, which is not in {file}");
+                found += 1;
+            } else {
+                named = None;
+            }
+        }
+    }
+    assert!(found > 150, "only {found} were found");
+}
+
+#[test]
+fn links_in_the_documents_lead_somewhere() {
+    let mut documents = Vec::new();
+    files_under(root(), "md", &mut documents);
+    for document in documents {
+        let text = fs::read_to_string(&document).unwrap();
+        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
+            let target = link.split('#').next().unwrap();
+            if target.is_empty() || target.contains("://") || target.contains(' ') {
+                continue;
+            }
+            let path = document.parent().unwrap().join(target);
+            assert!(path.exists(), "{} links to {target}", document.display());
+        }
+    }
+}
+
+/// Profiles, databases and programs that somebody's tools left behind are no part of the house.
+#[test]
+fn what_is_committed_is_text_but_for_the_corpora() {
+    let listed = Command::new("git").arg("-C").arg(root()).args(["ls-files", "-z"]).output();
+    let Ok(listed) = listed.map(|output| String::from_utf8(output.stdout).unwrap()) else {
+        skipped("no git here");
+        return;
+    };
+    for file in listed.split('\0').filter(|file| !file.is_empty() && !file.starts_with("fuzz/corpus/")) {
+        // What is deleted and not committed yet is listed as well.
+        let Ok(content) = fs::read(root().join(file)) else { continue };
+        assert!(String::from_utf8(content).is_ok(), "{file} is no text");
+    }
+}

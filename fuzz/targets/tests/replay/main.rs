@@ -2,6 +2,5 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod corpus;
-mod random;
 mod records;
 mod support;

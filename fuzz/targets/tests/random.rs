@@ -7,7 +7,10 @@
 use std::env;
 use std::time::{Duration, Instant};
 
-use crate::support::inputs;
+#[path = "replay/support.rs"]
+mod support;
+
+use support::inputs;
 
 /// Counts for the targets that measure. This file has one test, so nobody else allocates meanwhile.
 #[global_allocator]

@@ -2,17 +2,21 @@
 
 use std::future::Future;
 use std::net::TcpStream as Socket;
+use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use replink_bench::{
     Contender, Counted, Counter, Course, Failure, Flow, Handshakes, Order, RoundTrips, Task, Window,
     connected_pair, on_threads,
 };
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
 use tarpc::server::{BaseChannel, Channel as _};
-use tarpc::tokio_serde::formats::Bincode;
+use tarpc::tokio_serde::{Deserializer, Serializer};
 use tarpc::tokio_util::codec::LengthDelimitedCodec;
 use tarpc::{client, context, serde_transport};
 
@@ -28,6 +32,8 @@ const FRAME_MAX: usize = 16 << 20;
 /// The service, in a module of its own: the macro's code is not ours to document.
 #[allow(missing_docs, unreachable_pub, missing_debug_implementations, clippy::pedantic)]
 mod service {
+    use serde::Serialize;
+    use serde::de::DeserializeOwned;
     use serde_bytes::ByteBuf;
 
     #[tarpc::service]
@@ -41,7 +47,7 @@ mod service {
 
 use service::{Carrier, CarrierClient};
 
-/// Unary calls over `serde_transport`, bincode; a runtime on each end's thread.
+/// Unary calls over `serde_transport`, postcard; a runtime on each end's thread.
 pub(crate) struct TarpcCalls;
 
 impl Contender for TarpcCalls {
@@ -90,11 +96,32 @@ impl Carrier for Server {
     }
 }
 
+/// The postcard format as a codec for tarpc's transport.
+struct Postcard;
+
+impl<T: Serialize> Serializer<T> for Postcard {
+    type Error = postcard::Error;
+
+    fn serialize(self: Pin<&mut Self>, item: &T) -> Result<Bytes, Self::Error> {
+        // Sizing the buffer first avoids copying a large frame while the buffer grows.
+        let buffer = Vec::with_capacity(postcard::experimental::serialized_size(item)?);
+        postcard::to_extend(item, buffer).map(Bytes::from)
+    }
+}
+
+impl<T: DeserializeOwned> Deserializer<T> for Postcard {
+    type Error = postcard::Error;
+
+    fn deserialize(self: Pin<&mut Self>, bytes: &BytesMut) -> Result<T, Self::Error> {
+        postcard::from_bytes(bytes)
+    }
+}
+
 async fn serve(socket: Socket, course: &Course) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(course);
     let framed =
         LengthDelimitedCodec::builder().max_frame_length(FRAME_MAX).new_framed(asynchronous(socket)?);
-    let transport = serde_transport::new(framed, Bincode::default());
+    let transport = serde_transport::new(framed, Postcard);
     let mut calls = std::pin::pin!(BaseChannel::with_defaults(transport).execute(Server.serve()));
     while let Some(call) = calls.next().await {
         counter.goes_on();
@@ -107,7 +134,7 @@ async fn serve(socket: Socket, course: &Course) -> Result<Counted, Failure> {
 fn client(socket: Socket) -> Result<CarrierClient, Failure> {
     let framed =
         LengthDelimitedCodec::builder().max_frame_length(FRAME_MAX).new_framed(asynchronous(socket)?);
-    let transport = serde_transport::new(framed, Bincode::default());
+    let transport = serde_transport::new(framed, Postcard);
     Ok(CarrierClient::new(client::Config::default(), transport).spawn())
 }
 

@@ -45,12 +45,9 @@ const PURE: [&str; 3] = [
 
 /// What `cargo test` takes for the tests of the pure part, and of those that the targets of the fuzzer are held to.
 const TESTS: [&str; 2] = [
-    "-p replink-frame -p replink-handshake -p replink-transport -p replink-tests -p replink-simulation --lib --test mesh --test attacks \
-     --test vectors --test pairwise --test policy --test reject_order --test state_table --test ticket \
-     --test dialer_reject --test inbound --test sealed --test outbound --test shared_outbound --test withdrawing \
-     --test frame_memory --test endpoint --test own_end --test seeds --test telling_apart --test config_pairwise \
-     --test redaction --test memory --test hand_off",
-    "-p replink-fuzz --test corpus --test records",
+    "-p replink-frame -p replink-handshake -p replink-transport -p replink-tests -p replink-simulation --lib \
+     --test mesh --test config --test handshake --test codecs --test sockets --test memory --test seeds",
+    "-p replink-fuzz --test replay",
 ];
 
 /// Changes that may survive: under a line with the reason, each as cargo-mutants calls it, without its line and column, and

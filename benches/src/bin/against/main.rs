@@ -1,4 +1,4 @@
-//! Two builds of `replink bench` beside each other: `replink-against REV [--seconds S] [--drivers poll,blocking]`.
+//! Two builds of `replink bench` beside each other: `against REV [--seconds S] [--drivers poll,blocking]`.
 //!
 //! What REV was is built in a worktree that goes away again, and beside it what the working tree is. Both commands
 //! run in turn, round after round, so that a machine that is slower for a while is slower for both. What is compared

@@ -65,7 +65,7 @@ fn what_the_libraries_offer_is_known() {
 
 /// Whoever reads of a rule in the documentation gets to its text with a click.
 fn check_rules(package: &str, documentation: &Value) {
-    let protocol = fs::read_to_string(root().join("docs/protocol.md")).unwrap();
+    let protocol = fs::read_to_string(root().join("docs/internals/protocol.md")).unwrap();
     for item in documentation["index"].as_object().unwrap().values().filter(|item| item["crate_id"] == 0) {
         let text = item["docs"].as_str().unwrap_or_default();
         if text == protocol.trim_end() {
@@ -78,7 +78,7 @@ fn check_rules(package: &str, documentation: &Value) {
                 let is_link = link.ends_with(&format!("protocol#{anchor}"));
                 assert!(is_link, "{package}: {} names {rule} without a link to it", item["name"]);
                 let has_anchor = protocol.contains(&format!("<a id=\"{anchor}\"></a>**{rule}"));
-                assert!(has_anchor, "{rule} has no anchor in docs/protocol.md");
+                assert!(has_anchor, "{rule} has no anchor in docs/internals/protocol.md");
             }
         }
     }

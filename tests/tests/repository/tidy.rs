@@ -66,7 +66,7 @@ fn unsafe_code_is_in_sys_and_at_the_border_to_c_alone_and_says_why_it_is_sound()
 #[test]
 fn code_and_protocol_cite_the_same_rules() {
     let rules_in = |text: &str| rules::cited(text).map(|(_, rule)| rule.to_owned()).collect::<Vec<_>>();
-    let protocol = rules_in(&fs::read_to_string(root().join("docs/protocol.md")).unwrap());
+    let protocol = rules_in(&fs::read_to_string(root().join("docs/internals/protocol.md")).unwrap());
     let mut cited = Vec::new();
     for (path, text) in sources() {
         for rule in rules_in(&text) {

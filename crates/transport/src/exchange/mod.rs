@@ -83,24 +83,19 @@
 //! [`Fresh`]: replink_handshake::Fresh
 //! [`ChannelBinding`]: replink_handshake::ChannelBinding
 
-mod accepting;
-mod dialing;
+mod acceptor;
+mod dialer;
 mod failure;
 mod frames;
-mod leaving;
-mod route;
+mod linger;
 #[cfg(test)]
 pub(crate) mod tests;
-mod unreachable;
-mod version_one_keys;
 
-pub use accepting::{Accepted, Accepting};
-pub use dialing::Dialing;
-pub(crate) use dialing::is_proved_by;
-pub use failure::{AcceptFailure, Declined, DialFailure, EntropyError, Step, StreamError};
-pub use leaving::{LINGER_BYTES_MAX, LINGER_TIME_MAX, Leaving};
-pub use unreachable::UnreachableReason;
-pub use version_one_keys::VersionOneKeys;
+pub use acceptor::{Accepted, Accepting, VersionOneKeys};
+pub use dialer::Dialing;
+pub(crate) use dialer::is_proved_by;
+pub use failure::{AcceptFailure, Declined, DialFailure, EntropyError, Step, StreamError, UnreachableReason};
+pub use linger::{LINGER_BYTES_MAX, LINGER_TIME_MAX, Leaving};
 
 use std::fmt;
 use std::io;

@@ -21,38 +21,22 @@
 //! that is not on the roster and has not proved itself lately, is told `busy` while more than
 //! three quarters of the shared slots are taken.
 
-mod allow;
-mod networks;
-mod proven;
-mod refused;
-mod shares;
-mod slot;
-mod source;
-mod terms;
-
-#[cfg(test)]
-mod model_tests;
+mod quota;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use ipnet::IpNet;
+use replink_frame::Status;
 use replink_handshake::{Authenticated, Authentication, Availability};
+use thiserror::Error;
 
-pub use self::allow::allows;
-pub use self::networks::NETWORKS;
-pub use self::proven::{PROVEN_FOR, PROVEN_MAX};
-pub use self::refused::Refused;
-pub use self::shares::KEPT_BACK_PER_ADDRESS;
-pub use self::slot::Slot;
-pub use self::terms::Terms;
-
-use self::networks::Networks;
-use self::proven::Proven;
-use self::shares::Shares;
-pub(crate) use self::source::Source;
+pub(crate) use self::quota::Source;
+pub use self::quota::{KEPT_BACK_PER_ADDRESS, NETWORKS, PROVEN_FOR, PROVEN_MAX};
+use self::quota::{Networks, Proven, Shares};
 use crate::DURATION_MAX;
 
 /// Roster addresses that are looked at. There are 256 replicas, and a name may stand for a few
@@ -308,4 +292,104 @@ impl Gate {
         let extra = u32::try_from(spread * above.min(room) / room).unwrap_or(u32::MAX);
         RETRY_AFTER_MS_MIN.saturating_add(extra).min(RETRY_AFTER_MS_MAX)
     }
+}
+
+/// The right of one connection to be read. It has to be given back to the gate that it came from,
+/// with [`Gate::authenticated`] or
+/// [`Gate::release`]; one that is dropped stays taken.
+#[derive(Debug)]
+#[must_use = "a slot that is not given back stays taken"]
+pub struct Slot {
+    /// Names it in its gate; never used twice.
+    id: u64,
+    address: IpAddr,
+    deadline: Instant,
+}
+
+impl Slot {
+    /// When the handshake must be over, all of it.
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+}
+
+/// What a gate goes by.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Terms {
+    /// The networks that may connect; empty for any.
+    pub allow: Vec<IpNet>,
+    /// Most connections that have not authenticated, in all.
+    pub max_pending: u32,
+    /// The same, from one address.
+    pub max_pending_per_address: u32,
+    /// The budget of one whole handshake; at most [`DURATION_MAX`](crate::DURATION_MAX).
+    pub handshake_timeout: Duration,
+}
+
+impl Terms {
+    /// What an empty `[cluster.auth]` means.
+    pub fn new() -> Self {
+        Self {
+            allow: Vec::new(),
+            max_pending: 256,
+            max_pending_per_address: 16,
+            handshake_timeout: Duration::from_secs(5),
+        }
+    }
+
+    fn allows(&self, address: IpAddr) -> bool {
+        allows(&self.allow, address)
+    }
+}
+
+impl Default for Terms {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// Why a connection is closed unread.
+#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Refused {
+    /// Its address is not in the allow list.
+    #[error("its address is not in cluster.auth.allow; closed unread")]
+    NotAllowed,
+    /// `max_pending` is reached, except for what is kept back for other addresses.
+    #[error(
+        "{pending} connections have not authenticated, which is max_pending less {kept_back} kept for others; \
+         closed unread"
+    )]
+    Full {
+        /// Connections that have not authenticated, in all.
+        pending: u32,
+        /// Slots that are left, for addresses of the roster.
+        kept_back: u32,
+    },
+    /// `max_pending_per_address` is reached.
+    #[error(
+        "{pending} connections from this address, or from the IPv6 network around it, have not authenticated, which \
+         is what max_pending_per_address allows; closed unread"
+    )]
+    Address {
+        /// Connections from this address, or from its /64, /56 or /48, that have not authenticated.
+        pending: u32,
+    },
+}
+
+impl Refused {
+    /// What to report. The peer is told nothing.
+    pub fn status(&self) -> Status {
+        match self {
+            Self::NotAllowed => Status::NOT_ALLOWED,
+            Self::Full { .. } | Self::Address { .. } => Status::BUSY,
+        }
+    }
+}
+
+/// Whether `address` is in one of `networks`, or there are none.
+pub fn allows(networks: &[IpNet], address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    networks.is_empty() || networks.iter().any(|network| network.contains(&address))
 }

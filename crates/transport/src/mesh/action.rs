@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use replink_frame::{Command, Flags, GoodbyeReason, ReplicaId};
+use replink_frame::{Command, Flags, GoodbyeReason, ReplicaId, Status};
 use replink_handshake::Peer;
 
 use super::DownReason;
@@ -93,6 +93,31 @@ pub enum Action {
     },
     /// For the operator.
     Warn(MeshWarning),
+}
+
+/// What to do with a peer that has proved itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use = "a peer that is refused must be told, and one that is admitted reported"]
+#[expect(clippy::exhaustive_enums, reason = "a driver has to carry out each one, also if it is new")]
+pub enum Verdict {
+    /// Admit it, and report it with [`Mesh::established`].
+    Admit,
+    /// Admit it, and report it with [`Mesh::established`]: it takes over from this link, and
+    /// perhaps from links on other lanes.
+    Supersede {
+        /// The first link that it takes over from.
+        old: LinkId,
+    },
+    /// Admit it, without making it a link: it only wants to know whether it could be one. Its pings
+    /// are to be answered, and nothing that comes on it is for the embedder.
+    Probe,
+    /// Refuse it with a late reject ([H-9](crate::protocol#h-9)).
+    Refuse {
+        /// Why.
+        status: Status,
+        /// When to come back, in milliseconds; 0 where that is not said.
+        retry_after_ms: u32,
+    },
 }
 
 /// Something that an operator has to look at; its text says at what.

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use replink_frame::{Command, Flags, GoodbyeReason, KeyId, ReplicaId, Version};
+use replink_frame::{Command, CommandClass, Flags, GoodbyeReason, KeyId, ReplicaId, Version};
 use replink_handshake::{Authentication, Peer};
 
-use super::{CommandPolicy, LEAVE_MAX, Role};
+use super::LEAVE_MAX;
 use crate::Lack;
 
 /// How many heartbeat intervals ago a ping may have been sent, for its pong to say that the peer is
@@ -157,5 +157,78 @@ impl MeshSettings {
         } else {
             None
         }
+    }
+}
+
+/// What a replica does in the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[non_exhaustive]
+pub enum Role {
+    /// Takes part in decisions.
+    #[default]
+    Voter,
+    /// Follows, and takes no part.
+    Standby,
+}
+
+impl Role {
+    /// The word for it in a `cluster.toml`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Voter => "voter",
+            Self::Standby => "standby",
+        }
+    }
+}
+
+/// Which of the embedder's commands a role may not send. By default every role may send all.
+///
+/// Only the embedder's own commands can be denied: handshake and control frames belong to the
+/// link.
+///
+/// ```
+/// use replink_transport::frame::Command;
+/// use replink_transport::mesh::{CommandPolicy, Role};
+///
+/// let policy = CommandPolicy::default().deny(Role::Standby, Command::PREPARE);
+/// assert!(policy.permits(Role::Voter, Command::PREPARE));
+/// assert!(!policy.permits(Role::Standby, Command::PREPARE));
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CommandPolicy {
+    voter: Denied,
+    standby: Denied,
+}
+
+/// One bit per command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Denied([u64; 4]);
+
+impl CommandPolicy {
+    /// The same policy, but `role` may not send `command`. Without effect on commands that are
+    /// not the embedder's.
+    pub fn deny(mut self, role: Role, command: Command) -> Self {
+        if command.class() == CommandClass::Embedder {
+            let denied = match role {
+                Role::Voter => &mut self.voter,
+                Role::Standby => &mut self.standby,
+            };
+            denied.0[usize::from(command.0 >> 6)] |= 1 << (command.0 & 63);
+        }
+        self
+    }
+
+    /// Whether there is anything that some role may not send.
+    pub fn is_restricted(&self) -> bool {
+        *self != Self::default()
+    }
+
+    /// Whether `role` may send `command`.
+    pub fn permits(&self, role: Role, command: Command) -> bool {
+        let denied = match role {
+            Role::Voter => &self.voter,
+            Role::Standby => &self.standby,
+        };
+        denied.0[usize::from(command.0 >> 6)] & (1 << (command.0 & 63)) == 0
     }
 }

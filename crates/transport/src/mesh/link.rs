@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use replink_frame::{GoodbyeReason, Version};
 use replink_handshake::{Peer, Side};
 
-use super::jitter::Jitter;
-use super::leaving::Leaving;
-use super::{ARRIVING_INTERVAL, LANES_WAIT_MAX, MeshSettings, PINGS_UNDER_WAY_MAX, RETIRE_SPREAD};
+use super::redial::Jitter;
+use super::{
+    ARRIVING_INTERVAL, DownReason, LANES_WAIT_MAX, MeshSettings, PINGS_UNDER_WAY_MAX, RETIRE_SPREAD,
+};
 
 /// One established link.
 pub(super) struct LinkState {
@@ -323,5 +324,47 @@ impl LinkState {
 
     pub(super) fn round_trip(&self) -> Option<RoundTrip> {
         self.pings.round_trip
+    }
+}
+
+/// How long a link may leave at the most that could not come up any more, whatever still moves on it.
+const RETIRED_LEAVE_MAX: Duration = Duration::from_secs(60);
+
+/// A link on its way out (C-3).
+pub(super) struct Leaving {
+    /// For how long it may take.
+    pub(super) until: Instant,
+    /// Until when at the most, since there could be no such link any more (D-14).
+    pub(super) retired: Option<Instant>,
+    /// What we have said.
+    pub(super) said: GoodbyeReason,
+    /// Whether another one has had its place since.
+    pub(super) is_replaced: bool,
+    /// What is said of it once nothing more is delivered; `None` when it was.
+    pub(super) down: Option<DownReason>,
+    /// Whether the peer has said its last as well, and the link that it has made in the place of this one has yet to come.
+    pub(super) has_left: bool,
+    /// Whether its connection has ended meanwhile.
+    pub(super) is_over: bool,
+}
+
+impl Leaving {
+    /// Whether another link, which has its place, waits for its end.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.is_replaced && self.down.is_some()
+    }
+
+    /// Whether by new settings there could be no such link any more. Whoever has a key that leaked must not go on for ever.
+    pub(super) fn set_retired(&mut self, is_retired: bool, now: Instant) {
+        if is_retired {
+            self.until = self.until.min(*self.retired.get_or_insert(now + RETIRED_LEAVE_MAX));
+        } else {
+            self.retired = None;
+        }
+    }
+
+    /// Whether nothing of it is left but to say which link has its place.
+    pub(super) fn awaits_next(&self) -> bool {
+        self.has_left && self.down.is_some()
     }
 }

@@ -13,7 +13,6 @@ use replink_handshake::{
 };
 
 use super::frames::{Cause, Incoming, Outgoing, write_then_read};
-use super::route::Route;
 use super::{DialFailure, Exchange, Step, Want};
 use crate::Endpoint;
 
@@ -416,4 +415,44 @@ impl<L> fmt::Debug for Dialing<L> {
 /// one of another cluster that has the same secret: the address is of old, or wrong.
 pub(crate) fn is_proved_by(reject: PeerReject, dialed: ReplicaId) -> bool {
     reject.authenticated && reject.from == dialed && reject.status != Status::CLUSTER_MISMATCH
+}
+
+/// The addresses of one peer, each with its share of the time.
+struct Route {
+    addresses: Vec<SocketAddr>,
+    next: usize,
+    until: Instant,
+    deadline: Instant,
+}
+
+impl Route {
+    /// Before the first address.
+    fn new(addresses: Vec<SocketAddr>, deadline: Instant) -> Self {
+        Self { addresses, next: 0, until: deadline, deadline }
+    }
+
+    /// Goes on to the next address, if there is one. One that swallows everything, or says nothing, leaves
+    /// the others their equal share of the time that is left.
+    fn go_on(&mut self, now: Instant) -> Option<SocketAddr> {
+        let address = *self.addresses.get(self.next)?;
+        let untried = u32::try_from(self.addresses.len() - self.next).unwrap_or(u32::MAX);
+        self.next += 1;
+        self.until = now + self.deadline.saturating_duration_since(now) / untried;
+        Some(address)
+    }
+
+    /// The address that is being tried, or was the last.
+    fn address(&self) -> Option<SocketAddr> {
+        self.next.checked_sub(1).and_then(|index| self.addresses.get(index)).copied()
+    }
+
+    /// Until when the address may take: connection, handshake and further keys together.
+    fn until(&self) -> Instant {
+        self.until
+    }
+
+    /// When the time of all addresses is over.
+    fn deadline(&self) -> Instant {
+        self.deadline
+    }
 }

@@ -2,9 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::jitter::Jitter;
+use replink_frame::ReplicaId;
+use replink_handshake::{DialError, PeerReject};
+
 use super::{LinkId, MeshSettings, RETRY_AFTER_MAX};
 use crate::Backoff;
+use crate::exchange::is_proved_by;
 
 /// The dialer's side of one peer and lane.
 pub(super) struct Slot {
@@ -122,5 +125,59 @@ impl Slot {
             self.hurried = true;
             self.phase = Phase::Waiting { due: now, slow: false };
         }
+    }
+}
+
+/// A refusal that is no forgery: the peer's, or this end's own.
+#[derive(Clone, Copy)]
+pub(super) struct ProvedRefusal {
+    /// How long the peer wants to be left alone; zero where it does not say.
+    pub(super) retry_after: Duration,
+}
+
+impl ProvedRefusal {
+    /// What `error` proves about the replica that was dialed; `None` for a hint, which anyone on
+    /// the path could have caused.
+    pub(super) fn in_dial(dialed: ReplicaId, error: &DialError) -> Option<Self> {
+        match error {
+            DialError::Rejected(reject) => Self::in_reject(dialed, *reject),
+            // Found before anything was sent.
+            DialError::Direction { .. } | DialError::NoSuchKey { .. } | DialError::NotInVersion1 => {
+                Some(Self { retry_after: Duration::ZERO })
+            }
+            // Found behind the challenge's MAC (D-10).
+            _ if error.is_proved() => Some(Self { retry_after: Duration::ZERO }),
+            _ => None,
+        }
+    }
+
+    /// H-7. Whoever holds the cluster's key can prove a reject.
+    pub(super) fn in_reject(dialed: ReplicaId, reject: PeerReject) -> Option<Self> {
+        is_proved_by(reject, dialed)
+            .then(|| Self { retry_after: Duration::from_millis(reject.retry_after_ms.into()) })
+    }
+}
+
+/// The driver's number first, then ones that are mixed from it (splitmix64). For spreading waits,
+/// not for secrets.
+pub(super) struct Jitter(u64);
+
+impl Jitter {
+    pub(super) fn new(random: u64) -> Self {
+        Self(random)
+    }
+
+    pub(super) fn draw(&mut self) -> u64 {
+        let drawn = self.0;
+        let mut mixed = drawn.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        self.0 = mixed ^ (mixed >> 31);
+        drawn
+    }
+
+    /// Less than `span`, each as likely.
+    pub(super) fn within(&mut self, span: Duration) -> Duration {
+        crate::backoff::fraction(span, self.draw())
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Instant;
 
 use replink_frame::{Flags, GenericHeader, ReplicaId, Status, Version};
@@ -13,7 +14,7 @@ use replink_handshake::{
 };
 
 use super::frames::{Cause, Incoming, Outgoing, write_then_read};
-use super::{AcceptFailure, Declined, Exchange, Leaving, Step, StreamError, VersionOneKeys, Want};
+use super::{AcceptFailure, Declined, Exchange, Leaving, Step, StreamError, Want};
 use crate::Endpoint;
 
 /// The answer to one connection that came in, before one deadline. Until the peer is proved it costs 256
@@ -307,5 +308,41 @@ impl<L> fmt::Debug for Accepted<L> {
             Self::Rejected(leaving) => leaving.fmt(f),
             Self::Failed(failure) => failure.fmt(f),
         }
+    }
+}
+
+/// With which key of the ring each replica is answered that dials in version 1, where a Hello names none
+/// ([K-2](crate::protocol#k-2)). After a handshake that came to nothing because the other end does not hold the key,
+/// the next one has its turn.
+///
+/// To be shared by all that accept for one node, and given to [`Accepting::trying_keys`]
+/// where the peer comes from an address of the roster: strangers have no say in this. It has a place for every replica
+/// id there can be and never grows.
+pub struct VersionOneKeys([AtomicU8; 256]);
+
+impl Default for VersionOneKeys {
+    fn default() -> Self {
+        Self([const { AtomicU8::new(0) }; 256])
+    }
+}
+
+impl VersionOneKeys {
+    /// The turn of which key it is; those who know how many there are count on from the first.
+    pub(super) fn index(&self, peer: ReplicaId) -> usize {
+        self.0[usize::from(peer.0)].load(Ordering::Relaxed).into()
+    }
+
+    /// The key that had its turn did not fit. Of handshakes side by side with the same key only one counts.
+    fn failed(&self, peer: ReplicaId, index: usize) {
+        let Ok(index) = u8::try_from(index) else { return };
+        let next = index.wrapping_add(1);
+        let place = &self.0[usize::from(peer.0)];
+        let _counted = place.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+    }
+}
+
+impl fmt::Debug for VersionOneKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("VersionOneKeys").finish_non_exhaustive()
     }
 }

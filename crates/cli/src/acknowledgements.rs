@@ -1,4 +1,4 @@
-//! `PrepareOk`: what it says, and where it waits while its link takes no more.
+//! Answers each Prepare with a `PrepareOk`, and buffers the answers while a link's send queue is full.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::{Entry, HashMap};
@@ -8,11 +8,11 @@ use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::mesh::LinkId;
 use replink_transport::node::{Handle, To};
 
-/// Most acknowledgements that wait for one link, 256 bytes each: a peer that sends and never reads
-/// must not fill memory.
-const WAITING_MAX: usize = 65_536;
+/// The most acknowledgements buffered per link, at 256 bytes each. The limit keeps a peer that sends but
+/// never reads from exhausting memory.
+const BACKLOG_MAX: usize = 65_536;
 
-/// The acknowledgement of a Prepare: same view, no body, and the hash of the Prepare's body.
+/// Builds the acknowledgement of a Prepare: the same view, no body, and the hash of the Prepare's body.
 fn prepare_ok(prepare: &GenericHeader, body: &[u8], handle: &Handle) -> GenericHeader {
     let mut ok = GenericHeader::new(prepare.cluster, Command::PREPARE_OK, 0);
     ok.view = prepare.view;
@@ -22,20 +22,22 @@ fn prepare_ok(prepare: &GenericHeader, body: &[u8], handle: &Handle) -> GenericH
     ok
 }
 
-/// Acknowledges what comes on the links of one shard, and never waits: what a link's queue has no room for goes out when
-/// it is drained, and what comes on a link that is left goes out on the one that has its place next, in order.
+/// Acknowledges the Prepares that arrive on one shard, without ever blocking.
+///
+/// An acknowledgement that cannot be sent goes to a per-link backlog. The backlog is sent in order when the
+/// send queue drains, or when a renewed link replaces the old one.
 pub(crate) struct Acknowledgements {
     handle: Handle,
-    waiting: HashMap<LinkId, Waiting>,
+    backlogs: HashMap<LinkId, Backlog>,
 }
 
 impl Acknowledgements {
     pub(crate) fn new(handle: Handle) -> Self {
-        Self { handle, waiting: HashMap::new() }
+        Self { handle, backlogs: HashMap::new() }
     }
 
-    /// Acknowledges a Prepare that came on `link`. Gives what an operator should know if that could
-    /// not be done.
+    /// Acknowledges a Prepare that arrived on `link`. Returns a warning for the operator when the backlog
+    /// first overflows.
     pub(crate) fn acknowledge(
         &mut self,
         link: LinkId,
@@ -44,68 +46,73 @@ impl Acknowledgements {
         body: &[u8],
     ) -> Option<String> {
         let ok = prepare_ok(prepare, body, &self.handle);
-        let waiting = match self.waiting.entry(link) {
-            Entry::Occupied(waiting) => waiting.into_mut(),
-            Entry::Vacant(_) if has_taken(&self.handle, link, (peer, lane), &ok) => return None,
-            Entry::Vacant(vacant) => vacant.insert(Waiting::default()),
+        let backlog = match self.backlogs.entry(link) {
+            Entry::Occupied(backlog) => backlog.into_mut(),
+            Entry::Vacant(_) if try_send(&self.handle, link, (peer, lane), &ok) => return None,
+            Entry::Vacant(vacant) => vacant.insert(Backlog::default()),
         };
-        waiting.push(ok).then(|| {
+        backlog.push(ok).then(|| {
             format!(
-                "replica {peer} sends Prepares, and reads no acknowledgements: {WAITING_MAX} wait for lane \
-                 {lane}; further ones are dropped until it reads"
+                "replica {peer} sends Prepares but does not read acknowledgements: {BACKLOG_MAX} are buffered for \
+                 lane {lane}, and further ones are dropped until it reads"
             )
         })
     }
 
-    /// The queue of `link` has room again. Gives what an operator should know of what was dropped.
+    /// Sends the backlog of `link` after its send queue drained. Returns a warning if the backlog is now
+    /// empty and acknowledgements were dropped.
     pub(crate) fn drained(&mut self, link: LinkId, (peer, lane): (ReplicaId, u16)) -> Option<String> {
-        let waiting = self.waiting.get_mut(&link)?;
+        let backlog = self.backlogs.get_mut(&link)?;
         let handle = &self.handle;
-        if !waiting.send_all(|ok| has_taken(handle, link, (peer, lane), ok)) {
+        if !backlog.send_all(|ok| try_send(handle, link, (peer, lane), ok)) {
             return None;
         }
-        let dropped = self.waiting.remove(&link)?.dropped;
-        (dropped > 0).then(|| format!("replica {peer} reads again: {dropped} acknowledgements were dropped"))
+        let dropped = self.backlogs.remove(&link)?.dropped;
+        (dropped > 0)
+            .then(|| format!("replica {peer} is reading again: {dropped} acknowledgements were dropped"))
     }
 
-    /// Another link has the place of `link`. Gives what an operator should know of what was dropped.
+    /// Moves the backlog of `link` to its successor `by` and sends it. Returns the same warning as
+    /// [`Self::drained`].
     pub(crate) fn renewed(
         &mut self,
         link: LinkId,
         by: LinkId,
         (peer, lane): (ReplicaId, u16),
     ) -> Option<String> {
-        // Nothing has come on the other one so far, so nothing waits for it.
-        let waiting = self.waiting.remove(&link)?;
-        self.waiting.insert(by, waiting);
+        // No frame has arrived on the successor yet, so it has no backlog to overwrite.
+        let backlog = self.backlogs.remove(&link)?;
+        self.backlogs.insert(by, backlog);
         self.drained(by, (peer, lane))
     }
 
-    /// A link is over.
+    /// Discards the backlog of a link that went down.
     pub(crate) fn forget(&mut self, link: LinkId) {
-        self.waiting.remove(&link);
+        self.backlogs.remove(&link);
     }
 }
 
-/// Whether `ok` needs to wait no longer. It does where the queue is full, and where we have said goodbye for a key that
-/// we don't accept any more: Prepares go on coming on that link until another one has its place. If none ever has, the
-/// link goes down, and what waits is forgotten.
-fn has_taken(handle: &Handle, link: LinkId, (peer, lane): (ReplicaId, u16), ok: &GenericHeader) -> bool {
+/// Tries to send `ok`. Returns `false` if it must be buffered and retried.
+///
+/// That happens when the send queue is full, and when this replica has sent a goodbye because it no longer
+/// accepts the link's key. In the second case Prepares keep arriving until a new link replaces this one. If
+/// none does, the link goes down and its backlog is discarded.
+fn try_send(handle: &Handle, link: LinkId, (peer, lane): (ReplicaId, u16), ok: &GenericHeader) -> bool {
     let Err(error) = handle.send(To::back(link, peer, lane), ok, Bytes::new()) else { return true };
     error.is_misuse()
 }
 
-/// What waits for one link.
+/// The unsent acknowledgements of one link.
 #[derive(Default)]
-struct Waiting {
+struct Backlog {
     acknowledgements: VecDeque<GenericHeader>,
     dropped: u64,
 }
 
-impl Waiting {
-    /// Adds one, or drops it where there are too many. Says whether it is the first to be dropped.
+impl Backlog {
+    /// Appends `ok`, or drops it if the backlog is full. Returns `true` for the first drop only.
     fn push(&mut self, ok: GenericHeader) -> bool {
-        if self.acknowledgements.len() < WAITING_MAX {
+        if self.acknowledgements.len() < BACKLOG_MAX {
             self.acknowledgements.push_back(ok);
             return false;
         }
@@ -113,10 +120,11 @@ impl Waiting {
         self.dropped == 1
     }
 
-    /// Sends what waits, in order, until `takes` takes no more. Whether all is gone.
-    fn send_all(&mut self, takes: impl Fn(&GenericHeader) -> bool) -> bool {
+    /// Passes acknowledgements to `send` in order until it returns `false`. Returns whether the backlog is
+    /// empty.
+    fn send_all(&mut self, send: impl Fn(&GenericHeader) -> bool) -> bool {
         while let Some(ok) = self.acknowledgements.front() {
-            if !takes(ok) {
+            if !send(ok) {
                 return false;
             }
             self.acknowledgements.pop_front();
@@ -134,31 +142,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_waits_keeps_its_order_and_its_bound() {
+    fn backlog_is_ordered_and_bounded() {
         let ok = |view: usize| {
             let mut ok = GenericHeader::new(cluster_id("orders"), Command::PREPARE_OK, 0);
             ok.view = u32::try_from(view).unwrap().into();
             ok
         };
-        let mut waiting = Waiting::default();
-        assert!((0..WAITING_MAX).all(|view| !waiting.push(ok(view))), "there is room");
-        assert!(waiting.push(ok(0)), "the first that is dropped is told of");
-        assert!(!waiting.push(ok(0)), "and no other one");
-        assert_eq!((waiting.dropped, waiting.acknowledgements.len()), (2, WAITING_MAX));
+        let mut backlog = Backlog::default();
+        assert!((0..BACKLOG_MAX).all(|view| !backlog.push(ok(view))), "below the limit");
+        assert!(backlog.push(ok(0)), "the first drop is reported");
+        assert!(!backlog.push(ok(0)), "later drops are not");
+        assert_eq!((backlog.dropped, backlog.acknowledgements.len()), (2, BACKLOG_MAX));
 
         let sent = RefCell::new(Vec::new());
-        let takes = |most: usize| {
+        let send = |most: usize| {
             let sent = &sent;
             move |ok: &GenericHeader| {
-                let room = sent.borrow().len() < most;
-                if room {
+                let has_capacity = sent.borrow().len() < most;
+                if has_capacity {
                     sent.borrow_mut().push(ok.view.get() as usize);
                 }
-                room
+                has_capacity
             }
         };
-        assert!(!waiting.send_all(takes(10)));
-        assert!(waiting.send_all(takes(usize::MAX)));
-        assert_eq!(sent.into_inner(), (0..WAITING_MAX).collect::<Vec<_>>());
+        assert!(!backlog.send_all(send(10)));
+        assert!(backlog.send_all(send(usize::MAX)));
+        assert_eq!(sent.into_inner(), (0..BACKLOG_MAX).collect::<Vec<_>>());
     }
 }

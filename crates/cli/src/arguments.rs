@@ -1,4 +1,4 @@
-//! The command line.
+//! The command-line definition. Doc comments on commands and options become the `--help` text.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,62 +12,59 @@ use crate::scrape::DEFAULT_ADDRESS;
 
 /// Run and operate authenticated, encrypted links between the replicas of a cluster
 #[derive(Parser)]
-#[command(name = "replink", version, after_help = FIRST_STEPS, after_long_help = ENVIRONMENT)]
+#[command(name = "replink", version, after_help = SHORT_FOOTER, after_long_help = LONG_FOOTER)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-const FIRST_STEPS: &str =
-    "See it run with `replink demo`. `replink COMMAND --help` says what a command takes.";
+const SHORT_FOOTER: &str = "Try `replink demo` first. Run `replink COMMAND --help` for a command's options.";
 
-const ENVIRONMENT: &str = "\
-See it run with `replink demo`. `replink COMMAND --help` says what a command takes.
+const LONG_FOOTER: &str = "\
+Try `replink demo` first. Run `replink COMMAND --help` for a command's options.
 
 Environment:
-  REPLINK_CLUSTER_AUTH_SHARED_SECRET: the cluster's secret, where no file has it
-  REPLINK_LOG: what is logged, one of off, error, warn, info, debug and trace
-  REPLINK_CORE_DUMPS: \"allow\" keeps core dumps, which have keys in them
-  NO_COLOR: no colours, whatever it says";
+  REPLINK_CLUSTER_AUTH_SHARED_SECRET: the cluster secret, as an alternative to a key file
+  REPLINK_LOG: the log level, one of off, error, warn, info, debug and trace
+  REPLINK_CORE_DUMPS: set to \"allow\" to permit core dumps, which contain keys
+  NO_COLOR: set to any non-empty value to disable colours";
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Try it out: replicate a file between processes on this machine, and turn impostors away
+    /// Replicate a file between local processes and show that impostors are rejected
     Demo(DemoOptions),
     #[command(hide = true)]
     DemoReplica(DemoReplicaOptions),
-    /// Print a fresh secret for a cluster, or write one for each pair of replicas
+    /// Print a new cluster secret, or write one secret per pair of replicas
     Keygen(KeygenOptions),
-    /// Validate a cluster.toml, and show what it means and how safe it is
+    /// Validate a cluster.toml and show its effective settings and security warnings
     Check(CheckOptions),
-    /// Run one replica that acknowledges every Prepare and stores nothing
+    /// Run a replica that acknowledges every Prepare and stores nothing
     #[command(
-        after_help = "SIGHUP has it read its configuration again. SIGTERM and SIGINT end it, with goodbyes to its peers.\n\
-        Exit codes: 0 after such a signal, 1 bad configuration, 3 it can't listen."
+        after_help = "SIGHUP reloads the configuration. SIGTERM and SIGINT close all links gracefully and exit.\n\
+        Exit codes: 0 stopped by a signal, 1 invalid configuration, 3 cannot listen."
     )]
     Serve(ServeOptions),
-    /// Find out whether one replica reaches another, by one handshake
+    /// Test the connection from one replica to another with a single handshake
     #[command(
-        after_help = "Exit codes: 0 up, 1 bad configuration, 2 rejected, 3 unreachable, or no replica."
+        after_help = "Exit codes: 0 link is up, 1 invalid configuration, 2 rejected, 3 unreachable or not a replica."
     )]
     Probe(ProbeOptions),
-    /// Show the links of a replica that runs, from its metrics; needs no key
-    #[command(
-        after_help = "Exit codes: 0 it answered, 2 it is not as expected, 3 it did not answer, or is no replica."
-    )]
+    /// Show the links of a running replica, using its metrics; needs no key
+    #[command(after_help = "Exit codes: 0 success, 2 --expect was not met, 3 no response or not a replica.")]
     Status(StatusOptions),
-    /// Take a cluster that runs to a new key, without losing a link or a frame
+    /// Move a running cluster to a new key without losing a link or a frame
     #[command(
-        after_help = "Run it on every machine of the cluster, or on one that has all files. It can be stopped and run \
-        again at any time, and goes on where it was.\n\
-        Exit codes: 0 done, 1 bad configuration, 4 stopped on the way: it says how to go on."
+        after_help = "Run it on every machine of the cluster, or on one machine that has all the files. It is safe to \
+        interrupt: running it again resumes the rotation. If a replica refuses a step, its file is restored.\n\
+        Exit codes: 0 done, 1 invalid configuration, 4 incomplete (the message explains how to continue)."
     )]
     Rotate(RotateOptions),
-    /// Measure links beside raw TCP that does the same work, on this machine
+    /// Benchmark links against raw TCP on this machine
     Bench(BenchOptions),
-    /// Print the script that completes this command in a shell
+    /// Print a shell completion script
     Completions(CompletionsOptions),
-    /// Print the manual page, or write all pages
+    /// Print the manual page, or write all pages to a directory
     Man(ManOptions),
 }
 
@@ -76,24 +73,25 @@ pub(crate) struct DemoOptions {
     /// The file to replicate [default: this executable]
     #[arg(long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
-    /// How many replicas; the first one sends to the others
+    /// Number of replicas; replica 0 sends to the others
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=32))]
     pub(crate) replicas: u8,
-    /// Shards of each replica; each is a thread
+    /// Number of shards (threads) per replica
     #[arg(long, value_name = "K", default_value_t = 2, value_parser = shards())]
     pub(crate) shards: u16,
-    /// How large a Prepare frame is, with its header
+    /// Size of each Prepare frame, including its header
     #[arg(long, value_name = "SIZE", default_value = "64KiB", value_parser = frame_size)]
     pub(crate) frame_size: u32,
-    /// What moves the bytes
+    /// I/O driver
     #[arg(long, value_enum, default_value_t = Driver::Auto)]
     pub(crate) driver: Driver,
-    /// `cluster.link.sealed`, to see what the demo says where links are not [default: as without the key]
+    /// Override `cluster.link.sealed`, to see how the demo reports unsealed links [default: the setting's
+    /// default]
     #[arg(long, value_enum, hide = true)]
     pub(crate) sealed: Option<Sealed>,
 }
 
-/// Whether links are sealed, by the name that `cluster.link.sealed` has for it.
+/// The values of `cluster.link.sealed`.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Sealed {
     Off,
@@ -111,17 +109,17 @@ impl Sealed {
     }
 }
 
-/// One process of the demo.
+/// Options of the hidden command that `demo` runs for each replica.
 #[derive(Args)]
 pub(crate) struct DemoReplicaOptions {
     #[arg(long)]
     pub(crate) config: PathBuf,
     #[arg(long)]
     pub(crate) replica_id: u8,
-    /// What to send; without it this replica receives.
+    /// The file to send. Only the primary has one.
     #[arg(long)]
     pub(crate) input: Option<PathBuf>,
-    /// Where to write what is received.
+    /// The file to write. Only backups have one.
     #[arg(long)]
     pub(crate) output: Option<PathBuf>,
     #[arg(long, default_value = "64KiB", value_parser = frame_size)]
@@ -130,15 +128,15 @@ pub(crate) struct DemoReplicaOptions {
     pub(crate) shards: u16,
 }
 
-/// What moves a replica's bytes, by the name that `cluster.link.driver` has for it.
+/// The values of `cluster.link.driver`.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Driver {
-    /// `io_uring` where it can be used, else `poll`
+    /// `io_uring` if available, otherwise `poll`
     Auto,
-    /// Linux's `io_uring`; an error where it can't be used
+    /// Linux `io_uring`; fails if unavailable
     #[value(name = "io_uring")]
     IoUring,
-    /// epoll or its like, on every system
+    /// epoll or kqueue; works on every platform
     Poll,
 }
 
@@ -154,67 +152,68 @@ impl Driver {
 
 #[derive(Args)]
 pub(crate) struct ServeOptions {
-    /// The cluster's configuration, a cluster.toml
+    /// Path of cluster.toml
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Which replica to be [default: `cluster.replica_id`]
+    /// ID of this replica [default: `cluster.replica_id`]
     #[arg(long, value_name = "N")]
     pub(crate) replica_id: Option<u8>,
-    /// How many shards; each is a thread
+    /// Number of shards (threads)
     #[arg(long, value_name = "K", default_value_t = 1, value_parser = shards())]
     pub(crate) shards: u16,
-    /// How events are written to stdout
+    /// Format of the events on stdout
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t = EventFormat::Text)]
     pub(crate) events: EventFormat,
-    /// How the log is written to stderr
+    /// Format of the log on stderr
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t = LogFormat::Text)]
     pub(crate) log: LogFormat,
-    /// Also write an event for every frame
+    /// Also print an event for every received frame
     #[arg(long)]
     pub(crate) print_frames: bool,
-    /// Serve metrics for Prometheus there, such as 127.0.0.1:9400: /metrics, /healthz and /readyz
+    /// Serve /metrics, /healthz and /readyz on this address, such as 127.0.0.1:9400, localhost:9400, or :9400
+    /// for all interfaces
     #[arg(long, value_name = "ADDR")]
     pub(crate) metrics: Option<SocketAddr>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum EventFormat {
-    /// A JSON object on each line
+    /// One JSON object per line
     Json,
-    /// A line for people
+    /// Human-readable lines
     Text,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
-    /// A line for people
+    /// Human-readable lines
     Text,
-    /// A JSON object on each line
+    /// One JSON object per line
     Json,
 }
 
 #[derive(Args)]
 pub(crate) struct KeygenOptions {
-    /// Write a file with the secrets of its pairs for every replica, replica-N.keys
+    /// Write each replica's pair secrets to a file named replica-N.keys
     #[arg(long, requires_all = ["config", "out"])]
     pub(crate) pairwise: bool,
-    /// With --pairwise: the cluster.toml that names the replicas; it needs no secret yet
+    /// With --pairwise: the cluster.toml that lists the replicas; it needs no secret yet
     #[arg(long, value_name = "FILE", requires = "pairwise")]
     pub(crate) config: Option<PathBuf>,
-    /// With --pairwise: the folder that the files go to; none of them may be there yet
+    /// With --pairwise: the output directory; existing files are never overwritten
     #[arg(long, value_name = "DIR", requires = "pairwise")]
     pub(crate) out: Option<PathBuf>,
 }
 
 #[derive(Args)]
 pub(crate) struct CheckOptions {
-    /// The cluster's configuration, a cluster.toml
+    /// Path of cluster.toml
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// For which replica to check it [default: `cluster.replica_id`, or for all]
+    /// Check the file as this replica [default: `cluster.replica_id`, or no particular replica]
     #[arg(long, value_name = "N")]
     pub(crate) replica_id: Option<u8>,
-    /// Look up the names in it as well, and check what they stand for
+    /// Also resolve host names, and check that the replica listens on its own roster address
     #[arg(long)]
     pub(crate) resolve: bool,
     /// Print JSON instead of text
@@ -224,13 +223,14 @@ pub(crate) struct CheckOptions {
 
 #[derive(Args)]
 pub(crate) struct ProbeOptions {
-    /// The cluster's configuration, a cluster.toml
+    /// Path of cluster.toml
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Which replica to be: one with a lower id than the other, on its machine [default: `cluster.replica_id`]
+    /// Dial as this replica; run it on that replica's machine. The ID must be lower than --peer [default:
+    /// `cluster.replica_id`]
     #[arg(long, value_name = "ME")]
     pub(crate) replica_id: Option<u8>,
-    /// Which replica to reach
+    /// ID of the replica to dial
     #[arg(long, value_name = "N")]
     pub(crate) peer: u8,
     /// Print JSON instead of text
@@ -240,100 +240,100 @@ pub(crate) struct ProbeOptions {
 
 #[derive(Args)]
 pub(crate) struct StatusOptions {
-    /// The address of its `serve --metrics`; a name will do
+    /// The replica's `serve --metrics` address: HOST:PORT, :PORT or an http:// URL
     #[arg(long, value_name = "ADDR", default_value = DEFAULT_ADDRESS)]
     pub(crate) metrics: Address,
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,
-    /// Ask again every second, until ctrl-c
+    /// Refresh every second until interrupted
     #[arg(long)]
     pub(crate) watch: bool,
-    /// How it has to be: for health checks, and for scripts that wait
+    /// Exit with code 2 unless the replica is in this state; for health checks and scripts
     #[arg(long, value_enum, conflicts_with = "watch")]
     pub(crate) expect: Option<Expected>,
 }
 
-/// What `/healthz` and `/readyz` say.
+/// The states that `/healthz` and `/readyz` report.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Expected {
-    /// No shard hangs
+    /// No shard is stalled
     Healthy,
-    /// Linked with a majority of the voters, and no shard hangs
+    /// Healthy, and linked to a majority of the voters
     Ready,
 }
 
 #[derive(Args)]
 pub(crate) struct RotateOptions {
-    /// The cluster.toml of this machine's replica, or of each
+    /// The cluster.toml files to update: that of this machine's replica, or one per replica
     #[arg(long, value_name = "FILE", num_args = 1.., required = true)]
     pub(crate) config: Vec<PathBuf>,
-    /// The file with the new secret, made by `(umask 077; replink keygen > new.key)`
+    /// File with the new secret; create it with `(umask 077; replink keygen > new.key)`
     #[arg(long, value_name = "FILE")]
     pub(crate) new_key: PathBuf,
-    /// The addresses of `serve --metrics` of all replicas of the cluster, on all machines
+    /// The `serve --metrics` address of every replica in the cluster: HOST:PORT, :PORT or an http:// URL
     #[arg(long, value_name = "ADDR", num_args = 1.., default_value = DEFAULT_ADDRESS)]
     pub(crate) metrics: Vec<Address>,
-    /// For how many seconds to wait for replicas of other machines, or that you have to reload
+    /// Seconds to wait for replicas that run on other machines or need a manual reload
     #[arg(long, value_name = "S", default_value = "300", value_parser = seconds)]
     pub(crate) wait: Duration,
 }
 
 #[derive(Args)]
 pub(crate) struct CompletionsOptions {
-    /// For which shell
+    /// The target shell
     pub(crate) shell: Shell,
 }
 
 #[derive(Args)]
 pub(crate) struct ManOptions {
-    /// Write this page and one for each subcommand to a folder
+    /// Write the main page and one page per subcommand to this directory
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
 }
 
 #[derive(Args)]
 pub(crate) struct BenchOptions {
-    /// What moves the bytes of links
+    /// I/O driver of the measured links
     #[arg(long, value_enum, default_value_t = MeasuredDriver::Auto)]
     pub(crate) driver: MeasuredDriver,
-    /// Shards for each end, each a thread with a link of its own; raw TCP has as many
+    /// Shards per end, each a thread with its own link; raw TCP uses as many threads
     #[arg(long, value_name = "K", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) shards: u16,
-    /// How long shards look for work before they sleep, such as 50us; raw TCP then never sleeps
+    /// How long shards busy-poll before they sleep, such as 50us; if set, raw TCP never sleeps
     #[arg(long, value_name = "TIME", default_value = "0us", value_parser = busy_poll)]
     pub(crate) busy_poll: Duration,
-    /// Let the system move both ends between cores; by default each is pinned to a core of its own
+    /// Do not pin each end to its own core
     #[arg(long)]
     pub(crate) unpinned: bool,
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,
-    /// About how long all of it may take
+    /// Approximate total running time in seconds
     #[arg(long, value_name = "S", default_value = "20", value_parser = seconds)]
     pub(crate) seconds: Duration,
 }
 
-/// What moves the bytes of a link that is measured.
+/// The drivers that `bench` can measure.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum MeasuredDriver {
-    /// `io_uring` where it can be used, else `poll`
+    /// `io_uring` if available, otherwise `poll`
     Auto,
-    /// Linux's `io_uring`; an error where it can't be used
+    /// Linux `io_uring`; fails if unavailable
     #[value(name = "io_uring")]
     IoUring,
-    /// epoll or its like, on every system
+    /// epoll or kqueue; works on every platform
     Poll,
-    /// A thread for each end of a link, and no node
+    /// Blocking I/O with one thread per end and no node
     Blocking,
 }
 
-/// At least one, and no more threads than anyone has cores for.
+/// Parses a shard count. Each shard is a thread, so the count is capped.
 fn shards() -> clap::builder::RangedI64ValueParser<u16> {
     clap::value_parser!(u16).range(1..=1024)
 }
 
-/// Room for the header and at least one byte, and within the default frame limit.
+/// Parses a frame size: a header and at least one byte, within the default frame limit.
 fn frame_size(text: &str) -> Result<u32, String> {
     replink_transport::config::parse_size(text)
         .and_then(|bytes| u32::try_from(bytes).ok())
@@ -341,7 +341,7 @@ fn frame_size(text: &str) -> Result<u32, String> {
         .ok_or_else(|| "must be a size from 257B to 64MiB, such as 64KiB".to_owned())
 }
 
-/// Above a thousandth of a second, and no longer than a day.
+/// Parses a number of seconds between a millisecond and a day.
 fn seconds(text: &str) -> Result<Duration, String> {
     let seconds: Option<f64> = text.parse().ok().filter(|seconds| (0.001..=86_400.0).contains(seconds));
     seconds.map(Duration::from_secs_f64).ok_or_else(|| "must be a number from 0.001 to 86400".to_owned())

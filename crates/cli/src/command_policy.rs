@@ -1,12 +1,12 @@
-//! What each role may send in the clusters that this command runs.
+//! The commands that each role may send in clusters run by `serve` and `demo`.
 
 use replink_transport::frame::Command;
 use replink_transport::mesh::CommandPolicy;
 use replink_transport::mesh::Role;
 
-/// What leads or votes in viewstamped replication. A standby does neither: it takes in and
+/// The Viewstamped Replication commands that only leaders and voters send. A standby only receives and
 /// acknowledges.
-const LEADING_OR_VOTING: [Command; 5] = [
+const VOTER_ONLY: [Command; 5] = [
     Command::PREPARE,
     Command::COMMIT,
     Command::START_VIEW_CHANGE,
@@ -14,9 +14,9 @@ const LEADING_OR_VOTING: [Command; 5] = [
     Command::START_VIEW,
 ];
 
-/// A voter may send everything, a standby nothing that leads or votes.
+/// Returns a policy that lets voters send any command and denies [`VOTER_ONLY`] to standbys.
 pub(crate) fn command_policy() -> CommandPolicy {
-    LEADING_OR_VOTING
+    VOTER_ONLY
         .into_iter()
         .fold(CommandPolicy::default(), |policy, command| policy.deny(Role::Standby, command))
 }
@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_standby_acknowledges_and_does_not_lead() {
+    fn standby_may_acknowledge_but_not_lead_or_vote() {
         let policy = command_policy();
         for command in (1..248).map(Command) {
             let leads = [6, 9, 10, 11, 12].contains(&command.0);

@@ -1,4 +1,4 @@
-//! What shells and manuals want to know of the command line: `replink completions` and `replink man`.
+//! `replink completions` and `replink man`, both generated from the clap definition.
 
 use std::io;
 use std::path::Path;
@@ -10,58 +10,58 @@ use clap_mangen::Man;
 use crate::arguments::{Arguments, CompletionsOptions, ManOptions};
 use crate::{fail, output};
 
-/// The script that a shell reads.
+/// Prints the completion script for a shell.
 pub(crate) fn completions(options: &CompletionsOptions) -> ExitCode {
     let mut script = Vec::new();
     clap_complete::generate(options.shell, &mut shown(), "replink", &mut script);
-    written(output::print_unbuffered(&script))
+    exit_code(output::print_unbuffered(&script))
 }
 
-/// The page of the command, or all pages.
+/// Prints the main manual page, or writes all pages to `--out`.
 pub(crate) fn man(options: &ManOptions) -> ExitCode {
-    if let Some(folder) = &options.out {
-        return written(write_pages(folder));
+    if let Some(directory) = &options.out {
+        return exit_code(write_pages(directory));
     }
     let mut text = Vec::new();
-    written(page(shown()).render(&mut text).and_then(|()| output::print_unbuffered(&text)))
+    exit_code(page(shown()).render(&mut text).and_then(|()| output::print_unbuffered(&text)))
 }
 
-fn write_pages(folder: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(folder)?;
+fn write_pages(directory: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(directory)?;
     let mut command = shown();
     command.build();
     for subcommand in command.get_subcommands().cloned() {
-        page(subcommand).generate_to(folder)?;
+        page(subcommand).generate_to(directory)?;
     }
-    page(command).generate_to(folder).map(drop)
+    page(command).generate_to(directory).map(drop)
 }
 
-/// A page has no date: the same source makes the same page.
+/// Builds a manual page without a date, so that the output is reproducible.
 fn page(command: Command) -> Man {
     let source = concat!("replink ", env!("CARGO_PKG_VERSION"));
-    // Nothing at all would make a date of what follows.
+    // With an empty date, roff would take the next field of the header for the date.
     Man::new(command).date("\"\"").source(source).manual("replink")
 }
 
-/// The command line without what is hidden, which a generator for shells would tell of.
+/// Returns the command definition without hidden subcommands, which `clap_complete` would otherwise offer.
 pub(crate) fn shown() -> Command {
-    let whole = Arguments::command().disable_help_subcommand(true);
+    let full = Arguments::command().disable_help_subcommand(true);
     let subcommands: Vec<_> =
-        whole.get_subcommands().filter(|command| !command.is_hide_set()).cloned().collect();
-    let about = whole.get_about().cloned().unwrap_or_default();
-    let more = whole.get_after_long_help().cloned().unwrap_or_default();
+        full.get_subcommands().filter(|command| !command.is_hide_set()).cloned().collect();
+    let about = full.get_about().cloned().unwrap_or_default();
+    let footer = full.get_after_long_help().cloned().unwrap_or_default();
     Command::new("replink")
         .version(env!("CARGO_PKG_VERSION"))
         .about(about)
-        .after_long_help(more)
+        .after_long_help(footer)
         .disable_help_subcommand(true)
         .subcommand_required(true)
         .subcommands(subcommands)
 }
 
-fn written(result: io::Result<()>) -> ExitCode {
+fn exit_code(result: io::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(format_args!("can't write it: {error}")),
+        Err(error) => fail(format_args!("can't write the output: {error}")),
     }
 }

@@ -1,4 +1,4 @@
-//! Where the command gets its configuration from.
+//! Loads cluster.toml, together with a secret that was passed in the environment.
 
 use std::io;
 use std::path::Path;
@@ -6,26 +6,27 @@ use std::sync::OnceLock;
 
 use replink_transport::config::{Config, ConfigErrors, Sources, SystemSources, TakenVariable};
 
-/// The secret that was in the environment, for as long as the command runs: a reload asks for it again.
+/// The secret taken from the environment. It is kept for the life of the process because every reload needs
+/// it.
 static ENVIRONMENT: OnceLock<TakenVariable> = OnceLock::new();
 
-/// Takes the secret out of the environment. Nothing else may run yet.
+/// Moves the secret out of the process environment. Call this before any thread is spawned.
 ///
 /// # Errors
 ///
-/// When it has to stay there.
+/// Fails if the variable cannot be removed.
 pub(crate) fn take_environment() -> io::Result<()> {
     let taken = TakenVariable::take()?;
     let _ = ENVIRONMENT.set(taken);
     Ok(())
 }
 
-/// The configuration in the file at `path`.
+/// Loads and validates the configuration at `path`.
 pub(crate) fn load(path: &Path) -> Result<Config, ConfigErrors> {
     Config::load_with(path, sources())
 }
 
-/// Where secrets are from that a configuration names.
+/// Returns the source of the secret files and variables that a configuration refers to.
 pub(crate) fn sources() -> &'static dyn Sources {
     match ENVIRONMENT.get() {
         Some(taken) => taken,

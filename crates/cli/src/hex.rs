@@ -1,4 +1,6 @@
-/// Lower-case hexadecimal text.
+//! Hexadecimal encoding.
+
+/// Encodes `bytes` as lowercase hexadecimal.
 pub(crate) fn encode(bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {

@@ -1,4 +1,4 @@
-//! Logs, on stderr.
+//! Sets up `tracing` to write one line per event to stderr, through a non-blocking [`Output`].
 
 use std::env;
 use std::io::{self, Write};
@@ -18,30 +18,31 @@ pub(crate) use tracing_subscriber::filter::LevelFilter;
 use crate::arguments::LogFormat;
 use crate::output::{FLUSH_MAX, Output, in_one_line, is_colored};
 
-/// What says which lines are logged, the first that is set.
-const VARIABLES: [&str; 2] = ["REPLINK_LOG", OF_ALL];
+/// The variables that set the log filter. The first non-empty one wins.
+const VARIABLES: [&str; 2] = ["REPLINK_LOG", RUST_LOG];
 
-/// Programs share it, and not all read it the same way: what is no level here may be one there.
-const OF_ALL: &str = "RUST_LOG";
+/// Other programs read this variable too, with a richer syntax, so an invalid value is only a warning.
+const RUST_LOG: &str = "RUST_LOG";
 
-/// Where the log goes, once there is one, and what it looks like.
+/// The log's output and format, set by [`start`].
 static OUTPUT: OnceLock<(Output, LogFormat)> = OnceLock::new();
 
 #[derive(Error, Debug)]
 pub(crate) enum LoggingError {
     #[error(
-        "{variable}: {value:?} is no level; give off, error, warn, info, debug or trace, or such for single targets, \
-         as in warn,replink_transport=debug"
+        "{variable}: {value:?} is not a log level; use off, error, warn, info, debug or trace, optionally per \
+         target, as in warn,replink_transport=debug"
     )]
     Level { variable: &'static str, value: String },
     #[error("can't write logs: {0}")]
     Output(#[from] io::Error),
 }
 
-/// Logs from `default` on, or as `REPLINK_LOG` says, or `RUST_LOG` where that can be read.
+/// Installs the global subscriber and the panic hook. `REPLINK_LOG` or `RUST_LOG` overrides the `default`
+/// level.
 pub(crate) fn start(format: LogFormat, default: LevelFilter) -> Result<(), LoggingError> {
-    let (filter, unread) = match filter_of_environment(default) {
-        Err(error @ LoggingError::Level { variable: OF_ALL, .. }) => {
+    let (filter, ignored) = match filter_from_environment(default) {
+        Err(error @ LoggingError::Level { variable: RUST_LOG, .. }) => {
             (Targets::new().with_default(default), Some(error))
         }
         filter => (filter?, None),
@@ -49,34 +50,34 @@ pub(crate) fn start(format: LogFormat, default: LevelFilter) -> Result<(), Loggi
     let colored = is_colored(&io::stderr());
     let output = Output::stderr(move |count| notice(format, colored, count))?;
     let (output, _) = OUTPUT.get_or_init(|| (output, format));
-    let to_output = || LinesTo(|lines: &[u8]| output.lines(lines));
+    let to_output = || LineWriter(|lines: &[u8]| output.lines(lines));
     tracing_subscriber::registry().with(layer(format, colored, to_output)).with(filter).init();
     std::panic::set_hook(Box::new(|panic| {
         tracing::error!("{panic}");
         output.flush(FLUSH_MAX);
     }));
-    if let Some(error) = unread {
-        tracing::warn!("{error}. It may be meant for another program, and is ignored here");
+    if let Some(error) = ignored {
+        tracing::warn!("{error}. It is ignored because it may be meant for another program");
     }
     Ok(())
 }
 
-/// Where the log goes: `None` before it was started.
+/// Returns the log's output, or `None` before [`start`].
 pub(crate) fn output() -> Option<&'static Output> {
     OUTPUT.get().map(|(output, _)| output)
 }
 
-/// Says why the command fails, whatever is logged besides; `false` where there is no log yet.
+/// Writes the reason for a failed command, regardless of the log level. Returns `false` before [`start`].
 pub(crate) fn fail(problem: &str) -> bool {
     let Some((output, format)) = OUTPUT.get() else { return false };
     match format {
         LogFormat::Text => output.line(&format!("replink: {problem}")),
-        LogFormat::Json => output.lines(alone(*format, false, || tracing::error!("{problem}")).as_bytes()),
+        LogFormat::Json => output.lines(capture(*format, false, || tracing::error!("{problem}")).as_bytes()),
     }
     true
 }
 
-fn filter_of_environment(default: LevelFilter) -> Result<Targets, LoggingError> {
+fn filter_from_environment(default: LevelFilter) -> Result<Targets, LoggingError> {
     for variable in VARIABLES {
         let value = env::var_os(variable).unwrap_or_default();
         if value.is_empty() {
@@ -89,13 +90,13 @@ fn filter_of_environment(default: LevelFilter) -> Result<Targets, LoggingError> 
     Ok(Targets::new().with_default(default))
 }
 
-/// Levels, separated by commas: one for all, and one for each target that is named. [`Targets`] would take a
-/// misspelled level for the name of a target.
+/// Parses a comma-separated list of `LEVEL` and `TARGET=LEVEL`. The parser of [`Targets`] is not used because
+/// it takes a misspelled level for a target name.
 fn parse(text: &str, default: LevelFilter) -> Option<Targets> {
     let level = |text: &str| Some(text.trim()).filter(|text| !text.is_empty())?.parse::<LevelFilter>().ok();
     text.split(',').try_fold(Targets::new().with_default(default), |targets, part| {
         match part.split_once('=') {
-            Some((target, of_target)) => Some(targets.with_target(target.trim(), level(of_target)?)),
+            Some((target, target_level)) => Some(targets.with_target(target.trim(), level(target_level)?)),
             None => Some(targets.with_default(level(part)?)),
         }
     })
@@ -113,36 +114,36 @@ where
     }
 }
 
-/// The line that says how many there are not.
+/// Formats the warning that `count` log lines were dropped.
 fn notice(format: LogFormat, colored: bool, count: u64) -> String {
-    alone(format, colored, || {
+    capture(format, colored, || {
         tracing::warn!(
-            "{count} lines of the log were dropped: nobody took them in time, or they could not be written"
+            "{count} log lines were dropped because stderr was not read in time or could not be written"
         );
     })
 }
 
-/// What `say` logs, as all other lines look.
-fn alone(format: LogFormat, colored: bool, say: impl FnOnce()) -> String {
+/// Returns the formatted text of the events that `emit` logs, bypassing the global subscriber and its filter.
+fn capture(format: LogFormat, colored: bool, emit: impl FnOnce()) -> String {
     let line = Arc::new(Mutex::new(Vec::new()));
     let to_line = {
         let line = Arc::clone(&line);
         move || {
             let line = Arc::clone(&line);
-            LinesTo(move |lines: &[u8]| {
+            LineWriter(move |lines: &[u8]| {
                 line.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(lines);
             })
         }
     };
-    tracing::subscriber::with_default(Registry::default().with(layer(format, colored, to_line)), say);
+    tracing::subscriber::with_default(Registry::default().with(layer(format, colored, to_line)), emit);
     let line = line.lock().unwrap_or_else(PoisonError::into_inner);
     String::from_utf8_lossy(&line).into_owned()
 }
 
-/// Gives each write, which is one event here, to a function as one line.
-struct LinesTo<F>(F);
+/// A writer that passes each event to a callback as a single line. The formatter makes one write per event.
+struct LineWriter<F>(F);
 
-impl<F: Fn(&[u8])> Write for LinesTo<F> {
+impl<F: Fn(&[u8])> Write for LineWriter<F> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         (self.0)((in_one_line(text.trim_end_matches('\n')) + "\n").as_bytes());
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_is_a_level_and_nothing_else() {
+    fn filter_accepts_only_valid_levels() {
         for (text, shown) in [
             ("debug", "debug"),
             (" WARN ", "warn"),
@@ -176,16 +177,16 @@ mod tests {
     }
 
     #[test]
-    fn one_event_is_one_line_whatever_it_says() {
+    fn multi_line_message_is_logged_as_one_line() {
         let text =
-            alone(LogFormat::Text, false, || tracing::warn!("not reloaded:\nline 3: what\nline 4: where"));
+            capture(LogFormat::Text, false, || tracing::warn!("not reloaded:\nline 3: what\nline 4: where"));
         assert!(text.ends_with("not reloaded: line 3: what; line 4: where\n"), "{text:?}");
     }
 
     #[test]
-    fn the_notice_looks_like_the_other_lines() {
+    fn dropped_lines_notice_uses_the_log_format() {
         let text = notice(LogFormat::Text, false, 7);
-        assert!(text.contains("WARN") && text.contains("7 lines of the log were dropped"), "{text}");
+        assert!(text.contains("WARN") && text.contains("7 log lines were dropped"), "{text}");
         assert!(text.ends_with('\n') && text.lines().count() == 1);
         let json: serde_json::Value = serde_json::from_str(&notice(LogFormat::Json, true, 7)).unwrap();
         assert_eq!(json["level"], "WARN");

@@ -1,4 +1,7 @@
-//! The `replink` command: see what authenticated replica links do, and operate them.
+//! The `replink` binary: runs, inspects and operates authenticated replica links.
+//!
+//! Each subcommand has a module with a `run` function. The options are defined in `arguments`, and everything
+//! that is printed goes through `output`.
 
 mod acknowledgements;
 mod arguments;
@@ -35,32 +38,32 @@ use replink_transport::config::SECRET_VARIABLE;
 use arguments::{Arguments, Command, LogFormat};
 use logging::LevelFilter;
 
-/// How long a command that is done waits for its log to be taken.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a finished command waits for its log to be written.
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
-    // Before there is another thread, and before anything copies it.
+    // This modifies the environment, so it must run before any thread starts or anything copies the secret.
     let taken = configuration::take_environment();
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => {
             let printed = error.print();
-            // Not clap's own 2: for `probe` that means "rejected".
-            let asked = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
+            // clap's exit code for usage errors is 2, which `probe` uses for "rejected".
+            let is_requested = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
             return match printed {
-                Ok(()) if asked => ExitCode::SUCCESS,
+                Ok(()) if is_requested => ExitCode::SUCCESS,
                 Ok(()) => ExitCode::FAILURE,
                 Err(problem) => fail(format_args!("can't write: {problem}")),
             };
         }
     };
-    // Links come and go in a measurement, a hundred times.
+    // A benchmark opens and closes hundreds of links, which would flood the log.
     let is_bench = matches!(arguments.command, Command::Bench(_));
     let level = if is_bench { LevelFilter::ERROR } else { LevelFilter::INFO };
-    let (format, patience) = match &arguments.command {
+    let (format, flush_timeout) = match &arguments.command {
         Command::Serve(options) => (options.log, output::FLUSH_MAX),
-        // Whoever waits for a command wants to know why it failed.
-        _ => (LogFormat::Text, PATIENCE),
+        // A one-shot command waits longer, so that its error message is not lost.
+        _ => (LogFormat::Text, LOG_FLUSH_TIMEOUT),
     };
     if let Err(error) = logging::start(format, level) {
         return fail(error);
@@ -68,22 +71,24 @@ fn main() -> ExitCode {
     if let Err(error) = taken
         && std::env::var_os(SECRET_VARIABLE).is_some()
     {
-        tracing::warn!("the secret stays in the environment, where others may read it: {error}");
+        tracing::warn!(
+            "can't remove the secret from the environment, where other processes may read it: {error}"
+        );
     }
     let code = run(arguments.command);
     if let Some(output) = logging::output() {
-        output.flush(patience);
+        output.flush(flush_timeout);
     }
     code
 }
 
 fn run(command: Command) -> ExitCode {
-    // What has no key, or one of its own for the time that it runs, has nothing to hide.
+    // The other commands use no key or a throwaway one.
     let has_secrets = matches!(
         command,
         Command::Serve(_) | Command::Keygen(_) | Command::Check(_) | Command::Probe(_) | Command::Rotate(_)
     );
-    if has_secrets && let Err(problem) = process_memory::keep_in() {
+    if has_secrets && let Err(problem) = process_memory::disable_core_dumps() {
         return fail(problem);
     }
     match command {
@@ -101,7 +106,7 @@ fn run(command: Command) -> ExitCode {
     }
 }
 
-/// Says on stderr why the command fails. That it can't be said changes nothing.
+/// Reports `problem` on stderr and returns exit code 1. Write errors are ignored.
 fn fail(problem: impl std::fmt::Display) -> ExitCode {
     let problem = problem.to_string();
     if !logging::fail(&problem) {

@@ -1,4 +1,4 @@
-//! `replink probe`: one handshake, and what it shows.
+//! `replink probe`: performs one handshake with a peer and reports the outcome.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,11 +18,11 @@ use crate::look_up::look_up;
 use crate::serve::{incarnation_text, status_name};
 use crate::{configuration, fail, output};
 
-/// Exit codes beyond 0 (up) and 1 (bad configuration).
+/// Exit codes other than 0 (up) and 1 (invalid configuration).
 const REJECTED: u8 = 2;
 const UNREACHABLE: u8 = 3;
 
-/// What a probe found out.
+/// The result of a probe.
 enum Outcome {
     Up { peer: Peer, handshake: Duration, round_trip: Option<Duration> },
     Rejected { status: Status, authenticated: bool, by_us: bool, explanation: String },
@@ -39,12 +39,12 @@ pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
         return fail(format_args!("replica {peer} is not in cluster.nodes"));
     };
     let Some(replica) = options.replica_id.map(ReplicaId).or(config.replica_id) else {
-        return fail("as which replica? give --replica-id, or set cluster.replica_id");
+        return fail("no replica ID to probe as; pass --replica-id or set cluster.replica_id");
     };
     if replica >= peer {
         // H-1
         return fail(format_args!(
-            "replica {replica} can't probe replica {peer}: the lower id dials; probe as a lower one"
+            "replica {replica} can't probe replica {peer}: the lower id dials; pass a --replica-id below --peer"
         ));
     }
     let endpoint = match incarnation() {
@@ -55,7 +55,7 @@ pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
         Ok(endpoint) => endpoint,
         Err(error) => return fail(error),
     };
-    // A name server's time is not the peer's.
+    // Resolve first, so that DNS time does not count against the handshake timeout.
     let answer = look_up(std::slice::from_ref(&node.address)).pop().flatten();
     let (outcome, address) = match answer.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
         Ok(addresses) => {
@@ -72,8 +72,10 @@ pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
     output::report(&text, outcome.exit_code())
 }
 
-/// What comes of it, and at which address. Version 1 has no lanes, and nor has a link without a key: there a probe
-/// takes the place of the link.
+/// Dials `peer` and returns the outcome and the address that produced it.
+///
+/// The probe has a lane of its own, so it does not disturb a running replica. Version 1 links and
+/// unauthenticated links have no lanes, and there the probe replaces the existing link.
 fn probe(
     endpoint: &Endpoint,
     peer: ReplicaId,
@@ -104,11 +106,11 @@ fn rejected(error: &DialError, endpoint: &Endpoint, target: DialTarget) -> Outco
     };
     let status = error.status().unwrap_or_default();
     let mut explanation = error.to_string();
-    // H-12: without a key there is lane 0 only, so a probe does not go on as a link does.
+    // H-12: an unauthenticated link has only lane 0, so a probe cannot fall back the way a migrating node
+    // does.
     let has_no_key = !authenticated && matches!(status, Status::POLICY_MISMATCH | Status::AUTH_REQUIRED);
     if endpoint.is_migrating() && target.lane == PROBE_LANE && has_no_key {
-        explanation +=
-            "; this replica is migrating, and itself goes on without its key where the peer has none";
+        explanation += "; this replica is migrating, so its real links fall back to no authentication if the peer has no key";
     }
     Outcome::Rejected { status, authenticated, by_us, explanation }
 }
@@ -118,21 +120,21 @@ fn unreachable(failure: &DialFailure) -> Outcome {
     Outcome::Unreachable { reason, explanation: format!("{failure}; {}", reason.advice()) }
 }
 
-/// The connection failed when the handshake was over.
+/// Returns the outcome for a connection that failed after the handshake.
 fn ended(explanation: String) -> Outcome {
     Outcome::Unreachable { reason: UnreachableReason::Ended, explanation }
 }
 
-/// How long to wait for a pong; a peer that takes the handshake and answers none is up all the same.
+/// How long to wait for a pong. A peer that completes the handshake but sends no pong still counts as up.
 const PONG_WAIT: Duration = Duration::from_secs(1);
 
-/// How long to listen for a late reject on a link that has no ping to answer.
+/// How long to wait for a late reject on a version 1 link, which has no pings.
 const LATE_REJECT_WAIT: Duration = Duration::from_millis(200);
 
-/// The acceptor has the last word (H-9): a ping that is answered says that it took our Finish.
+/// Confirms that the acceptor accepted the Finish. It may still reject it (H-9), so only a pong is proof.
 fn confirm(handshake: Duration, mut sender: Sender, mut receiver: Receiver, deadline: Instant) -> Outcome {
     let peer = *receiver.peer();
-    let is_proved = peer.authentication != Authentication::Disabled;
+    let is_authenticated = peer.authentication != Authentication::Disabled;
     let wait = if peer.version == Version::V2 { PONG_WAIT } else { LATE_REJECT_WAIT };
     let deadline = deadline.min(Instant::now() + wait);
     let pinged = Instant::now();
@@ -161,13 +163,13 @@ fn confirm(handshake: Duration, mut sender: Sender, mut receiver: Receiver, dead
                     explanation: reject.to_string(),
                 };
             }
-            Err(end) if !is_proved => {
+            Err(end) if !is_authenticated => {
                 return ended(format!(
-                    "after the handshake: {end}; without a key there is one link, which this replica may have, or have \
-                     taken back, if it is running"
+                    "after the handshake: {end}; unauthenticated peers have only one link, and the running replica \
+                     may hold it or have reclaimed it"
                 ));
             }
-            // A running replica has taken its link back. The challenge has proved the peer.
+            // The running replica has reclaimed its only link. The Challenge already authenticated the peer.
             Err(end) if peer.version == Version::V1 && !matches!(end, LinkEnd::Violation(_)) => break None,
             Err(end) => return ended(format!("after the handshake: {end}")),
         }
@@ -228,7 +230,7 @@ fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
 
-/// The report for a person: one field per line.
+/// Formats the report as text, one field per line.
 fn text(report: &Value) -> String {
     let Value::Object(fields) = report else { return report.to_string() };
     let lines = fields.iter().map(|(key, value)| match value {
@@ -267,9 +269,10 @@ mod tests {
         Endpoint::new(settings).unwrap()
     }
 
-    /// A name may stand for a web server as well as for the replica, which is named whatever it says.
+    /// A host name can resolve to an unrelated server as well as to the replica. The report must show the
+    /// replica's address, whether it accepts or rejects.
     #[test]
-    fn the_address_behind_another_server_is_probed_too() {
+    fn probe_skips_an_unrelated_server_and_tries_the_next_address() {
         for (availability, result) in
             [(Availability::Open, "up"), (Availability::Draining { retry_after_ms: 1 }, "rejected")]
         {
@@ -303,9 +306,9 @@ mod tests {
         }
     }
 
-    /// Whatever else listens there, it is no replica that refuses.
+    /// A reply in another protocol must not be reported as a rejection.
     #[test]
-    fn something_else_is_no_replica() {
+    fn unrelated_server_is_reported_as_not_a_replica() {
         let answers = [b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n".to_vec(), vec![b'x'; 4096]];
         for answer in answers {
             let other = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -314,7 +317,7 @@ mod tests {
                 let mut stream = other.accept().unwrap().0;
                 stream.read_exact(&mut [0; 256]).unwrap();
                 stream.write_all(&answer).unwrap();
-                let _ = stream.shutdown(std::net::Shutdown::Write); // the probe may have left
+                let _ = stream.shutdown(std::net::Shutdown::Write); // the probe may have closed already
                 let _ = stream.read(&mut [0]);
             });
             let deadline = Instant::now() + Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! What of the command's memory gets out of it.
+//! Keeps keys in this process's memory out of core dumps, debuggers and swap.
 
 use std::env;
 use std::ffi::OsStr;
@@ -15,7 +15,7 @@ const VARIABLE: &str = "REPLINK_CORE_DUMPS";
 /// # Errors
 ///
 /// When that can't be done, or the environment asks for something unknown.
-pub(crate) fn keep_in() -> Result<(), String> {
+pub(crate) fn disable_core_dumps() -> Result<(), String> {
     match env::var_os(VARIABLE) {
         None => set_dumpable_behavior(DumpableBehavior::NotDumpable)
             .map_err(|error| format!("can't keep memory out of core dumps: {}", io::Error::from(error))),

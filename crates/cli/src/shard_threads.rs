@@ -1,4 +1,4 @@
-//! A node's shards, each on a thread of its own.
+//! Runs each shard of a node on its own thread.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -7,64 +7,64 @@ use std::time::{Duration, Instant};
 
 use replink_transport::node::{Event, Handle, Shard};
 
-/// How long the shards get to end their links, besides the time that one may take to leave.
+/// Extra time for the shards to stop, on top of the time a link may take to close gracefully.
 const STOP_SLACK: Duration = Duration::from_secs(1);
 
-/// The longest that all of it may take, whatever the configuration says.
+/// The upper limit on the shutdown time, whatever the configuration says.
 const STOP_MAX: Duration = Duration::from_secs(5);
 
-/// How long a shard is left alone whose poller failed.
-const POLL_AGAIN: Duration = Duration::from_millis(10);
+/// How long a shard sleeps after `poll` failed.
+const POLL_RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// What a command does with what happens on one shard.
+/// Handles the events of one shard.
 pub(crate) trait Handler: Send + 'static {
-    /// Something happened. Called on the shard's thread, which must not wait.
+    /// Handles one event. This runs on the shard's thread and must not block.
     fn event(&mut self, event: Event<'_>);
 }
 
-/// The threads of a node that runs.
+/// The threads of a running node.
 pub(crate) struct ShardThreads {
     handle: Handle,
-    /// Disconnected once every thread is at its end.
+    /// Disconnects when the last thread has exited.
     ended: Receiver<()>,
 }
 
 impl ShardThreads {
-    /// Starts a thread for each of `shards`, with a handler of its own.
+    /// Starts one thread per shard. `handler` creates each shard's handler.
     pub(crate) fn start<H: Handler>(
         handle: Handle,
         shards: Vec<Shard>,
         mut handler: impl FnMut(&Shard) -> H,
     ) -> io::Result<Self> {
-        let (ends, ended) = channel();
+        let (alive, ended) = channel();
         for shard in shards {
-            let (handler, ends) = (handler(&shard), ends.clone());
+            let (handler, alive) = (handler(&shard), alive.clone());
             thread::Builder::new()
                 .name(format!("shard-{}", shard.index()))
-                .spawn(move || run(shard, handler, ends))?;
+                .spawn(move || run(shard, handler, alive))?;
         }
         Ok(Self { handle, ended })
     }
 
-    /// Any thread's way to the node.
+    /// Returns the node's handle, which any thread may use.
     pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }
 
-    /// Ends all links with a goodbye, and waits until every shard is at its end.
+    /// Closes all links gracefully and waits for the shards to stop, for at most [`STOP_MAX`].
     pub(crate) fn stop(self) {
         self.handle.shutdown();
-        let patience = (self.handle.leave_max() + STOP_SLACK).min(STOP_MAX);
-        let deadline = Instant::now() + patience;
+        let timeout = (self.handle.leave_max() + STOP_SLACK).min(STOP_MAX);
+        let deadline = Instant::now() + timeout;
         let left = deadline.saturating_duration_since(Instant::now());
         if self.ended.recv_timeout(left) == Err(RecvTimeoutError::Timeout) {
-            tracing::warn!("not all links have ended within {patience:?}; leaving without them");
+            tracing::warn!("some links did not close within {timeout:?}; exiting anyway");
         }
     }
 }
 
-fn run(mut shard: Shard, mut handler: impl Handler, ends: Sender<()>) {
-    let whole = EndsProcess;
+fn run(mut shard: Shard, mut handler: impl Handler, alive: Sender<()>) {
+    let guard = ExitOnPanic;
     while !shard.is_stopped() {
         match shard.poll(None) {
             Ok(mut events) => {
@@ -73,18 +73,19 @@ fn run(mut shard: Shard, mut handler: impl Handler, ends: Sender<()>) {
                 }
             }
             Err(error) => {
-                tracing::error!("can't wait for events: {error}; trying again");
-                thread::sleep(POLL_AGAIN);
+                tracing::error!("can't poll for events: {error}; retrying");
+                thread::sleep(POLL_RETRY_DELAY);
             }
         }
     }
-    drop((whole, ends));
+    drop((guard, alive));
 }
 
-/// A replica without one of its shards is none: its peers are to see that it is gone.
-struct EndsProcess;
+/// Exits the process if a shard's thread panics. A replica that lacks a shard is broken, and its peers must
+/// see it go down.
+struct ExitOnPanic;
 
-impl Drop for EndsProcess {
+impl Drop for ExitOnPanic {
     fn drop(&mut self) {
         if thread::panicking() {
             std::process::exit(101);
@@ -106,10 +107,10 @@ mod tests {
     use crate::arguments::LogFormat;
     use crate::logging::{self, LevelFilter};
 
-    /// What no test may wait longer for.
-    const PATIENCE: Duration = Duration::from_secs(20);
+    /// The deadline for any wait in these tests.
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
-    /// Lines that are logged before the panic: more than a pipe takes.
+    /// The number of lines logged before the panic: enough to fill a pipe.
     const LINES: usize = 2000;
 
     struct Panics;
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "ends its process, and so needs one of its own"]
+    #[ignore = "exits the process; the other tests run it as a child"]
     fn panics() {
         logging::start(LogFormat::Json, LevelFilter::INFO).unwrap();
         for line in 0..LINES {
@@ -133,12 +134,12 @@ mod tests {
         let node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listener).unwrap();
         let shards = node.into_shards(2).unwrap();
         let threads = ShardThreads::start(shards[0].handle(), shards, |_| Panics).unwrap();
-        // Each shard is told that it has stopped.
+        // The shutdown event makes each handler panic.
         threads.stop();
         std::process::exit(7);
     }
 
-    fn in_a_process_of_its_own(stderr: Stdio) -> std::process::Child {
+    fn spawn_panicking_child(stderr: Stdio) -> std::process::Child {
         let mut test = Command::new(std::env::current_exe().unwrap());
         test.args(["--exact", "shard_threads::tests::panics", "--ignored", "--nocapture"]);
         test.env_remove("REPLINK_LOG").env_remove("RUST_LOG").stdin(Stdio::null()).stdout(Stdio::null());
@@ -146,31 +147,31 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_is_the_last_line_of_the_log_and_ends_the_process() {
-        let ended = in_a_process_of_its_own(Stdio::piped()).wait_with_output().unwrap();
+    fn panic_is_logged_and_exits_the_process() {
+        let ended = spawn_panicking_child(Stdio::piped()).wait_with_output().unwrap();
         assert_eq!(ended.status.code(), Some(101));
         let log = String::from_utf8(ended.stderr).unwrap();
-        // Nothing gets to stderr but through the queue of the log.
+        // Every line is JSON, so nothing bypassed the log.
         let lines: Vec<serde_json::Value> =
             log.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"))).collect();
-        let of_panic = |line: &&serde_json::Value| line["level"] == "ERROR";
-        let panics: Vec<_> = lines[LINES..].iter().filter(of_panic).collect();
+        let is_error = |line: &&serde_json::Value| line["level"] == "ERROR";
+        let panics: Vec<_> = lines[LINES..].iter().filter(is_error).collect();
         assert!(!panics.is_empty(), "{:?}", lines.last());
         let message = panics[0]["fields"]["message"].as_str().unwrap();
         assert!(message.contains("panicked at") && message.contains("a bug of ours"), "{message}");
     }
 
     #[test]
-    fn a_panic_ends_the_process_when_nobody_reads_the_log() {
-        let mut child = in_a_process_of_its_own(Stdio::piped());
-        let deadline = Instant::now() + PATIENCE;
+    fn panic_exits_the_process_even_if_stderr_is_full() {
+        let mut child = spawn_panicking_child(Stdio::piped());
+        let deadline = Instant::now() + TIMEOUT;
         let status = loop {
             if let Some(status) = child.try_wait().unwrap() {
                 break status;
             }
             if Instant::now() > deadline {
                 let _ = child.kill();
-                panic!("it waits for its log to be read");
+                panic!("the process is blocked on stderr");
             }
             thread::sleep(Duration::from_millis(5));
         };

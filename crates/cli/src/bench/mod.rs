@@ -1,4 +1,5 @@
-//! `replink bench`: the link, sealed and not, against raw TCP doing the same work, on this machine and in one run.
+//! `replink bench`: compares sealed and unsealed links with raw TCP in one run on this machine. The
+//! measurements are in the `replink-bench` crate.
 
 mod report;
 
@@ -20,11 +21,11 @@ pub(crate) fn run(options: &BenchOptions) -> ExitCode {
         if options.unpinned { (Placement::Floating, None) } else { Placement::available() };
     let plan = Plan::within(options.seconds, placement);
     match measure(link, plan) {
-        Ok(found) => {
+        Ok(results) => {
             let text = if options.json {
-                report::json(&link, plan, &found).to_string()
+                report::json(&link, plan, &results).to_string()
             } else {
-                report::table(&link, plan, reason.as_ref(), &found)
+                report::table(&link, plan, reason.as_ref(), &results)
             };
             output::report(text.trim_end(), ExitCode::SUCCESS)
         }
@@ -43,22 +44,22 @@ fn measured_link(options: &BenchOptions) -> ReplicaLink {
     ReplicaLink { shards, busy_poll, ..ReplicaLink::new(driver, false) }
 }
 
-/// Measures on a thread of its own: whatever hangs there, the command ends.
+/// Runs the measurement on another thread, so that the command still ends if it hangs.
 fn measure(link: ReplicaLink, plan: Plan) -> Result<Vec<Comparison>, Failure> {
-    let (sender, found) = channel();
+    let (sender, results) = channel();
     thread::Builder::new().spawn(move || {
         let _ = sender.send(compare(&link, plan, progress));
     })?;
-    match found.recv_timeout(plan.deadline()) {
-        Ok(found) => found,
-        Err(RecvTimeoutError::Timeout) => Err(format!("no figures within {:?}", plan.deadline()).into()),
+    match results.recv_timeout(plan.deadline()) {
+        Ok(results) => results,
+        Err(RecvTimeoutError::Timeout) => Err(format!("no results within {:?}", plan.deadline()).into()),
         Err(RecvTimeoutError::Disconnected) => Err("the measuring thread panicked".into()),
     }
 }
 
-/// A line for whoever waits and looks.
-fn progress(begins: &str) {
+/// Prints the name of the next measurement if stderr is a terminal.
+fn progress(name: &str) {
     if stderr().is_terminal() {
-        let _ = writeln!(stderr(), "measuring {begins} ...");
+        let _ = writeln!(stderr(), "measuring {name} ...");
     }
 }

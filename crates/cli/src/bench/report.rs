@@ -1,13 +1,15 @@
-//! Figures for people and for programs.
+//! Formats benchmark results as JSON or as a table.
 
 use std::fmt::Write as _;
 
 use replink_bench::{Comparison, Failure, Placement, Plan, ROUNDS, ReplicaLink};
 use serde_json::{Value, json};
 
-/// One object with all figures; `spread` is the lowest and the highest ratio of the rounds. What moves bytes also has
-/// the processor time of both ends, and what is of a sealed link is also held against the same link without seals.
-pub(super) fn json(link: &ReplicaLink, plan: Plan, found: &[Comparison]) -> Value {
+/// Returns all results as one JSON object.
+///
+/// `spread` is the lowest and highest ratio over the rounds. Throughput results include the CPU time of both
+/// ends. Sealed results include their ratio to the unsealed link.
+pub(super) fn json(link: &ReplicaLink, plan: Plan, results: &[Comparison]) -> Value {
     let result = |one: &Comparison| {
         let mut result = json!({
             "name": one.name,
@@ -34,16 +36,16 @@ pub(super) fn json(link: &ReplicaLink, plan: Plan, found: &[Comparison]) -> Valu
         "shards": link.shards,
         "busy_poll_us": u64::try_from(link.busy_poll.as_micros()).unwrap_or(u64::MAX),
         "pinned": plan.window.placement == Placement::Pinned,
-        "results": found.iter().map(result).collect::<Vec<_>>(),
+        "results": results.iter().map(result).collect::<Vec<_>>(),
     })
 }
 
-/// A table, and how to read it.
+/// Returns the results as a table with a legend.
 pub(super) fn table(
     link: &ReplicaLink,
     plan: Plan,
     not_pinned: Option<&Failure>,
-    found: &[Comparison],
+    results: &[Comparison],
 ) -> String {
     let shards = if link.shards == 1 { "1 shard" } else { &format!("{} shards", link.shards) };
     let placement = plan.window.placement.as_str();
@@ -57,7 +59,7 @@ pub(super) fn table(
         "{:<24} {:>15} {:>15} {:>7}   {:<13}  {:>11}",
         "", "link", "raw TCP", "ratio", "spread", "to unsealed"
     );
-    for one in found {
+    for one in results {
         let ratio = &one.ratio;
         let figure = |figure: f64| format!("{} {:<4}", rounded(figure), one.unit);
         let spread = format!("{:.2} to {:.2}", ratio.lowest, ratio.highest);
@@ -74,15 +76,15 @@ pub(super) fn table(
     }
     let _ = writeln!(
         text,
-        "\nEach ratio is link / raw TCP: the median of {ROUNDS} rounds of windows of {} ms in turn, both ends on this \
-         machine.\nBehind what is of a sealed link is its ratio to the same link without seals. Sealed links are \
-         forward-secret,\nas by default. Of round trips less is better, of all else more.",
+        "\nratio is link / raw TCP: the median of {ROUNDS} rounds of alternating {} ms windows, with both ends on \
+         this machine.\n\"to unsealed\" compares a sealed link with the same link unsealed. Sealed links are \
+         forward-secret, as by default.\nLower is better for round trips; higher is better for the rest.",
         plan.window.length.as_millis()
     );
     text
 }
 
-/// Three digits or more.
+/// Formats a figure with at least three digits.
 fn rounded(figure: f64) -> String {
     match figure {
         figure if figure >= 100.0 => format!("{figure:.0}"),

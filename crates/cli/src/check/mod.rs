@@ -1,4 +1,4 @@
-//! `replink check`: is a cluster.toml right, what does it mean, and how safe is it?
+//! `replink check`: validates a cluster.toml and reports its effective settings and security warnings.
 
 mod names;
 mod report;
@@ -23,11 +23,11 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
         }
         Err(errors) => return fail(errors),
     };
-    // Whose pair secrets there are is who this node can be.
+    // A file of pair secrets belongs to one replica, which implies the replica ID.
     let holder = config.auth.pairwise.as_ref().map(|pairwise| pairwise.replica);
     let replica = options.replica_id.map(ReplicaId).or(config.replica_id).or(holder);
     if let Some(replica) = replica {
-        // As for a replica that starts, whatever its incarnation is.
+        // Run the checks that a starting replica runs. The incarnation does not affect them.
         if let Err(error) = config.endpoint(replica, None, 1) {
             if options.json {
                 let file = config.path.as_ref().map(|file| file.display().to_string());
@@ -43,14 +43,16 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     output::report(&text, ExitCode::SUCCESS)
 }
 
-/// A hash of a configuration as `check` shows it, with secrets as their key ids: the same for all replicas that have
-/// the same file, and no help to whoever guesses at a secret beyond what a key id is.
+/// Hashes the effective configuration, so that operators can compare replicas.
+///
+/// Replicas with the same file get the same hash. Secrets enter only as key IDs, so the hash reveals no more
+/// about a secret than its key ID does.
 pub(crate) fn configuration_hash(config: &Config) -> String {
-    let mut shown = report::configuration(config, None);
-    // Where a secret is from is each machine's own affair.
-    shown["auth"]["offered_key_from"].take();
-    let shown = shown.to_string();
-    hex::encode(&blake3::hash(shown.as_bytes()).as_bytes()[..8])
+    let mut settings = report::configuration(config, None);
+    // The path of the secret can differ between machines.
+    settings["auth"]["offered_key_from"].take();
+    let settings = settings.to_string();
+    hex::encode(&blake3::hash(settings.as_bytes()).as_bytes()[..8])
 }
 
 fn invalid(errors: &[Value]) -> ExitCode {
@@ -74,18 +76,18 @@ fn json_errors(errors: &ConfigErrors) -> Vec<Value> {
 mod tests {
     use super::*;
 
-    /// A service manager gives each replica the key in a folder of its own.
+    /// systemd gives each replica its key in a different directory.
     #[test]
-    fn the_same_file_and_key_have_one_hash_wherever_they_are() {
+    fn hash_depends_on_the_key_but_not_on_its_path() {
         let hash = |secret: &str| {
-            let folder = tempfile::tempdir().unwrap();
+            let directory = tempfile::tempdir().unwrap();
             let text = "[cluster]\nname = \"orders\"\n[cluster.auth]\nshared_secret_file = \"cluster.key\"\n\
                         [[cluster.nodes]]\nid = 0\naddress = \"10.0.0.1:7400\"\n";
-            std::fs::write(folder.path().join("cluster.toml"), text).unwrap();
-            std::fs::write(folder.path().join("cluster.key"), secret).unwrap();
+            std::fs::write(directory.path().join("cluster.toml"), text).unwrap();
+            std::fs::write(directory.path().join("cluster.key"), secret).unwrap();
             let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-            std::fs::set_permissions(folder.path().join("cluster.key"), private).unwrap();
-            configuration_hash(&Config::load(folder.path().join("cluster.toml")).unwrap())
+            std::fs::set_permissions(directory.path().join("cluster.key"), private).unwrap();
+            configuration_hash(&Config::load(directory.path().join("cluster.toml")).unwrap())
         };
         let one = "a secret for tests, 32 bytes or more";
         assert_eq!(hash(one), hash(one));

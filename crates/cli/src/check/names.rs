@@ -1,4 +1,4 @@
-//! What the names of a configuration stand for.
+//! Resolves the host names in a configuration for `check --resolve`.
 
 use std::net::SocketAddr;
 
@@ -7,12 +7,12 @@ use replink_transport::frame::ReplicaId;
 
 use crate::look_up::{LOOK_UP_MAX, look_up};
 
-/// Names that were looked up, each with what it stands for, or why that is not known.
+/// Each host name with its addresses, or with the reason why the lookup failed.
 #[derive(Default)]
 pub(super) struct Names(Vec<(Address, Result<Vec<SocketAddr>, String>)>);
 
 impl Names {
-    /// Looks up every name of `config`, all of them beside each other.
+    /// Resolves all host names in `config` concurrently.
     pub(super) fn look_up(config: &Config, replica: Option<ReplicaId>) -> Self {
         let listen = replica.and_then(|replica| config.listen_address(replica));
         let addresses = config.nodes.iter().map(|node| &node.address).chain(listen);
@@ -29,16 +29,16 @@ impl Names {
         Self(names.into_iter().zip(found).collect())
     }
 
-    /// What a name stands for, if that is known.
+    /// Returns the addresses of `name`, or `None` if its lookup failed.
     pub(super) fn found(&self, name: &Address) -> Option<Vec<SocketAddr>> {
         self.0.iter().find(|(known, _)| known == name).and_then(|(_, found)| found.clone().ok())
     }
 
-    /// Those that stand for nothing that is known.
+    /// Returns a warning for each name that did not resolve.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.0.iter().filter_map(|(name, found)| match found {
-            Err(error) => Some(format!("{name} can't be looked up: {error}")),
-            Ok(found) if found.is_empty() => Some(format!("{name} stands for no address")),
+            Err(error) => Some(format!("{name} can't be resolved: {error}")),
+            Ok(found) if found.is_empty() => Some(format!("{name} resolves to no address")),
             Ok(_) => None,
         })
     }

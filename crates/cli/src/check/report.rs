@@ -1,3 +1,5 @@
+//! Builds the report of `replink check` as JSON, and renders that JSON as text.
+
 use replink_transport::CipherSpeed;
 use replink_transport::config::{Config, Policy, duration_text, releases_text, size_text};
 use replink_transport::frame::{ReplicaId, Version};
@@ -6,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::names::Names;
 
-/// The effective configuration, secrets as their key ids only, and the security status; with what `names` stand for,
-/// if they were looked up, and what the `cipher` of sealed links was measured to do.
+/// Builds the full report: effective settings, security summary and warnings. Secrets appear only as key IDs.
+///
+/// `names` is present with `--resolve`. `cipher` is the measured speed of the cipher for sealed links.
 pub(super) fn report(
     config: &Config,
     replica: Option<ReplicaId>,
@@ -27,7 +30,7 @@ pub(super) fn report(
     })
 }
 
-/// The effective configuration alone.
+/// Returns only the effective settings.
 pub(super) fn configuration(config: &Config, replica: Option<ReplicaId>) -> Value {
     json!({
         "cluster": cluster(config, replica),
@@ -59,7 +62,7 @@ fn auth(config: &Config) -> Value {
         "enabled": auth.enabled,
         "migrating": auth.migrating,
         "pair_secrets_of": auth.pairwise.as_ref().map(|pairwise| pairwise.replica.0),
-        "offered_key_id": ids.first().filter(|_| shared), // with pair secrets one for each node
+        "offered_key_id": ids.first().filter(|_| shared), // with pair secrets, each node lists its own
         "offered_key_from": auth.secret_source.as_ref().map(ToString::to_string),
         "accepted_key_ids": ids,
         "min_version": auth.min_version.number(),
@@ -112,24 +115,24 @@ fn nodes(config: &Config, replica: Option<ReplicaId>, names: Option<&Names>) -> 
     nodes.collect()
 }
 
-/// With pair secrets, the keys between this replica and `peer`, the offered one first.
+/// With pair secrets, returns the IDs of the keys shared with `peer`, starting with the offered key.
 fn pair_key_ids(config: &Config, peer: ReplicaId) -> Option<Vec<String>> {
     let (ring, pairwise) = (config.auth.keys.as_ref()?, config.auth.pairwise.as_ref()?);
     let ids = ring.ids_between(pairwise.replica, peer).map(|id| id.to_string());
     (peer != pairwise.replica).then(|| ids.collect())
 }
 
-/// What is protected by what, in words.
+/// Describes in words what the configuration protects.
 fn security(config: &Config, replica: Option<ReplicaId>) -> Value {
     let auth = &config.auth;
-    let migrating = "of peers that have a key that they hold it; of those that have none yet nothing";
+    let migrating = "that peers with a key hold it; nothing for peers that have no key yet";
     let connection = match (auth.enabled, auth.min_version.number(), &auth.pairwise) {
         (false, _, _) => "nothing: authentication is disabled",
         (true, _, _) if auth.migrating => migrating,
-        (true, 1, None) => "that peers hold the secret; of version 1 peers only ids and nonces",
+        (true, 1, None) => "that peers hold the secret; for version 1 peers, only IDs and nonces",
         (true, _, None) => "that peers hold the secret, and every byte of the handshake",
-        (true, 1, Some(_)) => "which replica speaks; of version 1 peers only ids and nonces",
-        (true, _, Some(_)) => "which replica speaks, and every byte of the handshake",
+        (true, 1, Some(_)) => "each peer's replica ID; for version 1 peers, only IDs and nonces",
+        (true, _, Some(_)) => "each peer's replica ID, and every byte of the handshake",
     };
     let reachable = match (replica.and_then(|replica| config.listen_address(replica)), auth.allow.is_empty())
     {
@@ -146,7 +149,7 @@ fn security(config: &Config, replica: Option<ReplicaId>) -> Value {
     })
 }
 
-/// What an operator should look at, worst first.
+/// Collects the warnings, most serious first.
 fn warnings(
     config: &Config,
     replica: Option<ReplicaId>,
@@ -165,7 +168,7 @@ fn warnings(
     warnings
 }
 
-/// The report for a person.
+/// Renders the report as text.
 pub(super) fn text(report: &Value) -> String {
     let mut lines = Vec::new();
     let Value::Object(sections) = report else { return report.to_string() };
@@ -209,36 +212,41 @@ fn scalar(value: &Value) -> String {
     }
 }
 
-/// Which links are encrypted and proved (section 5), and what that leaves open.
+/// Describes which links are encrypted and authenticated (protocol section 5), and the risk on the others.
 fn sealed(config: &Config) -> String {
-    const OPEN: &str =
-        "whoever is on the path can read and change frames after the handshake; keep the network trusted";
+    const RISK: &str =
+        "an on-path attacker can read and modify frames after the handshake; use a trusted network";
     match config.link.sealed {
-        _ if !config.auth.enabled => format!("no: authentication is disabled; {OPEN}"), // H-12
-        Policy::Off => format!("no: {OPEN}"),
-        Policy::Required => "every link: encrypted and proved".to_owned(),
+        _ if !config.auth.enabled => format!("no: authentication is disabled; {RISK}"), // H-12
+        Policy::Off => format!("no: {RISK}"),
+        Policy::Required => "every link: encrypted and authenticated".to_owned(),
         Policy::Optional => {
-            format!("{}: there encrypted and proved; on others {OPEN}", takes_part(config, "sealed"))
+            format!(
+                "{}: encrypted and authenticated; on other links {RISK}",
+                negotiating_links(config, "sealed")
+            )
         }
     }
 }
 
-/// Which links nobody can read later who gets at the secret (S-5).
+/// Describes which links stay confidential if the secret leaks later (S-5).
 fn forward_secret(config: &Config) -> String {
-    const OPEN: &str = "every holder of the secret can read a sealed link, also from a recording";
+    const RISK: &str = "anyone with the secret can decrypt a sealed link, including recorded traffic";
     match config.link.forward_secrecy {
         _ if !config.auth.enabled => "no: authentication is disabled".to_owned(),
-        Policy::Off => format!("no: {OPEN}"),
+        Policy::Off => format!("no: {RISK}"),
         Policy::Required => "every link".to_owned(),
-        Policy::Optional => format!("{}; on others {OPEN}", takes_part(config, "forward_secrecy")),
+        Policy::Optional => {
+            format!("{}; on other links {RISK}", negotiating_links(config, "forward_secrecy"))
+        }
     }
 }
 
-/// The links that have what is optional at this end (H-13).
-fn takes_part(config: &Config, key: &str) -> String {
+/// Describes the links that negotiate the feature `key` when it is optional at this end (H-13).
+fn negotiating_links(config: &Config, key: &str) -> String {
     let mut which = format!("version 2 links to peers whose {key} is not off");
     if config.auth.version == Version::V1 {
-        which.push_str(", of those that dial this replica");
+        which.push_str(" and that dial this replica");
     }
     which
 }

@@ -1,4 +1,5 @@
-//! The demo's processes: a cluster on loopback with a fresh key, in a folder of its own.
+//! Runs the demo's cluster: one child process per replica on loopback, with a new key in a temporary
+//! directory.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -20,7 +21,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tempfile::TempDir;
 
-use super::recording::{Recording, Relay};
+use super::recording::{Capture, Relay};
 use super::{DemoError, copy_path};
 use crate::arguments::{DemoOptions, Driver, Sealed};
 use crate::keygen;
@@ -28,14 +29,14 @@ use crate::keygen;
 /// The name of the demo's cluster.
 pub(super) const NAME: &str = "demo";
 
-/// How long a replica gets to stop on its own.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a replica may take to exit after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Cluster {
     executable: PathBuf,
     directory: TempDir,
     addresses: Vec<SocketAddr>,
-    recording: Arc<Recording>,
+    capture: Arc<Capture>,
     shards: u16,
     driver: Driver,
     sealed: Option<Sealed>,
@@ -44,25 +45,25 @@ pub(super) struct Cluster {
     reporter: Sender<(u8, Report)>,
 }
 
-/// What comes from a replica's process.
+/// A message for the demo's main thread.
 pub(super) enum Report {
-    /// One line of its stdout.
+    /// A JSON line from a replica's stdout.
     Event(Value),
-    /// Its stdout is closed: it is gone, or about to be.
+    /// A replica closed its stdout, so it has exited or is about to.
     Ended,
-    /// Whoever runs the demo has had enough.
+    /// The demo received SIGINT or SIGTERM.
     Interrupted,
 }
 
 impl Cluster {
-    /// Chooses addresses and writes key and configuration; nothing runs yet but the recording of what is going to be
-    /// replicated.
+    /// Chooses the addresses, writes the key and the configuration files, and starts the relays. No replica
+    /// runs yet.
     pub(super) fn prepare(
         executable: &Path,
         options: &DemoOptions,
-        recording: Recording,
+        capture: Capture,
     ) -> Result<Self, DemoError> {
-        let directory = TempDir::new().map_err(DemoError::io("can't make a temporary folder"))?;
+        let directory = TempDir::new().map_err(DemoError::io("can't create a temporary directory"))?;
         let addresses = free_addresses(options.replicas).map_err(DemoError::io("can't find free ports"))?;
         let secret = keygen::generate()?;
         OpenOptions::new()
@@ -75,13 +76,13 @@ impl Cluster {
         let (reporter, reports) = channel();
         let executable = executable.to_owned();
         let children = BTreeMap::new();
-        let (recording, sealed) = (Arc::new(recording), options.sealed);
+        let (capture, sealed) = (Arc::new(capture), options.sealed);
         let (shards, driver) = (options.shards, options.driver);
         let cluster = Self {
             executable,
             directory,
             addresses,
-            recording,
+            capture,
             shards,
             driver,
             sealed,
@@ -89,31 +90,32 @@ impl Cluster {
             reports,
             reporter,
         };
-        let reached = cluster.record().map_err(DemoError::io("can't record the links"))?;
+        let relayed = cluster.start_relays().map_err(DemoError::io("can't start the relays"))?;
         let auth = "shared_secret_file = \"cluster.key\"";
-        let first = cluster.toml_with(NAME, auth, &reached);
+        let first = cluster.toml_with(NAME, auth, &relayed);
         for (replica, toml) in [(0, first), (1, cluster.toml(NAME, auth))] {
             std::fs::write(cluster.config_path(replica), toml)
                 .map_err(DemoError::io("can't write cluster.toml"))?;
         }
-        // Said here once, and not by every replica.
+        // Report an unavailable driver once here, instead of once per replica.
         let driver = driver.as_str();
         Config::load(cluster.config_path(0)).map_err(|problem| DemoError::Driver { driver, problem })?;
         Ok(cluster)
     }
 
-    /// Where replica 0, which dials all others (H-1), reaches them: through the recording.
-    fn record(&self) -> std::io::Result<Vec<SocketAddr>> {
-        let mut reached = self.addresses.clone();
-        for address in &mut reached[1..] {
+    /// Starts a capturing relay in front of each backup. Returns the roster for replica 0, which dials all
+    /// the others (H-1).
+    fn start_relays(&self) -> std::io::Result<Vec<SocketAddr>> {
+        let mut relayed = self.addresses.clone();
+        for address in &mut relayed[1..] {
             let relay = Relay::bind()?;
             let target = std::mem::replace(address, relay.address);
-            relay.start(target, Arc::clone(&self.recording))?;
+            relay.start(target, Arc::clone(&self.capture))?;
         }
-        Ok(reached)
+        Ok(relayed)
     }
 
-    /// A configuration of these replicas.
+    /// Returns a cluster.toml for these replicas with the given name and `[cluster.auth]` lines.
     pub(super) fn toml(&self, name: &str, auth: &str) -> String {
         self.toml_with(name, auth, &self.addresses)
     }
@@ -140,14 +142,14 @@ impl Cluster {
         self.directory.path().join(if replica == 0 { "replica-0.toml" } else { "cluster.toml" })
     }
 
-    /// The receiving replicas and their copies.
+    /// Returns each backup's ID and the path of its copy.
     pub(super) fn copies(&self) -> impl Iterator<Item = (u8, PathBuf)> {
         (1u8..).take(self.addresses.len() - 1).map(|replica| (replica, copy_path(self.directory(), replica)))
     }
 
-    /// Starts all processes, the sender last.
+    /// Starts the backups and then the primary.
     pub(super) fn start(&mut self, input: &Path, frame_size: u32) -> Result<(), DemoError> {
-        self.hear_signals().map_err(DemoError::io("can't listen for signals"))?;
+        self.forward_signals().map_err(DemoError::io("can't listen for signals"))?;
         for (replica, copy) in self.copies().collect::<Vec<_>>() {
             self.spawn(replica, &["--output".as_ref(), copy.as_os_str()])?;
         }
@@ -155,8 +157,9 @@ impl Cluster {
         self.spawn(0, &["--input".as_ref(), input.as_os_str(), "--frame-size".as_ref(), frame_size.as_ref()])
     }
 
-    /// From here on a signal ends the demo as an error does: with its processes, and without its folder.
-    fn hear_signals(&self) -> std::io::Result<()> {
+    /// Turns SIGINT and SIGTERM into [`Report::Interrupted`], so that the demo kills its children and removes
+    /// its directory before it exits.
+    fn forward_signals(&self) -> std::io::Result<()> {
         let (mut signals, reporter) = (Signals::new([SIGINT, SIGTERM])?, self.reporter.clone());
         thread::Builder::new().spawn(move || {
             for _ in signals.forever() {
@@ -195,17 +198,18 @@ impl Cluster {
             .map_err(failed("watch"))
     }
 
-    /// The next report of any replica, or `None` if there is none within `patience`.
-    pub(super) fn next_report(&self, patience: Duration) -> Option<(u8, Report)> {
-        self.reports.recv_timeout(patience).ok()
+    /// Returns the next report, or `None` after `timeout`.
+    pub(super) fn next_report(&self, timeout: Duration) -> Option<(u8, Report)> {
+        self.reports.recv_timeout(timeout).ok()
     }
 
-    /// Whether somebody has had enough since the last report was taken. To be asked once no report is waited for.
+    /// Returns whether a signal has arrived. This discards other pending reports, so call it only after
+    /// replication.
     pub(super) fn is_interrupted(&self) -> bool {
         self.reports.try_iter().any(|(_, report)| matches!(report, Report::Interrupted))
     }
 
-    /// How `replica` ended, in words.
+    /// Waits for `replica` to exit and describes its exit status.
     pub(super) fn exit_status(&mut self, replica: u8) -> String {
         match self.children.get_mut(&replica).map(Child::wait) {
             Some(Ok(status)) => status.to_string(),
@@ -214,14 +218,14 @@ impl Cluster {
         }
     }
 
-    /// Where `replica` listens.
+    /// Returns the listen address of `replica`.
     pub(super) fn address(&self, replica: u8) -> SocketAddr {
         self.addresses[usize::from(replica)]
     }
 
-    /// Asks all processes to stop, and checks that they do so in peace. Gives the recording of their links.
-    pub(super) fn stop(mut self) -> Result<Arc<Recording>, DemoError> {
-        let deadline = Instant::now() + STOP_PATIENCE;
+    /// Stops all replicas, checks that they exit successfully, and returns the capture of their links.
+    pub(super) fn stop(mut self) -> Result<Arc<Capture>, DemoError> {
+        let deadline = Instant::now() + STOP_TIMEOUT;
         for child in self.children.values() {
             terminate(child);
         }
@@ -233,7 +237,7 @@ impl Cluster {
                     Ok(None) => {
                         return Err(DemoError::Replica {
                             replica,
-                            message: "did not stop when asked to".into(),
+                            message: "did not exit after SIGTERM".into(),
                         });
                     }
                     Err(source) => return Err(DemoError::io("can't wait for a replica")(source)),
@@ -243,11 +247,11 @@ impl Cluster {
                 return Err(DemoError::Died { replica, status: status.to_string() });
             }
         }
-        Ok(Arc::clone(&self.recording))
+        Ok(Arc::clone(&self.capture))
     }
 }
 
-/// Whatever happens, no process stays behind.
+/// Kills any remaining child, so that no process outlives the demo.
 impl Drop for Cluster {
     fn drop(&mut self) {
         for child in self.children.values_mut() {
@@ -258,12 +262,14 @@ impl Drop for Cluster {
 }
 
 fn terminate(child: &Child) {
-    // The replica's own handler says goodbye. One that is gone hears nothing, which is fine.
+    // SIGTERM makes the replica close its links gracefully. An error means that it has already exited.
     let _ = rustix::process::kill_process(Pid::from_child(child), Signal::TERM);
 }
 
-/// Addresses that nobody listens on. Their ports are below those that the system gives to connections, one of which would
-/// else be taken before its replica has started; demos that run beside each other begin at different ones.
+/// Finds `count` free loopback ports.
+///
+/// The ports lie below the ephemeral range, so no outgoing connection takes one before its replica starts.
+/// The search starts at an offset derived from the process ID, so concurrent demos rarely collide.
 fn free_addresses(count: u8) -> std::io::Result<Vec<SocketAddr>> {
     let own = u16::try_from(std::process::id() % 1000 * 16).expect("16,000 fits");
     let all = (FIRST_PORT + own..).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));

@@ -1,4 +1,4 @@
-//! Three who have no business on the link, and what they are told.
+//! Shows that a replica rejects three unauthorized clients.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -17,10 +17,10 @@ use super::RELEASE;
 use super::cluster::{Cluster, NAME};
 use crate::keygen;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Tries each at replica 1; gives a line for each that was turned away, and an error for one that
-/// was not.
+/// Connects each impostor to replica 1. Returns one line per rejection, or an error if an impostor was not
+/// rejected as expected.
 pub(super) fn try_all(cluster: &Cluster) -> Result<Vec<String>, DemoError> {
     let other_key = keygen::generate()?;
     let without_key = cluster.toml(NAME, &format!("shared_secret = \"{}\"", *other_key));
@@ -32,62 +32,63 @@ pub(super) fn try_all(cluster: &Cluster) -> Result<Vec<String>, DemoError> {
     ])
 }
 
-/// Replica 0 as `toml` has it shakes hands with replica 1.
+/// Dials replica 1 as replica 0, using the configuration `toml`, and expects a reject with the `expected`
+/// status.
 fn handshake(
     impostor: &'static str,
     cluster: &Cluster,
     toml: &str,
     expected: Status,
 ) -> Result<String, DemoError> {
-    let wrong = |what: String| DemoError::Impostor { impostor, what };
+    let unexpected = |what: String| DemoError::Impostor { impostor, what };
     let path = cluster.directory().join("impostor.toml");
     let config =
-        Config::parse(toml, &path, &WithoutEnvironment).map_err(|errors| wrong(errors.to_string()))?;
-    let incarnation = incarnation().map_err(|error| wrong(error.to_string()))?;
+        Config::parse(toml, &path, &WithoutEnvironment).map_err(|errors| unexpected(errors.to_string()))?;
+    let incarnation = incarnation().map_err(|error| unexpected(error.to_string()))?;
     let endpoint =
-        config.endpoint(ReplicaId(0), RELEASE, incarnation).map_err(|error| wrong(error.to_string()))?;
+        config.endpoint(ReplicaId(0), RELEASE, incarnation).map_err(|error| unexpected(error.to_string()))?;
     let target = DialTarget::new(ReplicaId(1));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     match blocking::connect(&endpoint, target, &[cluster.address(1)], deadline) {
         Err(DialFailure::Handshake(DialError::Rejected(reject))) if reject.status == expected => {
-            Ok(format!("{impostor} was turned away: {}", reject.status))
+            Ok(format!("{impostor} was rejected: {}", reject.status))
         }
-        Err(error) => Err(wrong(error.to_string())),
-        Ok(_) => Err(wrong("it was let in".to_owned())),
+        Err(error) => Err(unexpected(error.to_string())),
+        Ok(_) => Err(unexpected("it was accepted".to_owned())),
     }
 }
 
-/// Someone who knows the cluster id and sends a Prepare as if that were enough.
+/// Sends a Prepare with the correct cluster ID but no handshake, and expects a reject.
 fn prepare_without_handshake(cluster: &Cluster) -> Result<String, DemoError> {
     let impostor = "a Prepare without a handshake";
-    let wrong = |what: String| DemoError::Impostor { impostor, what };
+    let unexpected = |what: String| DemoError::Impostor { impostor, what };
     let body = b"not from a replica";
     let prepare = GenericHeader::new(cluster_id(NAME), Command::PREPARE, body.len());
     let answer = exchange(cluster.address(1), &[&prepare.bytes()[..], body].concat())
-        .map_err(|error| wrong(error.to_string()))?;
+        .map_err(|error| unexpected(error.to_string()))?;
     match Challenge::parse(&answer) {
         Ok(reject) if reject.fields().status == Status::UNKNOWN_COMMAND => {
-            Ok(format!("{impostor} was turned away: {}", reject.fields().status))
+            Ok(format!("{impostor} was rejected: {}", reject.fields().status))
         }
-        Ok(other) => Err(wrong(format!("it was answered with {}", other.fields().status))),
-        Err(error) => Err(wrong(error.to_string())),
+        Ok(other) => Err(unexpected(format!("it was answered with {}", other.fields().status))),
+        Err(error) => Err(unexpected(error.to_string())),
     }
 }
 
-/// Sends `bytes`, and reads one frame and then the end of the stream.
+/// Sends `bytes`, then reads exactly one frame followed by the end of the stream.
 fn exchange(address: SocketAddr, bytes: &[u8]) -> std::io::Result<[u8; HEADER_SIZE]> {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(bytes)?;
     let mut answer = [0; HEADER_SIZE];
     stream.read_exact(&mut answer)?;
     match stream.read(&mut [0])? {
         0 => Ok(answer),
-        _ => Err(std::io::Error::other("more than a reject was answered")),
+        _ => Err(std::io::Error::other("the reject was followed by more data")),
     }
 }
 
-/// Secret files as they are, but no environment: it may hold the cluster's real secret.
+/// Reads secret files but hides the environment, which may hold the secret of a real cluster.
 struct WithoutEnvironment;
 
 impl replink_transport::config::Sources for WithoutEnvironment {

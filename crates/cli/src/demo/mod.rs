@@ -1,5 +1,8 @@
-//! `replink demo`: replicates a file between processes on this machine, records what goes over their links, and
-//! turns impostors away.
+//! `replink demo`: replicates a file between local processes, checks that the traffic is encrypted, and shows
+//! that impostors are rejected.
+//!
+//! This process starts the replicas (`cluster`), follows them (`progress`) and inspects their traffic
+//! (`capture`). Each child process runs `replica`.
 
 mod cluster;
 mod impostors;
@@ -21,17 +24,17 @@ use crate::fail;
 use crate::hex;
 use crate::output;
 use cluster::{Cluster, NAME};
-use recording::Recording;
+use recording::Capture;
 
-/// The software release of the demo, as its handshakes tell it.
+/// The release number that the demo's replicas send in their handshakes.
 const RELEASE: u32 = 1;
 
-/// Why the demo failed. Each names the replica or file that it is about.
+/// The ways in which the demo can fail.
 #[derive(Error, Debug)]
 pub(crate) enum DemoError {
     #[error("{what}: {source}")]
     Io { what: String, source: io::Error },
-    #[error("the operating system gives no randomness: {0}")]
+    #[error("can't get random bytes from the operating system: {0}")]
     Entropy(#[from] replink_transport::EntropyError),
     #[error("with --driver {driver}: {problem}")]
     Driver { driver: &'static str, problem: ConfigErrors },
@@ -45,11 +48,11 @@ pub(crate) enum DemoError {
     Stalled { seconds: u64 },
     #[error("the copy of replica {replica} differs from the original")]
     Differs { replica: u8 },
-    #[error("{impostor} was not turned away as it must be: {what}")]
+    #[error("{impostor} was not rejected as expected: {what}")]
     Impostor { impostor: &'static str, what: String },
-    #[error("whoever records the links of replica 0 reads {seen}")]
+    #[error("an eavesdropper on the links of replica 0 can read {seen}")]
     Plaintext { seen: String },
-    #[error("the recording of replica 0's links has {bytes} bytes, which is not all")]
+    #[error("the capture of replica 0's links is incomplete: it has only {bytes} bytes")]
     NotRecorded { bytes: u64 },
 }
 
@@ -62,7 +65,7 @@ impl DemoError {
 
 pub(crate) fn run(options: &DemoOptions) -> ExitCode {
     match demonstrate(options) {
-        Ok(()) => output::report("all of it held", ExitCode::SUCCESS),
+        Ok(()) => output::report("all checks passed", ExitCode::SUCCESS),
         Err(error) => fail(format_args!("demo failed: {error}")),
     }
 }
@@ -73,37 +76,37 @@ fn demonstrate(options: &DemoOptions) -> Result<(), DemoError> {
     let size = std::fs::metadata(&input).map_err(DemoError::io(format!("{}", input.display())))?.len();
     let original = hash_file(&input)?;
 
-    let recording = Recording::new(NAME, &input).map_err(DemoError::io(format!("{}", input.display())))?;
-    let mut cluster = Cluster::prepare(&executable, options, recording)?;
-    say(&format!(
-        "replicating {} ({size} bytes) from replica 0 to {} others, each a process of its own",
+    let capture = Capture::new(NAME, &input).map_err(DemoError::io(format!("{}", input.display())))?;
+    let mut cluster = Cluster::prepare(&executable, options, capture)?;
+    print(&format!(
+        "replicating {} ({size} bytes) from replica 0 to {} others, each in its own process",
         input.display(),
         options.replicas - 1
     ))?;
     cluster.start(&input, options.frame_size)?;
     progress::watch(&mut cluster, size)?;
 
-    let go_on = || if cluster.is_interrupted() { Err(DemoError::Interrupted) } else { Ok(()) };
+    let check_interrupt = || if cluster.is_interrupted() { Err(DemoError::Interrupted) } else { Ok(()) };
     for (replica, copy) in cluster.copies() {
-        go_on()?;
+        check_interrupt()?;
         let hash = hash_file(&copy)?;
         if hash != original {
             return Err(DemoError::Differs { replica });
         }
-        say(&format!("replica {replica} holds an identical copy: blake3 {}", hex::encode(&hash)))?;
+        print(&format!("replica {replica} holds an identical copy: blake3 {}", hex::encode(&hash)))?;
     }
-    go_on()?;
-    for turned_away in impostors::try_all(&cluster)? {
-        say(&turned_away)?;
+    check_interrupt()?;
+    for rejection in impostors::try_all(&cluster)? {
+        print(&rejection)?;
     }
-    go_on()?;
-    let recording = cluster.stop()?;
-    say(&recording.verdict(size * u64::from(options.replicas - 1))?)
+    check_interrupt()?;
+    let capture = cluster.stop()?;
+    print(&capture.verdict(size * u64::from(options.replicas - 1))?)
 }
 
-/// Writes a line for the person who looks.
-fn say(line: &str) -> Result<(), DemoError> {
-    output::print_line(line).map_err(DemoError::io("can't write what is seen"))
+/// Prints one line of the demo's narration.
+fn print(line: &str) -> Result<(), DemoError> {
+    output::print_line(line).map_err(DemoError::io("can't write to stdout"))
 }
 
 fn hash_file(path: &Path) -> Result<[u8; 32], DemoError> {
@@ -113,7 +116,7 @@ fn hash_file(path: &Path) -> Result<[u8; 32], DemoError> {
     Ok(hasher.finalize().into())
 }
 
-/// Where the copy of `replica` goes.
+/// Returns the path of the copy that `replica` writes.
 fn copy_path(directory: &Path, replica: u8) -> PathBuf {
     directory.join(format!("copy-{replica}"))
 }

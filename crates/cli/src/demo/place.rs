@@ -1,17 +1,17 @@
-//! How a Prepare of the demo says where its body belongs.
+//! The demo's use of the Prepare header: it carries the position of its body in the file.
 
 use replink_transport::frame::{ClusterId, Command, GenericHeader};
 
 use super::RELEASE;
 
-/// Where in the file a body belongs, and whether it is the last.
-pub(super) struct Place {
+/// The file offset of a Prepare's body, and whether it is the last chunk.
+pub(super) struct Position {
     pub(super) offset: u64,
     pub(super) last: bool,
 }
 
-impl Place {
-    /// The header of the Prepare that carries `body` there.
+impl Position {
+    /// Builds the header of the Prepare that carries `body` at this position.
     pub(super) fn prepare(&self, cluster: ClusterId, body: &[u8]) -> GenericHeader {
         let mut header = GenericHeader::new(cluster, Command::PREPARE, body.len());
         header.release = RELEASE.into();
@@ -20,7 +20,7 @@ impl Place {
         header
     }
 
-    /// Where the body of `prepare` belongs.
+    /// Reads the position from the header of a Prepare.
     pub(super) fn of(prepare: &GenericHeader) -> Self {
         let mut offset = [0; 8];
         offset.copy_from_slice(&prepare.reserved_command[..8]);

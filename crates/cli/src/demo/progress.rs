@@ -1,4 +1,4 @@
-//! What the person sees while the file is replicated, and what ends it.
+//! Follows the replicas' reports, draws the progress bar, and detects failure.
 
 use std::time::{Duration, Instant};
 
@@ -6,25 +6,26 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
 use super::cluster::{Cluster, Report};
-use super::{DemoError, say};
+use super::{DemoError, print};
 
-/// The longest time without any progress. The last frame is acknowledged when all is on the disk.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The longest time without progress. It is generous because a backup syncs its file before the last
+/// acknowledgement.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the news may take that a process is gone, once another one has failed.
-const DEATH_PATIENCE: Duration = Duration::from_millis(500);
+/// How long to wait, after one replica reports a failure, to learn that another one has died.
+const EXIT_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Follows the replication until the last backup has acknowledged the last byte.
+/// Waits until every backup has acknowledged the whole file.
 pub(super) fn watch(cluster: &mut Cluster, size: u64) -> Result<(), DemoError> {
     let bar = ProgressBar::new(size);
     if let Ok(style) = ProgressStyle::with_template("{bar:40} {bytes}/{total_bytes} {bytes_per_sec}") {
         bar.set_style(style);
     }
-    let mut last_news = Instant::now();
+    let mut last_progress = Instant::now();
     loop {
-        let left = PATIENCE.saturating_sub(last_news.elapsed());
+        let left = STALL_TIMEOUT.saturating_sub(last_progress.elapsed());
         let Some((replica, report)) = cluster.next_report(left) else {
-            return Err(DemoError::Stalled { seconds: PATIENCE.as_secs() });
+            return Err(DemoError::Stalled { seconds: STALL_TIMEOUT.as_secs() });
         };
         let event = match report {
             Report::Ended => {
@@ -35,26 +36,27 @@ pub(super) fn watch(cluster: &mut Cluster, size: u64) -> Result<(), DemoError> {
         };
         let number = |key: &str| event.get(key).and_then(Value::as_u64).unwrap_or(0);
         match event.get("event").and_then(Value::as_str) {
-            // Backups print no progress, so that only the sender's news count as such.
+            // Only the primary reports progress, and only an increase resets the timeout.
             Some("progress") => {
                 let acknowledged = number("acknowledged");
                 if acknowledged > bar.position() {
                     bar.set_position(acknowledged);
-                    last_news = Instant::now();
+                    last_progress = Instant::now();
                 }
             }
             Some("replicated") => {
                 bar.finish_and_clear();
                 let (bytes, micros) = (number("bytes"), number("micros").max(1));
-                return say(&format!(
+                return print(&format!(
                     "every backup wrote and acknowledged {bytes} bytes in {:.3} s: {:.1} MB/s to each",
                     as_f64(micros) / 1e6,
                     as_f64(bytes) / as_f64(micros)
                 ));
             }
             Some("failed") => {
-                // If a backup died, say so rather than that its link is gone. Others go on, and tell so all the time.
-                let deadline = Instant::now() + DEATH_PATIENCE;
+                // Report a dead backup rather than the lost link that it causes. The deadline is fixed
+                // because the other replicas keep sending reports.
+                let deadline = Instant::now() + EXIT_REPORT_TIMEOUT;
                 let left = || deadline.saturating_duration_since(Instant::now());
                 while let Some((other, report)) = cluster.next_report(left()) {
                     match report {
@@ -74,7 +76,7 @@ pub(super) fn watch(cluster: &mut Cluster, size: u64) -> Result<(), DemoError> {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for showing")]
+#[expect(clippy::cast_precision_loss, reason = "the value is only displayed")]
 fn as_f64(value: u64) -> f64 {
     value as f64
 }

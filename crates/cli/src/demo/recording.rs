@@ -1,4 +1,4 @@
-//! What someone on the path sees of the demo's links, searched for what they carry.
+//! Relays the demo's links and searches the traffic for plaintext, as an eavesdropper would.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -16,24 +16,24 @@ use replink_transport::handshake::cluster_id;
 
 use super::DemoError;
 
-/// Long enough that no ciphertext has it by chance.
-const PIECE: usize = 32;
+/// The length of each file sample. It is long enough not to occur in ciphertext by chance.
+const SAMPLE_LEN: usize = 32;
 
-/// So many pieces of the file are looked for, from its beginning to its end.
-const PIECES: u64 = 8;
+/// The number of samples, spread evenly over the file.
+const SAMPLE_COUNT: u64 = 8;
 
-/// Bytes that are passed on at once.
+/// The most bytes relayed per read.
 const CHUNK: usize = 256 << 10;
 
-/// How long the ends of links may take to come through once their processes are gone.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long to wait for the relayed connections to close after the replicas have exited.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const HEADERS: &str = "frame headers";
 const CONTENT: &str = "content of the file";
 
-/// All that goes over links in either direction behind their handshakes, which are in clear. It is searched as it
-/// comes and not kept: the file may be larger than the memory.
-pub(super) struct Recording {
+/// Searches all traffic after the handshakes, which are not encrypted. The traffic is not stored, because the
+/// file may be larger than memory.
+pub(super) struct Capture {
     needles: Vec<(&'static str, Finder<'static>)>,
     state: Mutex<State>,
     changed: Condvar,
@@ -42,22 +42,24 @@ pub(super) struct Recording {
 #[derive(Default)]
 struct State {
     bytes: u64,
-    /// Directions of links that have not ended.
+    /// The number of relayed directions that are still open.
     open: usize,
     seen: BTreeSet<&'static str>,
 }
 
-impl Recording {
-    /// Looks for the headers of the cluster called `name`, each of which has its id, and for pieces of `input`.
+impl Capture {
+    /// Prepares to search for samples of `input`, and for the ID of the cluster `name`, which is in every
+    /// frame header.
     pub(super) fn new(name: &str, input: &Path) -> io::Result<Self> {
         let mut needles = vec![(HEADERS, Finder::new(&cluster_id(name).0).into_owned())];
         let file = open_file(input)?;
-        // A shorter file has no piece. Its frames have headers all the same.
-        if let Some(last) = file.metadata()?.len().checked_sub(PIECE as u64) {
-            let places: BTreeSet<u64> = (0..PIECES).map(|index| last * index / (PIECES - 1)).collect();
-            for place in places {
-                let mut piece = [0; PIECE];
-                file.read_exact_at(&mut piece, place)?;
+        // A file shorter than one sample is not searched for, but its frame headers still are.
+        if let Some(last) = file.metadata()?.len().checked_sub(SAMPLE_LEN as u64) {
+            let offsets: BTreeSet<u64> =
+                (0..SAMPLE_COUNT).map(|index| last * index / (SAMPLE_COUNT - 1)).collect();
+            for offset in offsets {
+                let mut piece = [0; SAMPLE_LEN];
+                file.read_exact_at(&mut piece, offset)?;
                 needles.push((CONTENT, Finder::new(&piece).into_owned()));
             }
         }
@@ -68,23 +70,24 @@ impl Recording {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// When all links have ended: that nothing was to be read of at least `expected` bytes, in words.
+    /// Waits for the links to close, then checks that at least `expected` bytes passed and none was
+    /// plaintext. Returns the line to print.
     pub(super) fn verdict(&self, expected: u64) -> Result<String, DemoError> {
         let (state, _) = self
             .changed
-            .wait_timeout_while(self.lock(), PATIENCE, |state| state.open > 0)
+            .wait_timeout_while(self.lock(), CLOSE_TIMEOUT, |state| state.open > 0)
             .unwrap_or_else(PoisonError::into_inner);
         if !state.seen.is_empty() {
             let seen: Vec<_> = state.seen.iter().copied().collect();
             return Err(DemoError::Plaintext { seen: seen.join(" and ") });
         }
-        // Otherwise the replication went past it, and nothing is shown.
+        // If traffic bypassed the relays, finding no plaintext proves nothing.
         if state.bytes < expected || state.open > 0 {
             return Err(DemoError::NotRecorded { bytes: state.bytes });
         }
         Ok(format!(
-            "whoever records the links of replica 0 reads nothing: in {} bytes behind the handshakes there are neither {HEADERS} nor \
-             {CONTENT}",
+            "an eavesdropper on the links of replica 0 reads nothing: the {} bytes after the handshakes contain \
+             neither {HEADERS} nor {CONTENT}",
             state.bytes
         ))
     }
@@ -97,13 +100,14 @@ impl Recording {
         state.seen.extend(found);
     }
 
-    /// Passes on what comes, until it ends.
-    fn pass_on(&self, mut from: &TcpStream, mut to: &TcpStream, handshake: usize) -> io::Result<()> {
-        let mut buffer = vec![0; PIECE + CHUNK];
+    /// Copies `from` to `to` until the end of the stream, and searches everything after the first `handshake`
+    /// bytes.
+    fn relay(&self, mut from: &TcpStream, mut to: &TcpStream, handshake: usize) -> io::Result<()> {
+        let mut buffer = vec![0; SAMPLE_LEN + CHUNK];
         let (mut handshake_left, mut kept) = (handshake, 0);
         loop {
-            let room = if handshake_left > 0 { handshake_left } else { CHUNK };
-            let count = match from.read(&mut buffer[kept..kept + room]) {
+            let limit = if handshake_left > 0 { handshake_left } else { CHUNK };
+            let count = match from.read(&mut buffer[kept..kept + limit]) {
                 Ok(0) => return Ok(()),
                 Ok(count) => count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -116,8 +120,8 @@ impl Recording {
                 continue;
             }
             self.search(&buffer[..end], count);
-            // What is looked for may come in two parts.
-            let part = end.min(PIECE - 1);
+            // Keep the tail, because a match can span two reads.
+            let part = end.min(SAMPLE_LEN - 1);
             buffer.copy_within(end - part..end, 0);
             kept = part;
         }
@@ -127,20 +131,20 @@ impl Recording {
         dialer.set_nodelay(true)?;
         acceptor.set_nodelay(true)?;
         let (dialer, acceptor) = (Arc::new(dialer), Arc::new(acceptor));
-        // A Hello and a Finish one way, a Challenge the other (section 3).
-        let ways = [(Arc::clone(&dialer), Arc::clone(&acceptor), 2), (acceptor, dialer, 1)];
-        self.lock().open += ways.len();
-        for (from, to, frames) in ways {
-            let recording = Arc::clone(&self);
+        // The dialer sends a Hello and a Finish, and the acceptor sends a Challenge (protocol section 3).
+        let directions = [(Arc::clone(&dialer), Arc::clone(&acceptor), 2), (acceptor, dialer, 1)];
+        self.lock().open += directions.len();
+        for (from, to, frames) in directions {
+            let capture = Arc::clone(&self);
             let direction = thread::Builder::new().spawn(move || {
-                let ended = recording.pass_on(&from, &to, frames * HEADER_SIZE);
-                // Where one way broke, the other one has nobody to go to.
+                let ended = capture.relay(&from, &to, frames * HEADER_SIZE);
+                // After an error, also close the opposite direction.
                 let _ = to.shutdown(if ended.is_ok() { Shutdown::Write } else { Shutdown::Both });
                 if ended.is_err() {
                     let _ = from.shutdown(Shutdown::Both);
                 }
-                recording.lock().open -= 1;
-                recording.changed.notify_all();
+                capture.lock().open -= 1;
+                capture.changed.notify_all();
             });
             if let Err(error) = direction {
                 self.lock().open -= 1;
@@ -151,7 +155,7 @@ impl Recording {
     }
 }
 
-/// A port that links go through.
+/// A TCP proxy that feeds a [`Capture`].
 pub(super) struct Relay {
     listener: TcpListener,
     pub(super) address: SocketAddr,
@@ -164,13 +168,13 @@ impl Relay {
         Ok(Self { listener, address })
     }
 
-    /// Passes on to `target` and into the recording what comes, for as long as this process lives.
-    pub(super) fn start(self, target: SocketAddr, recording: Arc<Recording>) -> io::Result<()> {
+    /// Forwards connections to `target` for the life of the process.
+    pub(super) fn start(self, target: SocketAddr, capture: Arc<Capture>) -> io::Result<()> {
         let accept = move || {
             for dialer in self.listener.incoming().map_while(Result::ok) {
-                // A replica that is not there yet: the dialer sees the end, and dials again.
+                // If the backup is not listening yet, drop the connection. The primary dials again.
                 if let Ok(acceptor) = TcpStream::connect(target) {
-                    let _ = Arc::clone(&recording).link(dialer, acceptor);
+                    let _ = Arc::clone(&capture).link(dialer, acceptor);
                 }
             }
         };
@@ -182,36 +186,36 @@ impl Relay {
 mod tests {
     use super::*;
 
-    const NAME: &str = "recorded";
+    const NAME: &str = "capture_of";
 
-    /// A recording of what these pieces are, each written by itself behind a handshake in both directions.
-    fn recorded(input: &[u8], pieces: &[&[u8]]) -> Arc<Recording> {
+    /// Relays a fake handshake and then each of `pieces` as a separate write. Returns the capture.
+    fn capture_of(input: &[u8], pieces: &[&[u8]]) -> Arc<Capture> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("input");
         std::fs::write(&path, input).unwrap();
-        let recording = Arc::new(Recording::new(NAME, &path).unwrap());
+        let capture = Arc::new(Capture::new(NAME, &path).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let relay = Relay::bind().unwrap();
         let address = relay.address;
-        relay.start(listener.local_addr().unwrap(), Arc::clone(&recording)).unwrap();
+        relay.start(listener.local_addr().unwrap(), Arc::clone(&capture)).unwrap();
         let mut dialer = TcpStream::connect(address).unwrap();
         let (mut acceptor, _) = listener.accept().unwrap();
         let header = &cluster_id(NAME).0.repeat(HEADER_SIZE / 16);
-        acceptor.set_read_timeout(Some(PATIENCE)).unwrap();
+        acceptor.set_read_timeout(Some(CLOSE_TIMEOUT)).unwrap();
         acceptor.write_all(header).unwrap();
         for bytes in [&header.repeat(2)[..]].iter().chain(pieces) {
             dialer.write_all(bytes).unwrap();
-            // It has come through before the next one is written: so no two of them are read at once.
-            let mut passed_on = vec![0; bytes.len()];
-            acceptor.read_exact(&mut passed_on).unwrap();
-            assert_eq!(passed_on, *bytes);
+            // Wait for each write to arrive, so that the relay never reads two at once.
+            let mut relayed = vec![0; bytes.len()];
+            acceptor.read_exact(&mut relayed).unwrap();
+            assert_eq!(relayed, *bytes);
         }
         drop((dialer, acceptor));
-        recording
+        capture
     }
 
-    fn seen(recording: &Recording) -> String {
-        match recording.verdict(0) {
+    fn seen(capture: &Capture) -> String {
+        match capture.verdict(0) {
             Err(DemoError::Plaintext { seen }) => seen,
             Err(error) => panic!("{error}"),
             Ok(_) => String::new(),
@@ -219,30 +223,33 @@ mod tests {
     }
 
     #[test]
-    fn handshakes_are_in_clear_and_nothing_else_is_to_be() {
-        let recording = recorded(&[7; 100], &[&[8; 1000], &[9; 1000]]);
-        assert!(recording.verdict(2000).unwrap().contains("in 2000 bytes"));
-        assert!(matches!(recording.verdict(2001), Err(DemoError::NotRecorded { bytes: 2000 })));
+    fn handshake_bytes_are_neither_searched_nor_counted() {
+        let capture = capture_of(&[7; 100], &[&[8; 1000], &[9; 1000]]);
+        assert!(capture.verdict(2000).unwrap().contains("the 2000 bytes"));
+        assert!(matches!(capture.verdict(2001), Err(DemoError::NotRecorded { bytes: 2000 })));
     }
 
     #[test]
-    fn headers_and_content_are_found_also_in_two_parts() {
+    fn plaintext_is_found_across_two_reads() {
         let id = cluster_id(NAME).0;
         let input: Vec<u8> = (0..=255).collect();
         for at in 0..=16 {
-            assert_eq!(seen(&recorded(&input, &[&id[..at], &id[at..]])), HEADERS, "{at}");
+            assert_eq!(seen(&capture_of(&input, &[&id[..at], &id[at..]])), HEADERS, "{at}");
         }
         for at in [1, 16, 31, 32] {
-            assert_eq!(seen(&recorded(&input, &[&input[..at], &input[at..]])), CONTENT, "{at}");
+            assert_eq!(seen(&capture_of(&input, &[&input[..at], &input[at..]])), CONTENT, "{at}");
         }
-        // Its last bytes, which are a piece like its first ones.
-        assert_eq!(seen(&recorded(&input, &[&input[256 - PIECE..]])), CONTENT);
-        assert_eq!(seen(&recorded(&input, &[&input[..PIECE], &id])), "content of the file and frame headers");
+        // The end of the file is sampled too.
+        assert_eq!(seen(&capture_of(&input, &[&input[256 - SAMPLE_LEN..]])), CONTENT);
+        assert_eq!(
+            seen(&capture_of(&input, &[&input[..SAMPLE_LEN], &id])),
+            "content of the file and frame headers"
+        );
     }
 
     #[test]
-    fn a_file_that_is_shorter_than_a_piece_has_headers_all_the_same() {
-        assert_eq!(seen(&recorded(b"short", &[b"short"])), "");
-        assert_eq!(seen(&recorded(b"", &[&cluster_id(NAME).0])), HEADERS);
+    fn headers_are_found_when_the_file_is_shorter_than_a_sample() {
+        assert_eq!(seen(&capture_of(b"short", &[b"short"])), "");
+        assert_eq!(seen(&capture_of(b"", &[&cluster_id(NAME).0])), HEADERS);
     }
 }

@@ -1,4 +1,4 @@
-//! `replink keygen`: a fresh secret, or a cluster's pair secrets.
+//! `replink keygen`: generates a shared secret, or the pair secrets of a cluster.
 
 mod pairwise;
 
@@ -13,7 +13,7 @@ use crate::{fail, output};
 pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
     if options.pairwise {
         let (Some(config), Some(out)) = (&options.config, &options.out) else {
-            return fail("--pairwise needs --config and --out"); // clap sees to it
+            return fail("--pairwise needs --config and --out"); // clap enforces this
         };
         return pairwise::run(config, out);
     }
@@ -21,7 +21,7 @@ pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
         Ok(secret) => secret,
         Err(error) => return fail(error),
     };
-    // Not through the buffer of stdout, which nobody wipes.
+    // Bypass the stdout buffer, which is never wiped.
     let line = Zeroizing::new([secret.as_bytes(), b"\n"].concat());
     match output::print_unbuffered(&line) {
         Ok(()) => ExitCode::SUCCESS,
@@ -29,8 +29,8 @@ pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
     }
 }
 
-/// 256 bits from the operating system, as 64 hexadecimal digits: the secret is this text, byte for
-/// byte (K-1).
+/// Returns 256 random bits as 64 hexadecimal digits. The secret is this text itself, not the bits it encodes
+/// (K-1).
 pub(crate) fn generate() -> Result<Zeroizing<String>, EntropyError> {
     Ok(Zeroizing::new(crate::hex::encode(&*secret_bytes()?)))
 }

@@ -1,4 +1,4 @@
-//! `replink keygen --pairwise`: a file of pair secrets for each replica (K-3).
+//! `replink keygen --pairwise`: writes one file of pair secrets per replica (K-3).
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -21,9 +21,9 @@ enum PairwiseError {
     OneReplica,
     #[error(transparent)]
     Randomness(#[from] EntropyError),
-    #[error("{} is there already, and is not overwritten; nothing was written", .0.display())]
+    #[error("{} already exists and is not overwritten; nothing was written", .0.display())]
     Exists(PathBuf),
-    #[error("can't write {}: {source}; what had been written was removed", path.display())]
+    #[error("can't write {}: {source}; the files written so far were removed", path.display())]
     Write { path: PathBuf, source: io::Error },
 }
 
@@ -32,19 +32,21 @@ pub(super) fn run(config: &Path, out: &Path) -> ExitCode {
         Ok(outline) => outline,
         Err(errors) => return fail(errors),
     };
-    let report = match draw(&outline, out) {
+    let report = match write_files(&outline, out) {
         Ok(report) => report,
         Err(error) => return fail(error),
     };
     match output::print_line(&report) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(format_args!("the files are written; can't tell their key ids: {error}")),
+        Err(error) => {
+            fail(format_args!("the files were written, but their key IDs can't be printed: {error}"))
+        }
     }
 }
 
-/// Writes a file for each replica, or none. The root is gone when this returns. What comes back
-/// names the files and key ids.
-fn draw(outline: &Outline, out: &Path) -> Result<String, PairwiseError> {
+/// Writes the files of all replicas, or none, and returns the report lines with the file names and key IDs.
+/// The root secret is wiped on return.
+fn write_files(outline: &Outline, out: &Path) -> Result<String, PairwiseError> {
     let mut replicas: Vec<_> = outline.nodes.iter().map(|node| node.id).collect();
     replicas.sort_unstable();
     if replicas.len() < 2 {
@@ -57,7 +59,7 @@ fn draw(outline: &Outline, out: &Path) -> Result<String, PairwiseError> {
     let create = DirBuilder::new().recursive(true).mode(0o700).create(out);
     create.map_err(|source| PairwiseError::Write { path: out.to_owned(), source })?;
 
-    let root = draw_root()?;
+    let root = generate_root()?;
     let (mut report, mut written) = (Vec::new(), Vec::new());
     for &replica in &replicas {
         let peers = replicas.iter().filter(|&&peer| peer != replica);
@@ -65,7 +67,7 @@ fn draw(outline: &Outline, out: &Path) -> Result<String, PairwiseError> {
             peers.map(|&peer| (peer, Secret::pair_bytes(&outline.app, &root, replica, peer))).collect();
         let path = path(replica);
         if let Err(source) = write_new(&path, &pair_file(&outline.app, replica, &secrets), &mut written) {
-            // A part of a set is of no use: nobody has the root any more.
+            // A partial set is useless: the root secret is not kept, so the rest can never be derived.
             for path in &written {
                 let _ = fs::remove_file(path);
             }
@@ -81,13 +83,14 @@ fn draw(outline: &Outline, out: &Path) -> Result<String, PairwiseError> {
     Ok(report.join("\n"))
 }
 
-/// 256 bits from the operating system, which live as long as this command.
-fn draw_root() -> Result<Secret, EntropyError> {
+/// Generates the random 256-bit root secret from which all pair secrets are derived.
+fn generate_root() -> Result<Secret, EntropyError> {
     let bytes = Zeroizing::new(secret_bytes()?.to_vec());
-    Ok(Secret::new(bytes).expect("256 bits are as long as a secret has to be"))
+    Ok(Secret::new(bytes).expect("256 bits meet the minimum secret length"))
 }
 
-/// Never overwrites; a file that is there at all is in `written`.
+/// Creates a private file, never overwriting one. The path is added to `written` even if the write then
+/// fails.
 fn write_new(path: &Path, text: &str, written: &mut Vec<PathBuf>) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     written.push(path.to_owned());

@@ -1,4 +1,4 @@
-//! Whether a node does its work, and whether it can.
+//! The liveness and readiness checks behind `/healthz`, `/readyz` and the systemd watchdog.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,35 +6,36 @@ use std::time::Duration;
 use replink_transport::mesh::Role;
 use replink_transport::node::NodeStats;
 
-use crate::serve::InForce;
+use crate::serve::ActiveConfig;
 
-/// How long a turn may take where `heartbeat_timeout` is 0, which is no limit.
-const TURN_MAX: Duration = Duration::from_secs(5);
+/// How long one loop iteration may take when `heartbeat_timeout` is 0 (disabled).
+const DEFAULT_STALL_LIMIT: Duration = Duration::from_secs(5);
 
-/// Every shard has turned within `heartbeat_timeout`: what does not answers no ping, and its peers give it up.
-pub(crate) fn healthy(stats: &NodeStats, in_force: &InForce) -> Result<(), String> {
-    let timeout = in_force.heartbeat_timeout;
-    let turn_max = if timeout.is_zero() { TURN_MAX } else { timeout };
-    let stuck = stats.shards.iter().enumerate().find(|(_, shard)| shard.last_turn > turn_max);
+/// Checks that every shard has polled within `heartbeat_timeout`. A stalled shard answers no pings, so its
+/// peers drop their links.
+pub(crate) fn healthy(stats: &NodeStats, active: &ActiveConfig) -> Result<(), String> {
+    let timeout = active.heartbeat_timeout;
+    let stall_limit = if timeout.is_zero() { DEFAULT_STALL_LIMIT } else { timeout };
+    let stuck = stats.shards.iter().enumerate().find(|(_, shard)| shard.last_turn > stall_limit);
     match stuck {
-        Some((index, shard)) => Err(format!("shard {index} has not turned for {:?}", shard.last_turn)),
+        Some((index, shard)) => Err(format!("shard {index} has been stalled for {:?}", shard.last_turn)),
         None => Ok(()),
     }
 }
 
-/// This replica, if it is a voter, and the voters that it has a link with are a majority of the voters.
-pub(super) fn ready(stats: &NodeStats, in_force: &InForce) -> Result<(), String> {
+/// Checks that the linked voters, plus this replica if it votes, are a majority of all voters.
+pub(super) fn ready(stats: &NodeStats, active: &ActiveConfig) -> Result<(), String> {
     let mut voters = BTreeMap::new();
     for peer in stats.peers.iter().filter(|peer| peer.role == Role::Voter) {
         *voters.entry(peer.peer).or_insert(false) |= peer.up;
     }
-    let own = usize::from(in_force.is_voter);
+    let own = usize::from(active.is_voter);
     let linked = voters.values().filter(|&&up| up).count();
     let (present, all) = (own + linked, own + voters.len());
     if 2 * present > all {
         return Ok(());
     }
-    Err(format!("{present} of {all} voters are here or linked, which is no majority"))
+    Err(format!("no majority: {present} of {all} voters are reachable"))
 }
 
 #[cfg(test)]
@@ -44,8 +45,8 @@ mod tests {
 
     use super::*;
 
-    fn in_force(is_voter: bool) -> InForce {
-        InForce {
+    fn active(is_voter: bool) -> ActiveConfig {
+        ActiveConfig {
             file: None,
             hash: "00".to_owned(),
             heartbeat_timeout: Duration::from_secs(5),
@@ -56,22 +57,22 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_hangs_is_not_healthy() {
+    fn stalled_shard_is_unhealthy() {
         let mut stats = NodeStats::default();
         stats.shards = [0, 5].map(|seconds| ShardStats::new(Duration::from_secs(seconds))).into();
-        assert_eq!(healthy(&stats, &in_force(true)), Ok(()));
+        assert_eq!(healthy(&stats, &active(true)), Ok(()));
         stats.shards[1].last_turn = Duration::from_millis(5001);
-        assert_eq!(healthy(&stats, &in_force(true)).unwrap_err(), "shard 1 has not turned for 5.001s");
-        // Without heartbeats one that is busy does not hang yet.
-        let without = InForce { heartbeat_timeout: Duration::ZERO, ..in_force(true) };
+        assert_eq!(healthy(&stats, &active(true)).unwrap_err(), "shard 1 has been stalled for 5.001s");
+        // With heartbeats disabled, the fallback limit applies.
+        let without = ActiveConfig { heartbeat_timeout: Duration::ZERO, ..active(true) };
         assert!(healthy(&stats, &without).is_err());
         stats.shards[1].last_turn = Duration::from_millis(10);
         assert_eq!(healthy(&stats, &without), Ok(()));
     }
 
     #[test]
-    fn a_majority_of_the_voters_is_ready() {
-        // Of each case: the peers as role and whether it is up on its lanes, whether this replica is a voter.
+    fn ready_requires_a_majority_of_voters() {
+        // Each case: the peers (role, up per lane), whether this replica votes, and the expected readiness.
         use Role::{Standby, Voter};
         type Peers = &'static [(Role, &'static [bool])];
         let cases: [(Peers, bool, bool); 9] = [
@@ -94,7 +95,7 @@ mod tests {
                     stats.peers.push(peer);
                 }
             }
-            let found = ready(&stats, &in_force(is_voter));
+            let found = ready(&stats, &active(is_voter));
             assert_eq!(found.is_ok(), expected, "{peers:?} {is_voter}: {found:?}");
         }
     }

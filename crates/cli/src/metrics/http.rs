@@ -1,4 +1,4 @@
-//! The pages, by HTTP.
+//! A small single-threaded HTTP server for `/metrics`, `/healthz` and `/readyz`.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -21,39 +21,40 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-/// Most connections at a time. A further one takes the place of the oldest: idle ones keep nobody out, and a scrape
-/// that was let in is answered long before it is the oldest.
+/// The most concurrent connections. A new connection evicts the oldest, so idle clients cannot lock out a
+/// scraper. A real request is answered long before its connection becomes the oldest.
 const CONNECTIONS_MAX: usize = 256;
 
-/// How long a connection may take, with the one request that it is for.
+/// The time limit of a connection, which carries a single request.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// How long to wait after connections could not be accepted.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+/// How long to sleep after `accept` failed.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How long such a trouble is not told of again.
-const WARN_AGAIN: Duration = Duration::from_secs(60);
+/// The minimum interval between warnings about `accept` failures.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Longest head of a request, in bytes.
+/// The size limit of a request's head, in bytes.
 const HEAD_MAX: usize = 8 * 1024;
 
 const PLAIN_TYPE: &str = "text/plain; charset=utf-8";
 
-/// What there is to see.
+/// Supplies the content of the three routes.
 pub(super) trait Pages: Send + Sync + 'static {
-    /// `/metrics`.
+    /// Returns the body of `/metrics`.
     fn metrics(&self) -> String;
-    /// `/healthz`: what is wrong, if something is.
+    /// Returns the result of `/healthz`. The error is the body of the 503 response.
     fn healthy(&self) -> Result<(), String>;
-    /// `/readyz`: the same.
+    /// Returns the result of `/readyz`. The error is the body of the 503 response.
     fn ready(&self) -> Result<(), String>;
 }
 
-/// A port that listens, and everything that serving it takes: once it is there, no want of descriptors stops it.
+/// A bound listener and its runtime. All descriptors are allocated up front, so the server keeps working when
+/// the process runs out of them.
 pub(super) struct Server {
     runtime: Runtime,
     listener: TcpListener,
-    /// Where the process has no descriptor left, this one makes room for somebody who asks how it is.
+    /// A reserved descriptor, closed when `accept` fails so that a health check can still connect.
     spare: OwnedFd,
 }
 
@@ -66,7 +67,7 @@ impl Server {
             let _entered = runtime.enter();
             TcpListener::from_std(listener)?
         };
-        let spare = spare_of(&listener)?;
+        let spare = reserve_descriptor(&listener)?;
         Ok(Self { runtime, listener, spare })
     }
 
@@ -74,39 +75,39 @@ impl Server {
         self.listener.local_addr()
     }
 
-    /// Serves until the process ends, on this thread alone.
+    /// Serves on the calling thread until the process exits.
     pub(super) fn serve(self, pages: &Arc<impl Pages>) -> ! {
         let spare = Arc::new(Mutex::new(Some(self.spare)));
         self.runtime.block_on(accept_all(&Arc::new(self.listener), &spare, pages))
     }
 }
 
-/// What is given up where there is no other descriptor.
+/// The reserved descriptor, or `None` while a connection uses its slot.
 type Spare = Arc<Mutex<Option<OwnedFd>>>;
 
-/// A descriptor that is there to be given up.
-fn spare_of(listener: &TcpListener) -> io::Result<OwnedFd> {
+/// Reserves a descriptor by duplicating the listener's.
+fn reserve_descriptor(listener: &TcpListener) -> io::Result<OwnedFd> {
     listener.as_fd().try_clone_to_owned()
 }
 
 fn restore(spare: &Spare, listener: &TcpListener) {
     let mut spare = spare.lock().unwrap_or_else(PoisonError::into_inner);
-    *spare = spare.take().or_else(|| spare_of(listener).ok());
+    *spare = spare.take().or_else(|| reserve_descriptor(listener).ok());
 }
 
 async fn accept_all(listener: &Arc<TcpListener>, spare: &Spare, pages: &Arc<impl Pages>) -> ! {
     let (mut open, mut warned) = (VecDeque::<AbortHandle>::new(), None::<Instant>);
-    let give_up = || spare.lock().unwrap_or_else(PoisonError::into_inner).take().is_some();
+    let release_spare = || spare.lock().unwrap_or_else(PoisonError::into_inner).take().is_some();
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
-            Err(_) if give_up() => continue,
+            Err(_) if release_spare() => continue,
             Err(error) => {
-                if warned.is_none_or(|warned| warned.elapsed() >= WARN_AGAIN) {
+                if warned.is_none_or(|warned| warned.elapsed() >= WARN_INTERVAL) {
                     tracing::warn!("metrics: can't accept connections: {error}");
                     warned = Some(Instant::now());
                 }
-                sleep(ACCEPT_AGAIN).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
@@ -118,17 +119,17 @@ async fn accept_all(listener: &Arc<TcpListener>, spare: &Spare, pages: &Arc<impl
         }
         restore(spare, listener);
         let (listener, spare, pages) = (Arc::clone(listener), Arc::clone(spare), Arc::clone(pages));
-        let conversation = async move {
-            converse(stream, pages).await;
-            // Its descriptor is free just now, and may soon be a link's.
+        let task = async move {
+            serve_connection(stream, pages).await;
+            // Reserve the freed descriptor again before a link takes it.
             restore(&spare, &listener);
         };
-        open.push_back(tokio::spawn(conversation).abort_handle());
+        open.push_back(tokio::spawn(task).abort_handle());
     }
 }
 
-/// One request, one answer, and the connection is over.
-async fn converse(stream: TcpStream, pages: Arc<impl Pages>) {
+/// Answers one request and closes the connection.
+async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) {
     let service = service_fn(|request: Request<Incoming>| {
         let answer = answer(request.method(), request.uri().path(), &*pages);
         async { Ok::<_, Infallible>(answer) }
@@ -146,8 +147,8 @@ async fn converse(stream: TcpStream, pages: Arc<impl Pages>) {
 fn answer(method: &Method, path: &str, pages: &impl Pages) -> Response<Full<Bytes>> {
     let page: fn(&_) -> _ = match path {
         "/metrics" => |pages| response(StatusCode::OK, prometheus_text::CONTENT_TYPE, Pages::metrics(pages)),
-        "/healthz" => |pages| verdict(Pages::healthy(pages)),
-        "/readyz" => |pages| verdict(Pages::ready(pages)),
+        "/healthz" => |pages| check_response(Pages::healthy(pages)),
+        "/readyz" => |pages| check_response(Pages::ready(pages)),
         _ => return response(StatusCode::NOT_FOUND, PLAIN_TYPE, String::new()),
     };
     if method != Method::GET && method != Method::HEAD {
@@ -158,7 +159,7 @@ fn answer(method: &Method, path: &str, pages: &impl Pages) -> Response<Full<Byte
     page(pages)
 }
 
-fn verdict(found: Result<(), String>) -> Response<Full<Bytes>> {
+fn check_response(found: Result<(), String>) -> Response<Full<Bytes>> {
     match found {
         Ok(()) => response(StatusCode::OK, PLAIN_TYPE, "ok\n".to_owned()),
         Err(problem) => response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TYPE, problem + "\n"),
@@ -180,9 +181,9 @@ mod tests {
 
     use super::*;
 
-    struct Shown;
+    struct FixedPages;
 
-    impl Pages for Shown {
+    impl Pages for FixedPages {
         fn metrics(&self) -> String {
             "a_metric 1\n".to_owned()
         }
@@ -196,10 +197,10 @@ mod tests {
         }
     }
 
-    fn served() -> SocketAddr {
+    fn start_server() -> SocketAddr {
         let server = Server::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = server.local_address().unwrap();
-        thread::spawn(move || server.serve(&Arc::new(Shown)));
+        thread::spawn(move || server.serve(&Arc::new(FixedPages)));
         address
     }
 
@@ -209,7 +210,7 @@ mod tests {
         stream
     }
 
-    /// What `request` is answered, up to the end of the connection.
+    /// Sends `request` and reads the response until the server closes the connection.
     fn exchange(address: SocketAddr, request: &[u8]) -> String {
         let mut stream = connect(address);
         stream.write_all(request).unwrap();
@@ -220,8 +221,8 @@ mod tests {
     }
 
     #[test]
-    fn the_pages_are_there_and_nothing_else_is() {
-        let address = served();
+    fn only_known_routes_and_valid_requests_are_served() {
+        let address = start_server();
         let answer = exchange(address, b"GET /metrics HTTP/1.1\r\nHost: here\r\nAccept: */*\r\n\r\n");
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
         assert!(head.starts_with("HTTP/1.1 200 OK\r\n") && head.contains("version=0.0.4"), "{head}");
@@ -250,17 +251,17 @@ mod tests {
     }
 
     #[test]
-    fn idle_connections_keep_nobody_out_and_are_cut_off() {
-        let address = served();
+    fn idle_connections_are_evicted_and_do_not_block_a_scrape() {
+        let address = start_server();
         let mut idle: Vec<_> = (0..CONNECTIONS_MAX + 100).map(|_| connect(address)).collect();
-        let asked = Instant::now();
+        let started = Instant::now();
         let answer = exchange(address, b"GET /metrics HTTP/1.1\r\n\r\n");
         assert!(answer.ends_with("a_metric 1\n"), "{answer}");
-        assert!(asked.elapsed() < CONNECTION_TIME_MAX / 2);
-        // The oldest gave way, and the others have no more time than a connection has.
+        assert!(started.elapsed() < CONNECTION_TIME_MAX / 2);
+        // The oldest connections were evicted, and the rest time out.
         for connection in &mut idle {
             assert_eq!(connection.read(&mut [0]).unwrap_or(0), 0);
         }
-        assert!(asked.elapsed() < 3 * CONNECTION_TIME_MAX);
+        assert!(started.elapsed() < 3 * CONNECTION_TIME_MAX);
     }
 }

@@ -1,4 +1,7 @@
-//! `serve --metrics`: what a node shows of itself, for Prometheus to scrape, and for those who keep it running.
+//! The server behind `serve --metrics`: Prometheus metrics and health checks for one node.
+//!
+//! `http` is the server, `exposition` lists the metrics, and `health` has the checks. `active_config` and
+//! `failures` hold the state that `serve` records for them.
 
 mod exposition;
 mod health;
@@ -16,14 +19,14 @@ use replink_transport::security::is_public;
 
 use crate::logging;
 use crate::output::Output;
-use crate::serve::{Running, SeenTroubles};
+use crate::serve::{FailureLog, SharedConfig};
 use exposition::Snapshot;
 #[cfg(test)]
 pub(crate) use exposition::tests::example_page;
 pub(crate) use health::healthy;
 use http::{Pages, Server};
 
-/// A port where the pages are to be served, all by one thread.
+/// A bound metrics port. [`Self::start`] serves it from one thread.
 pub(crate) struct MetricsServer(Server);
 
 impl MetricsServer {
@@ -31,33 +34,33 @@ impl MetricsServer {
         Server::bind(address).map(Self)
     }
 
-    /// What an operator should know of where it listens.
+    /// Returns a warning if the address may be reachable from untrusted networks.
     pub(crate) fn warning(&self) -> Option<String> {
-        warning_of(self.0.local_address().ok()?)
+        exposure_warning(self.0.local_address().ok()?)
     }
 
-    /// Serves until the process ends.
+    /// Spawns the thread that serves requests until the process exits.
     pub(crate) fn start(
         self,
         handle: Handle,
-        running: Running,
-        troubles: SeenTroubles,
+        shared_config: SharedConfig,
+        failures: FailureLog,
         events: Output,
     ) -> io::Result<()> {
         tracing::info!(address = %self.0.local_address()?, "serving metrics");
-        let pages = Arc::new(NodePages { handle, running, troubles, events });
+        let pages = Arc::new(NodePages { handle, shared_config, failures, events });
         let serve = move || self.0.serve(&pages);
         thread::Builder::new().name("metrics".to_owned()).spawn(serve).map(drop)
     }
 }
 
-/// When a process was started, as `process_start_time_seconds` says it of the one that shows it.
+/// Returns the start time of `process`, computed the same way as `process_start_time_seconds`.
 #[cfg(target_os = "linux")]
 pub(crate) fn started_seconds(process: &procfs::process::Process) -> Option<f64> {
     process::started_seconds(&process.stat().ok()?)
 }
 
-fn warning_of(address: SocketAddr) -> Option<String> {
+fn exposure_warning(address: SocketAddr) -> Option<String> {
     let ip = address.ip().to_canonical();
     let from = if ip.is_unspecified() {
         "all of this machine's addresses"
@@ -67,16 +70,16 @@ fn warning_of(address: SocketAddr) -> Option<String> {
         return None;
     };
     Some(format!(
-        "metrics are served on {from}, {address}, to whoever connects: give --metrics an address of loopback or of a \
-         network for management"
+        "metrics are served on {from}, {address}, without authentication; give --metrics a loopback or management \
+         address, or restrict access with a firewall"
     ))
 }
 
-/// What a node shows.
+/// The sources of a node's metrics and health checks.
 struct NodePages {
     handle: Handle,
-    running: Running,
-    troubles: SeenTroubles,
+    shared_config: SharedConfig,
+    failures: FailureLog,
     events: Output,
 }
 
@@ -85,8 +88,8 @@ impl Pages for NodePages {
         exposition::text(Snapshot {
             stats: self.handle.stats(),
             replica: self.handle.replica(),
-            in_force: self.running.get(),
-            troubles: self.troubles.get(),
+            active: self.shared_config.get(),
+            failures: self.failures.get(),
             now: Instant::now(),
             events_dropped: self.events.dropped(),
             log_lines_dropped: logging::output().map_or(0, Output::dropped),
@@ -95,17 +98,17 @@ impl Pages for NodePages {
     }
 
     fn healthy(&self) -> Result<(), String> {
-        healthy(&self.handle.stats(), &self.running.get())
+        healthy(&self.handle.stats(), &self.shared_config.get())
     }
 
     fn ready(&self) -> Result<(), String> {
-        health::ready(&self.handle.stats(), &self.running.get())
+        health::ready(&self.handle.stats(), &self.shared_config.get())
     }
 }
 
-/// A node whose shard turns when a test lets it.
+/// A node whose shard the test polls by hand.
 #[cfg(test)]
-pub(crate) mod testing {
+pub(crate) mod fixtures {
     use std::net::TcpListener;
     use std::time::Duration;
 
@@ -114,22 +117,22 @@ pub(crate) mod testing {
     use replink_transport::handshake::Secret;
     use replink_transport::node::{Node, NodeOptions, Shard};
 
-    use crate::serve::{InForce, Running};
+    use crate::serve::{ActiveConfig, SharedConfig};
 
-    /// For how long its shard may be busy.
+    /// The heartbeat timeout, after which the shard counts as stalled.
     pub(crate) const LONE_TIMEOUT: Duration = Duration::from_secs(1);
 
-    /// The one shard of a replica that has no peers.
-    pub(crate) fn lone_shard() -> (Shard, Running) {
+    /// Returns the only shard of a replica without peers.
+    pub(crate) fn lone_shard() -> (Shard, SharedConfig) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let secret = Secret::new(vec![7; 32]).unwrap();
         let config = Config::builder("orders").node(ReplicaId(0), listener.local_addr().unwrap());
         let mut config = config.shared_secret(secret).build().unwrap();
         config.link.heartbeat_interval = Duration::from_millis(20);
         config.link.heartbeat_timeout = LONE_TIMEOUT;
-        let running = Running::new(InForce::new(&config, ReplicaId(0)));
+        let shared_config = SharedConfig::new(ActiveConfig::new(&config, ReplicaId(0)));
         let node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listener).unwrap();
-        (node.into_shards(1).unwrap().remove(0), running)
+        (node.into_shards(1).unwrap().remove(0), shared_config)
     }
 }
 
@@ -142,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_strangers_can_reach_is_warned_of() {
+    fn wildcard_and_public_addresses_get_a_warning() {
         for (address, warned) in [
             ("0.0.0.0:9400", Some("on all of this machine's addresses, 0.0.0.0:9400,")),
             ("[::]:9400", Some("on all of this machine's addresses, [::]:9400,")),
@@ -154,7 +157,7 @@ mod tests {
             ("10.0.0.1:9400", None),
             ("[fd00::1]:9400", None),
         ] {
-            let warning = warning_of(address.parse().unwrap());
+            let warning = exposure_warning(address.parse().unwrap());
             assert_eq!(warning.is_some(), warned.is_some(), "{address}: {warning:?}");
             let warning = warning.unwrap_or_default();
             assert!(warning.contains(warned.unwrap_or_default()), "{address}: {warning}");
@@ -170,14 +173,14 @@ mod tests {
         answer
     }
 
-    /// Its thread is this one, and turns when this test lets it.
+    /// The test thread runs the shard, so the shard stalls whenever the test stops polling.
     #[test]
-    fn a_shard_that_hangs_shows_and_one_that_goes_on_again_too() {
-        let (mut shard, running) = testing::lone_shard();
+    fn healthz_reports_a_stalled_shard_and_its_recovery() {
+        let (mut shard, shared_config) = fixtures::lone_shard();
         let metrics = MetricsServer::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = metrics.0.local_address().unwrap();
         let events = Output::stdout(|_| String::new()).unwrap();
-        metrics.start(shard.handle(), running, SeenTroubles::default(), events).unwrap();
+        metrics.start(shard.handle(), shared_config, FailureLog::default(), events).unwrap();
         for _ in 0..2 {
             while shard.poll(Some(Duration::ZERO)).unwrap().next().is_some() {}
             let healthy = get(address, "/healthz");
@@ -191,8 +194,8 @@ mod tests {
                 assert!(Instant::now() < deadline, "{answer}");
                 thread::sleep(Duration::from_millis(20));
             };
-            assert!(stuck.contains("shard 0 has not turned for 1."), "{stuck}");
-            // What it did before is no answer to whether it is at work.
+            assert!(stuck.contains("shard 0 has been stalled for 1."), "{stuck}");
+            // The metrics must show the current stall, not the last completed iteration.
             let metrics = get(address, "/metrics");
             let last_turn = metrics.lines().find(|line| line.starts_with("replink_shard_last_turn_seconds{"));
             let last_turn: f64 = last_turn.unwrap().rsplit_once(' ').unwrap().1.parse().unwrap();

@@ -1,4 +1,4 @@
-//! What this process takes of its machine, by the names that Prometheus' own clients have for it.
+//! The `process_*` metrics, named as in the official Prometheus clients. They are available on Linux only.
 
 #[cfg(target_os = "linux")]
 use std::{
@@ -9,7 +9,7 @@ use std::{
 
 use super::exposition::{Page, single};
 
-/// When a process was started, since 1970.
+/// Returns a process's start time in seconds since the Unix epoch.
 #[cfg(target_os = "linux")]
 #[expect(clippy::cast_precision_loss, reason = "seconds are shown as floating-point numbers")]
 pub(super) fn started_seconds(process: &procfs::process::Stat) -> Option<f64> {
@@ -17,11 +17,12 @@ pub(super) fn started_seconds(process: &procfs::process::Stat) -> Option<f64> {
     Some(procfs::boot_time_secs().ok()? as f64 + since_boot)
 }
 
-/// It takes descriptors to look how many there are left: these are given up for that.
+/// Reserved descriptors. They are released while /proc is read, so that the metrics also work when the
+/// process has run out of descriptors.
 #[cfg(target_os = "linux")]
-static ROOM: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
+static RESERVED: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
 
-/// What it takes now.
+/// The resource usage of this process.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Usage {
     cpu_seconds: f64,
@@ -30,18 +31,18 @@ pub(super) struct Usage {
     resident_bytes: u64,
     virtual_bytes: u64,
     threads: i64,
-    /// Since 1970.
+    /// Seconds since the Unix epoch.
     started_seconds: f64,
 }
 
 impl Usage {
-    /// `None` where the system does not say.
+    /// Reads the current usage, or returns `None` if /proc is unavailable.
     #[cfg(target_os = "linux")]
     pub(super) fn now() -> Option<Self> {
-        let mut room = ROOM.lock().unwrap_or_else(PoisonError::into_inner);
-        room.clear();
+        let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+        reserved.clear();
         let found = Self::read();
-        room.extend((0..2).map_while(|_| io::stderr().as_fd().try_clone_to_owned().ok()));
+        reserved.extend((0..2).map_while(|_| io::stderr().as_fd().try_clone_to_owned().ok()));
         found
     }
 
@@ -69,13 +70,13 @@ impl Usage {
         })
     }
 
-    /// Nothing here says it.
+    /// Returns `None`: there is no /proc to read on this platform.
     #[cfg(not(target_os = "linux"))]
     pub(super) fn now() -> Option<Self> {
         None
     }
 
-    /// One whose numbers are known: to try out what is made of them.
+    /// Returns fixed values for tests.
     #[cfg(test)]
     pub(super) fn example() -> Self {
         Self {
@@ -89,22 +90,22 @@ impl Usage {
         }
     }
 
-    pub(super) fn show(&self, page: &mut Page<'_>) -> std::fmt::Result {
+    pub(super) fn encode(&self, page: &mut Page<'_>) -> std::fmt::Result {
         page.counter(
             "process_cpu_seconds_total",
-            "Processor time that was taken.",
+            "User and system CPU time in seconds.",
             single(self.cpu_seconds),
         )?;
-        page.gauge("process_open_fds", "Files and sockets that are open.", single(self.open_files))?;
+        page.gauge("process_open_fds", "Open file descriptors.", single(self.open_files))?;
         let max = self.open_files_max.map(|max| (Vec::new(), max));
-        page.gauge("process_max_fds", "How many may be open.", max)?;
-        page.gauge("process_resident_memory_bytes", "Memory that is in use.", single(self.resident_bytes))?;
+        page.gauge("process_max_fds", "Limit on open file descriptors.", max)?;
+        page.gauge("process_resident_memory_bytes", "Resident memory size.", single(self.resident_bytes))?;
+        page.gauge("process_virtual_memory_bytes", "Virtual memory size.", single(self.virtual_bytes))?;
+        page.gauge("process_threads", "Number of threads.", single(self.threads))?;
         page.gauge(
-            "process_virtual_memory_bytes",
-            "Memory that has an address.",
-            single(self.virtual_bytes),
-        )?;
-        page.gauge("process_threads", "Threads.", single(self.threads))?;
-        page.gauge("process_start_time_seconds", "When it was started.", single(self.started_seconds))
+            "process_start_time_seconds",
+            "Start time since the Unix epoch.",
+            single(self.started_seconds),
+        )
     }
 }

@@ -1,4 +1,4 @@
-//! What a command writes: lines that a replica never waits for, and reports that have to arrive.
+//! Writes to stdout and stderr.
 
 mod queue;
 mod writer;
@@ -13,22 +13,24 @@ use std::time::Duration;
 
 use queue::Queue;
 
-/// How long a replica that ends waits for what it wrote to be taken.
+/// How long an exiting replica waits for its queued lines to be written.
 pub(crate) const FLUSH_MAX: Duration = Duration::from_millis(500);
 
-/// One of the outputs of a replica, for any thread. Lines go through a bounded queue to a thread that writes them:
-/// whoever has a line never waits, whether the output is read, full or gone. What finds no room or can't be written
-/// is counted, and told of in the output once that can be written again.
+/// A non-blocking line writer that any thread can use.
+///
+/// Lines pass through a bounded queue to a writer thread, so the caller never blocks, even if the pipe is
+/// full or closed. Lines that do not fit or cannot be written are dropped and counted. The count is reported
+/// in the output once writing works again.
 #[derive(Clone)]
 pub(crate) struct Output(Arc<Queue>);
 
 impl Output {
-    /// Writes to stdout. `notice` is the line that tells how many were dropped.
+    /// Starts a writer for stdout. `notice` formats the line that reports the number of dropped lines.
     pub(crate) fn stdout(notice: impl Fn(u64) -> String + Send + 'static) -> io::Result<Self> {
         Self::start("events", duplicate(&io::stdout())?, notice)
     }
 
-    /// Writes to stderr. `notice` is the line that tells how many were dropped.
+    /// Starts a writer for stderr. `notice` formats the line that reports the number of dropped lines.
     pub(crate) fn stderr(notice: impl Fn(u64) -> String + Send + 'static) -> io::Result<Self> {
         Self::start("log", duplicate(&io::stderr())?, notice)
     }
@@ -46,7 +48,7 @@ impl Output {
         Ok(output)
     }
 
-    /// Writes a line, whose end is added, or drops and counts it.
+    /// Queues `line` with a trailing newline, or drops and counts it.
     pub(crate) fn line(&self, line: &str) {
         self.0.push(&[line.as_bytes(), b"\n"].concat());
     }
@@ -56,44 +58,44 @@ impl Output {
         self.0.push(lines);
     }
 
-    /// How many lines were dropped.
+    /// Returns the total number of dropped lines.
     pub(crate) fn dropped(&self) -> u64 {
         self.0.dropped()
     }
 
-    /// Waits until all is written, or for `patience`.
-    pub(crate) fn flush(&self, patience: Duration) {
-        self.0.wait_until_written(patience);
+    /// Waits until all queued lines are written, or until `timeout` has passed.
+    pub(crate) fn flush(&self, timeout: Duration) {
+        self.0.wait_until_written(timeout);
     }
 }
 
-/// A descriptor of our own: no lock of the standard library is held while a write waits.
+/// Duplicates the descriptor, so that a blocked write does not hold the standard library's stream lock.
 fn duplicate(stream: &impl AsFd) -> io::Result<File> {
     stream.as_fd().try_clone_to_owned().map(File::from)
 }
 
-/// Whether to write colours there: on a terminal, unless somebody does not want them.
+/// Returns whether to use colours: `stream` is a terminal and `NO_COLOR` is unset or empty.
 pub(crate) fn is_colored(stream: &impl IsTerminal) -> bool {
     stream.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// What has several lines, as a part of one.
+/// Joins the lines of a multi-line message into one.
 pub(crate) fn in_one_line(text: &str) -> String {
     text.replace(":\n", ": ").replace('\n', "; ")
 }
 
-/// Writes a whole line of a command that is done when all of it is written.
+/// Writes a line to stdout, blocking until it is written.
 pub(crate) fn print_line(line: &str) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     writeln!(stdout, "{line}").and_then(|()| stdout.flush())
 }
 
-/// Writes a secret, of which no copy stays behind.
+/// Writes `bytes` to stdout unchanged and unbuffered, so that no copy of a secret stays in memory.
 pub(crate) fn print_unbuffered(bytes: &[u8]) -> io::Result<()> {
     duplicate(&io::stdout())?.write_all(bytes)
 }
 
-/// Writes a report, and ends the command with `code`: a report that did not arrive is a failure whatever it says.
+/// Prints a command's report and returns `code`, or a failure if the report could not be written.
 pub(crate) fn report(text: &str, code: ExitCode) -> ExitCode {
     match print_line(text) {
         Ok(()) => code,

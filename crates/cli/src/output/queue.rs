@@ -1,96 +1,96 @@
-//! Lines that wait for their writer.
+//! The bounded queue between the threads that produce lines and the writer thread.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Most that waits: some minutes of what a replica has to say, some seconds of one that is attacked.
+/// The queue's limits. They hold minutes of normal output, or seconds of output under attack.
 const BYTES_MAX: usize = 1 << 20;
 const LINES_MAX: u64 = 8192;
 
-/// Lines on their way from any thread to one writer.
+/// A queue of lines with many producers and one consumer.
 #[derive(Default)]
 pub(super) struct Queue {
-    waiting: Mutex<Waiting>,
-    /// There is something to write.
+    state: Mutex<State>,
+    /// Notified when lines are added.
     filled: Condvar,
-    /// All is written.
+    /// Notified when the writer has written everything.
     written: Condvar,
     dropped: AtomicU64,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct State {
     bytes: Vec<u8>,
     lines: u64,
-    /// Whether the writer has something in hand.
+    /// Whether the writer is still writing the batch it last took.
     writing: bool,
-    /// Dropped, and not told of.
-    untold: u64,
+    /// The number of dropped lines that no notice has reported yet.
+    unreported: u64,
 }
 
 impl Queue {
-    /// Adds whole lines if there is room, and never waits for the writer.
+    /// Appends complete lines, or drops them if they do not fit. Never waits for the writer.
     pub(super) fn push(&self, text: &[u8]) {
         let lines = count(text);
-        let mut waiting = self.lock();
-        if waiting.bytes.len() + text.len() > BYTES_MAX || waiting.lines + lines > LINES_MAX {
-            waiting.untold += lines;
+        let mut state = self.lock();
+        if state.bytes.len() + text.len() > BYTES_MAX || state.lines + lines > LINES_MAX {
+            state.unreported += lines;
             self.dropped.fetch_add(lines, Ordering::Relaxed);
             return;
         }
-        waiting.bytes.extend_from_slice(text);
-        waiting.lines += lines;
-        drop(waiting);
+        state.bytes.extend_from_slice(text);
+        state.lines += lines;
+        drop(state);
         self.filled.notify_one();
     }
 
-    /// Waits for lines and swaps them for `written`, whose memory serves again.
+    /// Waits for lines and swaps them into `written`, whose allocation the queue reuses.
     pub(super) fn take(&self, written: &mut Vec<u8>) {
         written.clear();
-        let mut waiting = self.lock();
-        waiting.writing = false;
-        if waiting.bytes.is_empty() {
+        let mut state = self.lock();
+        state.writing = false;
+        if state.bytes.is_empty() {
             self.written.notify_all();
         }
-        let empty = |waiting: &mut Waiting| waiting.bytes.is_empty();
-        let mut waiting = self.filled.wait_while(waiting, empty).unwrap_or_else(PoisonError::into_inner);
-        std::mem::swap(&mut waiting.bytes, written);
-        (waiting.lines, waiting.writing) = (0, true);
+        let empty = |state: &mut State| state.bytes.is_empty();
+        let mut state = self.filled.wait_while(state, empty).unwrap_or_else(PoisonError::into_inner);
+        std::mem::swap(&mut state.bytes, written);
+        (state.lines, state.writing) = (0, true);
     }
 
-    /// What of `text` could not be written is lost.
-    pub(super) fn lose(&self, text: &[u8]) {
+    /// Counts the lines in `text` as dropped after a failed write.
+    pub(super) fn count_lost(&self, text: &[u8]) {
         let lines = count(text);
-        self.lock().untold += lines;
+        self.lock().unreported += lines;
         self.dropped.fetch_add(lines, Ordering::Relaxed);
     }
 
-    /// How many were dropped since this was asked last.
-    pub(super) fn take_untold(&self) -> u64 {
-        std::mem::take(&mut self.lock().untold)
+    /// Returns and resets the number of unreported dropped lines.
+    pub(super) fn take_unreported(&self) -> u64 {
+        std::mem::take(&mut self.lock().unreported)
     }
 
-    /// It could not be told after all that `count` were dropped.
-    pub(super) fn put_back_untold(&self, count: u64) {
-        self.lock().untold += count;
+    /// Restores `count` after the notice that reports it could not be written.
+    pub(super) fn restore_unreported(&self, count: u64) {
+        self.lock().unreported += count;
     }
 
     pub(super) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    pub(super) fn wait_until_written(&self, patience: Duration) {
-        let pending = |waiting: &mut Waiting| waiting.writing || !waiting.bytes.is_empty();
-        let _ = self.written.wait_timeout_while(self.lock(), patience, pending);
+    pub(super) fn wait_until_written(&self, timeout: Duration) {
+        let pending = |state: &mut State| state.writing || !state.bytes.is_empty();
+        let _ = self.written.wait_timeout_while(self.lock(), timeout, pending);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// How many lines end in `text`.
+/// Counts the newlines in `text`.
 pub(super) fn count(text: &[u8]) -> u64 {
     memchr::memchr_iter(b'\n', text).count() as u64
 }
@@ -100,12 +100,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_no_room_is_counted_and_nothing_waits() {
+    fn full_queue_drops_and_counts_lines_without_blocking() {
         let by_lines = Queue::default();
         for _ in 0..LINES_MAX + 5 {
             by_lines.push(b"line\n");
         }
-        assert_eq!((by_lines.dropped(), by_lines.take_untold(), by_lines.take_untold()), (5, 5, 0));
+        assert_eq!((by_lines.dropped(), by_lines.take_unreported(), by_lines.take_unreported()), (5, 5, 0));
         let mut batch = Vec::new();
         by_lines.take(&mut batch);
         assert_eq!(count(&batch), LINES_MAX);

@@ -1,4 +1,4 @@
-//! The thread that writes what waits.
+//! The writer thread, which drains a [`Queue`] to a file descriptor.
 
 use std::io::{self, ErrorKind, Write};
 use std::thread;
@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use super::queue::Queue;
 
-/// How long to wait for an output that takes nothing just now and does not block.
-const AGAIN: Duration = Duration::from_millis(10);
+/// How long to sleep when a non-blocking descriptor returns `WouldBlock`.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// So much a pipe takes as one piece (`PIPE_BUF`): what is larger may have something of another thread's in the middle, where
-/// events and log go to the same one.
-const WHOLE_MAX: usize = 4096;
+/// The largest atomic write to a pipe on Linux. Larger writes could interleave when the events and the log
+/// share one pipe.
+const PIPE_BUF: usize = 4096;
 
-/// Writes what comes, as long as the process lives.
+/// Writes queued lines for the life of the process.
 pub(super) fn run(queue: &Queue, mut to: impl Write, notice: impl Fn(u64) -> String) {
     let (mut batch, mut torn) = (Vec::new(), false);
     loop {
@@ -22,8 +22,10 @@ pub(super) fn run(queue: &Queue, mut to: impl Write, notice: impl Fn(u64) -> Str
     }
 }
 
-/// Writes the lines of `batch` and tells of those that were dropped before; or counts what could not be written.
-/// `torn` says that the last line that was begun has no end.
+/// Writes `batch`, followed by a notice if lines were dropped earlier. Lines that cannot be written count as
+/// dropped.
+///
+/// `torn` records that an earlier write failed in the middle of a line.
 fn write_batch(
     queue: &Queue,
     to: &mut impl Write,
@@ -35,7 +37,7 @@ fn write_batch(
         if *torn && write_all(to, b"\n").is_ok() {
             *torn = false;
         }
-        // The end of what was torn first, or its rest would look like a part of a line of ours.
+        // Terminate a torn line first, or the next line would be appended to it.
         let written = if *torn { Err(0) } else { write_all(to, text) };
         if let Err(written @ 1..) = written {
             *torn = text[written - 1] != b'\n';
@@ -43,15 +45,15 @@ fn write_batch(
         written
     };
     if let Err(written) = write(batch) {
-        return queue.lose(&batch[written..]);
+        return queue.count_lost(&batch[written..]);
     }
-    let dropped = queue.take_untold();
+    let dropped = queue.take_unreported();
     if dropped > 0 && write(notice(dropped).as_bytes()).is_err() {
-        queue.put_back_untold(dropped);
+        queue.restore_unreported(dropped);
     }
 }
 
-/// Writes all of it, or says how much was written.
+/// Writes all of `text`. On failure, returns the number of bytes written.
 fn write_all(to: &mut impl Write, text: &[u8]) -> Result<(), usize> {
     let mut written = 0;
     while written < text.len() {
@@ -59,7 +61,7 @@ fn write_all(to: &mut impl Write, text: &[u8]) -> Result<(), usize> {
             Ok(0) => return Err(written),
             Ok(count) => written += count,
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => thread::sleep(AGAIN),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => thread::sleep(RETRY_DELAY),
             Err(_) => return Err(written),
         }
     }
@@ -69,13 +71,13 @@ fn write_all(to: &mut impl Write, text: &[u8]) -> Result<(), usize> {
     })
 }
 
-/// As many lines as stay whole, or a single one that is longer than that.
+/// Returns the leading lines that fit in [`PIPE_BUF`], or the first line if it is longer than that.
 fn whole_lines(text: &[u8]) -> &[u8] {
-    if text.len() <= WHOLE_MAX {
+    if text.len() <= PIPE_BUF {
         return text;
     }
     let is_end = |&byte: &u8| byte == b'\n';
-    let end = text[..WHOLE_MAX].iter().rposition(is_end).or_else(|| text.iter().position(is_end));
+    let end = text[..PIPE_BUF].iter().rposition(is_end).or_else(|| text.iter().position(is_end));
     end.map_or(text, |end| &text[..=end])
 }
 
@@ -85,7 +87,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes as much as it is told to at each write, or fails with it.
+    /// A writer that follows a script: each entry is the byte count or the error of one `write`.
     struct Scripted {
         script: VecDeque<Result<usize, ErrorKind>>,
         taken: Vec<u8>,
@@ -104,17 +106,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_is_counted_and_told_of_once() {
+    fn lost_lines_are_counted_and_reported_once() {
         let queue = Queue::default();
         let full = Err(ErrorKind::StorageFull);
         let script = VecDeque::from([
-            // The first batch: in pieces, with what is tried again, until the disk is full in its second line.
+            // First batch: partial writes and retryable errors, then the disk fills up in the second line.
             Ok(2),
             Err(ErrorKind::Interrupted),
             Err(ErrorKind::WouldBlock),
             Ok(4),
             full,
-            // The second: not even the end of the torn line.
+            // Second batch: even the newline for the torn line fails.
             full,
         ]);
         let mut to = Scripted { script, taken: Vec::new() };
@@ -128,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_stay_whole_beside_those_of_others() {
+    fn writes_are_split_at_line_boundaries() {
         let lines = [1000, 3000, 95, 5000, 10].map(|len| "x".repeat(len) + "\n");
         let text = lines.concat();
         let (mut rest, mut pieces) = (text.as_bytes(), Vec::new());
@@ -140,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn a_notice_that_can_not_be_written_is_told_later() {
+    fn failed_notice_is_retried_after_the_next_batch() {
         let queue = Queue::default();
-        queue.lose(b"gone\n");
+        queue.count_lost(b"gone\n");
         let script = VecDeque::from([Ok(usize::MAX), Err(ErrorKind::BrokenPipe)]);
         let mut to = Scripted { script, taken: Vec::new() };
         for batch in [&b"one\n"[..], b"two\n", b"three\n"] {

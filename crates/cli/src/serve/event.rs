@@ -1,4 +1,5 @@
-//! What an operator is told, one line each.
+//! The events that `serve` prints, and their JSON and text forms. Event and field names are a public
+//! interface.
 
 use std::fmt::{Display, Write as _};
 use std::net::SocketAddr;
@@ -10,28 +11,28 @@ use serde_json::{Value, json};
 
 use crate::output::in_one_line;
 
-/// One line of `serve`.
+/// One event, printed as one line.
 pub(super) enum Line<'a> {
-    /// Ready for peers.
+    /// The node accepts connections.
     Listening { address: SocketAddr },
-    /// A link has proved its peer, and is this shard's.
+    /// A link completed its handshake and belongs to `shard`.
     Up { up: &'a LinkUp, shard: usize },
-    /// A link ended.
+    /// A link went down.
     Down(&'a LinkDown),
-    /// A peer can't be reached.
+    /// Dialing a peer failed.
     Unreachable(&'a Unreachable),
-    /// Somebody was turned away, by us or us by a peer.
+    /// This replica or the peer rejected a handshake.
     Rejected(&'a Refusal),
-    /// A frame came.
+    /// A frame arrived. Printed only with `--print-frames`.
     Frame { peer: ReplicaId, command: Command, size: u32 },
-    /// Something to look at, and in one word what it is about.
+    /// A condition that needs the operator's attention. `kind` is a stable one-word category.
     Warning { kind: &'a str, message: &'a str },
-    /// A new configuration is in force.
+    /// A new configuration is active.
     Reloaded(&'a Reloaded),
 }
 
 impl Line<'_> {
-    /// What happened, when, and to which replica.
+    /// Returns the event as JSON: its name, time and replica, then its own fields.
     pub(super) fn json(&self, time: &impl Display, replica: ReplicaId) -> Value {
         let mut line = json!({"event": self.name(), "time": time.to_string(), "replica": replica.0});
         if let (Value::Object(line), Value::Object(fields)) = (&mut line, self.fields()) {
@@ -40,7 +41,7 @@ impl Line<'_> {
         line
     }
 
-    /// The time and the event, then `key=value` for each of its fields.
+    /// Returns the event as text: its time and name, then `key=value` for each field.
     pub(super) fn text(&self, time: &impl Display, replica: ReplicaId) -> String {
         let mut line = format!("{time} {} replica={replica}", self.name());
         let Value::Object(fields) = self.fields() else { return line };
@@ -115,12 +116,12 @@ impl Line<'_> {
     }
 }
 
-/// A peer's incarnation as events and reports show it. Version 1 tells none.
+/// Formats a peer's incarnation. Returns `None` for version 1, whose handshake carries none.
 pub(crate) fn incarnation_text(peer: &Peer) -> Option<String> {
     (peer.version == Version::V2).then(|| format!("{:016x}", peer.incarnation))
 }
 
-/// A status as events, reports and metrics name it; one without a name keeps its number.
+/// Returns the name of `status`, or `status_N` if the code is unknown.
 pub(crate) fn status_name(status: Status) -> String {
     status.name().map_or_else(|| format!("status_{}", status.0), str::to_owned)
 }
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_event_is_one_line_whatever_it_says() {
+    fn multi_line_message_is_printed_as_one_line() {
         let warning =
             Line::Warning { kind: "not_reloaded", message: "not reloaded:\nline 3: what\nline 4: where" };
         let text = warning.text(&"now", ReplicaId(1));

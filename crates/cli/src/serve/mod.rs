@@ -1,4 +1,7 @@
-//! `replink serve`: one replica that acknowledges every Prepare.
+//! `replink serve`: runs one replica that acknowledges every Prepare.
+//!
+//! The main thread starts the node and then waits for signals. Each shard runs a `ShardHandler` on its own
+//! thread. Reloads, metrics and the systemd watchdog have one thread each.
 
 mod event;
 mod printer;
@@ -23,32 +26,32 @@ use crate::{configuration, fail, process_memory};
 use event::Line;
 pub(crate) use event::{incarnation_text, status_name};
 use printer::Printer;
+pub(crate) use running::{ActiveConfig, SharedConfig};
 use running::{ConfigurationFile, Reloader};
-pub(crate) use running::{InForce, Running};
-use serving::Serving;
+use serving::ShardHandler;
 use supervisor::Supervisor;
 #[cfg(test)]
-pub(crate) use troubles::{Ended, Refused};
-pub(crate) use troubles::{SeenTroubles, Troubles};
+pub(crate) use troubles::{FailedAttempt, LastDown};
+pub(crate) use troubles::{FailureLog, Failures};
 
-/// The exit code of one that can't listen.
+/// The exit code when the replica port or the metrics port cannot be bound.
 const CANNOT_LISTEN: u8 = 3;
 
 pub(crate) fn run(options: &ServeOptions) -> ExitCode {
-    // Before anything else, so that no signal is missed, and none ends it that is not to.
+    // Install the handlers first: no signal may be missed, and an early SIGHUP must not kill the process.
     let signals = match signals::Signals::new() {
         Ok(signals) => signals,
         Err(error) => return fail(format_args!("can't listen for signals: {error}")),
     };
     if process_memory::lock() {
-        tracing::info!("memory is locked: nothing of it is swapped out");
+        tracing::info!("memory is locked and will not be swapped out");
     }
     let config = match configuration::load(&options.config) {
         Ok(config) => config,
         Err(errors) => return fail(errors),
     };
     let Some(replica) = options.replica_id.map(ReplicaId).or(config.replica_id) else {
-        return fail("which replica to be? give --replica-id, or set cluster.replica_id");
+        return fail("no replica ID; pass --replica-id or set cluster.replica_id");
     };
     let printer = match Printer::new(options.events, replica) {
         Ok(printer) => printer,
@@ -66,7 +69,7 @@ fn serve(
     printer: &Printer,
     signals: signals::Signals,
 ) -> ExitCode {
-    let supervisor = Supervisor::of_environment();
+    let supervisor = Supervisor::from_environment();
     let metrics = match options.metrics.map(|address| (address, MetricsServer::bind(address))) {
         Some((_, Ok(server))) => Some(server),
         Some((address, Err(error))) => {
@@ -75,8 +78,8 @@ fn serve(
         }
         None => None,
     };
-    let running = Running::new(InForce::new(&config, replica));
-    // What a peer is owed goes from one link to the next, and so they all have to be on one shard.
+    let shared_config = SharedConfig::new(ActiveConfig::new(&config, replica));
+    // A backlog of acknowledgements moves from a link to its successor, so a peer's links must share a shard.
     let node_options = NodeOptions::new(replica).commands(command_policy()).placement(Placement::ByPeer);
     let node = match Node::bind(config, node_options) {
         Ok(node) => node,
@@ -97,10 +100,10 @@ fn serve(
     signals.started();
     printer.print(&Line::Listening { address });
     printer.warn_of_security(&handle);
-    let troubles = SeenTroubles::default();
-    troubles.set_peers(&handle.stats().peers);
+    let failures = FailureLog::default();
+    failures.set_peers(&handle.stats().peers);
     let started = ShardThreads::start(handle, shards, |shard| {
-        Serving::new(shard, printer.clone(), troubles.clone(), options.print_frames)
+        ShardHandler::new(shard, printer.clone(), failures.clone(), options.print_frames)
     });
     let threads = match started {
         Ok(threads) => threads,
@@ -112,20 +115,21 @@ fn serve(
             printer.warn("metrics_address", &warning);
         }
         let events = printer.output().clone();
-        if let Err(error) = metrics.start(handle.clone(), running.clone(), troubles, events) {
+        if let Err(error) = metrics.start(handle.clone(), shared_config.clone(), failures, events) {
             return fail(format_args!("can't start a thread: {error}"));
         }
     }
-    let started = supervisor.watch(handle.clone(), running.clone()).and_then(|()| {
-        let file = ConfigurationFile { path: options.config.clone(), says_who: options.replica_id.is_none() };
-        Reloader::start(file, handle.clone(), printer.clone(), running, supervisor.clone())
+    let started = supervisor.watch(handle.clone(), shared_config.clone()).and_then(|()| {
+        let file =
+            ConfigurationFile { path: options.config.clone(), sets_replica_id: options.replica_id.is_none() };
+        Reloader::start(file, handle.clone(), printer.clone(), shared_config, supervisor.clone())
     });
     let reloader = match started {
         Ok(reloader) => reloader,
         Err(error) => return fail(format_args!("can't start a thread: {error}")),
     };
     supervisor.ready();
-    signals.until_stopped(|| reloader.ask());
+    signals.until_stopped(|| reloader.request());
     supervisor.stopping();
     threads.stop();
     ExitCode::SUCCESS

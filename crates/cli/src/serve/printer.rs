@@ -1,4 +1,4 @@
-//! Where the events go.
+//! Prints the events of `serve` to stdout.
 
 use std::io;
 use std::time::SystemTime;
@@ -11,7 +11,7 @@ use super::event::Line;
 use crate::arguments::EventFormat;
 use crate::output::Output;
 
-/// Writes events to stdout, from any thread, and never waits.
+/// Writes events to stdout from any thread, without blocking.
 #[derive(Clone)]
 pub(crate) struct Printer {
     output: Output,
@@ -23,27 +23,27 @@ impl Printer {
     pub(super) fn new(format: EventFormat, replica: ReplicaId) -> io::Result<Self> {
         let output = Output::stdout(move |count| {
             let message = format!(
-                "{count} events were dropped: nobody took them in time, or they could not be written; the metrics \
-                 count all"
+                "{count} events were dropped because stdout was not read in time or could not be written; the \
+                 metrics still count them"
             );
             let warning = Line::Warning { kind: "events_dropped", message: &message };
-            text_of(&warning, format, replica) + "\n"
+            format_line(&warning, format, replica) + "\n"
         })?;
         Ok(Self { output, format, replica })
     }
 
     pub(super) fn print(&self, line: &Line<'_>) {
-        self.output.line(&text_of(line, self.format, self.replica));
+        self.output.line(&format_line(line, self.format, self.replica));
     }
 
-    /// A warning that the node has not logged itself.
+    /// Logs and prints a warning. Use this for warnings that the node has not logged itself.
     pub(super) fn warn(&self, kind: &str, message: &str) {
         tracing::warn!("{message}");
         self.print(&Line::Warning { kind, message });
     }
 
-    /// What an operator should look at in the configuration in force. The node has logged all but what shows only while
-    /// it runs.
+    /// Prints the security warnings of the active configuration. The node has already logged all of them
+    /// except `RetiredKeyInUse`, which depends on the current links.
     pub(super) fn warn_of_security(&self, handle: &Handle) {
         for warning in handle.security_status().warnings() {
             if matches!(warning, SecurityWarning::RetiredKeyInUse { .. }) {
@@ -53,13 +53,13 @@ impl Printer {
         }
     }
 
-    /// Where the events go.
+    /// Returns the underlying output.
     pub(super) fn output(&self) -> &Output {
         &self.output
     }
 }
 
-fn text_of(line: &Line<'_>, format: EventFormat, replica: ReplicaId) -> String {
+fn format_line(line: &Line<'_>, format: EventFormat, replica: ReplicaId) -> String {
     let time = humantime::format_rfc3339_micros(SystemTime::now());
     match format {
         EventFormat::Json => line.json(&time, replica).to_string(),

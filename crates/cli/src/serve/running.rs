@@ -14,24 +14,24 @@ use replink_transport::node::Handle;
 use super::{Printer, Supervisor};
 use crate::{check, configuration};
 
-/// What others than the node want to know of the configuration in force.
+/// The parts of the active configuration that the metrics and health checks need.
 #[derive(Clone, Debug)]
-pub(crate) struct InForce {
-    /// The file that it is from, where it is from one.
+pub(crate) struct ActiveConfig {
+    /// The absolute path of the file, if the configuration came from one.
     pub(crate) file: Option<PathBuf>,
-    /// A hash of all that it says, of secrets their key ids.
+    /// The hash of the effective settings. See [`check::configuration_hash`].
     pub(crate) hash: String,
-    /// For how long a shard may be busy.
+    /// How long a shard may go without polling before it counts as stalled.
     pub(crate) heartbeat_timeout: Duration,
     /// Whether this replica is one of the voters.
     pub(crate) is_voter: bool,
-    /// How often it was read again and put in force, and how often it could not be.
+    /// The number of successful and of failed reloads.
     pub(crate) reloads: (u64, u64),
-    /// When it was put in force, since 1970.
+    /// When the configuration was loaded, as the time since the Unix epoch.
     pub(crate) since: Duration,
 }
 
-impl InForce {
+impl ActiveConfig {
     pub(crate) fn new(config: &Config, replica: ReplicaId) -> Self {
         let own = config.node(replica);
         Self {
@@ -45,43 +45,43 @@ impl InForce {
     }
 }
 
-/// [`InForce`], for those who look and for the one who changes it.
+/// An [`ActiveConfig`] that the reload thread updates and other threads read.
 #[derive(Clone)]
-pub(crate) struct Running(Arc<Mutex<InForce>>);
+pub(crate) struct SharedConfig(Arc<Mutex<ActiveConfig>>);
 
-impl Running {
-    pub(crate) fn new(in_force: InForce) -> Self {
-        Self(Arc::new(Mutex::new(in_force)))
+impl SharedConfig {
+    pub(crate) fn new(active: ActiveConfig) -> Self {
+        Self(Arc::new(Mutex::new(active)))
     }
 
-    pub(crate) fn get(&self) -> InForce {
+    pub(crate) fn get(&self) -> ActiveConfig {
         self.lock().clone()
     }
 
-    fn reloaded(&self, mut next: InForce) {
-        let mut in_force = self.lock();
-        next.reloads = (in_force.reloads.0 + 1, in_force.reloads.1);
-        *in_force = next;
+    fn reloaded(&self, mut next: ActiveConfig) {
+        let mut active = self.lock();
+        next.reloads = (active.reloads.0 + 1, active.reloads.1);
+        *active = next;
     }
 
     fn not_reloaded(&self) {
         self.lock().reloads.1 += 1;
     }
 
-    fn lock(&self) -> MutexGuard<'_, InForce> {
+    fn lock(&self) -> MutexGuard<'_, ActiveConfig> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Where the configuration is read again from.
+/// The file to reload.
 pub(super) struct ConfigurationFile {
     pub(super) path: PathBuf,
-    /// Whether it is the file that says which replica this is, and not the command line.
-    pub(super) says_who: bool,
+    /// Whether the replica ID came from this file rather than from `--replica-id`.
+    pub(super) sets_replica_id: bool,
 }
 
-/// Reads the configuration again on a thread of its own: whatever hangs there, the thread that takes signals does
-/// not.
+/// Reloads the configuration on its own thread, so that a hanging file system or resolver cannot block signal
+/// handling.
 pub(super) struct Reloader(SyncSender<()>);
 
 impl Reloader {
@@ -89,45 +89,45 @@ impl Reloader {
         file: ConfigurationFile,
         handle: Handle,
         printer: Printer,
-        running: Running,
+        shared_config: SharedConfig,
         supervisor: Supervisor,
     ) -> io::Result<Self> {
-        let (asks, asked) = sync_channel(1);
+        let (sender, requests) = sync_channel(1);
         thread::Builder::new().name("reload".to_owned()).spawn(move || {
-            for () in asked {
+            for () in requests {
                 supervisor.reloading();
-                match read_again(&file, &handle) {
-                    Ok(in_force) => {
-                        running.reloaded(in_force);
+                match reload(&file, &handle) {
+                    Ok(active) => {
+                        shared_config.reloaded(active);
                         supervisor.ready();
                     }
                     Err(problem) => {
-                        running.not_reloaded();
+                        shared_config.not_reloaded();
                         printer.warn("not_reloaded", &problem);
                         supervisor.not_reloaded(&problem);
                     }
                 }
             }
         })?;
-        Ok(Self(asks))
+        Ok(Self(sender))
     }
 
-    /// Asks for a reload. One that has not begun reads what this one would.
-    pub(super) fn ask(&self) {
+    /// Requests a reload. Does nothing if one is already queued, because that one will read the same file.
+    pub(super) fn request(&self) {
         let _ = self.0.try_send(());
     }
 }
 
-fn read_again(file: &ConfigurationFile, handle: &Handle) -> Result<InForce, String> {
+fn reload(file: &ConfigurationFile, handle: &Handle) -> Result<ActiveConfig, String> {
     let config = configuration::load(&file.path)
-        .map_err(|errors| format!("not reloaded, the old configuration stays in force:\n{errors}"))?;
-    // With the next start it would be another replica.
-    if file.says_who && config.replica_id != Some(handle.replica()) {
-        return Err("not reloaded, the old configuration stays in force: cluster.replica_id can't change while running; is \
+        .map_err(|errors| format!("not reloaded, the previous configuration stays active:\n{errors}"))?;
+    // Refuse the file: the next restart would come up as a different replica.
+    if file.sets_replica_id && config.replica_id != Some(handle.replica()) {
+        return Err("not reloaded, the previous configuration stays active: cluster.replica_id can't change while running; is \
                     this another replica's file?"
             .to_owned());
     }
-    let in_force = InForce::new(&config, handle.replica());
+    let active = ActiveConfig::new(&config, handle.replica());
     handle.reload(config).map_err(|error| error.to_string())?;
-    Ok(in_force)
+    Ok(active)
 }

@@ -1,35 +1,35 @@
-//! What `serve` does with what happens on a shard.
+//! Handles the events of one shard for `serve`.
 
 use replink_transport::frame::Command;
 use replink_transport::node::{Event, Handle, Shard};
 
 use super::event::Line;
 use super::printer::Printer;
-use super::troubles::SeenTroubles;
+use super::troubles::FailureLog;
 use crate::acknowledgements::Acknowledgements;
 use crate::shard_threads::Handler;
 
-/// Tells the operator of everything, and acknowledges Prepares.
-pub(super) struct Serving {
+/// Prints each event of a shard, records failures for the metrics, and acknowledges Prepares.
+pub(super) struct ShardHandler {
     shard: usize,
     handle: Handle,
     printer: Printer,
-    troubles: SeenTroubles,
+    failures: FailureLog,
     print_frames: bool,
     acknowledgements: Acknowledgements,
 }
 
-impl Serving {
-    pub(super) fn new(shard: &Shard, printer: Printer, troubles: SeenTroubles, print_frames: bool) -> Self {
+impl ShardHandler {
+    pub(super) fn new(shard: &Shard, printer: Printer, failures: FailureLog, print_frames: bool) -> Self {
         let handle = shard.handle();
         let acknowledgements = Acknowledgements::new(handle.clone());
-        Self { shard: shard.index(), handle, printer, troubles, print_frames, acknowledgements }
+        Self { shard: shard.index(), handle, printer, failures, print_frames, acknowledgements }
     }
 }
 
-impl Handler for Serving {
+impl Handler for ShardHandler {
     fn event(&mut self, event: Event<'_>) {
-        self.troubles.event(&event);
+        self.failures.event(&event);
         let printer = &self.printer;
         match event {
             Event::Up(up) => printer.print(&Line::Up { up: &up, shard: self.shard }),
@@ -64,17 +64,17 @@ impl Handler for Serving {
                 printer.print(&Line::Down(&down));
             }
             Event::Rejected(refusal) => printer.print(&Line::Rejected(&refusal)),
-            // The node has logged it.
+            // The node has already logged the warning.
             Event::Warning(warning) => {
                 printer.print(&Line::Warning { kind: warning.kind(), message: &warning.to_string() });
             }
             Event::Unreachable(unreachable) => printer.print(&Line::Unreachable(&unreachable)),
             Event::Reloaded(reloaded) => {
-                self.troubles.set_peers(&self.handle.stats().peers);
+                self.failures.set_peers(&self.handle.stats().peers);
                 printer.print(&Line::Reloaded(&reloaded));
                 printer.warn_of_security(&self.handle);
             }
-            // Nothing here moves a link, and who ends the shard sees that it has ended.
+            // `serve` never hands off links, and the shard's loop detects shutdown itself.
             _ => {}
         }
     }

@@ -1,4 +1,5 @@
-//! What last stood in the way of links with each peer, for whoever asks later.
+//! Remembers the most recent connection failure of each peer, so that the metrics and `replink status` can
+//! explain a missing link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,58 +10,59 @@ use replink_transport::node::{Event, LinkDown, PeerStats, Refusal, Unreachable};
 
 use super::status_name;
 
-/// The last of each kind, for each peer. There are no more of them than there are replica ids and lanes.
+/// The most recent failures. The maps are bounded by the number of peers and lanes.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Troubles {
-    /// Attempts to make a link that came to nothing.
-    pub(crate) refused: BTreeMap<ReplicaId, Refused>,
-    /// Links that ended, by peer and lane.
-    pub(crate) ended: BTreeMap<(ReplicaId, u16), Ended>,
+pub(crate) struct Failures {
+    /// The last failed connection attempt, by peer.
+    pub(crate) refused: BTreeMap<ReplicaId, FailedAttempt>,
+    /// The last link that went down, by peer and lane.
+    pub(crate) ended: BTreeMap<(ReplicaId, u16), LastDown>,
 }
 
-/// An attempt to make a link that came to nothing.
+/// A connection attempt that failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Refused {
-    /// `us` or `peer`, or empty where nobody refused and the peer could not be reached.
+pub(crate) struct FailedAttempt {
+    /// The side that rejected the handshake, `us` or `peer`. Empty if the peer was unreachable.
     pub(crate) by: &'static str,
-    /// A status, or why the peer could not be reached.
+    /// The name of the reject status, or of the reason why the peer was unreachable.
     pub(crate) reason: String,
     pub(crate) at: Instant,
 }
 
-/// A link that ended.
+/// Why and when a link went down.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Ended {
+pub(crate) struct LastDown {
     pub(crate) reason: &'static str,
     pub(crate) at: Instant,
 }
 
-impl Troubles {
-    fn take(&mut self, event: &Event<'_>, at: Instant) {
+impl Failures {
+    fn record(&mut self, event: &Event<'_>, at: Instant) {
         match event {
             Event::Down(LinkDown { peer, reason, .. }) => {
-                self.ended.insert((peer.replica, peer.lane), Ended { reason: reason.name(), at });
+                self.ended.insert((peer.replica, peer.lane), LastDown { reason: reason.name(), at });
             }
             Event::Rejected(Refusal { peer: Some(peer), status, by, .. }) => {
-                self.refused.insert(*peer, Refused { by: by.as_str(), reason: status_name(*status), at });
+                self.refused
+                    .insert(*peer, FailedAttempt { by: by.as_str(), reason: status_name(*status), at });
             }
-            // A refusal has an event of its own, which says by whom; this one comes again and again as long as it lasts.
+            // `Unreachable` repeats while the rejects continue, but only `Rejected` names the side. Keep it.
             Event::Unreachable(Unreachable { peer, status: Some(status), .. }) => {
                 let reason = status_name(*status);
                 let known = self.refused.get(peer).filter(|known| known.reason == reason);
                 let by = known.map_or("", |known| known.by);
-                self.refused.insert(*peer, Refused { by, reason, at });
+                self.refused.insert(*peer, FailedAttempt { by, reason, at });
             }
             Event::Unreachable(Unreachable { peer, reason, .. }) => {
-                self.refused.insert(*peer, Refused { by: "", reason: reason.name().to_owned(), at });
+                self.refused.insert(*peer, FailedAttempt { by: "", reason: reason.name().to_owned(), at });
             }
             _ => {}
         }
     }
 }
 
-/// The link that an event tells a trouble of. What concerns all links with a peer is told of lane 0, which every peer has.
-fn place(event: &Event<'_>) -> Option<(ReplicaId, u16)> {
+/// Returns the peer and lane of a failure event. Failures of a whole peer use lane 0, which every peer has.
+fn peer_and_lane(event: &Event<'_>) -> Option<(ReplicaId, u16)> {
     match event {
         Event::Down(LinkDown { peer, .. }) => Some((peer.replica, peer.lane)),
         Event::Rejected(Refusal { peer, .. }) => peer.map(|peer| (peer, 0)),
@@ -69,42 +71,42 @@ fn place(event: &Event<'_>) -> Option<(ReplicaId, u16)> {
     }
 }
 
-/// [`Troubles`], for those who look and for the shards that hear of them.
+/// [`Failures`] that the shards update and the metrics thread reads.
 #[derive(Clone, Default)]
-pub(crate) struct SeenTroubles(Arc<Mutex<Seen>>);
+pub(crate) struct FailureLog(Arc<Mutex<State>>);
 
 #[derive(Default)]
-struct Seen {
-    troubles: Troubles,
-    /// The links that there should be. A link of a peer that was taken out ends after the reload, and whoever is refused may
-    /// claim to be anybody.
-    places: BTreeSet<(ReplicaId, u16)>,
+struct State {
+    failures: Failures,
+    /// The configured peers and lanes. Events about others are ignored: a removed peer's links go down after
+    /// the reload, and a rejected client can claim any replica ID.
+    lanes: BTreeSet<(ReplicaId, u16)>,
 }
 
-impl SeenTroubles {
-    pub(crate) fn get(&self) -> Troubles {
-        self.lock().troubles.clone()
+impl FailureLog {
+    pub(crate) fn get(&self) -> Failures {
+        self.lock().failures.clone()
     }
 
-    /// From now on these are the peers. Troubles with others are forgotten.
+    /// Sets the configured peers and forgets the failures of all others.
     pub(super) fn set_peers(&self, peers: &[PeerStats]) {
-        let places: BTreeSet<_> = peers.iter().map(|peer| (peer.peer, peer.lane)).collect();
-        let mut seen = self.lock();
-        seen.troubles.refused.retain(|&peer, _| places.contains(&(peer, 0)));
-        seen.troubles.ended.retain(|place, _| places.contains(place));
-        seen.places = places;
+        let lanes: BTreeSet<_> = peers.iter().map(|peer| (peer.peer, peer.lane)).collect();
+        let mut state = self.lock();
+        state.failures.refused.retain(|&peer, _| lanes.contains(&(peer, 0)));
+        state.failures.ended.retain(|peer_and_lane, _| lanes.contains(peer_and_lane));
+        state.lanes = lanes;
     }
 
-    /// Remembers what is one.
+    /// Records `event` if it is a failure of a configured peer.
     pub(super) fn event(&self, event: &Event<'_>) {
-        let Some(place) = place(event) else { return };
-        let mut seen = self.lock();
-        if seen.places.contains(&place) {
-            seen.troubles.take(event, Instant::now());
+        let Some(peer_and_lane) = peer_and_lane(event) else { return };
+        let mut state = self.lock();
+        if state.lanes.contains(&peer_and_lane) {
+            state.failures.record(event, Instant::now());
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Seen> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

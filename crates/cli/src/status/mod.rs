@@ -1,4 +1,4 @@
-//! `replink status`: a running replica's links, from its metrics alone.
+//! `replink status`: shows the links of a running replica, using only its metrics.
 
 mod report;
 mod table;
@@ -20,7 +20,7 @@ use crate::{fail, output};
 /// How long a replica has for its answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The exit code where a replica answers, and is not as expected.
+/// The exit code when the replica responds but does not meet `--expect`.
 const NOT_AS_EXPECTED: u8 = 2;
 
 /// The exit code where nobody answers, or no replica.

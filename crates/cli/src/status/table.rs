@@ -1,4 +1,4 @@
-//! A report for a person.
+//! Renders a replica's status as text for a terminal.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use super::report::{Link, Report, Trouble};
 const HEADER: [&str; 9] =
     ["PEER", "LANE", "LINK", "UP SINCE", "ROUND TRIP", "SEALED", "KEY ID", "QUEUE", "LAST REFUSAL"];
 
-/// From how many columns on no word of the table is broken.
+/// The terminal width from which the table never breaks a word.
 const WIDE_ENOUGH: u16 = 80;
 
-/// How wide a text may be, and whether it has colours.
+/// The width and colour settings of the output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Style {
-    /// `None` where lines may be as long as they like.
+    /// The terminal width, or `None` for no limit.
     pub(super) columns: Option<u16>,
     pub(super) is_colored: bool,
 }
@@ -41,7 +41,7 @@ impl Style {
         table
     }
 
-    /// Lines of their own, within the width.
+    /// Wraps plain lines to the terminal width.
     pub(super) fn lines(self, lines: impl IntoIterator<Item = (String, Option<Color>)>) -> String {
         let mut table = self.table();
         for (line, color) in lines {
@@ -51,7 +51,7 @@ impl Style {
     }
 }
 
-/// The replica in one line, its links as a table, and what is wrong with those that are down.
+/// Renders a summary line, the problems, and the table of links.
 pub(super) fn text(report: &Report, style: Style) -> String {
     let mut table = style.table();
     table.set_header(HEADER);
@@ -62,20 +62,24 @@ pub(super) fn text(report: &Report, style: Style) -> String {
         let widths = widths(&table, columns).map(Width::Fixed).map(ColumnConstraint::Absolute);
         table.set_constraints(widths);
     }
-    // What is wrong comes first: a small window has room for that.
-    let problems = problems(&report.links).chain(recordable(&report.links)).chain(retiring(report));
+    // Problems come first, so that they are visible in a small window.
+    let problems = problems(&report.links)
+        .chain(forward_secrecy_warning(&report.links))
+        .chain(accepted_keys_note(report));
     let head = std::iter::once(summary(report)).chain(problems.map(|problem| (problem, None)));
     format!("{}\n\n{}", style.lines(head), finish(&mut table))
 }
 
-/// How wide all columns but the last one are. They have one line for each link where that leaves room for the words of
-/// the last one, and else lines as long as their longest word: nobody finds half of a key id.
+/// Returns the widths of all columns but the last.
+///
+/// If possible, each column is wide enough for its whole content. Otherwise it is as wide as its longest
+/// word, so that a key ID is never split.
 fn widths(table: &Table, columns: u16) -> [u16; HEADER.len() - 1] {
     let (whole, padding) = (table.column_max_content_widths(), padding(columns));
     let word = |column| longest_word(table, column) + padding;
     let used: u16 = whole[..HEADER.len() - 1].iter().map(|width| width + padding).sum();
-    let has_room = used + word(HEADER.len() - 1) <= columns;
-    std::array::from_fn(|column| if has_room { whole[column] + padding } else { word(column) })
+    let fits = used + word(HEADER.len() - 1) <= columns;
+    std::array::from_fn(|column| if fits { whole[column] + padding } else { word(column) })
 }
 
 fn longest_word(table: &Table, column: usize) -> u16 {
@@ -84,10 +88,12 @@ fn longest_word(table: &Table, column: usize) -> u16 {
     lengths.max().and_then(|length| length.try_into().ok()).unwrap_or_default()
 }
 
-/// That there are links which a later reader of the secret can read, for all of them together.
-fn recordable(links: &[Link]) -> Option<String> {
-    let is_one = |link: &&Link| link.is_sealed == Some(true) && link.is_forward_secret == Some(false);
-    let mut peers: Vec<_> = links.iter().filter(is_one).map(|link| link.peer.to_string()).collect();
+/// Returns one warning that covers all links that are sealed but not forward-secret.
+fn forward_secrecy_warning(links: &[Link]) -> Option<String> {
+    let lacks_forward_secrecy =
+        |link: &&Link| link.is_sealed == Some(true) && link.is_forward_secret == Some(false);
+    let mut peers: Vec<_> =
+        links.iter().filter(lacks_forward_secrecy).map(|link| link.peer.to_string()).collect();
     peers.dedup();
     let who = match &peers[..] {
         [] => return None,
@@ -95,18 +101,18 @@ fn recordable(links: &[Link]) -> Option<String> {
         peers => format!("replicas {}", peers.join(", ")),
     };
     Some(format!(
-        "links to {who} are sealed, but not forward-secret: who gets the secret can read what was recorded \
-         (cluster.link.forward_secrecy on both ends)"
+        "links to {who} are sealed, but not forward-secret: anyone who obtains the secret can decrypt recorded \
+         traffic (set cluster.link.forward_secrecy on both ends)"
     ))
 }
 
-/// That other keys than the offered ones open this replica as well.
-fn retiring(report: &Report) -> Option<String> {
+/// Lists the keys that the replica accepts but does not offer. They still grant access.
+fn accepted_keys_note(report: &Report) -> Option<String> {
     let keys = &report.keys_not_offered;
     (!keys.is_empty()).then(|| format!("keys accepted, but not offered: {}", keys.join(", ")))
 }
 
-/// One for each peer that lacks a link: what is wrong with several lanes is most likely the same.
+/// Returns one line per peer that has a link down. Several lanes usually fail for the same reason.
 fn problems(links: &[Link]) -> impl Iterator<Item = String> {
     links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
         let down = lanes.iter().find(|link| !link.is_up)?;
@@ -128,7 +134,7 @@ fn summary(report: &Report) -> (String, Option<Color>) {
         None => {}
     }
     if report.healthy == Some(false) {
-        states.push("a shard HANGS: see /healthz".to_owned());
+        states.push("a shard is STALLED: see /healthz".to_owned());
     }
     let is_bad = report.ready == Some(false) || report.healthy == Some(false);
     (format!("{replica}{version}: {}", states.join(", ")), is_bad.then_some(Color::Red))
@@ -138,14 +144,14 @@ fn row(link: &Link) -> Vec<Cell> {
     let shown = |text: Option<String>| Cell::new(text.unwrap_or_else(|| "-".to_owned()));
     let state = if link.is_up { ("up", Color::Green) } else { ("down", Color::Red) };
     let sealed = link.is_sealed.map(|is_sealed| if is_sealed { "yes" } else { "no" }.to_owned());
-    let is_open = link.is_sealed == Some(false);
+    let is_unsealed = link.is_sealed == Some(false);
     vec![
         Cell::new(link.peer),
         Cell::new(link.lane),
         colored(state.0.to_owned(), Some(state.1)),
         shown(link.up_for.map(ago)),
         shown(link.round_trip.map(|time| format!("{:.2} ms", time.as_secs_f64() * 1e3))),
-        if is_open { shown(sealed).fg(Color::Yellow) } else { shown(sealed) },
+        if is_unsealed { shown(sealed).fg(Color::Yellow) } else { shown(sealed) },
         shown(link.key_id.clone()),
         shown(link.queue_frames.map(|frames| queue(frames, link.queue_bytes))),
         shown(link.last_refusal.as_ref().map(refusal)),
@@ -164,50 +170,50 @@ fn refusal(trouble: &Trouble) -> String {
     format!("{}{by}, {}", trouble.reason, ago(trouble.ago))
 }
 
-/// Why a link is down, and what to look at.
+/// Explains why a link is down, with a hint where one is known.
 fn problem(link: &Link) -> String {
     let Link { last_refusal, last_down, .. } = link;
     let ended = last_down.as_ref().map(|down| {
         let meaning = meaning(&down.reason).map(|meaning| format!(" ({meaning})")).unwrap_or_default();
         format!("the last one went down {}: {}{meaning}", ago(down.ago), down.reason)
     });
-    // What was refused before there was a link is over.
+    // A failed attempt from before the last link is out of date.
     let after = |refused: &&Trouble| last_down.as_ref().is_none_or(|down| refused.ago <= down.ago);
     let refused = last_refusal.as_ref().filter(after).map(|refused| {
         let who = match refused.by.as_deref() {
-            Some("us") => "this replica refuses it",
-            Some(_) => "it refuses this replica",
+            Some("us") => "this replica rejects it",
+            Some(_) => "it rejects this replica",
             None => "it can't be reached",
         };
         let advice = advice(&refused.reason).map(|advice| format!(" ({advice})")).unwrap_or_default();
         format!("{who}: {}{advice}", refused.reason)
     });
-    let told: Vec<_> = refused.into_iter().chain(ended).collect();
-    if told.is_empty() {
-        return "nothing was heard of it yet".to_owned();
+    let parts: Vec<_> = refused.into_iter().chain(ended).collect();
+    if parts.is_empty() {
+        return "no connection attempt has been seen yet".to_owned();
     }
-    told.join("; ")
+    parts.join("; ")
 }
 
-/// What the transport says about a word of its own.
+/// Returns the library's hint for a reject status or an unreachable reason.
 fn advice(reason: &str) -> Option<&'static str> {
     let unreachable = UnreachableReason::ALL.into_iter().find(|known| known.name() == reason);
     let status = (0..=u8::MAX).map(Status).find(|known| known.name() == Some(reason));
     unreachable.map(UnreachableReason::advice).or(status.map(Status::advice))
 }
 
-/// What the transport says about a link that was lost.
+/// Explains the reason word of a lost link.
 fn meaning(reason: &str) -> Option<String> {
     match reason {
         "ended" => Some(Loss::Ended.to_string()),
         "reset" => Some(Loss::Reset.to_string()),
         "timed_out" => Some(Loss::TimedOut.to_string()),
-        "silent" => Some("it hangs, or the network drops everything".to_owned()),
+        "silent" => Some("the peer is stalled, or the network drops all packets".to_owned()),
         _ => None,
     }
 }
 
-/// As the two largest units have it.
+/// Formats an age using its two largest units.
 fn ago(time: Duration) -> String {
     let seconds = time.as_secs();
     let (days, hours, minutes) = (seconds / 86400, seconds / 3600 % 24, seconds / 60 % 60);
@@ -224,12 +230,12 @@ fn colored(text: String, color: Option<Color>) -> Cell {
     color.map_or(cell.clone(), |color| cell.fg(color))
 }
 
-/// The blanks between cells: one, or two where there is room.
+/// Returns the number of spaces between columns: two on a wide terminal, otherwise one.
 fn padding(columns: u16) -> u16 {
     if columns < 120 { 1 } else { 2 }
 }
 
-/// Cells begin at the left edge.
+/// Renders `table` without left padding.
 fn finish(table: &mut Table) -> String {
     let padding = table.width().map_or(2, padding);
     for column in table.column_iter_mut() {

@@ -1,4 +1,4 @@
-//! The status again and again, until somebody has seen enough.
+//! `replink status --watch`: refreshes the status every second until interrupted.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
@@ -18,79 +18,80 @@ use crate::{fail, output};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Another screen without a cursor, and back to the one before.
+/// Escape sequences that enter the alternate screen and hide the cursor, and that undo both.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 
-/// What the one who draws waits for: asking may take long, and nobody waits for that to leave.
-enum News {
+/// A message for the drawing thread. Scraping has its own thread, so that a slow replica does not delay
+/// ctrl-c.
+enum Message {
     Answer(Answer),
     Resized,
     Stop,
 }
 
 pub(super) fn run(options: &StatusOptions) -> ExitCode {
-    let news = match start(options.metrics.clone()) {
-        Ok(news) => news,
+    let messages = match start(options.metrics.clone()) {
+        Ok(messages) => messages,
         Err(error) => return fail(format_args!("can't watch: {error}")),
     };
     let is_screen = io::stdout().is_terminal() && !options.json;
-    match if is_screen { on_screen(&news) } else { line_by_line(&news, options.json) } {
+    match if is_screen { on_screen(&messages) } else { line_by_line(&messages, options.json) } {
         Ok(code) => code,
         Err(error) => fail(format_args!("can't write the status: {error}")),
     }
 }
 
-fn start(address: Address) -> io::Result<Receiver<News>> {
-    let (asks, news) = sync_channel(1);
+fn start(address: Address) -> io::Result<Receiver<Message>> {
+    let (asks, messages) = sync_channel(1);
     let told = asks.clone();
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGWINCH])?;
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
         for signal in signals.forever() {
-            let _ = told.send(if signal == SIGWINCH { News::Resized } else { News::Stop });
+            let _ = told.send(if signal == SIGWINCH { Message::Resized } else { Message::Stop });
         }
     })?;
     thread::Builder::new().name("ask".to_owned()).spawn(move || ask(&address, &asks))?;
-    Ok(news)
+    Ok(messages)
 }
 
-/// Asks once for each interval, or as often as there are answers.
-fn ask(address: &Address, answers: &SyncSender<News>) {
+/// Scrapes once per interval, or back to back if a scrape takes longer.
+fn ask(address: &Address, answers: &SyncSender<Message>) {
     loop {
         let next = Instant::now() + INTERVAL;
-        if answers.send(News::Answer(Answer::ask(address))).is_err() {
+        if answers.send(Message::Answer(Answer::ask(address))).is_err() {
             return;
         }
         thread::sleep(next.saturating_duration_since(Instant::now()));
     }
 }
 
-/// For a pipe or a file: one after the other.
-fn line_by_line(news: &Receiver<News>, is_json: bool) -> io::Result<ExitCode> {
+/// Prints one status after another, for a pipe or a file.
+fn line_by_line(messages: &Receiver<Message>, is_json: bool) -> io::Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
-    for news in news {
-        match news {
-            News::Answer(answer) => {
+    for message in messages {
+        match message {
+            Message::Answer(answer) => {
                 let text = answer.text(is_json, Style::of_stdout());
                 output::print_line(&if is_json { text } else { format!("{}\n{text}\n", time()) })?;
                 code = answer.exit_code();
             }
-            News::Resized => {}
-            News::Stop => break,
+            Message::Resized => {}
+            Message::Stop => break,
         }
     }
     Ok(code)
 }
 
-/// For a terminal: always in the same place. What was seen last stays when it is over.
-fn on_screen(news: &Receiver<News>) -> io::Result<ExitCode> {
+/// Redraws the status in place, for a terminal. The last status stays visible after exit.
+fn on_screen(messages: &Receiver<Message>) -> io::Result<ExitCode> {
     let mut last: Option<(Answer, String)> = None;
     write(ENTER)?;
-    for news in news {
-        match news {
-            News::Answer(answer) => last = Some((answer, time())),
-            News::Resized => {}
-            News::Stop => break,
+    for message in messages {
+        match message {
+            Message::Answer(answer) => last = Some((answer, time())),
+            Message::Resized => {}
+            Message::Stop => break,
         }
         if let Some((answer, time)) = &last {
             write(&frame(&text(answer, time), rows()))?;
@@ -103,14 +104,15 @@ fn on_screen(news: &Receiver<News>) -> io::Result<ExitCode> {
 }
 
 fn text(answer: &Answer, time: &str) -> String {
-    format!("{time}, ends with ctrl-c\n{}", answer.text(false, Style::of_stdout()))
+    format!("{time}, press ctrl-c to exit\n{}", answer.text(false, Style::of_stdout()))
 }
 
 fn time() -> String {
     humantime::format_rfc3339_seconds(SystemTime::now()).to_string()
 }
 
-/// Over what was there, line by line, so that nothing is ever blank; and no more lines than there is room for.
+/// Builds one screen update of at most `rows` lines. It overwrites line by line instead of clearing, to avoid
+/// flicker.
 fn frame(text: &str, rows: usize) -> String {
     let lines = text.lines().count();
     let shown = if lines > rows { rows.saturating_sub(1) } else { lines };

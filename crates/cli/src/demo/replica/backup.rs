@@ -1,4 +1,4 @@
-//! A replica that receives the file.
+//! The demo's backup, which receives the file and writes a copy.
 
 use std::fs::File;
 use std::io;
@@ -10,13 +10,13 @@ use replink_transport::config::Config;
 use replink_transport::frame::{Command, GenericHeader};
 use replink_transport::node::Event;
 
-use super::{failed, start, tell};
+use super::{failed, report, start};
 use crate::acknowledgements::Acknowledgements;
 use crate::arguments::DemoReplicaOptions;
-use crate::demo::place::Place;
+use crate::demo::place::Position;
 use crate::shard_threads::{Handler, ShardThreads};
 
-/// Receives the file into `output`, until the process is asked to stop.
+/// Starts a replica that writes the received file to `output`.
 pub(super) fn receive(
     options: &DemoReplicaOptions,
     config: Config,
@@ -30,7 +30,7 @@ pub(super) fn receive(
     })
 }
 
-/// Writes what it gets to disk, and only then acknowledges it.
+/// Writes each chunk before acknowledging it, and syncs the file after the last one.
 struct Backup {
     file: Arc<File>,
     acknowledgements: Acknowledgements,
@@ -38,9 +38,9 @@ struct Backup {
 
 impl Backup {
     fn store(&self, header: &GenericHeader, body: &[u8]) -> io::Result<()> {
-        let place = Place::of(header);
-        self.file.write_all_at(body, place.offset)?;
-        if place.last { self.file.sync_all() } else { Ok(()) }
+        let position = Position::of(header);
+        self.file.write_all_at(body, position.offset)?;
+        if position.last { self.file.sync_all() } else { Ok(()) }
     }
 }
 
@@ -63,7 +63,7 @@ impl Handler for Backup {
             _ => None,
         };
         if let Some(problem) = problem {
-            tell(&failed(&problem));
+            report(&failed(&problem));
         }
     }
 }

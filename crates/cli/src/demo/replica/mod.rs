@@ -1,4 +1,4 @@
-//! One process of the demo: the replica that sends the file, or one that receives it.
+//! The hidden `demo-replica` command: one child process of the demo, either the primary or a backup.
 
 mod backup;
 mod primary;
@@ -40,13 +40,13 @@ pub(crate) fn run(options: &DemoReplicaOptions) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(message) => {
-            tell(&failed(&message));
+            report(&failed(&message));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Starts a replica whose shards have the handlers that `handler` makes.
+/// Starts a node and its shard threads. `handler` creates each shard's handler.
 fn start<H: Handler>(
     options: &DemoReplicaOptions,
     config: Config,
@@ -59,8 +59,9 @@ fn start<H: Handler>(
     ShardThreads::start(handle, shards, handler).map_err(|error| error.to_string())
 }
 
-/// Tells the demo's own process, which reads as long as it lives and ends this one when it does not.
-pub(super) fn tell(event: &Value) {
+/// Sends `event` to the parent process as a JSON line. Write errors are ignored, because the parent reads
+/// until it kills this process.
+pub(super) fn report(event: &Value) {
     let _ = print_line(&event.to_string());
 }
 

@@ -1,4 +1,4 @@
-//! The replica that sends the file.
+//! The demo's primary, which sends the file to the backups.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -12,9 +12,9 @@ use replink_transport::frame::{Command, GenericHeader, HEADER_SIZE, ReplicaId};
 use replink_transport::node::{Event, Handle};
 use serde_json::json;
 
-use super::{start, tell};
+use super::{report, start};
 use crate::arguments::DemoReplicaOptions;
-use crate::demo::place::Place;
+use crate::demo::place::Position;
 use crate::demo::replication::{PROGRESS_INTERVAL, Replication};
 use crate::shard_threads::{Handler, ShardThreads};
 
@@ -36,32 +36,32 @@ pub(super) fn send(
     let began = Instant::now();
     let body_size = options.frame_size as usize - HEADER_SIZE;
     let mut offset = 0;
-    let mut told = began;
+    let mut last_report = began;
     while offset < size {
         let len = usize::try_from(size - offset).map_or(body_size, |left| left.min(body_size));
         let mut body = vec![0; len];
         file.read_exact(&mut body).map_err(failed)?;
         let body = Bytes::from(body);
         let next = offset + len as u64;
-        let header = Place { offset, last: next == size }.prepare(cluster, &body);
+        let header = Position { offset, last: next == size }.prepare(cluster, &body);
         replication.expect(blake3::hash(&body).into(), len as u64);
         for &backup in &backups {
             send_to(threads.handle(), &replication, backup, &header, &body)?;
         }
         offset = next;
         replication.check()?;
-        if told.elapsed() >= PROGRESS_INTERVAL {
-            told = Instant::now();
-            replication.tell_progress();
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
+            last_report = Instant::now();
+            replication.report_progress();
         }
     }
     replication.wait_until_acknowledged(size)?;
     let micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-    tell(&json!({"event": "replicated", "bytes": size, "micros": micros}));
+    report(&json!({"event": "replicated", "bytes": size, "micros": micros}));
     Ok(threads)
 }
 
-/// Sends one frame, and waits while the link's queue is full.
+/// Sends one frame, waiting while the send queue is full.
 fn send_to(
     handle: &Handle,
     replication: &Replication,
@@ -70,19 +70,19 @@ fn send_to(
     body: &Bytes,
 ) -> Result<(), String> {
     loop {
-        let drained = replication.drained(backup);
+        let drained = replication.drain_count(backup);
         match handle.send((backup, 0), header, body.clone()) {
             Ok(_) => return Ok(()),
             Err(error) if matches!(error.cause(), SendCause::Backpressure { .. }) => {
                 replication.wait_until_drained(backup, drained)?;
             }
-            // Why the link is down is in the replication's state, or will be at once.
+            // The shard's `Down` event has a better explanation, and arrives soon if it has not already.
             Err(error) => return replication.wait_for_failure(&error.to_string()),
         }
     }
 }
 
-/// Follows what happens on one shard.
+/// Passes the events of one shard to the [`Replication`].
 struct Primary(Arc<Replication>);
 
 impl Handler for Primary {
@@ -92,7 +92,7 @@ impl Handler for Primary {
             Event::Frame { peer, frame, .. } if frame.header().command == Command::PREPARE_OK => {
                 self.0.acknowledge(peer, &frame.header().reserved_command[..32]);
             }
-            Event::Drained { peer, .. } => self.0.has_drained(peer),
+            Event::Drained { peer, .. } => self.0.record_drain(peer),
             Event::Down(down) => {
                 let peer = down.peer.replica;
                 self.0.fail(format!("the link to replica {peer} is down: {}", down.reason));

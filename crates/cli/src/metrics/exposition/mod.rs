@@ -1,4 +1,6 @@
-//! A node's numbers in the text format 0.0.4 of Prometheus. Operators' rules depend on the names.
+//! Defines every `replink_*` metric and encodes it in the Prometheus text format 0.0.4.
+//!
+//! Metric names and labels are a public interface: operators' alert rules depend on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,29 +18,29 @@ use replink_transport::mesh::{DownReason, RoundTrip};
 use replink_transport::node::{Histogram, LinkStats, NodeStats, RejectedBy};
 
 use super::{health, process};
-use crate::serve::{InForce, Troubles, status_name};
+use crate::serve::{ActiveConfig, Failures, status_name};
 
-/// All that is shown of a replica, at one moment.
+/// The state of a replica at the time of one scrape.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     pub(super) stats: NodeStats,
     pub(super) replica: ReplicaId,
-    pub(super) in_force: InForce,
-    pub(super) troubles: Troubles,
+    pub(super) active: ActiveConfig,
+    pub(super) failures: Failures,
     pub(super) now: Instant,
     pub(super) events_dropped: u64,
     pub(super) log_lines_dropped: u64,
-    /// `None` where the system does not say.
+    /// `None` on platforms without process metrics.
     pub(super) process: Option<process::Usage>,
 }
 
-/// All metrics of a replica. Those that count by labels whose values are known have all of them from the beginning: a
-/// rule that looks for a rise sees the first one too.
+/// Encodes all metrics. Counters whose label values are known in advance start at zero, so that `increase()`
+/// sees their first increment.
 pub(super) fn text(snapshot: Snapshot) -> String {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(snapshot));
     let mut text = String::new();
-    // Writing into a string does not fail.
+    // Writing to a `String` cannot fail.
     let _ = prometheus_text::encode(&mut text, &registry);
     text
 }
@@ -46,129 +48,129 @@ pub(super) fn text(snapshot: Snapshot) -> String {
 impl Collector for Snapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Page(encoder);
-        self.show_replica(&mut page)?;
-        self.show_peers(&mut page)?;
-        self.show_troubles(&mut page)?;
-        self.show_traffic(&mut page)?;
-        self.show_handshakes(&mut page)?;
+        self.encode_replica(&mut page)?;
+        self.encode_peers(&mut page)?;
+        self.encode_failures(&mut page)?;
+        self.encode_traffic(&mut page)?;
+        self.encode_handshakes(&mut page)?;
         keys(&mut page, &self.stats)?;
         links(&mut page, &self.stats.links)?;
-        self.process.map_or(Ok(()), |usage| usage.show(&mut page))
+        self.process.map_or(Ok(()), |usage| usage.encode(&mut page))
     }
 }
 
 impl Snapshot {
-    fn show_replica(&self, page: &mut Page<'_>) -> fmt::Result {
-        let (stats, in_force) = (&self.stats, &self.in_force);
+    fn encode_replica(&self, page: &mut Page<'_>) -> fmt::Result {
+        let (stats, active) = (&self.stats, &self.active);
         let build =
             vec![("version", env!("CARGO_PKG_VERSION").into()), ("replica", self.replica.to_string())];
-        page.gauge("replink_build_info", "The program that runs, and as which replica.", [(build, 1)])?;
+        page.gauge("replink_build_info", "Program version and replica ID.", [(build, 1)])?;
         page.gauge(
             "replink_healthy",
-            "Whether every shard has turned lately, as /healthz says.",
-            single(u32::from(health::healthy(stats, in_force).is_ok())),
+            "1 if no shard is stalled, as reported by /healthz.",
+            single(u32::from(health::healthy(stats, active).is_ok())),
         )?;
         page.gauge(
             "replink_ready",
-            "Whether a majority of the voters is here or linked, as /readyz says.",
-            single(u32::from(health::ready(stats, in_force).is_ok())),
+            "1 if a majority of the voters is reachable, as reported by /readyz.",
+            single(u32::from(health::ready(stats, active).is_ok())),
         )?;
-        let turns = stats.shards.iter().enumerate();
+        let shards = stats.shards.iter().enumerate();
         page.gauge(
             "replink_shard_last_turn_seconds",
-            "How long ago a shard last turned; 0 while it waits.",
-            turns.map(|(index, shard)| (vec![("shard", index.to_string())], shard.last_turn.as_secs_f64())),
+            "Time since the shard last polled; 0 while it waits for events.",
+            shards.map(|(index, shard)| (vec![("shard", index.to_string())], shard.last_turn.as_secs_f64())),
         )?;
-        let hash = vec![("hash", in_force.hash.clone())];
+        let hash = vec![("hash", active.hash.clone())];
         page.gauge(
             "replink_config_info",
-            "The configuration in force, by a hash of what check shows of it.",
+            "Hash of the active configuration's effective settings.",
             [(hash, 1)],
         )?;
         page.gauge(
             "replink_config_timestamp_seconds",
-            "When the configuration in force was read.",
-            single(in_force.since.as_secs_f64()),
+            "When the active configuration was loaded.",
+            single(active.since.as_secs_f64()),
         )?;
-        let file = in_force.file.as_ref().map(|file| {
+        let file = active.file.as_ref().map(|file| {
             let pid = std::process::id().to_string();
             (vec![("pid", pid), ("config", file.to_string_lossy().into_owned())], 1)
         });
-        page.gauge("replink_reload_info", "The process that reads this file again on SIGHUP.", file)?;
-        let (ok, failed) = in_force.reloads;
+        page.gauge("replink_reload_info", "The process ID, and the file that it reloads on SIGHUP.", file)?;
+        let (ok, failed) = active.reloads;
         let reloads = [("ok", ok), ("failed", failed)];
         page.counter(
             "replink_reloads_total",
-            "How often the configuration was read again, by what came of it.",
+            "Configuration reloads, by result.",
             reloads.map(|(result, count)| (vec![("result", result.to_owned())], count)),
         )?;
         page.counter(
             "replink_events_dropped_total",
-            "Events that nobody took in time, or that could not be written.",
+            "Events dropped because stdout was not read in time or could not be written.",
             single(self.events_dropped),
         )?;
         page.counter(
             "replink_log_lines_dropped_total",
-            "Lines of the log that nobody took in time, or that could not be written.",
+            "Log lines dropped because stderr was not read in time or could not be written.",
             single(self.log_lines_dropped),
         )
     }
 
-    fn show_peers(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn encode_peers(&self, page: &mut Page<'_>) -> fmt::Result {
         let stats = &self.stats;
-        // H-13: a peer of version 1 has one link, however many lanes there are.
+        // H-13: a version 1 peer has a single link, whatever the number of lanes.
         let has_one = |peer| {
             stats.links.iter().any(|link| link.peer.replica == peer && link.peer.version == Version::V1)
         };
         let links: Vec<_> = stats.peers.iter().filter(|link| link.lane == 0 || !has_one(link.peer)).collect();
         page.gauge(
             "replink_peer_up",
-            "Whether the link that there should be is up.",
-            links.iter().map(|link| (place(link.peer, link.lane), u32::from(link.up))),
+            "1 if the link to this peer on this lane is up.",
+            links.iter().map(|link| (lane_labels(link.peer, link.lane), u32::from(link.up))),
         )?;
-        let life = links
+        let last_heard = links
             .iter()
-            .filter_map(|link| Some((place(link.peer, link.lane), link.last_life?.as_secs_f64())));
-        page.gauge("replink_peer_last_life_seconds", "How long ago the peer last showed life.", life)?;
+            .filter_map(|link| Some((lane_labels(link.peer, link.lane), link.last_life?.as_secs_f64())));
+        page.gauge("replink_peer_last_life_seconds", "Time since the peer was last heard from.", last_heard)?;
         let peers: BTreeSet<_> = stats.peers.iter().map(|peer| peer.peer).collect();
 
-        // H-1: this replica dials those above it.
+        // H-1: a replica dials only peers with higher IDs.
         let dialed = peers.iter().filter(|&&peer| peer > self.replica);
         let mut failures = zeros(dialed, &UnreachableReason::ALL.map(UnreachableReason::name));
         failures
             .extend(stats.dial_failures.iter().map(|&(peer, reason, count)| ((peer, reason.name()), count)));
         page.counter(
             "replink_dial_failures_total",
-            "Attempts to make a link that came to nothing, by peer and by why.",
+            "Failed dial attempts, by peer and reason.",
             by_reason(failures),
         )?;
         let mut ended = zeros(&peers, &DownReason::NAMES);
         ended.extend(stats.links_ended.iter().map(|&(peer, reason, count)| ((peer, reason), count)));
         page.counter(
             "replink_links_ended_total",
-            "Links that were up and are not any more, by peer and by why.",
+            "Links that went down, by peer and reason.",
             by_reason(ended),
         )?;
         page.counter(
             "replink_broken_records_total",
-            "Links that ended because a record that came was broken.",
+            "Links closed because a received record was invalid.",
             by_peer(&peers, &stats.broken_records),
         )?;
         page.counter(
             "replink_weaker_links_total",
-            "Links that came up weaker than this replica would have had them: not sealed, or not forward-secret.",
+            "Links established without the sealing or forward secrecy that this replica offered.",
             by_peer(&peers, &stats.weaker_links),
         )?;
         page.counter(
             "replink_links_renewed_total",
-            "Links that were made anew without a loss, because of their key or their age.",
+            "Links replaced without loss because of their key or age.",
             by_peer(&peers, &stats.links_renewed),
         )
     }
 
-    /// One series for each peer, or peer and lane: the last trouble takes the place of the one before.
-    fn show_troubles(&self, page: &mut Page<'_>) -> fmt::Result {
-        let Troubles { refused, ended } = &self.troubles;
+    /// Encodes the most recent failures. Each peer, or peer and lane, has at most one series.
+    fn encode_failures(&self, page: &mut Page<'_>) -> fmt::Result {
+        let Failures { refused, ended } = &self.failures;
         let ago = |at| self.now.saturating_duration_since(at).as_secs_f64();
         let refused = refused.iter().map(|(peer, refused)| {
             let (by, reason) = (refused.by.to_owned(), refused.reason.clone());
@@ -176,35 +178,39 @@ impl Snapshot {
         });
         page.gauge(
             "replink_peer_last_refusal_seconds",
-            "How long ago an attempt to make a link last came to nothing, by whom and why.",
+            "Time since the last failed connection attempt, with the rejecting side and the reason.",
             refused,
         )?;
         let ended = ended.iter().map(|((peer, lane), ended)| {
-            let mut labels = place(*peer, *lane);
+            let mut labels = lane_labels(*peer, *lane);
             labels.push(("reason", ended.reason.to_owned()));
             (labels, ago(ended.at))
         });
-        page.gauge("replink_peer_last_down_seconds", "How long ago a link last ended, and why.", ended)
+        page.gauge(
+            "replink_peer_last_down_seconds",
+            "Time since the link last went down, with the reason.",
+            ended,
+        )
     }
 
-    fn show_traffic(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn encode_traffic(&self, page: &mut Page<'_>) -> fmt::Result {
         let stats = &self.stats;
         let (received, sent) = (stats.received(), stats.sent());
         page.gauge("replink_links", "Links that are up.", single(stats.links.len()))?;
         page.gauge(
             "replink_sealed_links",
-            "Links that are up and sealed: encrypted and proved.",
+            "Links that are up and sealed: encrypted and authenticated.",
             single(stats.sealed_links()),
         )?;
         page.gauge(
             "replink_unauthenticated_links",
-            "Links that are up and that nobody has proved.",
+            "Links that are up without authentication.",
             single(stats.unauthenticated_links()),
         )?;
         for (name, help, count) in [
             ("replink_received_bytes_total", "Bytes received on all links.", received.bytes),
-            ("replink_received_frames_total", "Frames delivered, of all links.", received.frames),
-            ("replink_reads_total", "Reads of all links that gave something.", received.reads),
+            ("replink_received_frames_total", "Frames delivered from all links.", received.frames),
+            ("replink_reads_total", "Reads that returned data, on all links.", received.reads),
             ("replink_sent_bytes_total", "Bytes written to all links.", sent.written_bytes),
             (
                 "replink_sent_frames_total",
@@ -214,16 +220,20 @@ impl Snapshot {
             ("replink_writes_total", "Writes to all links.", sent.writes),
             (
                 "replink_backpressure_total",
-                "Frames that were given back because a link's queue was full.",
+                "Frames returned to the sender because a send queue was full.",
                 stats.backpressure,
             ),
         ] {
             page.counter(name, help, single(count))?;
         }
-        page.histogram("replink_round_trip_seconds", "How long pings took, on all links.", &stats.round_trips)
+        page.histogram(
+            "replink_round_trip_seconds",
+            "Ping round-trip times on all links.",
+            &stats.round_trips,
+        )
     }
 
-    fn show_handshakes(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn encode_handshakes(&self, page: &mut Page<'_>) -> fmt::Result {
         let stats = &self.stats;
         let known = (0..=u8::MAX).map(Status).filter(|status| status.name().is_some());
         let both = known.flat_map(|status| [RejectedBy::Us, RejectedBy::Peer].map(|by| ((status, by), 0)));
@@ -235,17 +245,17 @@ impl Snapshot {
         });
         page.counter(
             "replink_handshakes_total",
-            "Handshakes that ended, by status and by who ended them.",
+            "Finished handshakes, by status and by the side that ended them.",
             ended,
         )?;
         page.histogram(
             "replink_handshake_seconds",
-            "How long handshakes took that made a link.",
+            "Duration of successful handshakes.",
             &stats.handshake_times,
         )?;
         page.counter(
             "replink_handshakes_broken_total",
-            "Handshakes that ended without an answer.",
+            "Handshakes that ended without a status.",
             single(stats.broken),
         )?;
         page.gauge("replink_pending", "Connections that have not authenticated.", single(stats.pending))?;
@@ -256,10 +266,10 @@ impl Snapshot {
         )?;
         page.counter(
             "replink_closed_unread_total",
-            "Connections closed unread: not allowed, or too many.",
+            "Connections closed unread: source not allowed, or too many pending.",
             single(stats.closed_unread),
         )?;
-        page.counter("replink_accept_errors_total", "Errors of accept.", single(stats.accept_errors))
+        page.counter("replink_accept_errors_total", "Failed accept calls.", single(stats.accept_errors))
     }
 }
 
@@ -268,17 +278,18 @@ fn keys(page: &mut Page<'_>, stats: &NodeStats) -> fmt::Result {
         .keys
         .iter()
         .map(|key| (vec![("key_id", key.key.to_string()), ("offered", key.offered.to_string())], key.links));
-    page.gauge("replink_key_links", "Links that were made with a key of the configuration.", keys)
+    page.gauge("replink_key_links", "Links authenticated with each configured key.", keys)
 }
 
-/// Per link. Such a series begins anew with each link, and is gone while there is none.
+/// Encodes the per-link metrics. These series restart with each new link and are absent while the link is
+/// down.
 fn links(page: &mut Page<'_>, links: &[LinkStats]) -> fmt::Result {
     let mut counter = |name, help, value: fn(&LinkStats) -> u64| {
         page.counter(name, help, links.iter().map(|link| (labels(link), value(link))))
     };
     counter("replink_link_received_bytes_total", "Bytes received.", |link| link.received.bytes)?;
     counter("replink_link_received_frames_total", "Frames delivered.", |link| link.received.frames)?;
-    counter("replink_link_reads_total", "Reads that gave something.", |link| link.received.reads)?;
+    counter("replink_link_reads_total", "Reads that returned data.", |link| link.received.reads)?;
     counter("replink_link_sent_bytes_total", "Bytes written.", |link| link.sent.written_bytes)?;
     counter("replink_link_sent_frames_total", "Frames written, control frames included.", |link| {
         link.sent.written_frames
@@ -287,17 +298,19 @@ fn links(page: &mut Page<'_>, links: &[LinkStats]) -> fmt::Result {
 
     page.gauge(
         "replink_link_info",
-        "What was agreed on for the link.",
-        links.iter().map(|link| (agreed(link), 1)),
+        "Negotiated parameters of the link.",
+        links.iter().map(|link| (info_labels(link), 1)),
     )?;
     let mut gauge = |name, help, value: fn(&LinkStats) -> u64| {
         page.gauge(name, help, links.iter().map(|link| (labels(link), value(link))))
     };
-    gauge("replink_link_queue_frames", "Frames that are not wholly written.", |link| {
+    gauge("replink_link_queue_frames", "Queued frames that are not fully written.", |link| {
         link.sent.queued_frames as u64
     })?;
-    gauge("replink_link_queue_bytes", "Bytes that are not written.", |link| link.sent.queued_bytes)?;
-    gauge("replink_link_shard", "The shard that has the link.", |link| link.shard as u64)?;
+    gauge("replink_link_queue_bytes", "Queued bytes that are not yet written.", |link| {
+        link.sent.queued_bytes
+    })?;
+    gauge("replink_link_shard", "The shard that owns the link.", |link| link.shard as u64)?;
 
     let up = links.iter().map(|link| (labels(link), link.up_for.as_secs_f64()));
     page.gauge("replink_link_up_seconds", "How long the link has been up.", up)?;
@@ -307,36 +320,34 @@ fn links(page: &mut Page<'_>, links: &[LinkStats]) -> fmt::Result {
             .filter_map(|link| Some((labels(link), value(link.round_trip.as_ref()?).as_secs_f64())));
         page.gauge(name, help, pinged)
     };
-    round_trip("replink_link_round_trip_seconds", "What the last ping took.", |trip| trip.last)?;
-    round_trip("replink_link_round_trip_smoothed_seconds", "What pings take on average.", |trip| {
-        trip.smoothed
-    })
+    round_trip("replink_link_round_trip_seconds", "Round-trip time of the last ping.", |trip| trip.last)?;
+    round_trip("replink_link_round_trip_smoothed_seconds", "Smoothed round-trip time.", |trip| trip.smoothed)
 }
 
 type Labels = Vec<(&'static str, String)>;
 
 fn labels(link: &LinkStats) -> Labels {
-    place(link.peer.replica, link.peer.lane)
+    lane_labels(link.peer.replica, link.peer.lane)
 }
 
-fn place(peer: ReplicaId, lane: u16) -> Labels {
+fn lane_labels(peer: ReplicaId, lane: u16) -> Labels {
     vec![("peer", peer.to_string()), ("lane", lane.to_string())]
 }
 
-/// What was agreed on for a link, as its event says it.
-fn agreed(link: &LinkStats) -> Labels {
-    let (mut agreed, peer) = (labels(link), &link.peer);
+/// Returns the labels of `replink_link_info`. They match the fields of the `up` event.
+fn info_labels(link: &LinkStats) -> Labels {
+    let (mut info_labels, peer) = (labels(link), &link.peer);
     let key = peer.authentication.key_id().map(|id| id.to_string()).unwrap_or_default();
-    agreed.extend([
+    info_labels.extend([
         ("version", peer.version.number().to_string()),
         ("sealed", peer.flags.contains(Flags::SEALED).to_string()),
         ("forward_secret", peer.flags.contains(Flags::EPHEMERAL).to_string()),
         ("key_id", key),
     ]);
-    agreed
+    info_labels
 }
 
-/// The one value of a metric without labels.
+/// Wraps `value` as the only sample of a metric without labels.
 pub(super) fn single<V>(value: V) -> [(Labels, V); 1] {
     [(Vec::new(), value)]
 }
@@ -359,18 +370,18 @@ fn by_peer(peers: &BTreeSet<ReplicaId>, counted: &[(ReplicaId, u64)]) -> impl It
     counts.into_iter().map(|(peer, count)| (vec![("peer", peer.to_string())], count))
 }
 
-/// What is written of metrics, one after the other.
+/// Writes metric families to the response, one after another.
 pub(super) struct Page<'a>(DescriptorEncoder<'a>);
 
 impl Page<'_> {
-    /// A counter, whose name ends in `_total`.
+    /// Writes a counter. `name` includes the `_total` suffix.
     pub(super) fn counter<V: EncodeCounterValue>(
         &mut self,
         name: &str,
         help: &str,
         samples: impl IntoIterator<Item = (Labels, V)>,
     ) -> fmt::Result {
-        // The encoder adds it.
+        // The encoder appends the suffix itself.
         let name = name.strip_suffix("_total").unwrap_or(name);
         let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
         for (labels, value) in samples {

@@ -1,3 +1,5 @@
+//! Tests of the metrics page, using a snapshot with known values.
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -8,12 +10,12 @@ use replink_transport::node::{PeerStats, ShardStats};
 use replink_transport::security::KeyStats;
 
 use super::*;
-use crate::serve::{Ended, Refused};
+use crate::serve::{FailedAttempt, LastDown};
 
 fn stats() -> NodeStats {
     let key = KeyId([0xab; 8]);
-    let proved = Authentication::PreSharedKey(key);
-    let mut peer = Peer::new(ReplicaId(2), Side::Dialer, Version::V2, proved);
+    let authentication = Authentication::PreSharedKey(key);
+    let mut peer = Peer::new(ReplicaId(2), Side::Dialer, Version::V2, authentication);
     (peer.flags, peer.lane) = (Flags::SEALED, 1);
     let mut link = LinkStats::new(LinkId(7), peer, "127.0.0.1:7400".parse().unwrap(), 3);
     link.up_for = Duration::from_millis(1500);
@@ -48,12 +50,12 @@ fn stats() -> NodeStats {
     stats
 }
 
-fn troubles(at: Instant) -> Troubles {
-    let refused = |by, reason: &str| Refused { by, reason: reason.to_owned(), at };
-    Troubles {
+fn failures(at: Instant) -> Failures {
+    let refused = |by, reason: &str| FailedAttempt { by, reason: reason.to_owned(), at };
+    Failures {
         refused: [(ReplicaId(0), refused("us", "unknown_key")), (ReplicaId(2), refused("", "timed_out"))]
             .into(),
-        ended: [((ReplicaId(2), 1), Ended { reason: "silent", at })].into(),
+        ended: [((ReplicaId(2), 1), LastDown { reason: "silent", at })].into(),
     }
 }
 
@@ -62,9 +64,9 @@ fn snapshot(stats: NodeStats) -> Snapshot {
     Snapshot {
         stats,
         replica: ReplicaId(1),
-        troubles: troubles(began),
+        failures: failures(began),
         now: began + Duration::from_millis(2500),
-        in_force: InForce {
+        active: ActiveConfig {
             file: Some("/etc/replink/a \"b\".toml".into()),
             hash: "0123456789abcdef".to_owned(),
             heartbeat_timeout: Duration::from_secs(5),
@@ -79,7 +81,7 @@ fn snapshot(stats: NodeStats) -> Snapshot {
 }
 
 #[test]
-fn every_number_has_its_line() {
+fn every_statistic_appears_exactly_once() {
     let text = text(snapshot(stats()));
     let pid = std::process::id();
     let reload = format!(r#"replink_reload_info{{pid="{pid}",config="/etc/replink/a \"b\".toml"}} 1"#);
@@ -117,7 +119,7 @@ fn every_number_has_its_line() {
         "process_open_fds 9",
         "process_max_fds 1024",
         "process_cpu_seconds_total 1.5",
-        // Not seen yet, and there all the same.
+        // These counters were never incremented, but must be present.
         "replink_links_ended_total{peer=\"0\",reason=\"broken_record\"} 0",
         "replink_dial_failures_total{peer=\"2\",reason=\"not_a_replica\"} 0",
         "replink_broken_records_total{peer=\"0\"} 0",
@@ -163,9 +165,9 @@ fn every_number_has_its_line() {
     }
 }
 
-/// H-13: who waits for a lane of its would wait for ever.
+/// H-13: a version 1 peer never opens extra lanes, so a tool that waited for them would wait forever.
 #[test]
-fn no_link_is_missed_that_a_peer_of_version_1_can_not_make() {
+fn extra_lanes_of_a_version_1_peer_are_not_reported_as_down() {
     for (version, lanes) in [(Version::V1, 1), (Version::V2, 2)] {
         let mut stats = stats();
         (stats.links[0].peer.version, stats.links[0].peer.lane) = (version, 0);
@@ -175,9 +177,9 @@ fn no_link_is_missed_that_a_peer_of_version_1_can_not_make() {
     }
 }
 
-/// The format's own rules: each metric has one HELP and one TYPE, right before its samples.
+/// Each metric has exactly one HELP line and one TYPE line, directly before its samples.
 #[test]
-fn the_format_is_kept() {
+fn page_follows_the_text_format() {
     for stats in [stats(), NodeStats::default()] {
         let text = text(snapshot(stats));
         let (mut seen, mut samples, mut current) = (BTreeSet::new(), BTreeSet::new(), ("", ""));
@@ -185,13 +187,13 @@ fn the_format_is_kept() {
         while let Some(line) = lines.next() {
             if let Some(help) = line.strip_prefix("# HELP ") {
                 let name = help.split(' ').next().unwrap();
-                assert!(seen.insert(name), "{name} is there once");
+                assert!(seen.insert(name), "{name} is duplicated");
                 let kind = lines.next().unwrap().strip_prefix(&format!("# TYPE {name} ")).unwrap();
                 assert_eq!(kind == "counter", name.ends_with("_total"), "{name}");
                 current = (name, kind);
             } else {
                 let (sample, value) = line.rsplit_once(' ').unwrap();
-                assert!(samples.insert(sample), "{sample} is there once");
+                assert!(samples.insert(sample), "{sample} is duplicated");
                 let name = sample.split('{').next().unwrap();
                 let of_histogram =
                     ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end));
@@ -204,15 +206,14 @@ fn the_format_is_kept() {
     }
 }
 
-/// What this process takes is read, where there is something to read it from.
 #[cfg(target_os = "linux")]
 #[test]
-fn the_process_is_there() {
+fn process_usage_is_read_from_proc() {
     let usage = format!("{:?}", process::Usage::now().unwrap());
     assert!(!usage.contains("open_files: 0,") && !usage.contains("resident_bytes: 0,"), "{usage}");
 }
 
-/// The page of a replica that has just begun.
+/// Returns the page of a replica that has just started.
 pub(crate) fn example_page() -> String {
     text(snapshot(NodeStats::default()))
 }

@@ -8,7 +8,8 @@ use clap::{Command, CommandFactory};
 use clap_mangen::Man;
 
 use crate::arguments::{Arguments, CompletionsOptions, ManOptions};
-use crate::{fail, output};
+use crate::exit::fail;
+use crate::output;
 
 /// Prints the completion script for a shell.
 pub(crate) fn completions(options: &CompletionsOptions) -> ExitCode {

@@ -11,12 +11,14 @@ mod command_policy;
 mod completions;
 mod configuration;
 mod demo;
+mod dns;
 #[cfg(test)]
 mod documented;
+mod exit;
 mod hex;
 mod keygen;
-mod logging;
-mod look_up;
+mod labels;
+mod log;
 mod metrics;
 mod output;
 mod probe;
@@ -25,9 +27,9 @@ mod rotate;
 mod scrape;
 mod serve;
 mod shard_threads;
+mod signals;
 mod status;
 
-use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -36,7 +38,8 @@ use clap::error::ErrorKind;
 use replink_transport::config::SECRET_VARIABLE;
 
 use arguments::{Arguments, Command, LogFormat};
-use logging::LevelFilter;
+use exit::fail;
+use log::LevelFilter;
 
 /// How long a finished command waits for its log to be written.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,7 +68,7 @@ fn main() -> ExitCode {
         // A one-shot command waits longer, so that its error message is not lost.
         _ => (LogFormat::Text, LOG_FLUSH_TIMEOUT),
     };
-    if let Err(error) = logging::start(format, level) {
+    if let Err(error) = log::start(format, level) {
         return fail(error);
     }
     if let Err(error) = taken
@@ -76,7 +79,7 @@ fn main() -> ExitCode {
         );
     }
     let code = run(arguments.command);
-    if let Some(output) = logging::output() {
+    if let Some(output) = log::output() {
         output.flush(flush_timeout);
     }
     code
@@ -104,13 +107,4 @@ fn run(command: Command) -> ExitCode {
         Command::Completions(options) => completions::completions(&options),
         Command::Man(options) => completions::man(&options),
     }
-}
-
-/// Reports `problem` on stderr and returns exit code 1. Write errors are ignored.
-fn fail(problem: impl std::fmt::Display) -> ExitCode {
-    let problem = problem.to_string();
-    if !logging::fail(&problem) {
-        drop(writeln!(io::stderr(), "replink: {problem}"));
-    }
-    ExitCode::FAILURE
 }

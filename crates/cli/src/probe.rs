@@ -14,9 +14,10 @@ use replink_transport::{Endpoint, InboundError, Received, incarnation};
 use serde_json::{Value, json};
 
 use crate::arguments::ProbeOptions;
-use crate::look_up::look_up;
-use crate::serve::{incarnation_text, status_name};
-use crate::{configuration, fail, output};
+use crate::configuration;
+use crate::dns::look_up;
+use crate::exit::{self, fail};
+use crate::labels::{incarnation_text, status_name};
 
 /// Exit codes other than 0 (up) and 1 (invalid configuration).
 const REJECTED: u8 = 2;
@@ -69,7 +70,7 @@ pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
     };
     let report = outcome.report(peer, address);
     let text = if options.json { report.to_string() } else { text(&report) };
-    output::report(&text, outcome.exit_code())
+    exit::report(&text, outcome.exit_code())
 }
 
 /// Dials `peer` and returns the outcome and the address that produced it.

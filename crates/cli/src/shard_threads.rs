@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
     use crate::arguments::LogFormat;
-    use crate::logging::{self, LevelFilter};
+    use crate::log::{self, LevelFilter};
 
     /// The deadline for any wait in these tests.
     const TIMEOUT: Duration = Duration::from_secs(20);
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     #[ignore = "exits the process; the other tests run it as a child"]
     fn panics() {
-        logging::start(LogFormat::Json, LevelFilter::INFO).unwrap();
+        log::start(LogFormat::Json, LevelFilter::INFO).unwrap();
         for line in 0..LINES {
             tracing::info!("line {line} of those that fill a pipe that nobody reads");
         }

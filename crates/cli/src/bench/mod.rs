@@ -12,8 +12,7 @@ use replink_bench::{Comparison, Driver, Failure, Placement, Plan, ReplicaLink, c
 use replink_transport::config;
 
 use crate::arguments::{BenchOptions, MeasuredDriver};
-use crate::fail;
-use crate::output;
+use crate::exit::{self, fail};
 
 pub(crate) fn run(options: &BenchOptions) -> ExitCode {
     let link = measured_link(options);
@@ -27,7 +26,7 @@ pub(crate) fn run(options: &BenchOptions) -> ExitCode {
             } else {
                 report::table(&link, plan, reason.as_ref(), &results)
             };
-            output::report(text.trim_end(), ExitCode::SUCCESS)
+            exit::report(text.trim_end(), ExitCode::SUCCESS)
         }
         Err(failure) => fail(format_args!("bench with driver {}: {failure}", link.driver)),
     }

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use self::names::Names;
 use crate::arguments::CheckOptions;
-use crate::{configuration, fail, hex, output};
+use crate::exit::{self, fail};
+use crate::{configuration, hex};
 
 pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     let config = match configuration::load(&options.config) {
@@ -40,7 +41,7 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     let names = options.resolve.then(|| Names::look_up(&config, replica));
     let report = report::report(&config, replica, names.as_ref(), CipherSpeed::measure(Instant::now));
     let text = if options.json { report.to_string() } else { report::text(&report) };
-    output::report(&text, ExitCode::SUCCESS)
+    exit::report(&text, ExitCode::SUCCESS)
 }
 
 /// Hashes the effective configuration, so that operators can compare replicas.
@@ -56,7 +57,7 @@ pub(crate) fn configuration_hash(config: &Config) -> String {
 }
 
 fn invalid(errors: &[Value]) -> ExitCode {
-    output::report(&json!({"valid": false, "errors": errors}).to_string(), ExitCode::FAILURE)
+    exit::report(&json!({"valid": false, "errors": errors}).to_string(), ExitCode::FAILURE)
 }
 
 fn json_errors(errors: &ConfigErrors) -> Vec<Value> {

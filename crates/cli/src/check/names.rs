@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use replink_transport::config::{Address, Config};
 use replink_transport::frame::ReplicaId;
 
-use crate::look_up::{LOOK_UP_MAX, look_up};
+use crate::dns::{LOOK_UP_MAX, look_up};
 
 /// Each host name with its addresses, or with the reason why the lookup failed.
 #[derive(Default)]

@@ -21,8 +21,8 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tempfile::TempDir;
 
-use super::recording::{Capture, Relay};
-use super::{DemoError, copy_path};
+use super::capture::{Capture, Relay};
+use super::error::DemoError;
 use crate::arguments::{DemoOptions, Driver, Sealed};
 use crate::keygen;
 
@@ -144,7 +144,9 @@ impl Cluster {
 
     /// Returns each backup's ID and the path of its copy.
     pub(super) fn copies(&self) -> impl Iterator<Item = (u8, PathBuf)> {
-        (1u8..).take(self.addresses.len() - 1).map(|replica| (replica, copy_path(self.directory(), replica)))
+        (1u8..)
+            .take(self.addresses.len() - 1)
+            .map(|replica| (replica, self.directory().join(format!("copy-{replica}"))))
     }
 
     /// Starts the backups and then the primary.

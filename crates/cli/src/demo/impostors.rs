@@ -12,9 +12,9 @@ use replink_transport::frame::{Challenge, Command, GenericHeader, HEADER_SIZE, R
 use replink_transport::handshake::{DialError, DialTarget, cluster_id};
 use replink_transport::incarnation;
 
-use super::DemoError;
-use super::RELEASE;
 use super::cluster::{Cluster, NAME};
+use super::error::DemoError;
+use super::protocol::RELEASE;
 use crate::keygen;
 
 const TIMEOUT: Duration = Duration::from_secs(5);

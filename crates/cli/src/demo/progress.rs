@@ -6,7 +6,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
 use super::cluster::{Cluster, Report};
-use super::{DemoError, print};
+use super::error::DemoError;
+use crate::output;
 
 /// The longest time without progress. It is generous because a backup syncs its file before the last
 /// acknowledgement.
@@ -74,6 +75,11 @@ pub(super) fn watch(cluster: &mut Cluster, size: u64) -> Result<(), DemoError> {
             _ => {}
         }
     }
+}
+
+/// Prints one line of the demo's narration.
+pub(super) fn print(line: &str) -> Result<(), DemoError> {
+    output::print_line(line).map_err(DemoError::io("can't write to stdout"))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the value is only displayed")]

@@ -8,7 +8,8 @@ use replink_transport::{EntropyError, secret_bytes};
 use zeroize::Zeroizing;
 
 use crate::arguments::KeygenOptions;
-use crate::{fail, output};
+use crate::exit::fail;
+use crate::output;
 
 pub(crate) fn run(options: &KeygenOptions) -> ExitCode {
     if options.pairwise {

@@ -13,7 +13,8 @@ use replink_transport::{EntropyError, secret_bytes};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use crate::{fail, output};
+use crate::exit::fail;
+use crate::output;
 
 #[derive(Error, Debug)]
 enum PairwiseError {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use replink_transport::mesh::Role;
 use replink_transport::node::NodeStats;
 
-use crate::serve::ActiveConfig;
+use super::active_config::ActiveConfig;
 
 /// How long one loop iteration may take when `heartbeat_timeout` is 0 (disabled).
 const DEFAULT_STALL_LIMIT: Duration = Duration::from_secs(5);

@@ -3,9 +3,12 @@
 //! `http` is the server, `exposition` lists the metrics, and `health` has the checks. `active_config` and
 //! `failures` hold the state that `serve` records for them.
 
+mod active_config;
 mod exposition;
+mod failures;
 mod health;
 mod http;
+mod page;
 mod process;
 
 use std::io;
@@ -17,12 +20,13 @@ use std::time::Instant;
 use replink_transport::node::Handle;
 use replink_transport::security::is_public;
 
-use crate::logging;
+use crate::log;
 use crate::output::Output;
-use crate::serve::{FailureLog, SharedConfig};
+pub(crate) use active_config::{ActiveConfig, SharedConfig};
 use exposition::Snapshot;
 #[cfg(test)]
 pub(crate) use exposition::tests::example_page;
+pub(crate) use failures::FailureLog;
 pub(crate) use health::healthy;
 use http::{Pages, Server};
 
@@ -92,7 +96,7 @@ impl Pages for NodePages {
             failures: self.failures.get(),
             now: Instant::now(),
             events_dropped: self.events.dropped(),
-            log_lines_dropped: logging::output().map_or(0, Output::dropped),
+            log_lines_dropped: log::output().map_or(0, Output::dropped),
             process: process::Usage::now(),
         })
     }
@@ -117,7 +121,7 @@ pub(crate) mod fixtures {
     use replink_transport::handshake::Secret;
     use replink_transport::node::{Node, NodeOptions, Shard};
 
-    use crate::serve::{ActiveConfig, SharedConfig};
+    use super::{ActiveConfig, SharedConfig};
 
     /// The heartbeat timeout, after which the shard counts as stalled.
     pub(crate) const LONE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use super::exposition::{Page, single};
+use super::page::{Page, single};
 
 /// Returns a process's start time in seconds since the Unix epoch.
 #[cfg(target_os = "linux")]

@@ -6,7 +6,6 @@ mod writer;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -93,12 +92,4 @@ pub(crate) fn print_line(line: &str) -> io::Result<()> {
 /// Writes `bytes` to stdout unchanged and unbuffered, so that no copy of a secret stays in memory.
 pub(crate) fn print_unbuffered(bytes: &[u8]) -> io::Result<()> {
     duplicate(&io::stdout())?.write_all(bytes)
-}
-
-/// Prints a command's report and returns `code`, or a failure if the report could not be written.
-pub(crate) fn report(text: &str, code: ExitCode) -> ExitCode {
-    match print_line(text) {
-        Ok(()) => code,
-        Err(error) => crate::fail(format_args!("can't write the report: {error}")),
-    }
 }

@@ -17,7 +17,8 @@ use replink_transport::frame::{KeyId, ReplicaId};
 use self::files::{ConfigFile, Stage};
 use self::replica::{GONE, Obstacle, Replica};
 use crate::arguments::RotateOptions;
-use crate::{fail, output};
+use crate::exit::fail;
+use crate::output;
 
 /// The exit code of a rotation that is not over.
 const STOPPED: u8 = 4;

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::Samples;
 use super::text_format::InvalidLine;
-use crate::look_up::look_up;
+use crate::dns::look_up;
 
 /// Longest page that is read: that of a replica with more links than there are.
 const PAGE_BYTES_MAX: usize = 64 << 20;

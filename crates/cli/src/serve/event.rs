@@ -4,11 +4,11 @@
 use std::fmt::{Display, Write as _};
 use std::net::SocketAddr;
 
-use replink_transport::frame::{Command, Flags, ReplicaId, Status, Version};
-use replink_transport::handshake::Peer;
+use replink_transport::frame::{Command, Flags, ReplicaId};
 use replink_transport::node::{LinkDown, LinkUp, Refusal, Reloaded, Unreachable};
 use serde_json::{Value, json};
 
+use crate::labels::{incarnation_text, status_name};
 use crate::output::in_one_line;
 
 /// One event, printed as one line.
@@ -114,16 +114,6 @@ impl Line<'_> {
             Self::Reloaded(reloaded) => json!({"changed": reloaded.changed}),
         }
     }
-}
-
-/// Formats a peer's incarnation. Returns `None` for version 1, whose handshake carries none.
-pub(crate) fn incarnation_text(peer: &Peer) -> Option<String> {
-    (peer.version == Version::V2).then(|| format!("{:016x}", peer.incarnation))
-}
-
-/// Returns the name of `status`, or `status_N` if the code is unknown.
-pub(crate) fn status_name(status: Status) -> String {
-    status.name().map_or_else(|| format!("status_{}", status.0), str::to_owned)
 }
 
 #[cfg(test)]

@@ -4,12 +4,10 @@
 //! thread. Reloads, metrics and the systemd watchdog have one thread each.
 
 mod event;
+mod handler;
 mod printer;
-mod running;
-mod serving;
-pub(crate) mod signals;
+mod reload;
 mod supervisor;
-mod troubles;
 
 use std::process::ExitCode;
 
@@ -19,27 +17,24 @@ use replink_transport::node::{BindError, Node, NodeOptions, Placement, Shard};
 
 use crate::arguments::ServeOptions;
 use crate::command_policy::command_policy;
-use crate::metrics::MetricsServer;
+use crate::exit::fail;
+use crate::metrics::{ActiveConfig, FailureLog, MetricsServer, SharedConfig};
 use crate::output::FLUSH_MAX;
 use crate::shard_threads::ShardThreads;
-use crate::{configuration, fail, process_memory};
+use crate::signals::Signals;
+use crate::{configuration, process_memory};
 use event::Line;
-pub(crate) use event::{incarnation_text, status_name};
+use handler::ShardHandler;
 use printer::Printer;
-pub(crate) use running::{ActiveConfig, SharedConfig};
-use running::{ConfigurationFile, Reloader};
-use serving::ShardHandler;
+use reload::{ConfigurationFile, Reloader};
 use supervisor::Supervisor;
-#[cfg(test)]
-pub(crate) use troubles::{FailedAttempt, LastDown};
-pub(crate) use troubles::{FailureLog, Failures};
 
 /// The exit code when the replica port or the metrics port cannot be bound.
 const CANNOT_LISTEN: u8 = 3;
 
 pub(crate) fn run(options: &ServeOptions) -> ExitCode {
     // Install the handlers first: no signal may be missed, and an early SIGHUP must not kill the process.
-    let signals = match signals::Signals::new() {
+    let signals = match Signals::new() {
         Ok(signals) => signals,
         Err(error) => return fail(format_args!("can't listen for signals: {error}")),
     };
@@ -67,7 +62,7 @@ fn serve(
     config: Config,
     replica: ReplicaId,
     printer: &Printer,
-    signals: signals::Signals,
+    signals: Signals,
 ) -> ExitCode {
     let supervisor = Supervisor::from_environment();
     let metrics = match options.metrics.map(|address| (address, MetricsServer::bind(address))) {

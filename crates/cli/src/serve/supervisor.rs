@@ -13,8 +13,7 @@ use std::{env, io, process, thread};
 use replink_transport::node::Handle;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::SharedConfig;
-use crate::metrics::healthy;
+use crate::metrics::{SharedConfig, healthy};
 use crate::output::in_one_line;
 
 /// The notification socket of the service manager. Without one, every method does nothing.

@@ -14,8 +14,9 @@ use serde_json::json;
 use self::report::Report;
 use self::table::Style;
 use crate::arguments::{Expected, StatusOptions};
+use crate::exit::{self, fail};
+use crate::output;
 use crate::scrape::{ScrapeError, scrape};
-use crate::{fail, output};
 
 /// How long a replica has for its answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -37,7 +38,7 @@ pub(crate) fn run(options: &StatusOptions) -> ExitCode {
             fail(problem);
             code
         }
-        _ => output::report(&answer.text(options.json, Style::of_stdout()), code),
+        _ => exit::report(&answer.text(options.json, Style::of_stdout()), code),
     }
 }
 

@@ -14,7 +14,8 @@ use signal_hook::iterator::Signals;
 use super::Answer;
 use super::table::Style;
 use crate::arguments::StatusOptions;
-use crate::{fail, output};
+use crate::exit::fail;
+use crate::output;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

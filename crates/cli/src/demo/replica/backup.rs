@@ -10,10 +10,11 @@ use replink_transport::config::Config;
 use replink_transport::frame::{Command, GenericHeader};
 use replink_transport::node::Event;
 
-use super::{failed, report, start};
+use super::node::start;
+use super::parent::{failed, report};
 use crate::acknowledgements::Acknowledgements;
 use crate::arguments::DemoReplicaOptions;
-use crate::demo::place::Position;
+use crate::demo::protocol::Position;
 use crate::shard_threads::{Handler, ShardThreads};
 
 /// Starts a replica that writes the received file to `output`.

@@ -12,10 +12,11 @@ use replink_transport::frame::{Command, GenericHeader, HEADER_SIZE, ReplicaId};
 use replink_transport::node::{Event, Handle};
 use serde_json::json;
 
-use super::{report, start};
+use super::node::start;
+use super::parent::report;
+use super::replication::{PROGRESS_INTERVAL, Replication};
 use crate::arguments::DemoReplicaOptions;
-use crate::demo::place::Position;
-use crate::demo::replication::{PROGRESS_INTERVAL, Replication};
+use crate::demo::protocol::Position;
 use crate::shard_threads::{Handler, ShardThreads};
 
 /// Sends the file to all backups, and returns when each has acknowledged all of it.

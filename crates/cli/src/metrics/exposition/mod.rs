@@ -7,18 +7,18 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, NoLabelSet, prometheus_text,
-};
-use prometheus_client::metrics::MetricType;
+use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::registry::Registry;
 use replink_transport::exchange::UnreachableReason;
 use replink_transport::frame::{Flags, ReplicaId, Status, Version};
 use replink_transport::mesh::{DownReason, RoundTrip};
-use replink_transport::node::{Histogram, LinkStats, NodeStats, RejectedBy};
+use replink_transport::node::{LinkStats, NodeStats, RejectedBy};
 
+use super::active_config::ActiveConfig;
+use super::failures::Failures;
+use super::page::{Labels, Page, single};
 use super::{health, process};
-use crate::serve::{ActiveConfig, Failures, status_name};
+use crate::labels::status_name;
 
 /// The state of a replica at the time of one scrape.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub(super) fn text(snapshot: Snapshot) -> String {
 
 impl Collector for Snapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = Page(encoder);
+        let mut page = Page::new(encoder);
         self.encode_replica(&mut page)?;
         self.encode_peers(&mut page)?;
         self.encode_failures(&mut page)?;
@@ -324,8 +324,6 @@ fn links(page: &mut Page<'_>, links: &[LinkStats]) -> fmt::Result {
     round_trip("replink_link_round_trip_smoothed_seconds", "Smoothed round-trip time.", |trip| trip.smoothed)
 }
 
-type Labels = Vec<(&'static str, String)>;
-
 fn labels(link: &LinkStats) -> Labels {
     lane_labels(link.peer.replica, link.peer.lane)
 }
@@ -347,11 +345,6 @@ fn info_labels(link: &LinkStats) -> Labels {
     info_labels
 }
 
-/// Wraps `value` as the only sample of a metric without labels.
-pub(super) fn single<V>(value: V) -> [(Labels, V); 1] {
-    [(Vec::new(), value)]
-}
-
 type ByReason = BTreeMap<(ReplicaId, &'static str), u64>;
 
 fn zeros<'a>(peers: impl IntoIterator<Item = &'a ReplicaId>, reasons: &[&'static str]) -> ByReason {
@@ -368,51 +361,6 @@ fn by_peer(peers: &BTreeSet<ReplicaId>, counted: &[(ReplicaId, u64)]) -> impl It
     let mut counts: BTreeMap<_, _> = peers.iter().map(|&peer| (peer, 0)).collect();
     counts.extend(counted.iter().copied());
     counts.into_iter().map(|(peer, count)| (vec![("peer", peer.to_string())], count))
-}
-
-/// Writes metric families to the response, one after another.
-pub(super) struct Page<'a>(DescriptorEncoder<'a>);
-
-impl Page<'_> {
-    /// Writes a counter. `name` includes the `_total` suffix.
-    pub(super) fn counter<V: EncodeCounterValue>(
-        &mut self,
-        name: &str,
-        help: &str,
-        samples: impl IntoIterator<Item = (Labels, V)>,
-    ) -> fmt::Result {
-        // The encoder appends the suffix itself.
-        let name = name.strip_suffix("_total").unwrap_or(name);
-        let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for (labels, value) in samples {
-            metric.encode_family(&labels)?.encode_counter::<NoLabelSet, _, f64>(&value, None)?;
-        }
-        Ok(())
-    }
-
-    pub(super) fn gauge<V: EncodeGaugeValue>(
-        &mut self,
-        name: &str,
-        help: &str,
-        samples: impl IntoIterator<Item = (Labels, V)>,
-    ) -> fmt::Result {
-        let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        samples
-            .into_iter()
-            .try_for_each(|(labels, value)| metric.encode_family(&labels)?.encode_gauge(&value))
-    }
-
-    fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) -> fmt::Result {
-        let mut below = 0;
-        let buckets = histogram.buckets.iter().map(|&(bound, count)| {
-            let within = count - below;
-            below = count;
-            (bound.as_secs_f64(), within)
-        });
-        let buckets: Vec<_> = buckets.collect();
-        let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        metric.encode_histogram::<NoLabelSet>(histogram.sum.as_secs_f64(), histogram.count, &buckets, None)
-    }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use replink_transport::node::{PeerStats, ShardStats};
 use replink_transport::security::KeyStats;
 
 use super::*;
-use crate::serve::{FailedAttempt, LastDown};
+use crate::metrics::failures::{FailedAttempt, LastDown};
 
 fn stats() -> NodeStats {
     let key = KeyId([0xab; 8]);

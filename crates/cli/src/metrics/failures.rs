@@ -8,7 +8,7 @@ use std::time::Instant;
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Event, LinkDown, PeerStats, Refusal, Unreachable};
 
-use super::status_name;
+use crate::labels::status_name;
 
 /// The most recent failures. The maps are bounded by the number of peers and lanes.
 #[derive(Clone, Default, Debug)]
@@ -89,7 +89,7 @@ impl FailureLog {
     }
 
     /// Sets the configured peers and forgets the failures of all others.
-    pub(super) fn set_peers(&self, peers: &[PeerStats]) {
+    pub(crate) fn set_peers(&self, peers: &[PeerStats]) {
         let lanes: BTreeSet<_> = peers.iter().map(|peer| (peer.peer, peer.lane)).collect();
         let mut state = self.lock();
         state.failures.refused.retain(|&peer, _| lanes.contains(&(peer, 0)));
@@ -98,7 +98,7 @@ impl FailureLog {
     }
 
     /// Records `event` if it is a failure of a configured peer.
-    pub(super) fn event(&self, event: &Event<'_>) {
+    pub(crate) fn event(&self, event: &Event<'_>) {
         let Some(peer_and_lane) = peer_and_lane(event) else { return };
         let mut state = self.lock();
         if state.lanes.contains(&peer_and_lane) {

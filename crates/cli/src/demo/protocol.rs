@@ -2,7 +2,8 @@
 
 use replink_transport::frame::{ClusterId, Command, GenericHeader};
 
-use super::RELEASE;
+/// The release number that the demo's replicas send in their handshakes.
+pub(super) const RELEASE: u32 = 1;
 
 /// The file offset of a Prepare's body, and whether it is the last chunk.
 pub(super) struct Position {

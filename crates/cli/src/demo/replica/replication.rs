@@ -7,7 +7,7 @@ use std::time::Duration;
 use replink_transport::frame::ReplicaId;
 use serde_json::json;
 
-use super::replica::report;
+use super::parent::report;
 
 /// How long the primary waits for all backups to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,8 +5,8 @@ use replink_transport::node::{Event, Handle, Shard};
 
 use super::event::Line;
 use super::printer::Printer;
-use super::troubles::FailureLog;
 use crate::acknowledgements::Acknowledgements;
+use crate::metrics::FailureLog;
 use crate::shard_threads::Handler;
 
 /// Prints each event of a shard, records failures for the metrics, and acknowledges Prepares.

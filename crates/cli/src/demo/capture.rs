@@ -14,7 +14,7 @@ use replink_transport::config::open_file;
 use replink_transport::frame::HEADER_SIZE;
 use replink_transport::handshake::cluster_id;
 
-use super::DemoError;
+use super::error::DemoError;
 
 /// The length of each file sample. It is long enough not to occur in ciphertext by chance.
 const SAMPLE_LEN: usize = 32;

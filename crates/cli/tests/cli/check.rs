@@ -161,7 +161,7 @@ fn check_shows_where_it_dials_from_which_releases_get_in_and_that_it_migrates() 
     assert_eq!((&shown["releases"], &report["link"]["link_max_age"]), (&"3..=5".into(), &"6h".into()));
     assert_eq!(report["auth"]["migrating"], true);
     let connection = report["security"]["authenticated_at_connection"].as_str().unwrap();
-    assert!(connection.contains("of those that have none yet nothing"), "{connection}");
+    assert!(connection.contains("nothing for peers that have no key yet"), "{connection}");
     let warnings = report["warnings"].to_string();
     for expected in ["this replica is migrating", "cluster.release is 6", "does not keep every peer out"] {
         assert!(warnings.contains(expected), "{warnings}");
@@ -195,7 +195,7 @@ fn check_looks_names_up_where_it_is_told_to() {
     assert_eq!(resolved["nodes"][2]["resolved"], Value::Null, "it is no name");
     let warnings = resolved["warnings"].to_string();
     for expected in
-        [format!("localhost:{port} stands for "), "no-such-name.invalid:7400 can't be looked up: ".to_owned()]
+        [format!("localhost:{port} stands for "), "no-such-name.invalid:7400 can't be resolved: ".to_owned()]
     {
         assert!(warnings.contains(&expected), "{warnings}");
     }

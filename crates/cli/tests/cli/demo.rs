@@ -17,11 +17,11 @@ fn replicates_its_own_executable_and_turns_impostors_away() {
         "MB/s",
         "replica 1 holds an identical copy",
         "replica 2 holds an identical copy",
-        "an impostor without the key was turned away: unknown_key (7)",
-        "a replica of another cluster was turned away: cluster_mismatch (2)",
-        "a Prepare without a handshake was turned away: unknown_command (1)",
-        "whoever records the links of replica 0 reads nothing: in ",
-        "all of it held",
+        "an impostor without the key was rejected: unknown_key (7)",
+        "a replica of another cluster was rejected: cluster_mismatch (2)",
+        "a Prepare without a handshake was rejected: unknown_command (1)",
+        "an eavesdropper on the links of replica 0 reads nothing: the ",
+        "all checks passed",
     ] {
         assert!(demo.stdout.contains(expected), "{expected} not in {}", demo.stdout);
     }
@@ -71,10 +71,10 @@ fn a_recording_of_links_that_are_not_sealed_fails_it() {
         };
         let not_sealed = demo("off");
         assert_eq!(not_sealed.status.code(), Some(1), "{}", not_sealed.stdout);
-        let said = format!("demo failed: whoever records the links of replica 0 reads {seen}");
+        let said = format!("demo failed: an eavesdropper on the links of replica 0 can read {seen}");
         assert!(not_sealed.stderr.contains(&said), "{}", not_sealed.stderr);
-        assert!(!not_sealed.stdout.contains("all of it held"), "{}", not_sealed.stdout);
-        assert!(demo("required").stdout.contains("reads nothing: in "));
+        assert!(!not_sealed.stdout.contains("all checks passed"), "{}", not_sealed.stdout);
+        assert!(demo("required").stdout.contains("reads nothing: the "));
     }
 }
 

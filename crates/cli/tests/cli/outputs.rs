@@ -199,7 +199,7 @@ fn a_level_that_is_meant_for_another_program_stops_nothing() {
     let finished =
         finish(replink().args(["check", "--config"]).arg(cluster.config()).env("RUST_LOG", "hyper"));
     assert!(finished.status.success(), "{}", finished.stderr);
-    assert!(finished.stderr.contains("RUST_LOG: \"hyper\" is no level"), "{}", finished.stderr);
+    assert!(finished.stderr.contains("RUST_LOG: \"hyper\" is not a log level"), "{}", finished.stderr);
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn a_report_that_can_not_be_written_is_a_failure() {
             let ended = child.wait_with_output().unwrap();
             let stderr = String::from_utf8_lossy(&ended.stderr);
             assert_eq!(ended.status.code(), Some(1), "{arguments:?}: {stderr}");
-            let said = ["can't write", "can't tell their key ids", "is there already"];
+            let said = ["can't write", "key IDs can't be printed", "already exists"];
             assert!(said.iter().any(|said| stderr.contains(said)), "{arguments:?}: {stderr}");
         }
     }

@@ -167,7 +167,7 @@ fn check_says_who_speaks() {
         assert!(report["auth"]["offered_key_from"].as_str().unwrap().starts_with("pair secrets in file "));
         assert!(report["nodes"][1]["key_ids"].is_null());
         let connection = report["security"]["authenticated_at_connection"].as_str().unwrap();
-        assert!(connection.starts_with("which replica speaks"), "{connection}");
+        assert!(connection.starts_with("each peer's replica ID"), "{connection}");
         assert_eq!(report["warnings"].as_array().unwrap().len(), 0);
     }
     let text = check(config, &[]);

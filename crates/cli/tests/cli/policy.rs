@@ -89,20 +89,20 @@ fn check_says_which_links_are_sealed_and_forward_secret() {
         (
             AUTH,
             "",
-            "version 2 links to peers whose sealed is not off: there encrypted and proved; on others",
-            "version 2 links to peers whose forward_secrecy is not off; on others every holder of the secret",
+            "version 2 links to peers whose sealed is not off: encrypted and authenticated; on other links",
+            "version 2 links to peers whose forward_secrecy is not off; on other links anyone with the secret",
         ),
         (
             AUTH,
             "sealed = \"required\"\nforward_secrecy = \"required\"",
-            "every link: encrypted and proved",
+            "every link: encrypted and authenticated",
             "every link",
         ),
         (
             AUTH,
             "sealed = \"off\"\nforward_secrecy = \"off\"",
-            "no: whoever is on the path can read and change frames",
-            "no: every holder of the secret can read a sealed link",
+            "no: an on-path attacker can read and modify frames",
+            "no: anyone with the secret can decrypt a sealed link",
         ),
         ("enabled = false", "", "no: authentication is disabled", "no: authentication is disabled"),
     ] {

@@ -92,7 +92,7 @@ fn a_migrating_replica_is_said_to_go_on_without_its_key() {
         let (code, report) = probe(&cluster, &auth, "");
         assert_eq!(code, Some(2), "{report}");
         let explanation = report["explanation"].as_str().unwrap();
-        assert_eq!(explanation.contains("itself goes on without its key"), told, "{explanation}");
+        assert_eq!(explanation.contains("fall back to no authentication"), told, "{explanation}");
     }
 }
 

@@ -405,7 +405,7 @@ fn refuses_to_start_where_it_could_not_do_what_it_is_asked() {
         (vec!["--metrics", "here", "--replica-id", "1"], "invalid socket address"),
         (vec!["--shards", "0", "--replica-id", "1"], "--shards"),
         (vec!["--replica-id", "9"], "not in cluster.nodes"),
-        (vec![], "which replica to be"),
+        (vec![], "no replica ID"),
     ] {
         let serve = finish(replink().args(["serve", "--config"]).arg(cluster.config()).args(arguments));
         let code = if expected.starts_with("can't serve") { 3 } else { 1 };

@@ -110,7 +110,10 @@ fn what_the_unit_starts_tells_systemd_how_it_is() {
     serve.signal("HUP");
     manager.expect("RELOADING=1", "WATCHDOG=1");
     let refused = manager.expect("READY=1", "WATCHDOG=1");
-    assert!(refused.contains("\nSTATUS=not reloaded, the old configuration stays in force: "), "{refused}");
+    assert!(
+        refused.contains("\nSTATUS=not reloaded, the previous configuration stays active: "),
+        "{refused}"
+    );
     assert!(refused.contains("heartbeat_interval") && refused.lines().count() == 2, "{refused}");
     serve.signal("TERM");
     manager.expect("STOPPING=1", "WATCHDOG=1");

@@ -111,7 +111,7 @@ fn the_disk_of_a_log_is_full() {
         fs::remove_file(&filling).unwrap();
         cluster.wait_until("it is told how many", |all| {
             all.replica(TROUBLED).signal("HUP");
-            fs::read_to_string(&log).unwrap().contains("lines of the log were dropped")
+            fs::read_to_string(&log).unwrap().contains("log lines were dropped")
         });
         cluster.end(&[]);
         assert!(Command::new("umount").arg(disk.path()).status().unwrap().success());

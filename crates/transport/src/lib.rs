@@ -72,32 +72,34 @@ pub mod node;
 #[cfg(feature = "config")]
 pub mod security;
 
+#[cfg(any(feature = "node", feature = "blocking"))]
+mod ack_timeout;
 mod backoff;
 mod cipher_speed;
-mod duration;
 mod endpoint;
 #[cfg(feature = "entropy")]
 mod entropy;
 mod inbound;
-mod lack;
 #[cfg(feature = "sockets")]
 mod link;
 mod outbound;
 mod sync;
 #[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
 mod sys;
-#[cfg(any(feature = "node", feature = "blocking"))]
-mod unanswered;
+
+#[cfg(feature = "node")]
+use ack_timeout as unanswered;
+#[cfg(feature = "node")]
+use endpoint as lack;
 
 pub use backoff::Backoff;
 pub use cipher_speed::{CIPHER_SLOW_MEGABYTES, CipherSpeed, SlowCipher};
-pub use duration::DURATION_MAX;
-pub use endpoint::{Endpoint, EndpointError, EndpointSettings};
+pub use endpoint::{Endpoint, EndpointError, EndpointSettings, Lack};
 #[cfg(feature = "entropy")]
 pub use entropy::{fresh, incarnation, secret_bytes};
 pub use exchange::EntropyError;
 pub use inbound::{Admitted, Found, Inbound, InboundError, OwnedFrame, Received};
-pub use lack::Lack;
+
 #[cfg(feature = "sockets")]
 pub use link::Link;
 pub use outbound::{
@@ -108,6 +110,9 @@ pub use outbound::{
 pub use replink_frame as frame;
 pub use replink_frame::protocol;
 pub use replink_handshake as handshake;
+
+/// Longest duration that any setting may have. Whatever is added to it, no clock overflows.
+pub const DURATION_MAX: std::time::Duration = std::time::Duration::from_secs(24 * 60 * 60);
 
 /// The program of the README.
 #[cfg(all(doctest, feature = "node"))]

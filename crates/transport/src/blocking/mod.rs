@@ -55,24 +55,20 @@
 //! # }
 //! ```
 
-mod accept;
-mod dial;
-mod lack;
+mod handshake;
 mod receiver;
 mod sender;
-mod shaking_hands;
-
-pub use accept::{accept, accept_trying_keys};
-pub use dial::{connect, connect_with_address, dial};
-pub use receiver::{LinkEnd, Receiver};
-pub use sender::{SendFailure, Sender};
 
 use std::io;
 
 use replink_handshake::Authenticated;
 
-use crate::unanswered::LOOK_EVERY;
+use crate::ack_timeout::LOOK_EVERY;
 use crate::{Inbound, Link, Outbound, OutboundLimits};
+
+pub use handshake::{accept, accept_trying_keys, connect, connect_with_address, dial};
+pub use receiver::{LinkEnd, Receiver};
+pub use sender::{SendFailure, Sender};
 
 /// Opens an authenticated link for sending and receiving; the two halves may live in two threads.
 ///

@@ -6,8 +6,8 @@ use replink_handshake::{ControlMessage, Peer};
 use thiserror::Error;
 
 use super::is_passing;
+use crate::ack_timeout::{LOOK_EVERY, Unanswered};
 use crate::mesh::owed_for;
-use crate::unanswered::{LOOK_EVERY, Unanswered};
 use crate::{Inbound, InboundError, Link, Received};
 
 /// The receiving half of a link: a call returns when a frame has come.

@@ -7,8 +7,8 @@ use replink_handshake::Peer;
 use thiserror::Error;
 
 use super::is_passing;
+use crate::ack_timeout::Unanswered;
 use crate::memory::SLICES_MAX;
-use crate::unanswered::Unanswered;
 use crate::{GatherWrite, Link, Outbound, SendCause, SendError};
 
 /// The sending half of a link: a call returns when the socket has taken the bytes.

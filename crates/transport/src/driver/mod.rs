@@ -8,34 +8,32 @@
 //! [`SystemDriver`] is the operating system's: Linux's `io_uring`, or [`poll`] where that is not to be had. A
 //! simulated one runs whole clusters on a virtual network and clock, with the very code that runs in
 //! production.
+//! A table of what is registered.
 
-mod active;
 mod busy_poll;
-mod completed;
+mod completions;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 pub mod io_uring;
-mod left_behind;
 pub mod poll;
 mod system;
 mod system_calls;
 #[cfg(test)]
 mod tests;
-mod tokens;
 
-use std::fmt;
-use std::io;
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use replink_handshake::Fresh;
 
-pub use system::SystemDriver;
-pub(crate) use tokens::CountedHasher;
-
 use crate::memory::{Block, ReceiveMemory, SendBatch};
 use crate::{EntropyError, GatherWrite};
+
+pub use system::SystemDriver;
 
 /// Names what is registered, in what a driver reports. Chosen by the shard; never the same twice at once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -305,5 +303,32 @@ impl Departures {
 impl fmt::Debug for Departures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Departures").finish_non_exhaustive()
+    }
+}
+
+/// What is registered, by its token.
+type Table<T> = HashMap<Token, T, BuildHasherDefault<CountedHasher>>;
+
+/// Spreads numbers that this process counts, as tokens and the ids of links: no peer chooses them. So they need no hash
+/// that withstands somebody, but one that is quick: each receive and each send looks its connection up.
+#[derive(Default)]
+pub(crate) struct CountedHasher(u64);
+
+/// 2⁶⁴ divided by the golden ratio: numbers that follow each other end up far apart.
+const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
+
+impl Hasher for CountedHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        for &byte in bytes {
+            self.write_u64(byte.into());
+        }
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        self.0 = (self.0.rotate_left(5) ^ number).wrapping_mul(SPREAD);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
     }
 }

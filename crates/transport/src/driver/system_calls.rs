@@ -132,6 +132,7 @@ pub(super) fn connected(socket: &TcpStream) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -1,5 +1,4 @@
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use replink_frame::{ClusterId, FrameError, ReplicaId};
 use replink_handshake::{IssueError, TicketError};

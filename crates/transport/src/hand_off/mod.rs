@@ -65,19 +65,18 @@
 
 mod channel;
 mod error;
+pub(crate) mod link_state;
 mod message;
-pub(crate) mod parcel;
+#[cfg(feature = "node")]
+pub(crate) use link_state as parcel;
 mod predecessor;
-mod proof;
-mod socket;
-mod state;
 mod successor;
+
+use replink_frame::{ClusterId, ReplicaId};
 
 pub use error::{DescriptorError, HandOffError, RefusalCode, RefusedLink, StateError};
 pub use predecessor::Predecessor;
 pub use successor::{Successor, Taken};
-
-use replink_frame::{ClusterId, ReplicaId};
 
 /// What peers know the process by, to be taken over before any link is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,10 +6,10 @@ use std::time::Instant;
 
 use replink_handshake::{TICKET_LEN, TicketIssuer};
 
-use super::channel::Channel;
+use super::channel::{self, Channel};
+use super::link_state::{self, STATE_HEAD_LEN};
 use super::message::{self, ANSWER_LEN, GREETING_LEN, Kind};
-use super::state::STATE_HEAD_LEN;
-use super::{HandOffError, NodeState, parcel, socket};
+use super::{HandOffError, NodeState};
 use crate::{Endpoint, Inbound, Link, Outbound};
 
 /// The end that has the links, and gives them.
@@ -88,9 +88,9 @@ impl<'a> Predecessor<'a> {
         if inbound.is_lent() || outbound.is_lent() {
             return Err(HandOffError::Lent);
         }
-        let name = socket::name(link).map_err(HandOffError::Link)?;
+        let name = channel::name(link).map_err(HandOffError::Link)?;
         let Self { channel, endpoint, issuer, over } = self;
-        parcel::pack(issuer, endpoint, &name, (inbound, outbound), |payload| {
+        link_state::pack(issuer, endpoint, &name, (inbound, outbound), |payload| {
             tell(channel, over, Kind::Link, Some(link.as_fd()), payload)
         })
     }

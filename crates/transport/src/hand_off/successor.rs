@@ -1,15 +1,14 @@
-use std::fmt;
-use std::mem;
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
+use std::{fmt, mem};
 
 use replink_handshake::{Redemption, TicketRedeemer};
 
-use super::channel::{Channel, Descriptors};
+use super::channel::{self, Channel, Descriptors};
+use super::link_state::{self, Body, Failure};
 use super::message::{self, HEAD_LEN, Kind, NODE_LEN};
-use super::parcel::{self, Body, Failure};
-use super::{HandOffError, NodeState, RefusalCode, RefusedLink, socket};
+use super::{HandOffError, NodeState, RefusalCode, RefusedLink};
 use crate::{Endpoint, Inbound, Link, Outbound, fresh};
 
 /// The end that takes the links.
@@ -130,7 +129,7 @@ impl<'a> Successor<'a> {
     }
 
     fn take_listener(&self, descriptors: Descriptors) -> Result<Taken, HandOffError> {
-        match descriptors.single().and_then(socket::listener) {
+        match descriptors.single().and_then(channel::listener) {
             Ok(listener) => {
                 self.channel.send(&message::answer(None), None)?;
                 Ok(Taken::Listener(listener))
@@ -174,10 +173,10 @@ fn read_link(
     redemption: Redemption,
     endpoint: &Endpoint,
 ) -> Result<(Link, Inbound, Outbound), Failure> {
-    let link = socket::link(descriptors.single()?)?;
+    let link = channel::link(descriptors.single()?)?;
     // The name comes from the socket that is here, not from what was said about it.
-    let name = socket::name(&link).map_err(super::DescriptorError::Io)?;
-    let (inbound, outbound) = parcel::unpack(body, &name, redemption, endpoint)?;
+    let name = channel::name(&link).map_err(super::DescriptorError::Io)?;
+    let (inbound, outbound) = link_state::unpack(body, &name, redemption, endpoint)?;
     Ok((link, inbound, outbound))
 }
 

@@ -231,6 +231,7 @@ fn provided(from: &dyn FrameMemory, len: usize) -> FrameBuffer {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     /// What is kept takes no more than twice its size.

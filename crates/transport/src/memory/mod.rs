@@ -7,14 +7,12 @@
 mod frame;
 mod receive;
 mod send;
-#[cfg(feature = "node")]
-mod spare_blocks;
 
 pub(crate) use frame::{BodyMemory, copied};
 pub use frame::{FrameBuffer, FrameMemory};
 pub(crate) use receive::Piece;
+#[cfg(feature = "node")]
+pub(crate) use receive::SpareBlocks;
 pub use receive::{BLOCK_SIZE, Block, Place, ReceiveMemory};
 pub(crate) use send::Records;
 pub use send::{SEND_MAX, SLICES_MAX, SendBatch};
-#[cfg(feature = "node")]
-pub(crate) use spare_blocks::SpareBlocks;

@@ -1,7 +1,6 @@
 use std::collections::VecDeque;
-use std::fmt;
 use std::io::IoSlice;
-use std::mem;
+use std::{fmt, mem};
 
 use bytes::{Buf, Bytes, BytesMut};
 

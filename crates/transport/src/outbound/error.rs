@@ -1,5 +1,4 @@
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use replink_frame::{Command, FrameError, GenericHeader};
@@ -139,6 +138,7 @@ impl std::error::Error for SendError {}
 
 #[cfg(test)]
 mod tests {
+
     use replink_frame::ClusterId;
 
     use super::*;

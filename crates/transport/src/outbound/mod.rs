@@ -1,36 +1,34 @@
 //! Frames in, bytes out: the sending codec of an established link.
+//! Frames that are taken back before they are on their way.
 
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-mod carried;
 mod error;
-mod gather_write;
-mod sealing;
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+mod hand_off;
+mod sealer;
 mod segments;
 mod shared;
-mod withdrawing;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, IoSlice};
+use std::sync::Arc;
 
 use bytes::Bytes;
-
 use replink_frame::{ControlFrame, GenericHeader, GoodbyeReason, HEADER_SIZE, ReplicatedHeader};
 use replink_handshake::{Peer, Sending, SendingControl};
 
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub(crate) use carried::CarriedOutbound;
+use crate::memory::{SEND_MAX, SLICES_MAX, SendBatch};
+use sealer::Sealing;
+use segments::Segments;
+
 pub use error::{SendCause, SendError};
-pub use gather_write::GatherWrite;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub(crate) use sealing::SEALED_MAX;
+pub(crate) use hand_off::CarriedOutbound;
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+pub(crate) use sealer::SEALED_MAX;
 pub use shared::{
     Attention, Flushed, Loan, OutboundStats, QueuedFrame, Sent, SharedOutbound, TakeOutboundError,
 };
-
-use crate::memory::{SEND_MAX, SLICES_MAX, SendBatch};
-use sealing::Sealing;
-use segments::Segments;
 
 /// Control frames that may wait beyond the queue's limits. They are small and answer for the
 /// link's life, so the embedder's backpressure must not hold them up; but a peer that pings
@@ -67,7 +65,48 @@ impl Default for OutboundLimits {
 /// Making one takes the [`Sending`] half of a session, so there is none for a link that has not finished the
 /// handshake.
 ///
-#[doc = include_str!("example.md")]
+/// ```
+/// # use std::sync::Arc;
+/// # use replink_transport::frame::{Command, Flags, GenericHeader, ReplicaId};
+/// # use replink_transport::handshake::{self as h, Receiving, Sending};
+/// # fn fresh(byte: u8) -> h::Fresh {
+/// #     h::Fresh::new(h::Nonce::new([byte; 32]).expect("not zero"), h::EphemeralSecret::new([byte; 32]))
+/// # }
+/// # fn one_direction() -> (Sending, Receiving) {
+/// #     let ring = || {
+/// #         let secret = h::Secret::new(vec![7; 32]).expect("long enough");
+/// #         Arc::new(h::KeyRing::new(h::Key::derive(&h::App::default(), &secret), []))
+/// #     };
+/// #     let local = |replica| h::Local::new(h::App::default(), h::cluster_id("orders"), ReplicaId(replica));
+/// #     let (flags, roster) = (h::FlagPolicy::new(Flags::NONE, Flags::SEALED), (0..2).map(ReplicaId).collect());
+/// #     let dialer = h::Dialer::new(h::DialerConfig::new(local(0), ring()).flags(flags));
+/// #     let acceptor = h::Acceptor::new(h::AcceptorConfig::new(local(1), ring(), roster).flags(flags));
+/// #     let (target, unbound) = (h::DialTarget::new(ReplicaId(1)), h::ChannelBinding::None);
+/// #     let (waiting, hello) = dialer.begin((), target, unbound, fresh(1)).expect("a Hello");
+/// #     let answering = acceptor.begin((), h::ChannelBinding::None);
+/// #     let (answering, challenge) =
+/// #         answering.receive(hello.bytes(), h::Availability::Open, fresh(2)).expect("a challenge");
+/// #     let (dialed, finish) = waiting.receive(challenge.bytes()).expect("a Finish");
+/// #     let accepted = answering.receive(finish.bytes()).expect("a proof").admit();
+/// #     (dialed.into_parts().1.split().1, accepted.into_parts().1.split().0)
+/// # }
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use replink_transport::{Outbound, OutboundLimits};
+///
+/// let (sending, _) = one_direction(); // halves of two sessions, of a handshake
+/// let limits = OutboundLimits { queue_frames: 2, ..OutboundLimits::default() };
+/// let mut outbound = Outbound::new(sending, limits);
+///
+/// let header = GenericHeader::new(h::cluster_id("orders"), Command::PREPARE, 5);
+/// outbound.push(&header, "first")?;
+/// outbound.push(&header, "other")?;
+/// // It is full: the frame comes back, to be pushed once some of this is written.
+/// let refused = outbound.push(&header, "third").expect_err("two are waiting");
+/// assert!(refused.is_backpressure());
+/// assert_eq!((outbound.queued_frames(), outbound.queued_bytes()), (2, 2 * (256 + 5)));
+/// # Ok(())
+/// # }
+/// ```
 ///
 /// [`Inbound`](crate::Inbound) has an example with both.
 pub struct Outbound {
@@ -347,6 +386,44 @@ impl Outbound {
         self.withdrawn = 0;
         std::mem::take(&mut self.segments)
     }
+
+    /// The number of the frame that was queued last.
+    fn last_number(&self) -> FrameNumber {
+        FrameNumber(self.ever_queued - 1)
+    }
+
+    /// Takes a frame out again, if nobody has begun to write it, or on a sealed link to seal it. `front` goes out
+    /// ahead of what is here; `None` where somebody has it. Whether it was taken out.
+    fn withdraw(&mut self, frame: FrameNumber, front: Option<&mut Segments>) -> bool {
+        let first = self.ever_queued - self.ends.len() as u64;
+        let Some(index) = frame.0.checked_sub(first).and_then(|index| usize::try_from(index).ok()) else {
+            return false;
+        };
+        let Some(&end) = self.ends.get(index) else { return false };
+        let begin = index.checked_sub(1).map_or(self.last_end, |before| self.ends[before]);
+        let (Ok(size), Ok(behind)) = (usize::try_from(end - begin), usize::try_from(self.queued - end))
+        else {
+            return false;
+        };
+        if size == 0 || !take_out(&mut self.segments, front, size, behind) {
+            return false;
+        }
+        self.queued -= end - begin;
+        for end in self.ends.range_mut(index..) {
+            *end -= size as u64;
+        }
+        self.withdrawn += 1;
+        self.forget_withdrawn();
+        true
+    }
+
+    /// A withdrawn frame keeps its place among the numbers, with a size of 0, for as long as one before it waits.
+    fn forget_withdrawn(&mut self) {
+        while self.ends.front() == Some(&self.last_end) {
+            self.ends.pop_front();
+            self.withdrawn -= 1;
+        }
+    }
 }
 
 /// One gathered write of what comes first, as much as goes into one.
@@ -366,5 +443,46 @@ impl fmt::Debug for Outbound {
             .field("queued_frames", &self.queued_frames())
             .field("queued_bytes", &self.queued_bytes())
             .finish_non_exhaustive()
+    }
+}
+
+/// Which of the frames that were ever queued on a link, counted from 0.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct FrameNumber(u64);
+
+/// Takes out the `size` bytes of a frame that `behind` bytes are behind of, if they are all here.
+fn take_out(segments: &mut Segments, front: Option<&mut Segments>, size: usize, behind: usize) -> bool {
+    let here = segments.batch().len();
+    if let Some(begin) = here.checked_sub(behind + size) {
+        segments.batch_mut().take_out(begin, size);
+        return true;
+    }
+    let (Some(front), Some(behind)) = (front, behind.checked_sub(here)) else { return false };
+    let Some(begin) = front.batch().len().checked_sub(behind + size) else { return false };
+    front.batch_mut().take_out(begin, size);
+    true
+}
+
+/// What bytes are written to: a `Link`, or whatever an embedder or a test puts in its place.
+pub trait GatherWrite {
+    /// Writes the slices' bytes in order, as many as are taken at once, and returns how many.
+    ///
+    /// # Errors
+    ///
+    /// [`WouldBlock`](io::ErrorKind::WouldBlock) when nothing is taken now,
+    /// [`Interrupted`](io::ErrorKind::Interrupted) when the call is to be made again; any other
+    /// error is the end of the link.
+    fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize>;
+}
+
+impl<W: GatherWrite + ?Sized> GatherWrite for &W {
+    fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        (**self).write_gathered(slices)
+    }
+}
+
+impl<W: GatherWrite + ?Sized> GatherWrite for Arc<W> {
+    fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        (**self).write_gathered(slices)
     }
 }

@@ -1,34 +1,28 @@
 //! An [`Outbound`] that every thread may send on.
+//! Frames that wait for others to go out with.
+//! Writes that take their time: whoever makes them has the bytes until they have ended.
+//! What a node has to know of a queue whose link ends, or goes elsewhere.
+//! Taking the queue out of a `SharedOutbound`, to give it to another process.
+//! What comes of sending.
+//! Why nothing more can be sent.
 
-mod end;
-mod lending;
-mod outcome;
-#[cfg(feature = "node")]
-mod parting;
-mod queueing;
-mod take;
-
-use std::fmt;
+use std::borrow::Borrow;
 use std::io::{self, IoSlice};
-use std::mem;
+use std::ops::{Deref, DerefMut};
 use std::sync::PoisonError;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{fmt, mem};
 
 use bytes::Bytes;
 use replink_frame::{GenericHeader, GoodbyeReason, Version};
 use replink_handshake::Peer;
+use thiserror::Error;
 
-use self::end::End;
-use self::queueing::QueueId;
-use self::take::Slot;
-use super::sealing::Sealing;
+use super::sealer::Sealing;
 use super::segments::Segments;
-use super::{GatherWrite, Outbound, SendCause, SendError, write_once};
+use super::{FrameNumber, GatherWrite, Outbound, SendCause, SendError, write_once};
+use crate::memory::SendBatch;
 use crate::sync::{Mutex, MutexGuard};
-
-pub use lending::Loan;
-pub use outcome::{Attention, Flushed, OutboundStats, Sent};
-pub use queueing::QueuedFrame;
-pub use take::TakeOutboundError;
 
 /// Most writes that one call makes before it leaves the rest to others: no sender is kept writing
 /// for the others without end. The model checker can follow only a few.
@@ -48,7 +42,66 @@ const TURN_WRITES_MAX: u32 = if cfg!(loom) { 2 } else { 8 };
 /// To send one frame on many links, give each the same header and a clone of the same body: large
 /// bodies go out from where they are.
 ///
-#[doc = include_str!("shared/example.md")]
+/// ```
+/// # use std::sync::Arc;
+/// # use replink_transport::frame::{Command, Flags, GenericHeader, ReplicaId};
+/// # use replink_transport::handshake::{self as h, Receiving, Sending};
+/// # fn fresh(byte: u8) -> h::Fresh {
+/// #     h::Fresh::new(h::Nonce::new([byte; 32]).expect("not zero"), h::EphemeralSecret::new([byte; 32]))
+/// # }
+/// # fn one_direction() -> (Sending, Receiving) {
+/// #     let ring = || {
+/// #         let secret = h::Secret::new(vec![7; 32]).expect("long enough");
+/// #         Arc::new(h::KeyRing::new(h::Key::derive(&h::App::default(), &secret), []))
+/// #     };
+/// #     let local = |replica| h::Local::new(h::App::default(), h::cluster_id("orders"), ReplicaId(replica));
+/// #     let (flags, roster) = (h::FlagPolicy::new(Flags::NONE, Flags::SEALED), (0..2).map(ReplicaId).collect());
+/// #     let dialer = h::Dialer::new(h::DialerConfig::new(local(0), ring()).flags(flags));
+/// #     let acceptor = h::Acceptor::new(h::AcceptorConfig::new(local(1), ring(), roster).flags(flags));
+/// #     let (target, unbound) = (h::DialTarget::new(ReplicaId(1)), h::ChannelBinding::None);
+/// #     let (waiting, hello) = dialer.begin((), target, unbound, fresh(1)).expect("a Hello");
+/// #     let answering = acceptor.begin((), h::ChannelBinding::None);
+/// #     let (answering, challenge) =
+/// #         answering.receive(hello.bytes(), h::Availability::Open, fresh(2)).expect("a challenge");
+/// #     let (dialed, finish) = waiting.receive(challenge.bytes()).expect("a Finish");
+/// #     let accepted = answering.receive(finish.bytes()).expect("a proof").admit();
+/// #     (dialed.into_parts().1.split().1, accepted.into_parts().1.split().0)
+/// # }
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::io::{self, IoSlice};
+/// use std::sync::Mutex;
+/// use std::thread;
+///
+/// use replink_transport::{GatherWrite, Outbound, OutboundLimits, Sent, SharedOutbound};
+///
+/// /// In the place of a `Link`.
+/// #[derive(Default)]
+/// struct Wire(Mutex<Vec<u8>>);
+///
+/// impl GatherWrite for Wire {
+///     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+///         let mut wire = self.0.lock().map_err(|_| io::ErrorKind::Other)?;
+///         let before = wire.len();
+///         slices.iter().for_each(|slice| wire.extend_from_slice(slice));
+///         Ok(wire.len() - before)
+///     }
+/// }
+///
+/// let (sending, _) = one_direction(); // halves of two sessions, of a handshake
+/// let outbound = Outbound::new(sending, OutboundLimits::default());
+/// let shared = SharedOutbound::new(outbound, Wire::default(), |attention| println!("{attention:?}"));
+/// let header = GenericHeader::new(h::cluster_id("orders"), Command::PREPARE, 5);
+/// thread::scope(|threads| {
+///     for _ in 0..2 {
+///         threads.spawn(|| shared.send(&header, "hello").expect("there is room"));
+///     }
+/// });
+/// assert_eq!(shared.send(&header, "hello")?, Sent::Written); // nobody else writes
+/// assert!(shared.writer().0.lock().is_ok_and(|wire| wire.len() > 3 * (256 + 5)));
+/// assert_eq!(shared.stats().written_frames, 3);
+/// # Ok(())
+/// # }
+/// ```
 pub struct SharedOutbound<W> {
     peer: Peer,
     writer: W,
@@ -424,11 +477,304 @@ impl<W: GatherWrite> SharedOutbound<W> {
         let taken = self.writer.write_gathered(&[IoSlice::new(sealing.waiting())]).and_then(some_bytes)?;
         Ok(Written { taken, of_frames: sealing.advance(taken) })
     }
+
+    /// Queues a frame without writing it, so that many go out together: with the next that is sent, or when
+    /// the owner, who is asked to, flushes.
+    ///
+    /// # Errors
+    ///
+    /// As [`SharedOutbound::send`].
+    pub fn queue(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
+        self.queue_and(header, body.into(), |_| ())
+    }
+
+    /// Queues a frame, and looks at the queue with it.
+    #[inline]
+    fn queue_and<T>(
+        &self,
+        header: &GenericHeader,
+        mut body: Bytes,
+        look: impl FnOnce(&Outbound) -> T,
+    ) -> Result<T, SendError> {
+        let mut queue = self.lock();
+        if let Some(end) = queue.end {
+            drop(queue);
+            return Err(SendError::new(*header, body, end.into()));
+        }
+        let queued = queue.outbound.enqueue(header, &mut body).map(|()| look(&queue.outbound));
+        let idle = queue.role == Writer::Idle;
+        drop(queue);
+        if queued.is_ok() && idle {
+            (self.attention)(Attention::Flush);
+        }
+        queued.map_err(|cause| SendError::new(*header, body, cause))
+    }
+
+    /// Queues a frame, as [`SharedOutbound::queue`] does, that can be [withdrawn](SharedOutbound::withdraw) while
+    /// it waits.
+    ///
+    /// # Errors
+    ///
+    /// As [`SharedOutbound::send`].
+    pub fn queue_withdrawable(
+        &self,
+        header: &GenericHeader,
+        body: impl Into<Bytes>,
+    ) -> Result<QueuedFrame, SendError> {
+        let number = self.queue_and(header, body.into(), Outbound::last_number)?;
+        Ok(QueuedFrame { queue: self.id, number })
+    }
+
+    /// Queues a frame whose body lies in several pieces, which make one on the wire: large ones go out from where they
+    /// are. Those of up to 1 KiB are copied while the queue is locked: put thousands of them together before.
+    ///
+    /// # Errors
+    ///
+    /// The causes of [`SharedOutbound::send`]; nothing is given back, since only what is queued is cloned.
+    pub fn queue_fragments(&self, header: &GenericHeader, body: &[Bytes]) -> Result<(), SendCause> {
+        let mut queue = self.lock();
+        if let Some(end) = queue.end {
+            return Err(end.into());
+        }
+        queue.outbound.push_fragments(header, body)?;
+        let idle = queue.role == Writer::Idle;
+        drop(queue);
+        if idle {
+            (self.attention)(Attention::Flush);
+        }
+        Ok(())
+    }
+
+    /// Takes a queued frame back, unless somebody has begun to write it. On a sealed link it can't be taken back once
+    /// it is sealed, for no number of a record is used twice ([S-4](crate::protocol#s-4)). Whether it was taken back:
+    /// it never arrives then, and counts for nothing. A frame of another link is not taken back here.
+    ///
+    /// This looks through all that waits.
+    pub fn withdraw(&self, frame: QueuedFrame) -> bool {
+        let mut queue = self.lock();
+        if frame.queue != self.id || queue.end.and_then(End::error).is_some() {
+            return false;
+        }
+        let Queue { outbound, front, role, .. } = &mut *queue;
+        let front = (!matches!(role, Writer::Writing { .. })).then_some(front);
+        outbound.withdraw(frame.number, front)
+    }
+
+    /// Queues frames, as [`SharedOutbound::queue`] does, until there are no more or one is refused. The lock is
+    /// taken once for up to 32 of them, which for small frames saves a third of the time.
+    ///
+    /// What comes behind a refused frame is not taken out of `frames`, so pass it by reference to go on with
+    /// it later. While the lock is held, the iterator is asked for its next frame: it must neither send on this link nor
+    /// wait for anything, for everybody who needs the queue waits for it.
+    ///
+    /// # Errors
+    ///
+    /// As [`SharedOutbound::send`]; the frames before the one that is given back are queued.
+    pub fn queue_all<H: Borrow<GenericHeader>, B: Into<Bytes>>(
+        &self,
+        frames: impl IntoIterator<Item = (H, B)>,
+    ) -> Result<(), SendError> {
+        let mut frames = frames.into_iter();
+        while self.queue_some(&mut frames)? {}
+        Ok(())
+    }
+
+    /// As many as are queued with the lock taken once. Whether there may be more.
+    fn queue_some<H: Borrow<GenericHeader>, B: Into<Bytes>>(
+        &self,
+        frames: &mut impl Iterator<Item = (H, B)>,
+    ) -> Result<bool, SendError> {
+        let mut bodies = [const { None }; QUEUED_AT_ONCE]; // to be dropped when the lock is not held
+        let mut refused = None;
+        let mut queue = self.lock();
+        let end = queue.end.map(SendCause::from);
+        // Where it went to another process there is no queue any more.
+        let queued = |queue: &Queue| queue.outbound.held().map(|outbound| outbound.queued);
+        let before = queued(&queue);
+        let mut more = true;
+        for slot in &mut bodies {
+            let Some((header, body)) = frames.next() else {
+                more = false;
+                break;
+            };
+            let mut body = body.into();
+            let result = end.map_or_else(|| queue.outbound.enqueue(header.borrow(), &mut body), Err);
+            if let Err(cause) = result {
+                refused = Some(SendError::new(*header.borrow(), body, cause));
+                break;
+            }
+            *slot = Some(body);
+        }
+        let waits = queue.role == Writer::Idle && queued(&queue) != before;
+        drop(queue);
+        if waits {
+            (self.attention)(Attention::Flush);
+        }
+        refused.map_or(Ok(more), Err)
+    }
+
+    /// As [`SharedOutbound::flush`], for an owner whose writes are operations that end later: gives out
+    /// what is to be written next. [`SharedOutbound::take_back`] has to follow, and then another call, until there is
+    /// nothing: of what is queued while a batch is out the owner is not told.
+    ///
+    /// # Errors
+    ///
+    /// As [`SharedOutbound::flush`].
+    pub fn lend(&self) -> io::Result<Loan> {
+        let Some(mut queue) = self.lock_to_write()? else { return Ok(Loan::Nothing(Flushed::Elsewhere)) };
+        let mut segments = mem::take(&mut queue.front);
+        let mut sealing = queue.outbound.sealing.take();
+        if !queue.fill(&mut segments, sealing.as_deref()) {
+            queue.front = segments;
+            queue.outbound.sealing = sealing;
+            queue.role = Writer::Idle;
+            self.leave(queue);
+            return Ok(Loan::Nothing(Flushed::Empty));
+        }
+        queue.role = Writer::Writing { flush_again: false };
+        let batch = match &mut sealing {
+            Some(sealing) => {
+                drop(queue); // sealing takes its time
+                let fail = FailOnPanic(self);
+                let sealed = sealing.seal_next(segments.batch_mut());
+                mem::forget(fail);
+                queue = self.lock();
+                if let Err(error) = sealed {
+                    self.fail(queue, io::ErrorKind::Other);
+                    return Err(io::Error::other(error)); // S-4
+                }
+                sealing.lend()
+            }
+            None => segments.take_batch(),
+        };
+        queue.lent = true;
+        if queue.end.and_then(End::error).is_none() {
+            queue.outbound.sealing = sealing;
+            queue.front = segments; // with the memory that it keeps
+        } else {
+            drop(queue); // what lies there may be the embedder's, whose `Drop` may do anything
+        }
+        Ok(Loan::Batch(batch))
+    }
+
+    /// As [`SharedOutbound::lend`], for an owner that has no time for it now: what waits stays where others can write it, and
+    /// is [`Flushed::More`].
+    #[cfg(feature = "node")]
+    pub(crate) fn lend_nothing(&self) -> io::Result<Loan> {
+        let Some(mut queue) = self.lock_to_write()? else { return Ok(Loan::Nothing(Flushed::Elsewhere)) };
+        queue.role = Writer::Idle;
+        if !queue.outbound.held().is_none_or(crate::Outbound::is_empty) {
+            return Ok(Loan::Nothing(Flushed::More));
+        }
+        self.leave(queue);
+        Ok(Loan::Nothing(Flushed::Empty))
+    }
+
+    /// Takes back what was lent: so many bytes of it are written, or none and why. What is left goes out
+    /// first the next time, and what was queued meanwhile behind it: that is the caller's to [lend](SharedOutbound::lend) again.
+    ///
+    /// # Panics
+    ///
+    /// If it had fewer bytes, which fails the link, or if nothing was lent.
+    pub fn take_back(&self, mut batch: SendBatch, result: io::Result<usize>) {
+        if let Ok(len) = result {
+            let fail = FailOnPanic(self);
+            batch.advance(len);
+            mem::forget(fail);
+        }
+        let mut queue = self.lock();
+        assert!(mem::take(&mut queue.lent), "nothing was lent");
+        let written = result.map(|taken| {
+            let sealing = queue.outbound.sealing.as_mut();
+            Written { taken, of_frames: sealing.map_or(taken, |sealing| sealing.count_written(taken)) }
+        });
+        match queue.count_write(written) {
+            // The caller goes on, or is told when it is time to.
+            Counted::Written | Counted::Blocked => {
+                queue.role = Writer::Idle;
+                match &mut queue.outbound.sealing {
+                    Some(sealing) => sealing.take_back(batch),
+                    None => queue.front.put_first(batch),
+                }
+            }
+            Counted::Over => {
+                drop(queue);
+                drop(batch); // may free much memory: not while the lock is held
+            }
+            Counted::Failed(kind) => self.fail(queue, kind),
+        }
+    }
+
+    /// Lets all memory go that nothing lies in: for links that are quiet.
+    pub fn relax(&self) {
+        let mut queue = self.lock();
+        if queue.role == Writer::Idle && queue.end.is_none() {
+            queue.front.relax();
+            queue.outbound.relax();
+        }
+    }
 }
 
 impl<W> SharedOutbound<W> {
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether somebody has a [`Loan`](super::Loan).
+    #[cfg(feature = "node")]
+    pub(crate) fn is_lent(&self) -> bool {
+        self.lock().lent
+    }
+
+    /// Whether the goodbye is out, and all that was queued before it.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_left(&self) -> bool {
+        self.lock().end == Some(End::Left)
+    }
+
+    /// How many frames are not written, or were dropped. A goodbye is the last of them, and does not count.
+    #[cfg(feature = "node")]
+    pub(crate) fn undelivered(&self) -> u64 {
+        let queue = self.lock();
+        let queued = queue.outbound.held().map_or(0, Outbound::queued_frames) as u64;
+        (queue.dropped_frames + queued).saturating_sub(queue.has_goodbye.into())
+    }
+
+    /// What was taken goes to nobody after all: its frames count as dropped here.
+    #[cfg(feature = "node")]
+    pub(crate) fn drop_taken(&self, outbound: Outbound) {
+        self.lock().dropped_frames += outbound.queued_frames() as u64;
+        drop(outbound); // may free much memory: not while the lock is held
+    }
+
+    /// Takes all that waits, and the right to send, out of here, so that another may send on the link.
+    /// Later sends give their frame back with [`SendCause::HandedOff`].
+    ///
+    /// What was written to the link is not in the result, and all else that was queued is, in order;
+    /// its first frame, or on a sealed link its first record, may be written in part.
+    ///
+    /// # Errors
+    ///
+    /// [`TakeOutboundError::Busy`] while a thread writes. On a non-blocking link that is over soon; on a
+    /// blocking one it may take until the peer reads. [`TakeOutboundError::Ended`] when the link is being
+    /// left, is closed, has failed, or was taken before.
+    pub fn take_for_hand_off(&self) -> Result<Outbound, TakeOutboundError> {
+        let mut queue = self.lock();
+        if let Some(end) = queue.end {
+            return Err(TakeOutboundError::Ended(end.into()));
+        }
+        if matches!(queue.role, Writer::Writing { .. }) {
+            return Err(TakeOutboundError::Busy);
+        }
+        let Some(mut outbound) = queue.outbound.0.take() else {
+            return Err(TakeOutboundError::Ended(SendCause::HandedOff)); // not without an end
+        };
+        queue.end = Some(End::HandedOff);
+        queue.role = Writer::Idle;
+        let mut front = mem::take(&mut queue.front);
+        drop(queue);
+        outbound.segments.put_first(front.take_batch());
+        Ok(outbound)
     }
 }
 
@@ -494,5 +840,165 @@ impl<W: GatherWrite> fmt::Debug for SharedOutbound<W> {
             .field("peer", &self.peer)
             .field("stats", &self.stats())
             .finish_non_exhaustive()
+    }
+}
+
+/// A frame that was queued, and may be [withdrawn](SharedOutbound::withdraw) from the same queue while it waits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QueuedFrame {
+    queue: QueueId,
+    number: FrameNumber,
+}
+
+/// Tells the queues of a process apart: a frame of another link has the same number as one here.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct QueueId(usize);
+
+impl QueueId {
+    fn next() -> Self {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+/// Most frames that are queued while the lock is held once: others that send wait no longer than a microsecond.
+const QUEUED_AT_ONCE: usize = 32;
+
+/// What there is to write.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Loan {
+    /// This. Nobody else writes on the link until it is given back by [`SharedOutbound::take_back`].
+    Batch(SendBatch),
+    /// Nothing that is the caller's to write.
+    Nothing(Flushed),
+}
+
+/// Why a queue was not taken.
+#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum TakeOutboundError {
+    /// A thread is in the middle of a write. Nothing has changed: try again.
+    #[error("a thread is writing to the link; try again")]
+    Busy,
+    /// Nothing more can be sent on this link.
+    #[error("nothing can be taken over: {0}")]
+    Ended(SendCause),
+}
+
+/// Where the queue is until it is taken. From then on the end is [`End::HandedOff`], and whoever sees an
+/// end does not look here.
+struct Slot(Option<Outbound>);
+
+impl Slot {
+    fn new(outbound: Outbound) -> Self {
+        Self(Some(outbound))
+    }
+
+    fn held(&self) -> Option<&Outbound> {
+        self.0.as_ref()
+    }
+}
+
+impl Deref for Slot {
+    type Target = Outbound;
+    fn deref(&self) -> &Outbound {
+        self.0.as_ref().expect("the queue is taken only once the end says so")
+    }
+}
+
+impl DerefMut for Slot {
+    fn deref_mut(&mut self) -> &mut Outbound {
+        self.0.as_mut().expect("the queue is taken only once the end says so")
+    }
+}
+
+/// What became of a frame that was queued.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+pub enum Sent {
+    /// The link has taken all of it, and all that was queued before it.
+    Written,
+    /// It waits, and goes out without the sender doing anything more. If the link ends before
+    /// that, it is lost.
+    Queued,
+}
+
+/// What [`flush`](super::SharedOutbound::flush) left.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+pub enum Flushed {
+    /// Nothing waits.
+    Empty,
+    /// The link takes no more: flush again once it is writable.
+    Blocked,
+    /// Some of it: enough for one call. Flush again, after whatever else there is to do.
+    More,
+    /// Another thread is writing, and will see to what waits. Nothing is to be done.
+    Elsewhere,
+}
+
+/// What a link's owner is asked to do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+pub enum Attention {
+    /// Call [`flush`](super::SharedOutbound::flush) soon.
+    Flush,
+    /// Call [`flush`](super::SharedOutbound::flush) when the link is writable: it took no more just now.
+    Writable,
+    /// Close the link: it has failed, or the goodbye is written, the last that goes out.
+    /// Asked for once. [`ended`](super::SharedOutbound::ended) has the cause.
+    Close,
+}
+
+/// What a [`SharedOutbound`](super::SharedOutbound) holds and has done.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
+pub struct OutboundStats {
+    /// Frames that are not wholly written.
+    pub queued_frames: usize,
+    /// Bytes that are not written.
+    pub queued_bytes: u64,
+    /// Frames wholly written, control frames included.
+    pub written_frames: u64,
+    /// Bytes written.
+    pub written_bytes: u64,
+    /// Calls of [`write_gathered`](crate::GatherWrite::write_gathered), also those that took nothing.
+    pub writes: u64,
+    /// Frames that were queued when the link ended, and not wholly written; control frames included.
+    pub dropped_frames: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    /// A goodbye is queued.
+    Leaving,
+    /// It is written.
+    Left,
+    Closed,
+    /// The queue is another's: the slot is empty.
+    HandedOff,
+    Failed(io::ErrorKind),
+}
+
+impl End {
+    /// What there is to say where the link is over.
+    fn error(self) -> Option<io::Error> {
+        match self {
+            Self::Leaving | Self::Left => None,
+            Self::Closed | Self::HandedOff => Some(io::ErrorKind::NotConnected.into()),
+            Self::Failed(kind) => Some(kind.into()),
+        }
+    }
+}
+
+impl From<End> for SendCause {
+    fn from(end: End) -> Self {
+        match end {
+            End::Leaving | End::Left => Self::Leaving,
+            End::Closed => Self::Closed,
+            End::HandedOff => Self::HandedOff,
+            End::Failed(kind) => Self::Failed(kind),
+        }
     }
 }

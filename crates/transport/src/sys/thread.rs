@@ -1,6 +1,5 @@
-use std::io;
 use std::mem::MaybeUninit;
-use std::thread;
+use std::{io, thread};
 
 /// Starts a thread that takes no signal of the process: those are for the program's own threads, which may have them blocked
 /// to read them from a descriptor.

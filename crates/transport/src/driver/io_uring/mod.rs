@@ -6,40 +6,29 @@
 //!
 //! What was begun goes into the kernel with the next wait. Sends of other threads are system calls of their
 //! own, as with any driver: a ring is one thread's.
+//! What the kernel says of operations, and what that means for a shard.
 
-mod connection;
-mod failures;
-mod listening;
-mod looking;
-mod noting;
-mod outer_loop;
-mod waker;
+mod socket;
+mod wakeup;
 
 use std::collections::VecDeque;
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use replink_handshake::Fresh;
 
-use super::active::Active;
-use super::busy_poll::BusyPoll;
-use super::completed::Completed;
-use super::left_behind::{LeftBehind, TOLD_AFTER};
-use super::tokens::Table;
-use super::{Completion, Departures, Driver, Registration, Released, Token, system_calls};
+use super::busy_poll::{Active, BusyPoll};
+use super::completions::{Completed, LeftBehind, TOLD_AFTER};
+use super::{Completion, Departures, Driver, Registration, Released, Table, Token, system_calls};
 use crate::entropy::RandomNumbers;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
-use crate::sys::ring::{Faults, Features, OperationId, Ring, Wait, Work};
-use crate::{EntropyError, Link, fresh};
-use connection::{Connection, FoundBy};
-use failures::Failures;
-use listening::Listening;
-use outer_loop::OuterLoop;
-use waker::Waker;
+use crate::sys::ring::{self, Faults, Features, OperationId, Ring, Wait, Work};
+use crate::{EntropyError, Link, connecting, fresh};
+use socket::{Connection, Failures, FoundBy, Listening};
+use wakeup::{OuterLoop, Waker};
 
 /// Bytes from which on a batch is sent by a system call of its own, which costs less than fetching it once more.
 const AT_ONCE_MIN: usize = 32 * 1024;
@@ -227,6 +216,231 @@ impl IoUringDriver {
         };
         self.registered.values().map(not_taken).sum()
     }
+
+    /// Whether an answer is expected from it, which is worth looking for.
+    ///
+    /// Then no operation is begun: that the kernel is told to poll the socket, finds it readable, tells us, and
+    /// receives once we have asked it to, takes longer than asking for the bytes themselves. Nor does a send
+    /// wait for the others of its turn.
+    fn is_active(&self, token: Token) -> bool {
+        !self.busy_poll.is_off() && self.active.contains(token)
+    }
+
+    /// Waits at most for `timeout`, and looks for a while before that.
+    fn look_before_sleeping(
+        &mut self,
+        timeout: Option<Duration>,
+        arrived: &mut Vec<Token>,
+    ) -> io::Result<()> {
+        let began = Instant::now();
+        // What was started is under way while we look.
+        if self.ring.has_something() {
+            self.ring.enter(Wait::No)?;
+        }
+        let busy_poll = self.busy_poll;
+        let found = busy_poll.look(began, timeout, || self.try_active(arrived) || self.ring.has_something());
+        if !found {
+            self.stop_looking();
+            self.ring.enter(timeout.map_or(Wait::Forever, Wait::For))?;
+        } else if self.ring.has_something() {
+            self.ring.enter(Wait::No)?;
+        }
+        self.take_note(arrived);
+        let after = (found || self.has_completed()).then(|| began.elapsed());
+        self.busy_poll.learn(after);
+        Ok(())
+    }
+
+    /// Receives from the first connection that is looked at and has something.
+    fn try_active(&mut self, arrived: &mut Vec<Token>) -> bool {
+        // In order: when it receives again, it comes behind the others.
+        let found = (0..self.looked_at.len()).find(|&index| self.look_at(self.looked_at[index], arrived));
+        found.map(|index| self.looked_at.remove(index)).is_some()
+    }
+
+    /// Receives from all connections that an outer event loop was told of.
+    fn look_at_told(&mut self, arrived: &mut Vec<Token>) {
+        let (registered, looked_at) = (&mut self.registered, &mut self.looked_at);
+        self.outer_loop.take_told(|token, ended| {
+            if let Some(Registered::Connected(connection)) = registered.get_mut(&token)
+                && connection.told(ended)
+            {
+                looked_at.push(token);
+            }
+        });
+        for index in 0..self.looked_at.len() {
+            self.look_at(self.looked_at[index], arrived);
+        }
+        // Those with nothing tell when there is something.
+        self.looked_at.clear();
+    }
+
+    /// Whether something has come.
+    fn look_at(&mut self, token: Token, arrived: &mut Vec<Token>) -> bool {
+        let Some(received) = self.look(token) else { return false };
+        arrived.push(token);
+        self.completed.push(received);
+        true
+    }
+
+    fn look(&mut self, token: Token) -> Option<Completion<Link>> {
+        let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) else { return None };
+        let (memory, result) = connection.look(&mut self.ring)?;
+        self.active.note(token);
+        Some(Completion::Received { token, memory, result })
+    }
+
+    /// Tells of connections that have something, and that no operation tells of.
+    fn tell_of_what_is_left(&mut self, arrived: &mut Vec<Token>) {
+        // Of those that are looked at, a wait finds one at a time.
+        let waiting = self.remainders.iter().chain(&self.looked_at).filter_map(|&token| {
+            match self.registered.get(&token)? {
+                Registered::Connected(connection) => Some((token, connection.socket())),
+                Registered::Listening(_) | Registered::Connecting(_) => None,
+            }
+        });
+        self.left_behind.tell(waiting, arrived);
+    }
+
+    /// What a receive has left behind.
+    fn next_remainder(&mut self) -> Option<Completion<Link>> {
+        while let Some(token) = self.remainders.pop_front() {
+            if let Some(received) = self.look(token) {
+                return Some(received);
+            }
+            // There was nothing after all.
+            if let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) {
+                connection.stop_looking(&mut self.ring);
+            }
+        }
+        None
+    }
+
+    /// From here on the kernel looks.
+    fn stop_looking(&mut self) {
+        self.looked_at.clear();
+        self.remainders.clear();
+        for registered in self.registered.values_mut() {
+            if let Registered::Connected(connection) = registered {
+                connection.stop_looking(&mut self.ring);
+            }
+        }
+    }
+
+    /// Somebody waits for this driver's descriptor from here on.
+    fn serve_outer_loop(&mut self) -> io::Result<()> {
+        self.outer_loop.set_up(&mut self.ring, self.waker.raised_for_outer_loop())?;
+        self.stop_looking();
+        for registered in self.registered.values_mut() {
+            if let Registered::Connected(connection) = registered {
+                connection.watch(&self.outer_loop);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes note of all that has come to an end, without waiting.
+    fn look_around(&mut self, arrived: &mut Vec<Token>) -> io::Result<()> {
+        while self.ring.has_something() {
+            self.ring.enter(Wait::No)?;
+            // What has ended may have begun something else: on older kernels, to receive what is there.
+            if self.take_note(arrived) < ring::WORKED_THROUGH_MIN && !self.ring.has_unsubmitted() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// What has come to an end since the last time; how much that was.
+    fn take_note(&mut self, arrived: &mut Vec<Token>) -> usize {
+        let mut count = 0;
+        while let Some(completion) = self.ring.next() {
+            count += 1;
+            match completion {
+                ring::Completion::Woken => self.waker.take_note(),
+                ring::Completion::Accepted { owner, id, connection } => {
+                    if let Some((listening, ring)) = self.listening(Token(owner)) {
+                        listening.ended(ring, id, connection);
+                    }
+                }
+                ring::Completion::Released { owner, copied } => {
+                    if let Some((connection, _)) = self.connection(Token(owner)).filter(|_| copied) {
+                        connection.copies = true;
+                    }
+                }
+                ring::Completion::Ended { owner, id, work, result, more_to_receive } => {
+                    let token = Token(owner);
+                    let completion = self.ended(token, id, work, result, more_to_receive);
+                    let Some(completion) = completion else { continue };
+                    if matches!(completion, Completion::Received { .. }) {
+                        arrived.push(token);
+                        self.active.note(token);
+                    }
+                    self.completed.push(completion);
+                }
+            }
+        }
+        count
+    }
+
+    fn ended(
+        &mut self,
+        token: Token,
+        id: OperationId,
+        work: Work,
+        result: io::Result<u32>,
+        more_to_receive: bool,
+    ) -> Option<Completion<Link>> {
+        match work {
+            Work::Receive { .. } | Work::ReceiveProvided { .. } | Work::AwaitReadable { .. } => {
+                let Some((connection, ring)) = self.connection(token) else {
+                    self.ring.blocks().put_memory(work.into_memory()?);
+                    return None;
+                };
+                let (memory, result) = connection.received(ring, id, work, result, more_to_receive)?;
+                Some(Completion::Received { token, memory, result })
+            }
+            Work::Send { batch, .. } => {
+                let (connection, ring) = self.connection(token)?;
+                let (batch, result) = connection.sent(ring, id, batch, result)?;
+                Some(Completion::Sent { token, batch, result })
+            }
+            Work::Connect { .. } => self.connected(token, id, result),
+            Work::None | Work::Accept { .. } | Work::Wakeable { .. } => None,
+        }
+    }
+
+    fn connected(
+        &mut self,
+        token: Token,
+        id: OperationId,
+        result: io::Result<u32>,
+    ) -> Option<Completion<Link>> {
+        match self.registered.get_mut(&token)? {
+            Registered::Connecting(connecting) if connecting.id == id => {
+                if let Err(error) = result {
+                    // Some kernels say `ECONNRESET` of any failure, and leave the true one with the socket.
+                    let error = connecting.link.stream().take_error().ok().flatten().unwrap_or(error);
+                    if let Err(error) = connecting.failures.failed(error) {
+                        self.registered.remove(&token);
+                        return Some(Completion::Connected { token, result: Err(error) });
+                    }
+                    connecting.id = start_connecting(&mut self.ring, token, &connecting.link);
+                    return None;
+                }
+            }
+            _ => return None,
+        }
+        let Some(Registered::Connecting(Connecting { link, .. })) = self.registered.remove(&token) else {
+            return None;
+        };
+        let result = connecting::confirm(link.stream()).map(|()| {
+            let connection = Connection::new(token, &link, self.ring.features(), &self.outer_loop);
+            self.registered.insert(token, Registered::Connected(connection));
+            link
+        });
+        Some(Completion::Connected { token, result })
+    }
 }
 
 fn start_connecting(ring: &mut Ring, token: Token, link: &Link) -> OperationId {
@@ -307,9 +521,8 @@ impl Driver for IoUringDriver {
     fn send(&mut self, token: Token, batch: SendBatch) {
         // The end of an operation would have an outer loop wake up, and find nothing to do. A large batch is copied while
         // it is in the processor's cache: with many links, the batches of a turn don't fit there together.
-        let at_once = self.outer_loop.is_wanted()
-            || self.is_active(token)
-            || connection::has_bytes(&batch, AT_ONCE_MIN);
+        let at_once =
+            self.outer_loop.is_wanted() || self.is_active(token) || socket::has_bytes(&batch, AT_ONCE_MIN);
         let Some((connection, ring)) = self.connection(token) else { return };
         if at_once {
             if let Some((batch, result)) = connection.send_at_once(ring, batch) {

@@ -6,32 +6,28 @@
 //! has come before the next receive is made, and one block of memory, hot in the processor's cache, serves
 //! all connections.
 
-mod looking;
 mod poller;
-mod registered;
-mod waker;
+mod socket;
 
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use replink_handshake::Fresh;
 
-use super::active::Active;
-use super::busy_poll::BusyPoll;
-use super::completed::Completed;
-use super::left_behind::{LeftBehind, TOLD_AFTER};
-use super::tokens::Table;
-use super::{Completion, Departures, Driver, Registration, Released, Token, system_calls};
+use super::busy_poll::{Active, BusyPoll};
+use super::completions::{Completed, LeftBehind, TOLD_AFTER};
+use super::{Completion, Departures, Driver, Registration, Released, Table, Token, system_calls};
+use crate::driver;
 use crate::entropy::RandomNumbers;
 use crate::memory::{Block, ReceiveMemory, SendBatch, SpareBlocks};
 use crate::{EntropyError, Link, fresh};
+use socket::{Connection, Listening, Ready, Receive, Registered};
+
 pub use poller::{Poller, Readiness, SystemPoller, Watched};
-use registered::{Connection, Listening, Ready, Receive, Registered};
-use waker::Waker;
 
 /// For how long nobody may have looked at the sockets where it is not this driver that waits.
 const LATE_AFTER: Duration = Duration::from_millis(10);
@@ -253,6 +249,123 @@ impl<P: Poller> PollDriver<P> {
     fn has_work(&self) -> bool {
         !self.completed.is_empty() || !self.ready.is_empty()
     }
+
+    /// Waits at most for `timeout`, and looks for a while before that.
+    fn look_before_sleeping(
+        &mut self,
+        timeout: Option<Duration>,
+        arrived: &mut Vec<Token>,
+    ) -> io::Result<()> {
+        let began = Instant::now();
+        let (busy_poll, before) = (self.busy_poll, arrived.len());
+        self.watch_what_is_not_looked_at();
+        let mut looked = Ok(());
+        let mut found = busy_poll.look(began, timeout, || {
+            // Counted from one wait to the next: an active connection may have something each time.
+            self.looks = self.looks.wrapping_add(1);
+            if self.looks.is_multiple_of(GLANCE_EVERY) {
+                looked = self.ask(Some(Duration::ZERO), arrived);
+            }
+            self.waker.was_woken()
+                || self.try_active(arrived)
+                || looked.is_err()
+                || self.has_work()
+                || arrived.len() > before
+        });
+        looked?;
+        if !found {
+            self.ask_all(timeout, arrived)?;
+            found = self.has_work() || arrived.len() > before || self.waker.was_woken();
+        }
+        self.busy_poll.learn(found.then(|| began.elapsed()));
+        Ok(())
+    }
+
+    /// As [`PollDriver::ask`], also about what the poller does not know; with a `timeout` it knows all of them
+    /// from here on.
+    fn ask_all(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
+        if timeout != Some(Duration::ZERO) || self.waker.may_be_waited_for_elsewhere() {
+            while let Some(&token) = self.unwatched.last() {
+                self.watch_again(token);
+            }
+        } else if !self.unwatched.is_empty() {
+            // Others may have taken its place among the active ones.
+            self.watch_what_is_not_looked_at();
+            self.try_active(arrived);
+        }
+        let timeout = self.waker.fall_asleep(timeout);
+        self.ask(timeout, arrived)
+    }
+
+    /// Receives from the first active connection that something has come on.
+    fn try_active(&mut self, arrived: &mut Vec<Token>) -> bool {
+        for token in self.active.in_turn() {
+            let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) else { continue };
+            if let Some((memory, result)) = connection.receive(&mut self.blocks) {
+                self.active.had_its_turn(token);
+                connection.found = connection.found.saturating_add(1); // where an outer loop wants it watched
+                if connection.found >= UNWATCH_AFTER {
+                    self.unwatch(token);
+                }
+                arrived.push(token);
+                self.completed.push(Completion::Received { token, memory, result });
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Takes a connection that is looked at all the time out of the poller: otherwise each arrival of something
+    /// has the system note in the poller what nobody asks it for, while the peer waits.
+    fn unwatch(&mut self, token: Token) {
+        let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) else { return };
+        let is_needed = connection.sending.is_some() || self.waker.may_be_waited_for_elsewhere();
+        if !connection.is_unwatched && !is_needed {
+            self.poller.deregister(token, connection.socket.as_fd());
+            connection.is_unwatched = true;
+            self.unwatched.push(token);
+        }
+    }
+
+    /// Has the poller know a connection again: it reports what there is already.
+    fn watch_again(&mut self, token: Token) {
+        self.unwatched.retain(|&unwatched| unwatched != token);
+        let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) else { return };
+        if !std::mem::take(&mut connection.is_unwatched) {
+            return;
+        }
+        connection.found = 0;
+        if let Err(error) = self.poller.register(token, &connection.watched()) {
+            // It was known before, so only for want of memory. Its next receive and send find that out.
+            tracing::error!("a connection can't be waited for any more: {error}");
+            self.fail(token);
+        }
+    }
+
+    /// What nobody looks at is the poller's to look at.
+    fn watch_what_is_not_looked_at(&mut self) {
+        for index in (0..self.unwatched.len()).rev() {
+            let token = self.unwatched[index];
+            let is_looked_at = self.active.contains(token)
+                && match self.registered.get(&token) {
+                    Some(Registered::Connected(connection)) => connection.receiving.is_some(),
+                    _ => false,
+                };
+            if !is_looked_at {
+                self.watch_again(token);
+            }
+        }
+    }
+
+    /// Ends a connection, so that its operations come to an end.
+    fn fail(&mut self, token: Token) {
+        if let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) {
+            let _ = connection.socket.shutdown(std::net::Shutdown::Both);
+            connection.ended = true;
+            connection.readable = true;
+            connection.queue(token, &mut self.ready);
+        }
+    }
 }
 
 impl<P: Poller> Driver for PollDriver<P> {
@@ -419,5 +532,85 @@ impl AsRawFd for PollDriver {
 impl<P> fmt::Debug for PollDriver<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PollDriver").field("registered", &self.registered.len()).finish_non_exhaustive()
+    }
+}
+
+/// Rounds of looking between two glances at the poller: at what is not looked at by itself.
+const GLANCE_EVERY: u32 = 8;
+
+/// How often in a row a connection has something while it is looked at, until the poller need not know it.
+const UNWATCH_AFTER: u32 = 32;
+
+/// By which other threads end the wait of a driver.
+///
+/// A thread that does not sleep need not be woken: it looks at a flag before it goes to sleep. So most wakes
+/// of a busy shard cost no system call.
+struct Waker(Arc<Shared>);
+
+struct Shared {
+    /// Whether it was woken and has not taken note of that.
+    woken: AtomicBool,
+    /// Whether it sleeps, or is about to.
+    asleep: AtomicBool,
+    /// Whether somebody else sleeps for it: an outer event loop, for as long as it likes.
+    outer_loop: AtomicBool,
+    poller: driver::Waker,
+}
+
+impl Waker {
+    /// Wakes by `poller`. Somebody else sleeps where that is so from the beginning.
+    fn new(poller: driver::Waker, outer_loop: bool) -> Self {
+        Self(Arc::new(Shared {
+            woken: AtomicBool::new(false),
+            asleep: AtomicBool::new(false),
+            outer_loop: AtomicBool::new(outer_loop),
+            poller,
+        }))
+    }
+
+    fn handle(&self) -> driver::Waker {
+        let shared = Arc::clone(&self.0);
+        Arc::new(move || shared.wake())
+    }
+
+    /// From here on the descriptor may be waited for.
+    fn is_waited_for_elsewhere(&self) {
+        self.0.outer_loop.store(true, Ordering::SeqCst);
+    }
+
+    fn may_be_waited_for_elsewhere(&self) -> bool {
+        self.0.outer_loop.load(Ordering::SeqCst)
+    }
+
+    fn was_woken(&self) -> bool {
+        self.0.woken.load(Ordering::SeqCst)
+    }
+
+    /// For how long to sleep instead of for `timeout`. From here on a wake comes as an event.
+    fn fall_asleep(&self, timeout: Option<Duration>) -> Option<Duration> {
+        if timeout != Some(Duration::ZERO) {
+            self.0.asleep.store(true, Ordering::SeqCst);
+        }
+        // Behind that: a wake either is seen here or sees that we sleep.
+        if self.was_woken() { Some(Duration::ZERO) } else { timeout }
+    }
+
+    /// The wait is over, and with it all wakes until now.
+    fn wake_up(&self) {
+        self.0.asleep.store(false, Ordering::SeqCst);
+        if self.was_woken() {
+            self.0.woken.swap(false, Ordering::SeqCst);
+        }
+    }
+}
+
+impl Shared {
+    fn wake(&self) {
+        if self.woken.swap(true, Ordering::SeqCst) {
+            return; // it has not noticed the last time yet
+        }
+        if self.asleep.load(Ordering::SeqCst) || self.outer_loop.load(Ordering::SeqCst) {
+            (self.poller)();
+        }
     }
 }

@@ -1,10 +1,9 @@
 //! What tells which sockets are ready.
 
-use std::fmt;
-use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll};

@@ -4,35 +4,26 @@
 //! goes in as a whole, and comes out with the last [`Completion`]. So nothing outside of here can free,
 //! move or look at such memory, whatever it does. Everything that is unsafe rests on that.
 
-mod closing;
-mod completing;
-mod faults;
-mod in_flight;
-mod message;
-mod provided;
+mod buffer_ring;
+mod operation;
 mod setup;
-#[cfg(test)]
-mod tests;
-mod work;
 
 use std::collections::VecDeque;
 use std::io;
-use std::mem::ManuallyDrop;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::mem::{self, ManuallyDrop};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr::NonNull;
 use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
-use io_uring::{IoUring, opcode, squeue, types};
-
-pub(crate) use faults::{Fault, Faults};
-pub(crate) use message::RingAddress;
-pub(crate) use setup::Features;
-pub(crate) use work::Work;
+use io_uring::{IoUring, cqueue, opcode, squeue, types};
 
 use crate::memory::SpareBlocks;
-use in_flight::InFlight;
-use provided::ProvidedBlocks;
+use buffer_ring::ProvidedBlocks;
+use operation::InFlight;
+
+pub(crate) use operation::{Fault, Faults, Work};
+pub(crate) use setup::Features;
 
 /// So many operations at least the kernel works through each time that it is asked to. Since Linux 6.13 it may leave the
 /// others for the next time.
@@ -354,6 +345,111 @@ impl Ring {
         self.spare.push(place);
         work
     }
+
+    /// Takes what the kernel has put into the completion queue.
+    fn take_completions(&mut self) {
+        let mut taken = std::mem::take(&mut self.taken);
+        taken.extend(
+            self.io_uring.completion().map(|entry| (entry.user_data(), entry.result(), entry.flags())),
+        );
+        for (user_data, result, flags) in taken.drain(..) {
+            let completion = match user_data {
+                WOKEN => Some(Completion::Woken),
+                CANCELLED => None,
+                user_data => self.complete(OperationId::from_user_data(user_data), result, flags),
+            };
+            self.completed.extend(completion);
+        }
+        self.taken = taken;
+    }
+
+    fn complete(&mut self, id: OperationId, result: i32, flags: u32) -> Option<Completion> {
+        let place = self.place(id)?;
+        let more = cqueue::more(flags);
+        // SAFETY: the place is this ring's, and what is looked at and taken out below is not what the
+        // kernel still uses: of an operation that goes on (`more`) that is nothing but, for a send, the
+        // bytes that `held` keeps.
+        let in_flight = unsafe { &mut *place.as_ptr() };
+        let owner = in_flight.owner;
+        if cqueue::notif(flags) {
+            self.finish(id);
+            return Some(Completion::Released { owner, copied: setup::was_copied(result) });
+        }
+        let result = u32::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));
+        let more_to_receive = cqueue::sock_nonempty(flags);
+        let work = match &mut in_flight.work {
+            Work::Accept { .. } => {
+                self.finish(id);
+                let connection = result.map(|descriptor| {
+                    let descriptor = RawFd::try_from(descriptor).expect("the kernel gives descriptors");
+                    // SAFETY: the kernel has just made this descriptor for us; nobody else knows it.
+                    unsafe { OwnedFd::from_raw_fd(descriptor) }
+                });
+                return Some(Completion::Accepted { owner, id, connection });
+            }
+            Work::Wakeable { .. } => {
+                in_flight.reset_event();
+                if !more {
+                    let work = self.finish(id);
+                    if !self.closing {
+                        self.start(owner, work);
+                    }
+                }
+                return Some(Completion::Woken);
+            }
+            Work::Send { .. } if more => std::mem::take(&mut in_flight.work),
+            Work::ReceiveProvided { .. } => self.finish_provided(id, &result, flags),
+            _ => self.finish(id),
+        };
+        Some(Completion::Ended { owner, id, work, result, more_to_receive })
+    }
+
+    /// As [`Ring::finish`]. Where the kernel has picked a block, the work is that of a receive into this.
+    fn finish_provided(&mut self, id: OperationId, result: &io::Result<u32>, flags: u32) -> Work {
+        let mut work = self.finish(id);
+        let Some(provided) = &mut *self.provided else { return work };
+        let picked = cqueue::buffer_select(flags).and_then(|number| provided.picked(number));
+        let ran_out = result.as_ref().is_err_and(|error| error.raw_os_error() == Some(libc::ENOBUFS));
+        if ran_out {
+            provided.ran_out();
+        }
+        if picked.is_some() {
+            self.blocks.lend(1);
+        }
+        if let (Work::ReceiveProvided { socket, at_most, poll_first }, Some(memory)) = (&work, picked) {
+            let (socket, at_most, poll_first) = (socket.clone(), *at_most, *poll_first);
+            work = Work::Receive { socket, memory, at_most, poll_first };
+        }
+        work
+    }
+
+    /// Has all that is under way end. An operation that the kernel is just trying once more it does not find.
+    fn cancel_all(&mut self) {
+        for (index, slot) in (0..).zip(&self.slots) {
+            if slot.place.is_some() {
+                let id = OperationId { index, generation: slot.generation };
+                let entry = opcode::AsyncCancel::new(id.user_data()).build();
+                self.unsubmitted.push_back(entry.user_data(CANCELLED));
+            }
+        }
+    }
+
+    /// Another thread than the one that submits drops the ring, so what is under way can't be waited for. Its sockets are
+    /// let go. But memory that is received into or sent from is never freed: while the ring is closed, kernels before
+    /// the autumn of 2025 still carry out what has just become possible, on the thread that submitted it.
+    fn let_go_of_sockets(&mut self) {
+        for index in 0..self.slots.len() {
+            let slot = &self.slots[index];
+            let Some(place) = slot.place else { continue };
+            let index = u32::try_from(index).expect("as when it was made");
+            let id = OperationId { index, generation: slot.generation };
+            // SAFETY: the place is this ring's, and the kernel has no part in what is looked at and changed.
+            let has_memory = unsafe { (*place.as_ptr()).let_go_of_socket() };
+            if !has_memory {
+                self.finish(id);
+            }
+        }
+    }
 }
 
 impl OperationId {
@@ -364,5 +460,135 @@ impl OperationId {
     fn from_user_data(user_data: u64) -> Self {
         #[expect(clippy::cast_possible_truncation, reason = "it is put together of these halves")]
         Self { index: user_data as u32, generation: (user_data >> 32) as u32 }
+    }
+}
+
+/// For how long what is under way is waited for when the ring goes, and how long at once.
+const DRAIN_MAX: Duration = Duration::from_secs(1);
+const DRAIN_ROUND: Duration = Duration::from_millis(20);
+const CANCEL_ALL_AGAIN: Duration = Duration::from_millis(200);
+
+impl Drop for Ring {
+    /// Ends all that is under way and waits for it, for it uses memory of ours.
+    fn drop(&mut self) {
+        self.closing = true;
+        // What was not submitted is not under way: the kernel has not seen it.
+        for entry in mem::take(&mut self.unsubmitted) {
+            let id = OperationId::from_user_data(entry.get_user_data());
+            if self.place(id).is_some() {
+                self.finish(id);
+            }
+        }
+        // The kernel may end only a few of them at a time.
+        let (until, mut cancel_at) = (Instant::now() + DRAIN_MAX, Instant::now());
+        while Instant::now() < until {
+            self.completed.clear();
+            if cancel_at <= Instant::now() {
+                self.cancel_all();
+                cancel_at += CANCEL_ALL_AGAIN;
+            }
+            // An error: this is not the thread that may submit.
+            let entered = self.under_way == 0 || self.enter(Wait::For(DRAIN_ROUND)).is_err();
+            self.take_completions();
+            if entered {
+                break;
+            }
+        }
+        if self.under_way > 0 && self.features.single_issuer {
+            self.let_go_of_sockets();
+        }
+        if self.under_way > 0 {
+            // The kernel may still use their memory, so it is never freed. Closing the ring cancels them,
+            // at some later time.
+            tracing::debug!(operations = self.under_way, "operations outlive their ring");
+        }
+        // SAFETY: dropped here and nowhere else, and not used again.
+        unsafe { ManuallyDrop::drop(&mut self.io_uring) };
+        if self.want_blocks == 0 {
+            // SAFETY: as above. The ring is closed, and no operation is left that could pick a block.
+            unsafe { ManuallyDrop::drop(&mut self.provided) };
+        }
+    }
+}
+
+/// `IORING_REGISTER_SEND_MSG_RING`: a message to a ring, from a thread that has none. Linux 6.13.
+const SEND_MESSAGE: libc::c_uint = 31;
+
+/// By which any thread wakes a ring up.
+pub(crate) struct RingAddress {
+    /// A descriptor of its own: it stays the ring's when that is gone.
+    ring: OwnedFd,
+}
+
+impl RingAddress {
+    fn of(ring: &IoUring) -> io::Result<Self> {
+        // SAFETY: the ring is open for as long as it is borrowed.
+        let ring = unsafe { BorrowedFd::borrow_raw(ring.as_raw_fd()) };
+        Ok(Self { ring: ring.as_fd().try_clone_to_owned()? })
+    }
+
+    /// Puts a completion into the ring.
+    ///
+    /// # Errors
+    ///
+    /// `EINVAL` where the kernel can't do that, `EBADFD` where the ring is not in use yet.
+    pub(crate) fn wake(&self) -> io::Result<()> {
+        let message = opcode::MsgRingData::new(types::Fd(self.ring.as_raw_fd()), 0, WOKEN, None).build();
+        // SAFETY: the kernel reads one submission queue entry of 64 bytes, which is what `Entry` is, and
+        // keeps nothing of it.
+        let sent =
+            unsafe { libc::syscall(libc::SYS_io_uring_register, -1, SEND_MESSAGE, &raw const message, 1) };
+        if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::memory::ReceiveMemory;
+
+    /// A ring, and a connection on which nothing comes.
+    fn ring() -> Option<(Ring, Arc<TcpStream>, TcpStream)> {
+        // Where there is none, there is nothing to test.
+        let ring = Ring::new(Features::find().ok()?, None).ok()?;
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        Some((ring, Arc::new(socket), listener.accept().unwrap().0))
+    }
+
+    fn receive(socket: &Arc<TcpStream>) -> Work {
+        let (socket, memory) = (Arc::clone(socket), ReceiveMemory::with_len(100));
+        Work::Receive { socket, memory, at_most: 100, poll_first: true }
+    }
+
+    /// While it closes the ring, the kernel may still receive on the thread that submitted (Linux 6.1 to 6.17).
+    #[test]
+    fn a_ring_that_another_thread_drops_keeps_what_is_received_into() {
+        let Some((mut ring, socket, _peer)) = ring() else { return };
+        let ids = [
+            ring.start(1, receive(&socket)),
+            ring.start(
+                2,
+                Work::ReceiveProvided { socket: Arc::clone(&socket), at_most: 100, poll_first: true },
+            ),
+        ];
+        ring.enter(Wait::No).unwrap();
+        ring.let_go_of_sockets();
+        assert_eq!(Arc::strong_count(&socket), 1, "the sockets are let go");
+        assert!(ids.iter().all(|&id| ring.place(id).is_some()), "and the memory is kept");
+        assert_eq!(ring.want_blocks, 1, "that of the blocks too");
+    }
+
+    /// Without memory for it the kernel drops a completion, and says so once.
+    #[test]
+    fn an_operation_whose_end_was_lost_is_not_waited_for_without_end() {
+        let Some((mut ring, socket, _peer)) = ring() else { return };
+        let id = ring.start(1, receive(&socket));
+        ring.unsubmitted.clear(); // so there will be none
+        let error = ring.stop(id).err().expect("it can't have ended");
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 }

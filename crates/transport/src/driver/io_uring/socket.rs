@@ -1,13 +1,14 @@
+use std::collections::VecDeque;
 use std::io;
-use std::net::{Shutdown, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use super::failures::{Failures, is_passing};
-use super::outer_loop::OuterLoop;
-use crate::Link;
+use super::wakeup::OuterLoop;
 use crate::driver::{Released, SHORT_RECEIVE_MAX, Token, system_calls};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
 use crate::sys::ring::{Features, OperationId, Ring, Work};
+use crate::{Link, sys};
 
 /// Bytes from which on a send is made without a copy, where the network does that: below it, keeping track
 /// of the pages costs more than the copy.
@@ -375,3 +376,174 @@ pub(super) fn has_bytes(batch: &SendBatch, at_least: usize) -> bool {
 }
 
 const _: () = assert!(SMALL_RECEIVE_MAX < BLOCK_SIZE);
+
+/// Operations under way that accept one connection each. One operation that accepts all that come would know
+/// no bound: while the shard is kept from running, strangers could have it hold as many descriptors as
+/// they like.
+const UNDER_WAY_MAX: usize = 32;
+
+/// A listener, and what is under way on it.
+pub(super) struct Listening {
+    token: Token,
+    /// The same listener as the node's, by a descriptor of its own.
+    listener: Arc<TcpListener>,
+    /// How many connections the shard takes.
+    room: usize,
+    under_way: Vec<OperationId>,
+    /// Whether all that is under way was told to end.
+    ending: bool,
+    /// What the shard has not taken yet: at most what was under way.
+    accepted: VecDeque<io::Result<OwnedFd>>,
+    failures: Failures,
+}
+
+impl Listening {
+    pub(super) fn new(token: Token, listener: TcpListener) -> Self {
+        Self {
+            token,
+            listener: Arc::new(listener),
+            room: 0,
+            under_way: Vec::new(),
+            ending: false,
+            accepted: VecDeque::new(),
+            failures: Failures::default(),
+        }
+    }
+
+    pub(super) fn accept(&mut self, ring: &mut Ring, at_most: usize) {
+        self.room = at_most;
+        self.balance(ring);
+    }
+
+    /// Has as much under way as there is room for, but for what waits to be taken.
+    fn balance(&mut self, ring: &mut Ring) {
+        let wanted = self.room.saturating_sub(self.accepted.len()).min(UNDER_WAY_MAX);
+        if self.under_way.is_empty() {
+            self.ending = false;
+        }
+        if self.ending {
+            return;
+        }
+        if self.under_way.len() > wanted {
+            // All of them, and as many as are wanted begin anew then. The kernel tells of a connection to one
+            // operation alone: if it is that which was ended, the others do not know that there is one.
+            self.ending = true;
+            self.under_way.iter().for_each(|&id| ring.cancel(id));
+            return;
+        }
+        // What fails (for want of descriptors, say) fails again at once. So that has to be taken first.
+        if self.accepted.back().is_some_and(Result::is_err) {
+            return;
+        }
+        while self.under_way.len() < wanted {
+            let listener = Arc::clone(&self.listener);
+            self.under_way.push(ring.start(self.token.0, Work::Accept { listener }));
+        }
+    }
+
+    /// An operation has ended.
+    pub(super) fn ended(&mut self, ring: &mut Ring, id: OperationId, connection: io::Result<OwnedFd>) {
+        let Some(index) = self.under_way.iter().position(|&under_way| under_way == id) else { return };
+        self.under_way.swap_remove(index);
+        match connection {
+            Ok(connection) => {
+                self.failures.succeeded();
+                self.accepted.push_back(Ok(connection));
+            }
+            Err(error) if self.ending && error.raw_os_error() == Some(libc::ECANCELED) => {}
+            Err(error) => {
+                // One failure is as good as many of the same.
+                let is_first = self.accepted.back().is_none_or(Result::is_ok);
+                if let Some(error) = self.failures.failed(error).err().filter(|_| is_first) {
+                    self.accepted.push_back(Err(error));
+                }
+            }
+        }
+        self.balance(ring);
+    }
+
+    /// Whether [`Listening::take`] gives something.
+    pub(super) fn has_some(&self) -> bool {
+        self.room > 0 && !self.accepted.is_empty()
+    }
+
+    /// The next connection, if there is room for one.
+    pub(super) fn take(&mut self, ring: &mut Ring) -> Option<io::Result<(Link, SocketAddr)>> {
+        if self.room == 0 {
+            return None;
+        }
+        let connection = self.accepted.pop_front()?;
+        self.room -= 1;
+        self.balance(ring);
+        Some(connection.and_then(|descriptor| {
+            let stream = TcpStream::from(descriptor);
+            let address = sys::peer_name(&stream)?;
+            Ok((Link::accepted(stream, address), address))
+        }))
+    }
+
+    /// What is under way is to end. What comes of it all the same is closed.
+    pub(super) fn abandon(self, ring: &mut Ring) {
+        self.under_way.iter().for_each(|&id| ring.cancel(id));
+    }
+
+    /// Ends what is under way, and waits for that: whoever listens next is to get what comes from here on.
+    pub(super) fn release(self, ring: &mut Ring) {
+        self.under_way.iter().for_each(|&id| ring.cancel(id));
+        for id in self.under_way {
+            let _ = stop(ring, id);
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn not_taken(&self) -> usize {
+        self.accepted.len()
+    }
+}
+
+/// How often an operation is made again that failed through no fault of its connection.
+const FAILURES_MAX: u32 = 1000;
+
+/// Failures in a row.
+#[derive(Default)]
+pub(super) struct Failures(u32);
+
+impl Failures {
+    /// An operation has failed. `Ok` where it is to be made again: its connection is not to blame.
+    pub(super) fn failed(&mut self, error: io::Error) -> io::Result<()> {
+        self.0 += 1;
+        if is_passing(&error) && self.0 < FAILURES_MAX { Ok(()) } else { Err(error) }
+    }
+
+    /// An operation has succeeded.
+    pub(super) fn succeeded(&mut self) {
+        self.0 = 0;
+    }
+}
+
+/// Whether an operation failed because it was ended or interrupted, for want of memory, or because this socket can't send
+/// without a copy: the next send is made with one.
+pub(super) fn is_passing(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::ECANCELED | libc::EINTR | libc::EAGAIN | libc::ENOBUFS | libc::ENOMEM | libc::EOPNOTSUPP)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn what_passes_is_tried_again_but_not_for_ever() {
+        let interrupted = || io::Error::from_raw_os_error(libc::EINTR);
+        let mut failures = Failures::default();
+        assert!(failures.failed(io::Error::from_raw_os_error(libc::ECONNRESET)).is_err());
+        failures.succeeded();
+        assert!((1..FAILURES_MAX).all(|_| failures.failed(interrupted()).is_ok()));
+        assert!(failures.failed(interrupted()).is_err());
+        failures.succeeded();
+        assert!(failures.failed(interrupted()).is_ok());
+    }
+}

@@ -3,7 +3,7 @@
 use replink_frame::{FrameError, GenericHeader, HEADER_SIZE, ReplicatedHeader};
 use replink_handshake::{ControlMessage, Receiving};
 
-use super::read_ahead::ReadAhead;
+use super::buffer::ReadAhead;
 use super::{Inbound, InboundError, Ready};
 use crate::memory::BodyMemory;
 

@@ -1,13 +1,17 @@
-use std::os::fd::AsRawFd;
+//! Operations that fail, or do less than they were asked to: for tests.
+
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::ptr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use io_uring::{opcode, squeue, types};
 use socket2::SockAddr;
 
+use super::buffer_ring;
 use super::setup::{POLL_FIRST, REPORT_USAGE};
-use super::{Work, provided};
-use crate::memory::{BLOCK_SIZE, SEND_MAX, SLICES_MAX};
+use crate::memory::{BLOCK_SIZE, ReceiveMemory, SEND_MAX, SLICES_MAX, SendBatch};
 
 /// The memory of one operation under way. Its address does not change, and nothing in it is touched
 /// until the kernel is done with it.
@@ -86,7 +90,7 @@ impl InFlight {
                 assert!(len > 0, "a receive has room for a byte at least");
                 let len = u32::try_from(len).expect("a block is small");
                 opcode::Recv::new(types::Fd(socket.as_raw_fd()), ptr::null_mut(), len)
-                    .buf_group(provided::GROUP)
+                    .buf_group(buffer_ring::GROUP)
                     .ioprio(flags)
                     .build()
                     .flags(squeue::Flags::BUFFER_SELECT)
@@ -164,5 +168,112 @@ impl InFlight {
         self.held.clear();
         self.address = None;
         std::mem::take(&mut self.work)
+    }
+}
+
+/// What an operation does, and all that it needs for that until it is over. It holds its socket open:
+/// the descriptor is this socket's as long as an operation names it.
+#[derive(Default)]
+pub(crate) enum Work {
+    /// Nothing.
+    #[default]
+    None,
+    /// Accepts one connection.
+    Accept {
+        listener: Arc<TcpListener>,
+    },
+    Connect {
+        socket: Arc<TcpStream>,
+        address: SocketAddr,
+    },
+    /// Receives at most `at_most` bytes. `poll_first`: there is most likely nothing yet.
+    Receive {
+        socket: Arc<TcpStream>,
+        memory: ReceiveMemory,
+        at_most: usize,
+        poll_first: bool,
+    },
+    /// As [`Work::Receive`], into a block that the kernel picks once there is something; it comes back as that
+    /// then.
+    ReceiveProvided {
+        socket: Arc<TcpStream>,
+        at_most: usize,
+        poll_first: bool,
+    },
+    /// Waits until there is something to receive.
+    AwaitReadable {
+        socket: Arc<TcpStream>,
+    },
+    /// Sends what comes first. `zero_copy`: from where it is, if the network can.
+    Send {
+        socket: Arc<TcpStream>,
+        batch: SendBatch,
+        zero_copy: bool,
+    },
+    /// Waits until others wake the ring by this event.
+    Wakeable {
+        event: Arc<OwnedFd>,
+    },
+}
+
+impl Work {
+    /// The memory of a receive.
+    pub(crate) fn into_memory(self) -> Option<ReceiveMemory> {
+        match self {
+            Self::Receive { memory, .. } => Some(memory),
+            _ => None,
+        }
+    }
+
+    /// The batch of a send.
+    pub(crate) fn into_batch(self) -> Option<SendBatch> {
+        match self {
+            Self::Send { batch, .. } => Some(batch),
+            _ => None,
+        }
+    }
+}
+
+/// What happens to an operation instead of what it was started for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Fault {
+    /// It is never submitted, and ends with this error.
+    Fail(i32),
+    /// It is asked for so many bytes at most.
+    Short(usize),
+}
+
+/// Decides by a seed which operations fail. Nothing is lost by any of it: a failed operation has not
+/// begun.
+pub(crate) struct Faults {
+    state: u64,
+}
+
+impl Faults {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { state: seed | 1 }
+    }
+
+    pub(super) fn next(&mut self, work: &Work) -> Option<Fault> {
+        if !matches!(work, Work::Receive { .. } | Work::ReceiveProvided { .. } | Work::Send { .. }) {
+            return None;
+        }
+        match self.number() % 16 {
+            0 => Some(Fault::Fail(libc::ECANCELED)),
+            1 => Some(Fault::Fail(libc::ENOBUFS)),
+            2 => Some(Fault::Fail(libc::EINTR)),
+            3 => Some(Fault::Fail(libc::EAGAIN)),
+            4..=7 => Some(Fault::Short(1 + usize::try_from(self.number() % 700).unwrap_or(0))),
+            8 => Some(Fault::Short(1)),
+            _ => None,
+        }
+    }
+
+    /// `xorshift64*`: faults have to be repeatable, not unpredictable.
+    fn number(&mut self) -> u64 {
+        self.state ^= self.state >> 12;
+        self.state ^= self.state << 25;
+        self.state ^= self.state >> 27;
+        self.state.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33
     }
 }

@@ -1,8 +1,11 @@
 //! What has come to an end and was not taken.
+//! Connections on which something was left when they were received from.
 
 use std::collections::VecDeque;
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
-use super::{Completion, Released, SHORT_RECEIVE_MAX, Token};
+use super::{Completion, Released, SHORT_RECEIVE_MAX, Token, system_calls};
 
 /// Completions, in the two orders in which a shard takes them.
 pub(super) struct Completed<S> {
@@ -70,6 +73,40 @@ impl<S> Completed<S> {
                     Completion::Accepted { .. } | Completion::Connected { .. } => {}
                 }
             }
+        }
+    }
+}
+
+/// How long something may lie in a socket until the shard is told of it once more.
+pub(super) const TOLD_AFTER: Duration = Duration::from_millis(50);
+
+/// The system tells of what comes, and not of what is there. So a shard whose embedder takes nothing for a while would
+/// not know that a peer has something for it, and take it for silent: the peer may have no room for another word.
+pub(super) struct LeftBehind {
+    told: Instant,
+    after: Duration,
+}
+
+impl LeftBehind {
+    /// Tells again `after` a time.
+    pub(super) fn new(after: Duration) -> Self {
+        Self { told: Instant::now(), after }
+    }
+
+    /// Adds those of `waiting` to `arrived` that there is something on, if it is time to. Where nobody waits it costs
+    /// nothing.
+    pub(super) fn tell<'a>(
+        &mut self,
+        waiting: impl Iterator<Item = (Token, &'a TcpStream)>,
+        arrived: &mut Vec<Token>,
+    ) {
+        let mut waiting = waiting.peekable();
+        if waiting.peek().is_none() || self.told.elapsed() < self.after {
+            return;
+        }
+        self.told = Instant::now();
+        while waiting.peek().is_some() {
+            system_calls::add_those_with_something(&mut waiting, arrived);
         }
     }
 }

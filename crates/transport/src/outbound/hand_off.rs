@@ -92,6 +92,7 @@ impl Outbound {
 
 #[cfg(test)]
 mod tests {
+
     use replink_frame::{Command, GenericHeader, GoodbyeReason};
     use replink_handshake::cluster_id;
 

@@ -138,6 +138,7 @@ impl Drop for ProvidedBlocks {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     fn provided() -> Option<(IoUring, ProvidedBlocks)> {

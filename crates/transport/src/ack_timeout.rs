@@ -33,6 +33,7 @@ impl Unanswered {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -331,6 +331,21 @@ impl<W: GatherWrite> SharedOutbound<W> {
         self.lock().end.map(SendCause::from)
     }
 
+    /// Checks whether a frame with a body of `body_len` bytes would be accepted now, without queueing it.
+    /// This lets a caller refuse a frame before it builds or copies the body. Another thread may still fill
+    /// the queue before the frame is sent.
+    ///
+    /// # Errors
+    ///
+    /// The cause with which [`SharedOutbound::send`] would fail.
+    pub fn check(&self, header: &GenericHeader, body_len: usize) -> Result<(), SendCause> {
+        let queue = self.lock();
+        match queue.end {
+            Some(end) => Err(end.into()),
+            None => queue.outbound.check(header, body_len),
+        }
+    }
+
     /// Whether all that was queued is written.
     pub fn is_empty(&self) -> bool {
         self.lock().outbound.held().is_none_or(Outbound::is_empty)

@@ -4,17 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use replink_frame::Version;
 use replink_handshake::{App, KeyRing};
 
-use super::allow;
-use super::bounds::{check_count, check_positive_duration, whole_number};
-use super::findings::Findings;
 use super::link::{LinkConfig, Policy};
 use super::nodes::Members;
 use super::pairwise::{self, Pairwise};
-use super::reader::{Entry, Table};
+use super::reader::{Entry, Findings, Table, check_count, check_positive_duration, whole_number};
 use super::remarks::SecretRemark;
 use super::secrets::{self, GivenSecrets, SecretSource, Stands, Surroundings};
 use super::sources::Sources;
@@ -64,6 +61,17 @@ impl AuthConfig {
     /// as `::ffff:10.0.0.1` counts as the IPv4 address that it is.
     pub fn allows(&self, address: IpAddr) -> bool {
         crate::gate::allows(&self.allow, address)
+    }
+}
+
+impl From<&AuthConfig> for Terms {
+    fn from(auth: &AuthConfig) -> Self {
+        let mut terms = Self::new();
+        terms.allow.clone_from(&auth.allow);
+        terms.max_pending = auth.max_pending;
+        terms.max_pending_per_address = auth.max_pending_per_address;
+        terms.handshake_timeout = auth.handshake_timeout;
+        terms
     }
 }
 
@@ -155,8 +163,8 @@ pub(super) fn check(config: &AuthConfig, link: &LinkConfig, findings: &Findings<
     let auth = findings.within("cluster.auth");
     check_migrating(config, link, &auth);
     for (index, &network) in config.allow.iter().enumerate() {
-        if allow::canonical(network) != network.trunc() {
-            auth.text(&format!("allow[{index}]"), &network.to_string(), allow::CURE);
+        if canonical_network(network) != network.trunc() {
+            auth.text(&format!("allow[{index}]"), &network.to_string(), NETWORK_CURE);
         }
     }
     check_positive_duration(&auth, "handshake_timeout", config.handshake_timeout);
@@ -231,7 +239,77 @@ fn read_version(entry: &Entry<'_>) -> Option<Version> {
 
 fn read_allow(entry: &Entry<'_>) -> Option<Vec<IpNet>> {
     let entries = entry.list("must be an array of addresses and networks, such as [\"10.0.0.0/8\"]")?;
-    let networks: Vec<_> =
-        entries.iter().filter_map(|entry| entry.word(allow::CURE, allow::network)).collect();
+    let networks: Vec<_> = entries.iter().filter_map(|entry| entry.word(NETWORK_CURE, network)).collect();
     (networks.len() == entries.len()).then_some(networks)
+}
+
+pub(super) const NETWORK_CURE: &str =
+    "must be an address such as \"127.0.0.1\" or a network such as \"10.0.0.0/8\"";
+
+/// An address or a network. Bits behind the prefix length are dropped, and IPv4 in the clothes of
+/// IPv6 becomes IPv4, as do the addresses that are asked for.
+pub(super) fn network(text: &str) -> Option<IpNet> {
+    if let Ok(address) = text.parse::<IpAddr>() {
+        return Some(IpNet::from(address.to_canonical()));
+    }
+    text.parse().ok().map(canonical_network)
+}
+
+/// The same network, written as the addresses are that are asked about.
+pub(super) fn canonical_network(network: IpNet) -> IpNet {
+    let network = network.trunc();
+    let (IpAddr::V4(address), IpNet::V6(v6)) = (network.addr().to_canonical(), network) else {
+        return network;
+    };
+    let v4 = v6.prefix_len().checked_sub(96).and_then(|len| Ipv4Net::new(address, len).ok());
+    v4.map_or(network, IpNet::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gate::allows;
+
+    fn shown(text: &str) -> Option<String> {
+        network(text).map(|network| network.to_string())
+    }
+
+    #[test]
+    fn reads_addresses_and_networks() {
+        for (text, network) in [
+            ("127.0.0.1", "127.0.0.1/32"),
+            ("::1", "::1/128"),
+            ("10.0.0.0/8", "10.0.0.0/8"),
+            ("10.1.2.3/8", "10.0.0.0/8"),
+            ("0.0.0.0/0", "0.0.0.0/0"),
+            ("fd00::/8", "fd00::/8"),
+            ("::ffff:10.0.0.1", "10.0.0.1/32"),
+            ("::ffff:10.0.0.0/104", "10.0.0.0/8"),
+            ("::ffff:0:0/96", "0.0.0.0/0"),
+            ("::/0", "::/0"),
+        ] {
+            assert_eq!(shown(text).as_deref(), Some(network), "{text}");
+        }
+        for text in ["", "10.0.0.0/33", "10.0.0.0/", "10.0.0/8", "::/129", "localhost", "10.0.0.1:7400", "*"]
+        {
+            assert_eq!(shown(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_mapped_address_is_the_ipv4_address_that_it_is() -> Result<(), Box<dyn std::error::Error>> {
+        let networks: Vec<IpNet> = ["10.0.0.0/8", "fd00::/8"].into_iter().filter_map(network).collect();
+        for (address, allowed) in [
+            ("10.1.2.3", true),
+            ("::ffff:10.1.2.3", true),
+            ("11.0.0.1", false),
+            ("::ffff:11.0.0.1", false),
+            ("fd12::1", true),
+            ("fe80::1", false),
+        ] {
+            assert_eq!(allows(&networks, address.parse()?), allowed, "{address}");
+        }
+        assert!(allows(&[], "11.0.0.1".parse()?));
+        Ok(())
+    }
 }

@@ -2,19 +2,19 @@
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipnet::IpNet;
 use replink_frame::{ReplicaId, Version};
-use replink_handshake::{App, Secret};
+use replink_handshake::{App, Secret, cluster_id};
 
-use super::allow;
-use super::findings::Findings;
-use super::given::Given;
-use super::nodes::GivenNode;
-use super::reader::Reader;
-use super::{Address, Config, ConfigErrors, DriverChoice, NodeConfig, Policy, Sources, SystemSources};
+use super::auth::{self, GivenAuth};
+use super::link::{self, GivenLink};
+use super::nodes::{self, GivenNode, Members};
+use super::reader::{Findings, Reader};
+use super::units::{self, releases_text};
+use super::{Address, Config, ConfigErrors, DriverChoice, Policy, Sources, SystemSources};
 use crate::mesh::Role;
 
 /// Makes a [`Config`] in code. What is not said has the default of a `cluster.toml`, and [`Self::build`] checks
@@ -42,30 +42,6 @@ use crate::mesh::Role;
 #[must_use = "a builder does nothing until it is built"]
 pub struct ConfigBuilder(Given);
 
-impl Config {
-    /// Begins a configuration of the cluster `name`.
-    pub fn builder(name: impl Into<String>) -> ConfigBuilder {
-        ConfigBuilder(Given { name: Some(name.into()), ..Given::default() })
-    }
-
-    /// The same cluster with these replicas in the place of [`Config::nodes`]: for embedders whose membership is in
-    /// their log. [`Handle::reload`](crate::node::Handle::reload) puts it in force, with all else that this one has: begin
-    /// with the file as it was read last, or a key that was rotated since is undone.
-    ///
-    /// # Errors
-    ///
-    /// What a file with these replicas would be refused for: see [`Config::validate`].
-    pub fn with_nodes(self, nodes: impl IntoIterator<Item = NodeConfig>) -> Result<Self, ConfigErrors> {
-        let nodes: Vec<_> = nodes.into_iter().collect();
-        let mut changed = self;
-        changed.auth.pairwise =
-            changed.auth.pairwise.map(|pairwise| pairwise.with_members(&changed.nodes, &nodes));
-        changed.nodes = nodes;
-        changed.validate()?;
-        Ok(changed)
-    }
-}
-
 /// A method for each setting that needs no more than to be kept.
 macro_rules! settings {
     ($section:ident, $config:literal: $($name:ident: $type:ty,)+) => {$(
@@ -78,6 +54,10 @@ macro_rules! settings {
 }
 
 impl ConfigBuilder {
+    pub(super) fn new(name: String) -> Self {
+        Self(Given { name: Some(name), ..Given::default() })
+    }
+
     /// Adds a voter that its peers reach at `address`.
     pub fn node(self, id: ReplicaId, address: impl Into<Address>) -> Self {
         self.member(id, address, Role::Voter)
@@ -158,7 +138,7 @@ impl ConfigBuilder {
     /// Sets the networks that may connect: [`AuthConfig::allow`](super::AuthConfig::allow). There has to be
     /// one at least; unless this is called, any address may connect.
     pub fn allow(mut self, networks: impl IntoIterator<Item = IpNet>) -> Self {
-        self.0.auth.allow = Some(networks.into_iter().map(allow::canonical).collect());
+        self.0.auth.allow = Some(networks.into_iter().map(auth::canonical_network).collect());
         self
     }
 
@@ -207,5 +187,90 @@ impl ConfigBuilder {
         let reader = Reader::without_file();
         let config = self.0.resolve(None, sources, &Findings::new(&reader, None));
         reader.finish(config)
+    }
+}
+
+/// What the cluster's name is to be.
+pub(super) const NAME_CURE: &str =
+    "must be the name that all replicas of the cluster share, such as \"orders\"";
+
+/// What the address to dial from is to be.
+pub(super) const SOURCE_CURE: &str = "must be an IP address of this machine without a port, such as \"10.0.0.1\"; leave the key out to let the \
+     system choose";
+
+/// What somebody said. What could not be read was reported, and is not there.
+#[derive(Default, Debug)]
+pub(super) struct Given {
+    pub(super) name: Option<String>,
+    pub(super) replica_id: Option<ReplicaId>,
+    pub(super) listen: Option<Address>,
+    pub(super) source: Option<IpAddr>,
+    pub(super) release: Option<u32>,
+    pub(super) releases: Option<RangeInclusive<u32>>,
+    pub(super) auth: GivenAuth,
+    pub(super) link: GivenLink,
+    pub(super) nodes: Vec<GivenNode>,
+}
+
+impl Given {
+    /// The configuration that this is, with its defaults and its keys. Every part is checked whatever is wrong
+    /// with the ones before, so that one run shows all mistakes: what comes back counts only if none was
+    /// reported.
+    pub(super) fn resolve(
+        self,
+        path: Option<&Path>,
+        sources: &dyn Sources,
+        findings: &Findings<'_>,
+    ) -> Option<Config> {
+        let Self { name, replica_id, listen, source, release, releases, auth, link, nodes: given } = self;
+        let releases = releases.unwrap_or(units::ANY_RELEASE);
+        let nodes: Vec<_> = given.iter().filter_map(GivenNode::resolve).collect();
+        let all_read = nodes.len() == given.len() && !nodes.is_empty();
+        let members = Members { nodes: &nodes, all_read, replica: replica_id };
+        let directory = path.and_then(Path::parent).unwrap_or(Path::new(""));
+        let auth = auth.resolve(&members, directory, sources, findings);
+        let link = link.resolve();
+
+        check_name(name.as_deref(), findings);
+        check_source(source, findings);
+        check_releases(&releases, findings);
+        nodes::check(&given, replica_id, findings);
+        auth::check(&auth, &link, findings);
+        link::check(&link, &auth, findings);
+
+        let (path, name) = (path.map(Path::to_owned), name?);
+        let cluster = cluster_id(&name);
+        let release = release.unwrap_or(0);
+        Some(Config { path, name, cluster, replica_id, listen, source, release, releases, auth, link, nodes })
+    }
+}
+
+/// Whether a cluster can have this name.
+pub(super) fn check_name(name: Option<&str>, findings: &Findings<'_>) {
+    if let Some(blank) = name.filter(|name| name.trim().is_empty()) {
+        findings.text("name", blank, NAME_CURE);
+    }
+}
+
+/// The address that `text` is. One that is there twice over, as IPv4 in the clothes of IPv6, is IPv4.
+pub(super) fn source(text: &str) -> Option<IpAddr> {
+    text.parse().ok().map(|address: IpAddr| address.to_canonical())
+}
+
+/// Whether a machine can have this address.
+pub(super) fn check_source(source: Option<IpAddr>, findings: &Findings<'_>) {
+    if let Some(source) = source.filter(|source| source.is_unspecified() || source.is_multicast()) {
+        findings.text("source", &source.to_string(), SOURCE_CURE);
+    }
+}
+
+/// Whether any release gets in.
+pub(super) fn check_releases(releases: &RangeInclusive<u32>, findings: &Findings<'_>) {
+    if releases.is_empty() {
+        findings.text(
+            "releases",
+            &releases_text(releases),
+            "must have the lowest release first, such as \"3..=5\"",
+        );
     }
 }

@@ -1,7 +1,10 @@
-use std::error::Error;
-use std::fmt;
 use std::path::{Path, PathBuf};
-use std::slice;
+use std::{fmt, slice};
+
+use replink_frame::ReplicaId;
+use thiserror::Error;
+
+use crate::EndpointError;
 
 /// One mistake: where it is, what is wrong, and what would be right.
 ///
@@ -42,7 +45,7 @@ impl fmt::Display for ConfigError {
     }
 }
 
-impl Error for ConfigError {}
+impl std::error::Error for ConfigError {}
 
 /// Every mistake of a configuration, in the order of its lines, and then those of its file of pair
 /// secrets; at least one.
@@ -96,4 +99,27 @@ impl fmt::Display for ConfigErrors {
     }
 }
 
-impl Error for ConfigErrors {}
+impl std::error::Error for ConfigErrors {}
+
+/// Why a configuration makes no endpoint.
+#[derive(Error, Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum UnusableConfig {
+    /// It has mistakes. One that was read from a file, or built, and was not changed never has.
+    #[error("the configuration has mistakes:\n{0}")]
+    Invalid(#[from] ConfigErrors),
+    /// Its pair secrets are another replica's ([K-3](crate::protocol#k-3)): this one can't speak with them.
+    #[error(
+        "the file of cluster.auth.pairwise has the pair secrets of replica {holder}, not those of replica \
+         {replica}; each replica has a file of its own"
+    )]
+    NotOurPairSecrets {
+        /// Whose they are.
+        holder: ReplicaId,
+        /// This one.
+        replica: ReplicaId,
+    },
+    /// It describes no such replica.
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+}

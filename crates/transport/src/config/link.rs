@@ -1,12 +1,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replink_frame::{HEADER_SIZE, Version};
+use replink_frame::{Flags, HEADER_SIZE, Version};
+use replink_handshake::FlagPolicy;
 
 use super::auth::AuthConfig;
-use super::bounds::{check_count, check_duration, check_positive_duration, whole_number};
-use super::findings::Findings;
-use super::reader::Table;
+use super::reader::{Findings, Table, check_count, check_duration, check_positive_duration, whole_number};
 use super::units;
 use crate::mesh::MeshSettings;
 use crate::{DURATION_MAX, OutboundLimits};
@@ -42,6 +41,27 @@ pub struct LinkConfig {
     pub reconnect_max: Duration,
     /// How old a link gets before it is made anew, without losing a frame; zero for any age.
     pub link_max_age: Duration,
+}
+
+impl LinkConfig {
+    /// How much may wait to be written on one link.
+    pub fn outbound_limits(&self) -> OutboundLimits {
+        OutboundLimits {
+            frame_size: self.max_frame_size,
+            queue_frames: self.send_queue_frames,
+            queue_bytes: self.send_queue_bytes,
+        }
+    }
+
+    /// What links are to have, and must have.
+    pub(super) fn flag_policy(&self) -> FlagPolicy {
+        let policies = [(self.sealed, Flags::SEALED), (self.forward_secrecy, Flags::EPHEMERAL)];
+        let with = |wanted| {
+            let flags = policies.into_iter().filter(|&(policy, _)| policy == wanted).map(|(_, flag)| flag);
+            flags.fold(Flags::NONE, |all, flag| all | flag)
+        };
+        FlagPolicy::new(with(Policy::Optional), with(Policy::Required))
+    }
 }
 
 /// Whether a link has a feature.

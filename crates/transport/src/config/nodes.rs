@@ -3,10 +3,8 @@ use std::collections::HashMap;
 use replink_frame::ReplicaId;
 
 use super::address::{self, Address};
-use super::bounds::whole_number;
-use super::findings::Findings;
 use super::keys;
-use super::reader::Table;
+use super::reader::{Findings, Table, whole_number};
 use crate::mesh::Role;
 
 /// One of `[[cluster.nodes]]`.

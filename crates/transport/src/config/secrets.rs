@@ -8,13 +8,11 @@ use std::sync::Arc;
 use replink_handshake::{App, Key, KeyRing, SECRET_LEN_MIN, Secret, SecretTooShort};
 use zeroize::Zeroizing;
 
-use super::files::Access;
-use super::findings::Findings;
 use super::nodes::Members;
 use super::pairwise::{self, Pairwise};
-use super::reader::{Entry, Table};
+use super::reader::{Entry, Findings, Table};
 use super::remarks::{self, SecretRemark};
-use super::sources::{SECRET_FILE_BYTES_MAX, SecretFileError, Sources};
+use super::sources::{Access, SECRET_FILE_BYTES_MAX, SecretFileError, Sources};
 
 /// The environment variable that may hold the secret.
 pub const SECRET_VARIABLE: &str = "REPLINK_CLUSTER_AUTH_SHARED_SECRET";

@@ -1,13 +1,15 @@
 //! What is read from outside the text: the file itself, secret files and the environment.
 
-use std::io;
+use std::fmt;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 use zeroize::Zeroizing;
 
+use super::SECRET_VARIABLE;
 use super::error::{ConfigError, ConfigErrors};
-use super::files::{self, Access, open_file, read_bounded};
 
 /// Longest `cluster.toml` that is read, in bytes.
 pub const CONFIG_FILE_BYTES_MAX: usize = 1024 * 1024;
@@ -82,7 +84,7 @@ impl Sources for SystemSources {
     }
 
     fn open_directories(&self, path: &Path) -> Vec<PathBuf> {
-        files::open_directories(path)
+        open_directories(path)
     }
 }
 
@@ -119,6 +121,217 @@ pub(super) fn as_text<'bytes>(path: &Path, bytes: &'bytes [u8]) -> Result<&'byte
 fn error(path: &Path, line: Option<u32>, problem: String, cure: &str) -> ConfigErrors {
     let (file, key, cure) = (Some(path.to_owned()), String::new(), cure.to_owned());
     ConfigErrors::from(ConfigError { file, line, key, problem, cure })
+}
+
+/// Opens a file to be read: what `path` leads to over whatever links must be a regular file. Never waits, as one
+/// would for the other end of a pipe.
+///
+/// # Errors
+///
+/// What the system says, or what it is instead of a regular file.
+pub fn open_file(path: impl AsRef<Path>) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true);
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::OpenOptionsExt;
+        // Close-on-exec is the standard library's.
+        options.custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);
+    }
+    let file = options.open(path)?;
+    // The open file is asked, not the path, which may lead elsewhere a moment later.
+    let kind = file.metadata()?.file_type();
+    if kind.is_file() {
+        return Ok(file);
+    }
+    Err(io::Error::new(
+        io::ErrorKind::InvalidInput,
+        format!("it is {}, and no regular file", kind_text(kind)),
+    ))
+}
+
+#[cfg(unix)]
+fn kind_text(kind: std::fs::FileType) -> &'static str {
+    use std::os::unix::fs::FileTypeExt;
+    if kind.is_dir() {
+        "a directory"
+    } else if kind.is_fifo() {
+        "a pipe"
+    } else if kind.is_socket() {
+        "a socket"
+    } else {
+        "a device"
+    }
+}
+
+#[cfg(not(unix))]
+fn kind_text(kind: std::fs::FileType) -> &'static str {
+    if kind.is_dir() { "a directory" } else { "a device" }
+}
+
+/// Everything in `file`, or `None` if that is more than `limit` bytes. What a file says about its
+/// own length is not believed.
+pub(super) fn read_bounded(mut file: &File, limit: usize) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
+    // One buffer of the full size: one that grows leaves copies behind that nobody wipes.
+    let mut bytes = Zeroizing::new(vec![0; limit + 1]);
+    let mut len = 0;
+    while len < bytes.len() {
+        match file.read(&mut bytes[len..]) {
+            Ok(0) => break,
+            Ok(count) => len += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    bytes.truncate(len);
+    Ok((len <= limit).then_some(bytes))
+}
+
+/// Who may do what with a file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Access {
+    /// Other systems have no such bits.
+    #[cfg(unix)]
+    mode: u32,
+    #[cfg(unix)]
+    owner: u32,
+}
+
+impl Access {
+    /// What the open file says.
+    #[cfg(unix)]
+    pub(super) fn of(file: &File) -> io::Result<Self> {
+        use std::os::unix::fs::MetadataExt;
+        let metadata = file.metadata()?;
+        Ok(Self { mode: metadata.mode() & 0o7777, owner: metadata.uid() })
+    }
+
+    #[cfg(not(unix))]
+    #[expect(clippy::unnecessary_wraps, reason = "elsewhere the file is asked")]
+    pub(super) fn of(_file: &File) -> io::Result<Self> {
+        Ok(Self {})
+    }
+
+    /// Whether every user of this machine may write to the file.
+    #[cfg(unix)]
+    pub(super) fn is_open_for_writing(self) -> bool {
+        self.mode & 0o002 != 0
+    }
+
+    #[cfg(not(unix))]
+    pub(super) fn is_open_for_writing(self) -> bool {
+        false
+    }
+
+    /// Whether a secret may stand in the file: it belongs to this user or to root, nobody else may write to it,
+    /// and no others may read it. Its group may: that is how a secret gets to a service that is not root.
+    #[cfg(unix)]
+    pub(super) fn check(self) -> Result<(), SecretFileError> {
+        let Self { mode, owner } = self;
+        if owner != 0 && owner != rustix::process::geteuid().as_raw() {
+            return Err(SecretFileError::ForeignOwner { owner });
+        }
+        if mode & 0o006 != 0 {
+            return Err(SecretFileError::OpenToAll { mode });
+        }
+        if mode & 0o020 != 0 {
+            return Err(SecretFileError::WritableForGroup { mode });
+        }
+        Ok(())
+    }
+
+    #[cfg(not(unix))]
+    #[expect(clippy::unnecessary_wraps, reason = "elsewhere there are owners and permissions")]
+    pub(super) fn check(self) -> Result<(), SecretFileError> {
+        Ok(())
+    }
+}
+
+/// The directories on the way to the file at `path` that every user may write to, and in which every user could
+/// put another file into its place.
+#[cfg(unix)]
+pub(super) fn open_directories(path: &Path) -> Vec<PathBuf> {
+    use std::os::unix::fs::MetadataExt;
+
+    // The directory that the path names, and those that lead to where it ends.
+    let named = std::path::absolute(path).ok().and_then(|path| path.parent().map(Path::to_owned));
+    let resolved = std::fs::canonicalize(path).ok();
+    let resolved = resolved.iter().flat_map(|path| path.ancestors().skip(1)).map(Path::to_owned);
+    let mut open: Vec<PathBuf> = named.into_iter().chain(resolved).collect();
+    open.retain(|directory| {
+        // A sticky directory keeps everybody from the files of others, and nobody writes to a read-only one.
+        let mode = directory.metadata().map_or(0, |metadata| metadata.mode());
+        mode & 0o002 != 0 && mode & 0o1000 == 0 && !is_read_only(directory)
+    });
+    open.sort_unstable();
+    open.dedup();
+    open
+}
+
+#[cfg(unix)]
+fn is_read_only(directory: &Path) -> bool {
+    use rustix::fs::{StatVfsMountFlags, statvfs};
+    statvfs(directory).is_ok_and(|system| system.f_flag.contains(StatVfsMountFlags::RDONLY))
+}
+
+/// Other systems have no such bits.
+#[cfg(not(unix))]
+pub(super) fn open_directories(_path: &Path) -> Vec<PathBuf> {
+    Vec::new()
+}
+
+/// This process's own file system and environment, but for the secret, which was taken out of the environment: what
+/// stays there can be read in `/proc/PID/environ`, is in the memory of the process as long as it runs, and is
+/// inherited by every child. To be used with [`Config::load_with`](super::Config::load_with), also for a reload.
+///
+/// The secret is in one place in memory as long as this lives, and is wiped when it is dropped.
+pub struct TakenVariable {
+    secret: Option<Zeroizing<Vec<u8>>>,
+}
+
+impl TakenVariable {
+    /// Overwrites [`SECRET_VARIABLE`] in the place where the process was given it, and removes it.
+    ///
+    /// To be called first of all, while there is one thread. The program that started this one may still have the
+    /// variable in its own environment.
+    ///
+    /// # Errors
+    ///
+    /// When other threads run, which may be reading the environment, or where that can't be found out: without
+    /// `/proc`, and on other systems than Linux. Then the variable stays.
+    pub fn take() -> io::Result<Self> {
+        Ok(Self { secret: take()? })
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn take() -> io::Result<Option<Zeroizing<Vec<u8>>>> {
+    crate::sys::take_variable(super::secrets::SECRET_VARIABLE_C)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn take() -> io::Result<Option<Zeroizing<Vec<u8>>>> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+impl Sources for TakenVariable {
+    fn environment(&self, name: &str) -> Option<Zeroizing<Vec<u8>>> {
+        if name == SECRET_VARIABLE { self.secret.clone() } else { SystemSources.environment(name) }
+    }
+
+    fn secret_file(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
+        SystemSources.secret_file(path)
+    }
+
+    fn open_directories(&self, path: &Path) -> Vec<PathBuf> {
+        SystemSources.open_directories(path)
+    }
+}
+
+impl fmt::Debug for TakenVariable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TakenVariable").field("is_set", &self.secret.is_some()).finish()
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Durations and sizes, which are strings of a whole number and a unit.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub(super) const DURATION_CURE: &str =
@@ -46,6 +47,34 @@ fn number(text: &str, units: &[(&str, u64)]) -> Option<u64> {
 fn text(number: u64, units: &[(&str, u64)]) -> String {
     let exact = units.iter().find(|&&(_, factor)| number.is_multiple_of(factor));
     exact.map_or_else(|| number.to_string(), |(name, factor)| format!("{}{name}", number / factor))
+}
+
+pub(super) const RELEASES_CURE: &str = "must be \"any\", or a lowest and a highest release such as \"3..=5\"";
+
+/// Every release that there can be.
+pub(super) const ANY_RELEASE: RangeInclusive<u32> = 0..=u32::MAX;
+
+/// Releases as a `cluster.toml` has them: `any`, or such as `3..=5`.
+pub fn releases_text(releases: &RangeInclusive<u32>) -> String {
+    if *releases == ANY_RELEASE {
+        return "any".to_owned();
+    }
+    format!("{}..={}", releases.start(), releases.end())
+}
+
+/// The releases that `text` names, also where they are none because the lowest is above the highest.
+pub(super) fn releases(text: &str) -> Option<RangeInclusive<u32>> {
+    if text == "any" {
+        return Some(ANY_RELEASE);
+    }
+    let (lowest, highest) = text.split_once("..=")?;
+    Some(release(lowest)?..=release(highest)?)
+}
+
+/// Decimal digits only.
+fn release(text: &str) -> Option<u32> {
+    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    text.parse().ok().filter(|_| digits)
 }
 
 #[cfg(test)]
@@ -103,5 +132,33 @@ mod tests {
             assert_eq!(parse_size(text).map(size_text).as_deref(), Some(text));
         }
         assert_eq!(duration_text(Duration::MAX), "18446744073709551615us");
+    }
+
+    #[test]
+    fn reads_what_it_shows() {
+        for (text, expected) in [("any", ANY_RELEASE), ("3..=5", 3..=5), ("0..=4294967294", 0..=u32::MAX - 1)]
+        {
+            assert_eq!(releases(text), Some(expected.clone()), "{text}");
+            assert_eq!(releases_text(&expected), text);
+        }
+        assert_eq!(releases("0..=4294967295"), Some(ANY_RELEASE));
+        for text in [
+            "",
+            "all",
+            "Any",
+            "3",
+            "3..5",
+            "3..",
+            "..=5",
+            "3..=",
+            "3 ..= 5",
+            "3..=+5",
+            "-3..=5",
+            "3..=5..=7",
+            "0..=4294967296",
+            " any",
+        ] {
+            assert_eq!(releases(text), None, "{text}");
+        }
     }
 }

@@ -229,7 +229,7 @@ impl Given {
         let members = Members { nodes: &nodes, all_read, replica: replica_id };
         let directory = path.and_then(Path::parent).unwrap_or(Path::new(""));
         let auth = auth.resolve(&members, directory, sources, findings);
-        let link = link.resolve();
+        let (link, deprecations) = (link.resolve(), link.deprecations);
 
         check_name(name.as_deref(), findings);
         check_source(source, findings);
@@ -241,7 +241,20 @@ impl Given {
         let (path, name) = (path.map(Path::to_owned), name?);
         let cluster = cluster_id(&name);
         let release = release.unwrap_or(0);
-        Some(Config { path, name, cluster, replica_id, listen, source, release, releases, auth, link, nodes })
+        Some(Config {
+            path,
+            name,
+            cluster,
+            replica_id,
+            listen,
+            source,
+            release,
+            releases,
+            auth,
+            link,
+            nodes,
+            deprecations,
+        })
     }
 }
 

@@ -4,13 +4,24 @@
 pub(super) struct Section {
     pub(super) header: &'static str,
     pub(super) keys: &'static [&'static str],
+    /// Keys that still load, with a warning. Hints never suggest them.
+    pub(super) deprecated: &'static [&'static str],
 }
 
-pub(super) static ROOT: Section = Section { header: "the top of the file", keys: &["cluster"] };
+impl Section {
+    /// Returns whether `key` may appear in this table.
+    pub(super) fn accepts(&self, key: &str) -> bool {
+        self.keys.contains(&key) || self.deprecated.contains(&key)
+    }
+}
+
+pub(super) static ROOT: Section =
+    Section { header: "the top of the file", keys: &["cluster"], deprecated: &[] };
 
 pub(super) static CLUSTER: Section = Section {
     header: "[cluster]",
     keys: &["name", "replica_id", "listen", "source", "release", "releases", "auth", "link", "nodes"],
+    deprecated: &[],
 };
 
 pub(super) static AUTH: Section = Section {
@@ -31,6 +42,7 @@ pub(super) static AUTH: Section = Section {
         "max_pending",
         "max_pending_per_address",
     ],
+    deprecated: &[],
 };
 
 pub(super) static LINK: Section = Section {
@@ -50,9 +62,11 @@ pub(super) static LINK: Section = Section {
         "reconnect_max",
         "link_max_age",
     ],
+    deprecated: &["encryption", "renew_after"],
 };
 
-pub(super) static NODE: Section = Section { header: "[[cluster.nodes]]", keys: &["id", "address", "role"] };
+pub(super) static NODE: Section =
+    Section { header: "[[cluster.nodes]]", keys: &["id", "address", "role"], deprecated: &[] };
 
 static ALL: [&Section; 5] = [&ROOT, &CLUSTER, &AUTH, &LINK, &NODE];
 
@@ -64,26 +78,11 @@ pub(super) fn known(text: &str) -> Option<&'static str> {
     ALL.into_iter().flat_map(|section| section.keys).copied().find(|&key| key == text)
 }
 
-/// Keys that there were once, and what has their place: a file that has one asks for something.
-static GONE: [(&str, &str); 2] = [
-    (
-        "encryption",
-        "remove it: cluster.link.sealed encrypts and proves all that a link carries, by default wherever the peer \
-         takes part",
-    ),
-    (
-        "renew_after",
-        "remove it: the keys of sealed links are renewed within the link, after each 1024 records",
-    ),
-];
-
-/// What to do about a key that is none any more.
-pub(super) fn gone(key: &str) -> Option<&'static str> {
-    GONE.into_iter().find(|&(gone, _)| gone == key).map(|(_, cure)| cure)
-}
-
 /// What would be right instead of the unknown `key` in `section`.
 pub(super) fn cure(section: &Section, key: &str) -> String {
+    if key == "encryption" {
+        return "remove it; cluster.link.sealed = \"required\" encrypts every link".to_owned();
+    }
     if let Some(other) = ALL.into_iter().find(|other| other.keys.contains(&key)) {
         return format!("belongs in {}", other.header);
     }

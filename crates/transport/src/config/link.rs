@@ -6,6 +6,7 @@ use replink_handshake::FlagPolicy;
 
 use super::auth::AuthConfig;
 use super::reader::{Findings, Table, check_count, check_duration, check_positive_duration, whole_number};
+use super::remarks::Deprecation;
 use super::units;
 use crate::mesh::MeshSettings;
 use crate::{DURATION_MAX, OutboundLimits};
@@ -41,6 +42,12 @@ pub struct LinkConfig {
     pub reconnect_max: Duration,
     /// How old a link gets before it is made anew, without losing a frame; zero for any age.
     pub link_max_age: Duration,
+    /// Always [`Policy::Off`]. Any other value fails validation: kernel encryption was never implemented.
+    #[deprecated(note = "sealed links are encrypted; use `sealed`")]
+    pub encryption: Policy,
+    /// Always 0. Any other value fails validation: sealed links renew their keys without reconnecting.
+    #[deprecated(note = "sealed links renew their own keys; use `link_max_age` to replace links")]
+    pub renew_after: u64,
 }
 
 impl LinkConfig {
@@ -120,6 +127,7 @@ impl DriverChoice {
 
 impl Default for LinkConfig {
     /// What an empty `[cluster.link]` means.
+    #[expect(deprecated, reason = "the deprecated fields need a value")]
     fn default() -> Self {
         let (limits, mesh) = (OutboundLimits::default(), MeshSettings::new(BTreeMap::new(), None));
         Self {
@@ -136,6 +144,8 @@ impl Default for LinkConfig {
             reconnect_min: mesh.reconnect_min,
             reconnect_max: mesh.reconnect_max,
             link_max_age: mesh.link_max_age,
+            encryption: Policy::Off,
+            renew_after: 0,
         }
     }
 }
@@ -156,12 +166,17 @@ pub(super) struct GivenLink {
     pub(super) reconnect_min: Option<Duration>,
     pub(super) reconnect_max: Option<Duration>,
     pub(super) link_max_age: Option<Duration>,
+    encryption: Option<Policy>,
+    renew_after: Option<u64>,
+    /// The deprecated settings that the file uses.
+    pub(super) deprecations: Vec<Deprecation>,
 }
 
 impl GivenLink {
     /// With the defaults: of two settings that go together, one that is given moves the default of the other
     /// along, but not to where that would be a mistake of its own.
-    pub(super) fn resolve(self) -> LinkConfig {
+    #[expect(deprecated, reason = "`check` validates the deprecated fields too")]
+    pub(super) fn resolve(&self) -> LinkConfig {
         let default = LinkConfig::default();
         let max_frame_size = self.max_frame_size.unwrap_or(default.max_frame_size);
         let heartbeat_interval = self.heartbeat_interval.unwrap_or(match self.heartbeat_timeout {
@@ -193,6 +208,8 @@ impl GivenLink {
                 .reconnect_max
                 .unwrap_or(default.reconnect_max.max(reconnect_min).min(DURATION_MAX)),
             link_max_age: self.link_max_age.unwrap_or(default.link_max_age),
+            encryption: self.encryption.unwrap_or(default.encryption),
+            renew_after: self.renew_after.unwrap_or(default.renew_after),
         }
     }
 }
@@ -218,7 +235,7 @@ pub(super) fn read(link: &Table<'_>) -> GivenLink {
     let size = |key| link.entry(key)?.word(units::SIZE_CURE, units::parse_size);
     let frame_size = |text: &str| u32::try_from(units::parse_size(text)?).ok();
     let driver = "must be \"auto\", \"io_uring\" or \"poll\"";
-    GivenLink {
+    let mut given = GivenLink {
         sealed: policy("sealed"),
         forward_secrecy: policy("forward_secrecy"),
         lanes: link.entry("lanes").and_then(|entry| entry.integer(&whole_number(1, u16::MAX))),
@@ -236,7 +253,18 @@ pub(super) fn read(link: &Table<'_>) -> GivenLink {
         reconnect_min: wait("reconnect_min"),
         reconnect_max: wait("reconnect_max"),
         link_max_age: duration("link_max_age"),
+        encryption: policy("encryption"),
+        renew_after: size("renew_after"),
+        deprecations: Vec::new(),
+    };
+    given.deprecations.extend(given.encryption.map(|_| Deprecation::Encryption));
+    given.deprecations.extend(given.renew_after.map(|_| Deprecation::RenewAfter));
+    // The timeout must be above the interval, and cannot exceed `DURATION_MAX`.
+    if given.heartbeat_interval == Some(DURATION_MAX) && given.heartbeat_timeout.is_none() {
+        given.heartbeat_interval = Some(DURATION_MAX / 2);
+        given.deprecations.push(Deprecation::DailyHeartbeat);
     }
+    given
 }
 
 /// Whether links can be like this.
@@ -257,6 +285,21 @@ pub(super) fn check(config: &LinkConfig, auth: &AuthConfig, findings: &Findings<
     check_duration(&link, "link_max_age", config.link_max_age);
     check_conflicts(config, &link);
     check_required(config, auth, &link);
+    check_deprecated(config, &link);
+}
+
+/// Refuses every value of a deprecated key except its default, so that no request is silently ignored.
+#[expect(deprecated, reason = "this function validates the deprecated fields")]
+fn check_deprecated(config: &LinkConfig, link: &Findings<'_>) {
+    if config.encryption != Policy::Off {
+        let hint = "this key is deprecated: replace it with sealed = \"required\", which encrypts every link";
+        link.text("encryption", config.encryption.as_str(), hint);
+    }
+    if config.renew_after != 0 {
+        let hint = "this key is deprecated: remove it, because sealed links renew their keys every 1024 \
+                    records, or set link_max_age to replace links periodically";
+        link.text("renew_after", &units::size_text(config.renew_after), hint);
+    }
 }
 
 /// A link that every peer must have what no version 1 link can have (H-13), and no link without

@@ -28,6 +28,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use replink_frame::{ClusterId, KeyId, ReplicaId, Version};
 use replink_handshake::{App, Local, Roster, cluster_id};
@@ -48,13 +49,39 @@ pub use self::error::{ConfigError, ConfigErrors, UnusableConfig};
 pub use self::link::{DriverChoice, LinkConfig, Policy};
 pub use self::nodes::NodeConfig;
 pub use self::pairwise::{PAIR_SECRETS_MAX, Pairwise, pair_file};
-pub use self::remarks::{OddPlace, SecretRemark};
+pub use self::remarks::{Deprecation, OddPlace, SecretRemark};
 pub use self::secrets::{ACCEPTED_SECRETS_MAX, SECRET_VARIABLE, SecretSource};
 pub use self::sources::{
     CONFIG_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX, SecretFileError, Sources, SystemSources, TakenVariable,
     open_file,
 };
 pub use self::units::{duration_text, parse_size, releases_text, size_text};
+#[doc(hidden)] // The former path of `mesh::Role`.
+pub use crate::mesh::Role;
+
+/// The former name of [`DriverChoice`].
+#[deprecated(note = "renamed to `DriverChoice`")]
+pub type Driver = DriverChoice;
+
+/// The former name of [`ACCEPTED_SECRETS_MAX`].
+#[deprecated(note = "renamed to `ACCEPTED_SECRETS_MAX`")]
+pub const MAX_ACCEPTED_SECRETS: usize = ACCEPTED_SECRETS_MAX;
+
+/// The former name of [`CONFIG_FILE_BYTES_MAX`].
+#[deprecated(note = "renamed to `CONFIG_FILE_BYTES_MAX`")]
+pub const MAX_CONFIG_FILE_BYTES: usize = CONFIG_FILE_BYTES_MAX;
+
+/// The former name of [`DURATION_MAX`](crate::DURATION_MAX).
+#[deprecated(note = "renamed to `DURATION_MAX`")]
+pub const MAX_DURATION: Duration = crate::DURATION_MAX;
+
+/// The former name of [`PAIR_SECRETS_MAX`].
+#[deprecated(note = "renamed to `PAIR_SECRETS_MAX`")]
+pub const MAX_PAIR_SECRETS: usize = PAIR_SECRETS_MAX;
+
+/// The former name of [`SECRET_FILE_BYTES_MAX`].
+#[deprecated(note = "renamed to `SECRET_FILE_BYTES_MAX`")]
+pub const MAX_SECRET_FILE_BYTES: usize = SECRET_FILE_BYTES_MAX;
 
 /// A checked `cluster.toml`, or the same made in code. Its fields may be changed: [`Self::validate`] checks them
 /// again.
@@ -86,6 +113,9 @@ pub struct Config {
     /// `[[cluster.nodes]]`: every replica of the cluster, in the order of the file. There is at
     /// least one, and no id and no address is there twice.
     pub nodes: Vec<NodeConfig>,
+    /// The deprecated settings that the file uses. [`SecurityStatus`](crate::security::SecurityStatus) reports
+    /// each as a warning.
+    pub deprecations: Vec<Deprecation>,
 }
 
 impl Config {

@@ -100,7 +100,7 @@ impl<'a> Table<'a> {
 
     /// The value of `key`, if it is there.
     pub(super) fn entry(&self, key: &str) -> Option<Entry<'a>> {
-        debug_assert!(self.section.keys.contains(&key), "{key} is read but not known");
+        debug_assert!(self.section.accepts(key), "{key} is read but not known");
         let (name, value) = self.entries?.get_key_value(key)?;
         let line = self.reader.line(name.span().start);
         Some(Entry { reader: self.reader, key: self.key_of(key), line, value })
@@ -161,14 +161,11 @@ impl<'a> Table<'a> {
 
     fn report_unknown(&self) {
         let entries = self.entries.into_iter().flat_map(DeTable::keys);
-        for name in entries.filter(|name| !self.section.keys.contains(&name.get_ref().as_ref())) {
+        for name in entries.filter(|name| !self.section.accepts(name.get_ref())) {
             let key = self.key_of(&key_text(name.get_ref()));
             let line = self.reader.line(name.span().start);
-            let (problem, cure) = match keys::gone(name.get_ref()) {
-                Some(cure) => ("is not a key any more", cure.to_owned()),
-                None => ("is not a known key", keys::cure(self.section, name.get_ref())),
-            };
-            self.reader.report(Some(line), key, problem.to_owned(), cure);
+            let cure = keys::cure(self.section, name.get_ref());
+            self.reader.report(Some(line), key, "is not a known key".to_owned(), cure);
         }
     }
 }

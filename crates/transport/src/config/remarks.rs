@@ -29,6 +29,53 @@ pub enum SecretRemark {
         /// The file of the configuration.
         file: PathBuf,
     },
+    /// A file that holds a secret is writable by its group, or accessible to all users.
+    LoosePermissions {
+        /// The key file, or the `cluster.toml` that contains the secret.
+        file: PathBuf,
+        /// The permission bits of the file.
+        mode: u32,
+        /// Whether the file is on a read-only mount, where `chmod` fails.
+        read_only_mount: bool,
+    },
+    /// A file that holds a secret belongs neither to this process's user nor to root.
+    ForeignOwner {
+        /// The key file, or the `cluster.toml` that contains the secret.
+        file: PathBuf,
+        /// The user id of the owner.
+        owner: u32,
+    },
+}
+
+/// A setting from an earlier release that still loads, with a warning.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Deprecation {
+    /// `cluster.link.encryption = "off"`, which does not affect whether links are encrypted.
+    Encryption,
+    /// `cluster.link.renew_after = "0B"`, which has no effect.
+    RenewAfter,
+    /// `cluster.link.heartbeat_interval = "24h"`, which is lowered to 12 hours because no timeout can exceed it.
+    DailyHeartbeat,
+}
+
+impl fmt::Display for Deprecation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Encryption => {
+                "cluster.link.encryption = \"off\" is deprecated and does not turn encryption off: every sealed \
+                 link is encrypted, and cluster.link.sealed controls that; remove the key"
+            }
+            Self::RenewAfter => {
+                "cluster.link.renew_after is deprecated and has no effect: sealed links renew their keys every \
+                 1024 records; remove the key"
+            }
+            Self::DailyHeartbeat => {
+                "cluster.link.heartbeat_interval = \"24h\" is deprecated and runs as \"12h\", because the \
+                 timeout must be longer and is limited to 24h; set a shorter interval"
+            }
+        })
+    }
 }
 
 /// Where an odd byte is.
@@ -64,6 +111,16 @@ pub(super) fn of_bytes(source: &str, secret: &[u8]) -> Vec<SecretRemark> {
     let within = inner.bytes().find(u8::is_ascii_control);
     let found = [(beginning, OddPlace::Beginning), (within, OddPlace::Within), (end, OddPlace::End)];
     found.into_iter().filter_map(|(byte, place)| Some(remark(byte?, place))).collect()
+}
+
+/// Names the widest access that `mode` grants to users other than the owner.
+fn access_text(mode: u32) -> &'static str {
+    match mode & 0o006 {
+        0o006 => "readable and writable by all users",
+        0o004 => "readable by all users",
+        0o002 => "writable by all users",
+        _ => "writable by its group",
+    }
 }
 
 fn byte_text(byte: u8) -> &'static str {
@@ -108,6 +165,24 @@ impl fmt::Display for SecretRemark {
                 "every user of this machine may write to {}, and so decide who gets in: chmod o-w {}",
                 file.display(),
                 file.display()
+            ),
+            Self::LoosePermissions { file, mode, read_only_mount } => {
+                let (file, access) = (file.display(), access_text(*mode));
+                write!(f, "{file} holds a secret and is {access} (mode {mode:04o}); ")?;
+                if *read_only_mount {
+                    f.write_str(
+                        "the mount is read-only, so set mode 0400 or 0440 where the mount is defined \
+                         (defaultMode in Kubernetes, mode in Docker Swarm)",
+                    )
+                } else {
+                    write!(f, "run chmod g-w,o= {file}")
+                }
+            }
+            Self::ForeignOwner { file, owner } => write!(
+                f,
+                "{file} holds a secret and belongs to user {owner}, who can read and replace it; unless that is \
+                 intended, give it to root or to the user that runs the replica: chown USER {file}",
+                file = file.display()
             ),
         }
     }

@@ -127,20 +127,16 @@ fn check_stands(
     sources: &dyn Sources,
     remarks: &RefCell<Vec<SecretRemark>>,
 ) {
-    let inline = ["shared_secret", "accept_secrets"].into_iter().filter_map(|key| auth.entry(key));
-    let inline = inline.into_iter().find(|entry| !entry.is_empty_list());
     let &Stands { path, access: Some(access) } = stands else { return };
-    let Some(inline) = inline else {
-        // What it says of authentication is for nobody else to change either.
-        if access.is_open_for_writing() {
+    let mut inline = ["shared_secret", "accept_secrets"].into_iter().filter_map(|key| auth.entry(key));
+    if inline.all(|entry| entry.is_empty_list()) {
+        // A file without a secret may be public, but it still decides who can connect.
+        if access.is_world_writable() {
             remarks.borrow_mut().push(SecretRemark::OpenConfiguration { file: path.to_owned() });
         }
         return;
-    };
-    if let Err(error) = access.check() {
-        let cure = format!("{}; or use shared_secret_file", access_cure(&error, path));
-        inline.report(format!("stands in a file that {error}"), cure);
     }
+    remarks.borrow_mut().extend(access.remarks(path));
     remark_directories(path, sources, remarks);
 }
 
@@ -317,6 +313,7 @@ impl Surroundings<'_> {
         let path = self.directory.join(self.credential(key, path)?);
         match self.sources.secret_file(&path) {
             Ok(bytes) => {
+                self.remarks.borrow_mut().extend(self.sources.file_permissions(&path));
                 remark_directories(&path, self.sources, &self.remarks);
                 Some((bytes, path))
             }

@@ -1,21 +1,29 @@
 //! What is read from outside the text: the file itself, secret files and the environment.
 
 use std::fmt;
-use std::fs::{File, OpenOptions};
+use std::fs::{File, FileType, Metadata, OpenOptions};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use thiserror::Error;
 use zeroize::Zeroizing;
 
 use super::SECRET_VARIABLE;
 use super::error::{ConfigError, ConfigErrors};
+use super::remarks::SecretRemark;
 
 /// Longest `cluster.toml` that is read, in bytes.
 pub const CONFIG_FILE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Longest secret file that is read, in bytes.
 pub const SECRET_FILE_BYTES_MAX: usize = 64 * 1024;
+
+/// How long the writer of a pipe has to deliver a whole file.
+const PIPE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often an empty pipe is polled.
+const PIPE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Where [`super::Config::parse`] gets what is not in the text.
 pub trait Sources {
@@ -32,6 +40,13 @@ pub trait Sources {
     /// The directories on the way to a file that every user of the machine may write to. None, unless this says
     /// otherwise.
     fn open_directories(&self, path: &Path) -> Vec<PathBuf> {
+        let _ = path;
+        Vec::new()
+    }
+
+    /// Returns warnings about the mode and owner of a file that [`Self::secret_file`] has read. The default
+    /// returns none.
+    fn file_permissions(&self, path: &Path) -> Vec<SecretRemark> {
         let _ = path;
         Vec::new()
     }
@@ -78,21 +93,27 @@ impl Sources for SystemSources {
     }
 
     fn secret_file(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
-        let file = open_file(path)?;
-        Access::of(&file)?.check()?;
+        let file = open_file_or_pipe(path)?;
+        Access::of(&file.metadata()?, path).check_key_file()?;
         read_bounded(&file, SECRET_FILE_BYTES_MAX)?.ok_or(SecretFileError::TooLong)
     }
 
     fn open_directories(&self, path: &Path) -> Vec<PathBuf> {
         open_directories(path)
     }
+
+    fn file_permissions(&self, path: &Path) -> Vec<SecretRemark> {
+        // By path: opening a pipe a second time could disturb its writer. `secret_file` has checked the open
+        // file, so a race here affects only a warning.
+        path.metadata().map(|metadata| Access::of(&metadata, path).remarks(path)).unwrap_or_default()
+    }
 }
 
 /// The bytes of a `cluster.toml`, which may hold a secret, and who has access to them.
 pub(super) fn read_config_file(path: &Path) -> Result<(Zeroizing<Vec<u8>>, Access), ConfigErrors> {
     let read = || {
-        let file = open_file(path)?;
-        Ok((read_bounded(&file, CONFIG_FILE_BYTES_MAX)?, Access::of(&file)?))
+        let file = open_file_or_pipe(path)?;
+        Ok((read_bounded(&file, CONFIG_FILE_BYTES_MAX)?, Access::of(&file.metadata()?, path)))
     };
     match read() {
         Ok((Some(bytes), access)) => Ok((bytes, access)),
@@ -130,6 +151,16 @@ fn error(path: &Path, line: Option<u32>, problem: String, cure: &str) -> ConfigE
 ///
 /// What the system says, or what it is instead of a regular file.
 pub fn open_file(path: impl AsRef<Path>) -> io::Result<File> {
+    open(path.as_ref(), |_| false)
+}
+
+/// Like [`open_file`], but also accepts a pipe, such as `/dev/stdin` or a shell's `<(command)`.
+fn open_file_or_pipe(path: &Path) -> io::Result<File> {
+    open(path, is_pipe)
+}
+
+/// Opens a regular file, or a file whose type `is_allowed` accepts, without blocking.
+fn open(path: &Path, is_allowed: fn(FileType) -> bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true);
     #[cfg(unix)]
@@ -141,7 +172,7 @@ pub fn open_file(path: impl AsRef<Path>) -> io::Result<File> {
     let file = options.open(path)?;
     // The open file is asked, not the path, which may lead elsewhere a moment later.
     let kind = file.metadata()?.file_type();
-    if kind.is_file() {
+    if kind.is_file() || is_allowed(kind) {
         return Ok(file);
     }
     Err(io::Error::new(
@@ -151,7 +182,17 @@ pub fn open_file(path: impl AsRef<Path>) -> io::Result<File> {
 }
 
 #[cfg(unix)]
-fn kind_text(kind: std::fs::FileType) -> &'static str {
+fn is_pipe(kind: FileType) -> bool {
+    std::os::unix::fs::FileTypeExt::is_fifo(&kind)
+}
+
+#[cfg(not(unix))]
+fn is_pipe(_kind: FileType) -> bool {
+    false
+}
+
+#[cfg(unix)]
+fn kind_text(kind: FileType) -> &'static str {
     use std::os::unix::fs::FileTypeExt;
     if kind.is_dir() {
         "a directory"
@@ -165,7 +206,7 @@ fn kind_text(kind: std::fs::FileType) -> &'static str {
 }
 
 #[cfg(not(unix))]
-fn kind_text(kind: std::fs::FileType) -> &'static str {
+fn kind_text(kind: FileType) -> &'static str {
     if kind.is_dir() { "a directory" } else { "a device" }
 }
 
@@ -175,11 +216,24 @@ pub(super) fn read_bounded(mut file: &File, limit: usize) -> io::Result<Option<Z
     // One buffer of the full size: one that grows leaves copies behind that nobody wipes.
     let mut bytes = Zeroizing::new(vec![0; limit + 1]);
     let mut len = 0;
+    let deadline = Instant::now() + PIPE_TIMEOUT;
     while len < bytes.len() {
         match file.read(&mut bytes[len..]) {
+            Ok(0) if len == 0 && is_pipe(file.metadata()?.file_type()) => {
+                let message = "it is a pipe that is empty and has no writer";
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
+            }
             Ok(0) => break,
             Ok(count) => len += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                if Instant::now() >= deadline {
+                    let seconds = PIPE_TIMEOUT.as_secs();
+                    let message = format!("it is a pipe whose writer did not finish within {seconds}s");
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+                }
+                std::thread::sleep(PIPE_POLL_INTERVAL);
+            }
             Err(error) => return Err(error),
         }
     }
@@ -187,63 +241,64 @@ pub(super) fn read_bounded(mut file: &File, limit: usize) -> io::Result<Option<Z
     Ok((len <= limit).then_some(bytes))
 }
 
-/// Who may do what with a file.
-#[derive(Clone, Copy, Debug)]
+/// The mode and owner of a file. On systems without Unix permissions, every file counts as private.
+#[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Access {
-    /// Other systems have no such bits.
-    #[cfg(unix)]
     mode: u32,
-    #[cfg(unix)]
-    owner: u32,
+    /// The owner's user id, unless it is root or this process's user.
+    foreign_owner: Option<u32>,
+    read_only_mount: bool,
 }
 
 impl Access {
-    /// What the open file says.
+    const GROUP_WRITE: u32 = 0o020;
+    const OTHERS_READ: u32 = 0o004;
+    const OTHERS_WRITE: u32 = 0o002;
+
     #[cfg(unix)]
-    pub(super) fn of(file: &File) -> io::Result<Self> {
+    fn of(metadata: &Metadata, path: &Path) -> Self {
         use std::os::unix::fs::MetadataExt;
-        let metadata = file.metadata()?;
-        Ok(Self { mode: metadata.mode() & 0o7777, owner: metadata.uid() })
+        let trusted = [0, rustix::process::geteuid().as_raw()];
+        Self {
+            mode: metadata.mode() & 0o7777,
+            foreign_owner: Some(metadata.uid()).filter(|owner| !trusted.contains(owner)),
+            read_only_mount: is_read_only(path),
+        }
     }
 
     #[cfg(not(unix))]
-    #[expect(clippy::unnecessary_wraps, reason = "elsewhere the file is asked")]
-    pub(super) fn of(_file: &File) -> io::Result<Self> {
-        Ok(Self {})
+    fn of(_metadata: &Metadata, _path: &Path) -> Self {
+        Self::default()
     }
 
-    /// Whether every user of this machine may write to the file.
-    #[cfg(unix)]
-    pub(super) fn is_open_for_writing(self) -> bool {
-        self.mode & 0o002 != 0
+    pub(super) fn is_world_writable(self) -> bool {
+        self.mode & Self::OTHERS_WRITE != 0
     }
 
-    #[cfg(not(unix))]
-    pub(super) fn is_open_for_writing(self) -> bool {
-        false
+    fn is_world_accessible(self) -> bool {
+        self.mode & (Self::OTHERS_READ | Self::OTHERS_WRITE) != 0
     }
 
-    /// Whether a secret may stand in the file: it belongs to this user or to root, nobody else may write to it,
-    /// and no others may read it. Its group may: that is how a secret gets to a service that is not root.
-    #[cfg(unix)]
-    pub(super) fn check(self) -> Result<(), SecretFileError> {
-        let Self { mode, owner } = self;
-        if owner != 0 && owner != rustix::process::geteuid().as_raw() {
-            return Err(SecretFileError::ForeignOwner { owner });
-        }
-        if mode & 0o006 != 0 {
-            return Err(SecretFileError::OpenToAll { mode });
-        }
-        if mode & 0o020 != 0 {
-            return Err(SecretFileError::WritableForGroup { mode });
+    /// Refuses a key file that all users can access, unless a read-only mount prevents the operator from
+    /// changing its mode.
+    fn check_key_file(self) -> Result<(), SecretFileError> {
+        if self.is_world_accessible() && !self.read_only_mount {
+            return Err(SecretFileError::OpenToAll { mode: self.mode });
         }
         Ok(())
     }
 
-    #[cfg(not(unix))]
-    #[expect(clippy::unnecessary_wraps, reason = "elsewhere there are owners and permissions")]
-    pub(super) fn check(self) -> Result<(), SecretFileError> {
-        Ok(())
+    /// Returns the warnings for a `file` that holds a secret. Group read access raises none, because that is
+    /// how a file owned by root reaches an unprivileged service.
+    pub(super) fn remarks(self, file: &Path) -> Vec<SecretRemark> {
+        let Self { mode, foreign_owner, read_only_mount } = self;
+        let mut remarks = Vec::new();
+        if self.is_world_accessible() || mode & Self::GROUP_WRITE != 0 {
+            remarks.push(SecretRemark::LoosePermissions { file: file.to_owned(), mode, read_only_mount });
+        }
+        remarks
+            .extend(foreign_owner.map(|owner| SecretRemark::ForeignOwner { file: file.to_owned(), owner }));
+        remarks
     }
 }
 
@@ -269,9 +324,9 @@ pub(super) fn open_directories(path: &Path) -> Vec<PathBuf> {
 }
 
 #[cfg(unix)]
-fn is_read_only(directory: &Path) -> bool {
+fn is_read_only(path: &Path) -> bool {
     use rustix::fs::{StatVfsMountFlags, statvfs};
-    statvfs(directory).is_ok_and(|system| system.f_flag.contains(StatVfsMountFlags::RDONLY))
+    statvfs(path).is_ok_and(|system| system.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
 /// Other systems have no such bits.
@@ -326,6 +381,10 @@ impl Sources for TakenVariable {
     fn open_directories(&self, path: &Path) -> Vec<PathBuf> {
         SystemSources.open_directories(path)
     }
+
+    fn file_permissions(&self, path: &Path) -> Vec<SecretRemark> {
+        SystemSources.file_permissions(path)
+    }
 }
 
 impl fmt::Debug for TakenVariable {
@@ -337,6 +396,19 @@ impl fmt::Debug for TakenVariable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_world_readable_key_is_accepted_only_on_a_read_only_mount() {
+        for mode in [0o444, 0o644] {
+            let writable = Access { mode, foreign_owner: None, read_only_mount: false };
+            assert!(matches!(writable.check_key_file(), Err(SecretFileError::OpenToAll { .. })));
+            let read_only = Access { read_only_mount: true, ..writable };
+            assert!(read_only.check_key_file().is_ok());
+            let warning = read_only.remarks(Path::new("key"))[0].to_string();
+            assert!(warning.contains(&format!("(mode {mode:04o}); the mount is read-only")), "{warning}");
+            assert!(!warning.contains("chmod"), "{warning}");
+        }
+    }
 
     #[test]
     fn the_line_of_a_byte_that_is_not_text() -> Result<(), Box<dyn std::error::Error>> {

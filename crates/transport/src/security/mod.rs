@@ -47,6 +47,7 @@ impl SecurityStatus {
         warnings.extend(replica.into_iter().flat_map(|replica| source_warnings(config, replica)));
         let unused = auth.pairwise.iter().flat_map(|pairwise| &pairwise.unused);
         warnings.extend(unused.map(|&replica| SecurityWarning::UnusedPairSecrets { replica }));
+        warnings.extend(config.deprecations.iter().copied().map(SecurityWarning::Deprecated));
         Self { warnings }
     }
 

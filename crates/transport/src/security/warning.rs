@@ -3,7 +3,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use replink_frame::{KeyId, ReplicaId};
 
-use crate::config::{Address, SecretRemark};
+use crate::config::{Address, Deprecation, SecretRemark};
 
 /// Something that is allowed, and yet worth a second look; its text says what to do.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -87,6 +87,8 @@ pub enum SecurityWarning {
         /// How many.
         links: usize,
     },
+    /// The file uses a deprecated setting.
+    Deprecated(Deprecation),
 }
 
 impl fmt::Display for SecurityWarning {
@@ -160,6 +162,7 @@ impl fmt::Display for SecurityWarning {
                 "cluster.link.lanes is {lanes}, and links of version 1, or without authentication, have one lane: set \
                  cluster.auth.version = 2 and enable authentication, or leave lanes out"
             ),
+            Self::Deprecated(deprecation) => deprecation.fmt(f),
             Self::Secret(remark) => remark.fmt(f),
             Self::UnusedPairSecrets { replica } => write!(
                 f,

@@ -1,6 +1,5 @@
 //! Files of an operator's, as they are on a real system: what they are, whose they are, and who may get at them.
 
-#[allow(dead_code, reason = "other tests use the rest")]
 use std::fs::{self, Permissions};
 use std::io::{Write, stderr};
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
@@ -10,7 +9,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::Duration;
 
-use crate::support::{SECRET, text};
+use crate::support::{SECRET, text, warnings};
 use replink_transport::config::{Config, Outline, SecretRemark, open_file};
 use replink_transport::security::SecurityStatus;
 
@@ -50,7 +49,7 @@ fn make_pipe(path: &Path) {
 }
 
 #[test]
-fn a_pipe_is_an_error_wherever_a_file_is_read_and_never_waited_for() {
+fn a_pipe_without_a_writer_is_refused_without_blocking() {
     for (auth, key) in [
         ("shared_secret_file = \"cluster.key\"", "shared_secret_file"),
         ("pairwise = \"cluster.key\"", "pairwise"),
@@ -63,13 +62,17 @@ fn a_pipe_is_an_error_wherever_a_file_is_read_and_never_waited_for() {
         make_pipe(&pipe);
         let shown = load(&toml);
         let expected = format!(
-            "cluster.auth.{key}: names a file that can't be read: it is a pipe, and no regular file; "
+            "cluster.auth.{key}: names a file that can't be read: it is a pipe that is empty and has no writer; "
         );
         assert!(shown.contains(&expected), "{shown}");
     }
     let (folder, toml, _) = folder("");
     make_pipe(&toml);
-    assert!(load(&toml).contains(": can't be read: it is a pipe, and no regular file; "), "{}", load(&toml));
+    assert!(
+        load(&toml).contains(": can't be read: it is a pipe that is empty and has no writer; "),
+        "{}",
+        load(&toml)
+    );
     assert!(at_once(move || Outline::load(toml).is_err()));
     for (path, what) in [("/dev/null", "a device"), ("/dev/zero", "a device"), ("/", "a directory")] {
         let error = at_once(move || open_file(path).unwrap_err());
@@ -98,59 +101,107 @@ fn links_to_a_file_that_only_the_group_may_read_are_fine() {
     assert_eq!(config.auth.secret_remarks, []);
 }
 
+fn load_warnings(toml: &Path) -> Vec<String> {
+    warnings(&Config::load(toml).unwrap())
+}
+
 #[test]
-fn a_configuration_that_holds_a_secret_is_a_secret_file_itself() {
+fn an_inline_secret_in_an_accessible_file_loads_with_a_warning() {
     let both = format!("shared_secret_file = \"cluster.key\"\naccept_secrets = [\"another {SECRET}\"]");
-    for (auth, key, line) in
-        [(&format!("shared_secret = \"{SECRET}\""), "shared_secret", 4), (&both, "accept_secrets", 5)]
-    {
+    for auth in [&format!("shared_secret = \"{SECRET}\""), &both] {
         let (_folder, toml, _) = folder(auth);
-        for (mode, what) in [
-            (0o644, "is open to every user of this machine (mode 0644)"),
-            (0o666, "is open to every user of this machine (mode 0666)"),
-            (0o660, "can be written by its group (mode 0660)"),
+        for (mode, access) in [
+            (0o644, "readable by all users (mode 0644)"),
+            (0o666, "readable and writable by all users (mode 0666)"),
+            (0o660, "writable by its group (mode 0660)"),
         ] {
             set_mode(&toml, mode);
-            let expected = format!(
-                "{}:{}: cluster.auth.{key}: stands in a file that {what}; must be for its owner alone to write, and for nobody beyond its group to read: chmod g-w,o= {}; or \
-                 use shared_secret_file",
-                toml.display(),
-                line + 1,
-                toml.display()
-            );
-            assert_eq!(load(&toml), expected);
+            let file = toml.display();
+            let expected = format!("{file} holds a secret and is {access}; run chmod g-w,o= {file}");
+            assert_eq!(load_warnings(&toml), [expected]);
         }
         for mode in [0o400, 0o440, 0o600, 0o640] {
             set_mode(&toml, mode);
-            assert_eq!(load(&toml), "");
+            assert_eq!(load_warnings(&toml), [""; 0]);
         }
     }
-    // One that holds none may be read by anybody.
+    // A file without a secret may be world-readable.
     for none in ["", "\naccept_secrets = []"] {
         let (_folder, toml, _) = folder(&format!("shared_secret_file = \"cluster.key\"{none}"));
         set_mode(&toml, 0o644);
-        assert_eq!(load(&toml), "");
+        assert_eq!(load_warnings(&toml), [""; 0]);
+    }
+}
+
+/// Returns each way to name `cluster.key` in `[cluster.auth]`, with suitable content for the file.
+fn key_file_uses() -> [(String, String); 3] {
+    let pairs = format!("pair secrets of replica 0, app replink\n1 {}\n", "5e".repeat(32));
+    let accepted = format!("shared_secret = \"{SECRET}\"\naccept_secret_files = [\"cluster.key\"]");
+    [
+        ("shared_secret_file = \"cluster.key\"".to_owned(), SECRET.to_owned()),
+        (accepted, SECRET.to_owned()),
+        ("pairwise = \"cluster.key\"".to_owned(), pairs),
+    ]
+}
+
+#[test]
+fn a_group_writable_key_file_loads_with_a_warning() {
+    for (auth, content) in key_file_uses() {
+        let (_folder, toml, key) = folder(&auth);
+        fs::write(&key, content).unwrap();
+        set_mode(&key, 0o660);
+        let file = key.display();
+        let expected = format!(
+            "{file} holds a secret and is writable by its group (mode 0660); run chmod g-w,o= {file}"
+        );
+        assert_eq!(load_warnings(&toml), [expected]);
     }
 }
 
 #[test]
-fn a_file_of_another_user_is_an_error() {
+fn a_secret_in_a_file_of_another_user_loads_with_a_warning() {
     let (_folder, toml, key) = folder("shared_secret_file = \"cluster.key\"");
     if chown(&key, Some(12_345), None).is_err() {
-        // Past the harness, which shows nothing of a test that passes.
-        let _ = writeln!(stderr(), "skipped: only root can give a file to somebody");
+        // Written directly, because the test harness hides the output of a passing test.
+        let _ = writeln!(stderr(), "skipped: only root can change a file's owner");
         return;
     }
-    let shown = load(&toml);
-    let expected = format!(
-        "names a file that belongs to user 12345, who is neither the user that reads it nor root; must be read by \
-         that user, or belong to the one that reads it, or to root: chown USER {}",
-        key.display()
-    );
-    assert!(shown.ends_with(&expected), "{shown}");
+    let assert_warning = |toml: &Path, file: &Path| {
+        let [warning] = &load_warnings(toml)[..] else { panic!("expected one warning") };
+        assert!(warning.contains("belongs to user 12345"), "{warning}");
+        assert!(warning.ends_with(&format!("chown USER {}", file.display())), "{warning}");
+    };
+    assert_warning(&toml, &key);
     let (_folder, toml, _) = folder(&format!("shared_secret = \"{SECRET}\""));
     chown(&toml, Some(12_345), None).unwrap();
-    assert!(load(&toml).contains("cluster.auth.shared_secret: stands in a file that belongs to user 12345"));
+    assert_warning(&toml, &toml);
+}
+
+/// Opens the write end of a pipe. Read access keeps `open` from blocking until there is a reader.
+fn pipe_writer(path: &Path) -> fs::File {
+    fs::OpenOptions::new().read(true).write(true).open(path).unwrap()
+}
+
+#[test]
+fn a_secret_is_read_from_a_pipe_with_a_writer() {
+    let (_folder, toml, key) = folder("shared_secret_file = \"cluster.key\"");
+    let expected = Config::load(&toml).unwrap();
+    make_pipe(&key);
+    // Like `<(command)`: the data is in the pipe and the writer has exited.
+    let mut writer = pipe_writer(&key);
+    let _keeps_the_data = fs::File::open(&key).unwrap();
+    writer.write_all(SECRET.as_bytes()).unwrap();
+    drop(writer);
+    assert_eq!(Config::load(&toml).unwrap().changed(&expected), [""; 0]);
+}
+
+#[test]
+fn a_pipe_whose_writer_never_finishes_times_out() {
+    let (_folder, toml, key) = folder("shared_secret_file = \"cluster.key\"");
+    make_pipe(&key);
+    let _writer = pipe_writer(&key);
+    let shown = load(&toml);
+    assert!(shown.contains("it is a pipe whose writer did not finish within 5s"), "{shown}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod builder;
+mod deprecated;
 #[cfg(unix)]
 mod files;
 mod pairwise;

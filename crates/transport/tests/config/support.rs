@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use replink_transport::config::{Config, ConfigErrors, SECRET_VARIABLE, SecretFileError, Sources};
+use replink_transport::security::SecurityStatus;
 use zeroize::Zeroizing;
 
 /// A secret that is easily found.
@@ -87,4 +88,9 @@ pub(crate) fn text(cluster: &str, auth: &str, link: &str, node: &str) -> String 
          id = 1\n\
          address = \"10.0.0.2:7400\"\n"
     )
+}
+
+/// Returns the warnings that `replink check` would print for `config`.
+pub(crate) fn warnings(config: &Config) -> Vec<String> {
+    SecurityStatus::of(config, None).warnings().iter().map(ToString::to_string).collect()
 }

@@ -100,7 +100,7 @@ fn check_names_file_line_key_and_cure_of_every_mistake() {
         "cluster.toml:6: cluster.auth.min_version: is 3; must be 1 or 2",
         "cluster.toml:7: cluster.auth.sared",
         "cluster.toml:9: cluster.link.lanes",
-        "cluster.toml:10: cluster.link.encryption: is not a key any more; remove it: cluster.link.sealed encrypts",
+        "cluster.toml:10: cluster.link.encryption: is \"required\"; this key is deprecated",
     ] {
         assert!(text.stderr.contains(expected), "{expected} not in {}", text.stderr);
     }

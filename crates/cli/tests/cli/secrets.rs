@@ -32,7 +32,7 @@ fn a_pipe_holds_nothing_up() {
     make_pipe(&cluster, "cluster.key");
     let checked = finish(&mut check(&cluster, &[]));
     assert_eq!(checked.status.code(), Some(1));
-    assert!(checked.stderr.contains("it is a pipe, and no regular file"), "{}", checked.stderr);
+    assert!(checked.stderr.contains("it is a pipe that is empty and has no writer"), "{}", checked.stderr);
     serve.signal("HUP");
     serve.event_where("warning", |event| event["message"].as_str().unwrap().contains("it is a pipe"));
     serve.signal("TERM");
@@ -46,16 +46,16 @@ fn a_pipe_holds_nothing_up() {
 }
 
 #[test]
-fn a_secret_in_a_configuration_that_everybody_may_read_is_an_error() {
+fn a_secret_in_a_world_readable_configuration_raises_a_warning() {
     let cluster = Cluster::new("", "");
     let secret = std::str::from_utf8(SECRET).unwrap();
     cluster.write_config(&format!("shared_secret = \"{secret}\""), "");
     assert!(finish(&mut check(&cluster, &[])).status.success());
     fs::set_permissions(cluster.config(), fs::Permissions::from_mode(0o644)).unwrap();
     let checked = finish(&mut check(&cluster, &["--json"]));
-    assert_eq!(checked.status.code(), Some(1));
+    assert_eq!(checked.status.code(), Some(0));
     let report: Value = serde_json::from_str(&checked.stdout).unwrap();
-    assert_eq!(report["errors"][0]["key"], "cluster.auth.shared_secret");
+    assert!(report["warnings"][0].as_str().unwrap().contains("(mode 0644); run chmod"), "{report}");
 }
 
 /// Once it runs, its environment has the variable's name and no value; a reload has the secret all the same.

@@ -376,7 +376,13 @@ impl Watcher<'_> {
                 }
             }
             Event::Down(mut down) => {
-                self.note(format_args!("{} down: {}", down.link, down.reason));
+                self.note(format_args!(
+                    "{} down: {}, {} lost -- {}",
+                    down.link,
+                    down.reason.name(),
+                    down.undelivered,
+                    down.reason
+                ));
                 if down.reason == DownReason::Lost(Loss::Reset) && self.has(Defect::ResetIsEnd) {
                     down.reason = DownReason::Lost(Loss::Ended);
                 }
@@ -427,12 +433,23 @@ impl Watcher<'_> {
                     ledger.rivals.refused(id, state.identity(id).replica, state.now());
                 }
                 self.tell(refusal.peer.filter(|_| refusal.by == RejectedBy::Peer), ledger)?;
-                self.note(format_args!("rejected, by {}: {}", refusal.by.as_str(), refusal.explanation));
+                self.note(format_args!(
+                    "rejected, by {}: {} at {} -- {}",
+                    refusal.by.as_str(),
+                    refusal.status,
+                    refusal.address,
+                    refusal.explanation
+                ));
             }
             Event::Unreachable(unreachable) => {
                 self.count("told of an unreachable peer");
                 self.tell(Some(unreachable.peer), ledger)?;
-                self.note(format_args!("unreachable: {unreachable:?}"));
+                self.note(format_args!(
+                    "unreachable: {} {}, attempt {} -- {unreachable:?}",
+                    unreachable.peer,
+                    unreachable.reason.name(),
+                    unreachable.attempts
+                ));
             }
             Event::Warning(warning) => self.check_warning(&warning, ledger)?,
             Event::Reloaded(_) => {
@@ -481,7 +498,7 @@ impl Watcher<'_> {
             Warning::Undelivered { .. } => "warned of frames that did not go out",
             _ => "warned of something else",
         });
-        self.note(format_args!("warning: {warning}"));
+        self.note(format_args!("warning: {} -- {warning}", warning.kind()));
         let mut absent = None;
         match *warning {
             Warning::Mesh(MeshWarning::Absent { peer }) if !self.has(Defect::AbsenceUntold) => {

@@ -31,11 +31,12 @@ impl Trace {
         self.hash.mix(value);
     }
 
-    /// Adds a line.
+    /// Adds a line. Text after ` -- ` is left out of the hash, so rewording a message does not change it.
     #[expect(clippy::print_stderr, reason = "a replay is watched")]
     pub(super) fn note(&mut self, nanos: u64, what: fmt::Arguments<'_>) {
         let line = format!("{:>10}us {what}", nanos / 1_000);
-        self.hash.mix_bytes(line.as_bytes());
+        let hashed = line.split_once(" -- ").map_or(&*line, |(facts, _prose)| facts);
+        self.hash.mix_bytes(hashed.as_bytes());
         if self.aloud {
             eprintln!("{line}");
         }

@@ -15,6 +15,9 @@ const SEED: &str = "REPLINK_SEED";
 /// Set to the number of seeds to run, or to `from..to`.
 const SEEDS: &str = "REPLINK_SEEDS";
 
+/// Set to print the trace hash of each seed. A refactoring must leave the sorted output unchanged.
+const HASHES: &str = "REPLINK_HASHES";
+
 /// Seeds of a plain test run.
 const COUNT: u64 = 2_000;
 
@@ -204,6 +207,7 @@ fn replay() {
     }
 }
 
+#[expect(clippy::print_stderr, reason = "hashes are printed on request")]
 fn run_all(from: u64, to: u64) -> Coverage {
     let (next, met, failures) =
         (AtomicU64::new(from), Mutex::new(Coverage::new()), Mutex::new(Vec::<Box<Failure>>::new()));
@@ -215,6 +219,9 @@ fn run_all(from: u64, to: u64) -> Coverage {
             }
             match run(seed, Choice::default()) {
                 Ok(report) => {
+                    if std::env::var_os(HASHES).is_some() {
+                        eprintln!("seed {seed} hash {:016x}", report.hash);
+                    }
                     let mut met = met.lock().unwrap();
                     report.coverage.iter().for_each(|(what, count)| *met.entry(what).or_default() += count);
                 }

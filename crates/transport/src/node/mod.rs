@@ -58,6 +58,7 @@ mod link;
 mod orders;
 mod place;
 mod placement;
+mod preflight;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 mod relay;
 mod roles;
@@ -91,6 +92,7 @@ pub use hand_over::{HandOverError, HandedOver, TakeOverError};
 pub use handle::Handle;
 pub use histogram::Histogram;
 pub use placement::Placement;
+pub use preflight::{AddressMismatch, check_own_address};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub use relay::{Relay, Surrender};
 pub use sender::LinkSender;

@@ -1,3 +1,5 @@
+//! [`Address`]: the IP address or host name, and the port, of a replica.
+
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -8,33 +10,32 @@ use thiserror::Error;
 
 use super::reader::Entry;
 
-pub(super) const CURE: &str =
+pub(super) const HINT: &str =
     "must be a host and a port, such as \"10.0.0.1:7400\", \"[fd00::1]:7400\" or \"replica-0.example:7400\"";
 
-const SCOPE_CURE: &str =
+const SCOPE_HINT: &str =
     "must name the interface by its number, which \"ip link\" shows, such as \"[fe80::1%2]:7400\"";
 
-/// The address that an entry of a file is.
+/// Parses `entry` as an address, and reports an error if it is not one.
 pub(super) fn read(entry: &Entry<'_>) -> Option<Address> {
-    let text = entry.string(CURE)?;
-    entry.word(cure(text), Address::from_text)
+    let text = entry.string(HINT)?;
+    entry.parse_string(hint(text), Address::from_text)
 }
 
-/// What `text`, which is no address, has to be.
-fn cure(text: &str) -> &'static str {
+/// Returns the hint for `text`, which failed to parse as an address.
+fn hint(text: &str) -> &'static str {
     let address = text.strip_prefix('[').and_then(|text| text.split_once(']'));
     let scope = address.and_then(|(address, _)| address.split_once('%'));
     match scope {
-        Some((address, _)) if address.parse::<Ipv6Addr>().is_ok() => SCOPE_CURE,
-        _ => CURE,
+        Some((address, _)) if address.parse::<Ipv6Addr>().is_ok() => SCOPE_HINT,
+        _ => HINT,
     }
 }
 
-/// Where a replica listens: an IP address or a host name, and a port.
+/// The network address of a replica: an IP address or a host name, and a port.
 ///
-/// A name is kept as a name, so that each new link looks it up anew.
-///
-/// A name comes from text alone, which is checked.
+/// A host name is stored unresolved, so that reconnects follow DNS changes. The only way to construct one is
+/// to parse it from a string, which validates it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Address {
@@ -50,14 +51,14 @@ pub enum Address {
     },
 }
 
-/// Text that is not a host and a port.
+/// The error returned when a string is not a host and a port.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("not a host and a port")]
-#[expect(clippy::exhaustive_structs, reason = "its text says all that there is")]
+#[expect(clippy::exhaustive_structs, reason = "the error has no details to add")]
 pub struct InvalidAddress;
 
 impl Address {
-    /// The port.
+    /// Returns the port.
     pub fn port(&self) -> u16 {
         match self {
             Self::Ip(address) => address.port(),
@@ -69,18 +70,18 @@ impl Address {
         text.parse().ok()
     }
 
-    /// Whether a peer can dial it: neither the port nor the address are ones that only a listener
-    /// may have.
+    /// Returns whether a peer can connect to this address. Port 0 and the unspecified address are valid only
+    /// for a listener.
     pub(super) fn is_dialable(&self) -> bool {
         let unspecified = matches!(self, Self::Ip(address) if address.ip().to_canonical().is_unspecified());
         self.port() != 0 && !unspecified
     }
 
-    /// The same for all spellings of the same address.
+    /// Returns a form that is equal for all spellings of the same address.
     pub(super) fn canonical(&self) -> Self {
         match self {
             Self::Ip(address) => match address.ip().to_canonical() {
-                // Not where it stays one of IPv6: the same one in two zones is two.
+                // Keep the scope id: the same IPv6 address on two interfaces is two addresses.
                 ip @ IpAddr::V4(_) => Self::Ip(SocketAddr::new(ip, address.port())),
                 IpAddr::V6(_) => self.clone(),
             },
@@ -114,7 +115,7 @@ impl From<SocketAddr> for Address {
 impl ToSocketAddrs for Address {
     type Iter = vec::IntoIter<SocketAddr>;
 
-    /// Looks a name up, which may take as long as the resolver likes.
+    /// Resolves a host name, blocking for as long as the system resolver takes.
     fn to_socket_addrs(&self) -> io::Result<Self::Iter> {
         match self {
             Self::Ip(address) => Ok(vec![*address].into_iter()),
@@ -132,8 +133,8 @@ impl fmt::Display for Address {
     }
 }
 
-/// RFC 1123, and the underscores that names inside container networks have. A name whose last
-/// label is a number is a mistyped IPv4 address.
+/// Returns whether `host` is a host name by RFC 1123. Underscores are allowed, because container networks use
+/// them. A name whose last label is a number is rejected as a mistyped IPv4 address.
 fn is_host_name(host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host);
     let inner = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_addresses_and_names() -> Result<(), InvalidAddress> {
+    fn parses_ip_addresses_and_host_names() -> Result<(), InvalidAddress> {
         for (text, shown) in [
             ("10.0.0.1:7400", "10.0.0.1:7400"),
             ("[::1]:7400", "[::1]:7400"),
@@ -195,20 +196,20 @@ mod tests {
         Ok(())
     }
 
-    /// The system has numbers for interfaces, which names stand for until the next start.
+    /// A socket address holds an interface index, and the index behind a name can change at the next boot.
     #[test]
-    fn an_interface_is_wanted_by_its_number() {
+    fn a_scope_must_be_an_interface_index() {
         for text in ["[fe80::1%eth0]:7400", "[fe80::1%]:7400", "[fe80::1%25eth0]:7400"] {
-            assert_eq!((text.parse::<Address>(), cure(text)), (Err(InvalidAddress), SCOPE_CURE));
+            assert_eq!((text.parse::<Address>(), hint(text)), (Err(InvalidAddress), SCOPE_HINT));
         }
         for text in ["[fe80::1%2]", "eth0%2:7400", "[eth0%2]:7400", "[fe80::1]:x"] {
-            let expected = if text == "[fe80::1%2]" { SCOPE_CURE } else { CURE };
-            assert_eq!((text.parse::<Address>(), cure(text)), (Err(InvalidAddress), expected), "{text}");
+            let expected = if text == "[fe80::1%2]" { SCOPE_HINT } else { HINT };
+            assert_eq!((text.parse::<Address>(), hint(text)), (Err(InvalidAddress), expected), "{text}");
         }
     }
 
     #[test]
-    fn a_listener_may_have_what_a_peer_cannot_dial() -> Result<(), InvalidAddress> {
+    fn wildcard_addresses_and_port_0_are_not_dialable() -> Result<(), InvalidAddress> {
         for text in ["0.0.0.0:7400", "[::]:7400", "[::ffff:0.0.0.0]:7400", "10.0.0.1:0", "localhost:0"] {
             assert!(!text.parse::<Address>()?.is_dialable(), "{text}");
         }
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn spellings_of_one_address_are_one() -> Result<(), InvalidAddress> {
+    fn equivalent_spellings_have_the_same_canonical_form() -> Result<(), InvalidAddress> {
         for (a, b) in
             [("A.b:80", "a.b.:80"), ("[::ffff:10.0.0.1]:80", "10.0.0.1:80"), ("[0::1]:80", "[::1]:80")]
         {
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ip_address_needs_no_look_up() -> io::Result<()> {
+    fn an_ip_address_resolves_to_itself() -> io::Result<()> {
         let address: SocketAddr = ([127, 0, 0, 1], 7400).into();
         assert!(Address::Ip(address).to_socket_addrs()?.eq([address]));
         Ok(())

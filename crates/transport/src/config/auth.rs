@@ -1,3 +1,5 @@
+//! The `[cluster.auth]` table: reading, defaults and validation. The secrets in it are handled by `secrets`.
+
 use std::cell::RefCell;
 use std::net::IpAddr;
 use std::path::Path;
@@ -11,54 +13,53 @@ use replink_handshake::{App, KeyRing};
 use super::link::{LinkConfig, Policy};
 use super::nodes::Members;
 use super::pairwise::{self, Pairwise};
-use super::reader::{Entry, Findings, Table, check_count, check_positive_duration, whole_number};
+use super::reader::{Entry, Reporter, Table, check_count, check_positive_duration, integer_hint};
 use super::remarks::SecretRemark;
-use super::secrets::{self, GivenSecrets, SecretSource, Stands, Surroundings};
+use super::secrets::{self, ConfigFile, KeyLoader, SecretSource, SecretsDraft};
 use super::sources::Sources;
 use super::units;
 use crate::gate::Terms;
 
-/// `[cluster.auth]`: how peers prove who they are, and who may try.
+/// The `[cluster.auth]` table: how peers authenticate, and which addresses may connect.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct AuthConfig {
-    /// The embedding product, which keeps its keys apart from every other's.
+    /// The name of the embedding product. Key derivation includes it, so two products never share a key.
     pub app: App,
-    /// Whether peers have to prove who they are. `false` lets in anyone who can connect ([H-12](crate::protocol#h-12)).
+    /// Whether peers must authenticate. `false` admits anyone who can connect ([H-12](crate::protocol#h-12)).
     pub enabled: bool,
-    /// Whether this node is on its way from `enabled = false` to keys: it dials with its key and then without,
-    /// and lets both in ([H-12](crate::protocol#h-12)).
+    /// Whether this node is migrating from `enabled = false` to keys. It then dials with its key first and
+    /// without one second, and accepts peers with or without a key ([H-12](crate::protocol#h-12)).
     pub migrating: bool,
     /// The keys of this node ([K-2](crate::protocol#k-2)). `None` only if authentication is disabled and no secret was
     /// given.
     pub keys: Option<Arc<KeyRing>>,
-    /// Where the secret of the offered key came from; `None` exactly if `keys` is.
+    /// The source of the offered key's secret. `None` exactly when `keys` is `None`.
     pub secret_source: Option<SecretSource>,
-    /// What was odd about secrets while they were read.
+    /// The warnings raised while the secrets were loaded.
     pub secret_remarks: Vec<SecretRemark>,
-    /// What the keys are if they come from a file of pair secrets ([K-3](crate::protocol#k-3)); `None` with a shared
+    /// Details of the pair file, if the keys came from one ([K-3](crate::protocol#k-3)). `None` with a shared
     /// secret.
     pub pairwise: Option<Pairwise>,
     /// The lowest handshake version that is accepted ([H-6](crate::protocol#h-6)).
     pub min_version: Version,
     /// The handshake version that this node dials with ([H-6](crate::protocol#h-6)).
     pub version: Version,
-    /// The networks that may connect; empty for any. See [`Self::allows`].
+    /// The networks that may connect. An empty list allows any address. See [`Self::allows`].
     pub allow: Vec<IpNet>,
-    /// The budget of one whole handshake; above zero.
+    /// The time limit for a whole handshake. Must be above zero.
     pub handshake_timeout: Duration,
-    /// Most connections that have not authenticated yet, in all; above zero.
+    /// The maximum number of connections that have not authenticated yet. Must be above zero.
     pub max_pending: u32,
-    /// Most connections that have not authenticated yet, from one address; above zero and at most
-    /// `max_pending`.
+    /// The maximum number of unauthenticated connections from one address. Must be from 1 to `max_pending`.
     pub max_pending_per_address: u32,
-    /// The keys as they were derived, and for which product.
+    /// The keys as loaded, and the app they were derived for. Lets validation detect a later change of `app`.
     pub(super) derived: Option<(Arc<KeyRing>, App)>,
 }
 
 impl AuthConfig {
-    /// Whether `address` may connect. An IPv4 address that arrives on a socket for both families
-    /// as `::ffff:10.0.0.1` counts as the IPv4 address that it is.
+    /// Returns whether `address` may connect. An IPv4-mapped address such as `::ffff:10.0.0.1`, which a
+    /// dual-stack socket reports, is treated as IPv4.
     pub fn allows(&self, address: IpAddr) -> bool {
         crate::gate::allows(&self.allow, address)
     }
@@ -75,13 +76,13 @@ impl From<&AuthConfig> for Terms {
     }
 }
 
-/// What somebody said about peers, in a file or in code. What is not there has its default.
+/// The `[cluster.auth]` settings from a file or a builder, before defaults are applied.
 #[derive(Default, Debug)]
-pub(super) struct GivenAuth {
+pub(super) struct AuthDraft {
     pub(super) app: Option<App>,
     pub(super) enabled: Option<bool>,
     pub(super) migrating: Option<bool>,
-    pub(super) secrets: GivenSecrets,
+    pub(super) secrets: SecretsDraft,
     pub(super) min_version: Option<Version>,
     pub(super) version: Option<Version>,
     pub(super) allow: Option<Vec<IpNet>>,
@@ -90,29 +91,29 @@ pub(super) struct GivenAuth {
     pub(super) max_pending_per_address: Option<u32>,
 }
 
-impl GivenAuth {
-    /// With the defaults, and with keys in the place of secrets. Relative paths begin in `directory`.
+impl AuthDraft {
+    /// Applies the defaults and derives keys from the secrets. Relative paths start at `directory`.
     pub(super) fn resolve(
         self,
         members: &Members<'_>,
         directory: &Path,
         sources: &dyn Sources,
-        findings: &Findings<'_>,
+        reporter: &Reporter<'_>,
     ) -> AuthConfig {
-        let auth = findings.within("cluster.auth");
+        let auth = reporter.for_section("cluster.auth");
         let app = self.app.unwrap_or_default();
         let enabled = self.enabled.unwrap_or(true);
         let remarks = RefCell::new(self.secrets.remarks.take());
-        let surroundings = Surroundings { app: &app, members, directory, sources, findings: &auth, remarks };
-        let (keys, secret_source, pairwise) = match self.secrets.ring(&surroundings, enabled) {
-            Some(held) => (Some(held.ring), Some(held.source), held.pairwise),
+        let loader = KeyLoader { app: &app, members, directory, sources, reporter: &auth, remarks };
+        let (keys, secret_source, pairwise) = match self.secrets.ring(&loader, enabled) {
+            Some(loaded) => (Some(loaded.ring), Some(loaded.source), loaded.pairwise),
             None => (None, None, None),
         };
-        let secret_remarks = surroundings.remarks.into_inner();
-        // Nobody, says the list; anyone, says its length. Neither is guessed.
+        let secret_remarks = loader.remarks.into_inner();
+        // An empty list reads as "allow none", but `AuthConfig::allow` would treat it as "allow all".
         if self.allow.as_ref().is_some_and(Vec::is_empty) {
-            let cure = "must name who may connect; leave the key out to let any address in";
-            auth.about("allow", "is an empty list", cure);
+            let hint = "must name who may connect; leave the key out to let any address in";
+            auth.error("allow", "is an empty list", hint);
         }
         let derived = keys.clone().map(|keys| (keys, app.clone()));
         let terms = Terms::new();
@@ -138,33 +139,33 @@ impl GivenAuth {
     }
 }
 
-/// What a file says. What can't be read is reported, and counts as not said.
-pub(super) fn read(auth: &Table<'_>, stands: &Stands<'_>, sources: &dyn Sources) -> GivenAuth {
+/// Reads `[cluster.auth]`. An invalid value is reported and treated as absent.
+pub(super) fn read(auth: &Table<'_>, config_file: &ConfigFile<'_>, sources: &dyn Sources) -> AuthDraft {
     let version = |key| auth.entry(key).and_then(|entry| read_version(&entry));
-    let count = |key| auth.entry(key).and_then(|entry| entry.integer(&whole_number(1, u32::MAX)));
-    GivenAuth {
+    let count = |key| auth.entry(key).and_then(|entry| entry.integer(&integer_hint(1, u32::MAX)));
+    AuthDraft {
         app: read_app(auth),
         enabled: auth.entry("enabled").and_then(|entry| entry.boolean()),
         migrating: auth.entry("migrating").and_then(|entry| entry.boolean()),
-        secrets: secrets::read(auth, stands, sources),
+        secrets: secrets::read(auth, config_file, sources),
         min_version: version("min_version"),
         version: version("version"),
         allow: auth.entry("allow").and_then(|entry| read_allow(&entry)),
         handshake_timeout: auth
             .entry("handshake_timeout")
-            .and_then(|entry| entry.word(units::POSITIVE_DURATION_CURE, units::duration)),
+            .and_then(|entry| entry.parse_string(units::POSITIVE_DURATION_HINT, units::duration)),
         max_pending: count("max_pending"),
         max_pending_per_address: count("max_pending_per_address"),
     }
 }
 
-/// Whether peers can be let in like this.
-pub(super) fn check(config: &AuthConfig, link: &LinkConfig, findings: &Findings<'_>) {
-    let auth = findings.within("cluster.auth");
+/// Validates the settings of `[cluster.auth]`, apart from the keys.
+pub(super) fn check(config: &AuthConfig, link: &LinkConfig, reporter: &Reporter<'_>) {
+    let auth = reporter.for_section("cluster.auth");
     check_migrating(config, link, &auth);
     for (index, &network) in config.allow.iter().enumerate() {
         if canonical_network(network) != network.trunc() {
-            auth.text(&format!("allow[{index}]"), &network.to_string(), NETWORK_CURE);
+            auth.invalid_string(&format!("allow[{index}]"), &network.to_string(), NETWORK_HINT);
         }
     }
     check_positive_duration(&auth, "handshake_timeout", config.handshake_timeout);
@@ -180,53 +181,51 @@ pub(super) fn check(config: &AuthConfig, link: &LinkConfig, findings: &Findings<
     }
 }
 
-/// H-12: links without authentication come up while a node migrates, and have nothing that is required.
-fn check_migrating(config: &AuthConfig, link: &LinkConfig, auth: &Findings<'_>) {
+/// H-12: a migrating node accepts unauthenticated links, which cannot satisfy a `"required"` policy.
+fn check_migrating(config: &AuthConfig, link: &LinkConfig, auth: &Reporter<'_>) {
     if !config.migrating {
         return;
     }
     if !config.enabled {
-        let problem = "is true beside enabled = false, which has no key to migrate to";
-        auth.about("migrating", problem, "set a secret and leave enabled out, or leave migrating out");
+        let problem = "is true, but enabled is false";
+        auth.error("migrating", problem, "set a secret and remove enabled = false");
     }
     let policies = [("sealed", link.sealed), ("forward_secrecy", link.forward_secrecy)];
     for (key, _) in policies.into_iter().filter(|&(_, policy)| policy == Policy::Required) {
-        let problem = format!(
-            "is true beside cluster.link.{key} = \"required\", which no link without authentication can have"
-        );
-        let cure = format!(
+        let problem =
+            format!("is true, but cluster.link.{key} = \"required\" rules out unauthenticated links");
+        let hint = format!(
             "set cluster.link.{key} to \"optional\" until all replicas have a key, or leave migrating out"
         );
-        auth.about("migrating", problem, cure);
+        auth.error("migrating", problem, hint);
     }
 }
 
-/// Whether the keys are still those that such a cluster needs: for a configuration that was changed after its
-/// secrets had been read.
-pub(super) fn check_keys(config: &AuthConfig, members: &Members<'_>, findings: &Findings<'_>) {
-    let auth = findings.within("cluster.auth");
+/// Validates the loaded keys against a configuration that may have been changed in code since.
+pub(super) fn check_keys(config: &AuthConfig, members: &Members<'_>, reporter: &Reporter<'_>) {
+    let auth = reporter.for_section("cluster.auth");
     let is_derived = |(derived, _): &&(Arc<KeyRing>, App)| {
         config.keys.as_ref().is_some_and(|keys| Arc::ptr_eq(keys, derived))
     };
     if let Some((_, app)) = config.derived.as_ref().filter(is_derived)
         && *app != config.app
     {
-        let problem = "was changed when the keys were derived for another product already";
-        auth.about("app", problem, "say it in the file, or by ConfigBuilder::app");
+        let problem = "was changed after the keys were derived";
+        auth.error("app", problem, "set it in the file or with ConfigBuilder::app");
     }
     match (&config.keys, &config.pairwise) {
-        (None, _) if config.enabled => secrets::report_none(&auth),
+        (None, _) if config.enabled => secrets::report_no_secret(&auth),
         (Some(ring), Some(Pairwise { replica, .. })) => {
-            let has = |peer| ring.ids_of_pair(*replica, peer).next().is_some();
-            pairwise::check(*replica, has, members, config.secret_source.as_ref(), &auth);
+            let has_secret = |peer| ring.ids_of_pair(*replica, peer).next().is_some();
+            pairwise::check(*replica, has_secret, members, config.secret_source.as_ref(), &auth);
         }
         _ => {}
     }
 }
 
 pub(super) fn read_app(auth: &Table<'_>) -> Option<App> {
-    let cure = "must be the embedding product's name, of 1 to 64 bytes without control characters";
-    auth.entry("app")?.word(cure, |name| App::new(name).ok())
+    let hint = "must be the embedding product's name, of 1 to 64 bytes without control characters";
+    auth.entry("app")?.parse_string(hint, |name| App::new(name).ok())
 }
 
 fn read_version(entry: &Entry<'_>) -> Option<Version> {
@@ -239,15 +238,15 @@ fn read_version(entry: &Entry<'_>) -> Option<Version> {
 
 fn read_allow(entry: &Entry<'_>) -> Option<Vec<IpNet>> {
     let entries = entry.list("must be an array of addresses and networks, such as [\"10.0.0.0/8\"]")?;
-    let networks: Vec<_> = entries.iter().filter_map(|entry| entry.word(NETWORK_CURE, network)).collect();
+    let networks: Vec<_> =
+        entries.iter().filter_map(|entry| entry.parse_string(NETWORK_HINT, network)).collect();
     (networks.len() == entries.len()).then_some(networks)
 }
 
-pub(super) const NETWORK_CURE: &str =
+pub(super) const NETWORK_HINT: &str =
     "must be an address such as \"127.0.0.1\" or a network such as \"10.0.0.0/8\"";
 
-/// An address or a network. Bits behind the prefix length are dropped, and IPv4 in the clothes of
-/// IPv6 becomes IPv4, as do the addresses that are asked for.
+/// Parses an address or a network into its canonical form.
 pub(super) fn network(text: &str) -> Option<IpNet> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Some(IpNet::from(address.to_canonical()));
@@ -255,7 +254,8 @@ pub(super) fn network(text: &str) -> Option<IpNet> {
     text.parse().ok().map(canonical_network)
 }
 
-/// The same network, written as the addresses are that are asked about.
+/// Clears the host bits and converts an IPv4-mapped network to IPv4, as [`AuthConfig::allows`] does with the
+/// addresses that it tests.
 pub(super) fn canonical_network(network: IpNet) -> IpNet {
     let network = network.trunc();
     let (IpAddr::V4(address), IpNet::V6(v6)) = (network.addr().to_canonical(), network) else {
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_addresses_and_networks() {
+    fn parses_addresses_and_networks() {
         for (text, network) in [
             ("127.0.0.1", "127.0.0.1/32"),
             ("::1", "::1/128"),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mapped_address_is_the_ipv4_address_that_it_is() -> Result<(), Box<dyn std::error::Error>> {
+    fn an_ipv4_mapped_address_matches_ipv4_networks() -> Result<(), Box<dyn std::error::Error>> {
         let networks: Vec<IpNet> = ["10.0.0.0/8", "fd00::/8"].into_iter().filter_map(network).collect();
         for (address, allowed) in [
             ("10.1.2.3", true),

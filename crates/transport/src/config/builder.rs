@@ -1,4 +1,4 @@
-//! A configuration that is made in code.
+//! [`ConfigBuilder`], and the draft that both the builder and the file reader resolve into a [`Config`].
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -9,16 +9,15 @@ use ipnet::IpNet;
 use replink_frame::{ReplicaId, Version};
 use replink_handshake::{App, Secret, cluster_id};
 
-use super::auth::{self, GivenAuth};
-use super::link::{self, GivenLink};
-use super::nodes::{self, GivenNode, Members};
-use super::reader::{Findings, Reader};
+use super::auth::{self, AuthDraft};
+use super::link::{self, LinkDraft};
+use super::nodes::{self, Members, NodeDraft};
+use super::reader::{Collector, Reporter};
 use super::units::{self, releases_text};
 use super::{Address, Config, ConfigErrors, DriverChoice, Policy, Sources, SystemSources};
 use crate::mesh::Role;
 
-/// Makes a [`Config`] in code. What is not said has the default of a `cluster.toml`, and [`Self::build`] checks
-/// what that file is checked for.
+/// Builds a [`Config`] in code, with the same defaults and the same validation as a `cluster.toml`.
 ///
 /// ```
 /// use replink_transport::config::{Config, Policy};
@@ -35,14 +34,14 @@ use crate::mesh::Role;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// The secret has one source, as in a file: [`shared_secret`](Self::shared_secret),
-/// [`shared_secret_file`](Self::shared_secret_file) or [`pairwise`](Self::pairwise). The environment is not
-/// asked for one.
+/// Set exactly one source for the secret: [`shared_secret`](Self::shared_secret),
+/// [`shared_secret_file`](Self::shared_secret_file) or [`pairwise`](Self::pairwise). The builder never takes
+/// the secret from the environment.
 #[derive(Debug)]
-#[must_use = "a builder does nothing until it is built"]
-pub struct ConfigBuilder(Given);
+#[must_use = "call `build` to get the configuration"]
+pub struct ConfigBuilder(ConfigDraft);
 
-/// A method for each setting that needs no more than to be kept.
+/// Generates a setter for each setting that is stored without conversion.
 macro_rules! settings {
     ($section:ident, $config:literal: $($name:ident: $type:ty,)+) => {$(
         #[doc = concat!("Sets [`", $config, "::", stringify!($name), "`](super::", $config, "::", stringify!($name), ").")]
@@ -55,7 +54,7 @@ macro_rules! settings {
 
 impl ConfigBuilder {
     pub(super) fn new(name: String) -> Self {
-        Self(Given { name: Some(name), ..Given::default() })
+        Self(ConfigDraft { name: Some(name), ..ConfigDraft::default() })
     }
 
     /// Adds a voter that its peers reach at `address`.
@@ -70,7 +69,7 @@ impl ConfigBuilder {
 
     /// Adds a replica with this role, which its peers reach at `address`.
     pub fn member(mut self, id: ReplicaId, address: impl Into<Address>, role: Role) -> Self {
-        self.0.nodes.push(GivenNode { id: Some(id), address: Some(address.into()), role });
+        self.0.nodes.push(NodeDraft { id: Some(id), address: Some(address.into()), role });
         self
     }
 
@@ -86,7 +85,7 @@ impl ConfigBuilder {
         self
     }
 
-    /// Sets the address of this machine to dial peers from: [`Config::source`].
+    /// Sets the local address to dial peers from: [`Config::source`].
     pub fn source(mut self, address: IpAddr) -> Self {
         self.0.source = Some(address.to_canonical());
         self
@@ -98,7 +97,7 @@ impl ConfigBuilder {
         self
     }
 
-    /// Sets the releases of peers that get in: [`Config::releases`].
+    /// Sets the range of peer releases to accept: [`Config::releases`].
     pub fn releases(mut self, releases: RangeInclusive<u32>) -> Self {
         self.0.releases = Some(releases);
         self
@@ -110,33 +109,33 @@ impl ConfigBuilder {
         self
     }
 
-    /// Sets the file that holds the secret of the key that this node offers ([K-2](crate::protocol#k-2)). Like all
-    /// paths it is relative to the current directory, and is read by [`Self::build`].
+    /// Sets the file that holds the secret of the offered key ([K-2](crate::protocol#k-2)). Like every file
+    /// named here, it is read by [`Self::build`], relative to the current directory.
     pub fn shared_secret_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.0.auth.secrets.shared_secret_file = Some(path.into());
         self
     }
 
-    /// Adds the secret of a further key that is accepted, never offered first ([K-2](crate::protocol#k-2)).
+    /// Adds a secret whose key is accepted but never offered first ([K-2](crate::protocol#k-2)).
     pub fn accept_secret(mut self, secret: Secret) -> Self {
         self.0.auth.secrets.accept_secrets.push(Some(secret));
         self
     }
 
-    /// Adds a file with the secret of a further key that is accepted, never offered first ([K-2](crate::protocol#k-2)).
+    /// Adds a file with a secret whose key is accepted but never offered first ([K-2](crate::protocol#k-2)).
     pub fn accept_secret_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.0.auth.secrets.accept_secret_files.push(Some(path.into()));
         self
     }
 
-    /// Sets this replica's own file of pair secrets ([K-3](crate::protocol#k-3)), in the place of a shared secret.
+    /// Sets this replica's pair file ([K-3](crate::protocol#k-3)), to use instead of a shared secret.
     pub fn pairwise(mut self, path: impl Into<PathBuf>) -> Self {
         self.0.auth.secrets.pairwise = Some(path.into());
         self
     }
 
-    /// Sets the networks that may connect: [`AuthConfig::allow`](super::AuthConfig::allow). There has to be
-    /// one at least; unless this is called, any address may connect.
+    /// Sets the networks that may connect: [`AuthConfig::allow`](super::AuthConfig::allow). The list must not
+    /// be empty. By default, any address may connect.
     pub fn allow(mut self, networks: impl IntoIterator<Item = IpNet>) -> Self {
         self.0.auth.allow = Some(networks.into_iter().map(auth::canonical_network).collect());
         self
@@ -169,74 +168,74 @@ impl ConfigBuilder {
         link_max_age: Duration,
     }
 
-    /// The configuration, with keys in the place of its secrets.
+    /// Validates the settings, loads the secrets and derives the keys.
     ///
     /// # Errors
     ///
-    /// Every mistake that was found; see [`ConfigErrors`].
+    /// Returns all errors found; see [`ConfigErrors`].
     pub fn build(self) -> Result<Config, ConfigErrors> {
         self.build_with(&SystemSources)
     }
 
-    /// The same with secret files from `sources`, which is asked for nothing else.
+    /// Like [`Self::build`], but reads secret files through `sources`.
     ///
     /// # Errors
     ///
-    /// Every mistake that was found; see [`ConfigErrors`].
+    /// Returns all errors found; see [`ConfigErrors`].
     pub fn build_with(self, sources: &dyn Sources) -> Result<Config, ConfigErrors> {
-        let reader = Reader::without_file();
-        let config = self.0.resolve(None, sources, &Findings::new(&reader, None));
-        reader.finish(config)
+        let collector = Collector::without_file();
+        let config = self.0.resolve(None, sources, &Reporter::new(&collector, None));
+        collector.finish(config)
     }
 }
 
-/// What the cluster's name is to be.
-pub(super) const NAME_CURE: &str =
+pub(super) const NAME_HINT: &str =
     "must be the name that all replicas of the cluster share, such as \"orders\"";
 
-/// What the address to dial from is to be.
-pub(super) const SOURCE_CURE: &str = "must be an IP address of this machine without a port, such as \"10.0.0.1\"; leave the key out to let the \
+pub(super) const SOURCE_HINT: &str = "must be an IP address of this machine without a port, such as \"10.0.0.1\"; leave the key out to let the \
      system choose";
 
-/// What somebody said. What could not be read was reported, and is not there.
+/// The settings from a file or a builder, before defaults and validation. A value that failed to parse has
+/// been reported and is `None` here.
 #[derive(Default, Debug)]
-pub(super) struct Given {
+pub(super) struct ConfigDraft {
     pub(super) name: Option<String>,
     pub(super) replica_id: Option<ReplicaId>,
     pub(super) listen: Option<Address>,
     pub(super) source: Option<IpAddr>,
     pub(super) release: Option<u32>,
     pub(super) releases: Option<RangeInclusive<u32>>,
-    pub(super) auth: GivenAuth,
-    pub(super) link: GivenLink,
-    pub(super) nodes: Vec<GivenNode>,
+    pub(super) auth: AuthDraft,
+    pub(super) link: LinkDraft,
+    pub(super) nodes: Vec<NodeDraft>,
 }
 
-impl Given {
-    /// The configuration that this is, with its defaults and its keys. Every part is checked whatever is wrong
-    /// with the ones before, so that one run shows all mistakes: what comes back counts only if none was
-    /// reported.
+impl ConfigDraft {
+    /// Applies the defaults, derives the keys and validates the result.
+    ///
+    /// Validation continues after an error, so that one run reports all of them. The returned configuration
+    /// is usable only if no error was reported.
     pub(super) fn resolve(
         self,
         path: Option<&Path>,
         sources: &dyn Sources,
-        findings: &Findings<'_>,
+        reporter: &Reporter<'_>,
     ) -> Option<Config> {
-        let Self { name, replica_id, listen, source, release, releases, auth, link, nodes: given } = self;
+        let Self { name, replica_id, listen, source, release, releases, auth, link, nodes: drafts } = self;
         let releases = releases.unwrap_or(units::ANY_RELEASE);
-        let nodes: Vec<_> = given.iter().filter_map(GivenNode::resolve).collect();
-        let all_read = nodes.len() == given.len() && !nodes.is_empty();
-        let members = Members { nodes: &nodes, all_read, replica: replica_id };
+        let nodes: Vec<_> = drafts.iter().filter_map(NodeDraft::resolve).collect();
+        let complete = nodes.len() == drafts.len() && !nodes.is_empty();
+        let members = Members { nodes: &nodes, complete, replica: replica_id };
         let directory = path.and_then(Path::parent).unwrap_or(Path::new(""));
-        let auth = auth.resolve(&members, directory, sources, findings);
+        let auth = auth.resolve(&members, directory, sources, reporter);
         let (link, deprecations) = (link.resolve(), link.deprecations);
 
-        check_name(name.as_deref(), findings);
-        check_source(source, findings);
-        check_releases(&releases, findings);
-        nodes::check(&given, replica_id, findings);
-        auth::check(&auth, &link, findings);
-        link::check(&link, &auth, findings);
+        check_name(name.as_deref(), reporter);
+        check_source(source, reporter);
+        check_releases(&releases, reporter);
+        nodes::check(&drafts, replica_id, reporter);
+        auth::check(&auth, &link, reporter);
+        link::check(&link, &auth, reporter);
 
         let (path, name) = (path.map(Path::to_owned), name?);
         let cluster = cluster_id(&name);
@@ -258,29 +257,29 @@ impl Given {
     }
 }
 
-/// Whether a cluster can have this name.
-pub(super) fn check_name(name: Option<&str>, findings: &Findings<'_>) {
+/// Reports a cluster name that is empty or only whitespace.
+pub(super) fn check_name(name: Option<&str>, reporter: &Reporter<'_>) {
     if let Some(blank) = name.filter(|name| name.trim().is_empty()) {
-        findings.text("name", blank, NAME_CURE);
+        reporter.invalid_string("name", blank, NAME_HINT);
     }
 }
 
-/// The address that `text` is. One that is there twice over, as IPv4 in the clothes of IPv6, is IPv4.
+/// Parses `cluster.source`. An IPv4-mapped address becomes IPv4.
 pub(super) fn source(text: &str) -> Option<IpAddr> {
     text.parse().ok().map(|address: IpAddr| address.to_canonical())
 }
 
-/// Whether a machine can have this address.
-pub(super) fn check_source(source: Option<IpAddr>, findings: &Findings<'_>) {
+/// Reports a source address that no interface can have.
+pub(super) fn check_source(source: Option<IpAddr>, reporter: &Reporter<'_>) {
     if let Some(source) = source.filter(|source| source.is_unspecified() || source.is_multicast()) {
-        findings.text("source", &source.to_string(), SOURCE_CURE);
+        reporter.invalid_string("source", &source.to_string(), SOURCE_HINT);
     }
 }
 
-/// Whether any release gets in.
-pub(super) fn check_releases(releases: &RangeInclusive<u32>, findings: &Findings<'_>) {
+/// Reports a range of releases that is empty, and so would reject every peer.
+pub(super) fn check_releases(releases: &RangeInclusive<u32>, reporter: &Reporter<'_>) {
     if releases.is_empty() {
-        findings.text(
+        reporter.invalid_string(
             "releases",
             &releases_text(releases),
             "must have the lowest release first, such as \"3..=5\"",

@@ -1,10 +1,11 @@
-//! From text to the tree of its keys and values.
+//! Parses TOML without leaving copies of secrets in freed memory.
 //!
-//! The pieces of a `cluster.toml`, without a copy of its text that nobody wipes.
+//! The `toml` crate copies the whole input into its errors, and reallocates strings that contain escapes. It
+//! wipes neither. Parsing therefore takes two passes:
 //!
-//! The parser that makes a tree copies the whole text into each of its errors, and leaves pieces of a string behind
-//! where one with an escape in it grows. So it never sees what is in a string: here the text is taken apart into
-//! pieces, which are places in it, and the tree is made of one in which the strings of all values are blank.
+//! 1. [`Masked`] uses the low-level `toml_parser` to decode each string into a buffer that is wiped on drop,
+//!    and makes a copy of the text in which strings and comments are blanked out.
+//! 2. [`Document`] lets `toml` build the tree from that copy, then puts the decoded strings into the tree.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -19,27 +20,28 @@ use toml_parser::{Expected, ParseError, Raw, Source};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::keys;
-use super::reader::{Reader, key_text};
+use super::reader::{Collector, key_text};
 
-/// The parsed text, whose strings are copies of it. Wiped when dropped: one may be a secret.
+/// The parsed tree. Its strings may be secrets, so they are wiped on drop.
 pub(super) struct Document<'masked>(DeTable<'masked>);
 
-/// Takes a text apart. Reports every piece of it that is not TOML, and then gives nothing.
-pub(super) fn take_apart(text: &str, reader: &Reader<'_>) -> Option<Masked> {
-    Masked::of(text).map_err(|mistakes| report_all(text, reader, &mistakes)).ok()
+/// Runs the first pass. Reports the syntax errors and returns `None` if there are any.
+pub(super) fn mask(text: &str, collector: &Collector<'_>) -> Option<Masked> {
+    Masked::of(text).map_err(|errors| report_all(text, collector, &errors)).ok()
 }
 
 impl<'masked> Document<'masked> {
-    /// Makes the tree. Reports what contradicts itself in it, and then gives nothing.
-    pub(super) fn of(masked: &'masked Masked, reader: &Reader<'_>) -> Option<Self> {
+    /// Runs the second pass. Reports structural errors, such as duplicate keys, and returns `None` if there
+    /// are any.
+    pub(super) fn of(masked: &'masked Masked, collector: &Collector<'_>) -> Option<Self> {
         let (tree, errors) = DeTable::parse_recoverable(&masked.text);
         let mut document = Self(tree.into_inner());
         if errors.is_empty() {
             fill_table(&mut document.0, masked);
             return Some(document);
         }
-        let mistakes: Vec<Mistake> = errors.iter().map(Mistake::from).collect();
-        report_all(&masked.text, reader, &mistakes);
+        let errors: Vec<SyntaxError> = errors.iter().map(SyntaxError::from).collect();
+        report_all(&masked.text, collector, &errors);
         None
     }
 
@@ -54,33 +56,33 @@ impl Drop for Document<'_> {
     }
 }
 
-/// One mistake makes the parser stumble more than once, and is reported once for each line.
-fn report_all(text: &str, reader: &Reader<'_>, mistakes: &[Mistake]) {
+/// Reports the first error of each line, because one typo usually causes several parser errors.
+fn report_all(text: &str, collector: &Collector<'_>, errors: &[SyntaxError]) {
     let mut lines = HashSet::new();
-    for mistake in mistakes {
-        let line = mistake.span.as_ref().map(|span| reader.line(span.start));
+    for error in errors {
+        let line = error.span.as_ref().map(|span| collector.line(span.start));
         if lines.insert(line) {
-            report(text, reader, mistake, line);
+            report(text, collector, error, line);
         }
     }
 }
 
-fn report(text: &str, reader: &Reader<'_>, mistake: &Mistake, line: Option<u32>) {
-    let raw = mistake.span.as_ref().and_then(|span| text.get(span.clone())).unwrap_or_default();
-    if mistake.what == "duplicate key" {
-        let cure = "a key and a table may be there once; keep one of them".to_owned();
-        reader.report(line, key_text(raw), "is there a second time".to_owned(), cure);
+fn report(text: &str, collector: &Collector<'_>, error: &SyntaxError, line: Option<u32>) {
+    let raw = error.span.as_ref().and_then(|span| text.get(span.clone())).unwrap_or_default();
+    if error.description == "duplicate key" {
+        let hint = "remove one of the definitions".to_owned();
+        collector.report(line, key_text(raw), "is defined twice".to_owned(), hint);
         return;
     }
-    let cure = match &mistake.expected {
+    let hint = match &error.expected {
         Some(expected) => format!("expected {expected}"),
-        None => "see https://toml.io for how to write it".to_owned(),
+        None => "see https://toml.io for the syntax".to_owned(),
     };
-    // The key of the line, but only one that is known not to be a secret in the wrong place.
-    let start = mistake.span.as_ref().map_or(0, |span| span.start);
+    // Name the line's key only if it is a known key. Any other text could be a misplaced secret.
+    let start = error.span.as_ref().map_or(0, |span| span.start);
     let key = text.get(..start).and_then(|before| before.rsplit('\n').next()).and_then(key_of);
-    let problem = format!("is not valid TOML: {}", mistake.what);
-    reader.report(line, key.unwrap_or_default().to_owned(), problem, cure);
+    let problem = format!("is not valid TOML: {}", error.description);
+    collector.report(line, key.unwrap_or_default().to_owned(), problem, hint);
 }
 
 fn key_of(line: &str) -> Option<&'static str> {
@@ -88,7 +90,7 @@ fn key_of(line: &str) -> Option<&'static str> {
     keys::known(key.trim())
 }
 
-/// Puts what the strings say in the places where the masked text has blanks.
+/// Replaces the blanked strings in `table` with their decoded values.
 fn fill_table(table: &mut DeTable<'_>, masked: &Masked) {
     table.iter_mut().for_each(|(_, value)| fill_value(value, masked));
 }
@@ -116,30 +118,30 @@ fn wipe_value(value: &mut Spanned<DeValue<'_>>) {
     }
 }
 
-/// How deep tables and arrays may lie in each other.
+/// The maximum nesting depth of tables and arrays.
 const DEPTH_MAX: u32 = 80;
 
-/// A text whose pieces are TOML, and what its strings say, apart.
+/// Syntactically valid TOML whose string values have been moved out of the text.
 pub(super) struct Masked {
-    /// As long as the text, and the same but for what is in strings and comments.
+    /// The original text with strings and comments blanked out. Every byte offset is unchanged.
     pub(super) text: Zeroizing<String>,
-    /// The strings, each with the place at which it begins, in their order.
+    /// The decoded strings with their byte offsets in the text, in ascending order.
     strings: Vec<(usize, Zeroizing<String>)>,
 }
 
-/// A piece that is not TOML. Says nothing of what is in it.
-pub(super) struct Mistake {
-    /// Where it is.
+/// A TOML error. It contains no text from the file.
+pub(super) struct SyntaxError {
+    /// The byte range of the error.
     pub(super) span: Option<Range<usize>>,
-    /// What is wrong.
-    pub(super) what: String,
-    /// What would be right, where that is known.
+    /// The parser's description of the error.
+    pub(super) description: String,
+    /// The tokens that the parser expected, if it named any.
     pub(super) expected: Option<String>,
 }
 
 impl Masked {
-    /// Takes `text` apart, or says what is wrong with all of its pieces.
-    pub(super) fn of(text: &str) -> Result<Self, Vec<Mistake>> {
+    /// Masks `text`, or returns its syntax errors.
+    pub(super) fn of(text: &str) -> Result<Self, Vec<SyntaxError>> {
         let source = Source::new(text);
         let tokens = source.lex().into_vec();
         let (mut events, mut errors) = (Vec::<Event>::with_capacity(tokens.len()), Vec::new());
@@ -167,21 +169,21 @@ impl Masked {
             }
         }
         if !errors.is_empty() {
-            return Err(errors.iter().map(Mistake::from).collect());
+            return Err(errors.iter().map(SyntaxError::from).collect());
         }
-        // What was put in the place of characters are characters, so this is text again.
+        // Masking replaces whole characters with ASCII, so the bytes are still UTF-8.
         let masked = String::from_utf8(std::mem::take(&mut *masked)).unwrap_or_default();
         Ok(Self { text: Zeroizing::new(masked), strings })
     }
 
-    /// What the string says that begins at `start`.
+    /// Returns the decoded value of the string at byte offset `start`.
     pub(super) fn string_at(&self, start: usize) -> Option<&str> {
         let index = self.strings.binary_search_by_key(&start, |&(start, _)| start).ok()?;
         self.strings.get(index).map(|(_, string)| string.as_str())
     }
 }
 
-/// What a value is that is no array and no table.
+/// The type of a value that is neither an array nor a table.
 enum Scalar {
     String(Zeroizing<String>),
     Number,
@@ -190,9 +192,9 @@ enum Scalar {
 }
 
 fn decode(raw: Raw<'_>, errors: &mut Vec<ParseError>) -> Scalar {
-    let mut decoded = Decoded(Zeroizing::new(String::with_capacity(raw.len())));
+    let mut decoded = FixedBuffer(Zeroizing::new(String::with_capacity(raw.len())));
     match raw.decode_scalar(&mut decoded, errors) {
-        // One without quotes is none, and has been reported.
+        // An unquoted word also arrives here, after the decoder has reported it.
         ScalarKind::String => Scalar::String(decoded.0),
         ScalarKind::Integer(_) | ScalarKind::Float => Scalar::Number,
         ScalarKind::DateTime => Scalar::Time,
@@ -200,85 +202,85 @@ fn decode(raw: Raw<'_>, errors: &mut Vec<ParseError>) -> Scalar {
     }
 }
 
-/// Has room for all that it gets: nothing decoded is longer than it was written. One that grew would leave copies
-/// behind.
-struct Decoded(Zeroizing<String>);
+/// A string buffer that never reallocates, because reallocation would leave an unwiped copy. The source
+/// length is enough capacity: decoding never lengthens a string.
+struct FixedBuffer(Zeroizing<String>);
 
-impl Decoded {
-    fn has_room(&self, len: usize) -> bool {
+impl FixedBuffer {
+    fn fits(&self, len: usize) -> bool {
         self.0.len() + len <= self.0.capacity()
     }
 }
 
-impl<'text> StringBuilder<'text> for Decoded {
+impl<'text> StringBuilder<'text> for FixedBuffer {
     fn clear(&mut self) {
         self.0.clear();
     }
 
     fn push_str(&mut self, append: &'text str) -> bool {
-        let has_room = self.has_room(append.len());
-        if has_room {
+        let fits = self.fits(append.len());
+        if fits {
             self.0.push_str(append);
         }
-        has_room
+        fits
     }
 
     fn push_char(&mut self, append: char) -> bool {
-        let has_room = self.has_room(append.len_utf8());
-        if has_room {
+        let fits = self.fits(append.len_utf8());
+        if fits {
             self.0.push(append);
         }
-        has_room
+        fits
     }
 }
 
-/// A string of the same length, of one line and without an escape.
-fn mask_string(written: &mut [u8]) {
-    if let [first, inner @ .., last] = written {
+/// Overwrites a string literal with a single-line literal of dots, of the same length.
+fn mask_string(literal: &mut [u8]) {
+    if let [first, inner @ .., last] = literal {
         inner.fill(b'.');
         (*first, *last) = (b'"', b'"');
     }
 }
 
-/// Another number of the same length, if it is long enough to be a secret without its quotes. It is larger than any
-/// setting, and said to be that.
-fn mask_number(written: &mut [u8]) {
-    if written.len() >= SECRET_LEN_MIN {
-        written.fill(b'1');
+/// Overwrites a number that is long enough to be an unquoted secret. The replacement has the same length and
+/// is out of range for every setting.
+fn mask_number(literal: &mut [u8]) {
+    if literal.len() >= SECRET_LEN_MIN {
+        literal.fill(b'1');
     }
 }
 
-/// Another time of the same length, if it is long enough to be a secret without its quotes. That it was none is
-/// not said then, but that no setting is a time.
-fn mask_time(written: &mut [u8]) {
+/// Overwrites a date or time that is long enough to be an unquoted secret with a valid time of the same
+/// length. No setting takes a time, so it is later reported as the wrong type.
+fn mask_time(literal: &mut [u8]) {
     const TIME: &[u8] = b"07:32:00.";
-    if written.len() >= SECRET_LEN_MIN {
-        let (time, fraction) = written.split_at_mut(TIME.len());
+    if literal.len() >= SECRET_LEN_MIN {
+        let (time, fraction) = literal.split_at_mut(TIME.len());
         time.copy_from_slice(TIME);
         fraction.fill(b'1');
     }
 }
 
-impl From<&ParseError> for Mistake {
-    /// In the words of the parser, which are constants.
+impl From<&ParseError> for SyntaxError {
+    /// Copies the parser's description, which consists of constants and never quotes the input.
     fn from(error: &ParseError) -> Self {
         let span = error.unexpected().map(|span| span.start()..span.end());
         let expected = error.expected().map(|expected| {
             let words: Vec<String> = expected.iter().map(expected_text).collect();
             if words.is_empty() { "nothing".to_owned() } else { words.join(", ") }
         });
-        Self { span, what: error.description().to_owned(), expected }
+        Self { span, description: error.description().to_owned(), expected }
     }
 }
 
-impl From<&toml::de::Error> for Mistake {
-    /// Never by the parser's own display, which repeats the line.
+impl From<&toml::de::Error> for SyntaxError {
+    /// Uses `message` rather than `Display`, which would quote the source line and any secret in it.
     fn from(error: &toml::de::Error) -> Self {
-        let (what, expected) = match error.message().split_once(", expected ") {
-            Some((what, expected)) => (what, Some(expected.to_owned())),
+        let (description, expected) = match error.message().split_once(", expected ") {
+            Some((description, expected)) => (description, Some(expected.to_owned())),
             None => (error.message(), None),
         };
-        Self { span: error.span(), what: what.to_owned(), expected }
+        Self { span: error.span(), description: description.to_owned(), expected }
     }
 }
 
@@ -300,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_and_comments_are_blank_and_strings_say_what_they_said() {
+    fn masking_blanks_strings_and_comments_and_keeps_the_decoded_values() {
         let text = "a = \"x\\u0041y\" # secret\n\"b c\" = ['''\nd'e''', \"\"\"f\\\n   \"g\"\"\"\"]\nh = '' # \n\
                     i = 0x415926535897932384626433832795abc\nj = 1979-05-27T07:32:00Z\nk = -1.5\n\
                     l = 1979-05-27T07:32:00.123456789012+07:00\n";
@@ -309,14 +311,14 @@ mod tests {
                         i = 11111111111111111111111111111111111\nj = 1979-05-27T07:32:00Z\nk = -1.5\n\
                         l = 07:32:00.11111111111111111111111111111\n";
         assert_eq!(*masked.text, expected);
-        let said: Vec<&str> = masked.strings.iter().map(|(_, string)| string.as_str()).collect();
-        assert_eq!(said, ["xAy", "d'e", "f\"g\"", ""]);
+        let decoded: Vec<&str> = masked.strings.iter().map(|(_, string)| string.as_str()).collect();
+        assert_eq!(decoded, ["xAy", "d'e", "f\"g\"", ""]);
         assert_eq!(masked.string_at(4), Some("xAy"));
         assert_eq!(masked.string_at(5), None);
     }
 
     #[test]
-    fn no_string_is_longer_than_it_was_written() {
+    fn every_escape_fits_the_fixed_buffer() {
         let text = r#"a = "\n\t\"\\\b\f\r\e\x41\u00e9\U0001F600é😀""#;
         let masked = Masked::of(text).ok().unwrap();
         let (_, string) = &masked.strings[0];
@@ -324,9 +326,9 @@ mod tests {
     }
 
     #[test]
-    fn all_pieces_are_looked_at() {
-        let mistakes = Masked::of("a = b\nc = \"\\q\"\nd = 1__0\n\"f\\q\" = [\n").err().unwrap();
-        assert!(mistakes.len() >= 5, "{}", mistakes.len());
+    fn parsing_continues_after_an_error() {
+        let errors = Masked::of("a = b\nc = \"\\q\"\nd = 1__0\n\"f\\q\" = [\n").err().unwrap();
+        assert!(errors.len() >= 5, "{}", errors.len());
         let depth = "[".repeat(100);
         assert!(Masked::of(&format!("a = {depth}")).is_err());
     }

@@ -1,3 +1,5 @@
+//! The error types of configuration loading and validation.
+
 use std::path::{Path, PathBuf};
 use std::{fmt, slice};
 
@@ -6,26 +8,24 @@ use thiserror::Error;
 
 use crate::EndpointError;
 
-/// One mistake: where it is, what is wrong, and what would be right.
+/// One error in a configuration: its location, the problem and the remedy.
 ///
-/// Holds no secret: no value of a key that may hold one is ever repeated, nor any other text
-/// that is long enough to be one.
+/// It never contains a secret. Values of keys that may hold a secret are never quoted, and neither is any
+/// other value that is long enough to be one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ConfigError {
-    /// The file, as it was named to [`super::Config::load`]; or the file of pair secrets that it
-    /// names, with the directory of the configuration put before a relative path. `None` for a
-    /// configuration that was made or changed in code.
+    /// The path given to [`super::Config::load`], or the path of the pair file joined to the configuration's
+    /// directory. `None` if the configuration was built or changed in code.
     pub file: Option<PathBuf>,
-    /// The line in it, from 1; `None` for a mistake that is not in the text, as in the
-    /// environment.
+    /// The line number, from 1. `None` if the error has no line, for example in an environment variable.
     pub line: Option<u32>,
-    /// The key with its tables, such as `cluster.auth.min_version`, or the environment variable.
-    /// Empty if it is not known, as in a file that can't be read.
+    /// The full key, such as `cluster.auth.min_version`, or the environment variable. Empty if no key
+    /// applies, for example when the file is unreadable.
     pub key: String,
-    /// What is wrong, to be read after the key: `is 3`.
+    /// The problem, phrased to follow the key: `is 3`.
     pub problem: String,
-    /// What would be right: `must be 1 or 2`.
+    /// The remedy: `must be 1 or 2`.
     pub cure: String,
 }
 
@@ -47,22 +47,21 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// Every mistake of a configuration, in the order of its lines, and then those of its file of pair
-/// secrets; at least one.
+/// The errors of a configuration in line order, followed by those of its pair file. Never empty.
 ///
-/// Shown with one mistake per line: `cluster.toml:12: cluster.auth.min_version: is 3; must be 1 or 2`.
+/// `Display` prints one per line: `cluster.toml:12: cluster.auth.min_version: is 3; must be 1 or 2`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigErrors(Vec<ConfigError>);
 
 impl ConfigErrors {
-    /// `None` if there is no mistake. Those in files that `file` names come behind its own.
+    /// Sorts `errors`, with those of `file` before those of other files. Returns `None` if there are none.
     pub(super) fn new(mut errors: Vec<ConfigError>, file: Option<&Path>) -> Option<Self> {
-        // Stable: of one line, in the order in which they were found.
+        // The sort is stable, so the errors of one line stay in the order in which they were found.
         errors.sort_by_key(|error| (error.file.as_deref() != file, error.line.unwrap_or(u32::MAX)));
         (!errors.is_empty()).then_some(Self(errors))
     }
 
-    /// The mistakes; never empty.
+    /// Iterates over the errors. There is at least one.
     pub fn iter(&self) -> slice::Iter<'_, ConfigError> {
         self.0.iter()
     }
@@ -83,7 +82,7 @@ impl<'a> IntoIterator for &'a ConfigErrors {
     }
 }
 
-/// Mistakes that are shown. With more it is most likely no configuration at all.
+/// The number of errors that `Display` prints. A file with more is probably not a configuration.
 const SHOWN_MAX: usize = 50;
 
 impl fmt::Display for ConfigErrors {
@@ -101,25 +100,25 @@ impl fmt::Display for ConfigErrors {
 
 impl std::error::Error for ConfigErrors {}
 
-/// Why a configuration makes no endpoint.
+/// The reason why [`Config::endpoint`](super::Config::endpoint) failed.
 #[derive(Error, Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum UnusableConfig {
-    /// It has mistakes. One that was read from a file, or built, and was not changed never has.
-    #[error("the configuration has mistakes:\n{0}")]
+    /// Validation failed. This happens only if the configuration was changed after it was loaded or built.
+    #[error("the configuration is invalid:\n{0}")]
     Invalid(#[from] ConfigErrors),
-    /// Its pair secrets are another replica's ([K-3](crate::protocol#k-3)): this one can't speak with them.
+    /// The pair file belongs to another replica ([K-3](crate::protocol#k-3)).
     #[error(
-        "the file of cluster.auth.pairwise has the pair secrets of replica {holder}, not those of replica \
-         {replica}; each replica has a file of its own"
+        "the file in cluster.auth.pairwise has the pair secrets of replica {holder}, not those of replica \
+         {replica}; give each replica its own file"
     )]
     NotOurPairSecrets {
-        /// Whose they are.
+        /// The replica that the file belongs to.
         holder: ReplicaId,
-        /// This one.
+        /// The replica that the endpoint was requested for.
         replica: ReplicaId,
     },
-    /// It describes no such replica.
+    /// The settings do not describe a valid endpoint, for example because the replica is not in the roster.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
 }

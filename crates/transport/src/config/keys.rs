@@ -1,4 +1,4 @@
-//! The names of all keys, and guesses at what a wrong one was meant to be.
+//! The keys of each table in `cluster.toml`, and the hints for unknown keys.
 
 /// The keys that one table may have.
 pub(super) struct Section {
@@ -70,16 +70,16 @@ pub(super) static NODE: Section =
 
 static ALL: [&Section; 5] = [&ROOT, &CLUSTER, &AUTH, &LINK, &NODE];
 
-/// Longest unknown key that is compared with the known ones.
-const GUESSED_LEN_MAX: usize = 64;
+/// The length above which an unknown key is not checked for typos.
+const TYPO_LEN_MAX: usize = 64;
 
-/// The known key, of any table, that is spelled like `text`.
+/// Returns the known key, from any table, that equals `text`.
 pub(super) fn known(text: &str) -> Option<&'static str> {
     ALL.into_iter().flat_map(|section| section.keys).copied().find(|&key| key == text)
 }
 
-/// What would be right instead of the unknown `key` in `section`.
-pub(super) fn cure(section: &Section, key: &str) -> String {
+/// Returns the hint for the unknown `key` in `section`.
+pub(super) fn hint(section: &Section, key: &str) -> String {
     if key == "encryption" {
         return "remove it; cluster.link.sealed = \"required\" encrypts every link".to_owned();
     }
@@ -93,16 +93,17 @@ pub(super) fn cure(section: &Section, key: &str) -> String {
 }
 
 fn closest(section: &Section, key: &str) -> Option<&'static str> {
-    if key.len() > GUESSED_LEN_MAX {
+    if key.len() > TYPO_LEN_MAX {
         return None;
     }
     let guesses = section.keys.iter().map(|&known| (distance(known, key), known));
     let (distance, close) = guesses.min_by_key(|&(distance, _)| distance)?;
-    // A short key is soon close to anything.
+    // Scale the limit with the length, because a short key is a few edits away from almost anything.
     (distance <= 3 && distance * 3 <= close.len()).then_some(close)
 }
 
-/// Edits from `a` to `b`: a byte put in, left out, replaced, or swapped with its neighbor.
+/// Returns the edit distance from `a` to `b`, counting byte insertions, deletions, substitutions and swaps of
+/// neighbors.
 fn distance(a: &str, b: &str) -> usize {
     let (a, b) = (a.as_bytes(), b.as_bytes());
     let mut before: Vec<usize> = Vec::new();
@@ -111,11 +112,11 @@ fn distance(a: &str, b: &str) -> usize {
         let mut row = vec![i];
         for j in 1..=b.len() {
             let replaced = above[j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut least = replaced.min(above[j] + 1).min(row[j - 1] + 1);
+            let mut min = replaced.min(above[j] + 1).min(row[j - 1] + 1);
             if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                least = least.min(before[j - 2] + 1);
+                min = min.min(before[j - 2] + 1);
             }
-            row.push(least);
+            row.push(min);
         }
         before = std::mem::replace(&mut above, row);
     }
@@ -143,14 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn guesses_what_was_meant() {
-        assert_eq!(cure(&LINK, "heartbeat_intervall"), "did you mean heartbeat_interval?");
-        assert_eq!(cure(&LINK, "heartbeat-interval"), "did you mean heartbeat_interval?");
-        assert_eq!(cure(&LINK, "heartbeatinterval"), "did you mean heartbeat_interval?");
-        assert_eq!(cure(&AUTH, "seald"), "[cluster.auth] takes ".to_owned() + &AUTH.keys.join(", "));
-        assert_eq!(cure(&AUTH, "sealed"), "belongs in [cluster.link]");
-        assert_eq!(cure(&ROOT, "auth"), "belongs in [cluster]");
-        assert_eq!(cure(&NODE, "x"), "[[cluster.nodes]] takes id, address, role");
-        assert_eq!(cure(&NODE, &"id".repeat(40)), "[[cluster.nodes]] takes id, address, role");
+    fn hints_name_the_closest_key_or_the_right_table() {
+        assert_eq!(hint(&LINK, "heartbeat_intervall"), "did you mean heartbeat_interval?");
+        assert_eq!(hint(&LINK, "heartbeat-interval"), "did you mean heartbeat_interval?");
+        assert_eq!(hint(&LINK, "heartbeatinterval"), "did you mean heartbeat_interval?");
+        assert_eq!(hint(&AUTH, "seald"), "[cluster.auth] takes ".to_owned() + &AUTH.keys.join(", "));
+        assert_eq!(hint(&AUTH, "sealed"), "belongs in [cluster.link]");
+        assert_eq!(hint(&ROOT, "auth"), "belongs in [cluster]");
+        assert_eq!(hint(&NODE, "x"), "[[cluster.nodes]] takes id, address, role");
+        assert_eq!(hint(&NODE, &"id".repeat(40)), "[[cluster.nodes]] takes id, address, role");
     }
 }

@@ -1,3 +1,5 @@
+//! The `[cluster.link]` table: reading, defaults and validation.
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -5,42 +7,44 @@ use replink_frame::{Flags, HEADER_SIZE, Version};
 use replink_handshake::FlagPolicy;
 
 use super::auth::AuthConfig;
-use super::reader::{Findings, Table, check_count, check_duration, check_positive_duration, whole_number};
+use super::reader::{Reporter, Table, check_count, check_duration, check_positive_duration, integer_hint};
 use super::remarks::Deprecation;
 use super::units;
 use crate::mesh::MeshSettings;
 use crate::{DURATION_MAX, OutboundLimits};
 
-/// `[cluster.link]`: what a link carries, and how.
+/// The `[cluster.link]` table: protection, limits and timers of links.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct LinkConfig {
-    /// Whether what the link carries is encrypted and proved, record by record (section 5).
+    /// Whether links encrypt and authenticate every record (section 5 of the protocol).
     pub sealed: Policy,
-    /// Whether the session key takes an ephemeral secret in ([K-4](crate::protocol#k-4)). Without it every holder of
-    /// the secret can read a recording of a sealed link ([S-5](crate::protocol#s-5)).
+    /// Whether the session key includes an ephemeral key exchange ([K-4](crate::protocol#k-4)). Without it,
+    /// any holder of the secret can decrypt a recording of a sealed link ([S-5](crate::protocol#s-5)).
     pub forward_secrecy: Policy,
-    /// Links to each peer; at least 1.
+    /// The number of links to each peer. At least 1.
     pub lanes: u16,
-    /// How long a shard looks for work before it sleeps; zero to sleep at once.
+    /// How long an idle shard polls before it sleeps. Zero disables busy polling.
     pub busy_poll: Duration,
-    /// Which driver moves the bytes.
+    /// The I/O driver.
     pub driver: DriverChoice,
-    /// Longest frame in bytes, header included ([F-1](crate::protocol#f-1)); at least the 256 of a header.
+    /// The maximum frame size in bytes, including the 256-byte header ([F-1](crate::protocol#f-1)). At least
+    /// 256.
     pub max_frame_size: u32,
-    /// Most frames that wait on one link to be sent; above zero.
+    /// The capacity of each link's send queue in frames. At least 1.
     pub send_queue_frames: u32,
-    /// Most bytes that wait on one link to be sent; at least `max_frame_size`.
+    /// The capacity of each link's send queue in bytes. At least `max_frame_size`.
     pub send_queue_bytes: u64,
-    /// Time between two pings; zero for none.
+    /// The time between pings. Zero disables them.
     pub heartbeat_interval: Duration,
-    /// How long a silent link is kept; above `heartbeat_interval`, unless that is zero.
+    /// How long a link may be silent before it is closed. Must be above `heartbeat_interval`, unless that is
+    /// zero.
     pub heartbeat_timeout: Duration,
-    /// The first wait before a lost link is dialed anew; above zero.
+    /// The initial backoff before a lost link is redialed. Must be above zero.
     pub reconnect_min: Duration,
-    /// The longest wait before it; at least `reconnect_min`.
+    /// The maximum backoff. At least `reconnect_min`.
     pub reconnect_max: Duration,
-    /// How old a link gets before it is made anew, without losing a frame; zero for any age.
+    /// The age at which a link is replaced, without losing frames. Zero means no limit.
     pub link_max_age: Duration,
     /// Always [`Policy::Off`]. Any other value fails validation: kernel encryption was never implemented.
     #[deprecated(note = "sealed links are encrypted; use `sealed`")]
@@ -51,7 +55,7 @@ pub struct LinkConfig {
 }
 
 impl LinkConfig {
-    /// How much may wait to be written on one link.
+    /// Returns the frame size limit and the send queue limits of one link.
     pub fn outbound_limits(&self) -> OutboundLimits {
         OutboundLimits {
             frame_size: self.max_frame_size,
@@ -60,7 +64,7 @@ impl LinkConfig {
         }
     }
 
-    /// What links are to have, and must have.
+    /// Returns the handshake flags that links offer and require.
     pub(super) fn flag_policy(&self) -> FlagPolicy {
         let policies = [(self.sealed, Flags::SEALED), (self.forward_secrecy, Flags::EPHEMERAL)];
         let with = |wanted| {
@@ -71,20 +75,20 @@ impl LinkConfig {
     }
 }
 
-/// Whether a link has a feature.
+/// Whether links use a protection, such as sealing or forward secrecy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "there is nothing between never, perhaps and always")]
+#[expect(clippy::exhaustive_enums, reason = "the three policies are complete")]
 pub enum Policy {
-    /// It never has.
+    /// Never use it.
     Off,
-    /// It has if the peer takes part.
+    /// Use it if the peer also offers it.
     Optional,
-    /// It has, or there is no link.
+    /// Use it, and reject peers that do not.
     Required,
 }
 
 impl Policy {
-    /// The word for it in a `cluster.toml`.
+    /// Returns the keyword used in `cluster.toml`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Off => "off",
@@ -93,25 +97,25 @@ impl Policy {
         }
     }
 
-    fn from_word(word: &str) -> Option<Self> {
-        [Self::Off, Self::Optional, Self::Required].into_iter().find(|policy| policy.as_str() == word)
+    fn from_keyword(parse_string: &str) -> Option<Self> {
+        [Self::Off, Self::Optional, Self::Required].into_iter().find(|policy| policy.as_str() == parse_string)
     }
 }
 
-/// Which driver moves the bytes.
+/// The I/O driver that a node uses.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum DriverChoice {
-    /// The best that the machine permits, found out at start.
+    /// Select the best available driver at startup.
     Auto,
-    /// `io_uring`, or nothing.
+    /// Use `io_uring`, and fail if it is unavailable.
     IoUring,
-    /// Readiness: `epoll` and its kin.
+    /// Use readiness polling: `epoll` or the platform's equivalent.
     Poll,
 }
 
 impl DriverChoice {
-    /// The word for it in a `cluster.toml`.
+    /// Returns the keyword used in `cluster.toml`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Auto => "auto",
@@ -120,13 +124,13 @@ impl DriverChoice {
         }
     }
 
-    fn from_word(word: &str) -> Option<Self> {
-        [Self::Auto, Self::IoUring, Self::Poll].into_iter().find(|driver| driver.as_str() == word)
+    fn from_keyword(parse_string: &str) -> Option<Self> {
+        [Self::Auto, Self::IoUring, Self::Poll].into_iter().find(|driver| driver.as_str() == parse_string)
     }
 }
 
 impl Default for LinkConfig {
-    /// What an empty `[cluster.link]` means.
+    /// Returns the settings of an empty `[cluster.link]` table.
     #[expect(deprecated, reason = "the deprecated fields need a value")]
     fn default() -> Self {
         let (limits, mesh) = (OutboundLimits::default(), MeshSettings::new(BTreeMap::new(), None));
@@ -150,9 +154,9 @@ impl Default for LinkConfig {
     }
 }
 
-/// What somebody said about links, in a file or in code. What is not there has its default.
+/// The `[cluster.link]` settings from a file or a builder, before defaults are applied.
 #[derive(Clone, Default, Debug)]
-pub(super) struct GivenLink {
+pub(super) struct LinkDraft {
     pub(super) sealed: Option<Policy>,
     pub(super) forward_secrecy: Option<Policy>,
     pub(super) lanes: Option<u16>,
@@ -172,9 +176,11 @@ pub(super) struct GivenLink {
     pub(super) deprecations: Vec<Deprecation>,
 }
 
-impl GivenLink {
-    /// With the defaults: of two settings that go together, one that is given moves the default of the other
-    /// along, but not to where that would be a mistake of its own.
+impl LinkDraft {
+    /// Applies the defaults.
+    ///
+    /// Some settings come in pairs, such as the heartbeat interval and timeout. If only one of a pair is set,
+    /// the default of the other adapts to it, within its own valid range.
     #[expect(deprecated, reason = "`check` validates the deprecated fields too")]
     pub(super) fn resolve(&self) -> LinkConfig {
         let default = LinkConfig::default();
@@ -185,7 +191,7 @@ impl GivenLink {
         });
         let five_intervals = heartbeat_interval.saturating_mul(5).min(DURATION_MAX);
         let reconnect_min = self.reconnect_min.unwrap_or(match self.reconnect_max {
-            Some(most) if !most.is_zero() => default.reconnect_min.min(most),
+            Some(max) if !max.is_zero() => default.reconnect_min.min(max),
             _ => default.reconnect_min,
         });
         LinkConfig {
@@ -214,68 +220,73 @@ impl GivenLink {
     }
 }
 
-/// A frame can't be longer than its `size` field can say (F-1).
+/// The largest value of a frame's `size` field (F-1).
 #[cfg(not(target_pointer_width = "32"))]
 const FRAME_SIZE_MAX: usize = u32::MAX as usize;
-/// Nothing in memory is longer than 2 GiB, and a frame may lie in more memory than it needs.
+/// On 32-bit targets an allocation is limited to 2 GiB, and a frame's buffer may be larger than the frame.
 #[cfg(target_pointer_width = "32")]
 const FRAME_SIZE_MAX: usize = 1 << 30;
 
 #[cfg(not(target_pointer_width = "32"))]
-const FRAME_SIZE_CURE: &str = "must be a size from \"256B\" to \"4294967295B\", such as \"64MiB\"";
+const FRAME_SIZE_HINT: &str = "must be a size from \"256B\" to \"4294967295B\", such as \"64MiB\"";
 #[cfg(target_pointer_width = "32")]
-const FRAME_SIZE_CURE: &str = "must be a size from \"256B\" to \"1GiB\", such as \"64MiB\"";
+const FRAME_SIZE_HINT: &str = "must be a size from \"256B\" to \"1GiB\", such as \"64MiB\"";
 
-/// What a file says. What can't be read is reported, and counts as not said.
-pub(super) fn read(link: &Table<'_>) -> GivenLink {
-    let cure = "must be \"off\", \"optional\" or \"required\"";
-    let policy = |key| link.entry(key)?.word(cure, Policy::from_word);
-    let duration = |key| link.entry(key)?.word(units::DURATION_CURE, units::duration);
-    let wait = |key| link.entry(key)?.word(units::POSITIVE_DURATION_CURE, units::duration);
-    let size = |key| link.entry(key)?.word(units::SIZE_CURE, units::parse_size);
+/// Reads `[cluster.link]`. An invalid value is reported and treated as absent.
+pub(super) fn read(link: &Table<'_>) -> LinkDraft {
+    let hint = "must be \"off\", \"optional\" or \"required\"";
+    let policy = |key| link.entry(key)?.parse_string(hint, Policy::from_keyword);
+    let duration = |key| link.entry(key)?.parse_string(units::DURATION_HINT, units::duration);
+    let positive_duration =
+        |key| link.entry(key)?.parse_string(units::POSITIVE_DURATION_HINT, units::duration);
+    let size = |key| link.entry(key)?.parse_string(units::SIZE_HINT, units::parse_size);
     let frame_size = |text: &str| u32::try_from(units::parse_size(text)?).ok();
     let driver = "must be \"auto\", \"io_uring\" or \"poll\"";
-    let mut given = GivenLink {
+    let mut draft = LinkDraft {
         sealed: policy("sealed"),
         forward_secrecy: policy("forward_secrecy"),
-        lanes: link.entry("lanes").and_then(|entry| entry.integer(&whole_number(1, u16::MAX))),
+        lanes: link.entry("lanes").and_then(|entry| entry.integer(&integer_hint(1, u16::MAX))),
         busy_poll: duration("busy_poll"),
-        driver: link.entry("driver").and_then(|entry| entry.word(driver, DriverChoice::from_word)),
+        driver: link.entry("driver").and_then(|entry| entry.parse_string(driver, DriverChoice::from_keyword)),
         max_frame_size: link
             .entry("max_frame_size")
-            .and_then(|entry| entry.word(FRAME_SIZE_CURE, frame_size)),
+            .and_then(|entry| entry.parse_string(FRAME_SIZE_HINT, frame_size)),
         send_queue_frames: link
             .entry("send_queue_frames")
-            .and_then(|entry| entry.integer(&whole_number(1, u32::MAX))),
+            .and_then(|entry| entry.integer(&integer_hint(1, u32::MAX))),
         send_queue_bytes: size("send_queue_bytes"),
         heartbeat_interval: duration("heartbeat_interval"),
         heartbeat_timeout: duration("heartbeat_timeout"),
-        reconnect_min: wait("reconnect_min"),
-        reconnect_max: wait("reconnect_max"),
+        reconnect_min: positive_duration("reconnect_min"),
+        reconnect_max: positive_duration("reconnect_max"),
         link_max_age: duration("link_max_age"),
         encryption: policy("encryption"),
         renew_after: size("renew_after"),
         deprecations: Vec::new(),
     };
-    given.deprecations.extend(given.encryption.map(|_| Deprecation::Encryption));
-    given.deprecations.extend(given.renew_after.map(|_| Deprecation::RenewAfter));
+    draft.deprecations.extend(draft.encryption.map(|_| Deprecation::Encryption));
+    draft.deprecations.extend(draft.renew_after.map(|_| Deprecation::RenewAfter));
     // The timeout must be above the interval, and cannot exceed `DURATION_MAX`.
-    if given.heartbeat_interval == Some(DURATION_MAX) && given.heartbeat_timeout.is_none() {
-        given.heartbeat_interval = Some(DURATION_MAX / 2);
-        given.deprecations.push(Deprecation::DailyHeartbeat);
+    if draft.heartbeat_interval == Some(DURATION_MAX) && draft.heartbeat_timeout.is_none() {
+        draft.heartbeat_interval = Some(DURATION_MAX / 2);
+        draft.deprecations.push(Deprecation::DailyHeartbeat);
     }
-    given
+    draft
 }
 
-/// Whether links can be like this.
-pub(super) fn check(config: &LinkConfig, auth: &AuthConfig, findings: &Findings<'_>) {
-    let link = findings.within("cluster.link");
+/// Validates the settings of `[cluster.link]`.
+pub(super) fn check(config: &LinkConfig, auth: &AuthConfig, reporter: &Reporter<'_>) {
+    let link = reporter.for_section("cluster.link");
     if config.lanes == 0 {
-        link.number("lanes", config.lanes, whole_number(1, u16::MAX));
+        link.invalid_number("lanes", config.lanes, integer_hint(1, u16::MAX));
     }
     check_duration(&link, "busy_poll", config.busy_poll);
     if !(HEADER_SIZE..=FRAME_SIZE_MAX).contains(&(config.max_frame_size as usize)) {
-        link.text("max_frame_size", &units::size_text(config.max_frame_size.into()), FRAME_SIZE_CURE);
+        link.invalid_string(
+            "max_frame_size",
+            &units::size_text(config.max_frame_size.into()),
+            FRAME_SIZE_HINT,
+        );
     }
     check_count(&link, "send_queue_frames", config.send_queue_frames);
     check_duration(&link, "heartbeat_interval", config.heartbeat_interval);
@@ -290,22 +301,22 @@ pub(super) fn check(config: &LinkConfig, auth: &AuthConfig, findings: &Findings<
 
 /// Refuses every value of a deprecated key except its default, so that no request is silently ignored.
 #[expect(deprecated, reason = "this function validates the deprecated fields")]
-fn check_deprecated(config: &LinkConfig, link: &Findings<'_>) {
+fn check_deprecated(config: &LinkConfig, link: &Reporter<'_>) {
     if config.encryption != Policy::Off {
         let hint = "this key is deprecated: replace it with sealed = \"required\", which encrypts every link";
-        link.text("encryption", config.encryption.as_str(), hint);
+        link.invalid_string("encryption", config.encryption.as_str(), hint);
     }
     if config.renew_after != 0 {
         let hint = "this key is deprecated: remove it, because sealed links renew their keys every 1024 \
                     records, or set link_max_age to replace links periodically";
-        link.text("renew_after", &units::size_text(config.renew_after), hint);
+        link.invalid_string("renew_after", &units::size_text(config.renew_after), hint);
     }
 }
 
-/// A link that every peer must have what no version 1 link can have (H-13), and no link without
-/// authentication (H-12), would never come up.
-fn check_required(config: &LinkConfig, auth: &AuthConfig, link: &Findings<'_>) {
-    let (problem, cure) = if !auth.enabled {
+/// Reports a `"required"` policy that some links cannot meet. Version 1 links (H-13) and unauthenticated
+/// links (H-12) have neither sealing nor forward secrecy.
+fn check_required(config: &LinkConfig, auth: &AuthConfig, link: &Reporter<'_>) {
+    let (problem, hint) = if !auth.enabled {
         ("cluster.auth.enabled = false", "enable authentication, or set it to \"off\"")
     } else if auth.min_version == Version::V1 {
         (
@@ -321,18 +332,18 @@ fn check_required(config: &LinkConfig, auth: &AuthConfig, link: &Findings<'_>) {
     let problem = format!("is \"required\", which is impossible {within} {problem}");
     for (key, policy) in [("sealed", config.sealed), ("forward_secrecy", config.forward_secrecy)] {
         if policy == Policy::Required {
-            link.about(key, problem.as_str(), cure);
+            link.error(key, problem.as_str(), hint);
         }
     }
 }
 
-fn check_conflicts(config: &LinkConfig, link: &Findings<'_>) {
+fn check_conflicts(config: &LinkConfig, link: &Reporter<'_>) {
     if config.send_queue_bytes < u64::from(config.max_frame_size) {
         let queue = units::size_text(config.send_queue_bytes);
         let frame = units::size_text(config.max_frame_size.into());
         link.conflict(
             ["send_queue_bytes", "max_frame_size"],
-            format!("send_queue_bytes ({queue}) has no room for one frame of max_frame_size ({frame})"),
+            format!("send_queue_bytes ({queue}) is smaller than max_frame_size ({frame})"),
             format!("set send_queue_bytes to at least \"{frame}\", or lower max_frame_size"),
         );
     }
@@ -347,12 +358,12 @@ fn check_conflicts(config: &LinkConfig, link: &Findings<'_>) {
         );
     }
     if config.reconnect_min > config.reconnect_max {
-        let least = units::duration_text(config.reconnect_min);
-        let most = units::duration_text(config.reconnect_max);
+        let min = units::duration_text(config.reconnect_min);
+        let max = units::duration_text(config.reconnect_max);
         link.conflict(
             ["reconnect_min", "reconnect_max"],
-            format!("reconnect_min ({least}) is above reconnect_max ({most})"),
-            format!("set reconnect_min to at most \"{most}\", or raise reconnect_max"),
+            format!("reconnect_min ({min}) is above reconnect_max ({max})"),
+            format!("set reconnect_min to at most \"{max}\", or raise reconnect_max"),
         );
     }
 }

@@ -1,13 +1,12 @@
-//! `cluster.toml`: what an operator may say about a cluster, read and checked in full. A
-//! [`ConfigBuilder`] makes the same in code.
+//! Loads and validates a cluster's configuration, from a `cluster.toml` or from a [`ConfigBuilder`].
 //!
-//! [`Config::load`] gives either a configuration that can be run as it is, or every mistake of
-//! the file at once, each with its line, its key, what is wrong and what would be right. An
-//! unknown key is a mistake too: a setting that protects a link is never skipped over because of
-//! a typing error.
+//! [`Config::load`] returns either a configuration that is ready to run, or all errors in the file. Each
+//! error has a line, a key, a problem and a remedy. An unknown key is an error, so that a typo never silently
+//! drops a security setting. Settings that are valid but risky are reported by
+//! [`SecurityStatus`](crate::security::SecurityStatus).
 //!
-//! Secrets become keys while the file is read and are wiped right after. Nothing here can print
-//! one: not the configuration, not an error, not even an error about the line that it stands on.
+//! Loading derives keys from the secrets and then wipes the secrets. Neither a configuration nor an error
+//! ever prints a secret, even when the error is on the secret's own line.
 
 mod address;
 mod auth;
@@ -33,11 +32,11 @@ use std::time::Duration;
 use replink_frame::{ClusterId, KeyId, ReplicaId, Version};
 use replink_handshake::{App, Local, Roster, cluster_id};
 
-use self::builder::Given;
-use self::document::{Document, take_apart};
-use self::nodes::{GivenNode, Members};
-use self::reader::{Findings, Reader, Table, whole_number};
-use self::secrets::Stands;
+use self::builder::ConfigDraft;
+use self::document::{Document, mask};
+use self::nodes::{Members, NodeDraft};
+use self::reader::{Collector, Reporter, Table, integer_hint};
+use self::secrets::ConfigFile;
 use self::sources::Access;
 use crate::mesh::{CommandPolicy, MeshSettings};
 use crate::{Endpoint, EndpointSettings};
@@ -83,35 +82,33 @@ pub const MAX_PAIR_SECRETS: usize = PAIR_SECRETS_MAX;
 #[deprecated(note = "renamed to `SECRET_FILE_BYTES_MAX`")]
 pub const MAX_SECRET_FILE_BYTES: usize = SECRET_FILE_BYTES_MAX;
 
-/// A checked `cluster.toml`, or the same made in code. Its fields may be changed: [`Self::validate`] checks them
-/// again.
+/// A validated cluster configuration. After changing its fields, call [`Self::validate`] to check them again.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
-    /// The file that this was read from, if it was.
+    /// The file that the configuration was loaded from. `None` if it was built in code.
     pub path: Option<PathBuf>,
     /// The cluster's name; never empty.
     pub name: String,
     /// The cluster's id on the wire, derived from its name.
     pub cluster: ClusterId,
-    /// Which replica this node is, if the file says so; it is then one of `nodes`.
+    /// This node's replica id, if set. It is one of `nodes`.
     pub replica_id: Option<ReplicaId>,
-    /// Where to listen, if the file says so. Port 0 lets the system choose one.
-    /// See [`Self::listen_address`].
+    /// The address to listen on, if set. Port 0 lets the system choose a port. See [`Self::listen_address`].
     pub listen: Option<Address>,
-    /// The address of this machine to dial peers from; `None` lets the system choose.
+    /// The local address to dial peers from. `None` lets the system choose.
     pub source: Option<IpAddr>,
-    /// This node's software release, as the handshake tells it.
+    /// This node's software release, which it sends in the handshake.
     pub release: u32,
-    /// The releases of peers that get in (`release_mismatch`); [`releases_text`] shows them. Version 1 tells
-    /// none.
+    /// The peer releases to accept; others are rejected with `release_mismatch`. Version 1 peers send no
+    /// release and are not checked. [`releases_text`] formats the range.
     pub releases: RangeInclusive<u32>,
-    /// `[cluster.auth]`: how peers prove who they are, and who may try.
+    /// The `[cluster.auth]` table.
     pub auth: AuthConfig,
-    /// `[cluster.link]`: what a link carries, and how.
+    /// The `[cluster.link]` table.
     pub link: LinkConfig,
-    /// `[[cluster.nodes]]`: every replica of the cluster, in the order of the file. There is at
-    /// least one, and no id and no address is there twice.
+    /// The roster, `[[cluster.nodes]]`, in file order. It has at least one replica, and its ids and addresses
+    /// are unique.
     pub nodes: Vec<NodeConfig>,
     /// The deprecated settings that the file uses. [`SecurityStatus`](crate::security::SecurityStatus) reports
     /// each as a warning.
@@ -119,66 +116,69 @@ pub struct Config {
 }
 
 impl Config {
-    /// Reads `path`, the secret files that it names, and the environment variable
+    /// Loads the file at `path`, the secret files that it names, and the environment variable
     /// [`SECRET_VARIABLE`].
+    ///
+    /// A file may also be a pipe, such as `/dev/stdin`, whose writer finishes within 5 seconds.
     ///
     /// # Errors
     ///
-    /// Every mistake that was found; see [`ConfigErrors`].
+    /// Returns all errors found; see [`ConfigErrors`].
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigErrors> {
         Self::load_with(path, &SystemSources)
     }
 
-    /// Reads `path`, and gets everything else from `sources`.
+    /// Like [`Self::load`], but reads secret files and the environment through `sources`.
     ///
     /// # Errors
     ///
-    /// Every mistake that was found; see [`ConfigErrors`].
+    /// Returns all errors found; see [`ConfigErrors`].
     pub fn load_with(path: impl AsRef<Path>, sources: &dyn Sources) -> Result<Self, ConfigErrors> {
         let path = path.as_ref();
         let (text, access) = sources::read_config_file(path)?;
-        walk(sources::as_text(path, &text)?, path, |root| read(root, path, sources, Some(access)))
+        parse_with(sources::as_text(path, &text)?, path, |root| read(root, path, sources, Some(access)))
     }
 
-    /// Reads `text` as if it stood in `path`. Touches neither the file system nor the
-    /// environment itself: it asks `sources` for both.
+    /// Parses `text` as the content of the file at `path`. All access to files and to the environment goes
+    /// through `sources`.
     ///
     /// # Errors
     ///
-    /// Every mistake that was found; see [`ConfigErrors`].
+    /// Returns all errors found; see [`ConfigErrors`].
     pub fn parse(text: &str, path: &Path, sources: &dyn Sources) -> Result<Self, ConfigErrors> {
-        walk(text, path, |root| read(root, path, sources, None))
+        parse_with(text, path, |root| read(root, path, sources, None))
     }
 
-    /// What the file says about the replica `id`.
+    /// Returns the roster entry of replica `id`.
     pub fn node(&self, id: ReplicaId) -> Option<&NodeConfig> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// The ids of all replicas.
+    /// Returns the ids of all replicas.
     pub fn roster(&self) -> Roster {
         self.nodes.iter().map(|node| node.id).collect()
     }
 
-    /// Where replica `id` listens on this machine: at `listen`, or else at its own address.
-    /// `None` if there is no such replica.
+    /// Returns the address that replica `id` listens on: `listen` if set, and otherwise its roster address.
+    /// Returns `None` if the replica is not in the roster.
     pub fn listen_address(&self, id: ReplicaId) -> Option<&Address> {
         let node = self.node(id)?;
         Some(self.listen.as_ref().unwrap_or(&node.address))
     }
 
-    /// Begins a configuration of the cluster `name`.
+    /// Returns a builder for the cluster called `name`.
     pub fn builder(name: impl Into<String>) -> ConfigBuilder {
         ConfigBuilder::new(name.into())
     }
 
-    /// The same cluster with these replicas in the place of [`Config::nodes`]: for embedders whose membership is in
-    /// their log. [`Handle::reload`](crate::node::Handle::reload) puts it in force, with all else that this one has: begin
-    /// with the file as it was read last, or a key that was rotated since is undone.
+    /// Replaces [`Config::nodes`], for embedders that keep the membership in their own log.
+    ///
+    /// [`Handle::reload`](crate::node::Handle::reload) applies the whole configuration, not only the roster.
+    /// Start from the most recently loaded one, or the reload will undo a key rotation.
     ///
     /// # Errors
     ///
-    /// What a file with these replicas would be refused for: see [`Config::validate`].
+    /// Returns the errors of [`Config::validate`] for the new roster.
     pub fn with_nodes(self, nodes: impl IntoIterator<Item = NodeConfig>) -> Result<Self, ConfigErrors> {
         let nodes: Vec<_> = nodes.into_iter().collect();
         let mut changed = self;
@@ -189,34 +189,34 @@ impl Config {
         Ok(changed)
     }
 
-    /// Checks everything that a file is checked for, after fields were changed in code. Who makes an endpoint
-    /// or a node need not ask: those are made of a valid configuration only.
+    /// Runs the validation that a file gets, for use after fields were changed in code. Creating an endpoint
+    /// or a node does this automatically.
     ///
     /// # Errors
     ///
-    /// Every mistake that was found; see [`ConfigErrors`].
+    /// Returns all errors found; see [`ConfigErrors`].
     pub fn validate(&self) -> Result<(), ConfigErrors> {
-        let reader = Reader::without_file();
-        let findings = Findings::new(&reader, None);
-        builder::check_name(Some(&self.name), &findings);
+        let collector = Collector::without_file();
+        let reporter = Reporter::new(&collector, None);
+        builder::check_name(Some(&self.name), &reporter);
         if self.cluster != cluster_id(&self.name) {
-            let cure = "set the id along with it";
-            findings.conflict(["name"], "is not the name that its id is derived from", cure);
+            let hint = "set Config::cluster to cluster_id(name)";
+            reporter.conflict(["name"], "does not match the cluster id", hint);
         }
-        builder::check_source(self.source, &findings);
-        builder::check_releases(&self.releases, &findings);
-        let given: Vec<_> = self.nodes.iter().map(GivenNode::from).collect();
-        nodes::check(&given, self.replica_id, &findings);
+        builder::check_source(self.source, &reporter);
+        builder::check_releases(&self.releases, &reporter);
+        let drafts: Vec<_> = self.nodes.iter().map(NodeDraft::from).collect();
+        nodes::check(&drafts, self.replica_id, &reporter);
         let members =
-            Members { nodes: &self.nodes, all_read: !self.nodes.is_empty(), replica: self.replica_id };
-        auth::check(&self.auth, &self.link, &findings);
-        auth::check_keys(&self.auth, &members, &findings);
-        link::check(&self.link, &self.auth, &findings);
-        reader.finish(Some(()))
+            Members { nodes: &self.nodes, complete: !self.nodes.is_empty(), replica: self.replica_id };
+        auth::check(&self.auth, &self.link, &reporter);
+        auth::check_keys(&self.auth, &members, &reporter);
+        link::check(&self.link, &self.auth, &reporter);
+        collector.finish(Some(()))
     }
 
-    /// The keys of the file whose values are others in `new`. Of secrets and accept lists it is only said that there
-    /// are others.
+    /// Returns the keys whose values differ in `new`. All secrets, offered or accepted, are reported together
+    /// as `cluster.auth secrets`.
     pub fn changed(&self, new: &Self) -> Vec<&'static str> {
         let (auth, link) = (&self.auth, &self.link);
         let (new_auth, new_link) = (&new.auth, &new.link);
@@ -258,13 +258,14 @@ impl Config {
         keys.into_iter().filter(|&(_, differs)| differs).map(|(key, _)| key).collect()
     }
 
-    /// Replica `replica` as this configuration describes it, ready to shake hands in both roles. `release`
-    /// is the embedder's software release, in the place of [`Config::release`] if there is one; `incarnation`
-    /// is the random number of this process.
+    /// Creates the endpoint with which `replica` dials and accepts handshakes.
+    ///
+    /// `release`, if given, overrides [`Config::release`]. `incarnation` is the random number that identifies
+    /// this process.
     ///
     /// # Errors
     ///
-    /// [`UnusableConfig`].
+    /// See [`UnusableConfig`].
     pub fn endpoint(
         &self,
         replica: ReplicaId,
@@ -291,12 +292,13 @@ impl Config {
         Ok(Endpoint::new(settings)?)
     }
 
-    /// H-13: version 1 has no lanes; without authentication there is nothing else (H-12).
+    /// Returns the effective number of lanes. Version 1 has only one (H-13), and disabling authentication
+    /// implies version 1 (H-12).
     pub(crate) fn lanes(&self) -> u16 {
         if self.auth.enabled && self.auth.version == Version::V2 { self.link.lanes } else { 1 }
     }
 
-    /// What a mesh of this configuration goes by. `commands` is the embedder's.
+    /// Returns the settings for a [`Mesh`](crate::mesh::Mesh), with the embedder's policy for `commands`.
     pub fn mesh_settings(&self, commands: CommandPolicy) -> MeshSettings {
         let (auth, link) = (&self.auth, &self.link);
         let members = self.nodes.iter().map(|node| (node.id, node.role)).collect();
@@ -305,11 +307,11 @@ impl Config {
         settings.lanes = self.lanes();
         settings.migrating = auth.migrating;
         settings.pairs = self.pairs();
-        // What the peers have room for, if they are configured alike, and half of that to spare.
+        // Assume that peers have the same limit on pending connections, and use half of it.
         settings.dials_at_once = usize::try_from(auth.max_pending_per_address / 2).unwrap_or(1).clamp(1, 32);
         settings.flags = link.flag_policy().offered();
         settings.required = link.flag_policy().required;
-        settings.min_version = auth.min_version.min(auth.version); // it dials with that one itself
+        settings.min_version = auth.min_version.min(auth.version); // accept the version that we dial with
         settings.heartbeat_interval = link.heartbeat_interval;
         settings.heartbeat_timeout = link.heartbeat_timeout;
         settings.reconnect_min = link.reconnect_min;
@@ -319,7 +321,7 @@ impl Config {
         settings
     }
 
-    /// Whether this end ever seals a link: never where authentication is disabled ([H-12](crate::protocol#h-12)).
+    /// Returns whether this node can seal links. Sealing needs authentication ([H-12](crate::protocol#h-12)).
     pub fn can_seal(&self) -> bool {
         self.auth.enabled && self.link.sealed != Policy::Off
     }
@@ -333,36 +335,43 @@ impl Config {
     }
 }
 
-/// What `read` makes of `text`, unless there was a mistake.
-fn walk<T>(text: &str, path: &Path, read: impl FnOnce(&Table<'_>) -> Option<T>) -> Result<T, ConfigErrors> {
-    let reader = Reader::new(path, text);
-    let masked = take_apart(text, &reader);
-    let document = masked.as_ref().and_then(|masked| Document::of(masked, &reader));
-    let read = document.and_then(|document| read(&Table::root(&reader, document.root())));
-    reader.finish(read)
+/// Parses `text` and passes its root table to `read`. Returns the result only if no error was reported.
+fn parse_with<T>(
+    text: &str,
+    path: &Path,
+    read: impl FnOnce(&Table<'_>) -> Option<T>,
+) -> Result<T, ConfigErrors> {
+    let collector = Collector::new(path, text);
+    let masked = mask(text, &collector);
+    let document = masked.as_ref().and_then(|masked| Document::of(masked, &collector));
+    let read = document.and_then(|document| read(&Table::root(&collector, document.root())));
+    collector.finish(read)
 }
 
-/// What the file at `path` says, to which there is this `access` if it is one.
+/// Reads the whole configuration. `access` is the file's mode and owner, or `None` if the caller supplied the
+/// text.
 fn read(root: &Table<'_>, path: &Path, sources: &dyn Sources, access: Option<Access>) -> Option<Config> {
     let cluster = read_cluster(root)?;
-    let id = |entry: reader::Entry<'_>| entry.integer(&whole_number(0, u8::MAX));
-    let given = Given {
+    let id = |entry: reader::Entry<'_>| entry.integer(&integer_hint(0, u8::MAX));
+    let drafts = ConfigDraft {
         name: read_name(&cluster),
         replica_id: cluster.entry("replica_id").and_then(id).map(ReplicaId),
         listen: cluster.entry("listen").and_then(|entry| address::read(&entry)),
-        source: cluster.entry("source").and_then(|entry| entry.word(builder::SOURCE_CURE, builder::source)),
-        release: cluster.entry("release").and_then(|entry| entry.integer(&whole_number(0, u32::MAX))),
+        source: cluster
+            .entry("source")
+            .and_then(|entry| entry.parse_string(builder::SOURCE_HINT, builder::source)),
+        release: cluster.entry("release").and_then(|entry| entry.integer(&integer_hint(0, u32::MAX))),
         releases: cluster
             .entry("releases")
-            .and_then(|entry| entry.word(units::RELEASES_CURE, units::releases)),
-        auth: auth::read(&cluster.table("auth", &keys::AUTH), &Stands { path, access }, sources),
+            .and_then(|entry| entry.parse_string(units::RELEASES_HINT, units::releases)),
+        auth: auth::read(&cluster.table("auth", &keys::AUTH), &ConfigFile { path, access }, sources),
         link: link::read(&cluster.table("link", &keys::LINK)),
         nodes: nodes::read(&cluster),
     };
-    given.resolve(Some(path), sources, &root.findings())
+    drafts.resolve(Some(path), sources, &root.reporter())
 }
 
-/// The one table at the top, which has to be there.
+/// Returns the `[cluster]` table, or reports that it is missing.
 fn read_cluster<'a>(root: &Table<'a>) -> Option<Table<'a>> {
     let Some(cluster) = root.entry("cluster") else {
         root.report_missing("cluster", "start with [cluster] and its name");
@@ -373,45 +382,46 @@ fn read_cluster<'a>(root: &Table<'a>) -> Option<Table<'a>> {
 
 fn read_name(cluster: &Table<'_>) -> Option<String> {
     let Some(entry) = cluster.entry("name") else {
-        cluster.report_missing("name", builder::NAME_CURE);
+        cluster.report_missing("name", builder::NAME_HINT);
         return None;
     };
-    entry.string(builder::NAME_CURE).map(ToOwned::to_owned)
+    entry.string(builder::NAME_HINT).map(ToOwned::to_owned)
 }
 
-/// A cluster as a `cluster.toml` describes it, without its secrets: their files need not be there
-/// yet. What the file says besides is not checked; [`Config::load`] does that.
+/// The name, app and roster from a `cluster.toml`, for tools that run before the secret files exist.
+///
+/// Other values are not validated; [`Config::load`] does that.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Outline {
     /// The cluster's name; never empty.
     pub name: String,
-    /// The embedding product, which keeps its keys apart from every other's.
+    /// The name of the embedding product, which key derivation includes.
     pub app: App,
-    /// Every replica of the cluster; at least one, and no id and no address is there twice.
+    /// The roster. It has at least one replica, and its ids and addresses are unique.
     pub nodes: Vec<NodeConfig>,
 }
 
 impl Outline {
-    /// Reads `path`, and no other file and no variable of the environment.
+    /// Loads the file at `path`, without reading secret files or the environment.
     ///
     /// # Errors
     ///
-    /// Every mistake that was found; see [`ConfigErrors`].
+    /// Returns all errors found; see [`ConfigErrors`].
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigErrors> {
         let path = path.as_ref();
         let (text, _) = sources::read_config_file(path)?;
-        walk(sources::as_text(path, &text)?, path, read_outline)
+        parse_with(sources::as_text(path, &text)?, path, read_outline)
     }
 }
 
 fn read_outline(root: &Table<'_>) -> Option<Outline> {
     let cluster = read_cluster(root)?;
-    let (name, given) = (read_name(&cluster), nodes::read(&cluster));
+    let (name, drafts) = (read_name(&cluster), nodes::read(&cluster));
     let app = auth::read_app(&cluster.table("auth", &keys::AUTH)).unwrap_or_default();
-    let findings = root.findings();
-    builder::check_name(name.as_deref(), &findings);
-    nodes::check(&given, None, &findings);
-    let nodes = given.iter().filter_map(GivenNode::resolve).collect();
+    let reporter = root.reporter();
+    builder::check_name(name.as_deref(), &reporter);
+    nodes::check(&drafts, None, &reporter);
+    let nodes = drafts.iter().filter_map(NodeDraft::resolve).collect();
     Some(Outline { name: name?, app, nodes })
 }

@@ -1,143 +1,148 @@
+//! The roster, `[[cluster.nodes]]`: reading and validation.
+
 use std::collections::HashMap;
 
 use replink_frame::ReplicaId;
 
 use super::address::{self, Address};
 use super::keys;
-use super::reader::{Findings, Table, whole_number};
+use super::reader::{Reporter, Table, integer_hint};
 use crate::mesh::Role;
 
-/// One of `[[cluster.nodes]]`.
+/// One replica of the roster: a `[[cluster.nodes]]` table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct NodeConfig {
-    /// The replica's number in the cluster.
+    /// The replica's id, unique in the cluster.
     pub id: ReplicaId,
-    /// Where its peers reach it.
+    /// The address that peers dial.
     pub address: Address,
-    /// What it does in the cluster.
+    /// Whether the replica is a voter or a standby.
     pub role: Role,
 }
 
 impl NodeConfig {
-    /// Replica `id`, which its peers reach at `address`.
+    /// Creates the entry for replica `id`, which its peers dial at `address`.
     pub fn new(id: ReplicaId, address: impl Into<Address>, role: Role) -> Self {
         Self { id, address: address.into(), role }
     }
 }
 
-/// What somebody said about a node, in a file or in code.
+/// A roster entry from a file or a builder, before validation.
 #[derive(Clone, Default, Debug)]
-pub(super) struct GivenNode {
-    /// Nothing if it could not be read.
+pub(super) struct NodeDraft {
+    /// `None` if the id is missing or invalid.
     pub(super) id: Option<ReplicaId>,
-    /// Nothing if it could not be read.
+    /// `None` if the address is missing or invalid.
     pub(super) address: Option<Address>,
     pub(super) role: Role,
 }
 
-impl GivenNode {
+impl NodeDraft {
     pub(super) fn resolve(&self) -> Option<NodeConfig> {
         Some(NodeConfig { id: self.id?, address: self.address.clone()?, role: self.role })
     }
 }
 
-impl From<&NodeConfig> for GivenNode {
+impl From<&NodeConfig> for NodeDraft {
     fn from(node: &NodeConfig) -> Self {
         Self { id: Some(node.id), address: Some(node.address.clone()), role: node.role }
     }
 }
 
-/// What the rest of a configuration has to agree with.
+/// The roster and this node's id, against which the pair file is validated.
 pub(super) struct Members<'a> {
     pub(super) nodes: &'a [NodeConfig],
-    /// Whether these are all: one that could not be read may be the one that is missed.
-    pub(super) all_read: bool,
+    /// Whether every entry was valid. If not, a replica that seems absent may be in an invalid entry.
+    pub(super) complete: bool,
     /// `cluster.replica_id`.
     pub(super) replica: Option<ReplicaId>,
 }
 
 impl Members<'_> {
-    /// Whether a replica is known not to be one of them.
-    pub(super) fn lacks(&self, id: ReplicaId) -> bool {
-        self.all_read && !self.nodes.iter().any(|node| node.id == id)
+    /// Returns whether replica `id` is certainly not in the roster.
+    pub(super) fn excludes(&self, id: ReplicaId) -> bool {
+        self.complete && !self.nodes.iter().any(|node| node.id == id)
     }
 }
 
-const NODES_CURE: &str = "must be one [[cluster.nodes]] with id and address for each replica";
+const NODES_HINT: &str = "must be one [[cluster.nodes]] with id and address for each replica";
 
-/// What a file says. What can't be read is reported.
-pub(super) fn read(cluster: &Table<'_>) -> Vec<GivenNode> {
+/// Reads `[[cluster.nodes]]`. An invalid value is reported and treated as absent.
+pub(super) fn read(cluster: &Table<'_>) -> Vec<NodeDraft> {
     let Some(list) = cluster.entry("nodes") else {
-        cluster.report_missing("nodes", NODES_CURE);
+        cluster.report_missing("nodes", NODES_HINT);
         return Vec::new();
     };
-    let entries = list.list(NODES_CURE).unwrap_or_default();
+    let entries = list.list(NODES_HINT).unwrap_or_default();
     let read = |node: Option<Table<'_>>| node.map(|node| read_node(&node)).unwrap_or_default();
     entries.iter().map(|entry| read(entry.table(&keys::NODE))).collect()
 }
 
-fn read_node(node: &Table<'_>) -> GivenNode {
-    let cure = whole_number(0, u8::MAX);
-    let required = |key, cure: &str| {
+fn read_node(node: &Table<'_>) -> NodeDraft {
+    let hint = integer_hint(0, u8::MAX);
+    let required = |key, hint: &str| {
         let entry = node.entry(key);
         if entry.is_none() {
-            node.report_missing(key, cure);
+            node.report_missing(key, hint);
         }
         entry
     };
-    let id = required("id", &cure).and_then(|entry| entry.integer(&cure)).map(ReplicaId);
-    let address = required("address", address::CURE).and_then(|entry| address::read(&entry));
-    let role = node.entry("role").and_then(|entry| entry.word("must be \"voter\" or \"standby\"", role));
-    GivenNode { id, address, role: role.unwrap_or_default() }
+    let id = required("id", &hint).and_then(|entry| entry.integer(&hint)).map(ReplicaId);
+    let address = required("address", address::HINT).and_then(|entry| address::read(&entry));
+    let role =
+        node.entry("role").and_then(|entry| entry.parse_string("must be \"voter\" or \"standby\"", role));
+    NodeDraft { id, address, role: role.unwrap_or_default() }
 }
 
-/// The role that `cluster.toml` has this word for.
-fn role(word: &str) -> Option<Role> {
-    [Role::Voter, Role::Standby].into_iter().find(|role| role.as_str() == word)
+/// Parses the keyword of a role.
+fn role(parse_string: &str) -> Option<Role> {
+    [Role::Voter, Role::Standby].into_iter().find(|role| role.as_str() == parse_string)
 }
 
-/// Whether there can be such a cluster.
-pub(super) fn check(nodes: &[GivenNode], replica: Option<ReplicaId>, findings: &Findings<'_>) {
+/// Validates the roster: it is not empty, ids and addresses are unique, addresses are dialable, and it
+/// contains `replica`.
+pub(super) fn check(nodes: &[NodeDraft], replica: Option<ReplicaId>, reporter: &Reporter<'_>) {
     if nodes.is_empty() {
-        findings.conflict(["nodes"], "is an empty list", NODES_CURE);
+        reporter.conflict(["nodes"], "is an empty list", NODES_HINT);
     }
     let (mut ids, mut addresses) = (HashMap::new(), HashMap::new());
     for (index, node) in nodes.iter().enumerate() {
         if let Some(id) = node.id {
             let key = format!("nodes[{index}].id");
             if let Some(other) = ids.insert(id, key.clone()) {
-                let problem = format!("is {id}, as in {}", place(&other, findings));
-                findings.about(&key, problem, "must be an id of its own");
+                let problem = format!("is {id}, as in {}", location(&other, reporter));
+                reporter.error(&key, problem, "each replica needs a unique id");
             }
         }
         if let Some(address) = &node.address {
             let key = format!("nodes[{index}].address");
             if !address.is_dialable() {
-                let cure = "must be where peers reach the replica; what to bind goes into cluster.listen";
-                findings.about(&key, "has an address or a port that no peer can connect to", cure);
+                let hint = "use the address that peers dial, and put the bind address in cluster.listen";
+                reporter.error(&key, "has a wildcard address or port 0, which peers cannot dial", hint);
             }
             if let Some(other) = addresses.insert(address.canonical(), key.clone()) {
-                let problem = format!("is the address in {} too", place(&other, findings));
-                findings.about(&key, problem, "must be an address of its own");
+                let problem = format!("duplicates the address in {}", location(&other, reporter));
+                reporter.error(&key, problem, "each replica needs a unique address");
             }
         }
     }
-    check_replica(nodes, replica, findings);
+    check_replica(nodes, replica, reporter);
 }
 
-/// A node that could not be read may be the one that is meant.
-fn check_replica(nodes: &[GivenNode], replica: Option<ReplicaId>, findings: &Findings<'_>) {
+/// Reports a `replica_id` that is not in the roster. Skipped if an entry is invalid, because that may be the
+/// one meant.
+fn check_replica(nodes: &[NodeDraft], replica: Option<ReplicaId>, reporter: &Reporter<'_>) {
     let ids: Option<Vec<_>> = nodes.iter().map(|node| node.resolve().map(|node| node.id)).collect();
     let (Some(id), Some(ids)) = (replica, ids.filter(|ids| !ids.is_empty())) else { return };
     if !ids.contains(&id) {
         let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
-        let problem = format!("is {id}, which is not the id of any of cluster.nodes");
-        findings.about("replica_id", problem, format!("must be one of {}", ids.join(", ")));
+        let problem = format!("is {id}, which is not in cluster.nodes");
+        reporter.error("replica_id", problem, format!("must be one of {}", ids.join(", ")));
     }
 }
 
-/// Where a key is, to be read by somebody who has the file, or the code.
-fn place(key: &str, findings: &Findings<'_>) -> String {
-    findings.line(key).map_or_else(|| format!("cluster.{key}"), |line| format!("line {line}"))
+/// Describes where `key` is set: by line in a file, and by its full name otherwise.
+fn location(key: &str, reporter: &Reporter<'_>) -> String {
+    reporter.line(key).map_or_else(|| format!("cluster.{key}"), |line| format!("line {line}"))
 }

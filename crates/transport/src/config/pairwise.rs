@@ -1,6 +1,5 @@
-//! `pairwise`: keys that each stand between two replicas only (K-3).
-//!
-//! The file of one replica's pair secrets (K-3), as text.
+//! Pair files, which give each pair of replicas its own secret (K-3). `cluster.auth.pairwise` names this
+//! replica's file:
 //!
 //! ```text
 //! pair secrets of replica 0, app replink
@@ -17,85 +16,87 @@ use replink_handshake::{App, Key, KeyRing, Secret};
 use zeroize::Zeroizing;
 
 use super::nodes::{Members, NodeConfig};
-use super::reader::Findings;
-use super::secrets::{Held, SecretSource, Surroundings};
+use super::reader::Reporter;
+use super::secrets::{KeyLoader, LoadedKeys, SecretSource};
 
-/// Whose pair secrets a configuration has.
+/// Details of the pair file that a configuration's keys came from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Pairwise {
-    /// The replica that the file belongs to. No other one can run with this configuration.
+    /// The replica that the file belongs to. No other replica can run with this configuration.
     pub replica: ReplicaId,
-    /// Replicas that the file has secrets for and that are not in `cluster.nodes`: they are let in once they are
-    /// ([`Config::with_nodes`](super::Config::with_nodes)).
+    /// Replicas that have a secret in the file but are not in `cluster.nodes`. Their keys take effect when
+    /// [`Config::with_nodes`](super::Config::with_nodes) adds them.
     pub unused: Vec<ReplicaId>,
 }
 
-pub(super) const CURE: &str = "must be a string with the path of this replica's file of pair secrets";
+pub(super) const HINT: &str = "must be a string with the path of this replica's file of pair secrets";
 
-/// The ring of the file at `path`, with shared keys behind it that are `accepted` too.
-pub(super) fn ring(path: &Path, accepted: Vec<Key>, surroundings: &Surroundings<'_>) -> Option<Held> {
-    let &Surroundings { members, findings, .. } = surroundings;
-    let (bytes, path) = surroundings.read_file("pairwise", path, CURE)?;
-    let file = match PairFile::parse(&bytes, surroundings.app) {
+/// Loads the pair file at `path` into a key ring, and appends the `accepted` shared keys.
+pub(super) fn ring(path: &Path, accepted: Vec<Key>, loader: &KeyLoader<'_>) -> Option<LoadedKeys> {
+    let &KeyLoader { members, reporter, .. } = loader;
+    let (bytes, path) = loader.read_file("pairwise", path, HINT)?;
+    let file = match PairFile::parse(&bytes, loader.app) {
         Ok(file) => file,
-        Err(mistakes) => {
-            for mistake in mistakes {
-                findings.in_file(&path, mistake.line, mistake.problem, mistake.cure);
+        Err(errors) => {
+            for error in errors {
+                reporter.pair_file_error(&path, error.line, error.problem, error.hint);
             }
             return None;
         }
     };
     let source = SecretSource::Pairwise(path);
-    let has = |id| file.keys.iter().any(|key| key.peer == id);
-    check(file.replica, has, members, Some(&source), findings);
-    let (keys, unused): (Vec<_>, Vec<_>) = file.keys.into_iter().partition(|key| !members.lacks(key.peer));
+    let has_secret = |id| file.keys.iter().any(|key| key.peer == id);
+    check(file.replica, has_secret, members, Some(&source), reporter);
+    let (keys, unused): (Vec<_>, Vec<_>) = file.keys.into_iter().partition(|key| !members.excludes(key.peer));
     let pairwise = Pairwise { replica: file.replica, unused: peers(&unused) };
-    // Those of replicas that are yet to come as well: the roster may be in a log, and the file is not read for each change.
-    let mut keys = keys.into_iter().chain(unused).map(|held| held.key).chain(accepted);
+    // Keep the keys of replicas outside the roster: an embedder may add them later without reloading the
+    // file.
+    let mut keys = keys.into_iter().chain(unused).map(|entry| entry.key).chain(accepted);
     let Some(offered) = keys.next() else {
-        if members.all_read && members.nodes.len() == 1 {
-            let problem = "names a file without a secret, for the cluster has one replica";
-            findings.about("pairwise", problem, "use shared_secret_file instead");
+        if members.complete && members.nodes.len() == 1 {
+            let problem = "names a file without secrets, because the cluster has only one replica";
+            reporter.error("pairwise", problem, "use shared_secret_file instead");
         }
         return None;
     };
     let ring = Arc::new(KeyRing::new(offered, keys));
-    Some(Held { ring, source, pairwise: Some(pairwise) })
+    Some(LoadedKeys { ring, source, pairwise: Some(pairwise) })
 }
 
-/// Whether these are the pair secrets that the cluster needs: those of replica `owner`, where `has` says for
-/// which others there are some.
+/// Checks that the pair file of replica `owner` is this node's and covers every peer. `has` returns whether
+/// the file has a secret for a peer.
 pub(super) fn check(
     owner: ReplicaId,
-    has: impl Fn(ReplicaId) -> bool,
+    has_secret: impl Fn(ReplicaId) -> bool,
     members: &Members<'_>,
     source: Option<&SecretSource>,
-    findings: &Findings<'_>,
+    reporter: &Reporter<'_>,
 ) {
-    // That it is one of the cluster's is looked at when it is to be an endpoint: it may have yet to join.
+    // The owner need not be in the roster, because it may not have joined yet. `Config::endpoint` checks
+    // that.
     if let Some(replica) = members.replica.filter(|&replica| replica != owner) {
-        let cure = match source {
+        let hint = match source {
             Some(SecretSource::Pairwise(path)) => {
-                format!("must name this replica's own file, which {} is not", path.display())
+                format!("replace {} with this replica's own file", path.display())
             }
             _ => "must name this replica's own file".to_owned(),
         };
         let problem = format!("names the file of replica {owner}, and cluster.replica_id is {replica}");
-        findings.about("pairwise", problem, cure);
+        reporter.error("pairwise", problem, hint);
     }
-    // A replica without a secret could never be reached, and nobody would know why.
+    // Without this error, a peer that has no secret would be unreachable for no visible reason.
     let others: Vec<_> = members.nodes.iter().map(|node| node.id).filter(|&id| id != owner).collect();
-    let missing: Vec<_> = others.iter().filter(|&&id| !has(id)).map(ToString::to_string).collect();
+    let missing: Vec<_> = others.iter().filter(|&&id| !has_secret(id)).map(ToString::to_string).collect();
     if !missing.is_empty() {
         let problem = format!("names a file without a secret for replica {}", missing.join(", "));
-        let cure = "must name one with a line for each other replica of cluster.nodes";
-        findings.about("pairwise", problem, cure);
+        let hint = "add a line for every other replica in cluster.nodes";
+        reporter.error("pairwise", problem, hint);
     }
 }
 
 impl Pairwise {
-    /// The same with another roster than that of `before`.
+    /// Updates `unused` for a change of the roster from `before` to `now`.
     pub(super) fn with_members(mut self, before: &[NodeConfig], now: &[NodeConfig]) -> Self {
         self.unused.extend(before.iter().map(|node| node.id).filter(|&id| id != self.replica));
         self.unused.retain(|id| now.iter().all(|node| node.id != *id));
@@ -105,7 +106,7 @@ impl Pairwise {
     }
 }
 
-/// Each one once.
+/// Returns the distinct peers of `keys`, sorted.
 fn peers(keys: &[PairKey]) -> Vec<ReplicaId> {
     let mut peers: Vec<_> = keys.iter().map(|key| key.peer).collect();
     peers.sort_unstable();
@@ -113,29 +114,28 @@ fn peers(keys: &[PairKey]) -> Vec<ReplicaId> {
     peers
 }
 
-/// Most secrets of one pair: one that is offered, and those of rotations.
+/// The maximum number of secrets for one pair: the offered one, plus those accepted during a rotation.
 pub const PAIR_SECRETS_MAX: usize = 8;
 
-/// Bytes of a pair's secret; the file has two digits for each.
+/// The length of a pair secret in bytes. The file has two hexadecimal digits per byte.
 const SECRET_LEN: usize = 32;
 
-/// Bytes of a line that [`pair_file`] writes, without its end: an id, a space and the digits.
+/// The longest secret line that [`pair_file`] writes, without the newline: an id, a space and the digits.
 const LINE_LEN_MAX: usize = 3 + 1 + 2 * SECRET_LEN;
 
-const OWNER: &str = "pair secrets of replica ";
-const APP: &str = ", app ";
+const HEADER_PREFIX: &str = "pair secrets of replica ";
+const HEADER_APP: &str = ", app ";
 
-/// The text of replica `replica`'s file: for each peer the secret of their pair, from
-/// [`Secret::pair_bytes`].
+/// Formats the pair file of `replica`. `secrets` has the secret for each peer, from [`Secret::pair_bytes`].
 ///
-/// The text is in one buffer, which wipes itself.
+/// The text exists only in the returned buffer, which is wiped on drop.
 pub fn pair_file(
     app: &App,
     replica: ReplicaId,
     secrets: &[(ReplicaId, Zeroizing<[u8; 32]>)],
 ) -> Zeroizing<String> {
-    let header = format!("{OWNER}{replica}{APP}{app}\n");
-    // As long as it gets: a text that grows leaves copies behind that nobody wipes.
+    let header = format!("{HEADER_PREFIX}{replica}{HEADER_APP}{app}\n");
+    // Allocate the final size at once, because reallocation would leave an unwiped copy.
     let capacity = header.len() + secrets.len() * (LINE_LEN_MAX + 1);
     let mut text = Zeroizing::new(String::with_capacity(capacity));
     text.push_str(&header);
@@ -152,118 +152,117 @@ pub fn pair_file(
     text
 }
 
-/// A file that could be read.
+/// A parsed pair file.
 pub(super) struct PairFile {
-    /// Whose it is.
+    /// The replica that the file belongs to.
     pub(super) replica: ReplicaId,
-    /// The keys in the order of the file. No peer has more than [`PAIR_SECRETS_MAX`], and no two
-    /// peers have the same.
+    /// The keys in file order. No peer has more than [`PAIR_SECRETS_MAX`], and no two peers share a key.
     pub(super) keys: Vec<PairKey>,
 }
 
-/// One line.
+/// The key derived from one line of a pair file.
 pub(super) struct PairKey {
     line: u32,
     pub(super) peer: ReplicaId,
     pub(super) key: Key,
 }
 
-/// What is wrong with a line. Never says what is in it.
-pub(super) struct Mistake {
+/// An error in a pair file. It never quotes the line, which may hold a secret.
+pub(super) struct LineError {
     pub(super) line: Option<u32>,
     pub(super) problem: String,
-    pub(super) cure: String,
+    pub(super) hint: String,
 }
 
 impl PairFile {
-    /// Reads all lines, or reports each one that is wrong.
-    pub(super) fn parse(bytes: &[u8], app: &App) -> Result<Self, Vec<Mistake>> {
+    /// Parses a pair file, or returns an error for each invalid line.
+    pub(super) fn parse(bytes: &[u8], app: &App) -> Result<Self, Vec<LineError>> {
         let Ok(text) = std::str::from_utf8(bytes) else {
-            let (problem, cure) = match bytes {
+            let (problem, hint) = match bytes {
                 [0xFE | 0xFF, 0xFE | 0xFF, ..] => {
-                    ("begins with a byte order mark (BOM) of UTF-16", "must be saved as UTF-8 without one")
+                    ("begins with a byte order mark (BOM) of UTF-16", "save it as UTF-8 without a BOM")
                 }
                 _ => ("is not UTF-8 text", "must be a file of pair secrets"),
             };
-            return Err(vec![mistake(None, problem, cure)]);
+            return Err(vec![line_error(None, problem, hint)]);
         };
         if text.starts_with('\u{FEFF}') {
             let problem = "begins with a byte order mark (BOM)";
-            return Err(vec![mistake(Some(1), problem, "must be saved as UTF-8 without one")]);
+            return Err(vec![line_error(Some(1), problem, "save it as UTF-8 without a BOM")]);
         }
         let mut lines = (1..).zip(text.lines()).filter(|(_, line)| {
             let line = line.trim_start();
             !line.is_empty() && !line.starts_with('#')
         });
-        let replica = read_header(lines.next(), app).map_err(|mistake| vec![mistake])?;
-        let (mut file, mut mistakes) = (Self { replica, keys: Vec::new() }, Vec::new());
+        let replica = read_header(lines.next(), app).map_err(|error| vec![error])?;
+        let (mut file, mut errors) = (Self { replica, keys: Vec::new() }, Vec::new());
         for (line, text) in lines {
             let read = read_line(line, text, app, replica);
-            mistakes.extend(read.and_then(|key| file.add(key)).err());
+            errors.extend(read.and_then(|key| file.add(key)).err());
         }
-        if mistakes.is_empty() { Ok(file) } else { Err(mistakes) }
+        if errors.is_empty() { Ok(file) } else { Err(errors) }
     }
 
-    fn add(&mut self, new: PairKey) -> Result<(), Mistake> {
+    fn add(&mut self, new: PairKey) -> Result<(), LineError> {
         let line = Some(new.line);
-        // Whoever has it from one pair could speak in the other.
-        let same = |held: &&PairKey| held.key.id() == new.key.id() && held.peer != new.peer;
+        // If two pairs shared a secret, a member of one could impersonate a member of the other.
+        let same = |entry: &&PairKey| entry.key.id() == new.key.id() && entry.peer != new.peer;
         if let Some(other) = self.keys.iter().find(same) {
-            let problem = format!("has the secret of line {}, which is another pair's", other.line);
-            return Err(mistake(line, problem, "must be a secret of its own: draw one with replink keygen"));
+            let problem = format!("repeats the secret of another pair, from line {}", other.line);
+            return Err(line_error(line, problem, "generate a new one with replink keygen"));
         }
-        if self.keys.iter().filter(|held| held.peer == new.peer).count() == PAIR_SECRETS_MAX {
-            let problem = format!("is one more secret for replica {}", new.peer);
-            return Err(mistake(line, problem, format!("must be one of at most {PAIR_SECRETS_MAX}")));
+        if self.keys.iter().filter(|entry| entry.peer == new.peer).count() == PAIR_SECRETS_MAX {
+            let problem = format!("is one secret too many for replica {}", new.peer);
+            return Err(line_error(line, problem, format!("a pair may have at most {PAIR_SECRETS_MAX}")));
         }
         self.keys.push(new);
         Ok(())
     }
 }
 
-fn read_header(line: Option<(u32, &str)>, app: &App) -> Result<ReplicaId, Mistake> {
-    let cure = format!("must begin with \"{OWNER}N{APP}{app}\", where N is the replica that it belongs to");
+fn read_header(line: Option<(u32, &str)>, app: &App) -> Result<ReplicaId, LineError> {
+    let hint = format!("must begin with \"{HEADER_PREFIX}N{HEADER_APP}{app}\", where N is this replica's id");
     let number = line.map(|(number, _)| number);
-    let named = line.and_then(|(_, text)| text.strip_prefix(OWNER)?.split_once(APP));
+    let named = line.and_then(|(_, text)| text.strip_prefix(HEADER_PREFIX)?.split_once(HEADER_APP));
     let read = named.and_then(|(replica, found)| Some((read_replica(replica)?, found)));
     match read {
-        None => Err(mistake(number, "does not say whose pair secrets follow", cure)),
+        None => Err(line_error(number, "has no valid header", hint)),
         Some((_, found)) if found != app.as_str() => {
-            let problem = format!("has pair secrets for another app than {:?}", app.as_str());
-            Err(mistake(number, problem, "must be the app in cluster.auth.app"))
+            let problem = format!("has pair secrets for an app other than \"{app}\"");
+            Err(line_error(number, problem, "the header must name the app in cluster.auth.app"))
         }
         Some((replica, _)) => Ok(replica),
     }
 }
 
-/// Decimal digits only.
+/// Parses a replica id. Unlike `str::parse`, it refuses a sign.
 fn read_replica(text: &str) -> Option<ReplicaId> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| digits).map(ReplicaId)
 }
 
-fn read_line(line: u32, text: &str, app: &App, replica: ReplicaId) -> Result<PairKey, Mistake> {
-    let cure = "must be a peer's replica id, a space, and 64 hexadecimal digits";
+fn read_line(line: u32, text: &str, app: &App, replica: ReplicaId) -> Result<PairKey, LineError> {
+    let hint = "must be a peer's replica id, a space, and 64 hexadecimal digits";
     let line_number = Some(line);
     // What follows a # is a comment.
     let mut words = text.split('#').next().unwrap_or_default().split_ascii_whitespace();
     let (Some(peer), Some(digits), None) = (words.next(), words.next(), words.next()) else {
-        return Err(mistake(line_number, "does not have two parts", cure));
+        return Err(line_error(line_number, "does not have exactly two fields", hint));
     };
     let Some(peer) = read_replica(peer) else {
-        return Err(mistake(line_number, "does not begin with a replica id", cure));
+        return Err(line_error(line_number, "does not begin with a replica id", hint));
     };
     if peer == replica {
-        let problem = format!("is for replica {peer}, whose file this is");
-        return Err(mistake(line_number, problem, "must be for another replica"));
+        let problem = format!("is for replica {peer}, the owner of this file");
+        return Err(line_error(line_number, problem, "must be for another replica"));
     }
     let secret = read_secret(digits).and_then(|secret| Secret::of_pair(secret, replica, peer).ok());
     match secret {
         Some(secret) => Ok(PairKey { line, peer, key: Key::derive(app, &secret) }),
         None if digits.len() == 2 * SECRET_LEN => {
-            Err(mistake(line_number, "has a character that is no hexadecimal digit", cure))
+            Err(line_error(line_number, "has a character that is not a hexadecimal digit", hint))
         }
-        None => Err(mistake(line_number, format!("has a secret of {} bytes", digits.len()), cure)),
+        None => Err(line_error(line_number, format!("has a secret of {} bytes", digits.len()), hint)),
     }
 }
 
@@ -279,8 +278,8 @@ fn read_secret(digits: &str) -> Option<Zeroizing<Vec<u8>>> {
     Some(secret)
 }
 
-fn mistake(line: Option<u32>, problem: impl Into<String>, cure: impl Into<String>) -> Mistake {
-    Mistake { line, problem: problem.into(), cure: cure.into() }
+fn line_error(line: Option<u32>, problem: impl Into<String>, hint: impl Into<String>) -> LineError {
+    LineError { line, problem: problem.into(), hint: hint.into() }
 }
 
 #[cfg(test)]
@@ -288,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn a_formatted_file_parses_to_the_same_keys() {
         let app = App::new("an app, app 7 # too").unwrap();
         let root = Secret::new(vec![7; 32]).unwrap();
         let peers = [0, 1, 2, 4, 255].map(ReplicaId);

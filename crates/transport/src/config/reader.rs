@@ -1,4 +1,8 @@
-//! A walk over the tree of a `cluster.toml` that notes every mistake and goes on.
+//! Typed access to a parsed `cluster.toml`, with error collection.
+//!
+//! [`Table`] and [`Entry`] read values from the tree. [`Reporter`] reports validation errors by key, for
+//! files and builders alike. All three add their errors to one [`Collector`] and carry on, so that a single run
+//! reports every error.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -14,70 +18,69 @@ use super::keys::{self, Section};
 use super::units;
 use crate::DURATION_MAX;
 
-/// Where the walk is: knows the lines, and collects what is wrong.
-pub(super) struct Reader<'a> {
-    /// Nothing for a configuration that was made in code.
+/// Collects the errors of one configuration, and maps byte offsets to line numbers.
+pub(super) struct Collector<'a> {
+    /// `None` for a configuration that was built in code.
     file: Option<&'a Path>,
-    /// The offset at which each line begins.
+    /// The byte offset at which each line starts.
     lines: Vec<usize>,
     errors: RefCell<Vec<ConfigError>>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> Collector<'a> {
     pub(super) fn new(file: &'a Path, text: &str) -> Self {
         let lines = text.bytes().enumerate().filter(|&(_, byte)| byte == b'\n').map(|(at, _)| at + 1);
         let lines = std::iter::once(0).chain(lines).collect();
         Self { file: Some(file), lines, errors: RefCell::default() }
     }
 
-    /// One that collects what is wrong with a configuration that was made in code.
+    /// Creates a collector for a configuration that was built in code.
     pub(super) fn without_file() -> Self {
         Self { file: None, lines: Vec::new(), errors: RefCell::default() }
     }
 
-    /// The line, from 1, of the byte at `offset`.
+    /// Returns the line number, from 1, of the byte at `offset`.
     pub(super) fn line(&self, offset: usize) -> u32 {
         let line = self.lines.partition_point(|&start| start <= offset);
         u32::try_from(line).unwrap_or(u32::MAX)
     }
 
-    pub(super) fn report(&self, line: Option<u32>, key: String, problem: String, cure: String) {
+    pub(super) fn report(&self, line: Option<u32>, key: String, problem: String, hint: String) {
         let file = self.file.map(Path::to_owned);
-        self.errors.borrow_mut().push(ConfigError { file, line, key, problem, cure });
+        self.errors.borrow_mut().push(ConfigError { file, line, key, problem, cure: hint });
     }
 
-    /// Reports a mistake in another file, which has no keys.
-    pub(super) fn report_in(&self, file: &Path, line: Option<u32>, problem: String, cure: String) {
+    /// Reports an error in a pair file. Such errors have no key.
+    pub(super) fn report_in_pair_file(&self, file: &Path, line: Option<u32>, problem: String, hint: String) {
         let (file, key) = (Some(file.to_owned()), String::new());
-        self.errors.borrow_mut().push(ConfigError { file, line, key, problem, cure });
+        self.errors.borrow_mut().push(ConfigError { file, line, key, problem, cure: hint });
     }
 
     pub(super) fn is_reported(&self, key: &str) -> bool {
         self.errors.borrow().iter().any(|error| error.key == key)
     }
 
-    /// What was read, unless a mistake was reported.
+    /// Returns `read` if no error was reported, and the errors otherwise.
     pub(super) fn finish<T>(self, read: Option<T>) -> Result<T, ConfigErrors> {
         match (ConfigErrors::new(self.errors.into_inner(), self.file), read) {
             (None, Some(read)) => Ok(read),
             (Some(errors), _) => Err(errors),
-            // Whoever gives nothing reports why; should that ever be forgotten, it is still no
-            // configuration.
+            // Code that returns `None` must report an error first. If it forgets, loading still fails.
             (None, None) => Err(ConfigErrors::from(ConfigError {
                 file: self.file.map(Path::to_owned),
                 line: None,
                 key: String::new(),
-                problem: "can't be understood".to_owned(),
+                problem: "is invalid".to_owned(),
                 cure: "compare it with the documented keys".to_owned(),
             })),
         }
     }
 }
 
-/// A table of the file, or one that could be there and is not, which has no keys.
+/// A table of the file. An absent table is represented as one without entries.
 #[derive(Clone)]
 pub(super) struct Table<'a> {
-    reader: &'a Reader<'a>,
+    collector: &'a Collector<'a>,
     section: &'static Section,
     key: String,
     line: u32,
@@ -85,47 +88,52 @@ pub(super) struct Table<'a> {
 }
 
 impl<'a> Table<'a> {
-    pub(super) fn root(reader: &'a Reader<'a>, entries: &'a DeTable<'a>) -> Self {
+    pub(super) fn root(collector: &'a Collector<'a>, entries: &'a DeTable<'a>) -> Self {
         let table =
-            Self { reader, section: &keys::ROOT, key: String::new(), line: 1, entries: Some(entries) };
+            Self { collector, section: &keys::ROOT, key: String::new(), line: 1, entries: Some(entries) };
         table.report_unknown();
         table
     }
 
-    /// Where checks of the values in this table say what they found. It must be the root.
-    pub(super) fn findings(&self) -> Findings<'_> {
-        debug_assert!(self.key.is_empty(), "paths begin at the root");
-        Findings::new(self.reader, Some(self))
+    /// Returns the reporter for validation errors. Call it only on the root table.
+    pub(super) fn reporter(&self) -> Reporter<'_> {
+        debug_assert!(self.key.is_empty(), "key paths start at the root table");
+        Reporter::new(self.collector, Some(self))
     }
 
-    /// The value of `key`, if it is there.
+    /// Returns the value of `key`, if present.
     pub(super) fn entry(&self, key: &str) -> Option<Entry<'a>> {
         debug_assert!(self.section.accepts(key), "{key} is read but not known");
         let (name, value) = self.entries?.get_key_value(key)?;
-        let line = self.reader.line(name.span().start);
-        Some(Entry { reader: self.reader, key: self.key_of(key), line, value })
+        let line = self.collector.line(name.span().start);
+        Some(Entry { collector: self.collector, key: self.key_of(key), line, value })
     }
 
-    /// The table called `key`; one without keys if it is not there or is no table.
+    /// Returns the child table `key`, or an empty table if it is absent or has the wrong type.
     pub(super) fn table(&self, key: &str, section: &'static Section) -> Self {
         let table = self.entry(key).and_then(|entry| entry.table(section));
-        let absent =
-            || Self { reader: self.reader, section, key: self.key_of(key), line: self.line, entries: None };
+        let absent = || Self {
+            collector: self.collector,
+            section,
+            key: self.key_of(key),
+            line: self.line,
+            entries: None,
+        };
         table.unwrap_or_else(absent)
     }
 
-    /// Reports that `key` has to be there.
-    pub(super) fn report_missing(&self, key: &str, cure: &str) {
+    /// Reports that the required `key` is missing.
+    pub(super) fn report_missing(&self, key: &str, hint: &str) {
         let (key, problem) = (self.key_of(key), "is missing".to_owned());
-        self.reader.report(Some(self.line), key, problem, cure.to_owned());
+        self.collector.report(Some(self.line), key, problem, hint.to_owned());
     }
 
-    /// Reports something that is not in the file, as a variable of the environment is not.
-    pub(super) fn report_elsewhere(&self, what: &str, problem: String, cure: String) {
-        self.reader.report(None, what.to_owned(), problem, cure);
+    /// Reports an error about something outside the file, such as an environment variable.
+    pub(super) fn report_external(&self, what: &str, problem: String, hint: String) {
+        self.collector.report(None, what.to_owned(), problem, hint);
     }
 
-    /// The value at `path`, such as `cluster.nodes[1].id`, which begins in this table.
+    /// Returns the value at `path`, such as `cluster.nodes[1].id`, relative to this table.
     pub(super) fn find(&self, path: &str) -> Option<Entry<'a>> {
         let mut entries = self.entries;
         let mut found = None;
@@ -145,10 +153,15 @@ impl<'a> Table<'a> {
             found = Some((start, value));
         }
         let (start, value) = found?;
-        Some(Entry { reader: self.reader, key: path.to_owned(), line: self.reader.line(start), value })
+        Some(Entry {
+            collector: self.collector,
+            key: path.to_owned(),
+            line: self.collector.line(start),
+            value,
+        })
     }
 
-    /// The line of what is at `path`, or if that is not there, of the table that it would be in.
+    /// Returns the line of `path`, or of its nearest enclosing table if `path` is absent.
     pub(super) fn line_of(&self, path: &str) -> u32 {
         let ends = std::iter::once(path.len()).chain(path.rmatch_indices('.').map(|(at, _)| at));
         let found = ends.filter_map(|end| path.get(..end)).find_map(|path| self.find(path));
@@ -163,17 +176,17 @@ impl<'a> Table<'a> {
         let entries = self.entries.into_iter().flat_map(DeTable::keys);
         for name in entries.filter(|name| !self.section.accepts(name.get_ref())) {
             let key = self.key_of(&key_text(name.get_ref()));
-            let line = self.reader.line(name.span().start);
-            let cure = keys::cure(self.section, name.get_ref());
-            self.reader.report(Some(line), key, "is not a known key".to_owned(), cure);
+            let line = self.collector.line(name.span().start);
+            let hint = keys::hint(self.section, name.get_ref());
+            self.collector.report(Some(line), key, "is not a known key".to_owned(), hint);
         }
     }
 }
 
-/// A value, and where it is.
+/// A value with its key and line. An accessor that returns `None` has reported an error.
 #[derive(Clone)]
 pub(super) struct Entry<'a> {
-    reader: &'a Reader<'a>,
+    collector: &'a Collector<'a>,
     key: String,
     line: u32,
     value: &'a Spanned<DeValue<'a>>,
@@ -184,14 +197,14 @@ impl<'a> Entry<'a> {
         self.line
     }
 
-    /// The key with its tables.
+    /// Returns the full key, such as `cluster.auth.allow[0]`.
     pub(super) fn key(&self) -> &str {
         &self.key
     }
 
-    /// Reports what is wrong with the value. Never hand it the value of a secret.
-    pub(super) fn report(&self, problem: impl Into<String>, cure: impl Into<String>) {
-        self.reader.report(Some(self.line), self.key.clone(), problem.into(), cure.into());
+    /// Reports an error about this value. `problem` must not contain a secret.
+    pub(super) fn report(&self, problem: impl Into<String>, hint: impl Into<String>) {
+        self.collector.report(Some(self.line), self.key.clone(), problem.into(), hint.into());
     }
 
     pub(super) fn boolean(&self) -> Option<bool> {
@@ -201,34 +214,34 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// A whole number that its type has room for.
-    pub(super) fn integer<T: TryFrom<i128>>(&self, cure: &str) -> Option<T> {
-        self.number(cure, |number| T::try_from(number).ok())
+    /// Reads an integer that fits in `T`.
+    pub(super) fn integer<T: TryFrom<i128>>(&self, hint: &str) -> Option<T> {
+        self.number(hint, |number| T::try_from(number).ok())
     }
 
-    /// A whole number that `read` makes sense of.
-    pub(super) fn number<T>(&self, cure: &str, read: impl FnOnce(i128) -> Option<T>) -> Option<T> {
-        let DeValue::Integer(number) = self.value.get_ref() else { return self.wrong_type(cure) };
+    /// Reads an integer and converts it with `read`.
+    pub(super) fn number<T>(&self, hint: &str, read: impl FnOnce(i128) -> Option<T>) -> Option<T> {
+        let DeValue::Integer(number) = self.value.get_ref() else { return self.wrong_type(hint) };
         let read = i128::from_str_radix(number.as_str(), number.radix()).ok().and_then(read);
         if read.is_none() {
-            self.report(is(number.as_str(), &number.as_str()), cure);
+            self.report(describe_value(number.as_str(), &number.as_str()), hint);
         }
         read
     }
 
-    pub(super) fn string(&self, cure: &str) -> Option<&'a str> {
+    pub(super) fn string(&self, hint: &str) -> Option<&'a str> {
         match self.value.get_ref() {
             DeValue::String(text) => Some(text),
-            _ => self.wrong_type(cure),
+            _ => self.wrong_type(hint),
         }
     }
 
-    /// A string that `read` makes sense of.
-    pub(super) fn word<T>(&self, cure: &str, read: impl FnOnce(&str) -> Option<T>) -> Option<T> {
-        let text = self.string(cure)?;
+    /// Reads a string and converts it with `read`.
+    pub(super) fn parse_string<T>(&self, hint: &str, read: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+        let text = self.string(hint)?;
         let read = read(text);
         if read.is_none() {
-            self.report(is(text, &format_args!("{text:?}")), cure);
+            self.report(describe_value(text, &format_args!("{text:?}")), hint);
         }
         read
     }
@@ -237,12 +250,12 @@ impl<'a> Entry<'a> {
         matches!(self.value.get_ref(), DeValue::Array(values) if values.is_empty())
     }
 
-    pub(super) fn list(&self, cure: &str) -> Option<Vec<Self>> {
-        let DeValue::Array(values) = self.value.get_ref() else { return self.wrong_type(cure) };
+    pub(super) fn list(&self, hint: &str) -> Option<Vec<Self>> {
+        let DeValue::Array(values) = self.value.get_ref() else { return self.wrong_type(hint) };
         let entry = |(index, value): (usize, &'a Spanned<DeValue<'a>>)| Self {
-            reader: self.reader,
+            collector: self.collector,
             key: format!("{}[{index}]", self.key),
-            line: self.reader.line(value.span().start),
+            line: self.collector.line(value.span().start),
             value,
         };
         Some(values.iter().enumerate().map(entry).collect())
@@ -252,15 +265,15 @@ impl<'a> Entry<'a> {
         let DeValue::Table(entries) = self.value.get_ref() else {
             return self.wrong_type(&format!("must be a table: {}", section.header));
         };
-        let line = self.reader.line(self.value.span().start);
+        let line = self.collector.line(self.value.span().start);
         let table =
-            Table { reader: self.reader, section, key: self.key.clone(), line, entries: Some(entries) };
+            Table { collector: self.collector, section, key: self.key.clone(), line, entries: Some(entries) };
         table.report_unknown();
         Some(table)
     }
 
-    /// Says which type it is and never what: a secret may have lost its quotes.
-    fn wrong_type<T>(&self, cure: &str) -> Option<T> {
+    /// Reports the value's type but not the value, which may be a secret without its quotes.
+    fn wrong_type<T>(&self, hint: &str) -> Option<T> {
         let problem = match self.value.get_ref() {
             DeValue::String(_) => "is a string",
             DeValue::Integer(_) => "is an integer",
@@ -270,25 +283,26 @@ impl<'a> Entry<'a> {
             DeValue::Array(_) => "is an array",
             DeValue::Table(_) => "is a table",
         };
-        self.report(problem, cure);
+        self.report(problem, hint);
         None
     }
 
-    /// That the value is what it is, in its own words; nothing if it is no text and no number.
-    pub(super) fn is(&self) -> Option<String> {
+    /// Describes a string or an integer as the file spells it, such as `is 3`. Returns `None` for other
+    /// types.
+    pub(super) fn describe(&self) -> Option<String> {
         match self.value.get_ref() {
-            DeValue::String(text) => Some(is(text, &format_args!("{text:?}"))),
-            DeValue::Integer(number) => Some(is(number.as_str(), &number.as_str())),
+            DeValue::String(text) => Some(describe_value(text, &format_args!("{text:?}"))),
+            DeValue::Integer(number) => Some(describe_value(number.as_str(), &number.as_str())),
             _ => None,
         }
     }
 }
 
-/// An unknown key as it may be shown.
+/// Formats an unknown key for an error message, hiding it if it may be a secret.
 pub(super) fn key_text(key: &str) -> String {
     let bare = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-';
     if may_be_secret(key) {
-        format!("({} bytes, not shown as they may be a secret)", key.len())
+        format!("({} bytes, not shown because it may be a secret)", key.len())
     } else if !key.is_empty() && key.bytes().all(bare) {
         key.to_owned()
     } else {
@@ -296,102 +310,106 @@ pub(super) fn key_text(key: &str) -> String {
     }
 }
 
-/// That the value is `text`, which looks like `shown`.
-pub(super) fn is(text: &str, shown: &dyn fmt::Display) -> String {
+/// Formats the problem `is <shown>` for the value `text`, hiding the value if it may be a secret.
+pub(super) fn describe_value(text: &str, shown: &dyn fmt::Display) -> String {
     if text.is_empty() {
         "is an empty string".to_owned()
     } else if may_be_secret(text) {
-        format!("is not valid ({} bytes, not shown as they may be a secret)", text.len())
+        format!("is not valid ({} bytes, not shown because it may be a secret)", text.len())
     } else {
         format!("is {shown}")
     }
 }
 
-/// Whether `text`, wherever it was found, is long enough to be a secret that was put in the wrong
-/// place. If so it is not shown.
+/// Returns whether `text` is long enough to be a misplaced secret.
 fn may_be_secret(text: &str) -> bool {
     text.len() >= SECRET_LEN_MIN // K-1
 }
 
-/// Where checks say what they found. What is said of a value that a file has comes with its line, and in the
-/// spelling of the file.
+/// Reports validation errors by key. If the value came from a file, the error has its line and its original
+/// spelling.
 #[derive(Clone, Copy)]
-pub(super) struct Findings<'a> {
-    reader: &'a Reader<'a>,
-    /// The file's; nothing if the values come from code.
+pub(super) struct Reporter<'a> {
+    collector: &'a Collector<'a>,
+    /// The file's root table, or `None` if the values came from code.
     root: Option<&'a Table<'a>>,
     section: &'static str,
 }
 
-impl<'a> Findings<'a> {
-    pub(super) fn new(reader: &'a Reader<'a>, root: Option<&'a Table<'a>>) -> Self {
-        Self { reader, root, section: "cluster" }
+impl<'a> Reporter<'a> {
+    pub(super) fn new(collector: &'a Collector<'a>, root: Option<&'a Table<'a>>) -> Self {
+        Self { collector, root, section: "cluster" }
     }
 
-    /// The same, for the keys of `section`.
-    pub(super) fn within(&self, section: &'static str) -> Self {
+    /// Returns a reporter whose keys are relative to `section`.
+    pub(super) fn for_section(&self, section: &'static str) -> Self {
         Self { section, ..*self }
     }
 
-    /// Whether something about `key` was reported already.
+    /// Returns whether `key` already has an error.
     pub(super) fn is_reported(&self, key: &str) -> bool {
-        self.reader.is_reported(&self.path(key))
+        self.collector.is_reported(&self.path(key))
     }
 
-    /// The same for what is no key of a file, as a variable of the environment is none.
-    pub(super) fn is_reported_elsewhere(&self, what: &str) -> bool {
-        self.reader.is_reported(what)
+    /// Returns whether something outside the file, such as an environment variable, already has an error.
+    pub(super) fn is_reported_external(&self, what: &str) -> bool {
+        self.collector.is_reported(what)
     }
 
-    /// The line in which the file says `key`, if it does.
+    /// Returns the line that sets `key`, if the file sets it.
     pub(super) fn line(&self, key: &str) -> Option<u32> {
         self.entry(&self.path(key)).map(|entry| entry.line())
     }
 
-    /// The text `key` is not what it has to be.
-    pub(super) fn text(&self, key: &str, text: &str, cure: impl Into<String>) {
+    /// Reports that `key` has an invalid string value. `text` is shown if the file does not set the key.
+    pub(super) fn invalid_string(&self, key: &str, text: &str, hint: impl Into<String>) {
         let path = self.path(key);
-        let problem = self.entry(&path).and_then(|entry| entry.is());
-        self.report(&path, problem.unwrap_or_else(|| is(text, &format_args!("{text:?}"))), cure.into());
+        let problem = self.entry(&path).and_then(|entry| entry.describe());
+        self.report(
+            &path,
+            problem.unwrap_or_else(|| describe_value(text, &format_args!("{text:?}"))),
+            hint.into(),
+        );
     }
 
-    /// The number `key` is not what it has to be.
-    pub(super) fn number(&self, key: &str, number: impl fmt::Display, cure: impl Into<String>) {
+    /// Reports that `key` has an invalid number. `number` is shown if the file does not set the key.
+    pub(super) fn invalid_number(&self, key: &str, number: impl fmt::Display, hint: impl Into<String>) {
         let path = self.path(key);
-        let problem = self.entry(&path).and_then(|entry| entry.is());
-        self.report(&path, problem.unwrap_or_else(|| format!("is {number}")), cure.into());
+        let problem = self.entry(&path).and_then(|entry| entry.describe());
+        self.report(&path, problem.unwrap_or_else(|| format!("is {number}")), hint.into());
     }
 
-    /// Something else is wrong with `key`. Never hand it the value of a secret.
-    pub(super) fn about(&self, key: &str, problem: impl Into<String>, cure: impl Into<String>) {
-        self.report(&self.path(key), problem.into(), cure.into());
+    /// Reports any other error about `key`. `problem` must not contain a secret.
+    pub(super) fn error(&self, key: &str, problem: impl Into<String>, hint: impl Into<String>) {
+        self.report(&self.path(key), problem.into(), hint.into());
     }
 
-    /// Something is wrong with the section as a whole.
-    pub(super) fn about_section(&self, problem: &str, cure: String) {
-        self.report(self.section, problem.to_owned(), cure);
+    /// Reports an error about the whole section.
+    pub(super) fn section_error(&self, problem: &str, hint: String) {
+        self.report(self.section, problem.to_owned(), hint);
     }
 
-    /// Keys contradict each other: it is said of the first one that the file has, the others may be defaults.
-    /// Says nothing if one of them was reported already: what is wrong by itself is not compared.
+    /// Reports that `keys` contradict each other, at the first one that the file sets; the others may be
+    /// defaults. Does nothing if one of them already has an error, because the conflict may only be a
+    /// consequence of it.
     pub(super) fn conflict<const N: usize>(
         &self,
         keys: [&str; N],
         problem: impl Into<String>,
-        cure: impl Into<String>,
+        hint: impl Into<String>,
     ) {
         if keys.into_iter().any(|key| self.is_reported(key)) {
             return;
         }
-        let said = keys.into_iter().find(|key| self.line(key).is_some());
-        if let Some(key) = said.or(keys.first().copied()) {
-            self.about(key, problem, cure);
+        let set = keys.into_iter().find(|key| self.line(key).is_some());
+        if let Some(key) = set.or(keys.first().copied()) {
+            self.error(key, problem, hint);
         }
     }
 
-    /// A mistake in another file, which has no keys.
-    pub(super) fn in_file(&self, file: &Path, line: Option<u32>, problem: String, cure: String) {
-        self.reader.report_in(file, line, problem, cure);
+    /// Reports an error in a pair file. Such errors have no key.
+    pub(super) fn pair_file_error(&self, file: &Path, line: Option<u32>, problem: String, hint: String) {
+        self.collector.report_in_pair_file(file, line, problem, hint);
     }
 
     fn path(&self, key: &str) -> String {
@@ -402,34 +420,34 @@ impl<'a> Findings<'a> {
         self.root?.find(path)
     }
 
-    fn report(&self, path: &str, problem: String, cure: String) {
+    fn report(&self, path: &str, problem: String, hint: String) {
         let line = self.root.map(|root| root.line_of(path));
-        self.reader.report(line, path.to_owned(), problem, cure);
+        self.collector.report(line, path.to_owned(), problem, hint);
     }
 }
 
-/// What a whole number from `least` to `most` is to be.
-pub(super) fn whole_number(least: impl std::fmt::Display, most: impl std::fmt::Display) -> String {
-    format!("must be a whole number from {least} to {most}")
+/// Returns the hint for an integer from `least` to `most`.
+pub(super) fn integer_hint(min: impl std::fmt::Display, max: impl std::fmt::Display) -> String {
+    format!("must be a whole number from {min} to {max}")
 }
 
-/// At least 1.
-pub(super) fn check_count(findings: &Findings<'_>, key: &str, count: u32) {
+/// Reports a count of zero.
+pub(super) fn check_count(reporter: &Reporter<'_>, key: &str, count: u32) {
     if count == 0 {
-        findings.number(key, count, whole_number(1, u32::MAX));
+        reporter.invalid_number(key, count, integer_hint(1, u32::MAX));
     }
 }
 
-/// At most [`DURATION_MAX`].
-pub(super) fn check_duration(findings: &Findings<'_>, key: &str, duration: Duration) {
+/// Reports a duration above [`DURATION_MAX`].
+pub(super) fn check_duration(reporter: &Reporter<'_>, key: &str, duration: Duration) {
     if duration > DURATION_MAX {
-        findings.text(key, &units::duration_text(duration), units::DURATION_CURE);
+        reporter.invalid_string(key, &units::duration_text(duration), units::DURATION_HINT);
     }
 }
 
-/// Above zero, and at most [`DURATION_MAX`].
-pub(super) fn check_positive_duration(findings: &Findings<'_>, key: &str, duration: Duration) {
+/// Reports a duration that is zero or above [`DURATION_MAX`].
+pub(super) fn check_positive_duration(reporter: &Reporter<'_>, key: &str, duration: Duration) {
     if duration.is_zero() || duration > DURATION_MAX {
-        findings.text(key, &units::duration_text(duration), units::POSITIVE_DURATION_CURE);
+        reporter.invalid_string(key, &units::duration_text(duration), units::POSITIVE_DURATION_HINT);
     }
 }

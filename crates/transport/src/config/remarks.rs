@@ -1,32 +1,36 @@
-//! What is odd about a secret, and no mistake.
+//! Warnings found while loading a configuration: suspicious secrets, loose file permissions and deprecated
+//! keys.
 
 use std::fmt;
 use std::path::PathBuf;
 
-/// What is odd about a secret that was read, and taken as it is. Never holds a byte of it but the odd one.
+/// A warning about a secret or about its file. The secret is still used unchanged.
+///
+/// A remark contains nothing of the secret, except for the single byte in [`Self::OddByte`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum SecretRemark {
-    /// It has a byte that an editor or a shell is likely to have put there. The bytes of a secret are taken
-    /// exactly as they are ([K-1](crate::protocol#k-1)), so the same secret without it is another key.
+    /// The secret contains a byte that an editor or a shell probably added. Secrets are used byte for byte
+    /// ([K-1](crate::protocol#k-1)), so the same secret without that byte gives a different key.
     OddByte {
-        /// Where the secret comes from.
+        /// The key, file or environment variable that holds the secret.
         source: String,
         /// The byte, such as 10 for a newline.
         byte: u8,
-        /// Where it is.
+        /// The byte's position in the secret.
         place: OddPlace,
     },
-    /// Every user of this machine could put another file into the place of the one that it comes from.
+    /// The secret's file is under a world-writable directory, so any local user could replace it.
     OpenDirectory {
-        /// Where the secret comes from.
+        /// The file that holds the secret.
         source: String,
-        /// The directory that every user may write to.
+        /// The world-writable directory.
         directory: PathBuf,
     },
-    /// Every user of this machine could turn authentication off, with the next reload.
+    /// The configuration file is world-writable, so any local user could disable authentication at the next
+    /// reload.
     OpenConfiguration {
-        /// The file of the configuration.
+        /// The configuration file.
         file: PathBuf,
     },
     /// A file that holds a secret is writable by its group, or accessible to all users.
@@ -78,28 +82,28 @@ impl fmt::Display for Deprecation {
     }
 }
 
-/// Where an odd byte is.
+/// The position of a [`SecretRemark::OddByte`] in its secret.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum OddPlace {
-    /// The secret begins with it.
+    /// At the start.
     Beginning,
-    /// It is within the secret.
+    /// Between visible characters.
     Within,
-    /// The secret ends with it.
+    /// At the end.
     End,
 }
 
-/// What is odd about the bytes of the secret that comes from `source`: at most one thing at each place. Random
-/// bytes, which are no text, are not looked at.
-pub(super) fn of_bytes(source: &str, secret: &[u8]) -> Vec<SecretRemark> {
+/// Returns remarks about invisible bytes in the secret from `source`, at most one for each [`OddPlace`]. A
+/// secret that is not UTF-8 is taken to be random bytes and is not examined.
+pub(super) fn inspect_secret(source: &str, secret: &[u8]) -> Vec<SecretRemark> {
     let remark = |byte, place| SecretRemark::OddByte { source: source.to_owned(), byte, place };
-    // As UTF-16 has it.
+    // A UTF-16 byte order mark.
     if let [first @ (0xFE | 0xFF), 0xFE | 0xFF, ..] = secret {
         return vec![remark(*first, OddPlace::Beginning)];
     }
     let Ok(text) = std::str::from_utf8(secret) else { return Vec::new() };
-    // A no-break space, for instance, or a space without width.
+    // Includes the no-break space and zero-width characters.
     let odd = |char: char| {
         char.is_whitespace()
             || char.is_control()
@@ -148,21 +152,20 @@ impl fmt::Display for SecretRemark {
                 let within = if *place == OddPlace::Within { " in it" } else { "" };
                 write!(
                     f,
-                    "the secret of {source} {has} {} (byte 0x{byte:02X}){within}, which counts: without it, it is \
-                     another key; remove it, unless all replicas have it",
+                    "the secret of {source} {has} {} (byte 0x{byte:02X}){within}, which changes the key; \
+                     remove it, unless the secret has it on all replicas",
                     byte_text(*byte)
                 )
             }
             Self::OpenDirectory { source, directory } => write!(
                 f,
-                "every user of this machine may write to {}, and so put another file into the place of {source}: \
-                 chmod o-w {}",
+                "all users can write to {}, and could replace {source}; run chmod o-w {}",
                 directory.display(),
                 directory.display()
             ),
             Self::OpenConfiguration { file } => write!(
                 f,
-                "every user of this machine may write to {}, and so decide who gets in: chmod o-w {}",
+                "all users can write to {}, and could disable authentication; run chmod o-w {}",
                 file.display(),
                 file.display()
             ),
@@ -193,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn odd_bytes_are_named() {
+    fn invisible_bytes_are_reported_with_their_position() {
         let secret = "correct-horse-battery-staple-0123456789";
         for (bytes, expected) in [
             (secret.to_owned(), &[][..]),
@@ -208,7 +211,7 @@ mod tests {
             ("correct horse battery staple 0123".to_owned(), &[]),
             ("ünïcödé-ünïcödé-ünïcödé-ünïcödé".to_owned(), &[]),
         ] {
-            let found: Vec<_> = of_bytes("it", bytes.as_bytes())
+            let found: Vec<_> = inspect_secret("it", bytes.as_bytes())
                 .into_iter()
                 .map(|remark| match remark {
                     SecretRemark::OddByte { byte, place, .. } => (byte, place),
@@ -217,11 +220,11 @@ mod tests {
                 .collect();
             assert_eq!(found, expected, "{bytes:?}");
         }
-        assert_eq!(of_bytes("it", b"\xFF\xFEs\0e\0c\0").len(), 1);
-        assert_eq!(of_bytes("it", b"\xFFrandom\x80\n").len(), 0, "no text");
-        let shown = of_bytes("file k", b"0123456789abcdef0123456789abcdef\n")[0].to_string();
+        assert_eq!(inspect_secret("it", b"\xFF\xFEs\0e\0c\0").len(), 1);
+        assert_eq!(inspect_secret("it", b"\xFFrandom\x80\n").len(), 0, "no text");
+        let shown = inspect_secret("file k", b"0123456789abcdef0123456789abcdef\n")[0].to_string();
         assert!(
-            shown.starts_with("the secret of file k ends with a newline (byte 0x0A), which counts"),
+            shown.starts_with("the secret of file k ends with a newline (byte 0x0A), which changes the key"),
             "{shown}"
         );
     }

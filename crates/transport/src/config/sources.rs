@@ -1,4 +1,4 @@
-//! What is read from outside the text: the file itself, secret files and the environment.
+//! Access to files and the environment: bounded reads, permission checks and the [`Sources`] trait.
 
 use std::fmt;
 use std::fs::{File, FileType, Metadata, OpenOptions};
@@ -13,10 +13,10 @@ use super::SECRET_VARIABLE;
 use super::error::{ConfigError, ConfigErrors};
 use super::remarks::SecretRemark;
 
-/// Longest `cluster.toml` that is read, in bytes.
+/// The maximum size of a `cluster.toml`, in bytes.
 pub const CONFIG_FILE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Longest secret file that is read, in bytes.
+/// The maximum size of a key file or a pair file, in bytes.
 pub const SECRET_FILE_BYTES_MAX: usize = 64 * 1024;
 
 /// How long the writer of a pipe has to deliver a whole file.
@@ -25,20 +25,21 @@ const PIPE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often an empty pipe is polled.
 const PIPE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Where [`super::Config::parse`] gets what is not in the text.
+/// Supplies the environment variables and secret files that a configuration refers to.
+///
+/// [`SystemSources`] is the usual implementation. Implement this trait to use a secret store or test data.
 pub trait Sources {
-    /// The exact bytes of an environment variable; `None` if it is not set.
+    /// Returns the exact bytes of an environment variable, or `None` if it is not set.
     fn environment(&self, name: &str) -> Option<Zeroizing<Vec<u8>>>;
 
-    /// All bytes of a secret file, a trailing newline included.
+    /// Returns all bytes of a secret file, including any trailing newline.
     ///
     /// # Errors
     ///
     /// See [`SecretFileError`].
     fn secret_file(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretFileError>;
 
-    /// The directories on the way to a file that every user of the machine may write to. None, unless this says
-    /// otherwise.
+    /// Returns the world-writable directories above `path`. The default returns none.
     fn open_directories(&self, path: &Path) -> Vec<PathBuf> {
         let _ = path;
         Vec::new()
@@ -52,37 +53,39 @@ pub trait Sources {
     }
 }
 
-/// Why a secret file is of no use.
+/// The reason why a secret file was refused.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum SecretFileError {
-    /// It can't be opened or read.
+    /// The file cannot be opened or read.
     #[error("can't be read: {0}")]
     Unreadable(#[from] io::Error),
-    /// It has more than [`SECRET_FILE_BYTES_MAX`].
+    /// The file is larger than [`SECRET_FILE_BYTES_MAX`].
     #[error("has more than {SECRET_FILE_BYTES_MAX} bytes")]
     TooLong,
-    /// Its permissions let every user of the machine at it.
-    #[error("is open to every user of this machine (mode {mode:04o})")]
+    /// All users can read or write the file, and it is not on a read-only mount.
+    #[error("is accessible to all users (mode {mode:04o})")]
     OpenToAll {
         /// The permission bits of the file.
         mode: u32,
     },
-    /// Its permissions let its group write to it. To read it they may.
-    #[error("can be written by its group (mode {mode:04o})")]
+    /// The file is writable by its group. [`SystemSources`] only warns about this; stricter sources may
+    /// refuse it.
+    #[error("is writable by its group (mode {mode:04o})")]
     WritableForGroup {
         /// The permission bits of the file.
         mode: u32,
     },
-    /// It belongs neither to the user that reads it nor to root.
-    #[error("belongs to user {owner}, who is neither the user that reads it nor root")]
+    /// The file belongs neither to this process's user nor to root. [`SystemSources`] only warns about this;
+    /// stricter sources may refuse it.
+    #[error("belongs to user {owner}, who is neither this process's user nor root")]
     ForeignOwner {
-        /// The number of the user whose it is.
+        /// The user id of the owner.
         owner: u32,
     },
 }
 
-/// This process's own environment and file system.
+/// The [`Sources`] that read this process's environment and file system.
 #[derive(Clone, Copy, Default, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "the process has one environment and one file system")]
 pub struct SystemSources;
@@ -109,7 +112,7 @@ impl Sources for SystemSources {
     }
 }
 
-/// The bytes of a `cluster.toml`, which may hold a secret, and who has access to them.
+/// Reads a `cluster.toml` into a buffer that is wiped on drop, and returns it with the file's mode and owner.
 pub(super) fn read_config_file(path: &Path) -> Result<(Zeroizing<Vec<u8>>, Access), ConfigErrors> {
     let read = || {
         let file = open_file_or_pipe(path)?;
@@ -119,7 +122,7 @@ pub(super) fn read_config_file(path: &Path) -> Result<(Zeroizing<Vec<u8>>, Acces
         Ok((Some(bytes), access)) => Ok((bytes, access)),
         Ok((None, _)) => {
             let problem = format!("has more than {CONFIG_FILE_BYTES_MAX} bytes");
-            Err(error(path, None, problem, "must be the configuration of one cluster"))
+            Err(error(path, None, problem, "check that the path names a cluster.toml"))
         }
         Err(cause) => {
             let cause: io::Error = cause;
@@ -129,7 +132,7 @@ pub(super) fn read_config_file(path: &Path) -> Result<(Zeroizing<Vec<u8>>, Acces
     }
 }
 
-/// The text that `bytes` are.
+/// Decodes the content of the file at `path` as UTF-8.
 pub(super) fn as_text<'bytes>(path: &Path, bytes: &'bytes [u8]) -> Result<&'bytes str, ConfigErrors> {
     std::str::from_utf8(bytes).map_err(|cause| {
         let before = bytes.iter().take(cause.valid_up_to());
@@ -139,17 +142,17 @@ pub(super) fn as_text<'bytes>(path: &Path, bytes: &'bytes [u8]) -> Result<&'byte
     })
 }
 
-fn error(path: &Path, line: Option<u32>, problem: String, cure: &str) -> ConfigErrors {
-    let (file, key, cure) = (Some(path.to_owned()), String::new(), cure.to_owned());
-    ConfigErrors::from(ConfigError { file, line, key, problem, cure })
+fn error(path: &Path, line: Option<u32>, problem: String, hint: &str) -> ConfigErrors {
+    let (file, key, hint) = (Some(path.to_owned()), String::new(), hint.to_owned());
+    ConfigErrors::from(ConfigError { file, line, key, problem, cure: hint })
 }
 
-/// Opens a file to be read: what `path` leads to over whatever links must be a regular file. Never waits, as one
-/// would for the other end of a pipe.
+/// Opens a regular file for reading, following symbolic links. Unlike [`File::open`], it never blocks on a
+/// named pipe.
 ///
 /// # Errors
 ///
-/// What the system says, or what it is instead of a regular file.
+/// Returns the system's error, or [`io::ErrorKind::InvalidInput`] if `path` is not a regular file.
 pub fn open_file(path: impl AsRef<Path>) -> io::Result<File> {
     open(path.as_ref(), |_| false)
 }
@@ -166,19 +169,16 @@ fn open(path: &Path, is_allowed: fn(FileType) -> bool) -> io::Result<File> {
     #[cfg(unix)]
     {
         use std::os::unix::fs::OpenOptionsExt;
-        // Close-on-exec is the standard library's.
+        // The standard library adds `O_CLOEXEC`.
         options.custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);
     }
     let file = options.open(path)?;
-    // The open file is asked, not the path, which may lead elsewhere a moment later.
+    // Check the open file rather than the path, which could be replaced in between.
     let kind = file.metadata()?.file_type();
     if kind.is_file() || is_allowed(kind) {
         return Ok(file);
     }
-    Err(io::Error::new(
-        io::ErrorKind::InvalidInput,
-        format!("it is {}, and no regular file", kind_text(kind)),
-    ))
+    Err(io::Error::new(io::ErrorKind::InvalidInput, format!("it is {}, not a regular file", kind_text(kind))))
 }
 
 #[cfg(unix)]
@@ -210,10 +210,10 @@ fn kind_text(kind: FileType) -> &'static str {
     if kind.is_dir() { "a directory" } else { "a device" }
 }
 
-/// Everything in `file`, or `None` if that is more than `limit` bytes. What a file says about its
-/// own length is not believed.
+/// Reads `file` to its end, or returns `None` if it exceeds `limit` bytes. The size in the file's metadata is
+/// not trusted. A pipe must end within [`PIPE_TIMEOUT`].
 pub(super) fn read_bounded(mut file: &File, limit: usize) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
-    // One buffer of the full size: one that grows leaves copies behind that nobody wipes.
+    // Allocate the full size at once, because reallocation would leave an unwiped copy.
     let mut bytes = Zeroizing::new(vec![0; limit + 1]);
     let mut len = 0;
     let deadline = Instant::now() + PIPE_TIMEOUT;
@@ -302,19 +302,18 @@ impl Access {
     }
 }
 
-/// The directories on the way to the file at `path` that every user may write to, and in which every user could
-/// put another file into its place.
+/// Returns the world-writable directories above `path`, through which any local user could replace the file.
 #[cfg(unix)]
 pub(super) fn open_directories(path: &Path) -> Vec<PathBuf> {
     use std::os::unix::fs::MetadataExt;
 
-    // The directory that the path names, and those that lead to where it ends.
+    // Check the parent of `path` as written, and every ancestor of the file that its links resolve to.
     let named = std::path::absolute(path).ok().and_then(|path| path.parent().map(Path::to_owned));
     let resolved = std::fs::canonicalize(path).ok();
     let resolved = resolved.iter().flat_map(|path| path.ancestors().skip(1)).map(Path::to_owned);
     let mut open: Vec<PathBuf> = named.into_iter().chain(resolved).collect();
     open.retain(|directory| {
-        // A sticky directory keeps everybody from the files of others, and nobody writes to a read-only one.
+        // The sticky bit protects other users' files, and a read-only mount prevents all writes.
         let mode = directory.metadata().map_or(0, |metadata| metadata.mode());
         mode & 0o002 != 0 && mode & 0o1000 == 0 && !is_read_only(directory)
     });
@@ -329,31 +328,31 @@ fn is_read_only(path: &Path) -> bool {
     statvfs(path).is_ok_and(|system| system.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
-/// Other systems have no such bits.
+/// Returns no directories, because this platform has no Unix permissions.
 #[cfg(not(unix))]
 pub(super) fn open_directories(_path: &Path) -> Vec<PathBuf> {
     Vec::new()
 }
 
-/// This process's own file system and environment, but for the secret, which was taken out of the environment: what
-/// stays there can be read in `/proc/PID/environ`, is in the memory of the process as long as it runs, and is
-/// inherited by every child. To be used with [`Config::load_with`](super::Config::load_with), also for a reload.
+/// Like [`SystemSources`], but with [`SECRET_VARIABLE`] removed from the environment and held here instead.
 ///
-/// The secret is in one place in memory as long as this lives, and is wiped when it is dropped.
+/// A secret left in the environment is readable in `/proc/PID/environ`, stays in memory for the life of the
+/// process, and is inherited by child processes. This type keeps the only copy and wipes it on drop. Pass it
+/// to [`Config::load_with`](super::Config::load_with), for reloads too.
 pub struct TakenVariable {
     secret: Option<Zeroizing<Vec<u8>>>,
 }
 
 impl TakenVariable {
-    /// Overwrites [`SECRET_VARIABLE`] in the place where the process was given it, and removes it.
+    /// Copies [`SECRET_VARIABLE`], overwrites its original bytes and unsets it.
     ///
-    /// To be called first of all, while there is one thread. The program that started this one may still have the
+    /// Call this at the start of `main`, before any thread is spawned. The parent process may still have the
     /// variable in its own environment.
     ///
     /// # Errors
     ///
-    /// When other threads run, which may be reading the environment, or where that can't be found out: without
-    /// `/proc`, and on other systems than Linux. Then the variable stays.
+    /// Fails, and leaves the variable set, if other threads are running, because they may be reading the
+    /// environment. Also fails if threads cannot be counted: without `/proc`, or on systems other than Linux.
     pub fn take() -> io::Result<Self> {
         Ok(Self { secret: take()? })
     }
@@ -411,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_of_a_byte_that_is_not_text() -> Result<(), Box<dyn std::error::Error>> {
+    fn invalid_utf8_is_reported_with_its_line() -> Result<(), Box<dyn std::error::Error>> {
         let path = Path::new("cluster.toml");
         assert_eq!(as_text(path, b"[cluster]\n")?, "[cluster]\n");
         let errors = as_text(path, b"[cluster]\nname = \"\xff\"\n").err().ok_or("not refused")?;

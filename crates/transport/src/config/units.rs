@@ -1,13 +1,13 @@
-//! Durations and sizes, which are strings of a whole number and a unit.
+//! Parses and formats durations, sizes and release ranges.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-pub(super) const DURATION_CURE: &str =
+pub(super) const DURATION_HINT: &str =
     "must be a whole number with a unit (us, ms, s, m or h), such as \"5s\", up to \"24h\"";
-pub(super) const POSITIVE_DURATION_CURE: &str =
+pub(super) const POSITIVE_DURATION_HINT: &str =
     "must be above zero: a whole number with a unit (us, ms, s, m or h), such as \"5s\", up to \"24h\"";
-pub(super) const SIZE_CURE: &str =
+pub(super) const SIZE_HINT: &str =
     "must be a whole number with a unit (B, KiB, MiB, GiB or TiB), such as \"64MiB\"";
 
 const DURATION_UNITS: [(&str, u64); 5] =
@@ -16,23 +16,23 @@ const DURATION_UNITS: [(&str, u64); 5] =
 const SIZE_UNITS: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
-/// A duration as a `cluster.toml` has it, such as `5s`; what is below a microsecond is left out.
+/// Formats a duration as in `cluster.toml`, such as `5s`. Fractions of a microsecond are dropped.
 pub fn duration_text(duration: Duration) -> String {
     let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     if micros == 0 { "0s".to_owned() } else { text(micros, &DURATION_UNITS) }
 }
 
-/// A number of bytes as a `cluster.toml` has it, such as `64MiB`.
+/// Formats a byte count as in `cluster.toml`, such as `64MiB`.
 pub fn size_text(bytes: u64) -> String {
     if bytes == 0 { "0B".to_owned() } else { text(bytes, &SIZE_UNITS) }
 }
 
-/// A duration, however long.
+/// Parses a duration. The caller checks its range.
 pub(super) fn duration(text: &str) -> Option<Duration> {
     number(text, &DURATION_UNITS).map(Duration::from_micros)
 }
 
-/// A number of bytes.
+/// Parses a size, such as `64MiB`, into bytes.
 pub fn parse_size(text: &str) -> Option<u64> {
     number(text, &SIZE_UNITS)
 }
@@ -49,12 +49,12 @@ fn text(number: u64, units: &[(&str, u64)]) -> String {
     exact.map_or_else(|| number.to_string(), |(name, factor)| format!("{}{name}", number / factor))
 }
 
-pub(super) const RELEASES_CURE: &str = "must be \"any\", or a lowest and a highest release such as \"3..=5\"";
+pub(super) const RELEASES_HINT: &str = "must be \"any\", or a lowest and a highest release such as \"3..=5\"";
 
-/// Every release that there can be.
+/// The range that accepts every release.
 pub(super) const ANY_RELEASE: RangeInclusive<u32> = 0..=u32::MAX;
 
-/// Releases as a `cluster.toml` has them: `any`, or such as `3..=5`.
+/// Formats a range of releases as in `cluster.toml`: `any`, or a range such as `3..=5`.
 pub fn releases_text(releases: &RangeInclusive<u32>) -> String {
     if *releases == ANY_RELEASE {
         return "any".to_owned();
@@ -62,7 +62,7 @@ pub fn releases_text(releases: &RangeInclusive<u32>) -> String {
     format!("{}..={}", releases.start(), releases.end())
 }
 
-/// The releases that `text` names, also where they are none because the lowest is above the highest.
+/// Parses a range of releases. A reversed range parses, and fails validation later.
 pub(super) fn releases(text: &str) -> Option<RangeInclusive<u32>> {
     if text == "any" {
         return Some(ANY_RELEASE);
@@ -71,7 +71,7 @@ pub(super) fn releases(text: &str) -> Option<RangeInclusive<u32>> {
     Some(release(lowest)?..=release(highest)?)
 }
 
-/// Decimal digits only.
+/// Parses a release number. Unlike `str::parse`, it refuses a sign.
 fn release(text: &str) -> Option<u32> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| digits)
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_durations() {
+    fn parses_durations() {
         for (text, micros) in [
             ("0s", 0),
             ("0us", 0),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_sizes() {
+    fn parses_sizes() {
         for (text, bytes) in [
             ("0B", 0),
             ("256B", 256),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn shows_what_it_reads() {
+    fn durations_and_sizes_round_trip() {
         for text in ["0s", "1us", "1500us", "50ms", "5s", "90s", "2m", "24h"] {
             assert_eq!(duration(text).map(duration_text).as_deref(), Some(text));
         }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_it_shows() {
+    fn release_ranges_round_trip() {
         for (text, expected) in [("any", ANY_RELEASE), ("3..=5", 3..=5), ("0..=4294967294", 0..=u32::MAX - 1)]
         {
             assert_eq!(releases(text), Some(expected.clone()), "{text}");

@@ -1,4 +1,4 @@
-//! How safe a node is, in an operator's words.
+//! Finds settings that are valid but insecure or likely to keep replicas apart, and reports them as warnings.
 
 mod warning;
 
@@ -9,14 +9,15 @@ use replink_frame::{KeyId, ReplicaId, Version};
 use crate::config::{Address, Config, Policy};
 pub use warning::SecurityWarning;
 
-/// What an operator should look at, worst first. Empty is good.
+/// The warnings that an operator should review, most serious first. Empty if there are none.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SecurityStatus {
     warnings: Vec<SecurityWarning>,
 }
 
 impl SecurityStatus {
-    /// What `config` says, for replica `replica` if it is known which.
+    /// Collects the warnings for `config`. If `replica` is given, includes the checks specific to that
+    /// replica.
     pub fn of(config: &Config, replica: Option<ReplicaId>) -> Self {
         let mut warnings = Vec::new();
         let auth = &config.auth;
@@ -41,8 +42,8 @@ impl SecurityStatus {
             warnings.push(SecurityWarning::SealedNotForwardSecret);
         }
         warnings.extend(auth.secret_remarks.iter().cloned().map(SecurityWarning::Secret));
-        warnings.extend(excluded(config, replica, &|_| None));
-        warnings.extend(lanes(config));
+        warnings.extend(allow_warnings(config, replica, &|_| None));
+        warnings.extend(lane_warning(config));
         warnings.extend(release_warnings(config));
         warnings.extend(replica.into_iter().flat_map(|replica| source_warnings(config, replica)));
         let unused = auth.pairwise.iter().flat_map(|pairwise| &pairwise.unused);
@@ -51,8 +52,8 @@ impl SecurityStatus {
         Self { warnings }
     }
 
-    /// Adds what shows only once names are looked up: `found` says what each of them stands for, if that is known.
-    /// `replica` is this one, if it is known which.
+    /// Adds the warnings that depend on DNS. `found` returns the addresses of a host name, or `None` if it is
+    /// unresolved. `replica` is this replica, if known.
     pub fn add_names(
         &mut self,
         config: &Config,
@@ -63,29 +64,29 @@ impl SecurityStatus {
             matches!(warning, SecurityWarning::AllowExcludes { .. } | SecurityWarning::AllowExcludesAll)
         };
         self.warnings.retain(|warning| !excludes(warning));
-        self.warnings.extend(excluded(config, replica, found));
+        self.warnings.extend(allow_warnings(config, replica, found));
         if let Some(listen) = replica.and_then(|replica| config.listen_address(replica)) {
             self.warnings.extend(Self::of_own_name(config, listen, &found(listen).unwrap_or_default()));
         }
     }
 
-    /// What is wrong with the name that a replica listens at, which was looked up and stands for `found`.
+    /// Returns the warnings about a listen address that is a host name and resolved to `found`.
     pub(crate) fn of_own_name(
         config: &Config,
         listen: &Address,
         found: &[SocketAddr],
     ) -> Vec<SecurityWarning> {
-        own_name(config, listen, found)
+        listen_name_warnings(config, listen, found)
     }
 
-    /// Adds what shows only while a node runs.
+    /// Adds a warning for each retired key that links still use.
     pub fn add_keys(&mut self, keys: &[KeyStats]) {
         let retired = keys.iter().filter(|key| !key.offered && key.links > 0);
         self.warnings
             .extend(retired.map(|key| SecurityWarning::RetiredKeyInUse { key: key.key, links: key.links }));
     }
 
-    /// Logs the warnings, also for programs that never ask for them.
+    /// Logs the warnings, so that operators see them even if the embedder never asks for them.
     #[cfg(feature = "node")]
     pub(crate) fn log(&self, replica: ReplicaId) {
         for warning in &self.warnings {
@@ -93,18 +94,18 @@ impl SecurityStatus {
         }
     }
 
-    /// The warnings, worst first.
+    /// Returns the warnings, most serious first.
     pub fn warnings(&self) -> &[SecurityWarning] {
         &self.warnings
     }
 }
 
-/// Whether `cluster.releases` does what it seems to.
+/// Warns if `cluster.releases` excludes this node's own release, or cannot be enforced for every peer.
 fn release_warnings(config: &Config) -> impl Iterator<Item = SecurityWarning> {
     let auth = &config.auth;
-    let is_fence = config.releases != (0..=u32::MAX);
-    let own = is_fence && !config.releases.contains(&config.release);
-    let unchecked = is_fence
+    let is_restricted = config.releases != (0..=u32::MAX);
+    let own = is_restricted && !config.releases.contains(&config.release);
+    let unchecked = is_restricted
         && (!auth.enabled
             || auth.migrating
             || auth.version == Version::V1
@@ -113,7 +114,8 @@ fn release_warnings(config: &Config) -> impl Iterator<Item = SecurityWarning> {
     own.into_iter().chain(unchecked.then_some(SecurityWarning::ReleasesUnchecked))
 }
 
-/// The peers that `replica` dials (H-1) and can't reach from `cluster.source`.
+/// Warns about each peer that `replica` dials (H-1) whose address family differs from that of
+/// `cluster.source`.
 fn source_warnings(config: &Config, replica: ReplicaId) -> impl Iterator<Item = SecurityWarning> {
     let dialed = config.nodes.iter().filter(move |node| node.id > replica);
     dialed.filter_map(|node| match (config.source, &node.address) {
@@ -124,8 +126,8 @@ fn source_warnings(config: &Config, replica: ReplicaId) -> impl Iterator<Item = 
     })
 }
 
-/// A public address that a replica is reached at, if there is one: where it listens, or where its peers dial it, which is
-/// another one behind a router that translates addresses.
+/// Returns a public IP address of `replica`, if it has one. Both the listen address and the roster address
+/// count, because they differ behind NAT.
 fn public_address(config: &Config, replica: ReplicaId) -> Option<SocketAddr> {
     let reached = [config.listen_address(replica)?, &config.node(replica)?.address];
     reached.into_iter().find_map(|address| match address {
@@ -134,7 +136,7 @@ fn public_address(config: &Config, replica: ReplicaId) -> Option<SocketAddr> {
     })
 }
 
-/// Whether an address is one of the internet's.
+/// Returns whether `address` is routable on the internet.
 pub fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {
@@ -158,69 +160,70 @@ pub fn is_public(address: IpAddr) -> bool {
     }
 }
 
-/// How much a key is in use.
+/// The usage of one key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct KeyStats {
-    /// Which.
+    /// The key's id.
     pub key: KeyId,
-    /// Whether it is the one that this node offers, or with pair secrets offers to one peer. One that is not is retired: it can go when no
-    /// link uses it any more.
+    /// Whether this node offers the key, to all peers or, with pair secrets, to one. A key that is not
+    /// offered is retired, and can be removed once no link uses it.
     pub offered: bool,
-    /// The links that were made with it.
+    /// The number of links that authenticated with the key.
     pub links: usize,
 }
 
 impl KeyStats {
-    /// A key that `links` links were made with.
+    /// Creates the statistics for a key that `links` links use.
     pub fn new(key: KeyId, offered: bool, links: usize) -> Self {
         Self { key, offered, links }
     }
 }
 
-/// The addresses that a name stands for, as far as that is known.
-type Found<'a> = &'a dyn Fn(&Address) -> Option<Vec<SocketAddr>>;
+/// Returns the addresses of a host name, or `None` if it is unresolved.
+type Resolver<'a> = &'a dyn Fn(&Address) -> Option<Vec<SocketAddr>>;
 
-/// Where a replica is: of a name, what is `found`.
-fn addresses(address: &Address, found: Found<'_>) -> Option<Vec<SocketAddr>> {
+/// Returns the socket addresses of `address`, using `found` for a host name.
+fn addresses(address: &Address, found: Resolver<'_>) -> Option<Vec<SocketAddr>> {
     match address {
         Address::Ip(address) => Some(vec![*address]),
         name @ Address::Name { .. } => found(name).filter(|found| !found.is_empty()),
     }
 }
 
-/// The replicas that dial `replica` (H-1), or any of them if it is not known which this is, and that
-/// `cluster.auth.allow` keeps out.
-fn excluded(config: &Config, replica: Option<ReplicaId>, found: Found<'_>) -> Vec<SecurityWarning> {
+/// Warns about peers that dial `replica` (H-1) but that `cluster.auth.allow` excludes. If `replica` is
+/// `None`, checks every replica.
+fn allow_warnings(config: &Config, replica: Option<ReplicaId>, found: Resolver<'_>) -> Vec<SecurityWarning> {
     let dialing = config.nodes.iter().filter(|node| replica.is_none_or(|replica| node.id < replica));
     let known: Vec<_> =
         dialing.map(|node| (node.id, addresses(&node.address, found).unwrap_or_default())).collect();
-    let is_kept_out = |addresses: &[SocketAddr]| {
+    let is_excluded = |addresses: &[SocketAddr]| {
         !addresses.is_empty() && !addresses.iter().any(|address| config.auth.allows(address.ip()))
     };
-    let kept_out: Vec<_> = known.iter().filter(|(_, addresses)| is_kept_out(addresses)).collect();
-    if !kept_out.is_empty() && kept_out.len() == known.len() {
+    let excluded: Vec<_> = known.iter().filter(|(_, addresses)| is_excluded(addresses)).collect();
+    if !excluded.is_empty() && excluded.len() == known.len() {
         return vec![SecurityWarning::AllowExcludesAll];
     }
     let excludes = |(replica, addresses): &&(ReplicaId, Vec<SocketAddr>)| {
         let address = addresses.first()?.ip().to_canonical();
         Some(SecurityWarning::AllowExcludes { replica: *replica, address })
     };
-    kept_out.iter().filter_map(excludes).collect()
+    excluded.iter().filter_map(excludes).collect()
 }
 
-/// What is wrong with the name that a replica listens at, which stands for `found`.
-fn own_name(config: &Config, listen: &Address, found: &[SocketAddr]) -> Vec<SecurityWarning> {
+/// Warns if `listen` is a host name that resolves to loopback, or to both address families. The node binds
+/// only the first address in `found`.
+fn listen_name_warnings(config: &Config, listen: &Address, found: &[SocketAddr]) -> Vec<SecurityWarning> {
     let (Address::Name { .. }, Some(bound)) = (listen, found.first()) else { return Vec::new() };
     let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
-    let all_here = config.nodes.iter().all(|node| match &node.address {
+    let all_local = config.nodes.iter().all(|node| match &node.address {
         Address::Ip(address) => is_loopback(address.ip()),
         Address::Name { host, .. } => node.address == *listen || host == "localhost",
     });
     if is_loopback(bound.ip()) {
         let warning = SecurityWarning::OwnNameIsLoopback { name: listen.clone(), address: bound.ip() };
-        // Where all replicas are on one machine, they reach each other there.
-        return if all_here && config.nodes.len() > 1 { Vec::new() } else { vec![warning] };
+        // Loopback is fine if the whole cluster runs on this machine.
+        return if all_local && config.nodes.len() > 1 { Vec::new() } else { vec![warning] };
     }
     let other = found.iter().find(|other| other.is_ipv4() != bound.is_ipv4());
     let warning = |other: &SocketAddr| SecurityWarning::OwnNameHasTwoFamilies {
@@ -231,10 +234,10 @@ fn own_name(config: &Config, listen: &Address, found: &[SocketAddr]) -> Vec<Secu
     other.map(warning).into_iter().collect()
 }
 
-/// Whether there are more lanes than links can come up (H-13, H-12).
-fn lanes(config: &Config) -> Option<SecurityWarning> {
-    let has_one = !config.auth.enabled || config.auth.version == Version::V1;
-    (config.link.lanes > 1 && has_one)
+/// Warns if several lanes are configured but links can have only one (H-13, H-12).
+fn lane_warning(config: &Config) -> Option<SecurityWarning> {
+    let single_lane = !config.auth.enabled || config.auth.version == Version::V1;
+    (config.link.lanes > 1 && single_lane)
         .then_some(SecurityWarning::LanesWithoutVersion2 { lanes: config.link.lanes })
 }
 
@@ -247,7 +250,7 @@ mod tests {
 
     /// S-5
     #[test]
-    fn sealed_without_forward_secrecy_is_warned_of() {
+    fn sealing_without_forward_secrecy_raises_a_warning() {
         use Policy::{Off, Optional, Required};
         let secret = || Secret::new(b"a secret for tests, 32 bytes or more".to_vec()).unwrap();
         for (enabled, sealed, forward_secrecy, warned) in [
@@ -272,7 +275,7 @@ mod tests {
             assert_eq!(found, warned, "{enabled} {sealed:?} {forward_secrecy:?}");
         }
         let text = SecurityWarning::SealedNotForwardSecret.to_string();
-        assert!(text.contains("every holder of the secret can read them, also from a recording"), "{text}");
+        assert!(text.contains("can decrypt recorded traffic"), "{text}");
     }
 
     fn config(change: impl FnOnce(ConfigBuilder) -> ConfigBuilder) -> Config {
@@ -286,14 +289,14 @@ mod tests {
 
     /// H-12
     #[test]
-    fn migrating_is_warned_of_first() {
+    fn the_migration_warning_comes_first() {
         let config = config(|builder| builder.migrating(true).min_version(Version::V1));
         let warnings = SecurityStatus::of(&config, None);
         assert_eq!(warnings.warnings(), [SecurityWarning::Migrating, SecurityWarning::Version1Accepted]);
     }
 
     #[test]
-    fn releases_that_do_not_do_what_they_say_are_warned_of() {
+    fn a_release_range_that_excludes_itself_or_is_unenforced_raises_a_warning() {
         let warnings = |change: fn(ConfigBuilder) -> ConfigBuilder| {
             let status = SecurityStatus::of(&config(change), None);
             [
@@ -311,19 +314,19 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_can_not_be_dialed_from_the_source_is_warned_of() {
+    fn a_source_of_the_wrong_address_family_raises_a_warning() {
         let config = config(|builder| builder.source("fd00::1".parse().unwrap()));
         let expected = SecurityWarning::SourceOfAnotherFamily {
             source: "fd00::1".parse().unwrap(),
             replica: ReplicaId(1),
         };
         assert_eq!(SecurityStatus::of(&config, Some(ReplicaId(0))).warnings(), [expected]);
-        // H-1: it dials nobody.
+        // H-1: the highest id dials no peer.
         assert!(SecurityStatus::of(&config, Some(ReplicaId(1))).warnings().is_empty());
     }
 
     #[test]
-    fn which_addresses_are_public() {
+    fn classifies_public_and_private_addresses() {
         for public in ["8.8.8.8", "172.32.0.1", "100.128.0.1", "2a00:1450::1"] {
             assert!(is_public(public.parse().unwrap()), "{public}");
         }
@@ -358,13 +361,13 @@ mod tests {
     const THREE: [&str; 3] = ["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"];
 
     #[test]
-    fn an_allow_list_that_keeps_replicas_out_is_warned_of() {
+    fn an_allow_list_that_excludes_replicas_raises_a_warning() {
         let all = cluster_at(THREE, allow(&["192.168.0.0/16"]));
         let of = |config: &Config, replica| SecurityStatus::of(config, replica).warnings().to_vec();
         for replica in [None, Some(ReplicaId(1)), Some(ReplicaId(2))] {
             assert_eq!(of(&all, replica), [SecurityWarning::AllowExcludesAll]);
         }
-        // H-1: nobody dials it.
+        // H-1: no peer dials the lowest id.
         assert_eq!(of(&all, Some(ReplicaId(0))), []);
         let some = cluster_at(THREE, allow(&["10.0.0.1/32", "10.0.0.3/32"]));
         let expected =
@@ -376,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_judged_once_they_are_looked_up() {
+    fn host_names_are_checked_against_the_allow_list_once_resolved() {
         let named = cluster_at(["a:1", "10.0.0.2:1", "10.0.0.3:1"], allow(&["10.0.0.2/32"]));
         let replica = Some(ReplicaId(2));
         assert_eq!(SecurityStatus::of(&named, replica).warnings(), []);
@@ -392,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn an_own_name_that_peers_can_not_reach_is_warned_of() {
+    fn a_listen_name_that_peers_cannot_reach_raises_a_warning() {
         let own = |addresses: [&str; 3], found: &[&str]| {
             let config = cluster_at(addresses, |builder| builder);
             let found: Vec<SocketAddr> = found.iter().map(|address| address.parse().unwrap()).collect();
@@ -402,24 +405,24 @@ mod tests {
         };
         let loopback = own(["host:1", "10.0.0.2:1", "10.0.0.3:1"], &["127.0.1.1:1"]);
         assert!(
-            loopback.len() == 1 && loopback[0].starts_with("host:1 stands for 127.0.1.1, "),
+            loopback.len() == 1 && loopback[0].starts_with("host:1 resolves to 127.0.1.1, "),
             "{loopback:?}"
         );
         let two = own(["host:1", "10.0.0.2:1", "10.0.0.3:1"], &["[fd00::1]:1", "10.0.0.1:1"]);
-        assert!(
-            two.len() == 1 && two[0].starts_with("host:1 stands for fd00::1 and for 10.0.0.1, "),
-            "{two:?}"
-        );
+        assert!(two.len() == 1 && two[0].starts_with("host:1 resolves to fd00::1 and 10.0.0.1, "), "{two:?}");
         assert!(own(["host:1", "10.0.0.2:1", "10.0.0.3:1"], &["10.0.0.1:1"]).is_empty());
-        assert!(own(["10.0.0.1:1", "host:1", "10.0.0.3:1"], &["127.0.0.1:1"]).is_empty(), "not its own");
-        // All of them on one machine.
+        assert!(
+            own(["10.0.0.1:1", "host:1", "10.0.0.3:1"], &["127.0.0.1:1"]).is_empty(),
+            "another replica's name"
+        );
+        // The whole cluster runs on one machine.
         let here = own(["localhost:1", "127.0.0.1:2", "localhost:3"], &["127.0.0.1:1", "[::1]:1"]);
         assert!(here.is_empty(), "{here:?}");
     }
 
     /// H-13, H-12
     #[test]
-    fn lanes_that_never_come_up_are_warned_of() {
+    fn several_lanes_without_version_2_raise_a_warning() {
         for (lanes, version, enabled, warned) in [
             (2, Version::V1, true, true),
             (2, Version::V2, false, true),

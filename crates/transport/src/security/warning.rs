@@ -1,3 +1,5 @@
+//! [`SecurityWarning`] and the message for each of its variants.
+
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
@@ -5,86 +7,86 @@ use replink_frame::{KeyId, ReplicaId};
 
 use crate::config::{Address, Deprecation, SecretRemark};
 
-/// Something that is allowed, and yet worth a second look; its text says what to do.
+/// A setting or state that is allowed but deserves review. Its `Display` text states the problem and the
+/// remedy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum SecurityWarning {
-    /// [H-12](crate::protocol#h-12).
+    /// Authentication is disabled ([H-12](crate::protocol#h-12)).
     AuthenticationDisabled,
-    /// [H-12](crate::protocol#h-12): this node is on its way to keys, and lets in whoever has none.
+    /// This node is migrating to keys, and still accepts peers without one ([H-12](crate::protocol#h-12)).
     Migrating,
-    /// [H-6](crate::protocol#h-6).
+    /// Version 1 handshakes are accepted ([H-6](crate::protocol#h-6)).
     Version1Accepted,
-    /// This replica could not talk to another one with the same configuration.
+    /// `version` is below `min_version`, so two replicas with this configuration reject each other.
     DialsBelowMinimum,
-    /// Sealed links can be read by every holder of the secret, also from a recording ([S-5](crate::protocol#s-5)).
+    /// Forward secrecy is off, so any holder of the secret can decrypt recorded links
+    /// ([S-5](crate::protocol#s-5)).
     SealedNotForwardSecret,
-    /// Whoever is on the path can read and change the frames of a link that is not sealed, and the path may
-    /// be the internet.
+    /// This replica has a public address and does not require sealing. An attacker on the network path can
+    /// read and modify the frames of an unsealed link.
     PublicUnsealed {
-        /// Where it listens, or is dialed.
+        /// The public listen address or roster address.
         address: SocketAddr,
     },
-    /// A replica with this same configuration would not get in here.
+    /// `release` is outside `releases`, so two replicas with this configuration reject each other.
     OwnReleaseNotTaken {
         /// This node's release.
         release: u32,
     },
-    /// Some peers tell no release: those of version 1, and those without authentication. They get in whatever
-    /// theirs is.
+    /// `releases` is set, but version 1 peers and unauthenticated peers send no release and bypass it.
     ReleasesUnchecked,
-    /// A peer that this replica dials can't be reached from the address that it dials from: the one is IPv4,
-    /// the other IPv6.
+    /// This replica cannot dial a peer, because its source address and the peer's address are of different
+    /// families.
     SourceOfAnotherFamily {
         /// `cluster.source`.
         source: IpAddr,
         /// The peer.
         replica: ReplicaId,
     },
-    /// None of the replicas that dial this one may connect from its address in `cluster.nodes`.
+    /// `cluster.auth.allow` excludes the roster address of every replica that dials this one.
     AllowExcludesAll,
-    /// A replica that dials this one may not connect from its address in `cluster.nodes`.
+    /// `cluster.auth.allow` excludes the roster address of a replica that dials this one.
     AllowExcludes {
-        /// Which.
+        /// The excluded replica.
         replica: ReplicaId,
-        /// Its address, or the first of them.
+        /// Its address, or the first one if it has several.
         address: IpAddr,
     },
-    /// The name that this replica listens at stands for a loopback address here, and others are not on this
-    /// machine.
+    /// This replica listens on a host name that resolves to loopback, but its peers are on other machines.
     OwnNameIsLoopback {
-        /// The name.
+        /// The host name and port.
         name: Address,
-        /// What it stands for.
+        /// The loopback address.
         address: IpAddr,
     },
-    /// The name that this replica listens at stands for an IPv4 and an IPv6 address, of which it listens at one.
+    /// This replica listens on a host name that resolves to both IPv4 and IPv6, and binds only one of them.
     OwnNameHasTwoFamilies {
-        /// The name.
+        /// The host name and port.
         name: Address,
-        /// Where it listens.
+        /// The address that the replica binds.
         bound: IpAddr,
-        /// Where it does not, and peers may try.
+        /// The unbound address, which peers may still dial.
         other: IpAddr,
     },
-    /// Links of version 1 ([H-13](crate::protocol#h-13)), and those without authentication
-    /// ([H-12](crate::protocol#h-12)), have one lane.
+    /// Several lanes are configured, but version 1 links ([H-13](crate::protocol#h-13)) and unauthenticated
+    /// links ([H-12](crate::protocol#h-12)) have only one.
     LanesWithoutVersion2 {
-        /// How many were asked for.
+        /// The configured number of lanes.
         lanes: u16,
     },
-    /// There is something odd about a secret, or about where it comes from.
+    /// A secret looks wrong, or its file is poorly protected.
     Secret(SecretRemark),
-    /// The file of pair secrets has one that is of no use.
+    /// The pair file has a secret for a replica that is not in `cluster.nodes`.
     UnusedPairSecrets {
-        /// Whose: a replica that is not in `cluster.nodes`.
+        /// The replica that the secret is for.
         replica: ReplicaId,
     },
-    /// A key that is on its way out still has links.
+    /// Links still use a key that is accepted but no longer offered.
     RetiredKeyInUse {
-        /// Which.
+        /// The key's id.
         key: KeyId,
-        /// How many.
+        /// The number of links that use it.
         links: usize,
     },
     /// The file uses a deprecated setting.
@@ -95,86 +97,86 @@ impl fmt::Display for SecurityWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AuthenticationDisabled => f.write_str(
-                "authentication is disabled: whoever reaches the port can speak as any replica; set \
+                "authentication is disabled: anyone who can reach the port can impersonate any replica; set \
                  cluster.auth.enabled = true",
             ),
             Self::Migrating => f.write_str(
-                "this replica is migrating: peers without a key get in, and whoever reaches the port can speak as any \
-                 replica that has no authenticated link; leave cluster.auth.migrating out when all replicas have a \
-                 key",
+                "this replica is migrating: it accepts peers without a key, so anyone who can reach the port \
+                 can impersonate a replica that has no authenticated link; remove cluster.auth.migrating once \
+                 all replicas have a key",
             ),
             Self::Version1Accepted => f.write_str(
                 "version 1 peers are accepted: only their ids and nonces are authenticated; set \
                  cluster.auth.min_version = 2 when all replicas speak version 2",
             ),
             Self::DialsBelowMinimum => f.write_str(
-                "this replica dials with version 1 but accepts version 2 only: replicas with this same \
-                 configuration refuse each other",
+                "this replica dials with version 1 but accepts version 2 only: replicas with this \
+                 configuration reject each other; set cluster.auth.version = 2",
             ),
             Self::PublicUnsealed { address } => write!(
                 f,
-                "{address} is a public address, and a link need not be sealed: where one is not, whoever is on the \
-                 path can read and change its frames after the handshake; set cluster.link.sealed = \"required\", or \
-                 put the links inside a tunnel"
+                "{address} is a public address, and sealing is not required: an attacker on the network path \
+                 can read and modify the frames of an unsealed link; set cluster.link.sealed = \"required\", or \
+                 use an encrypted tunnel"
             ),
             Self::SealedNotForwardSecret => f.write_str(
-                "sealed links have no forward secrecy, which is off: every holder of the secret can read them, also \
-                 from a recording, and whoever gets the secret later can as well; set \
+                "sealed links have no forward secrecy: anyone who has the secret, or obtains it later, can \
+                 decrypt recorded traffic; set \
                  cluster.link.forward_secrecy = \"optional\"",
             ),
             Self::OwnReleaseNotTaken { release } => write!(
                 f,
-                "cluster.release is {release}, which is not within cluster.releases: replicas with this same \
-                 configuration refuse each other"
+                "cluster.release is {release}, which is outside cluster.releases: replicas with this \
+                 configuration reject each other; add it to the range"
             ),
             Self::ReleasesUnchecked => f.write_str(
-                "cluster.releases does not keep every peer out that it names no release of: those of version 1, and \
-                 those without authentication, tell none",
+                "cluster.releases is not enforced for version 1 peers or unauthenticated peers, which send no \
+                 release; require authentication and version 2 to enforce it",
             ),
             Self::SourceOfAnotherFamily { source, replica } => write!(
                 f,
-                "replica {replica} can't be dialed from cluster.source = \"{source}\": of the two addresses one is \
-                 IPv4 and one is IPv6; set it to an address of the same family, or leave it out"
+                "replica {replica} can't be dialed from cluster.source = \"{source}\": one address is IPv4 \
+                 and the other IPv6; use a source address of the same family, or remove the key"
             ),
             Self::AllowExcludesAll => f.write_str(
-                "cluster.auth.allow has the address of no replica that dials this one: none of them gets in, unless it \
-                 connects from another address; add the networks of cluster.nodes",
+                "cluster.auth.allow excludes every replica that dials this one, unless they connect from \
+                 addresses outside the roster; add the networks of cluster.nodes",
             ),
             Self::AllowExcludes { replica, address } => write!(
                 f,
-                "cluster.auth.allow keeps out {address}, where replica {replica} is: it does not get in, unless it \
-                 connects from another address; add its network"
+                "cluster.auth.allow excludes {address}, so replica {replica} cannot connect from its roster \
+                 address; add its network"
             ),
             Self::OwnNameIsLoopback { name, address } => write!(
                 f,
-                "{name} stands for {address}, where no other machine reaches this replica; set cluster.listen to an \
+                "{name} resolves to {address}, which other machines cannot reach; set cluster.listen to an \
                  address, such as \"0.0.0.0:{}\", or correct /etc/hosts",
                 name.port()
             ),
             Self::OwnNameHasTwoFamilies { name, bound, other } => write!(
                 f,
-                "{name} stands for {bound} and for {other}, and this replica listens at the first alone; set \
-                 cluster.listen to \"[::]:{}\" for both, or let the name stand for one",
+                "{name} resolves to {bound} and {other}, but this replica listens only on the first; set \
+                 cluster.listen to \"[::]:{}\" for both, or give the name one address family",
                 name.port()
             ),
             Self::LanesWithoutVersion2 { lanes } => write!(
                 f,
-                "cluster.link.lanes is {lanes}, and links of version 1, or without authentication, have one lane: set \
-                 cluster.auth.version = 2 and enable authentication, or leave lanes out"
+                "cluster.link.lanes is {lanes}, but version 1 and unauthenticated links have one lane; set \
+                 cluster.auth.version = 2 and enable authentication, or remove lanes"
             ),
             Self::Deprecated(deprecation) => deprecation.fmt(f),
             Self::Secret(remark) => remark.fmt(f),
             Self::UnusedPairSecrets { replica } => write!(
                 f,
-                "the file of cluster.auth.pairwise has a secret for replica {replica}, which is not in \
-                 cluster.nodes: add the replica, or remove the line"
+                "the file in cluster.auth.pairwise has a secret for replica {replica}, which is not in \
+                 cluster.nodes; add the replica, or remove the line"
             ),
             Self::RetiredKeyInUse { key, links } => {
                 let were = if *links == 1 { "link was" } else { "links were" };
                 write!(
                     f,
-                    "{links} {were} made with key {key}, which is accepted but not offered: dropping it makes \
-                     what is up with it anew"
+                    "{links} {were} made with key {key}, which is accepted but not offered; removing the \
+                     key reconnects the links that use it"
                 )
             }
         }

@@ -1,5 +1,5 @@
-//! Configurations that are made, or changed, in code: refused with what a file is refused with, and never a
-//! panic.
+//! Tests of configurations that are built or changed in code. They get the same errors as a file, and never
+//! cause a panic.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
@@ -22,7 +22,7 @@ fn address(text: &str) -> Address {
     text.parse().unwrap()
 }
 
-/// Two nodes, and no secret yet.
+/// Returns a builder with two nodes and no secret.
 fn nodes() -> ConfigBuilder {
     Config::builder("orders")
         .node(ReplicaId(0), address("10.0.0.1:7400"))
@@ -33,19 +33,19 @@ fn builder() -> ConfigBuilder {
     nodes().shared_secret(secret())
 }
 
-fn mistakes(builder: ConfigBuilder) -> Vec<String> {
+fn errors_of(builder: ConfigBuilder) -> Vec<String> {
     let errors = builder.build().unwrap_err();
     errors.iter().map(ToString::to_string).collect()
 }
 
-/// All that a configuration shows, but for the file that it was read from.
+/// Returns the `Debug` output of `config` without its path, for comparing configurations.
 fn shown(mut config: Config) -> String {
     config.path = None;
     format!("{config:#?}")
 }
 
 #[test]
-fn the_defaults_are_those_of_a_file() {
+fn the_builder_has_the_same_defaults_as_a_file() {
     let inline = format!("shared_secret = \"{SECRET}\"");
     let read = Fake::default().parse(&text("", &inline, "", "")).unwrap();
     let built = builder().build().unwrap();
@@ -54,7 +54,7 @@ fn the_defaults_are_those_of_a_file() {
 }
 
 #[test]
-fn every_setting_can_be_made() {
+fn the_builder_covers_every_setting() {
     let read = Fake::default().file("/etc/orders/old.key", b"older-horse-battery-staple-0123456789\n");
     let auth = format!(
         "shared_secret = \"{SECRET}\"\naccept_secret_files = [\"/etc/orders/old.key\"]\n\
@@ -117,10 +117,9 @@ fn secrets_come_from_one_source() {
     let errors = builder().shared_secret_file("k").build_with(&file()).unwrap_err();
     assert_eq!(
         errors.to_string(),
-        "cluster.auth.shared_secret_file: is a second source of the secret, beside shared_secret; must be the \
-         only one: remove one of the two"
+        "cluster.auth.shared_secret_file: is a second source of the secret, in addition to shared_secret; remove one of the two"
     );
-    // The environment is not asked.
+    // The builder ignores the environment.
     let none = nodes().build_with(&file()).unwrap_err().to_string();
     assert!(none.starts_with("cluster.auth: has no secret; set shared_secret_file, "), "{none}");
     assert!(nodes().enabled(false).build().unwrap().auth.keys.is_none());
@@ -129,7 +128,7 @@ fn secrets_come_from_one_source() {
     assert!(missing.contains("cluster.auth.shared_secret_file: is an empty string; "), "{missing}");
     assert!(missing.contains("cluster.auth.accept_secret_files[0]: names a file that can't be"), "{missing}");
     for (file, problem) in [
-        (FakeFile::OpenToAll, "names a file that is open to every user of this machine (mode 0644); "),
+        (FakeFile::OpenToAll, "names a file that is accessible to all users (mode 0644); "),
         (FakeFile::TooLong, "names a file that has more than 65536 bytes; "),
     ] {
         let mut fake = Fake::default();
@@ -137,7 +136,7 @@ fn secrets_come_from_one_source() {
         let error = nodes().shared_secret_file("k").build_with(&fake).unwrap_err().to_string();
         assert!(error.starts_with(&format!("cluster.auth.shared_secret_file: {problem}")), "{error}");
     }
-    let control = mistakes(nodes().shared_secret_file("a\nb"));
+    let control = errors_of(nodes().shared_secret_file("a\nb"));
     assert_eq!(
         control,
         ["cluster.auth.shared_secret_file: is \"a\\nb\"; must be a path without control characters"]
@@ -145,7 +144,7 @@ fn secrets_come_from_one_source() {
 }
 
 #[test]
-fn pair_secrets_are_those_of_the_replica_and_of_all_its_peers() {
+fn a_pair_file_must_belong_to_the_replica_and_cover_its_peers() {
     let line = |peer: u8| format!("{peer} {:02x}{}\n", peer, "5e".repeat(31));
     let keys = format!("pair secrets of replica 0, app replink\n{}", line(1));
     let file = Fake::default().file("0.keys", keys.as_bytes());
@@ -153,8 +152,8 @@ fn pair_secrets_are_those_of_the_replica_and_of_all_its_peers() {
     assert_eq!(config.auth.pairwise.as_ref().unwrap().replica, ReplicaId(0));
 
     let beside = nodes().pairwise("0.keys").accept_secret(secret()).build_with(&file).unwrap();
-    assert_eq!(beside.auth.keys.unwrap().ids().len(), 2, "a shared key is accepted beside");
-    // What changes later is held against the same keys.
+    assert_eq!(beside.auth.keys.unwrap().ids().len(), 2, "the shared key is accepted too");
+    // Later changes are validated against the loaded keys.
     config.nodes.push(NodeConfig::new(ReplicaId(2), address("10.0.0.3:7400"), Role::Voter));
     let error = config.validate().unwrap_err().to_string();
     let expected = "cluster.auth.pairwise: names a file without a secret for replica 2; ";
@@ -164,23 +163,22 @@ fn pair_secrets_are_those_of_the_replica_and_of_all_its_peers() {
     let error = config.validate().unwrap_err().to_string();
     assert!(
         error.ends_with(
-            "names the file of replica 0, and cluster.replica_id is 1; must name this replica's own \
-             file, which 0.keys is not"
+            "names the file of replica 0, and cluster.replica_id is 1; replace 0.keys with this replica's own file"
         ),
         "{error}"
     );
 }
 
 #[test]
-fn all_mistakes_are_reported_at_once() {
-    let found = mistakes(
+fn all_errors_are_reported_at_once() {
+    let found = errors_of(
         Config::builder(" ")
             .lanes(0)
             .allow([])
             .heartbeat_interval(Duration::from_secs(9))
             .heartbeat_timeout(Duration::from_secs(8)),
     );
-    let keys: Vec<_> = found.iter().map(|mistake| mistake.split(": ").next().unwrap()).collect();
+    let keys: Vec<_> = found.iter().map(|error| error.split(": ").next().unwrap()).collect();
     let expected = [
         "cluster.auth",
         "cluster.auth.allow",
@@ -192,33 +190,33 @@ fn all_mistakes_are_reported_at_once() {
     assert_eq!(keys, expected, "{found:#?}");
 }
 
-/// A bad value, and the mistake that is reported of it.
+/// A change that makes a configuration invalid, and the start of the expected error.
 type Bad = (fn(&mut Config), &'static str);
 
 const OVER: Duration = Duration::from_micros(86_400_000_001);
 
-/// Every field that can have a bad value.
+/// An invalid value for every field that can have one.
 const BAD: &[Bad] = &[
     (|config| config.name.clear(), "cluster.name: is an empty string; must be the name"),
-    (|config| config.name = "other".into(), "cluster.name: is not the name that its id is derived from; "),
+    (|config| config.name = "other".into(), "cluster.name: does not match the cluster id; "),
     (|config| config.nodes.clear(), "cluster.nodes: is an empty list; must be one"),
     (|config| config.replica_id = Some(ReplicaId(7)), "cluster.replica_id: is 7, which is not the id of any"),
     (
         |config| config.nodes[1].id = ReplicaId(0),
-        "cluster.nodes[1].id: is 0, as in cluster.nodes[0].id; must be an id of its own",
+        "cluster.nodes[1].id: is 0, as in cluster.nodes[0].id; each replica needs a unique id",
     ),
     (
         |config| config.nodes[1].address = config.nodes[0].address.clone(),
-        "cluster.nodes[1].address: is the address in cluster.nodes[0].address too; must be an address of its own",
+        "cluster.nodes[1].address: duplicates the address in cluster.nodes[0].address; each replica needs a unique address",
     ),
     (
         |config| config.nodes[1].address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 1)).into(),
-        "cluster.nodes[1].address: has an address or a port that no peer can connect to; ",
+        "cluster.nodes[1].address: has a wildcard address or port 0, which peers cannot dial; ",
     ),
     (|config| config.auth.keys = None, "cluster.auth: has no secret; "),
     (
         |config| config.auth.app = App::new("acme").unwrap(),
-        "cluster.auth.app: was changed when the keys were derived for another product already; ",
+        "cluster.auth.app: was changed after the keys were derived; ",
     ),
     (
         |config| config.auth.allow = vec!["::ffff:10.0.0.0/104".parse().unwrap()],
@@ -247,12 +245,12 @@ const BAD: &[Bad] = &[
     (|config| config.link.max_frame_size = 255, "cluster.link.max_frame_size: is \"255B\"; must be a size"),
     (
         |config| config.link.max_frame_size = u32::MAX,
-        "cluster.link.send_queue_bytes: send_queue_bytes (128MiB) has no room for one frame of max_frame_size",
+        "cluster.link.send_queue_bytes: send_queue_bytes (128MiB) is smaller than max_frame_size",
     ),
     (|config| config.link.send_queue_frames = 0, "cluster.link.send_queue_frames: is 0; must be a whole"),
     (
         |config| config.link.send_queue_bytes = 0,
-        "cluster.link.send_queue_bytes: send_queue_bytes (0B) has no",
+        "cluster.link.send_queue_bytes: send_queue_bytes (0B) is smaller",
     ),
     (
         |config| config.link.heartbeat_interval = OVER,
@@ -306,7 +304,7 @@ fn a_bad_value_is_an_error_and_never_a_panic() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let good = builder().build().unwrap();
     assert_eq!(good.validate(), Ok(()));
-    assert!(good.clone().with_nodes([]).is_err(), "a cluster of nobody");
+    assert!(good.clone().with_nodes([]).is_err(), "an empty roster is invalid");
     let options = NodeOptions::new(ReplicaId(0));
     let node = Node::with_listener(good.clone(), options.clone(), listener.try_clone().unwrap()).unwrap();
     let shards = node.into_shards(1).unwrap();
@@ -328,7 +326,7 @@ fn a_bad_value_is_an_error_and_never_a_panic() {
 }
 
 #[test]
-fn the_longest_durations_are_no_mistakes() {
+fn maximum_durations_are_valid() {
     let interval = DURATION_MAX.checked_sub(Duration::from_secs(1)).unwrap();
     let longest = builder()
         .busy_poll(DURATION_MAX)
@@ -336,23 +334,23 @@ fn the_longest_durations_are_no_mistakes() {
         .heartbeat_interval(interval)
         .reconnect_min(DURATION_MAX);
     let config = longest.build().unwrap();
-    // What goes along with them goes no further.
+    // Defaults that depend on these settings are capped too.
     let (timeout, wait) = (config.link.heartbeat_timeout, config.link.reconnect_max);
     assert_eq!((timeout, wait), (DURATION_MAX, DURATION_MAX));
-    let found = mistakes(builder().heartbeat_interval(DURATION_MAX));
+    let found = errors_of(builder().heartbeat_interval(DURATION_MAX));
     let expected =
         "cluster.link.heartbeat_timeout: heartbeat_timeout (24h) is not above heartbeat_interval (24h)";
     assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
 }
 
 #[test]
-fn nothing_shows_a_secret() {
+fn debug_output_and_errors_contain_no_secret() {
     let builder = builder().accept_secret(secret());
     for shown in [format!("{builder:?}"), format!("{builder:#?}")] {
         assert!(!shown.contains("correct-horse"), "{shown}");
     }
     let config = builder.build().unwrap();
     assert!(!format!("{config:?}").contains("correct-horse"));
-    let misplaced = mistakes(nodes().shared_secret_file(format!("{SECRET}\n")));
+    let misplaced = errors_of(nodes().shared_secret_file(format!("{SECRET}\n")));
     assert!(!misplaced.concat().contains(SECRET), "{misplaced:?}");
 }

@@ -1,4 +1,4 @@
-//! Files of an operator's, as they are on a real system: what they are, whose they are, and who may get at them.
+//! Tests of file types, owners and permissions on the real file system.
 
 use std::fs::{self, Permissions};
 use std::io::{Write, stderr};
@@ -13,26 +13,27 @@ use crate::support::{SECRET, text, warnings};
 use replink_transport::config::{Config, Outline, SecretRemark, open_file};
 use replink_transport::security::SecurityStatus;
 
-/// When something waits that must not. Only a broken build gets there.
+/// Turns a blocking read into a test failure.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// What comes of `work`, which must not wait for anybody.
-fn at_once<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+/// Runs `work` on another thread, and panics if it does not finish by [`DEADLINE`].
+fn with_deadline<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (done, result) = channel();
     thread::spawn(move || done.send(work()));
-    result.recv_timeout(DEADLINE).expect("it waits without end")
+    result.recv_timeout(DEADLINE).expect("the call did not return in time")
 }
 
 fn load(path: &Path) -> String {
     let path = path.to_owned();
-    at_once(move || Config::load(path).err().map(|errors| errors.to_string()).unwrap_or_default())
+    with_deadline(move || Config::load(path).err().map(|errors| errors.to_string()).unwrap_or_default())
 }
 
 fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-/// A folder with a `cluster.toml` that has `auth`, and with a secret in `cluster.key`.
+/// Creates a directory with a `cluster.toml` that has `auth` in `[cluster.auth]`, and a `cluster.key`.
+/// Returns the directory and the two paths.
 fn folder(auth: &str) -> (tempfile::TempDir, PathBuf, PathBuf) {
     let folder = tempfile::tempdir().unwrap();
     let [toml, key] = ["cluster.toml", "cluster.key"].map(|name| folder.path().join(name));
@@ -73,11 +74,11 @@ fn a_pipe_without_a_writer_is_refused_without_blocking() {
         "{}",
         load(&toml)
     );
-    assert!(at_once(move || Outline::load(toml).is_err()));
+    assert!(with_deadline(move || Outline::load(toml).is_err()));
     for (path, what) in [("/dev/null", "a device"), ("/dev/zero", "a device"), ("/", "a directory")] {
-        let error = at_once(move || open_file(path).unwrap_err());
-        assert_eq!(error.to_string(), format!("it is {what}, and no regular file"));
-        // Over links as well.
+        let error = with_deadline(move || open_file(path).unwrap_err());
+        assert_eq!(error.to_string(), format!("it is {what}, not a regular file"));
+        // A symbolic link to it is refused too.
         let link = folder.path().join("link");
         symlink(path, &link).unwrap();
         assert!(open_file(&link).is_err());
@@ -85,9 +86,9 @@ fn a_pipe_without_a_writer_is_refused_without_blocking() {
     }
 }
 
-/// Kubernetes has a Secret as a link to a file of root's that the group may read, below a sticky directory.
+/// Kubernetes mounts a Secret as symbolic links to a group-readable file, inside a sticky directory.
 #[test]
-fn links_to_a_file_that_only_the_group_may_read_are_fine() {
+fn a_kubernetes_secret_layout_raises_no_warning() {
     let (folder, toml, key) = folder("shared_secret_file = \"secret/cluster.key\"");
     let [secret, data] = ["secret", "secret/..2026_11_27"].map(|name| folder.path().join(name));
     fs::create_dir(&secret).unwrap();
@@ -205,14 +206,14 @@ fn a_pipe_whose_writer_never_finishes_times_out() {
 }
 
 #[test]
-fn a_directory_that_every_user_may_write_to_is_told_of() {
+fn a_world_writable_directory_raises_a_warning() {
     for auth in
         ["shared_secret_file = \"below/cluster.key\"".to_owned(), format!("shared_secret = \"{SECRET}\"")]
     {
         let (folder, toml, key) = folder(&auth);
         fs::create_dir(folder.path().join("below")).unwrap();
         fs::rename(&key, folder.path().join("below/cluster.key")).unwrap();
-        for (mode, told) in [(0o755, false), (0o1777, false), (0o777, true), (0o702, true)] {
+        for (mode, expect_warning) in [(0o755, false), (0o1777, false), (0o777, true), (0o702, true)] {
             set_mode(folder.path(), mode);
             let config = Config::load(&toml).unwrap();
             let directories: Vec<&Path> = config
@@ -224,13 +225,14 @@ fn a_directory_that_every_user_may_write_to_is_told_of() {
                     other => panic!("{other}"),
                 })
                 .collect();
-            let expected = if told { vec![fs::canonicalize(folder.path()).unwrap()] } else { Vec::new() };
+            let expected =
+                if expect_warning { vec![fs::canonicalize(folder.path()).unwrap()] } else { Vec::new() };
             assert_eq!(directories, expected, "{mode:o}");
             let warned = SecurityStatus::of(&config, None)
                 .warnings()
                 .iter()
-                .any(|warning| warning.to_string().starts_with("every user of this machine may write to "));
-            assert_eq!(warned, told);
+                .any(|warning| warning.to_string().starts_with("all users can write to "));
+            assert_eq!(warned, expect_warning);
         }
     }
 }

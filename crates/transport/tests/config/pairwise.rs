@@ -1,5 +1,5 @@
-//! `pairwise`: files of pair secrets, right and wrong (K-3).
-#![allow(clippy::format_collect, reason = "shorter, and of no weight here")]
+//! Tests of valid and invalid pair files (K-3).
+#![allow(clippy::format_collect, reason = "speed does not matter in these tests")]
 
 use std::path::{Path, PathBuf};
 
@@ -15,14 +15,14 @@ use replink_transport::security::{SecurityStatus, SecurityWarning};
 const KEYS: &str = "/etc/orders/replica-0.keys";
 const HEADER: &str = "pair secrets of replica 0, app replink";
 const PAIRWISE: &str = "pairwise = \"replica-0.keys\"";
-const LINE_CURE: &str = "must be a peer's replica id, a space, and 64 hexadecimal digits";
+const LINE_HINT: &str = "must be a peer's replica id, a space, and 64 hexadecimal digits";
 
-/// 64 digits that show where they are seen.
+/// Returns a secret of 64 hexadecimal digits that is easy to recognize in output.
 fn digits(seed: u8) -> String {
     format!("{:02x}c0ffee{seed:02x}5ec2e7", seed.wrapping_mul(37)).repeat(4)
 }
 
-/// The secret of these digits, between two replicas.
+/// Returns the id of the key between replicas `a` and `b` for the secret `digits(seed)`.
 fn key_id(seed: u8, a: u8, b: u8) -> KeyId {
     let digits = digits(seed);
     let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
@@ -34,17 +34,17 @@ fn fake(keys: &str) -> Fake {
     Fake::default().file(KEYS, keys.as_bytes())
 }
 
-/// Three nodes, and `lines` in `[cluster.auth]`.
-fn three(cluster: &str, auth: &str) -> String {
+/// Returns a `cluster.toml` with three nodes, and these lines in `[cluster]` and `[cluster.auth]`.
+fn three_nodes(cluster: &str, auth: &str) -> String {
     text(cluster, auth, "", "") + "[[cluster.nodes]]\nid = 2\naddress = \"10.0.0.3:7400\"\n"
 }
 
-fn whole() -> String {
+fn complete_file() -> String {
     format!("{HEADER}\n1 {}\n2 {}\n", digits(1), digits(2))
 }
 
 #[track_caller]
-fn mistakes(fake: &Fake, text: &str) -> Vec<String> {
+fn errors_of(fake: &Fake, text: &str) -> Vec<String> {
     let errors = fake.parse(text).unwrap_err();
     assert_eq!(errors.to_string().lines().count(), errors.iter().count(), "{errors}");
     for seed in 0..10 {
@@ -55,11 +55,11 @@ fn mistakes(fake: &Fake, text: &str) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
 
-/// The file has these mistakes, with the cluster of three.
+/// Asserts that the pair file `keys` has exactly the `expected` errors, in a cluster of three.
 #[track_caller]
 fn assert_file(keys: &str, expected: &[(u32, &str)]) {
     let expected: Vec<_> = expected.iter().map(|(line, what)| format!("{KEYS}:{line}: {what}")).collect();
-    assert_eq!(mistakes(&fake(keys), &three("", PAIRWISE)), expected, "\n{keys}");
+    assert_eq!(errors_of(&fake(keys), &three_nodes("", PAIRWISE)), expected, "\n{keys}");
 }
 
 fn ids_between(config: &Config, peer: u8) -> Vec<KeyId> {
@@ -67,7 +67,7 @@ fn ids_between(config: &Config, peer: u8) -> Vec<KeyId> {
 }
 
 #[test]
-fn each_peer_has_keys_of_its_own() {
+fn each_peer_has_its_own_keys() {
     let keys = format!(
         "# made on a Tuesday\r\n\n{HEADER}\r\n  # with 2\n2 {}\r\n\t1\t{} # new\n 1 {}\n1 {}\n",
         digits(2).to_uppercase(),
@@ -76,14 +76,14 @@ fn each_peer_has_keys_of_its_own() {
         digits(1),
     );
     for cluster in ["", "replica_id = 0"] {
-        let config = fake(&keys).parse(&three(cluster, PAIRWISE)).unwrap();
+        let config = fake(&keys).parse(&three_nodes(cluster, PAIRWISE)).unwrap();
         assert_eq!(config.auth.secret_source, Some(SecretSource::Pairwise(PathBuf::from(KEYS))));
         let pairwise = config.auth.pairwise.as_ref().unwrap();
         assert_eq!((pairwise.replica, pairwise.unused.len()), (ReplicaId(0), 0));
         assert_eq!(ids_between(&config, 1), [key_id(1, 0, 1), key_id(3, 0, 1)]);
         assert_eq!(ids_between(&config, 2), [key_id(2, 0, 2)]);
         let ring = config.auth.keys.as_ref().unwrap();
-        assert_eq!(ring.ids_between(ReplicaId(1), ReplicaId(2)).count(), 0, "it speaks for no one else");
+        assert_eq!(ring.ids_between(ReplicaId(1), ReplicaId(2)).count(), 0, "no key for other pairs");
         let offered: Vec<_> = ring.ids().filter(|&id| ring.is_offered(id)).collect();
         assert_eq!(offered, [key_id(2, 0, 2), key_id(1, 0, 1)], "one for each pair");
 
@@ -100,7 +100,7 @@ fn each_peer_has_keys_of_its_own() {
 #[test]
 fn a_shared_key_counts_for_every_peer() {
     let auth = format!("shared_secret = \"{SECRET}\"\naccept_secrets = [\"x{SECRET}\"]");
-    let config = Fake::default().parse(&three("", &auth)).unwrap();
+    let config = Fake::default().parse(&three_nodes("", &auth)).unwrap();
     assert!(config.auth.pairwise.is_none());
     let endpoint = config.endpoint(ReplicaId(0), 1, 1).unwrap();
     assert_eq!([1, 2].map(|peer| endpoint.key_count(ReplicaId(peer))), [2, 2]);
@@ -109,9 +109,9 @@ fn a_shared_key_counts_for_every_peer() {
     assert!(config.mesh_settings(CommandPolicy::default()).pairs.is_empty());
 }
 
-/// What `keygen` writes for each replica is read by each, and both of a pair have the same key.
+/// Uses the same functions as `replink keygen`.
 #[test]
-fn derived_secrets_meet() {
+fn both_replicas_of_a_pair_derive_the_same_key() {
     for version in ["version = 1\nmin_version = 1", "version = 2"] {
         let app = App::new("orders db").unwrap();
         let root = Secret::new(vec![9; 32]).unwrap();
@@ -120,7 +120,9 @@ fn derived_secrets_meet() {
             let secrets: Vec<_> =
                 peers.map(|peer| (peer, Secret::pair_bytes(&app, &root, ReplicaId(own), peer))).collect();
             let keys = pair_file(&app, ReplicaId(own), &secrets);
-            fake(&keys).parse(&three("", &format!("app = \"orders db\"\n{PAIRWISE}\n{version}"))).unwrap()
+            fake(&keys)
+                .parse(&three_nodes("", &format!("app = \"orders db\"\n{PAIRWISE}\n{version}")))
+                .unwrap()
         });
         for (a, b) in [(0, 1), (0, 2), (1, 2)] {
             let [of_a, of_b] = [a, b].map(|own| {
@@ -135,23 +137,23 @@ fn derived_secrets_meet() {
 }
 
 #[test]
-fn another_replicas_file() {
-    let own = "must name this replica's own file, which /etc/orders/replica-0.keys is not";
+fn another_replicas_file_is_refused() {
+    let own = "replace /etc/orders/replica-0.keys with this replica's own file";
     let expected = format!(
         "{FILE}:5: cluster.auth.pairwise: names the file of replica 0, and cluster.replica_id is 1; {own}"
     );
-    assert_eq!(mistakes(&fake(&whole()), &three("replica_id = 1", PAIRWISE)), [expected]);
+    assert_eq!(errors_of(&fake(&complete_file()), &three_nodes("replica_id = 1", PAIRWISE)), [expected]);
 
-    let config = fake(&whole()).parse(&three("", PAIRWISE)).unwrap();
+    let config = fake(&complete_file()).parse(&three_nodes("", PAIRWISE)).unwrap();
     let error = config.endpoint(ReplicaId(2), 1, 1).unwrap_err();
     assert_eq!(error, UnusableConfig::NotOurPairSecrets { holder: ReplicaId(0), replica: ReplicaId(2) });
     assert!(error.to_string().contains("has the pair secrets of replica 0, not those of replica 2"));
 
-    // Of one that has yet to join: its own file does not name it.
-    let of_7 = whole().replace("replica 0", "replica 7");
-    let found = mistakes(&fake(&of_7), &three("", PAIRWISE));
+    // Replica 7 has not joined yet, so it is missing from the roster.
+    let of_7 = complete_file().replace("replica 0", "replica 7");
+    let found = errors_of(&fake(&of_7), &three_nodes("", PAIRWISE));
     assert!(found.len() == 1 && found[0].contains("without a secret for replica 0;"), "{found:?}");
-    let joining = fake(&format!("{of_7}0 {}\n", digits(3))).parse(&three("", PAIRWISE)).unwrap();
+    let joining = fake(&format!("{of_7}0 {}\n", digits(3))).parse(&three_nodes("", PAIRWISE)).unwrap();
     assert!(joining.endpoint(ReplicaId(7), 1, 1).is_err());
     let address: Address = "10.0.0.7:7400".parse().unwrap();
     let joined = NodeConfig::new(ReplicaId(7), address, joining.nodes[0].role);
@@ -160,9 +162,9 @@ fn another_replicas_file() {
 }
 
 #[test]
-fn a_file_of_something_else() {
-    let cure = "must begin with \"pair secrets of replica N, app replink\", where N is the replica that it belongs to";
-    let nothing = format!("does not say whose pair secrets follow; {cure}");
+fn an_invalid_header_is_refused() {
+    let hint = "must begin with \"pair secrets of replica N, app replink\", where N is this replica's id";
+    let nothing = format!("has no valid header; {hint}");
     let line = format!("1 {}", digits(1));
     for wrong in [
         line.as_str(),
@@ -177,29 +179,29 @@ fn a_file_of_something_else() {
     }
     for empty in ["", "\n\n", "# nothing\n"] {
         let expected = format!("{KEYS}: {nothing}");
-        assert_eq!(mistakes(&fake(empty), &three("", PAIRWISE)), [expected]);
+        assert_eq!(errors_of(&fake(empty), &three_nodes("", PAIRWISE)), [expected]);
     }
     let not_text = Fake::default().file(KEYS, b"pair \xff");
     let expected = format!("{KEYS}: is not UTF-8 text; must be a file of pair secrets");
-    assert_eq!(mistakes(&not_text, &three("", PAIRWISE)), [expected]);
-    let other_app = "has pair secrets for another app than \"replink\"; must be the app in cluster.auth.app";
-    assert_file(&whole().replace("app replink", "app other"), &[(1, other_app)]);
-    assert_file(&whole().replace("app replink", "app replink "), &[(1, other_app)]);
+    assert_eq!(errors_of(&not_text, &three_nodes("", PAIRWISE)), [expected]);
+    let other_app = "has pair secrets for an app other than \"replink\"; the header must name the app in cluster.auth.app";
+    assert_file(&complete_file().replace("app replink", "app other"), &[(1, other_app)]);
+    assert_file(&complete_file().replace("app replink", "app replink "), &[(1, other_app)]);
 }
 
 #[test]
-fn lines_that_are_wrong() {
+fn invalid_lines_are_reported_by_number() {
     let secret = digits(1);
     let more = PAIR_SECRETS_MAX + 1;
     let too_many: String = (3..).take(more - 1).map(|seed| format!("1 {}\n", digits(seed))).collect();
-    let short = format!("has a secret of 63 bytes; {LINE_CURE}");
-    let not_hex = format!("has a character that is no hexadecimal digit; {LINE_CURE}");
-    let two_parts = format!("does not have two parts; {LINE_CURE}");
-    let no_id = format!("does not begin with a replica id; {LINE_CURE}");
-    let own = "is for replica 0, whose file this is; must be for another replica";
-    let same = "has the secret of line 2, which is another pair's; \
-                must be a secret of its own: draw one with replink keygen";
-    let many = format!("is one more secret for replica 1; must be one of at most {PAIR_SECRETS_MAX}");
+    let short = format!("has a secret of 63 bytes; {LINE_HINT}");
+    let not_hex = format!("has a character that is not a hexadecimal digit; {LINE_HINT}");
+    let two_parts = format!("does not have exactly two fields; {LINE_HINT}");
+    let no_id = format!("does not begin with a replica id; {LINE_HINT}");
+    let own = "is for replica 0, the owner of this file; must be for another replica";
+    let same = "repeats the secret of another pair, from line 2; \
+                generate a new one with replink keygen";
+    let many = format!("is one secret too many for replica 1; a pair may have at most {PAIR_SECRETS_MAX}");
     for (line, expected) in [
         (secret.clone(), two_parts.as_str()),
         (format!("1{secret}"), &two_parts),
@@ -218,50 +220,50 @@ fn lines_that_are_wrong() {
         (format!("2 {secret}"), same),
         (format!("2 {}", secret.to_uppercase()), same),
     ] {
-        assert_file(&format!("{}{line}\n", whole()), &[(4, expected)]);
+        assert_file(&format!("{}{line}\n", complete_file()), &[(4, expected)]);
     }
-    assert_file(&format!("{}{too_many}", whole()), &[(3 + u32::try_from(more).unwrap() - 1, &many)]);
-    // All of them at once, and in their order.
-    let all = format!("{}x\n1 {}\n0 {secret}\n", whole(), &secret[1..]);
+    assert_file(&format!("{}{too_many}", complete_file()), &[(3 + u32::try_from(more).unwrap() - 1, &many)]);
+    // All errors are reported at once, in line order.
+    let all = format!("{}x\n1 {}\n0 {secret}\n", complete_file(), &secret[1..]);
     assert_file(&all, &[(4, &two_parts), (5, &short), (6, own)]);
 }
 
 #[test]
-fn every_other_node_has_a_secret() {
-    let cure = "must name one with a line for each other replica of cluster.nodes";
+fn every_peer_needs_a_secret() {
+    let hint = "add a line for every other replica in cluster.nodes";
     for (lines, missing) in [("", "1, 2"), ("1", "2"), ("2", "1"), ("7", "1, 2")] {
         let lines: String =
             lines.chars().map(|peer| format!("{peer} {}\n", digits(u8::try_from(peer).unwrap()))).collect();
         let expected = format!(
-            "{FILE}:5: cluster.auth.pairwise: names a file without a secret for replica {missing}; {cure}"
+            "{FILE}:5: cluster.auth.pairwise: names a file without a secret for replica {missing}; {hint}"
         );
         let keys = format!("{HEADER}\n{lines}");
-        assert_eq!(mistakes(&fake(&keys), &three("", PAIRWISE)), [expected]);
+        assert_eq!(errors_of(&fake(&keys), &three_nodes("", PAIRWISE)), [expected]);
     }
     let alone = format!(
         "[cluster]\nname = \"orders\"\n[cluster.auth]\n{PAIRWISE}\n[[cluster.nodes]]\nid = 0\n\
          address = \"10.0.0.1:7400\"\n"
     );
     let expected = format!(
-        "{FILE}:4: cluster.auth.pairwise: names a file without a secret, for the cluster has one replica; \
+        "{FILE}:4: cluster.auth.pairwise: names a file without secrets, because the cluster has only one replica; \
          use shared_secret_file instead"
     );
-    assert_eq!(mistakes(&fake(HEADER), &alone), [expected]);
-    // It may have had others, or be the first.
-    assert!(fake(&whole()).parse(&alone).unwrap().endpoint(ReplicaId(0), 1, 1).is_ok());
-    let config = fake(&whole()).parse(&three("", PAIRWISE)).unwrap();
+    assert_eq!(errors_of(&fake(HEADER), &alone), [expected]);
+    // A single replica may hold secrets for former or future peers.
+    assert!(fake(&complete_file()).parse(&alone).unwrap().endpoint(ReplicaId(0), 1, 1).is_ok());
+    let config = fake(&complete_file()).parse(&three_nodes("", PAIRWISE)).unwrap();
     let shrunk = config.clone().with_nodes([config.nodes[0].clone()]).unwrap();
     assert!(shrunk.endpoint(ReplicaId(0), 1, 1).is_ok());
 }
 
-/// So that lines can come before a replica does, and go after it.
+/// This lets an operator add a secret before its replica joins, and remove it after the replica leaves.
 #[test]
-fn secrets_of_replicas_that_are_not_there_are_left_alone() {
-    let keys = format!("{}9 {}\n7 {}\n9 {}\n", whole(), digits(3), digits(4), digits(5));
-    let config = fake(&keys).parse(&three("", PAIRWISE)).unwrap();
+fn secrets_for_replicas_outside_the_roster_are_kept_with_a_warning() {
+    let keys = format!("{}9 {}\n7 {}\n9 {}\n", complete_file(), digits(3), digits(4), digits(5));
+    let config = fake(&keys).parse(&three_nodes("", PAIRWISE)).unwrap();
     assert_eq!(config.auth.pairwise.as_ref().unwrap().unused, [7, 9].map(ReplicaId));
     assert_eq!(config.auth.keys.as_ref().unwrap().ids().len(), 5);
-    // They serve as soon as there is such a replica: its address may come from a log.
+    // The keys take effect as soon as the embedder adds the replica.
     let grown = config.nodes.iter().cloned().chain([NodeConfig::new(
         ReplicaId(9),
         "10.0.0.9:7400".parse::<Address>().unwrap(),
@@ -280,9 +282,9 @@ fn secrets_of_replicas_that_are_not_there_are_left_alone() {
 }
 
 #[test]
-fn nothing_else_beside_pair_secrets() {
-    let keys = || fake(&whole()).file("/etc/orders/k", SECRET.as_bytes());
-    let second = "must be the only one: remove one of the two";
+fn a_pair_file_excludes_other_secret_sources() {
+    let keys = || fake(&complete_file()).file("/etc/orders/k", SECRET.as_bytes());
+    let second = "remove one of the two";
     for (line, key) in [
         (format!("shared_secret = \"{SECRET}\""), "shared_secret"),
         ("shared_secret_file = \"k\"".to_owned(), "shared_secret_file"),
@@ -292,23 +294,23 @@ fn nothing_else_beside_pair_secrets() {
             (format!("{line}\n{PAIRWISE}"), "pairwise", key),
         ] {
             let expected = format!(
-                "{FILE}:6: cluster.auth.{key}: is a second source of the secret, beside {other} in line 5; {second}"
+                "{FILE}:6: cluster.auth.{key}: is a second source of the secret, in addition to {other} in line 5; {second}"
             );
-            assert_eq!(mistakes(&keys(), &three("", &text)), [expected]);
+            assert_eq!(errors_of(&keys(), &three_nodes("", &text)), [expected]);
         }
     }
     let expected = format!(
-        "{FILE}:5: cluster.auth.pairwise: is a second source of the secret, beside the environment variable \
+        "{FILE}:5: cluster.auth.pairwise: is a second source of the secret, in addition to the environment variable \
          {SECRET_VARIABLE}; {second}"
     );
-    assert_eq!(mistakes(&keys().variable(SECRET.as_bytes()), &three("", PAIRWISE)), [expected]);
+    assert_eq!(errors_of(&keys().variable(SECRET.as_bytes()), &three_nodes("", PAIRWISE)), [expected]);
 }
 
-/// On the way from a shared key to pair secrets: each peer is offered its own, and all may still use the shared one.
+/// While migrating from a shared key, each peer is offered its pair key and the shared key is still accepted.
 #[test]
-fn a_shared_key_may_be_accepted_beside() {
-    let text = three("", &format!("{PAIRWISE}\naccept_secrets = [\"{SECRET}\"]"));
-    let config = fake(&whole()).parse(&text).unwrap();
+fn a_shared_key_can_be_accepted_alongside_pair_keys() {
+    let text = three_nodes("", &format!("{PAIRWISE}\naccept_secrets = [\"{SECRET}\"]"));
+    let config = fake(&complete_file()).parse(&text).unwrap();
     let ring = config.auth.keys.clone().unwrap();
     let shared = ring.ids().last().unwrap();
     assert!(!ring.is_offered(shared) && ring.accepts(shared));
@@ -321,49 +323,45 @@ fn a_shared_key_may_be_accepted_beside() {
 }
 
 #[test]
-fn files_that_are_of_no_use() {
+fn an_unusable_pair_file_is_refused() {
     let with = |file| {
         let mut fake = Fake::default();
         fake.files.insert(KEYS.into(), file);
-        mistakes(&fake, &three("", PAIRWISE))
+        errors_of(&fake, &three_nodes("", PAIRWISE))
     };
     let at = format!("{FILE}:5: cluster.auth.pairwise: names a file that");
     assert_eq!(
         with(FakeFile::OpenToAll),
-        [format!(
-            "{at} is open to every user of this machine (mode 0644); must be for its owner alone to write, and for nobody beyond its group to read: chmod g-w,o= {KEYS}"
-        )]
+        [format!("{at} is accessible to all users (mode 0644); run chmod g-w,o= {KEYS}")]
     );
     assert_eq!(
         with(FakeFile::TooLong),
-        [format!("{at} has more than 65536 bytes; must name a file of secrets, of at most 65536 bytes")]
+        [format!("{at} has more than 65536 bytes; must be a key file of at most 65536 bytes")]
     );
-    let found = mistakes(&Fake::default(), &three("", PAIRWISE));
+    let found = errors_of(&Fake::default(), &three_nodes("", PAIRWISE));
     assert_eq!(
         found,
         [format!(
-            "{at} can't be read: no such file; must be the path, from /etc/orders, of a regular file that this process \
-             can read"
+            "{at} can't be read: no such file; must be a file that this process can read; relative paths start at /etc/orders"
         )]
     );
-    let empty = mistakes(&Fake::default(), &three("", "pairwise = \"\""));
-    let cure = "must be a string with the path of this replica's file of pair secrets";
-    assert_eq!(empty, [format!("{FILE}:5: cluster.auth.pairwise: is an empty string; {cure}")]);
+    let empty = errors_of(&Fake::default(), &three_nodes("", "pairwise = \"\""));
+    let hint = "must be a string with the path of this replica's file of pair secrets";
+    assert_eq!(empty, [format!("{FILE}:5: cluster.auth.pairwise: is an empty string; {hint}")]);
 }
 
 #[test]
-fn nothing_shows_a_pair_secret() {
-    let config = fake(&whole()).parse(&three("", PAIRWISE)).unwrap();
+fn debug_output_contains_no_pair_secret() {
+    let config = fake(&complete_file()).parse(&three_nodes("", PAIRWISE)).unwrap();
     for shown in [format!("{config:?}"), format!("{config:#?}")] {
         assert!(!shown.contains("c0ffee") && !shown.contains("C0FFEE"), "{shown}");
     }
 }
 
-/// Mistakes of `cluster.toml` come first, whatever their lines are.
 #[test]
-fn mistakes_of_both_files() {
+fn errors_in_the_configuration_come_before_errors_in_the_pair_file() {
     let keys = format!("{HEADER}\nx\n");
-    let text = three("", &format!("{PAIRWISE}\nmin_version = 3"));
+    let text = three_nodes("", &format!("{PAIRWISE}\nmin_version = 3"));
     let files: Vec<PathBuf> =
         fake(&keys).parse(&text).unwrap_err().iter().filter_map(|error| error.file.clone()).collect();
     assert_eq!(files, [Path::new(FILE), Path::new(KEYS)]);

@@ -1,30 +1,30 @@
-//! No secret is ever shown: not by a configuration that holds one, and not by an error about it.
+//! Tests that secrets never appear in output, and that suspicious secrets raise warnings.
 
 use crate::support::{Fake, FakeFile, SECRET, text};
 use replink_transport::config::{Config, ConfigErrors, SecretSource};
 
-/// Shorter than what can't be told from any other text, and far shorter than a secret.
-const TELLING_LEN: usize = 6;
+/// A match of this many bytes counts as a leak. Shorter matches could be coincidence.
+const LEAK_LEN: usize = 6;
 
-fn assert_silent(shown: &str, secret: &str, context: &str) {
-    for part in secret.as_bytes().windows(TELLING_LEN) {
-        let found = shown.as_bytes().windows(TELLING_LEN).any(|window| window == part);
+fn assert_no_leak(shown: &str, secret: &str, context: &str) {
+    for part in secret.as_bytes().windows(LEAK_LEN) {
+        let found = shown.as_bytes().windows(LEAK_LEN).any(|window| window == part);
         assert!(!found, "{} of the secret in\n{shown}\nfrom\n{context}", part.escape_ascii());
     }
 }
 
 #[track_caller]
-fn assert_result_silent(result: &Result<Config, ConfigErrors>, secret: &str, context: &str) {
+fn assert_no_leak_in_result(result: &Result<Config, ConfigErrors>, secret: &str, context: &str) {
     match result {
         Ok(config) => {
-            assert_silent(&format!("{config:?}\n{config:#?}"), secret, context);
+            assert_no_leak(&format!("{config:?}\n{config:#?}"), secret, context);
             let source = config.auth.secret_source.as_ref().map(SecretSource::to_string);
-            assert_silent(&source.unwrap_or_default(), secret, context);
+            assert_no_leak(&source.unwrap_or_default(), secret, context);
         }
         Err(errors) => {
-            assert_silent(&format!("{errors}\n{errors:?}\n{errors:#?}"), secret, context);
+            assert_no_leak(&format!("{errors}\n{errors:?}\n{errors:#?}"), secret, context);
             for error in errors {
-                assert_silent(&format!("{error}\n{error:?}"), secret, context);
+                assert_no_leak(&format!("{error}\n{error:?}"), secret, context);
             }
         }
     }
@@ -46,16 +46,16 @@ fn a_configuration_shows_no_secret() {
         let text = text("", &auth, "", "");
         let result = fake.parse(&text);
         assert!(result.is_ok(), "{result:?}");
-        assert_result_silent(&result, SECRET, &text);
+        assert_no_leak_in_result(&result, SECRET, &text);
     }
     let fake = Fake::default().variable(SECRET.as_bytes());
     let text = text("", "", "", "");
     let result = fake.parse(&text);
     assert!(result.is_ok(), "{result:?}");
-    assert_result_silent(&result, SECRET, &text);
+    assert_no_leak_in_result(&result, SECRET, &text);
 }
 
-/// Every line that may hold a secret, wrong in every way: its syntax, its type, its place.
+/// Tries every key that may hold a secret, with errors of syntax, type and position.
 #[test]
 fn no_error_shows_a_secret() {
     let digits = "31415926535897932384626433832795028841971";
@@ -106,14 +106,13 @@ fn no_error_shows_a_secret() {
             ] {
                 for fake in [Fake::default(), Fake::default().variable(secret.as_bytes())] {
                     let text = text("", &line, "", "");
-                    assert_result_silent(&fake.parse(&text), secret, &text);
+                    assert_no_leak_in_result(&fake.parse(&text), secret, &text);
                 }
             }
         }
     }
 }
 
-/// A whole secret is not shown wherever it was put by mistake.
 #[test]
 fn no_error_shows_a_misplaced_secret() {
     let digits = "31415926535897932384626433832795028841971";
@@ -121,7 +120,7 @@ fn no_error_shows_a_misplaced_secret() {
     let refused = |text: &str, secret: &str| {
         let result = fake.parse(text);
         assert!(result.is_err(), "{text}");
-        assert_result_silent(&result, secret, text);
+        assert_no_leak_in_result(&result, secret, text);
     };
     for secret in [SECRET, digits] {
         for key in ["enabled", "min_version", "version", "allow", "handshake_timeout", "max_pending"] {
@@ -173,11 +172,11 @@ fn no_error_about_a_file_or_the_environment_shows_its_secret() {
     for (fake, secret) in fakes {
         let result = fake.parse(&file);
         assert!(result.is_err(), "{result:?}");
-        assert_result_silent(&result, secret, &file);
+        assert_no_leak_in_result(&result, secret, &file);
     }
 }
 
-/// Random damage to a good file: nothing panics, and no whole secret comes out.
+/// Applies random edits to a valid file.
 #[test]
 fn damage_neither_panics_nor_shows_a_secret() {
     let auth = format!(
@@ -185,7 +184,7 @@ fn damage_neither_panics_nor_shows_a_secret() {
          handshake_timeout = \"5s\"\nmin_version = 1"
     );
     let link = "sealed = \"off\"\nmax_frame_size = \"1MiB\"\nheartbeat_interval = \"1s\"";
-    let whole = text("replica_id = 0\nlisten = \"[::]:7400\"", &auth, link, "role = \"voter\"");
+    let complete_file = text("replica_id = 0\nlisten = \"[::]:7400\"", &auth, link, "role = \"voter\"");
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = |below: usize| {
         // xorshift64
@@ -198,7 +197,7 @@ fn damage_neither_panics_nor_shows_a_secret() {
         "\"", "'", "\n", "=", ".", "[", "]", "{", "}", ",", "#", "\\", "\"\"\"", "0", "-", "é", "\u{0}", "[[",
     ];
     for round in 0..4000 {
-        let mut damaged: Vec<char> = whole.chars().collect();
+        let mut damaged: Vec<char> = complete_file.chars().collect();
         for _ in 0..=random(3) {
             let at = random(damaged.len().max(1)).min(damaged.len());
             match random(4) {
@@ -216,9 +215,8 @@ fn damage_neither_panics_nor_shows_a_secret() {
     }
 }
 
-/// Every source, and every odd byte: taken as it is, and named.
 #[test]
-fn an_odd_byte_of_a_secret_is_named_with_its_source() {
+fn an_invisible_byte_in_a_secret_is_reported_with_its_source() {
     let odd = [
         ("\n", "ends with a newline (byte 0x0A)"),
         (" ", "ends with a space (byte 0x20)"),
@@ -229,7 +227,7 @@ fn an_odd_byte_of_a_secret_is_named_with_its_source() {
         let shown: Vec<String> = config.auth.secret_remarks.iter().map(ToString::to_string).collect();
         assert!(shown.len() == 1 && shown[0].starts_with(expected), "{expected}: {shown:?}");
         for shown in &shown {
-            assert_silent(shown, SECRET, "a remark");
+            assert_no_leak(shown, SECRET, "a remark");
         }
         let status = replink_transport::security::SecurityStatus::of(&config, None);
         assert!(status.warnings().iter().any(|warning| warning.to_string() == shown[0]));
@@ -238,16 +236,19 @@ fn an_odd_byte_of_a_secret_is_named_with_its_source() {
         let secret = format!("{SECRET}{end}");
         let variable = Fake::default().variable(secret.as_bytes());
         let source = "the secret of environment variable REPLINK_CLUSTER_AUTH_SHARED_SECRET";
-        remarks(variable.parse(&text("", "", "", "")).unwrap(), &format!("{source} {what}, which counts: "));
+        remarks(
+            variable.parse(&text("", "", "", "")).unwrap(),
+            &format!("{source} {what}, which changes the key; "),
+        );
         let inline = text("", &format!("shared_secret = \"\"\"{secret}\"\"\""), "", "");
         if end != "\r" {
             let parsed = Fake::default().parse(&inline).unwrap();
             remarks(parsed, &format!("the secret of cluster.auth.shared_secret {what}"));
         }
-        // One newline at the end of a file is the editor's.
+        // One trailing newline of a file is not part of the secret.
         for (file, newline) in [(format!("{secret}\n"), "\n"), (format!("{secret}\r\n"), "\r\n")] {
             if end == "\r" && newline == "\n" {
-                continue; // one newline, of two bytes
+                continue; // "\r\n" counts as that one newline
             }
             let fake = Fake::default().file("/etc/orders/k", file.as_bytes());
             let parsed = fake.parse(&text("", "shared_secret_file = \"k\"", "", "")).unwrap();
@@ -267,18 +268,17 @@ fn an_odd_byte_of_a_secret_is_named_with_its_source() {
     remarks(Fake::default().parse(&accepted).unwrap(), expected);
 }
 
-/// A pair file is text, and a byte order mark is no part of it.
 #[test]
 fn a_byte_order_mark_in_a_pair_file_is_named() {
     let file = "\u{FEFF}pair secrets of replica 0, app replink\n1 00\n";
     let fake = Fake::default().file("/etc/orders/k", file.as_bytes());
     let errors = fake.parse(&text("", "pairwise = \"k\"", "", "")).unwrap_err();
-    let expected = "/etc/orders/k:1: begins with a byte order mark (BOM); must be saved as UTF-8 without one";
+    let expected = "/etc/orders/k:1: begins with a byte order mark (BOM); save it as UTF-8 without a BOM";
     assert!(errors.to_string().contains(expected), "{errors}");
 }
 
 #[test]
-fn a_credential_of_systemd_is_found_by_its_name() {
+fn credentials_directory_is_expanded() {
     let auth = "shared_secret_file = \"$CREDENTIALS_DIRECTORY/cluster.key\"";
     let path = "/run/credentials/replink.service/cluster.key";
     let mut fake = Fake::default().file(path, SECRET.as_bytes());
@@ -291,7 +291,7 @@ fn a_credential_of_systemd_is_found_by_its_name() {
     assert_eq!(config.auth.secret_source, Some(SecretSource::File(path.into())));
     let config = fake.parse(&text("", &auth.replace("Y/", "Y//"), "", "")).unwrap();
     assert_eq!(config.auth.secret_source, Some(SecretSource::File(path.into())), "not from the root");
-    // That variable, and nothing that looks like it.
+    // No other variable is expanded, and this one only as the first component.
     for other in
         ["$HOME/k", "x$CREDENTIALS_DIRECTORY/k", "${CREDENTIALS_DIRECTORY}/k", "$CREDENTIALS_DIRECTORY"]
     {

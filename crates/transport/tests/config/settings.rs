@@ -1,4 +1,4 @@
-//! Every setting of `cluster.toml`, and every mistake that it may have.
+//! Tests of every setting in `cluster.toml`, and of the errors that it can cause.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -15,8 +15,8 @@ use replink_transport::mesh::Role;
 
 type TestResult = Result<(), Box<dyn Error>>;
 
-/// The file name is the same everywhere and left out of what is expected.
-fn mistakes(fake: &Fake, text: &str) -> Vec<String> {
+/// Parses `text` and returns its errors, without the file name that they all start with.
+fn errors_of(fake: &Fake, text: &str) -> Vec<String> {
     let Err(errors) = fake.parse(text) else { return Vec::new() };
     assert_eq!(errors.to_string().lines().count(), errors.iter().count(), "one line each: {errors}");
     let prefix = format!("{FILE}:");
@@ -29,28 +29,28 @@ fn mistakes(fake: &Fake, text: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_mistakes(fake: &Fake, text: &str, expected: &[&str]) {
-    assert_eq!(mistakes(fake, text), expected, "\n{text}");
+fn assert_errors(fake: &Fake, text: &str, expected: &[&str]) {
+    assert_eq!(errors_of(fake, text), expected, "\n{text}");
 }
 
-/// A secret that needs no line.
+/// Returns sources with the secret in the environment, so that the file needs none.
 fn with_secret() -> Fake {
     Fake::default().variable(SECRET.as_bytes())
 }
 
 #[track_caller]
 fn assert_cluster(line: &str, expected: &str) {
-    assert_mistakes(&with_secret(), &text(line, "", "", ""), &[&format!("3: cluster.{expected}")]);
+    assert_errors(&with_secret(), &text(line, "", "", ""), &[&format!("3: cluster.{expected}")]);
 }
 
 #[track_caller]
 fn assert_auth(line: &str, expected: &str) {
-    assert_mistakes(&with_secret(), &text("", line, "", ""), &[&format!("5: cluster.auth.{expected}")]);
+    assert_errors(&with_secret(), &text("", line, "", ""), &[&format!("5: cluster.auth.{expected}")]);
 }
 
 #[track_caller]
 fn assert_link(line: &str, expected: &str) {
-    assert_mistakes(&with_secret(), &text("", "", line, ""), &[&format!("7: cluster.link.{expected}")]);
+    assert_errors(&with_secret(), &text("", "", line, ""), &[&format!("7: cluster.link.{expected}")]);
 }
 
 fn ring(offered: &str, accepted: &[&str]) -> Result<KeyRing, Box<dyn Error>> {
@@ -74,7 +74,7 @@ const POSITIVE: &str =
 const SIZE: &str = "must be a whole number with a unit (B, KiB, MiB, GiB or TiB), such as \"64MiB\"";
 #[cfg(not(target_pointer_width = "32"))]
 const FRAME_SIZE: &str = "must be a size from \"256B\" to \"4294967295B\", such as \"64MiB\"";
-/// Nothing in memory is longer than 2 GiB, and a frame may lie in more memory than it needs.
+/// On 32-bit targets the limit is lower, because an allocation cannot exceed 2 GiB.
 #[cfg(target_pointer_width = "32")]
 const FRAME_SIZE: &str = "must be a size from \"256B\" to \"1GiB\", such as \"64MiB\"";
 const POLICY: &str = "must be \"off\", \"optional\" or \"required\"";
@@ -102,7 +102,7 @@ fn the_defaults_are_the_documented_ones() -> TestResult {
 
     let link = &config.link;
     assert_eq!(link, &LinkConfig::default());
-    // Two nodes with files like this have both (S-5).
+    // Two nodes with default settings get sealing and forward secrecy (S-5).
     assert_eq!([link.sealed, link.forward_secrecy], [Policy::Optional; 2]);
     assert_eq!((link.lanes, link.driver), (1, DriverChoice::Auto));
     assert_eq!((link.max_frame_size, link.send_queue_frames), (64 << 20, 1024));
@@ -116,7 +116,7 @@ fn the_defaults_are_the_documented_ones() -> TestResult {
     Ok(())
 }
 
-/// The example of the documentation, but for what isn't available.
+/// A file that sets every key, except for the alternative sources of the secret.
 const FULL: &str = r#"
 [cluster]
 name = "orders"
@@ -206,7 +206,7 @@ fn every_setting_is_read() -> TestResult {
 }
 
 #[test]
-fn listens_at_its_own_address_unless_told_otherwise() -> TestResult {
+fn listen_defaults_to_the_roster_address() -> TestResult {
     let config = with_secret().parse(&text("", "", "", ""))?;
     assert_eq!(config.listen_address(ReplicaId(1)), Some(&"10.0.0.2:7400".parse()?));
     assert_eq!(config.listen_address(ReplicaId(2)), None);
@@ -217,7 +217,7 @@ fn listens_at_its_own_address_unless_told_otherwise() -> TestResult {
 }
 
 #[test]
-fn other_ways_to_write_toml_are_as_good() -> TestResult {
+fn alternative_toml_syntax_is_accepted() -> TestResult {
     let text = r#"cluster = { name = 'orders', link.max_frame_size = "1KiB", nodes = [
         { id = 0x10, address = "a.example:1" },
         { id = 1_7, "address" = """b.example:1""" },
@@ -231,7 +231,7 @@ fn other_ways_to_write_toml_are_as_good() -> TestResult {
 }
 
 #[test]
-fn all_mistakes_are_reported_at_once_in_the_order_of_their_lines() {
+fn all_errors_are_reported_at_once_in_line_order() {
     let text = r#"[cluster]
 nam = "orders"
 replica_id = 300
@@ -255,17 +255,17 @@ id = 1
         "2: cluster.nam: is not a known key; did you mean name?",
         "3: cluster.replica_id: is 300; must be a whole number from 0 to 255",
         "6: cluster.auth.min_version: is 3; must be 1 or 2",
-        "7: cluster.auth.shared_secret: has a secret of 5 bytes; must have at least 32",
+        "7: cluster.auth.shared_secret: has a secret of 5 bytes; must have at least 32 bytes",
         "10: cluster.link.lanes: is a string; must be a whole number from 1 to 65535",
         "11: cluster.link.sealed: is \"maybe\"; must be \"off\", \"optional\" or \"required\"",
         &format!("13: cluster.nodes[0].address: is missing; {ADDRESS}"),
         "16: cluster.node: is not a known key; did you mean nodes?",
     ];
-    assert_mistakes(&Fake::default(), text, &expected);
+    assert_errors(&Fake::default(), text, &expected);
 }
 
 #[test]
-fn a_mistake_is_also_there_as_fields() -> TestResult {
+fn an_error_exposes_its_parts_as_fields() -> TestResult {
     let errors = with_secret().parse(&text("", "min_version = 3", "", "")).err().ok_or("not refused")?;
     let shown = "/etc/orders/cluster.toml:5: cluster.auth.min_version: is 3; must be 1 or 2";
     assert_eq!(errors.to_string(), shown);
@@ -277,10 +277,10 @@ fn a_mistake_is_also_there_as_fields() -> TestResult {
 }
 
 #[test]
-fn unknown_keys() {
+fn unknown_keys_are_refused_with_a_hint() {
     let expected = "1: auth: is not a known key; belongs in [cluster]";
     let text = format!("[auth]\n{}", text("", "", "", ""));
-    assert_mistakes(&with_secret(), &text, &[expected]);
+    assert_errors(&with_secret(), &text, &[expected]);
     assert_cluster("listn = \"\"", "listn: is not a known key; did you mean listen?");
     assert_cluster("\"replica id\" = 1", "\"replica id\": is not a known key; did you mean replica_id?");
     assert_cluster("sealed = \"off\"", "sealed: is not a known key; belongs in [cluster.link]");
@@ -288,18 +288,18 @@ fn unknown_keys() {
     assert_link("app = \"a\"", "app: is not a known key; belongs in [cluster.auth]");
     let node = self::text("", "", "", "adress = \"\"");
     let expected = "11: cluster.nodes[0].adress: is not a known key; did you mean address?";
-    assert_mistakes(&with_secret(), &node, &[expected]);
+    assert_errors(&with_secret(), &node, &[expected]);
     let node = self::text("", "", "", "\"a\\nb\" = 1");
     let expected =
         "11: cluster.nodes[0].\"a\\nb\": is not a known key; [[cluster.nodes]] takes id, address, role";
-    assert_mistakes(&with_secret(), &node, &[expected]);
+    assert_errors(&with_secret(), &node, &[expected]);
 }
 
 #[test]
-fn wrong_types() {
+fn values_of_the_wrong_type_are_refused() {
     let name = "must be the name that all replicas of the cluster share, such as \"orders\"";
     let text = text("", "", "", "").replace("\"orders\"", "7");
-    assert_mistakes(&with_secret(), &text, &[&format!("2: cluster.name: is an integer; {name}")]);
+    assert_errors(&with_secret(), &text, &[&format!("2: cluster.name: is an integer; {name}")]);
     assert_cluster("listen = 7400", &format!("listen: is an integer; {ADDRESS}"));
     assert_cluster("replica_id = \"0\"", "replica_id: is a string; must be a whole number from 0 to 255");
     assert_cluster("replica_id = 0.0", "replica_id: is a float; must be a whole number from 0 to 255");
@@ -329,108 +329,100 @@ fn wrong_types() {
 
     let nodes = "[cluster]\nname = \"orders\"\nnodes = [\n7]";
     let expected = "4: cluster.nodes[0]: is an integer; must be a table: [[cluster.nodes]]";
-    assert_mistakes(&with_secret(), nodes, &[expected]);
+    assert_errors(&with_secret(), nodes, &[expected]);
     let nodes = "[cluster]\nname = \"orders\"\n[cluster.nodes]\nid = 0";
-    assert_mistakes(&with_secret(), nodes, &[&format!("3: cluster.nodes: is a table; {NODES}")]);
+    assert_errors(&with_secret(), nodes, &[&format!("3: cluster.nodes: is a table; {NODES}")]);
     let auth = self::text("auth = 1", "", "", "").replace("[cluster.auth]\n", "");
-    assert_mistakes(
+    assert_errors(
         &with_secret(),
         &auth,
         &["3: cluster.auth: is an integer; must be a table: [cluster.auth]"],
     );
-    assert_mistakes(
-        &with_secret(),
-        "cluster = 1",
-        &["1: cluster: is an integer; must be a table: [cluster]"],
-    );
+    assert_errors(&with_secret(), "cluster = 1", &["1: cluster: is an integer; must be a table: [cluster]"]);
 }
 
 #[test]
-fn what_has_to_be_there() {
-    assert_mistakes(&with_secret(), "", &["1: cluster: is missing; start with [cluster] and its name"]);
+fn missing_required_keys_are_reported() {
+    assert_errors(&with_secret(), "", &["1: cluster: is missing; start with [cluster] and its name"]);
     let name = "must be the name that all replicas of the cluster share, such as \"orders\"";
     let missing =
         [format!("2: cluster.name: is missing; {name}"), format!("2: cluster.nodes: is missing; {NODES}")];
-    assert_eq!(mistakes(&with_secret(), "\n[cluster]"), missing);
-    assert_eq!(mistakes(&with_secret(), "\n[cluster.auth]"), missing);
+    assert_eq!(errors_of(&with_secret(), "\n[cluster]"), missing);
+    assert_eq!(errors_of(&with_secret(), "\n[cluster.auth]"), missing);
     for empty in ["", " "] {
         let text = text("", "", "", "").replace("orders", empty);
         let is = if empty.is_empty() { "is an empty string" } else { "is \" \"" };
-        assert_mistakes(&with_secret(), &text, &[&format!("2: cluster.name: {is}; {name}")]);
+        assert_errors(&with_secret(), &text, &[&format!("2: cluster.name: {is}; {name}")]);
     }
     let text = "[cluster]\nname = \"orders\"\nnodes = []";
-    assert_mistakes(&with_secret(), text, &[&format!("3: cluster.nodes: is an empty list; {NODES}")]);
+    assert_errors(&with_secret(), text, &[&format!("3: cluster.nodes: is an empty list; {NODES}")]);
 }
 
 #[test]
-fn nodes() {
+fn invalid_nodes_are_refused() {
     let base = text("", "", "", "");
     let expect = |from: &str, to: &str, expected: &str| {
-        assert_mistakes(&with_secret(), &base.replace(from, to), &[expected]);
+        assert_errors(&with_secret(), &base.replace(from, to), &[expected]);
     };
-    expect("id = 1", "id = 0", "13: cluster.nodes[1].id: is 0, as in line 9; must be an id of its own");
+    expect("id = 1", "id = 0", "13: cluster.nodes[1].id: is 0, as in line 9; each replica needs a unique id");
     for id in ["256", "-1", "99999999999999999999999"] {
         let expected = format!("13: cluster.nodes[1].id: is {id}; must be a whole number from 0 to 255");
         expect("id = 1", &format!("id = {id}"), &expected);
     }
     expect("id = 1", "", "12: cluster.nodes[1].id: is missing; must be a whole number from 0 to 255");
     for same in ["10.0.0.1:7400", "[::ffff:10.0.0.1]:7400"] {
-        let expected =
-            "14: cluster.nodes[1].address: is the address in line 10 too; must be an address of its own";
+        let expected = "14: cluster.nodes[1].address: duplicates the address in line 10; each replica needs a unique address";
         expect("10.0.0.2:7400", same, expected);
     }
     expect("10.0.0.2:7400", "10.0.0.2", &format!("14: cluster.nodes[1].address: is \"10.0.0.2\"; {ADDRESS}"));
     expect("10.0.0.2:7400", "", &format!("14: cluster.nodes[1].address: is an empty string; {ADDRESS}"));
     for undialable in ["0.0.0.0:7400", "[::]:7400", "10.0.0.2:0"] {
-        let expected = "14: cluster.nodes[1].address: has an address or a port that no peer can connect to; \
-                        must be where peers reach the replica; what to bind goes into cluster.listen";
+        let expected = "14: cluster.nodes[1].address: has a wildcard address or port 0, which peers cannot dial; \
+                        use the address that peers dial, and put the bind address in cluster.listen";
         expect("10.0.0.2:7400", undialable, expected);
     }
     for role in ["leader", "Voter"] {
         let text = text("", "", "", &format!("role = \"{role}\""));
         let expected = format!("11: cluster.nodes[0].role: is \"{role}\"; must be \"voter\" or \"standby\"");
-        assert_mistakes(&with_secret(), &text, &[&expected]);
+        assert_errors(&with_secret(), &text, &[&expected]);
     }
 }
 
 #[test]
-fn replica_id_and_listen() {
-    assert_cluster(
-        "replica_id = 7",
-        "replica_id: is 7, which is not the id of any of cluster.nodes; must be one of 0, 1",
-    );
+fn invalid_replica_ids_and_listen_addresses_are_refused() {
+    assert_cluster("replica_id = 7", "replica_id: is 7, which is not in cluster.nodes; must be one of 0, 1");
     assert_cluster("replica_id = 256", "replica_id: is 256; must be a whole number from 0 to 255");
-    // A node that can't be read may be the one that is meant.
+    // The invalid node may be the one that `replica_id` refers to.
     let text = text("replica_id = 7", "", "", "").replace("id = 1", "id = 256");
     let expected = "13: cluster.nodes[1].id: is 256; must be a whole number from 0 to 255";
-    assert_mistakes(&with_secret(), &text, &[expected]);
+    assert_errors(&with_secret(), &text, &[expected]);
     for listen in ["0.0.0.0", "7400", "::1:7400", "10.0.0.256:7400"] {
         assert_cluster(&format!("listen = \"{listen}\""), &format!("listen: is \"{listen}\"; {ADDRESS}"));
     }
 }
 
 #[test]
-fn source() {
-    let cure = "must be an IP address of this machine without a port, such as \"10.0.0.1\"; leave the key out to let \
+fn invalid_source_addresses_are_refused() {
+    let hint = "must be an IP address of this machine without a port, such as \"10.0.0.1\"; leave the key out to let \
                 the system choose";
     for source in
         ["10.0.0.1:7400", "localhost", "[::1]", "10.0.0.0/8", "0.0.0.0", "::", "224.0.0.1", "ff02::1"]
     {
-        assert_cluster(&format!("source = \"{source}\""), &format!("source: is \"{source}\"; {cure}"));
+        assert_cluster(&format!("source = \"{source}\""), &format!("source: is \"{source}\"; {hint}"));
     }
-    assert_cluster("source = 1", &format!("source: is an integer; {cure}"));
+    assert_cluster("source = 1", &format!("source: is an integer; {hint}"));
 }
 
 #[test]
-fn releases() -> TestResult {
-    let cure = "must be \"any\", or a lowest and a highest release such as \"3..=5\"";
+fn invalid_releases_are_refused() -> TestResult {
+    let hint = "must be \"any\", or a lowest and a highest release such as \"3..=5\"";
     for releases in ["all", "3", "3..5", "-1..=5", "3..=4294967296"] {
         assert_cluster(
             &format!("releases = \"{releases}\""),
-            &format!("releases: is \"{releases}\"; {cure}"),
+            &format!("releases: is \"{releases}\"; {hint}"),
         );
     }
-    assert_cluster("releases = 3", &format!("releases: is an integer; {cure}"));
+    assert_cluster("releases = 3", &format!("releases: is an integer; {hint}"));
     assert_cluster(
         "releases = \"5..=3\"",
         "releases: is \"5..=3\"; must have the lowest release first, such as \"3..=5\"",
@@ -439,52 +431,50 @@ fn releases() -> TestResult {
         let expected = format!("release: is {release}; must be a whole number from 0 to 4294967295");
         assert_cluster(&format!("release = {release}"), &expected);
     }
-    // What is made in code is checked as well.
+    // A range set in code is validated too.
     let mut config = with_secret().parse(&text("releases = \"any\"", "", "", ""))?;
     config.releases = std::ops::RangeInclusive::new(2, 1);
-    let errors = config.validate().expect_err("no release gets in");
+    let errors = config.validate().expect_err("an empty range is invalid");
     assert!(errors.to_string().starts_with("cluster.releases: is \"2..=1\"; "), "{errors}");
     Ok(())
 }
 
 /// H-12
 #[test]
-fn migrating() {
+fn migrating_needs_a_secret_and_no_required_policy() {
     assert_auth("migrating = 1", "migrating: is an integer; must be true or false");
-    assert_mistakes(&with_secret(), &text("", "migrating = true", "", ""), &[]);
+    assert_errors(&with_secret(), &text("", "migrating = true", "", ""), &[]);
     assert_auth(
         "migrating = true\nenabled = false",
-        "migrating: is true beside enabled = false, which has no key to migrate to; set a secret and leave enabled \
-         out, or leave migrating out",
+        "migrating: is true, but enabled is false; set a secret and remove enabled = false",
     );
     for key in ["sealed", "forward_secrecy"] {
         let expected = format!(
-            "5: cluster.auth.migrating: is true beside cluster.link.{key} = \"required\", which no link without \
-             authentication can have; set cluster.link.{key} to \"optional\" until all replicas have a key, or leave \
+            "5: cluster.auth.migrating: is true, but cluster.link.{key} = \"required\" rules out unauthenticated links; set cluster.link.{key} to \"optional\" until all replicas have a key, or leave \
              migrating out"
         );
         let link = format!("{key} = \"required\"");
-        assert_mistakes(&with_secret(), &text("", "migrating = true", &link, ""), &[&expected]);
+        assert_errors(&with_secret(), &text("", "migrating = true", &link, ""), &[&expected]);
     }
-    let none = mistakes(&Fake::default(), &text("", "migrating = true", "", ""));
+    let none = errors_of(&Fake::default(), &text("", "migrating = true", "", ""));
     assert!(none[0].contains("cluster.auth: has no secret"), "{none:?}");
 }
 
 #[test]
-fn app() {
+fn invalid_app_names_are_refused() {
     assert_auth("app = \"\"", &format!("app: is an empty string; {APP}"));
     assert_auth("app = \"a\\tb\"", &format!("app: is \"a\\tb\"; {APP}"));
     let long = "a".repeat(65);
-    let expected = format!("app: is not valid (65 bytes, not shown as they may be a secret); {APP}");
+    let expected = format!("app: is not valid (65 bytes, not shown because it may be a secret); {APP}");
     assert_auth(&format!("app = \"{long}\""), &expected);
 }
 
 #[test]
-fn versions() -> TestResult {
+fn versions_must_be_1_or_2() -> TestResult {
     for (line, key, number) in [("min_version = 0", "min_version", 0), ("version = 3", "version", 3)] {
         assert_auth(line, &format!("{key}: is {number}; must be 1 or 2"));
     }
-    // A node may dial old peers in version 1 and still let only version 2 in.
+    // A node may dial old peers with version 1 and still accept only version 2.
     let config = with_secret().parse(&text("", "version = 1", "", ""))?;
     assert_eq!((config.auth.min_version, config.auth.version), (Version::V2, Version::V1));
     let config = with_secret().parse(&text("", "min_version = 1\nversion = 1", "", ""))?;
@@ -501,35 +491,35 @@ fn version_1_has_no_forward_secrecy() -> TestResult {
             "{line}: cluster.link.forward_secrecy: is \"required\", which is impossible in version 1, and \
              cluster.auth.min_version is 1; set min_version and version to 2, or set it to \"optional\""
         );
-        assert_mistakes(&with_secret(), &text("", auth, required, ""), &[&expected]);
+        assert_errors(&with_secret(), &text("", auth, required, ""), &[&expected]);
         with_secret().parse(&text("", auth, "forward_secrecy = \"optional\"", ""))?;
     }
     let expected =
         ["7: cluster.link.forward_secrecy: is \"required\", which is impossible in version 1, and \
          cluster.auth.version is 1; set version to 2, or set it to \"optional\""];
-    assert_mistakes(&with_secret(), &text("", "version = 1", required, ""), &expected);
+    assert_errors(&with_secret(), &text("", "version = 1", required, ""), &expected);
     let expected = "7: cluster.link.forward_secrecy: is \"required\", which is impossible with \
                     cluster.auth.enabled = false; enable authentication, or set it to \"off\"";
-    assert_mistakes(&with_secret(), &text("", "enabled = false", required, ""), &[expected]);
+    assert_errors(&with_secret(), &text("", "enabled = false", required, ""), &[expected]);
     assert_eq!(with_secret().parse(&text("", "", required, ""))?.link.forward_secrecy, Policy::Required);
     Ok(())
 }
 
 #[test]
-fn allow() {
+fn invalid_allow_lists_are_refused() {
     for bad in ["10.0.0.0/33", "localhost", "10.0.0.1:7400"] {
         let line = format!("allow = [\"::1\", \"{bad}\"]");
         assert_auth(&line, &format!("allow[1]: is \"{bad}\"; {NETWORK}"));
     }
     assert_auth("allow = [\"\"]", &format!("allow[0]: is an empty string; {NETWORK}"));
-    let cure = "must name who may connect; leave the key out to let any address in";
-    assert_auth("allow = []", &format!("allow: is an empty list; {cure}"));
+    let hint = "must name who may connect; leave the key out to let any address in";
+    assert_auth("allow = []", &format!("allow: is an empty list; {hint}"));
     let lines = text("", "allow = [\n\"::1\",\n\n\"x\",\n]", "", "");
-    assert_mistakes(&with_secret(), &lines, &[&format!("8: cluster.auth.allow[1]: is \"x\"; {NETWORK}")]);
+    assert_errors(&with_secret(), &lines, &[&format!("8: cluster.auth.allow[1]: is \"x\"; {NETWORK}")]);
 }
 
 #[test]
-fn limits_of_unauthenticated_peers() {
+fn invalid_handshake_limits_are_refused() {
     for bad in ["", "5", "5 s", "0s", "25h", "-1s"] {
         let is = if bad.is_empty() { "is an empty string".to_owned() } else { format!("is \"{bad}\"") };
         let expected = format!("handshake_timeout: {is}; {POSITIVE}");
@@ -541,18 +531,18 @@ fn limits_of_unauthenticated_peers() {
             assert_auth(&format!("{key} = {bad}"), &expected);
         }
     }
-    let cure = "set max_pending_per_address to at most 8, or raise max_pending";
+    let hint = "set max_pending_per_address to at most 8, or raise max_pending";
     let config = with_secret().parse(&text("", "max_pending = 8", "", "")).unwrap();
-    assert_eq!(config.auth.max_pending_per_address, 8, "the default goes along");
+    assert_eq!(config.auth.max_pending_per_address, 8, "the default follows max_pending");
     let both = text("", "max_pending = 8\nmax_pending_per_address = 9", "", "");
     let expected = format!(
-        "6: cluster.auth.max_pending_per_address: max_pending_per_address (9) is above max_pending (8); {cure}"
+        "6: cluster.auth.max_pending_per_address: max_pending_per_address (9) is above max_pending (8); {hint}"
     );
-    assert_mistakes(&with_secret(), &both, &[&expected]);
+    assert_errors(&with_secret(), &both, &[&expected]);
 }
 
 #[test]
-fn link_values() {
+fn invalid_link_values_are_refused() {
     for key in ["sealed", "forward_secrecy"] {
         assert_link(&format!("{key} = \"yes\""), &format!("{key}: is \"yes\"; {POLICY}"));
         assert_link(&format!("{key} = \"\""), &format!("{key}: is an empty string; {POLICY}"));
@@ -581,16 +571,16 @@ fn link_values() {
 }
 
 #[test]
-fn link_values_that_contradict_each_other() -> TestResult {
+fn conflicting_link_values_are_refused() -> TestResult {
     assert_link(
         "send_queue_bytes = \"1MiB\"",
-        "send_queue_bytes: send_queue_bytes (1MiB) has no room for one frame of max_frame_size (64MiB); \
+        "send_queue_bytes: send_queue_bytes (1MiB) is smaller than max_frame_size (64MiB); \
          set send_queue_bytes to at least \"64MiB\", or lower max_frame_size",
     );
     let both = text("", "", "heartbeat_interval = \"5s\"\nheartbeat_timeout = \"5s\"", "");
     let expected = "8: cluster.link.heartbeat_timeout: heartbeat_timeout (5s) is not above heartbeat_interval (5s); \
                     set heartbeat_timeout above \"5s\", or heartbeat_interval to \"0s\" for no heartbeats";
-    assert_mistakes(&with_secret(), &both, &[expected]);
+    assert_errors(&with_secret(), &both, &[expected]);
     assert_link(
         "heartbeat_timeout = \"0s\"",
         "heartbeat_timeout: heartbeat_timeout (0s) is not above heartbeat_interval (1s); \
@@ -599,20 +589,20 @@ fn link_values_that_contradict_each_other() -> TestResult {
     let both = text("", "", "reconnect_min = \"3s\"\nreconnect_max = \"2s\"", "");
     let expected = "7: cluster.link.reconnect_min: reconnect_min (3s) is above reconnect_max (2s); \
                     set reconnect_min to at most \"2s\", or raise reconnect_max";
-    assert_mistakes(&with_secret(), &both, &[expected]);
-    // One that is given moves the default of the other along.
+    assert_errors(&with_secret(), &both, &[expected]);
+    // Setting one value of a pair adapts the default of the other.
     let link = |line: &str| with_secret().parse(&text("", "", line, "")).map(|config| config.link);
     assert_eq!(link("max_frame_size = \"1GiB\"")?.send_queue_bytes, 1 << 30);
     assert_eq!(link("heartbeat_interval = \"5s\"")?.heartbeat_timeout.as_secs(), 25);
     assert_eq!(link("heartbeat_timeout = \"1s\"")?.heartbeat_interval.as_millis(), 200);
     assert_eq!(link("reconnect_min = \"3s\"")?.reconnect_max.as_secs(), 3);
     assert_eq!(link("reconnect_max = \"1ms\"")?.reconnect_min.as_millis(), 1);
-    // With heartbeats off their timeout says nothing.
+    // With heartbeats off, the timeout is not checked.
     let off = text("", "", "heartbeat_interval = \"0s\"\nheartbeat_timeout = \"0s\"", "");
     assert!(with_secret().parse(&off)?.link.heartbeat_interval.is_zero());
-    // What is wrong by itself is not compared.
+    // An invalid value causes no additional conflict error.
     let text = text("", "", "heartbeat_timeout = \"x\"\nheartbeat_interval = \"10s\"", "");
-    assert_mistakes(
+    assert_errors(
         &with_secret(),
         &text,
         &[&format!("7: cluster.link.heartbeat_timeout: is \"x\"; {DURATION}")],
@@ -621,7 +611,7 @@ fn link_values_that_contradict_each_other() -> TestResult {
 }
 
 #[test]
-fn lanes_drivers_and_roles() -> TestResult {
+fn lanes_drivers_and_roles_are_read() -> TestResult {
     let link = "lanes = 2\ndriver = \"poll\"";
     let config = with_secret().parse(&text("", "", link, "role = \"standby\""))?;
     assert_eq!((config.link.lanes, config.link.driver), (2, DriverChoice::Poll));
@@ -656,8 +646,8 @@ fn the_secret_comes_from_one_of_three_places() -> TestResult {
 }
 
 #[test]
-fn two_sources_for_one_secret() {
-    let cure = "must be the only one: remove one of the two";
+fn two_sources_for_the_secret_are_refused() {
+    let hint = "remove one of the two";
     let inline = format!("shared_secret = \"{SECRET}\"");
     let file = "shared_secret_file = \"k\"";
     let fake = Fake::default().file("/etc/orders/k", SECRET.as_bytes());
@@ -667,22 +657,23 @@ fn two_sources_for_one_secret() {
     ] {
         let text = text("", &format!("{first}\n{second}"), "", "");
         let expected = format!(
-            "6: cluster.auth.{key}: is a second source of the secret, beside {other} in line 5; {cure}"
+            "6: cluster.auth.{key}: is a second source of the secret, in addition to {other} in line 5; {hint}"
         );
-        assert_mistakes(&fake, &text, &[&expected]);
+        assert_errors(&fake, &text, &[&expected]);
     }
-    let variable =
-        format!("is a second source of the secret, beside the environment variable {SECRET_VARIABLE}");
-    assert_auth(&inline, &format!("shared_secret: {variable}; {cure}"));
+    let variable = format!(
+        "is a second source of the secret, in addition to the environment variable {SECRET_VARIABLE}"
+    );
+    assert_auth(&inline, &format!("shared_secret: {variable}; {hint}"));
 }
 
 #[test]
-fn no_secret_at_all() -> TestResult {
+fn a_secret_is_required_unless_authentication_is_disabled() -> TestResult {
     let expected = format!(
         "4: cluster.auth: has no secret; set shared_secret_file, or shared_secret, or pairwise, or the \
          environment variable {SECRET_VARIABLE}; enabled = false would let anyone in"
     );
-    assert_mistakes(&Fake::default(), &text("", "", "", ""), &[&expected]);
+    assert_errors(&Fake::default(), &text("", "", "", ""), &[&expected]);
     let config = Fake::default().parse(&text("", "enabled = false", "", ""))?;
     assert!(!config.auth.enabled && config.auth.keys.is_none() && config.auth.secret_source.is_none());
     let config = with_secret().parse(&text("", "enabled = false", "", ""))?;
@@ -691,66 +682,64 @@ fn no_secret_at_all() -> TestResult {
 
 /// K-1
 #[test]
-fn a_short_secret() {
+fn a_short_secret_is_refused() {
     let short = &SECRET[..31];
-    let expected = "has a secret of 31 bytes; must have at least 32";
+    let expected = "has a secret of 31 bytes; must have at least 32 bytes";
     let inline = text("", &format!("shared_secret = \"{short}\""), "", "");
-    assert_mistakes(&Fake::default(), &inline, &[&format!("5: cluster.auth.shared_secret: {expected}")]);
+    assert_errors(&Fake::default(), &inline, &[&format!("5: cluster.auth.shared_secret: {expected}")]);
     let empty = text("", "shared_secret = \"\"", "", "");
-    let none = "5: cluster.auth.shared_secret: has a secret of 0 bytes; must have at least 32";
-    assert_mistakes(&Fake::default(), &empty, &[none]);
+    let none = "5: cluster.auth.shared_secret: has a secret of 0 bytes; must have at least 32 bytes";
+    assert_errors(&Fake::default(), &empty, &[none]);
     let accepted = format!("accept_secrets = [\"{SECRET}\", \"{short}\"]");
     assert_auth(&accepted, &format!("accept_secrets[1]: {expected}"));
 
     // 32 bytes with the newline, which does not count.
     let fake = Fake::default().file("/etc/orders/k", format!("{short}\n").as_bytes());
     let file = text("", "shared_secret_file = \"k\"", "", "");
-    let expected =
-        "5: cluster.auth.shared_secret_file: names a file with a secret of 31 bytes; must have at least 32";
-    assert_mistakes(&fake, &file, &[expected]);
+    let expected = "5: cluster.auth.shared_secret_file: names a file with a secret of 31 bytes; must have at least 32 bytes";
+    assert_errors(&fake, &file, &[expected]);
 
     for value in ["", short] {
         let fake = Fake::default().variable(value.as_bytes());
         let expected = format!(
-            "environment variable {SECRET_VARIABLE}: has {} bytes; must have at least 32, or be unset",
+            "environment variable {SECRET_VARIABLE}: has {} bytes; must have at least 32 bytes, or be unset",
             value.len()
         );
-        assert_mistakes(&fake, &text("", "", "", ""), &[&expected]);
+        assert_errors(&fake, &text("", "", "", ""), &[&expected]);
     }
 }
 
 #[test]
-fn a_secret_file_that_is_of_no_use() {
+fn an_unusable_secret_file_is_refused() {
     let file = text("", "shared_secret_file = \"k\"", "", "");
     let expected = "5: cluster.auth.shared_secret_file: names a file that can't be read: no such file; \
-                    must be the path, from /etc/orders, of a regular file that this process can read";
-    assert_mistakes(&Fake::default(), &file, &[expected]);
+                    must be a file that this process can read; relative paths start at /etc/orders";
+    assert_errors(&Fake::default(), &file, &[expected]);
 
     let mut fake = Fake::default();
     fake.files.insert("/etc/orders/k".into(), FakeFile::OpenToAll);
-    let expected = "5: cluster.auth.shared_secret_file: names a file that is open to every user of this machine \
-                    (mode 0644); must be for its owner alone to write, and for nobody beyond its group to read: chmod g-w,o= /etc/orders/k";
-    assert_mistakes(&fake, &file, &[expected]);
+    let expected = "5: cluster.auth.shared_secret_file: names a file that is accessible to all users (mode 0644); run chmod g-w,o= /etc/orders/k";
+    assert_errors(&fake, &file, &[expected]);
     fake.files.insert("/etc/orders/k".into(), FakeFile::TooLong);
     let expected = "5: cluster.auth.shared_secret_file: names a file that has more than 65536 bytes; \
-                    must name a file of secrets, of at most 65536 bytes";
-    assert_mistakes(&fake, &file, &[expected]);
+                    must be a key file of at most 65536 bytes";
+    assert_errors(&fake, &file, &[expected]);
 
-    let cure = "must be a string with the path of a file that holds the secret";
+    let hint = "must be a string with the path of a file that holds the secret";
     let empty = text("", "shared_secret_file = \"\"", "", "");
-    let expected = format!("5: cluster.auth.shared_secret_file: is an empty string; {cure}");
-    assert_mistakes(&Fake::default(), &empty, &[&expected]);
+    let expected = format!("5: cluster.auth.shared_secret_file: is an empty string; {hint}");
+    assert_errors(&Fake::default(), &empty, &[&expected]);
     assert_auth(
         "accept_secret_files = [\"\"]",
-        &format!("accept_secret_files[0]: is an empty string; {cure}"),
+        &format!("accept_secret_files[0]: is an empty string; {hint}"),
     );
 
-    // Whoever reads the error has one line per mistake, and a terminal that does as it did before.
+    // Control characters in a path are escaped, so the error stays on one line and cannot drive the terminal.
     let fake = Fake::default().file("/etc/orders/a\u{1b}[31m\nk", SECRET.as_bytes());
     let path = "\"a\\u001b[31m\\nk\"";
     let shown = "is \"a\\u{1b}[31m\\nk\"; must be a path without control characters";
     let file = text("", &format!("shared_secret_file = {path}"), "", "");
-    assert_mistakes(&fake, &file, &[&format!("5: cluster.auth.shared_secret_file: {shown}")]);
+    assert_errors(&fake, &file, &[&format!("5: cluster.auth.shared_secret_file: {shown}")]);
     assert_auth(&format!("accept_secret_files = [{path}]"), &format!("accept_secret_files[0]: {shown}"));
 }
 
@@ -763,7 +752,7 @@ fn one_newline_at_the_end_of_a_file_is_not_part_of_the_secret() -> TestResult {
         let config = fake.parse(&text("", "shared_secret_file = \"k\"", "", ""))?;
         assert_keys(&config, &format!("{SECRET}{counts}"), &[])?;
     }
-    // The other places have no editor that adds one.
+    // A newline in the environment variable or an inline secret is kept.
     let config = Fake::default().variable(format!("{SECRET}\n").as_bytes()).parse(&text("", "", "", ""))?;
     assert_keys(&config, &format!("{SECRET}\n"), &[])?;
     let inline = format!("shared_secret = \"{SECRET}\\n\"");
@@ -789,7 +778,7 @@ fn further_keys_are_accepted() -> TestResult {
 }
 
 #[test]
-fn what_is_not_toml() {
+fn syntax_errors_are_reported_once_per_line() {
     for (text, expected) in [
         ("[cluster]\nname = orders\n", "2: name: is not valid TOML: "),
         ("[cluster]\nname = \"orders\n\nlisten = 1\n", "2: name: is not valid TOML: "),
@@ -798,14 +787,14 @@ fn what_is_not_toml() {
         ("[cluster]\nunknown = orders\n", "2: is not valid TOML: "),
         (
             "[cluster]\nname = \"a\"\nname = \"b\"\n",
-            "3: name: is there a second time; a key and a table may be there once; keep one of them",
+            "3: name: is defined twice; remove one of the definitions",
         ),
-        ("[cluster]\n\n[cluster]\n", "3: cluster: is there a second time; "),
+        ("[cluster]\n\n[cluster]\n", "3: cluster: is defined twice; "),
     ] {
-        let mistakes = mistakes(&with_secret(), text);
-        assert!(mistakes.len() == 1 && mistakes[0].starts_with(expected), "{text:?}: {mistakes:#?}");
+        let found = errors_of(&with_secret(), text);
+        assert!(found.len() == 1 && found[0].starts_with(expected), "{text:?}: {found:#?}");
     }
-    let two = mistakes(&with_secret(), "[cluster]\nname = orders\nreplica_id = 0\nlisten = here\n");
+    let two = errors_of(&with_secret(), "[cluster]\nname = orders\nreplica_id = 0\nlisten = here\n");
     assert_eq!(two.len(), 2, "{two:#?}");
     assert!(two[0].starts_with("2: name: ") && two[1].starts_with("4: listen: "), "{two:#?}");
 }
@@ -834,10 +823,7 @@ fn loads_from_the_file_system() -> TestResult {
         use std::os::unix::fs::PermissionsExt;
         for mode in [0o644, 0o604, 0o602] {
             std::fs::set_permissions(&key, std::fs::Permissions::from_mode(mode))?;
-            let expected = format!(
-                "(mode {mode:04o}); must be for its owner alone to write, and for nobody beyond its group to read: chmod g-w,o= {}",
-                key.display()
-            );
+            let expected = format!("(mode {mode:04o}); run chmod g-w,o= {}", key.display());
             assert!(shown(&path).contains(&expected), "{}", shown(&path));
         }
         for mode in [0o400, 0o440, 0o600, 0o640, 0o660, 0o620] {
@@ -862,7 +848,7 @@ fn loads_from_the_file_system() -> TestResult {
 }
 
 #[test]
-fn a_file_that_is_no_configuration() -> TestResult {
+fn a_missing_binary_or_oversized_file_is_refused() -> TestResult {
     let directory = tempfile::tempdir()?;
     let path = directory.path().join("cluster.toml");
     let shown = || Config::load(&path).err().map(|errors| errors.to_string()).unwrap_or_default();
@@ -871,7 +857,7 @@ fn a_file_that_is_no_configuration() -> TestResult {
     std::fs::write(&path, b"[cluster]\nname = \"\xff\"")?;
     assert_eq!(shown(), format!("{prefix}:2: is not UTF-8 text; must be saved as UTF-8"));
     std::fs::write(&path, vec![b'#'; CONFIG_FILE_BYTES_MAX + 1])?;
-    let expected = format!("{prefix}: has more than 1048576 bytes; must be the configuration of one cluster");
+    let expected = format!("{prefix}: has more than 1048576 bytes; check that the path names a cluster.toml");
     assert_eq!(shown(), expected);
     std::fs::write(&path, vec![b'#'; CONFIG_FILE_BYTES_MAX])?;
     assert_eq!(shown(), format!("{prefix}:1: cluster: is missing; start with [cluster] and its name"));

@@ -1,4 +1,4 @@
-//! A `cluster.toml` without a file system.
+//! In-memory sources and a `cluster.toml` template for the tests.
 
 use std::collections::HashMap;
 use std::io;
@@ -8,19 +8,19 @@ use replink_transport::config::{Config, ConfigErrors, SECRET_VARIABLE, SecretFil
 use replink_transport::security::SecurityStatus;
 use zeroize::Zeroizing;
 
-/// A secret that is easily found.
+/// A secret that is easy to recognize in output.
 pub(crate) const SECRET: &str = "correct-horse-battery-staple-0123456789";
 
-/// The file that the text stands in.
+/// The path under which test configurations are parsed.
 pub(crate) const FILE: &str = "/etc/orders/cluster.toml";
 
-/// An environment and a file system that exist only here.
+/// An in-memory environment and file system.
 #[derive(Default)]
 pub(crate) struct Fake {
     pub(crate) variable: Option<Vec<u8>>,
     /// `$CREDENTIALS_DIRECTORY`.
     pub(crate) credentials: Option<&'static str>,
-    /// Directories that every user may write to, on the way to each file.
+    /// The world-writable directories to report for every file.
     pub(crate) open_directories: Vec<PathBuf>,
     pub(crate) files: HashMap<PathBuf, FakeFile>,
 }
@@ -51,7 +51,7 @@ impl Sources for Fake {
     fn environment(&self, name: &str) -> Option<Zeroizing<Vec<u8>>> {
         let credentials = self.credentials.map(|directory| directory.as_bytes().to_vec());
         let value = if name == SECRET_VARIABLE { self.variable.clone() } else { credentials };
-        assert!([SECRET_VARIABLE, "CREDENTIALS_DIRECTORY"].contains(&name), "{name} is nobody's business");
+        assert!([SECRET_VARIABLE, "CREDENTIALS_DIRECTORY"].contains(&name), "unexpected variable {name}");
         value.map(Zeroizing::new)
     }
 
@@ -69,8 +69,8 @@ impl Sources for Fake {
     }
 }
 
-/// A configuration of two nodes with one line put into each of its tables; `[cluster.auth]` gets
-/// `auth` and has no secret of its own.
+/// Returns a `cluster.toml` with two nodes and no secret. The arguments are inserted into `[cluster]` (line
+/// 3), `[cluster.auth]` (line 5), `[cluster.link]` (line 7) and the first node (line 11).
 pub(crate) fn text(cluster: &str, auth: &str, link: &str, node: &str) -> String {
     format!(
         "[cluster]\n\

@@ -163,7 +163,7 @@ fn check_shows_where_it_dials_from_which_releases_get_in_and_that_it_migrates() 
     let connection = report["security"]["authenticated_at_connection"].as_str().unwrap();
     assert!(connection.contains("nothing for peers that have no key yet"), "{connection}");
     let warnings = report["warnings"].to_string();
-    for expected in ["this replica is migrating", "cluster.release is 6", "does not keep every peer out"] {
+    for expected in ["this replica is migrating", "cluster.release is 6", "is not enforced for version 1"] {
         assert!(warnings.contains(expected), "{warnings}");
     }
 }
@@ -195,12 +195,12 @@ fn check_looks_names_up_where_it_is_told_to() {
     assert_eq!(resolved["nodes"][2]["resolved"], Value::Null, "it is no name");
     let warnings = resolved["warnings"].to_string();
     for expected in
-        [format!("localhost:{port} stands for "), "no-such-name.invalid:7400 can't be resolved: ".to_owned()]
+        [format!("localhost:{port} resolves to "), "no-such-name.invalid:7400 can't be resolved: ".to_owned()]
     {
         assert!(warnings.contains(&expected), "{warnings}");
     }
     let warnings = report(&["--json", "--replica-id", "2", "--resolve"])["warnings"].to_string();
-    assert!(warnings.contains(", where replica 0 is: it does not get in"), "{warnings}");
+    assert!(warnings.contains(", so replica 0 cannot connect"), "{warnings}");
 }
 
 fn probe(cluster: &Cluster, arguments: &[&str]) -> (Option<i32>, Value) {

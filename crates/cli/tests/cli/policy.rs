@@ -122,8 +122,7 @@ fn check_says_which_links_are_sealed_and_forward_secret() {
 /// S-5: by `check`, and by `serve` when it starts.
 #[test]
 fn seals_without_forward_secrecy_are_warned_of() {
-    const WARNING: &str =
-        "sealed links have no forward secrecy, which is off: every holder of the secret can read them";
+    const WARNING: &str = "sealed links have no forward secrecy: anyone who has the secret";
     let cluster = Cluster::new("", "");
     let has = |policy| {
         cluster.write_config(AUTH, &format!("forward_secrecy = \"{policy}\""));

@@ -426,7 +426,7 @@ impl<'a> Reporter<'a> {
     }
 }
 
-/// Returns the hint for an integer from `least` to `most`.
+/// Returns the hint for an integer from `min` to `max`.
 pub(super) fn integer_hint(min: impl std::fmt::Display, max: impl std::fmt::Display) -> String {
     format!("must be a whole number from {min} to {max}")
 }

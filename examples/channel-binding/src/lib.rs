@@ -1,13 +1,13 @@
-//! The handshake inside of TLS 1.3 sessions, bound to them.
+//! Runs the replink handshake inside a TLS 1.3 session and binds it to that session.
 //!
-//! TLS encrypts and proves a certificate, the handshake proves a replica. Each alone can be relayed:
-//! whoever has a certificate that the dialer takes may terminate TLS towards both ends and pass on what
-//! they say, handshake and all. So both ends give the handshake the exporter value of the session that
-//! they see ([`TlsStream::binding`]). A relay has two sessions with two values, and the MACs that
-//! each end computes differ.
+//! TLS encrypts the connection and authenticates a certificate. The replink handshake authenticates a
+//! replica. Without a binding, an attacker with a certificate that the dialer trusts could terminate TLS
+//! towards both ends and relay everything, including the handshake. Each end therefore passes its session's
+//! exporter value ([`TlsStream::binding`]) to the handshake. A relay has two sessions with different values,
+//! so the MACs that the two ends compute do not match.
 //!
-//! [`tls`] and [`TlsStream`] are rustls alone; [`link`] is what an embedder writes to feed the handshake
-//! ([`exchange`](replink_transport::exchange)) and the codecs from any stream of its own.
+//! [`tls`] and [`TlsStream`] only set up rustls. [`link`] is the code that an embedder writes to drive the
+//! handshake ([`exchange`](replink_transport::exchange)) and the codecs over its own stream type.
 
 pub mod link;
 mod stream;
@@ -15,5 +15,5 @@ pub mod tls;
 
 pub use stream::TlsStream;
 
-/// What goes wrong in an example is shown and ends it.
+/// Any error. The example prints it and exits.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;

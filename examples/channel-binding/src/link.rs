@@ -1,4 +1,4 @@
-//! The handshake and the codecs over any stream.
+//! Drives the handshake and the frame codecs over any blocking stream.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::Failure;
 const LIMITS: OutboundLimits =
     OutboundLimits { frame_size: 64 * 1024, queue_frames: 64, queue_bytes: 1024 * 1024 };
 
-/// The cluster that this example is in.
+/// The name of the example's cluster.
 pub const CLUSTER: &str = "orders";
 
-/// Replica `replica` of three, which holds `secret`.
+/// Creates the endpoint of replica `replica` in a three-replica cluster that shares `secret`.
 ///
 /// # Errors
 ///
-/// When the secret is too short, or the system has no randomness.
+/// Fails if the secret is too short or the OS random source fails.
 pub fn replica(replica: u8, secret: &[u8]) -> Result<Endpoint, Failure> {
     let app = App::default();
     let key = Key::derive(&app, &Secret::new(secret.to_vec())?);
@@ -40,23 +40,23 @@ pub fn replica(replica: u8, secret: &[u8]) -> Result<Endpoint, Failure> {
     Ok(Endpoint::new(settings)?)
 }
 
-/// A stream that blocks. What takes longer than its deadline fails with `TimedOut` or `WouldBlock`.
+/// A blocking stream with a deadline, after which I/O fails with `TimedOut` or `WouldBlock`.
 pub trait Stream: Read + Write {
-    /// Until when everything on it has to be over.
+    /// Returns the deadline for all I/O.
     fn deadline(&self) -> Instant;
 
-    /// From here on it is another time.
+    /// Sets the deadline for later I/O.
     fn set_deadline(&mut self, deadline: Instant);
 
-    /// Ends the direction to the peer; what it still sends can be read.
+    /// Shuts down the write side. Reading remains possible.
     fn end_sending(&mut self);
 }
 
-/// Dials replica `peer`, which is at the other end of `stream`.
+/// Runs the dialer's side of the handshake with replica `peer` over `stream`.
 ///
 /// # Errors
 ///
-/// A [`DialFailure`](replink_transport::exchange::DialFailure).
+/// Returns a [`DialFailure`](replink_transport::exchange::DialFailure) if the handshake fails.
 pub fn dial<S: Stream>(
     stream: S,
     endpoint: &Endpoint,
@@ -69,11 +69,11 @@ pub fn dial<S: Stream>(
     Link::open(dialing.finish()?)
 }
 
-/// Answers who dials over `stream`.
+/// Runs the acceptor's side of the handshake over `stream`.
 ///
 /// # Errors
 ///
-/// An [`AcceptFailure`]; a peer that is turned away has been told why.
+/// Returns an [`AcceptFailure`] if the handshake fails. A rejected peer has been sent the reason.
 pub fn accept<S: Stream>(
     stream: S,
     endpoint: &Endpoint,
@@ -88,7 +88,7 @@ pub fn accept<S: Stream>(
     }
     match accepting.finish() {
         Accepted::Proved(verified) => Link::open(verified.admit()),
-        // Not on an endpoint that has a key: there everybody proves himself.
+        // Cannot happen on an endpoint with a key, which requires every peer to authenticate.
         Accepted::Unproved(authenticated) => Link::open(authenticated),
         Accepted::Rejected(mut leaving) => {
             drive(&mut leaving); // H-7, H-9
@@ -98,7 +98,7 @@ pub fn accept<S: Stream>(
     }
 }
 
-/// Does what is wanted of the stream, until something else is.
+/// Performs the I/O that `exchange` asks for, until it finishes or needs a decision from the caller.
 fn drive<S: Stream>(exchange: &mut impl Exchange<Link = S>) {
     let mut buffer = [0; 4096];
     loop {
@@ -131,7 +131,7 @@ fn drive<S: Stream>(exchange: &mut impl Exchange<Link = S>) {
     }
 }
 
-/// A link whose peer is proved, with its codecs.
+/// An authenticated link and its codecs.
 #[derive(Debug)]
 pub struct Link<S> {
     stream: S,
@@ -151,21 +151,21 @@ impl<S: Stream> Link<S> {
         Ok(Self { stream, peer, exported, inbound, outbound: Outbound::new(sending, LIMITS) })
     }
 
-    /// Who is at the other end.
+    /// Returns the authenticated peer.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// A key that both ends of this link have, and nobody else.
+    /// Returns a key that only the two ends of this link know.
     pub fn exported(&self) -> &ExportedKey {
         &self.exported
     }
 
-    /// Sends a Prepare with this body.
+    /// Sends a Prepare with the given body.
     ///
     /// # Errors
     ///
-    /// When the stream does not take it.
+    /// Fails if the frame is too large or the stream fails.
     pub fn send(&mut self, body: impl Into<Bytes>) -> Result<(), Failure> {
         let body = body.into();
         let header = GenericHeader::new(cluster_id(CLUSTER), Command::PREPARE, body.len());
@@ -183,32 +183,32 @@ impl<S: Stream> Link<S> {
             }
             self.outbound.advance(written);
         }
-        // What the session has taken is not out yet.
+        // The TLS session may still be buffering some of the data.
         Ok(self.stream.flush()?)
     }
 
-    /// Until when what is sent and received from here on may take. First that is what the handshake had.
+    /// Sets the deadline for later sends and receives. Initially the handshake's deadline applies.
     pub fn set_deadline(&mut self, deadline: Instant) {
         self.stream.set_deadline(deadline);
     }
 
-    /// The next frame of the peer's.
+    /// Waits for the peer's next frame, answering pings meanwhile.
     ///
     /// # Errors
     ///
-    /// How the link ended.
+    /// Fails if the link ends, the deadline passes or the peer violates the protocol.
     pub fn receive(&mut self) -> Result<OwnedFrame, Failure> {
         let mut chunk = [0; 4096];
         loop {
             match self.inbound.next()? {
                 Some(Received::Frame(frame)) => return Ok(frame.into_owned()),
                 Some(Received::Control(ControlMessage::Ping { counter })) => {
-                    self.outbound.pong(counter); // C-1: whoever does not answer is taken for dead
+                    self.outbound.pong(counter); // C-1: a peer that gets no pong drops the link
                     self.flush()?;
                     continue;
                 }
                 Some(Received::Control(ControlMessage::Pong { .. })) => continue,
-                Some(Received::Control(control)) => return Err(format!("the peer says {control:?}").into()),
+                Some(Received::Control(control)) => return Err(format!("the peer sent {control:?}").into()),
                 None => {}
             }
             let count = self.stream.read(&mut chunk)?;
@@ -216,14 +216,14 @@ impl<S: Stream> Link<S> {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
             let mut rest = &chunk[..count];
-            // More than there is room for comes only with frames to take first; these are smaller.
+            // `push` stops short only while a complete frame fills its buffer, and this chunk is smaller.
             while !rest.is_empty() {
                 rest = &rest[self.inbound.push(rest)..];
             }
         }
     }
 
-    /// The stream, to close it.
+    /// Returns the stream, so that the caller can close it.
     pub fn into_stream(self) -> S {
         self.stream
     }

@@ -1,5 +1,5 @@
-//! A link inside of a TLS session on loopback: both ends name the peer that they have proved, and agree
-//! on a key.
+//! Opens a link inside a TLS session on loopback, exchanges a frame, and checks that both ends export the
+//! same key.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -10,7 +10,7 @@ use channel_binding::tls::{self, Identity};
 use channel_binding::{Failure, TlsStream, link};
 use replink_transport::frame::ReplicaId;
 
-/// Both ends hold it; a real one is random and comes from a file.
+/// The shared secret. A real one is random and comes from a file.
 const SECRET: &[u8] = b"a secret of this example, and 32 bytes or more";
 
 fn main() -> Result<(), Failure> {
@@ -27,7 +27,7 @@ fn main() -> Result<(), Failure> {
         let mut link = link::accept(stream, &acceptor, binding)?;
         let frame = link.receive()?;
         link.send([&frame.body[..], b", and back"].concat())?;
-        link.send(link.exported().bytes().to_vec())?; // to compare; a real one is never sent
+        link.send(link.exported().bytes().to_vec())?; // for the comparison only; never send a real key
         link.into_stream().close();
         Ok(())
     });
@@ -41,8 +41,8 @@ fn main() -> Result<(), Failure> {
     let agree = link.receive()?.body == link.exported().bytes()[..];
     let peer = link.peer();
     let mut out = std::io::stdout().lock();
-    writeln!(out, "replica {} proved itself, bound to this TLS session", peer.replica)?;
-    writeln!(out, "it says: {}", String::from_utf8_lossy(&answer.body))?;
+    writeln!(out, "replica {} authenticated, bound to this TLS session", peer.replica)?;
+    writeln!(out, "reply: {}", String::from_utf8_lossy(&answer.body))?;
     writeln!(out, "exported keys are equal: {agree}")?;
     accepting.join().map_err(|_| "the acceptor panicked")?
 }

@@ -1,3 +1,5 @@
+//! A blocking TLS stream with a deadline, which exposes the session's channel binding.
+
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
@@ -9,10 +11,10 @@ use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerCon
 use crate::link::Stream;
 use crate::{Failure, tls};
 
-/// The label that RFC 9266 gives to channel bindings (`tls-exporter`); its context is empty.
+/// The exporter label of RFC 9266's `tls-exporter` channel binding. The context is empty.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 
-/// One end of a TLS session over a blocking socket. All that it does ends at its deadline.
+/// One end of a TLS session over a blocking socket. All I/O fails after the deadline.
 #[derive(Debug)]
 pub struct TlsStream {
     session: Connection,
@@ -20,20 +22,20 @@ pub struct TlsStream {
 }
 
 impl TlsStream {
-    /// The end that connected.
+    /// Runs the client's side of the TLS handshake.
     ///
     /// # Errors
     ///
-    /// When the TLS handshake fails or takes too long.
+    /// Fails if the handshake fails or misses the deadline.
     pub fn connect(socket: TcpStream, config: Arc<ClientConfig>, deadline: Instant) -> Result<Self, Failure> {
         Self::shake_hands(ClientConnection::new(config, tls::name()?)?.into(), socket, deadline)
     }
 
-    /// The end that accepted.
+    /// Runs the server's side of the TLS handshake.
     ///
     /// # Errors
     ///
-    /// When the TLS handshake fails or takes too long.
+    /// Fails if the handshake fails or misses the deadline.
     pub fn accept(socket: TcpStream, config: Arc<ServerConfig>, deadline: Instant) -> Result<Self, Failure> {
         Self::shake_hands(ServerConnection::new(config)?.into(), socket, deadline)
     }
@@ -47,18 +49,18 @@ impl TlsStream {
         Ok(stream)
     }
 
-    /// What to bind the replica handshake to: the exporter value of this very session, which both of its
-    /// ends have and nobody else. It is a secret.
+    /// Returns the channel binding for the replink handshake: this session's exporter value. Only the
+    /// session's two ends know it, and it must stay secret.
     ///
     /// # Errors
     ///
-    /// None once the TLS handshake is done.
+    /// rustls fails only before the TLS handshake is complete, and the constructors complete it.
     pub fn binding(&self) -> Result<ChannelBinding, Failure> {
         let value = self.session.export_keying_material([0; 32], EXPORTER_LABEL, Some(&[]))?;
         Ok(ChannelBinding::TlsExporter(value))
     }
 
-    /// Ends the session and the connection, so that the peer sees an end and not a cut.
+    /// Sends `close_notify` and closes the connection, so that the peer sees a clean end.
     pub fn close(mut self) {
         self.end_sending();
     }
@@ -96,7 +98,8 @@ impl Write for TlsStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.flush()?;
         let count = self.session.writer().write(bytes)?;
-        // They are taken, whatever becomes of this: it goes on with the next write, or a read.
+        // The session has accepted the bytes, so report success. The next write or read retries a failed
+        // flush.
         let _ = self.flush();
         Ok(count)
     }
@@ -109,7 +112,7 @@ impl Write for TlsStream {
     }
 }
 
-/// A socket whose every operation has what is left of the time.
+/// A socket that sets each operation's timeout to the time left until the deadline.
 #[derive(Debug)]
 struct UntilDeadline {
     socket: TcpStream,

@@ -1,4 +1,4 @@
-//! Certificates made at start, and configurations that take TLS 1.3 only.
+//! Self-signed certificates generated at startup, and rustls configurations that allow only TLS 1.3.
 
 use std::sync::Arc;
 
@@ -8,19 +8,19 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::Failure;
 
-/// The name in all certificates of this example.
+/// The server name in the example's certificates.
 pub const NAME: &str = "localhost";
 
-/// [`NAME`], as who connects expects it.
+/// Returns [`NAME`] as the server name that a client verifies.
 ///
 /// # Errors
 ///
-/// None: it is a name.
+/// Never fails in practice, because [`NAME`] is a valid DNS name.
 pub fn name() -> Result<ServerName<'static>, Failure> {
     Ok(ServerName::try_from(NAME)?)
 }
 
-/// A self-signed certificate for [`NAME`], and what serves it.
+/// A self-signed certificate for [`NAME`] and the server configuration that presents it.
 #[derive(Debug)]
 pub struct Identity {
     certificate: CertificateDer<'static>,
@@ -28,11 +28,11 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// A new one.
+    /// Generates a key and a certificate.
     ///
     /// # Errors
     ///
-    /// When the system has no randomness.
+    /// Fails if the OS random source fails.
     pub fn generate() -> Result<Self, Failure> {
         let made = rcgen::generate_simple_self_signed([NAME.to_owned()])?;
         let certificate = made.cert.der().clone();
@@ -45,17 +45,17 @@ impl Identity {
         Ok(Self { certificate, server: Arc::new(server) })
     }
 
-    /// For who accepts.
+    /// Returns the server configuration.
     pub fn server(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.server)
     }
 }
 
-/// For who connects: takes these certificates and no other.
+/// Returns a client configuration that trusts exactly these certificates.
 ///
 /// # Errors
 ///
-/// When a certificate can't be trusted in.
+/// Fails if rustls rejects a certificate as a trust anchor.
 pub fn client(trusted: &[&Identity]) -> Result<Arc<ClientConfig>, Failure> {
     let mut roots = RootCertStore::empty();
     for identity in trusted {

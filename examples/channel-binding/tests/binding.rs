@@ -1,4 +1,4 @@
-//! A direct TLS session carries a link; a relay that terminates TLS on both sides does not.
+//! Tests that a bound link works over a direct TLS session and fails through a relay that terminates TLS.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::io::{Read, Write};
@@ -26,7 +26,7 @@ fn listen() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-/// Replica 2, which accepts once.
+/// Starts replica 2, which accepts one connection. With `bound`, it uses the channel binding.
 fn acceptor(identity: &Identity, bound: bool) -> (SocketAddr, JoinHandle<Outcome>) {
     let ((listener, address), server) = (listen(), identity.server());
     let accepting = thread::spawn(move || {
@@ -37,21 +37,21 @@ fn acceptor(identity: &Identity, bound: bool) -> (SocketAddr, JoinHandle<Outcome
     (address, accepting)
 }
 
-/// Replica 0, which dials.
+/// Dials as replica 0. With `bound`, it uses the channel binding.
 fn dial(address: SocketAddr, client: &Arc<ClientConfig>, bound: bool) -> Outcome {
     let stream = TlsStream::connect(TcpStream::connect(address)?, Arc::clone(client), soon())?;
     let binding = if bound { stream.binding()? } else { ChannelBinding::None };
     link::dial(stream, &link::replica(0, SECRET)?, ReplicaId(2), binding)
 }
 
-/// A relay that terminates TLS towards both ends and passes on what they say, one handshake frame at a
-/// time, until one of them ends. How many frames it passed on.
+/// Starts a relay that terminates TLS towards both ends and forwards handshake frames in alternating
+/// directions until one end closes. Its thread returns the number of frames forwarded.
 fn relay(identity: &Identity, to: SocketAddr, client: Arc<ClientConfig>) -> (SocketAddr, JoinHandle<usize>) {
     let ((listener, address), server) = (listen(), identity.server());
     let relaying = thread::spawn(move || {
         let dialer = TlsStream::accept(listener.accept().unwrap().0, server, soon()).unwrap();
         let acceptor = TlsStream::connect(TcpStream::connect(to).unwrap(), client, soon()).unwrap();
-        assert_ne!(dialer.binding().unwrap(), acceptor.binding().unwrap(), "two sessions, two values");
+        assert_ne!(dialer.binding().unwrap(), acceptor.binding().unwrap(), "the sessions share a binding");
         let (mut from, mut to, mut passed) = (dialer, acceptor, 0);
         let mut frame = [0; 256];
         while from.read_exact(&mut frame).is_ok() && to.write_all(&frame).is_ok() {
@@ -75,7 +75,7 @@ fn assert_exchange(dialed: Outcome, accepted: Outcome) {
     assert_eq!(dialed.receive().unwrap().body, vec![7; 50_000]);
 }
 
-/// The dialer finds the MAC out, and the acceptor never sees a Finish.
+/// Asserts that the dialer detected the wrong MAC and that the acceptor never received a Finish.
 fn assert_dialer_refuses(dialed: Outcome, accepted: Outcome) {
     let dialed = dialed.unwrap_err();
     let failure = dialed.downcast_ref::<DialFailure>();
@@ -90,7 +90,7 @@ fn assert_dialer_refuses(dialed: Outcome, accepted: Outcome) {
 }
 
 #[test]
-fn both_ends_of_one_session_are_linked_and_export_the_same() {
+fn direct_session_links_and_both_ends_export_the_same_key() {
     watched(|| {
         let identity = Identity::generate().unwrap();
         let (address, accepting) = acceptor(&identity, true);
@@ -100,21 +100,21 @@ fn both_ends_of_one_session_are_linked_and_export_the_same() {
 }
 
 #[test]
-fn a_relay_that_terminates_tls_on_both_sides_is_refused() {
+fn relay_that_terminates_tls_is_detected() {
     watched(|| {
         let (identity, relays) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let (address, accepting) = acceptor(&identity, true);
         let (address, relaying) = relay(&relays, address, tls::client(&[&identity]).unwrap());
-        // The worst case: the dialer takes the relay's certificate as well.
+        // The worst case: the dialer also trusts the relay's certificate.
         let dialed = dial(address, &tls::client(&[&identity, &relays]).unwrap(), true);
-        assert_eq!(relaying.join().unwrap(), 2, "Hello and Challenge went through as they were");
+        assert_eq!(relaying.join().unwrap(), 2, "only Hello and Challenge were relayed");
         assert_dialer_refuses(dialed, accepting.join().unwrap());
     });
 }
 
-/// The relay would be invisible without the binding: this is what the test above fails on without it.
+/// The control for the test above: it is the binding that detects the relay.
 #[test]
-fn the_same_relay_passes_where_nobody_binds() {
+fn relay_goes_undetected_without_a_binding() {
     watched(|| {
         let (identity, relays) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let (address, accepting) = acceptor(&identity, false);
@@ -129,7 +129,7 @@ fn the_same_relay_passes_where_nobody_binds() {
 }
 
 #[test]
-fn a_binding_on_one_side_only_is_refused() {
+fn binding_on_one_side_only_is_refused() {
     for dialer_is_bound in [true, false] {
         watched(move || {
             let identity = Identity::generate().unwrap();
@@ -140,9 +140,9 @@ fn a_binding_on_one_side_only_is_refused() {
     }
 }
 
-/// TLS itself refuses a relay whose certificate the dialer does not take.
+/// TLS itself stops a relay whose certificate the dialer does not trust.
 #[test]
-fn a_certificate_that_is_not_trusted_makes_no_session() {
+fn untrusted_certificate_fails_the_tls_handshake() {
     watched(|| {
         let (identity, relays) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let (address, accepting) = acceptor(&identity, true);

@@ -1,5 +1,5 @@
-//! Handshakes on compio: what [`exchange`](replink_transport::exchange) wants done, by operations that are over later
-//! and own their memory until then. Handshakes are short, so here bytes are copied; links have theirs lent.
+//! Drives the sans-I/O handshake of [`exchange`](replink_transport::exchange) with compio's operations, which
+//! own their buffers. Handshake frames are small, so they are copied. Links lend their buffers instead.
 
 use std::cell::RefCell;
 use std::io;
@@ -19,14 +19,14 @@ use replink_transport::{Endpoint, fresh};
 
 use crate::Failure;
 
-/// What has come of a handshake.
+/// The result of a handshake.
 pub type Proved = Result<Authenticated<TcpStream>, Failure>;
 
-/// Connects to the first of `addresses` that proves to be `peer`, on lane 0.
+/// Dials `addresses` until one of them authenticates as `peer`, on lane 0.
 ///
 /// # Errors
 ///
-/// Why there is none, within `timeout`.
+/// Fails if none does within `timeout`.
 pub async fn dial(
     endpoint: &Endpoint,
     peer: ReplicaId,
@@ -47,11 +47,11 @@ pub async fn dial(
     Ok(dialing.finish()?)
 }
 
-/// Answers who dials over `stream`, which `gate` has admitted to this `slot`.
+/// Runs the acceptor's side of the handshake on `stream`, which `gate` has admitted to `slot`.
 ///
 /// # Errors
 ///
-/// Why it has not proved itself in time; if it is turned away, it has been told.
+/// Fails if the peer does not authenticate in time. A rejected peer has been sent the reason.
 pub async fn accept(endpoint: &Endpoint, stream: TcpStream, gate: &RefCell<Gate>, slot: Slot) -> Proved {
     let mut accepting = Accepting::new(stream, endpoint, ChannelBinding::None, slot.deadline());
     drive(&mut accepting).await;
@@ -62,9 +62,9 @@ pub async fn accept(endpoint: &Endpoint, stream: TcpStream, gate: &RefCell<Gate>
     }
     let failure = match accepting.finish() {
         Accepted::Proved(verified) => return Ok(authenticated(verified.admit(), gate, slot)),
-        Accepted::Unproved(link) => return Ok(authenticated(link, gate, slot)), // without keys (H-12)
+        Accepted::Unproved(link) => return Ok(authenticated(link, gate, slot)), // no key is configured (H-12)
         Accepted::Rejected(mut leaving) => {
-            drive(&mut leaving).await; // the peer gets to know why
+            drive(&mut leaving).await; // send the reject
             leaving.finish().into()
         }
         Accepted::Failed(failure) => failure.into(),
@@ -78,21 +78,21 @@ fn authenticated<L>(link: Authenticated<L>, gate: &RefCell<Gate>, slot: Slot) ->
     link
 }
 
-/// What has come of an operation.
+/// The result of a completed I/O operation.
 enum Done {
     Written(usize),
-    /// So many bytes are in this memory.
+    /// The number of bytes read, and the buffer that holds them.
     Read(usize, Vec<u8>),
 }
 
-/// Does what is wanted of the stream, until something else is.
+/// Performs the I/O that `exchange` asks for, until it finishes or needs the caller to connect or answer.
 async fn drive(exchange: &mut impl Exchange<Link = TcpStream>) {
     loop {
         let until = exchange.until();
         let done = match exchange.want() {
             Want::Connect { .. } | Want::Answer | Want::Done => return,
             Want::EndSending { link } => {
-                let _ = timeout_at(until, link.shutdown()).await; // to whom it matters, reads
+                let _ = timeout_at(until, link.shutdown()).await; // best effort
                 exchange.sending_ended();
                 continue;
             }

@@ -1,7 +1,8 @@
-//! What the embedders have in common: how they are started, and what they say to one another.
+//! Code shared by the example replicas in `src/bin`: their command line and their toy protocol.
 //!
-//! Each is a replica that answers every Prepare with a `PrepareOk` of the same view. One that is started with a number
-//! sends so many Prepares to every other replica, waits until all are answered, says so, and leaves.
+//! Each replica answers every Prepare with a `PrepareOk` for the same view. Given a number on the command
+//! line, it also sends that many Prepares to every peer, waits for all acknowledgements, prints their count
+//! and exits.
 
 pub mod compio_handshakes;
 pub mod compio_link;
@@ -16,34 +17,34 @@ use bytes::Bytes;
 use replink_transport::config::Config;
 use replink_transport::frame::{ClusterId, Command, GenericHeader, ReplicaId};
 
-/// Whatever may go wrong; it is the end of an embedder.
+/// Any error. The examples print it and exit.
 pub type Failure = Box<dyn Error + Send + Sync>;
 
-/// After a failure, before the next attempt.
+/// The delay before a retry.
 pub const PAUSE: Duration = Duration::from_millis(100);
 
-/// The addresses of each replica.
+/// The resolved addresses of each replica.
 pub type Roster = BTreeMap<ReplicaId, Vec<SocketAddr>>;
 
-/// `PROGRAM CLUSTER.TOML ID [PREPARES]`.
+/// The command line: `PROGRAM CLUSTER.TOML ID [PREPARES]`.
 #[derive(Debug)]
 pub struct Arguments {
-    /// The cluster, from its file.
+    /// The loaded cluster configuration.
     pub config: Config,
-    /// Which replica this is.
+    /// The ID of this replica.
     pub replica: ReplicaId,
-    /// All others.
+    /// The IDs of all other replicas.
     pub peers: Vec<ReplicaId>,
-    /// How many Prepares to send to each of them; `None` to answer only.
+    /// How many Prepares to send to each peer, or `None` to only answer.
     pub prepares: Option<u32>,
 }
 
 impl Arguments {
-    /// Those of this process.
+    /// Parses this process's arguments and loads the configuration.
     ///
     /// # Errors
     ///
-    /// What is wrong with them, or with the file.
+    /// Fails if an argument or the configuration file is invalid.
     pub fn parse() -> Result<Self, Failure> {
         let mut arguments = std::env::args().skip(1);
         let (Some(path), Some(id)) = (arguments.next(), arguments.next()) else {
@@ -57,21 +58,21 @@ impl Arguments {
     }
 }
 
-/// Where each replica is, and where replica `own` listens, looked up.
+/// Resolves the address of every replica, and the listen address of replica `own`.
 ///
 /// # Errors
 ///
-/// A name is unknown.
+/// Fails if a name does not resolve or `own` has no listen address.
 pub fn look_up(config: &Config, own: ReplicaId) -> Result<(Roster, Vec<SocketAddr>), Failure> {
     let mut roster = Roster::new();
     for node in &config.nodes {
         roster.insert(node.id, node.address.to_socket_addrs()?.collect());
     }
-    let listen = config.listen_address(own).ok_or("there is no such replica")?.to_socket_addrs()?;
+    let listen = config.listen_address(own).ok_or("the replica is not in the roster")?.to_socket_addrs()?;
     Ok((roster, listen.collect()))
 }
 
-/// A Prepare of `view` with its body: most are small, and one in a hundred is larger than what is received at once.
+/// Builds the Prepare for `view`. Most bodies are small, but one in a hundred is larger than a single read.
 pub fn operation(cluster: ClusterId, view: u32) -> (GenericHeader, Bytes) {
     let body = body_of(view);
     let mut header = GenericHeader::new(cluster, Command::PREPARE, body.len());
@@ -85,7 +86,7 @@ fn body_of(view: u32) -> Bytes {
     Bytes::from(text.repeat(times))
 }
 
-/// The answer to a Prepare, if this is one, whole and unchanged.
+/// Returns the acknowledgement for a frame if it is a Prepare with the expected body.
 pub fn answer(header: &GenericHeader, body: &[u8]) -> Option<GenericHeader> {
     (header.command == Command::PREPARE && body == body_of(header.view.get())).then(|| {
         let mut answer = GenericHeader::new(header.cluster, Command::PREPARE_OK, 0);
@@ -94,14 +95,14 @@ pub fn answer(header: &GenericHeader, body: &[u8]) -> Option<GenericHeader> {
     })
 }
 
-/// Says how many Prepares were answered.
-#[expect(clippy::print_stdout, reason = "what an embedder is started for")]
+/// Prints the number of acknowledgements received.
+#[expect(clippy::print_stdout, reason = "this is the program's output")]
 pub fn say_answers(count: usize) {
     println!("{count} answers");
 }
 
-/// Says why there is no link with `from`, or what is wrong with the one that there is.
-#[expect(clippy::print_stderr, reason = "where a server has its log")]
+/// Logs a problem with the link to `from`.
+#[expect(clippy::print_stderr, reason = "the examples log to stderr")]
 pub fn complain(from: impl Display, failure: &dyn Display) {
     eprintln!("{from}: {failure}");
 }

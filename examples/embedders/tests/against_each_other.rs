@@ -1,4 +1,4 @@
-//! Each embedder as the one that sends, and all others as those that answer.
+//! Runs the example replicas against each other: each in turn sends, while the others answer.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::fmt::Write as _;
@@ -22,7 +22,7 @@ use replink_transport::config::Config;
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Event, Handle, Node, NodeOptions, To};
 
-/// All there are, by name.
+/// The name and executable of each example.
 const EMBEDDERS: [(&str, &str); 5] = [
     ("tokio-codecs", env!("CARGO_BIN_EXE_tokio-codecs")),
     ("threads", env!("CARGO_BIN_EXE_threads")),
@@ -33,7 +33,7 @@ const EMBEDDERS: [(&str, &str); 5] = [
 
 const PREPARES: usize = 3000;
 
-/// Only a broken build takes so long.
+/// A deadline that only a broken build misses.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
@@ -41,19 +41,19 @@ fn every_embedder_replicates_to_all_others() {
     replicate("required", false);
 }
 
-/// Here bodies are received where they stay, and are sent from where they lie.
+/// Unsealed links take a different path: bodies are received and sent in place.
 #[test]
-fn so_they_do_without_seals() {
+fn every_embedder_replicates_over_unsealed_links() {
     replicate("off", false);
 }
 
-/// What it had not answered it does not know any more.
+/// The restarted replica has lost the Prepares that it had not answered, so the sender must resend them.
 #[test]
-fn so_they_do_where_a_replica_is_started_again() {
+fn every_embedder_resends_after_a_peer_restarts() {
     replicate("required", true);
 }
 
-/// Has each embedder replicate to all others, one of which may have taken something before and be gone.
+/// Has each example replicate to all others. With `one_restarts`, one peer first receives a frame and dies.
 fn replicate(sealed: &str, one_starts_again: bool) {
     for (sender, (name, _)) in EMBEDDERS.iter().enumerate() {
         let directory = tempfile::tempdir().unwrap();
@@ -71,7 +71,7 @@ fn replicate(sealed: &str, one_starts_again: bool) {
         if let Some((before, taken)) = before {
             taken.recv_timeout(PATIENCE).unwrap();
             drop(before);
-            // The system may hold its port for a moment, for which only nodes wait.
+            // The kernel may hold the port briefly. A `Node` retries its bind, but the other examples do not.
             let address = Config::load(&config).unwrap().nodes[again].address.to_string();
             wait_until("its port is free", || TcpListener::bind(&address).is_ok());
             others.push(start(again, &[]));
@@ -81,7 +81,7 @@ fn replicate(sealed: &str, one_starts_again: bool) {
             if let Some(status) = sends.0.try_wait().unwrap() {
                 break status;
             }
-            assert!(Instant::now() < deadline, "{name} does not come to an end");
+            assert!(Instant::now() < deadline, "{name} did not finish");
             thread::sleep(Duration::from_millis(10));
         };
         let mut said = String::new();
@@ -91,7 +91,7 @@ fn replicate(sealed: &str, one_starts_again: bool) {
     }
 }
 
-/// A replica in this process.
+/// Runs a replica in this process.
 fn run(
     config: &Path,
     replica: usize,
@@ -103,7 +103,7 @@ fn run(
     Running::start(shards, move |_, event| listener(&handle, event))
 }
 
-/// One that answers nothing, and says when it has taken a frame.
+/// Runs a replica that never answers, and signals when it receives a frame.
 fn take_one(config: &Path, replica: usize) -> (Running, Receiver<()>) {
     let (taken, one) = channel();
     let running = run(config, replica, move |_, event| {
@@ -115,8 +115,8 @@ fn take_one(config: &Path, replica: usize) -> (Running, Receiver<()>) {
 }
 
 #[test]
-fn a_peer_that_is_slow_holds_up_no_other() {
-    // More than queues and sockets hold for one that takes nothing.
+fn slow_peer_does_not_delay_the_others() {
+    // More than the queues and socket buffers hold for a peer that does not read.
     const MANY: usize = 10_000;
     for (sender, (name, program)) in EMBEDDERS.iter().enumerate() {
         let directory = tempfile::tempdir().unwrap();
@@ -145,13 +145,13 @@ fn a_peer_that_is_slow_holds_up_no_other() {
             }
         });
         for count in 0..MANY {
-            // Less than a peer may be at work before its link is ended.
-            all.recv_timeout(PATIENCE / 4).unwrap_or_else(|_| panic!("{name} has sent {count}"));
+            // Shorter than the time after which the link to the blocked peer would be dropped.
+            all.recv_timeout(PATIENCE / 4).unwrap_or_else(|_| panic!("{name} stalled after {count}"));
         }
     }
 }
 
-/// A cluster of as many replicas as there are embedders, on ports that are free.
+/// Writes a configuration with one replica per example, on free ports.
 fn configuration(directory: &Path, sealed: &str) -> std::path::PathBuf {
     let mut text =
         String::from("[cluster]\nname = \"embedders\"\n[cluster.auth]\nshared_secret_file = \"key\"\n");
@@ -167,9 +167,9 @@ fn configuration(directory: &Path, sealed: &str) -> std::path::PathBuf {
     config
 }
 
-/// They are to be read in one go.
+/// Each example should be readable in one sitting.
 #[test]
-fn each_is_short() {
+fn each_example_has_at_most_120_lines() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/bin");
     for file in fs::read_dir(folder).unwrap() {
         let path = file.unwrap().path();

@@ -1,24 +1,24 @@
-//! What this replica knows: all the Prepares so far, as a count and a hash, and which
-//! acknowledgements are still owed.
+//! The replica's application state: a count and a hash chain of all Prepares so far, and the acknowledgements
+//! that have not been sent yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
 
 use replink_transport::frame::{Command, GenericHeader, HEADER_SIZE, ReplicaId};
 
-/// Most acknowledgements that go from process to process.
+/// The maximum number of pending acknowledgements that a successor accepts.
 const OWED_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct Ledger {
     count: u64,
     chain: [u8; 32],
-    /// By peer: one that is slow or gone holds up no other's.
+    /// Unsent acknowledgements, queued per peer so that a slow or dead peer does not delay the others.
     owed: BTreeMap<ReplicaId, VecDeque<GenericHeader>>,
 }
 
 impl Ledger {
-    /// Enters a Prepare. Its acknowledgement has the count and the hash up to it.
+    /// Records a Prepare and returns its acknowledgement, which carries the new count and hash.
     pub(crate) fn enter(&mut self, prepare: &GenericHeader, body: &[u8]) -> GenericHeader {
         self.count += 1;
         let mut hasher = blake3::Hasher::new();
@@ -35,7 +35,7 @@ impl Ledger {
         self.owed.entry(peer).or_default().push_back(ok);
     }
 
-    /// Sends a peer what it is owed, in order, as far as it is taken.
+    /// Passes a peer's pending acknowledgements to `send` in order, until it returns `false`.
     pub(crate) fn pay(&mut self, peer: ReplicaId, mut send: impl FnMut(&GenericHeader) -> bool) {
         let Some(owed) = self.owed.get_mut(&peer) else { return };
         while owed.front().is_some_and(&mut send) {
@@ -61,7 +61,7 @@ impl Ledger {
         stream.read_exact(&mut ledger.chain)?;
         let owed = usize::try_from(read_u64(stream)?).unwrap_or(usize::MAX);
         if owed > OWED_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "more is owed than can be"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "too many pending acknowledgements"));
         }
         for _ in 0..owed {
             let (mut peer, mut ok) = ([0; 1], [0; HEADER_SIZE]);
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_that_is_gone_holds_up_nobody_else_s_acknowledgements() {
+    fn dead_peer_does_not_delay_acknowledgements_to_others() {
         let mut ledger = Ledger::default();
         let prepare = GenericHeader::new(replink_transport::frame::ClusterId([1; 16]), Command::PREPARE, 0);
         for peer in [0, 2, 0, 2] {

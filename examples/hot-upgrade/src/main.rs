@@ -1,15 +1,16 @@
-//! A replica that its next release takes over from, without its peers noticing.
+//! A replica that hands its links to a new process without its peers noticing.
 //!
 //! ```text
-//! hot-upgrade CONFIG REPLICA_ID SOCKET             starts a replica
-//! hot-upgrade CONFIG REPLICA_ID SOCKET take-over   goes on where the running one is
+//! hot-upgrade CONFIG REPLICA_ID SOCKET             start a replica
+//! hot-upgrade CONFIG REPLICA_ID SOCKET take-over   take over from the running process
 //! ```
 //!
-//! It acknowledges every Prepare with a count of all Prepares so far and a hash over them, so that a
-//! peer sees at once if one is lost, doubled or out of order on the way from process to process. The
-//! running process listens on the Unix socket SOCKET, which is to be in a directory that nobody else
-//! can enter. The next one connects there; links, listener and the count go over, and the first
-//! one ends.
+//! The replica acknowledges every Prepare with a count and a hash of all Prepares so far, so a peer can tell
+//! if the hand-off loses, duplicates or reorders one.
+//!
+//! The running process listens on the Unix socket SOCKET, which belongs in a directory that other users
+//! cannot enter. The successor connects to it and receives the listener, the links and the ledger. The old
+//! process then exits.
 
 mod ledger;
 
@@ -34,7 +35,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 const SHARDS: usize = 2;
 
-/// How long a hand-over may take.
+/// The timeout for a hand-off.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 
 fn main() -> Result<(), Failure> {
@@ -53,7 +54,7 @@ fn main() -> Result<(), Failure> {
     let listener = UnixListener::bind(socket)?;
     let ledger = Arc::new(Mutex::new(ledger));
     let shards = node.into_shards(SHARDS)?;
-    let handle = shards.first().ok_or("a node has a shard")?.handle();
+    let handle = shards.first().ok_or("the node has no shard")?.handle();
     let threads: Vec<_> = shards
         .into_iter()
         .map(|shard| {
@@ -61,14 +62,14 @@ fn main() -> Result<(), Failure> {
             thread::spawn(move || {
                 let result = catch_unwind(AssertUnwindSafe(|| run(shard, &ledger)));
                 if !matches!(result, Ok(Ok(()))) {
-                    // Without one of its shards the node leaves. Whoever looks after this process has to see that it ended.
+                    // A node cannot run without one of its shards. Exit, so that a supervisor restarts it.
                     eprintln_line(&format!("a shard has failed: {result:?}"));
                     process::exit(1);
                 }
             })
         })
         .collect();
-    // Whoever started this process waits for the word.
+    // The parent process waits for this line.
     say("running")?;
 
     let mut stream = loop {
@@ -81,14 +82,14 @@ fn main() -> Result<(), Failure> {
             Err(error @ (HandOverError::NotBegun(_) | HandOverError::Listener(_))) => {
                 eprintln_line(&error.to_string());
             }
-            // There is no node any more.
+            // After any other error the node has stopped.
             Err(error) => return Err(error.to_string().into()),
         }
     };
     for thread in threads {
         thread.join().map_err(|_| "a shard's thread panicked")?;
     }
-    // Nothing changes the ledger any more: it is the successor's now.
+    // The shards have stopped, so the ledger is final and can go to the successor.
     fs::remove_file(socket)?;
     let ledger = ledger.lock().unwrap_or_else(PoisonError::into_inner);
     ledger.write_to(&mut stream)?;
@@ -97,7 +98,7 @@ fn main() -> Result<(), Failure> {
 
 fn start(config: Config, options: NodeOptions, socket: &Path) -> Result<(Node, Ledger), Failure> {
     let node = Node::bind(config, options)?;
-    // With the replica's port in hand no other process runs it: a socket that is there was left by one that was killed.
+    // This process holds the replica's port, so an existing socket was left by a process that was killed.
     let _ = fs::remove_file(socket);
     Ok((node, Ledger::default()))
 }
@@ -107,12 +108,12 @@ fn take_over(config: Config, options: NodeOptions, socket: &Path) -> Result<(Nod
     let deadline = Instant::now() + HAND_OVER_MAX;
     let node = Node::take_over(config, options, &stream, deadline).map_err(|error| error.to_string())?;
     stream.set_read_timeout(Some(HAND_OVER_MAX))?;
-    // Only when this is here may a frame be looked at.
+    // The ledger must arrive before this process handles any frame.
     let ledger = Ledger::read_from(&mut stream)?;
     Ok((node, ledger))
 }
 
-/// One shard, until the node is handed over.
+/// Polls one shard until the node is handed off.
 fn run(mut shard: Shard, ledger: &Mutex<Ledger>) -> Result<(), Failure> {
     let handle = shard.handle();
     while !shard.is_stopped() {
@@ -125,13 +126,13 @@ fn run(mut shard: Shard, ledger: &Mutex<Ledger>) -> Result<(), Failure> {
                     ledger.owe(peer, ok);
                     peer
                 }
-                // What this process's predecessor still owed can go out now.
+                // Acknowledgements inherited from the predecessor can be sent now.
                 Event::Up(up) => up.peer.replica,
                 Event::Drained { peer, .. } => peer,
                 _ => continue,
             };
-            // What is not taken, because of backpressure or because the link has gone to the next
-            // process meanwhile, stays owed, and goes over with the rest.
+            // A send fails under backpressure, or if the link has already moved to the successor. The
+            // acknowledgement then stays in the ledger and is handed off with it.
             ledger.pay(peer, |ok| handle.send(peer, ok, Bytes::new()).is_ok());
         }
     }
@@ -144,7 +145,7 @@ fn say(word: &str) -> std::io::Result<()> {
     stdout.flush()
 }
 
-#[expect(clippy::print_stderr, reason = "an example says what it does")]
+#[expect(clippy::print_stderr, reason = "the example logs to stderr")]
 fn eprintln_line(line: &str) {
     eprintln!("hot-upgrade: {line}");
 }

@@ -1,4 +1,4 @@
-//! What only a leader can do, on the replica that is one.
+//! Operations that only the leader can execute: writes, read indexes and membership changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,34 +15,35 @@ use crate::place::place;
 use crate::roster::is_followed;
 use crate::types::{KEY_BYTES_MAX, LogId, Raft, RaftMetrics, VALUE_BYTES_MAX, Write};
 
-/// How long a write may take to be committed.
+/// How long a write may take to commit.
 pub(crate) const WRITE_MAX: Duration = Duration::from_secs(5);
 
-/// How long a new replica may take to get all that there is.
+/// How long a new replica may take to catch up with the log.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 
-/// How long each step of a change of the cluster may take.
+/// The timeout for each step of a membership change.
 pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(10);
 
-/// How long all of a change may take.
+/// The timeout for a whole membership change.
 pub(crate) const CHANGES_MAX: Duration = Duration::from_secs(90);
 
-/// How long the others may take to answer before one of them is removed.
+/// How long the remaining voters have to respond before a voter is removed.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// A new replica is good to vote that is no more entries behind.
+/// A new replica becomes a voter once it lags by at most this many entries.
 const BEHIND_MAX: u64 = 100;
 
-/// How often a change is tried again that comes while another one is under way.
+/// The interval between retries of a membership change while another is in progress.
 const CHANGE_AGAIN: Duration = Duration::from_millis(50);
 
-/// Carries out what needs a leader, if this replica is the one. Clones are the same.
+/// Executes operations while this replica is the leader. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Leader {
     raft: Raft,
-    /// The term that this replica led when it was started, and its last entry then.
+    /// If this replica was the leader before it restarted: that term, and its last log index at startup.
     led: Option<(u64, u64)>,
-    /// Held from a look at who is there until a new one is in the log: two that are added at once may want the same address.
+    /// Held from the address check until the new replica is in the log, so that two concurrent additions
+    /// cannot take the same address.
     naming: Arc<Mutex<()>>,
 }
 
@@ -55,7 +56,8 @@ impl Leader {
         {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
-            // The log of a leader that nobody follows would grow, and nobody would ever know what became of the entries.
+            // Without a majority, new entries would only grow the log and leave clients with unknown
+            // outcomes.
             let appends = !matches!(order, Order::ReadIndex);
             if metrics.state != ServerState::Leader || appends && !is_followed(&metrics) {
                 return Err(NotDone::NotLeader);
@@ -64,17 +66,20 @@ impl Leader {
         match order {
             Order::Write(write) => self.write(write).await,
             Order::ReadIndex => {
-                // Before anything is asked: while it was still leading then, it may have lost its term by the end.
+                // Read the term first: this replica may lose it while it waits for the read index.
                 let term = self.metrics().current_term;
-                // A leader that can't reach a majority is none. Nothing is changed by it, so it may be asked again.
+                // This fails if no majority confirms the leadership. It has no side effects, so a retry is
+                // safe.
                 let read = self.raft.get_read_log_id().await.map_err(|_| NotDone::NotLeader)?;
                 let index = read.0.map(|log_id| log_id.index);
-                // A leader that was started again in its term does not know how much of its log was committed before.
-                // Any of it may have been acknowledged, and all of it will be committed.
+                // A leader that restarted within its term does not know how much of its log was committed
+                // before. Any of those entries may have been acknowledged, and all of them will be committed,
+                // so wait for all.
                 let led = self.led.filter(|(led, _)| *led == term).map(|(_, last)| last);
                 Ok(Done { index: index.max(led) })
             }
-            // They have several steps, and go on if whoever wants it goes away in the middle.
+            // Membership changes take several steps. Spawn them so that they finish even if the client
+            // disconnects.
             Order::Add { id, address } => {
                 let leader = self.clone();
                 finish(tokio::spawn(async move { leader.add(id, address).await })).await
@@ -90,8 +95,8 @@ impl Leader {
         check(&write).map_err(NotDone::Invalid)?;
         match timeout(WRITE_MAX, self.raft.client_write(write)).await {
             Ok(Ok(written)) => Ok(Done { index: Some(written.log_id.index) }),
-            // This replica was the leader when it was asked. If it says now that another one is, the entry may be in
-            // logs that it does not know of.
+            // This replica was the leader when the write arrived. Even if it now reports another leader, the
+            // entry may have reached other logs.
             Ok(Err(error)) => Err(NotDone::Unknown(error.to_string())),
             Err(_) => Err(NotDone::Unknown(format!("not committed within {WRITE_MAX:?}"))),
         }
@@ -103,16 +108,19 @@ impl Leader {
         let membership = self.metrics().membership_config;
         let (mut nodes, wanted) = (membership.nodes(), place(&address));
         if let Some((other, _)) = nodes.find(|&(other, node)| *other != id && place(&node.addr) == wanted) {
-            return Err(NotDone::Invalid(format!("replica {other} has the address {address}")));
+            return Err(NotDone::Invalid(format!("replica {other} already has the address {address}")));
         }
         let known = membership.membership().get_node(&id);
         if let Some(known) = known.filter(|known| known.addr != address) {
-            return Err(NotDone::Invalid(format!("replica {id} is at {}: remove it first", known.addr)));
+            return Err(NotDone::Invalid(format!(
+                "replica {id} is already a member, at {}; remove it first",
+                known.addr
+            )));
         }
         let votes = ChangeMembers::AddVoterIds([id].into());
         if membership.voter_ids().any(|voter| voter == id) {
-            // That may be so by half, or not be committed and never become so. An entry that says it once more is committed
-            // only when all of it is true.
+            // The replica may be a voter only in a joint or an uncommitted membership. Repeat the change: the
+            // new entry commits only once the replica is fully a voter.
             return self.change(votes, true).await;
         }
         let node = BasicNode::new(&address);
@@ -121,7 +129,7 @@ impl Leader {
         drop(naming);
         if !self.caught_up(id, named).await {
             self.change(ChangeMembers::RemoveNodes([id].into()), false).await?;
-            let problem = format!("replica {id} did not come to {address} within {CATCH_UP_MAX:?}");
+            let problem = format!("replica {id} at {address} did not catch up within {CATCH_UP_MAX:?}");
             return Err(NotDone::Failed(problem));
         }
         self.change(votes, true).await
@@ -131,7 +139,8 @@ impl Leader {
         let metrics = self.metrics();
         let membership = metrics.membership_config;
         if membership.membership().get_node(&id).is_none() {
-            // Its removal may not be committed, and never become so. An entry behind it is committed only when it is.
+            // The entry that removed it may not be committed yet, and might never be. Commit another entry
+            // after it to be sure.
             if *membership.log_id() > metrics.last_applied {
                 self.change(ChangeMembers::RemoveNodes([id].into()), false).await?;
             }
@@ -139,12 +148,13 @@ impl Leader {
         }
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         if voters == BTreeSet::from([id]) {
-            return Err(NotDone::Invalid(format!("replica {id} is the only one that votes")));
+            return Err(NotDone::Invalid(format!("replica {id} is the only voter")));
         }
         if voters.contains(&id) {
             self.check_majority_without(id, &voters).await?;
             let removed = self.change(ChangeMembers::RemoveVoters([id].into()), false).await?;
-            // Where another one was added between the two steps of that, it is still named, and gets all data.
+            // If another replica was added between the two steps of that change, this one is still a learner
+            // and still receives all data, so it must be removed below.
             if self.metrics().membership_config.membership().get_node(&id).is_none() {
                 return Ok(removed);
             }
@@ -152,8 +162,10 @@ impl Leader {
         self.change(ChangeMembers::RemoveNodes([id].into()), false).await
     }
 
-    /// Ends changes of who votes that nobody has gone on with for so long. They have two steps, and a leader that is gone
-    /// after the first leaves a cluster that needs a majority of those before as well as of those after.
+    /// Completes voter changes that have been stuck in joint consensus for `grace_period`.
+    ///
+    /// A voter change takes two steps. If the leader fails after the first, the cluster needs majorities of
+    /// both the old and the new voters until the second step is made.
     pub(crate) async fn end_changes(self, patience: Duration) {
         let mut metrics = self.raft.metrics();
         loop {
@@ -162,9 +174,9 @@ impl Leader {
                 sleep(patience).await;
                 let now = half_done(&self.metrics());
                 if let Some((_, voters)) = now.filter(|now| *now == before) {
-                    tracing::info!("replicas {voters:?} vote from here on: that was done by half");
+                    tracing::info!("completing an interrupted membership change; new voters: {voters:?}");
                     if let Err(error) = self.change(ChangeMembers::ReplaceAllVoters(voters), false).await {
-                        tracing::warn!("who votes is still changed by half: {error:?}");
+                        tracing::warn!("cannot complete the interrupted membership change: {error}");
                     }
                 }
             } else if metrics.changed().await.is_err() {
@@ -173,11 +185,11 @@ impl Leader {
         }
     }
 
-    /// Refuses to remove replica `id` where too few of the other `voters` answer. Once its removal is in the log nothing is
-    /// committed until they do, not even that it stays.
+    /// Refuses to remove replica `id` if too few of the other `voters` respond. Once the removal is in the
+    /// log, nothing can commit without them, not even an entry that undoes it.
     async fn check_majority_without(&self, id: u64, voters: &BTreeSet<u64>) -> Result<(), NotDone> {
         let left: Vec<u64> = voters.iter().copied().filter(|&voter| voter != id).collect();
-        // An entry that changes nothing: whoever takes it is there.
+        // Append a no-op entry as a probe: a voter that replicates it is alive.
         let asked = self.change(ChangeMembers::AddNodes(BTreeMap::new()), true).await?;
         let silent = |metrics: &RaftMetrics| -> Vec<u64> {
             left.iter().copied().filter(|&voter| replicated(metrics, voter) < asked.index).collect()
@@ -185,21 +197,25 @@ impl Leader {
         let over = |metrics: &RaftMetrics| {
             metrics.state != ServerState::Leader || silent(metrics).len() * 2 < left.len()
         };
-        let answered = self.raft.wait(Some(ANSWER_MAX)).metrics(over, "a majority without one").await;
+        let answered = self
+            .raft
+            .wait(Some(ANSWER_MAX))
+            .metrics(over, "a majority of the remaining voters responds")
+            .await;
         let metrics = self.metrics();
         if metrics.state != ServerState::Leader {
             return Err(NotDone::NotLeader);
         }
         match silent(&metrics).first() {
             Some(silent) if answered.is_err() => Err(NotDone::Invalid(format!(
-                "replica {silent} does not answer, and without replica {id} there would be no majority: start replica \
-                 {silent} again, or remove it first"
+                "replica {silent} is not responding, so removing replica {id} would leave no majority; \
+                 restart replica {silent} or remove it first"
             ))),
             _ => Ok(()),
         }
     }
 
-    /// Puts one change of the cluster into the log.
+    /// Commits one membership change. With `retain`, removed voters stay as learners.
     async fn change(&self, change: ChangeMembers<u64, BasicNode>, retain: bool) -> Result<Done, NotDone> {
         let deadline = Instant::now() + CHANGE_MAX;
         loop {
@@ -218,8 +234,10 @@ impl Leader {
         }
     }
 
-    /// Waits until replica `id` has what this one has, or nearly so, and the entry that has `named` it: it may have had
-    /// all else when that was asked for before, and be gone. Whether it came to that.
+    /// Waits until replica `id` has nearly caught up, and returns whether it did.
+    ///
+    /// The replica must also have `added`, the entry that added it. That proves it is alive now: it may have
+    /// replicated everything else during an earlier attempt and failed since.
     async fn caught_up(&self, id: u64, named: Done) -> bool {
         let has = |metrics: &RaftMetrics| {
             let (has, last) = (replicated(metrics, id), metrics.last_log_index.unwrap_or(0));
@@ -235,12 +253,13 @@ impl Leader {
     }
 }
 
-/// The last entry that replica `id` is known to have, by the leader's metrics.
+/// Returns the last log index that the leader knows replica `id` to have.
 fn replicated(metrics: &RaftMetrics, id: u64) -> Option<u64> {
     metrics.replication.as_ref()?.get(&id)?.map(|last| last.index)
 }
 
-/// Since which entry a change of who votes is done by half, and who votes after it, where this replica leads.
+/// If this replica leads a cluster in joint consensus, returns the entry that began it and the new set of
+/// voters.
 fn half_done(metrics: &RaftMetrics) -> Option<(Option<LogId>, BTreeSet<u64>)> {
     let membership = &metrics.membership_config;
     let [_, .., after] = &membership.membership().get_joint_config()[..] else { return None };
@@ -252,15 +271,15 @@ async fn finish(task: tokio::task::JoinHandle<Result<Done, NotDone>>) -> Result<
     task.await.unwrap_or_else(|error| Err(NotDone::Unknown(error.to_string())))
 }
 
-/// What a client may write. Peers are held to it as well.
+/// Checks the size limits of a write. The leader also applies them to writes forwarded by peers.
 pub(crate) fn check(write: &Write) -> Result<(), String> {
     let (Write::Put { key, .. } | Write::Delete { key }) = write;
     if key.is_empty() || key.len() > KEY_BYTES_MAX {
-        return Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes"));
+        return Err(format!("a key must be 1 to {KEY_BYTES_MAX} bytes long"));
     }
     match write {
         Write::Put { value, .. } if value.len() > VALUE_BYTES_MAX => {
-            Err(format!("a value has at most {VALUE_BYTES_MAX} bytes"))
+            Err(format!("a value must be at most {VALUE_BYTES_MAX} bytes long"))
         }
         _ => Ok(()),
     }
@@ -268,14 +287,14 @@ pub(crate) fn check(write: &Write) -> Result<(), String> {
 
 fn check_address(id: u64, address: &str) -> Result<(), String> {
     if u8::try_from(id).is_err() {
-        return Err(format!("{id} is no id of a replica: they go up to 255"));
+        return Err(format!("replica ID {id} is out of range; the maximum is 255"));
     }
-    let parsed: Address = address.parse().map_err(|error| format!("{address:?} is {error}"))?;
+    let parsed: Address = address.parse().map_err(|error| format!("invalid address {address:?}: {error}"))?;
     if place(address).is_none() {
-        return Err(format!("nobody can connect to {address}"));
+        return Err(format!("peers cannot connect to {address}; give a specific host and port"));
     }
     if parsed.to_string() != address {
-        return Err(format!("{address} is written {parsed}"));
+        return Err(format!("{address} is not in canonical form; write it as {parsed}"));
     }
     Ok(())
 }
@@ -293,7 +312,7 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(20);
 
-    /// Replicas of this process, which ask each other without a link.
+    /// An in-process network whose replicas call each other directly.
     #[derive(Clone, Default)]
     struct Near(Arc<Mutex<BTreeMap<u64, Raft>>>);
 
@@ -304,7 +323,7 @@ mod tests {
 
         async fn start(&self, id: u64, directory: &TempDir) -> Raft {
             let (log, state) = storage::open(directory.path(), Medium::Memory).unwrap();
-            // Nobody is to win an election because a busy machine holds the leader up.
+            // Long timeouts, so that a busy machine does not cause an election.
             let (election_timeout_min, election_timeout_max) = (2000, 3000);
             let config =
                 openraft::Config { election_timeout_min, election_timeout_max, ..Default::default() };
@@ -315,12 +334,12 @@ mod tests {
             raft
         }
 
-        /// Replica 0, which leads and is alone, and replica 1, which nobody has added yet.
+        /// Starts replica 0 as the leader of a one-replica cluster, and replica 1 outside it.
         async fn start_two(&self, directories: &[TempDir; 2]) -> [Raft; 2] {
             let leader = self.start(0, &directories[0]).await;
             let other = self.start(1, &directories[1]).await;
             leader.initialize(BTreeMap::from([(0, BasicNode::new("127.0.0.1:7400"))])).await.unwrap();
-            leader.wait(Some(SOON)).state(ServerState::Leader, "it leads").await.unwrap();
+            leader.wait(Some(SOON)).state(ServerState::Leader, "replica 0 leads").await.unwrap();
             [leader, other]
         }
     }
@@ -344,9 +363,9 @@ mod tests {
         metrics.membership_config.membership().get_joint_config().len()
     }
 
-    /// As when the leader dies between the two steps by which a replica comes to vote.
+    /// Simulates a leader that fails between the two steps that make a replica a voter.
     #[tokio::test]
-    async fn a_replica_that_was_added_by_half_is_added_whole_when_that_is_asked_for_again() {
+    async fn repeating_an_interrupted_addition_completes_it() {
         let (near, directories) = (Near::default(), [TempDir::new().unwrap(), TempDir::new().unwrap()]);
         let [raft, other] = near.start_two(&directories).await;
         let new = BTreeMap::from([(1, BasicNode::new("127.0.0.1:7401"))]);
@@ -355,8 +374,8 @@ mod tests {
         let wait = raft.wait(Some(SOON));
         tokio::select! {
             biased;
-            begun = wait.metrics(|metrics| configurations(metrics) == 2, "it is begun") => drop(begun.unwrap()),
-            done = raft.change_membership(votes, true) => panic!("nobody has stopped it: {done:?}"),
+            begun = wait.metrics(|metrics| configurations(metrics) == 2, "joint consensus") => drop(begun.unwrap()),
+            done = raft.change_membership(votes, true) => panic!("the change was not interrupted: {done:?}"),
         }
         let leader = Leader::new(raft.clone(), None);
         leader.add(1, "127.0.0.1:7401".to_owned()).await.unwrap();
@@ -367,9 +386,9 @@ mod tests {
         }
     }
 
-    /// The same where nobody asks again: until then the cluster would need both majorities.
+    /// No client retries here, so the cluster would otherwise need both majorities forever.
     #[tokio::test]
-    async fn what_another_leader_has_done_by_half_is_ended() {
+    async fn leader_completes_an_abandoned_membership_change() {
         let (near, directories) = (Near::default(), [TempDir::new().unwrap(), TempDir::new().unwrap()]);
         let [raft, other] = near.start_two(&directories).await;
         let leader = Leader::new(raft.clone(), None);
@@ -378,24 +397,24 @@ mod tests {
         let removal = ChangeMembers::RemoveVoters(BTreeSet::from([1]));
         tokio::select! {
             biased;
-            begun = wait.metrics(|metrics| configurations(metrics) == 2, "it is begun") => drop(begun.unwrap()),
-            done = raft.change_membership(removal, false) => panic!("nobody has stopped it: {done:?}"),
+            begun = wait.metrics(|metrics| configurations(metrics) == 2, "joint consensus") => drop(begun.unwrap()),
+            done = raft.change_membership(removal, false) => panic!("the change was not interrupted: {done:?}"),
         }
         let ending = tokio::spawn(leader.clone().end_changes(Duration::from_millis(20)));
         let wait = raft.wait(Some(SOON));
-        wait.metrics(|metrics| configurations(metrics) == 1, "it is ended").await.unwrap();
+        wait.metrics(|metrics| configurations(metrics) == 1, "the change completes").await.unwrap();
         let membership = leader.metrics().membership_config;
-        assert_eq!(membership.nodes().map(|(id, _)| *id).collect::<Vec<_>>(), [0], "and it is gone");
+        assert_eq!(membership.nodes().map(|(id, _)| *id).collect::<Vec<_>>(), [0], "replica 1 is removed");
         for raft in [raft, other] {
             raft.shutdown().await.unwrap();
         }
         ending.await.unwrap();
     }
 
-    /// It has all that was written when it went away, so the leader knows of nothing that it lacks. A vote of its own would
-    /// be needed for each write from then on.
+    /// The learner had every entry when it failed, so it looks up to date. If it became a voter, every later
+    /// write would need its vote.
     #[tokio::test]
-    async fn a_replica_that_has_gone_again_gets_no_vote() {
+    async fn failed_learner_is_not_promoted_until_it_returns() {
         let (near, directories) = (Near::default(), [TempDir::new().unwrap(), TempDir::new().unwrap()]);
         let [raft, other] = near.start_two(&directories).await;
         let leader = Leader::new(raft.clone(), None);
@@ -409,7 +428,7 @@ mod tests {
         });
         let wait = raft.wait(Some(SOON));
         let named_again =
-            wait.applied_index_at_least(named.index.map(|index| index + 1), "it is named again");
+            wait.applied_index_at_least(named.index.map(|index| index + 1), "replica 1 is added again");
         named_again.await.unwrap();
         for _ in 0..20 {
             leader.write(Write::Delete { key: "a".to_owned() }).await.unwrap();
@@ -422,9 +441,9 @@ mod tests {
         }
     }
 
-    /// To the nodes an address is one replica's, however it is spelled.
+    /// A node allows only one replica per address, however the address is spelled.
     #[tokio::test]
-    async fn replicas_that_are_added_at_once_do_not_get_the_same_address() {
+    async fn concurrent_additions_cannot_share_an_address() {
         let (near, directories) = (Near::default(), [(); 3].map(|()| TempDir::new().unwrap()));
         let mut rafts = Vec::new();
         for (id, directory) in (0..).zip(&directories) {
@@ -432,7 +451,7 @@ mod tests {
         }
         let first = BTreeMap::from([(0, BasicNode::new("127.0.0.1:7400"))]);
         rafts[0].initialize(first).await.unwrap();
-        rafts[0].wait(Some(SOON)).state(ServerState::Leader, "it leads").await.unwrap();
+        rafts[0].wait(Some(SOON)).state(ServerState::Leader, "replica 0 leads").await.unwrap();
         let leader = Leader::new(rafts[0].clone(), None);
         let add = |id: u64, address: &str| {
             let (leader, address) = (leader.clone(), address.to_owned());
@@ -448,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_such_that_peers_can_connect_to_them() {
+    fn new_addresses_must_be_reachable_and_canonical() {
         for good in ["127.0.0.1:7400", "[fd00::1]:7400", "replica-3.example:7400"] {
             assert_eq!(check_address(3, good), Ok(()), "{good}");
         }
@@ -460,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values_have_bounds() {
+    fn key_and_value_sizes_are_limited() {
         let put =
             |key: usize, value: usize| Write::Put { key: "k".repeat(key), value: vec![0; value].into() };
         assert_eq!(check(&put(1, 0)), Ok(()));

@@ -1,15 +1,16 @@
-//! A replicated key-value store: openraft for the consensus, replink between the replicas, redb on their disks.
+//! A replicated key-value store: openraft for consensus, replink between the replicas, and redb for storage.
 //!
-//! | module | is |
+//! | Module | Purpose |
 //! |---|---|
-//! | [`storage`] | the log and the state machine, on disk |
-//! | `peers` | openraft's network, and all else that replicas ask each other, over replink |
-//! | `roster`, `place`, `search` | the membership that the log has, as the roster of the node |
-//! | `leader`, `store` | what the leader does, and what a client has at any replica |
-//! | `http` | the API, and the page |
-//! | `upgrade` | the next release takes the place of the one that runs |
-//! | [`serve`], [`local`] | the two commands |
-//! | [`bench`](mod@bench) | links beside what one could take instead, for the same store |
+//! | [`storage`] | The Raft log, the state machine and snapshots |
+//! | `peers` | RPCs between replicas over replink, including openraft's network |
+//! | `roster`, `address`, `search` | Keep the replink node's roster in step with the Raft membership |
+//! | `leader` | Operations that only the leader can execute |
+//! | `store` | Client operations on any replica, forwarded to the leader where needed |
+//! | `http`, `status` | The HTTP API and the status page |
+//! | `upgrade` | Hot upgrade: hands the links to a new process |
+//! | [`serve`], [`local`] | The `serve` and `local` commands |
+//! | [`bench`](mod@bench) | The `bench` command, which compares replink with other transports |
 
 pub mod bench;
 mod http;

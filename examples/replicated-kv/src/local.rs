@@ -1,4 +1,4 @@
-//! Three replicas on this machine, each a process: for those who want to see how it is.
+//! The `local` command: a demo cluster of three replica processes on this machine.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -18,40 +18,42 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Environment variable with what is logged, such as `replicated_kv=debug,openraft=info`.
+/// The environment variable that holds the log filter, such as `replicated_kv=debug,openraft=info`.
 pub const LOG_VARIABLE: &str = "REPLICATED_KV_LOG";
 
-/// How many there are.
 const REPLICAS: u8 = 3;
 
-/// Ports are looked for from here on, below those that systems give to whoever connects somewhere.
+/// The search for free ports starts among the `PORTS` ports from `FIRST_PORT`, below the usual ephemeral
+/// range.
 const FIRST_PORT: u16 = 17_400;
 const PORTS: u16 = 15_000;
 
-/// How long a replica may take to end.
+/// How long the replicas get to exit before they are killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Starts three replicas with a fresh key, and runs them until interrupted. With a `directory` they go on with what is
-/// there, and what they write is kept there; else it goes when this ends.
+/// Starts three replicas with a fresh key and runs them until interrupted.
+///
+/// With a `directory`, the replicas resume from its data and keep their data there. Otherwise they use a
+/// temporary directory that is deleted on exit.
 ///
 /// # Errors
 ///
-/// Why they can't be started.
+/// Fails if the files cannot be written or the replicas cannot be started.
 pub fn local(directory: Option<&Path>) -> Result<(), Failure> {
     let temporary = if directory.is_none() { Some(TempDir::with_prefix("replicated-kv-")?) } else { None };
     let place = match (directory, &temporary) {
         (Some(directory), _) => directory.to_owned(),
         (None, Some(temporary)) => temporary.path().to_owned(),
-        (None, None) => return Err("there is no place for the data".into()),
+        (None, None) => return Err("no data directory".into()),
     };
     fs::create_dir_all(&place)?;
     let config = prepare(&place)?;
     Builder::new_current_thread().enable_all().build()?.block_on(run(&place, &config, temporary.is_some()))
 }
 
-/// Makes a key and a configuration, unless they are there.
+/// Writes a key and a configuration unless the configuration exists, and returns its path.
 fn prepare(place: &Path) -> Result<PathBuf, Failure> {
     let (config, key) = (place.join("cluster.toml"), place.join("cluster.key"));
     if config.exists() {
@@ -63,7 +65,7 @@ fn prepare(place: &Path) -> Result<PathBuf, Failure> {
         write!(file, "{byte:02x}")?;
     }
     writeln!(file)?;
-    // A file that is there is whole.
+    // Write and rename, so that an existing `cluster.toml` is always complete.
     let part = place.join("cluster.toml.part");
     let mut file = File::create(&part)?;
     file.write_all(configuration(&free_ports()?).as_bytes())?;
@@ -81,7 +83,7 @@ shared_secret_file = \"cluster.key\"
 
 [cluster.link]
 sealed = \"required\"
-lanes = 2   # votes and entries on the first, snapshots on the second
+lanes = 2   # lane 0 carries votes and entries, lane 1 snapshots
 "
     .to_owned();
     for (id, port) in ports.iter().enumerate() {
@@ -90,10 +92,11 @@ lanes = 2   # votes and entries on the first, snapshots on the second
     text
 }
 
-/// A port for each replica that nobody listens on. They are in the log for good, so the system is not left to choose.
+/// Finds a free port for each replica. The ports are stored in the Raft log and reused after a restart, so
+/// ephemeral ports will not do.
 fn free_ports() -> io::Result<Vec<u16>> {
     let is_free = |&port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    // Not the same for all who try at the same time.
+    // Start at a random port, so that concurrent runs do not pick the same ones.
     let some = incarnation().map_err(io::Error::other)? % u64::from(PORTS);
     let start = FIRST_PORT + u16::try_from(some).unwrap_or(0);
     Ok((start..).filter(is_free).take(REPLICAS.into()).collect())
@@ -112,7 +115,7 @@ async fn run(place: &Path, config: &Path, is_temporary: bool) -> Result<(), Fail
     let (mut replicas, mut inputs) = (JoinSet::new(), Vec::new());
     for id in 0..REPLICAS {
         let mut replica = start(place, config, id)?;
-        // Each of them ends when this is closed, however this process ends.
+        // A replica stops when its stdin closes, which happens however this process exits.
         inputs.push(replica.stdin.take());
         replicas.spawn(async move { (id, replica.wait().await) });
     }
@@ -121,34 +124,34 @@ async fn run(place: &Path, config: &Path, is_temporary: bool) -> Result<(), Fail
             _ = interrupt.recv() => break,
             _ = terminate.recv() => break,
             _ = hang_up.recv(), if !outlives_terminal => break,
-            // Somebody may have killed it to see what the others do. They go on, as they would if they were elsewhere, and
-            // so do those that are started again, which need what is here.
+            // The user may have killed a replica to watch the failover. Keep running even when all three are
+            // gone: replicas restarted by hand still need the files in this directory.
             Some(ended) = replicas.join_next() => {
                 let (id, status) = ended?;
-                say(&format!("replica {id} has ended: {}\nto have it again: {}", status?, again(id)));
+                say(&format!("replica {id} exited: {}\nrestart it with: {}", status?, again(id)));
                 if is_temporary {
-                    say("its data is deleted when this command ends");
+                    say("its data will be deleted when this command exits");
                 }
                 if replicas.is_empty() {
-                    say("none of the replicas is left that this command has started; it goes on until it is interrupted");
+                    say("all original replicas have exited; this command keeps running until interrupted");
                 }
             }
         }
     }
     drop(inputs);
-    // What is not at its end by then is killed.
+    // Dropping `replicas` kills those that are still running after the timeout.
     let _ = timeout(STOP_MAX, async { while replicas.join_next().await.is_some() {} }).await;
     Ok(())
 }
 
-/// Whether this process was started to go on when its terminal is closed, as `nohup` does it: with SIGHUP ignored.
+/// Returns whether this process was started with SIGHUP ignored, as `nohup` does.
 fn outlives_terminal() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap_or_default();
     u64::from_str_radix(ignored.trim(), 16).is_ok_and(|ignored| ignored & 1 == 1)
 }
 
-/// Says something to whoever has started this, if anybody listens.
+/// Writes a line to standard error, ignoring failure.
 fn say(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
@@ -157,11 +160,11 @@ fn directory(place: &Path, id: u8) -> PathBuf {
     place.join(format!("replica-{id}"))
 }
 
-/// Starts one replica. It prints where it is itself.
+/// Starts one replica process, which prints its own HTTP address.
 fn start(place: &Path, config: &Path, id: u8) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     if std::env::var_os(LOG_VARIABLE).is_none() {
-        // That the others are not there yet, which each of them sees when it starts, is no news to anybody.
+        // Hide warnings: at startup each replica would warn that its peers are not up yet.
         command.env(LOG_VARIABLE, "error,openraft=off");
     }
     command

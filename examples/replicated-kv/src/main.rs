@@ -1,4 +1,4 @@
-//! The command: `replicated-kv local`, and `replicated-kv serve` for each replica of a cluster.
+//! Command-line entry point: parses the arguments, sets up logging, and runs `local`, `serve` or `bench`.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -23,40 +23,41 @@ struct Arguments {
 enum Command {
     /// Runs three replicas on this machine, with a fresh key, until interrupted.
     Local {
-        /// Keep the data in this directory, and go on with what is there.
+        /// Keep the data in this directory, and resume from any data already there.
         #[arg(long)]
         dir: Option<PathBuf>,
     },
-    /// Measures writes over replink's links beside plain TCP, and beside tonic where that is compiled in.
+    /// Compares write throughput over replink, plain TCP and (if compiled in) tonic.
     Bench {
-        /// How often everything is measured; the medians count.
+        /// Number of rounds. The median is reported.
         #[arg(long, default_value_t = 5)]
         rounds: usize,
-        /// How long each measurement takes.
+        /// Duration of each measurement, in seconds.
         #[arg(long, default_value_t = 1.0)]
         seconds: f64,
     },
     /// Runs one replica of a cluster.
     Serve {
-        /// The cluster.toml: its roster is what the cluster begins with.
+        /// Path of cluster.toml. Its roster is the initial membership.
         #[arg(long)]
         config: PathBuf,
-        /// Which replica to be.
+        /// ID of this replica.
         #[arg(long)]
         replica_id: u8,
-        /// Where to answer clients. Whoever reaches it may write: keep it on loopback, or behind something that asks.
+        /// Address of the HTTP API. It has no authentication: keep it on loopback or behind an authenticating
+        /// proxy.
         #[arg(long)]
         http: SocketAddr,
-        /// Where the replica's data is.
+        /// Data directory.
         #[arg(long)]
         dir: PathBuf,
-        /// Take the place of the process that runs this replica now, with its links.
+        /// Take over the data and links of the process that is running this replica (hot upgrade).
         #[arg(long)]
         take_over: bool,
-        /// Take a snapshot after so many entries.
+        /// Take a snapshot after this many log entries.
         #[arg(long, default_value_t = SNAPSHOT_ENTRIES)]
         snapshot_entries: u64,
-        /// Stop when standard input ends.
+        /// Stop when standard input is closed.
         #[arg(long)]
         until_stdin_ends: bool,
     },
@@ -64,9 +65,9 @@ enum Command {
 
 fn main() -> ExitCode {
     let command = Arguments::parse().command;
-    // Replicas that are measured die on purpose.
-    let usual = if matches!(command, Command::Bench { .. }) { "off" } else { "warn,openraft=off" };
-    let filter = EnvFilter::try_from_env(LOG_VARIABLE).unwrap_or_else(|_| EnvFilter::new(usual));
+    // The benchmark kills replicas on purpose, so their errors would be noise.
+    let default_filter = if matches!(command, Command::Bench { .. }) { "off" } else { "warn,openraft=off" };
+    let filter = EnvFilter::try_from_env(LOG_VARIABLE).unwrap_or_else(|_| EnvFilter::new(default_filter));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     let result = match command {
         Command::Local { dir } => local(dir.as_deref()),

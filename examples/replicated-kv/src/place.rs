@@ -1,10 +1,12 @@
-//! Where replicas are, to the node: it takes each address for one replica only, however that is spelled.
+//! Canonical replica addresses. A node rejects a roster in which two replicas share an address, however it is
+//! spelled.
 
 use replink_transport::config::Address;
 
-/// The same for all spellings of one address; nothing if no peer can connect to it.
+/// Returns the same value for all spellings of an address, or `None` if no peer could connect to it.
 ///
-/// The node's configuration refuses what is not of that kind, so this has to be as strict.
+/// This must be as strict as the node's own validation, or the log could hold a membership that the node
+/// rejects.
 pub(crate) fn place(address: &str) -> Option<Address> {
     let place = match address.parse().ok()? {
         Address::Ip(mut address) => {
@@ -26,7 +28,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a node could have both as addresses of its peers.
+    /// Returns whether a node accepts a roster with both addresses.
     fn fit(one: &str, other: &str) -> bool {
         let config = Config::builder("test").shared_secret(Secret::new(vec![7; 32]).unwrap());
         let nodes = config.node(ReplicaId(0), one.parse::<Address>().unwrap());
@@ -34,7 +36,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_taken_where_the_node_takes_it() {
+    fn canonical_addresses_agree_with_the_node_s_validation() {
         let addresses = [
             "10.0.0.2:7400",
             "[::ffff:10.0.0.2]:7400",

@@ -1,10 +1,11 @@
-//! Who is in the cluster, for the node: what the log says, in the place of what `cluster.toml` says.
+//! Keeps the replink node's roster in step with the membership in the Raft log.
 //!
-//! The file's roster is the seed. Replicas that begin with an empty log make it their first entry; from there on the log
-//! is right, and the file may leave its roster out.
+//! The roster in `cluster.toml` is only the seed: replicas that start with an empty log write it as their
+//! first entry. From then on the log is authoritative, and the file may omit its roster.
 //!
-//! A log may be too old, though, to name anybody who is still there. So a replica that has no leader for a while knows the
-//! replicas of its file as well, until it has one that its log names.
+//! A log can be so old that none of its members still exists. A replica that has no leader for a while
+//! therefore also connects to the replicas in its file, until it has a leader that its log names (see
+//! `search`).
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
@@ -29,50 +30,49 @@ use crate::place::place;
 use crate::search::{ALONE_MAX, Search, Sought};
 use crate::types::{Raft, RaftMetrics, StoredMembership};
 
-/// For how long there are links to a replica that was removed. It may be the leader that has removed itself, and needs
-/// the others' answers to be told that it has.
+/// How long links to a removed replica stay up. It may be a leader that removed itself and needs the
+/// followers' responses to learn that the removal has committed.
 const REMOVED_AFTER: Duration = Duration::from_secs(2);
 
-/// What replicas say to each other is in frames of up to this size: a value or a piece of a snapshot, which have 1 MiB, and
-/// what goes with them.
+/// The smallest usable `max_frame_size`. A frame must hold a 1 MiB value or snapshot chunk plus its envelope.
 const FRAME_SIZE_MIN: u32 = 2 * 1024 * 1024;
 
-/// Why a replica has no configuration.
+/// Why a replica's configuration cannot be built.
 #[derive(Error, Debug)]
 pub(crate) enum RosterError {
     #[error("{0}")]
     Config(String),
     #[error(
-        "{file} has no replica {replica}, and no cluster.listen: a replica that is to be added says there where it \
-         listens"
+        "{file} does not list replica {replica} and has no cluster.listen; set cluster.listen on a replica \
+         that is joining the cluster"
     )]
     NoAddress { file: String, replica: ReplicaId },
     #[error(
-        "{file} has no cluster.nodes, and the log is empty: the first start needs a roster, of the replicas that the \
-         cluster begins with"
+        "{file} has no cluster.nodes and the log is empty; list the founding replicas for the first start"
     )]
     NoSeed { file: String },
     #[error(
-        "{file} has a cluster.link.max_frame_size below 2MiB: a value of 1 MiB, or a piece of a snapshot, would not reach \
-         the other replicas"
+        "{file} sets cluster.link.max_frame_size below 2MiB, which is too small for a 1 MiB value or \
+         snapshot chunk; raise it"
     )]
     SmallFrames { file: String },
     #[error(
-        "{file} has cluster.link.driver = \"io_uring\", but here the program's runtime waits for the links; set it to \
+        "{file} sets cluster.link.driver = \"io_uring\", but the store polls its links with tokio; set it to \
          \"auto\" or \"poll\""
     )]
     Driver { file: String },
 }
 
-/// Makes a replica's configuration, of its file and of what the log says.
+/// Builds the node's configuration from `cluster.toml` and the membership in the log.
 pub(crate) struct Roster {
     file: PathBuf,
     replica: ReplicaId,
-    /// What the file said when somebody wanted it read. Nobody else puts a change in force: it may be half of one.
+    /// The file as of startup or the last SIGHUP. Membership changes use this copy, because the file on disk
+    /// may be in the middle of an edit.
     said: Option<Config>,
 }
 
-/// Ids and addresses.
+/// The address of each member, by replica ID.
 pub(crate) type Members = BTreeMap<u64, String>;
 
 impl Roster {
@@ -80,7 +80,8 @@ impl Roster {
         Self { file, replica, said: None }
     }
 
-    /// The configuration, and whom the file would have the cluster begin with: nobody if this replica is none of them.
+    /// Reads the file and returns the node's configuration and the seed membership. The seed is empty unless
+    /// the log has no members and the file lists this replica.
     pub(crate) fn load(
         &mut self,
         members: &Members,
@@ -95,21 +96,22 @@ impl Roster {
         Ok((self.with(config, members, Sought::Nobody)?, seed))
     }
 
-    /// The configuration as it was read last: with those whom it names besides `members`, if they are `sought`.
+    /// Builds the configuration for `members` and `extra_peers` from the cached copy of the file.
     fn configuration(&self, members: &Members, sought: Sought) -> Result<Config, RosterError> {
         let said = self.said.clone().map_or_else(|| self.read(members), Ok)?;
         self.with(said, members, sought)
     }
 
-    /// What the file says, with the roster of the log if it has none.
+    /// Reads the file, using `members` as its roster if it has none.
     fn read(&self, members: &Members) -> Result<Config, RosterError> {
         read(&self.file, &distinct(nodes(members), self.replica))
     }
 
-    /// `config` with these members, if there are any, and with this replica. Its own nodes stay if they are `sought`.
+    /// Replaces the roster of `config` with `members` (if there are any), this replica, and the nodes of
+    /// `config` that `extra_peers` selects.
     fn with(&self, config: Config, members: &Members, sought: Sought) -> Result<Config, RosterError> {
         let mut nodes = if members.is_empty() { config.nodes.clone() } else { nodes(members) };
-        // One that is to be added is in no roster yet, and one that was removed is in none any more.
+        // A node must be in its own roster, but a joining or removed replica is not a member.
         if !nodes.iter().any(|node| node.id == self.replica) {
             let own = config.node(self.replica).map(|node| node.address.clone());
             let address = config.listen.clone().or(own).ok_or_else(|| RosterError::NoAddress {
@@ -130,10 +132,10 @@ impl Roster {
     }
 }
 
-/// To the node all of them are alike: who votes is the log's affair.
+/// Converts members to roster entries. All are voters to the node, since Raft alone decides who votes.
 ///
-/// One that no link can lead to is left out. It stays in the log until somebody removes it, and a replica that did not
-/// start for its sake would never learn that.
+/// A member with an unusable ID or address is skipped instead of causing an error. It stays in the log until
+/// it is removed, and a replica that refused to start because of it would never see the removal.
 fn nodes(members: &Members) -> Vec<NodeConfig> {
     let node = |(&id, address): (&u64, &String)| {
         let id = u8::try_from(id).map(ReplicaId).ok()?;
@@ -143,21 +145,21 @@ fn nodes(members: &Members) -> Vec<NodeConfig> {
     let known = members.iter().filter_map(|member| {
         let node = node(member);
         if node.is_none() {
-            tracing::warn!("no link leads to replica {} at {}, which the log names", member.0, member.1);
+            tracing::warn!("not connecting to replica {} at {}: invalid ID or address", member.0, member.1);
         }
         node
     });
     known.collect()
 }
 
-/// One node for each address: this replica at its own, and the first at any other.
+/// Keeps one node per address: this replica at its own address, and the first node at any other.
 fn distinct(mut nodes: Vec<NodeConfig>, own: ReplicaId) -> Vec<NodeConfig> {
     let place = |node: &NodeConfig| place(&node.address.to_string());
     let mut taken: HashSet<_> = nodes.iter().filter(|node| node.id == own).filter_map(place).collect();
     nodes.retain(|node| {
         let stays = node.id == own || place(node).is_none_or(|place| taken.insert(place));
         if !stays {
-            tracing::warn!("no link leads to replica {}: another one is at {}", node.id, node.address);
+            tracing::warn!("not connecting to replica {}: another replica is at {}", node.id, node.address);
         }
         stays
     });
@@ -168,13 +170,14 @@ pub(crate) fn members(stored: &StoredMembership) -> Members {
     stored.nodes().map(|(&id, node)| (id, node.addr.clone())).collect()
 }
 
-/// The name of the cluster in a file without a mistake; it may be without a roster.
+/// Validates the file, which may omit its roster, and returns the cluster's name.
 pub(crate) fn check(path: &Path) -> Result<String, RosterError> {
     let anybody = Members::from([(0, "127.0.0.1:1".to_owned())]);
     read(path, &nodes(&anybody)).map(|config| config.name)
 }
 
-/// Reads a file, to which `nodes` are added if it has none.
+/// Loads the file, using `nodes` as its roster if it has none, and checks the settings that the store depends
+/// on.
 fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
     let config = Config::load(path).or_else(|errors| read_with(path, nodes, &errors))?;
     if config.link.max_frame_size < FRAME_SIZE_MIN {
@@ -186,10 +189,11 @@ fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
     Ok(config)
 }
 
-/// Reads a file that has `errors` with `nodes` as its roster, if that is all that it is short of.
+/// Loads a file that failed with `errors` again, with `nodes` appended, if only its roster was missing.
 fn read_with(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) -> Result<Config, RosterError> {
     let file = || path.display().to_string();
-    // Who may read it was looked at as well.
+    // `errors` would also include any problem with the file's permissions, which `Config::parse` does not
+    // check.
     let lacks_roster = errors.iter().all(|error| error.key == "cluster.nodes");
     if !lacks_roster {
         return Err(RosterError::Config(errors.to_string()));
@@ -199,7 +203,7 @@ fn read_with(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) -> Result
     }
     let mut roster = String::new();
     for NodeConfig { id, address, .. } in nodes {
-        // An address has neither quotes nor anything else that means something in a string.
+        // An address contains no characters that need escaping in a TOML string.
         let _ = write!(roster, "\n[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\n");
     }
     let text = read_with_room(path, roster.len());
@@ -208,7 +212,8 @@ fn read_with(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) -> Result
     Config::parse(&text, path, &SystemSources).map_err(|errors| RosterError::Config(errors.to_string()))
 }
 
-/// What stands in a file, with room for more. It may hold a secret, so it is not to grow, which leaves copies behind.
+/// Reads a file into a string with `spare` bytes of extra capacity. The file may hold a secret, and a
+/// reallocation would leave an unwiped copy of it in memory.
 fn read_with_room(path: &Path, room: usize) -> io::Result<Zeroizing<String>> {
     let mut file = open_file(path)?;
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(0);
@@ -217,7 +222,8 @@ fn read_with_room(path: &Path, room: usize) -> io::Result<Zeroizing<String>> {
     Ok(text)
 }
 
-/// Keeps the node's roster the log's, which is `begun` with, and has it read its file again when it is `asked` to.
+/// Reloads the node's roster whenever the Raft membership changes, and rereads the file on each message from
+/// `reload_requests`. `initial` is the membership that the node started with.
 pub(crate) async fn follow(
     mut roster: Roster,
     begun: Members,
@@ -248,23 +254,23 @@ pub(crate) async fn follow(
                 let before = roster.said.clone();
                 let read = roster.load(members).and_then(|_| reload(&roster));
                 if let Some(refused) = refused(&read) {
-                    tracing::warn!("not reloaded, the old configuration stays in force: {refused}");
-                    roster.said = before; // members change with that
+                    tracing::warn!("reload failed; keeping the old configuration: {refused}");
+                    roster.said = before; // later membership changes use the old file
                 } else {
                     read_anew = Some(read);
                 }
             }
             match read_anew.unwrap_or_else(|| reload(&roster)) {
                 Ok(Ok(())) if *sought != Sought::Nobody => {
-                    tracing::info!("links are kept to {members:?} and all of the file: no leader is known");
+                    tracing::info!("no leader; connecting to {members:?} and to the replicas in the file");
                 }
-                Ok(Ok(())) => tracing::info!("links are kept to {members:?} from here on"),
+                Ok(Ok(())) => tracing::info!("the roster is now {members:?}"),
                 result => {
                     let error = refused(&result).unwrap_or_default();
-                    tracing::warn!("not reloaded, the old configuration stays in force: {error}");
+                    tracing::warn!("reload failed; keeping the old configuration: {error}");
                 }
             }
-            // What is wrong with the file has to be put right before it is of use to try again.
+            // Record a failed attempt too: a retry is pointless until the file or the membership changes.
             in_force = Some(wanted);
         }
         tokio::select! {
@@ -275,7 +281,7 @@ pub(crate) async fn follow(
     }
 }
 
-/// Why a configuration was not put in force.
+/// Returns the error message if the reload failed.
 fn refused(reloaded: &Result<Result<(), ReloadError>, RosterError>) -> Option<String> {
     match reloaded {
         Ok(Ok(())) => None,
@@ -284,8 +290,8 @@ fn refused(reloaded: &Result<Result<(), ReloadError>, RosterError>) -> Option<St
     }
 }
 
-/// Whether a majority has heard of this leader lately. One that was away while all others were replaced leads nobody, and
-/// does not know.
+/// Returns whether a majority has recently acknowledged this leader. A leader that was down while all its
+/// peers were replaced has no followers, but still considers itself the leader.
 pub(crate) fn is_followed(metrics: &RaftMetrics) -> bool {
     let is_alone = metrics.membership_config.voter_ids().count() == 1;
     let heard = metrics.millis_since_quorum_ack.map(Duration::from_millis);
@@ -299,7 +305,8 @@ async fn until(time: Option<Instant>) {
     }
 }
 
-/// Who is in the cluster, and who was until a moment ago.
+/// The current members, and removed members within their grace period. Maps an ID to its address and expiry
+/// time.
 #[derive(Default)]
 struct Known(BTreeMap<u64, (String, Option<Instant>)>);
 
@@ -322,7 +329,7 @@ impl Known {
         self.0.iter().map(|(&id, (address, _))| (id, address.clone())).collect()
     }
 
-    /// When the next one is forgotten.
+    /// Returns when the next removed member expires.
     fn next(&self) -> Option<Instant> {
         self.0.values().filter_map(|(_, until)| *until).min()
     }
@@ -337,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_removed_keeps_its_links_for_a_while() {
+    fn removed_member_is_kept_for_the_grace_period() {
         let (mut known, start) = (Known::default(), Instant::now());
         known.update(&members(&[0, 1, 2]), start);
         assert_eq!((known.members(), known.next()), (members(&[0, 1, 2]), None));
@@ -347,7 +354,7 @@ mod tests {
         assert_eq!(known.members(), members(&[0, 1, 2]));
         known.update(&members(&[0, 1]), start + REMOVED_AFTER);
         assert_eq!((known.members(), known.next()), (members(&[0, 1]), None));
-        // There can't be links to two replicas at one address.
+        // The grace period ends early if a new member takes over the address.
         let successor = Members::from([(0, "127.0.0.1:7400".to_owned()), (3, "127.0.0.1:7401".to_owned())]);
         known.update(&successor, start);
         assert_eq!((known.members(), known.next()), (successor, None));
@@ -382,14 +389,14 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_the_seed_and_the_log_is_right_from_then_on() {
+    fn file_seeds_the_membership_and_the_log_overrides_it() {
         let (_directory, path) = file(&text("", NODES));
         let mut roster = Roster::new(path, ReplicaId(1));
         let (config, seed) = roster.load(&Members::new()).unwrap();
         assert_eq!((ids(&config), seed.len()), (vec![0, 1], 2));
         let (config, seed) = roster.load(&members(&[1, 2, 3])).unwrap();
         assert_eq!((ids(&config), seed.len()), (vec![1, 2, 3], 0));
-        // Whom the log names is where the log says.
+        // For a member, the address in the log wins over the one in the file.
         let moved = Members::from([(1, "127.0.0.1:7501".to_owned()), (2, "127.0.0.1:7402".to_owned())]);
         let config = roster.configuration(&moved, Sought::Others).unwrap();
         assert_eq!(ids(&config), [1, 2, 0]);
@@ -397,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_the_file_does_not_name_begins_no_cluster() {
+    fn replica_missing_from_the_file_does_not_seed_a_cluster() {
         let (_directory, path) = file(&text("listen = \"127.0.0.1:7409\"", NODES));
         let (config, seed) = Roster::new(path, ReplicaId(9)).load(&Members::new()).unwrap();
         assert_eq!((ids(&config), seed.len()), (vec![0, 1, 9], 0));
@@ -407,9 +414,10 @@ mod tests {
         assert!(matches!(lost, Err(RosterError::NoAddress { .. })), "{lost:?}");
     }
 
-    /// Else a client would be told that there is no leader, and a new replica would never be through with a snapshot.
+    /// With smaller frames, large writes would fail with "no leader" and a snapshot transfer would never
+    /// finish.
     #[test]
-    fn frames_have_room_for_all_that_replicas_say() {
+    fn max_frame_size_below_2_mib_is_rejected() {
         for (size, fits) in [("1MiB", false), ("2047KiB", false), ("2MiB", true)] {
             for nodes in [NODES, ""] {
                 let nodes = format!("[cluster.link]\nmax_frame_size = \"{size}\"\n{nodes}");
@@ -420,9 +428,9 @@ mod tests {
         }
     }
 
-    /// Before the process that runs has given everything away.
+    /// The check must catch this before a hot upgrade stops the running process.
     #[test]
-    fn a_driver_that_the_runtime_stands_for_is_refused() {
+    fn io_uring_driver_is_rejected() {
         for (driver, fits) in [("io_uring", false), ("auto", true), ("poll", true)] {
             let (_directory, path) =
                 file(&text("", &format!("[cluster.link]\ndriver = \"{driver}\"\n{NODES}")));
@@ -431,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_needs_no_roster_once_the_log_has_one() {
+    fn file_needs_no_roster_once_the_log_has_one() {
         let (_directory, path) = file(&text("", ""));
         let mut roster = Roster::new(path, ReplicaId(1));
         let lost = roster.load(&Members::new());
@@ -448,9 +456,9 @@ mod tests {
         assert_eq!(ids(&roster.load(&members(&[0, 1, 2])).unwrap().0), [0, 1, 2]);
     }
 
-    /// What is in the log stays there: a replica that it kept from starting would never learn that it was put right.
+    /// A replica that refused to start because of a bad member would never see the entry that removes it.
     #[test]
-    fn no_member_of_the_log_keeps_a_replica_from_starting() {
+    fn invalid_members_do_not_prevent_startup() {
         let mut members = members(&[0, 1]);
         for (id, address) in [
             (3, "127.0.0.1:7401"),
@@ -466,22 +474,23 @@ mod tests {
             let (config, _) = Roster::new(path.clone(), ReplicaId(0)).load(&members).unwrap();
             assert_eq!(ids(&config), [0, 1]);
             let (config, _) = Roster::new(path, ReplicaId(3)).load(&members).unwrap();
-            assert_eq!(ids(&config), [0, 3], "to itself it is who the log says");
+            assert_eq!(ids(&config), [0, 3], "a replica keeps its own address");
         }
     }
 
-    /// Its log is still the one of the time when another replica was where it is.
+    /// The new replica's log is still at the point where the removed replica had that address.
     #[test]
-    fn a_new_replica_starts_again_at_the_address_of_one_that_was_removed() {
+    fn new_replica_restarts_at_the_address_of_a_removed_one() {
         for nodes in [NODES, ""] {
             let (_directory, path) = file(&text("listen = \"127.0.0.1:7402\"", nodes));
             let (config, _) = Roster::new(path, ReplicaId(3)).load(&members(&[0, 1, 2])).unwrap();
             assert_eq!(ids(&config), [0, 1, 3]);
         }
     }
-    /// Either may be the older one.
+
+    /// Either the log or the file may be the stale one.
     #[test]
-    fn who_is_at_an_address_is_said_by_the_log_or_by_the_file() {
+    fn search_round_decides_an_address_conflict_between_log_and_file() {
         let nodes = NODES.replace("id = 1", "id = 3");
         let (_directory, path) = file(&text("", &nodes));
         let mut roster = Roster::new(path, ReplicaId(0));

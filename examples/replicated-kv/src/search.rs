@@ -1,46 +1,52 @@
-//! Whether a replica looks for others than those of its log, which may be too old to name anybody who is still there.
+//! Decides when a leaderless replica also connects to the replicas listed in `cluster.toml`.
+//!
+//! After a long absence, the membership in a replica's log may name no replica that still exists. The search
+//! then runs in rounds, until the replica finds a leader that its log names.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// For how long a replica has no leader before it looks for others than those of its log. An election takes less. And how
-/// long each turn of the search takes.
+/// How long a replica goes without a leader before it starts the search, and the length of each round. An
+/// election takes less time.
 pub(crate) const ALONE_MAX: Duration = Duration::from_secs(3);
 
-/// One turn in so many believes the file before the log. Where it is the file that is old, and on all replicas, those that
-/// are there still have most of the time together.
+/// The number of rounds in a cycle. Only one of them prefers the file to the log, so that replicas whose
+/// files are all stale still stay connected most of the time.
 const TURNS: u32 = 8;
 
-/// The first of these turns.
+/// The round of each cycle that prefers the file.
 const TURN_OF_THE_FILE: u32 = 2;
 
-/// Whom there are links to besides the members of the log.
+/// The replicas to connect to in addition to the members in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sought {
-    /// Nobody.
+    /// Only the members in the log.
     Nobody,
-    /// The replicas of the file that are where the log has nobody.
+    /// Also the replicas in the file, except where the log has another replica at the same address.
     Others,
-    /// All replicas of the file: who the log has at the address of one of them may have been replaced by it.
+    /// All replicas in the file. Where the log has another replica at the same address, assume that it was
+    /// replaced.
     Successors,
 }
 
-/// Whom a replica looks for.
+/// The state of the search for a leader.
 #[derive(Default)]
 pub(crate) struct Search {
-    /// None at first, and then from 1 to [`TURNS`], again and again.
+    /// Zero while there is no search. Then cycles from 1 to [`ROUNDS`].
     turn: u32,
-    /// When this turn is over, if there is no leader until then.
+    /// When the current round ends, unless a leader is found first.
     over: Option<Instant>,
 }
 
 impl Search {
-    /// There is a leader or none, and the log names it or not.
+    /// Advances the search. `leader_is_member` is `None` without a leader, and otherwise says whether the log
+    /// names it.
     pub(crate) fn update(&mut self, leader_is_named: Option<bool>, now: Instant) {
         match leader_is_named {
             Some(true) => *self = Self::default(),
-            // It has been found, and its link has to last until the log has come so far.
+            // A leader was found through the file. Stay in this round, to keep its link until the log catches
+            // up.
             Some(false) => *self = Self { turn: self.turn.max(1), over: None },
             None => {
                 if now >= *self.over.get_or_insert(now + ALONE_MAX) {
@@ -58,7 +64,7 @@ impl Search {
         }
     }
 
-    /// When that changes, if nothing else happens.
+    /// Returns when [`Self::update`] must be called again to start the next round.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.over
     }
@@ -69,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_are_sought_until_there_is_a_leader_that_the_log_names() {
+    fn search_continues_until_the_log_names_the_leader() {
         let (mut search, start) = (Search::default(), Instant::now());
         search.update(None, start);
         assert_eq!((search.sought(), search.next()), (Sought::Nobody, Some(start + ALONE_MAX)));
@@ -85,9 +91,9 @@ mod tests {
         assert_eq!(search.sought(), Sought::Nobody);
     }
 
-    /// Nobody knows which of them is older.
+    /// A replica cannot tell which of the two is stale.
     #[test]
-    fn file_and_log_are_believed_by_turns() {
+    fn one_round_per_cycle_prefers_the_file() {
         let (mut search, mut now) = (Search::default(), Instant::now());
         search.update(None, now);
         let mut turns = Vec::new();
@@ -102,13 +108,13 @@ mod tests {
     }
 
     #[test]
-    fn who_has_found_a_leader_by_the_file_keeps_believing_it() {
+    fn file_stays_preferred_once_it_has_led_to_a_leader() {
         let (mut search, start) = (Search::default(), Instant::now());
         for turn in 0..=TURN_OF_THE_FILE {
             search.update(None, start + turn * ALONE_MAX);
         }
         let found = start + TURN_OF_THE_FILE * ALONE_MAX;
-        // It has one, then there is an election, and it has one again.
+        // A leader is known, then an election runs, then a leader is known again.
         for (leader, later) in [(Some(false), 1), (Some(false), 9), (None, 10), (Some(false), 11)] {
             search.update(leader, found + later * ALONE_MAX / 2);
             assert_eq!(search.sought(), Sought::Successors);

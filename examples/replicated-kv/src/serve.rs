@@ -1,4 +1,4 @@
-//! One replica, in this process.
+//! The `serve` command: starts one replica, runs it, and shuts it down or hands it to a successor process.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -29,64 +29,64 @@ use crate::store::Store;
 use crate::types::{Raft, RaftMetrics};
 use crate::upgrade::{self, UPGRADE_MAX, Upgrades, when_free, when_given};
 
-/// How often a leader is heard at least, in milliseconds.
+/// The leader's heartbeat interval, in milliseconds.
 const HEARTBEAT: u64 = 100;
 
-/// Who has heard of no leader for the longer of these times, and for a while between the two besides, stands for
-/// election.
+/// The range of the election timeout, in milliseconds. A follower starts an election after the upper bound
+/// (openraft's leader lease) plus a random time within the range.
 const ELECTION: (u64, u64) = (300, 600);
 
-/// A snapshot is taken after so many entries, unless something else is said.
+/// The default number of log entries between snapshots.
 pub const SNAPSHOT_ENTRIES: u64 = 5000;
 
-/// The log is cut off behind a snapshot but for so many times these entries: for peers that are not far behind, and for one that
-/// is sent a snapshot while the next ones are taken.
+/// How much of the log is kept after compaction, in snapshot intervals. The retained entries serve followers
+/// that lag slightly, and a follower that is still receiving an older snapshot.
 const ENTRIES_KEPT: u64 = 2;
 
-/// So much of a snapshot goes over at once, and how long the last piece may take, with which it is installed, in
-/// milliseconds.
+/// The size of a snapshot chunk, in bytes.
 const SNAPSHOT_PIECE: u64 = 1024 * 1024;
+/// The timeout for the last chunk of a snapshot, in milliseconds. It includes installing the snapshot.
 const SNAPSHOT_PIECE_TIME: u64 = 60_000;
 
-/// The longest that requests are waited for which are under way when a replica ends.
+/// How long shutdown waits for HTTP requests in flight.
 const HTTP_END_MAX: Duration = Duration::from_secs(1);
 
-/// The longest that it takes to say goodbye.
+/// How long shutdown waits for the links to close gracefully.
 const STOP_MAX: Duration = Duration::from_secs(5);
 
-/// Which replica to run, and how.
+/// The options of [`serve`].
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "what the command line says")]
+#[expect(clippy::exhaustive_structs, reason = "mirrors the command line")]
 pub struct ServeOptions {
-    /// The cluster's `cluster.toml`.
+    /// The path of `cluster.toml`.
     pub config: PathBuf,
-    /// Which of its replicas to be.
+    /// The ID of this replica.
     pub replica: u8,
-    /// Where to answer clients; port 0 lets the system choose one.
+    /// The address of the HTTP API. With port 0 the OS chooses a port.
     pub http: SocketAddr,
-    /// Where the replica's data is.
+    /// The data directory.
     pub directory: PathBuf,
-    /// Whether to take the place of the process that runs this replica now.
+    /// Whether to take over from the process that is running this replica.
     pub take_over: bool,
-    /// After how many entries to take a snapshot.
+    /// The number of log entries between snapshots.
     pub snapshot_entries: u64,
-    /// Whether to stop when standard input ends: when whoever has started this is gone.
+    /// Whether to stop when standard input is closed, which tells a child process that its parent has exited.
     pub until_stdin_ends: bool,
 }
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Runs a replica until it is told to stop: by SIGTERM or SIGINT. SIGHUP has it read its configuration again.
+/// Runs a replica until SIGTERM, SIGINT or a hot upgrade. SIGHUP reloads the configuration.
 ///
 /// # Errors
 ///
-/// Why it can't start, or why it can't go on.
+/// Fails if the replica cannot start, or stops because of a storage, network or hand-off error.
 pub fn serve(options: ServeOptions) -> Result<(), Failure> {
-    // One thread for all that waits for the network: a question that comes goes through no other on its way. The log has
-    // a thread of its own, which waits for the disk.
+    // All network I/O runs on this one thread, so an incoming request needs no thread hop. The log has its
+    // own thread for disk writes.
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let result = LocalSet::new().block_on(&runtime, run(options));
-    // A thread that reads standard input can't be stopped.
+    // Do not wait for blocking tasks: the one that reads standard input cannot be cancelled.
     runtime.shutdown_background();
     result
 }
@@ -94,7 +94,8 @@ pub fn serve(options: ServeOptions) -> Result<(), Failure> {
 async fn run(options: ServeOptions) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let (replica, id) = (ReplicaId(options.replica), u64::from(options.replica));
-    // Before what is missing is made, and before the one that runs gives way.
+    // Validate first, before `storage::open` recreates missing files and before the running process is asked
+    // to stop.
     storage::is_claimed(&options.directory, &roster::check(&options.config)?, replica)?;
     let mut predecessor = if options.take_over { Some(upgrade::ask(&options.directory)?) } else { None };
     let open = async || storage::open(&options.directory, Medium::Disk);
@@ -114,13 +115,14 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
         }
         None => Node::bind(config, NodeOptions::new(replica))?,
     };
-    // Not before it could start: a mistake in who it is can be put right until then.
+    // Claim the directory only once the node has started, so that a mistyped ID or name can still be
+    // corrected.
     storage::claim(&options.directory, &name, replica)?;
     let listen = async || TcpListener::bind(options.http).await;
     let listener = if predecessor.is_some() { when_free(listen).await? } else { listen().await? };
     let address = listener.local_addr()?;
     let mut shards = into_shards(node, 1)?;
-    let shard = shards.pop().ok_or("a node has a shard")?;
+    let shard = shards.pop().ok_or("the node has no shard")?;
     let handle = shard.handle();
     let peers = Peers::new(handle.clone())?;
     let (reader, ending) = (state.reader(), state.ending());
@@ -146,7 +148,7 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
     let end = loop {
         tokio::select! {
             signal = signals.next(options.until_stdin_ends) => match signal {
-                // One that has not begun reads what this one would.
+                // If the channel is full, the pending reload will read the same file.
                 Signal::Reload => drop(ask_reload.try_send(())),
                 Signal::Stop => break End::Stop,
             },
@@ -156,7 +158,7 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
             ended = &mut serving_http => break End::Failed(end_of("HTTP", ended)),
         }
     };
-    // Whoever else wants to take over is not to wait for it.
+    // Close the socket now, so that a second successor fails at once instead of waiting.
     drop(upgrades);
     drop(end_http);
     if !serving_http.is_finished() && timeout(HTTP_END_MAX, &mut serving_http).await.is_err() {
@@ -166,7 +168,7 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
         mode.send_replace(Mode::Pause);
     }
     raft.shutdown().await?;
-    // Not before: the engine would take it for a disk that fails.
+    // Cancel snapshots only after Raft has stopped, or it would treat the cancellation as a disk failure.
     ending.begin();
     let result = match end {
         End::Stop => {
@@ -185,23 +187,24 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
                 Err(error) => Err(error),
             };
             if handed.is_err() {
-                // The engine has ended: there is no way back, and whatever links are left say goodbye.
+                // Raft has already stopped, so this process cannot resume. Close the remaining links
+                // gracefully.
                 handle.shutdown();
             }
-            handed.map_err(|error| format!("the next release has not taken over: {error}").into())
+            handed.map_err(|error| format!("hand-off to the new process failed: {error}").into())
         }
     };
     if !sharding.is_finished() && timeout(handle.leave_max().min(STOP_MAX), sharding).await.is_err() {
-        tracing::warn!("not all links have ended; leaving without them");
+        tracing::warn!("timed out waiting for links to close; exiting anyway");
     }
     result
 }
 
-/// Why a replica ends.
+/// Why the replica stops.
 enum End {
     Stop,
     Failed(Failure),
-    /// The next release is there.
+    /// A successor process has connected to the upgrade socket.
     HandOver(UnixStream),
 }
 
@@ -221,23 +224,24 @@ fn engine_config(name: String, snapshot_entries: u64) -> Result<Arc<openraft::Co
     Ok(Arc::new(config.validate()?))
 }
 
-/// Makes the seed the first entry of an empty log. All replicas that the seed names do so, and it is the same entry.
+/// Writes the initial membership as the first entry of an empty log. Every founding replica writes the same
+/// entry.
 async fn found(raft: &Raft, seed: BTreeMap<u64, BasicNode>) -> Result<(), Failure> {
     if !seed.is_empty() {
-        tracing::info!("the log is empty: the cluster begins with {:?}", seed.keys());
+        tracing::info!("the log is empty; initializing the cluster with replicas {:?}", seed.keys());
         raft.initialize(seed).await?;
     }
     Ok(())
 }
 
-/// Waits until the engine can't go on.
+/// Waits until Raft stops with a fatal error, and returns it.
 async fn failed(raft: &Raft) -> Failure {
     let mut metrics = raft.metrics();
     let failed = |metrics: &RaftMetrics| metrics.running_state.is_err();
     match metrics.wait_for(failed).await {
         Ok(metrics) => match &metrics.running_state {
             Err(error) => error.to_string().into(),
-            Ok(()) => "the engine has ended".into(),
+            Ok(()) => "Raft stopped".into(),
         },
         Err(error) => error.into(),
     }
@@ -245,9 +249,9 @@ async fn failed(raft: &Raft) -> Failure {
 
 fn end_of(what: &str, ended: Result<io::Result<()>, tokio::task::JoinError>) -> Failure {
     match ended {
-        Ok(Ok(())) => format!("{what} has ended").into(),
-        Ok(Err(error)) => format!("{what} has ended: {error}").into(),
-        Err(error) => format!("{what} has ended: {error}").into(),
+        Ok(Ok(())) => format!("{what} stopped").into(),
+        Ok(Err(error)) => format!("{what} stopped: {error}").into(),
+        Err(error) => format!("{what} stopped: {error}").into(),
     }
 }
 
@@ -256,7 +260,7 @@ enum Signal {
     Stop,
 }
 
-/// The signals that a replica obeys.
+/// The sources of reload and stop requests: Unix signals and, optionally, the end of standard input.
 struct Signals {
     hang_up: tokio::signal::unix::Signal,
     interrupt: tokio::signal::unix::Signal,
@@ -277,7 +281,7 @@ impl Signals {
     async fn next(&mut self, until_stdin_ends: bool) -> Signal {
         if until_stdin_ends && self.stdin.is_none() {
             self.stdin = Some(tokio::task::spawn_blocking(|| {
-                // What comes there is of no interest, and an error is an end too.
+                // Discard the input. A read error counts as end of input.
                 let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
             }));
         }
@@ -296,7 +300,7 @@ impl Signals {
     }
 }
 
-/// Prints a line.
+/// Writes a line to standard output and flushes it.
 pub(crate) fn say(line: &str) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     writeln!(stdout, "{line}")?;

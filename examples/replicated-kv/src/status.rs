@@ -1,4 +1,4 @@
-//! How the replicas are, for those who watch.
+//! Collects the status of all replicas for `GET /cluster` and the status page.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::peers::{Answer, Ask, LANE_SMALL, Peers, Question};
 use crate::roster::is_followed;
 use crate::types::Raft;
 
-/// How long a replica may take to say how it is. One that is there takes a round trip.
+/// How long a peer may take to report its status. A healthy peer needs one round trip.
 const ASK_MAX: Duration = Duration::from_millis(400);
 
-/// How a replica says that it is.
+/// The status that a replica reports about itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaStatus {
     pub(crate) state: String,
@@ -24,39 +24,40 @@ pub(crate) struct ReplicaStatus {
     pub(crate) leader: Option<u64>,
     pub(crate) last_log: Option<u64>,
     pub(crate) applied: Option<u64>,
-    /// Where its HTTP is.
+    /// The address of the replica's HTTP API.
     pub(crate) http: String,
     pub(crate) links: Vec<LinkStatus>,
 }
 
-/// How a replica's end of a link is.
+/// The status of one end of a link.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct LinkStatus {
     peer: u64,
     lane: u16,
     sealed: bool,
-    /// Of the key that was proved; none if nothing was.
+    /// The ID of the key that authenticated the link, or `None` if the link is unauthenticated.
     key_id: Option<String>,
-    /// Not before a ping was answered.
+    /// `None` until the first ping has been answered.
     round_trip_us: Option<u64>,
 }
 
-/// The cluster, as `GET /cluster` has it.
+/// The response body of `GET /cluster`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct ClusterStatus {
     leader: Option<u64>,
     term: u64,
-    /// Who says all this.
+    /// The replica that produced this response.
     replica: u64,
     replicas: Vec<ReplicaView>,
 }
 
-/// A replica, as another one sees it.
+/// One member of the cluster in a [`ClusterStatus`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 struct ReplicaView {
     id: u64,
     address: String,
-    /// `leader`, `follower`, `candidate` or `learner`; `unreachable` when it does not answer.
+    /// `leader`, `follower`, `candidate`, `learner` or `stopped`; `unreachable` if the replica did not
+    /// respond.
     state: String,
     term: Option<u64>,
     last_log: Option<u64>,
@@ -65,7 +66,7 @@ struct ReplicaView {
     links: Vec<LinkStatus>,
 }
 
-/// Sees how this replica is, and asks the others. Clones are the same.
+/// Reports this replica's status and queries its peers for theirs. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Observer {
     raft: Raft,
@@ -78,11 +79,11 @@ impl Observer {
         Self { raft, peers, http }
     }
 
-    /// How this replica is.
+    /// Returns this replica's status.
     pub(crate) fn own(&self) -> ReplicaStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        // Who leads nobody any more may not have found out.
+        // A leader that has lost its majority may not know it yet. Do not report it as the leader.
         let leader = metrics.current_leader.filter(|&leader| leader != metrics.id || is_followed(&metrics));
         ReplicaStatus {
             state: state_word(metrics.state).to_owned(),
@@ -95,7 +96,7 @@ impl Observer {
         }
     }
 
-    /// How the cluster is: what this replica knows, and what the others say of themselves.
+    /// Returns the status of every member, querying the peers concurrently.
     pub(crate) async fn cluster(&self) -> ClusterStatus {
         let (own, replica) = (self.own(), u64::from(self.peers.handle().replica().0));
         let members: BTreeMap<u64, String> = {

@@ -1,4 +1,4 @@
-//! The store, as a client of any replica has it.
+//! Client operations on any replica. Operations that need the leader are forwarded to it.
 
 use std::time::Duration;
 
@@ -11,16 +11,17 @@ use crate::peers::{Answer, Ask, Done, LANE_SMALL, NotDone, Order, Peers, Questio
 use crate::storage::StateReader;
 use crate::types::{Raft, Write};
 
-/// How long a leader is waited for.
+/// How long an operation waits for a leader to be elected.
 const LEADER_MAX: Duration = Duration::from_secs(5);
 
-/// How long a leader may take to say how far to read, before it is looked whether there is another one.
+/// How long the leader may take to return a read index before the request is retried, possibly at a new
+/// leader.
 const READ_INDEX_MAX: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether there is a leader.
+/// The interval between retries while there is no leader.
 const LOOK_AGAIN: Duration = Duration::from_millis(25);
 
-/// Does what clients want: what only the leader can do goes there. Clones are the same.
+/// The key-value store as seen by a client of this replica. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Store {
     pub(crate) id: u64,
@@ -31,22 +32,23 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Writes, and returns when that is committed.
+    /// Applies `write` and returns once it is committed.
     pub(crate) async fn write(&self, write: Write) -> Result<(), NotDone> {
         check(&write).map_err(NotDone::Invalid)?;
         self.order(Order::Write(write)).await.map(drop)
     }
 
-    /// The value of `key`, with all that was written before this was called.
+    /// Returns the value of `key`. The read is linearizable: it sees every write acknowledged before the
+    /// call.
     pub(crate) async fn get(&self, key: &str) -> Result<Option<Bytes>, NotDone> {
         self.catch_up().await?;
         self.state.get(key).map_err(|error| NotDone::Failed(error.to_string()))
     }
 
-    /// All keys, of which the same holds.
+    /// Returns all keys. The read is linearizable, like [`Self::get`].
     pub(crate) async fn keys(&self) -> Result<Vec<String>, NotDone> {
         self.catch_up().await?;
-        // All data is read for that, and the engine must not wait for it.
+        // This scans the whole table, so keep it off the thread that runs Raft.
         let state = self.state.clone();
         let keys =
             spawn_blocking(move || state.keys()).await.map_err(|error| NotDone::Failed(error.to_string()))?;
@@ -63,16 +65,16 @@ impl Store {
         self.order(Order::Remove { id }).await.map(drop)
     }
 
-    /// Waits until everything is applied here that was committed anywhere when this was called. The values themselves
-    /// need not come over a link then.
+    /// Waits until this replica has applied everything that was committed before the call. It can then serve
+    /// the read from its own state, and no value has to cross a link.
     async fn catch_up(&self) -> Result<(), NotDone> {
         let Done { index } = self.order(Order::ReadIndex).await?;
         let wait = self.raft.wait(Some(LEADER_MAX));
         let applied = wait.applied_index_at_least(index, "a read").await;
-        applied.map(drop).map_err(|_| NotDone::Failed("this replica is too far behind".to_owned()))
+        applied.map(drop).map_err(|_| NotDone::Failed("this replica is too far behind the leader".to_owned()))
     }
 
-    /// Has the leader do something, wherever it is, as soon as there is one.
+    /// Executes `operation` on the leader, waiting for one to be elected if necessary.
     async fn order(&self, order: Order) -> Result<Done, NotDone> {
         let deadline = Instant::now() + LEADER_MAX;
         loop {
@@ -83,7 +85,7 @@ impl Store {
                 Some(id) => self.there(id, &order).await,
                 None => Err(NotDone::NotLeader),
             };
-            // Only what was certainly not done is done again.
+            // Retry only if the operation certainly had no effect.
             if done != Err(NotDone::NotLeader) || again >= deadline {
                 return done;
             }
@@ -95,7 +97,7 @@ impl Store {
         let done = self.leader.obey(order.clone());
         match order {
             Order::ReadIndex => timeout_at(deadline, done).await.unwrap_or(Err(NotDone::NotLeader)),
-            // They have an end of their own.
+            // Writes and membership changes have their own timeouts.
             _ => done.await,
         }
     }
@@ -111,8 +113,10 @@ impl Store {
             Ok(Answer::Leader(done)) => done,
             Err(Unanswered::NotSent) => Err(NotDone::NotLeader),
             _ if matches!(order, Order::ReadIndex) => Err(NotDone::NotLeader),
-            Ok(_) => Err(NotDone::Unknown(format!("replica {leader} answers something else"))),
-            Err(error) => Err(NotDone::Unknown(format!("replica {leader}, the leader: {error}"))),
+            Ok(_) => Err(NotDone::Unknown(format!("replica {leader} sent a response of the wrong type"))),
+            Err(error) => {
+                Err(NotDone::Unknown(format!("request to the leader, replica {leader}, failed: {error}")))
+            }
         }
     }
 }

@@ -1,41 +1,41 @@
-//! What is replicated, and the types that openraft is told about.
+//! The replicated commands, their size limits, and openraft's type configuration.
 
 use bytes::Bytes;
 use openraft::BasicNode;
 use serde::{Deserialize, Serialize};
 
-/// Longest key, in bytes.
+/// The maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// Longest value, in bytes.
+/// The maximum length of a value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 
-/// What a client may have done to the store.
+/// A change to the store: the payload of a normal log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[expect(clippy::exhaustive_enums, reason = "the state machine has to know all of them")]
+#[expect(clippy::exhaustive_enums, reason = "the state machine must handle every variant")]
 pub enum Write {
     /// Sets the value of a key.
     Put {
-        /// Of which.
+        /// The key to set.
         key: String,
-        /// The value.
+        /// The new value.
         value: Bytes,
     },
-    /// Removes a key, if it is there.
+    /// Removes a key if it exists.
     Delete {
-        /// Which.
+        /// The key to remove.
         key: String,
     },
 }
 
-/// What the state machine says of an entry that it has applied: nothing, beyond that it has.
+/// The state machine's response to an applied entry. It carries no data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[expect(clippy::exhaustive_structs, reason = "there is nothing to add")]
+#[expect(clippy::exhaustive_structs, reason = "a unit response")]
 pub struct Written;
 
 openraft::declare_raft_types!(
-    /// The types of this store.
-    #[expect(clippy::exhaustive_structs, reason = "stands for types and has no value")]
+    /// The types that this store uses with openraft.
+    #[expect(clippy::exhaustive_structs, reason = "a marker type")]
     pub TypeConfig:
         D = Write,
         R = Written,
@@ -45,19 +45,19 @@ openraft::declare_raft_types!(
         SnapshotData = tokio::fs::File,
 );
 
-/// One entry of the log.
+/// A log entry.
 pub type Entry = openraft::Entry<TypeConfig>;
-/// Where an entry stands in the log.
+/// The position of a log entry: its leader and index.
 pub type LogId = openraft::LogId<u64>;
-/// Whom a replica has voted for.
+/// A replica's vote: the term and the candidate.
 pub type Vote = openraft::Vote<u64>;
-/// Who is in the cluster, as the log says it.
+/// A cluster membership, with the ID of the log entry that set it.
 pub type StoredMembership = openraft::StoredMembership<u64, BasicNode>;
-/// What a snapshot is of.
+/// The metadata of a snapshot: the last entry and the membership that it includes.
 pub type SnapshotMeta = openraft::SnapshotMeta<u64, BasicNode>;
-/// What openraft is told when the disk fails.
+/// The error that the storage reports to openraft.
 pub type StorageError = openraft::StorageError<u64>;
-/// What openraft shows of itself.
+/// openraft's view of its own state.
 pub type RaftMetrics = openraft::RaftMetrics<u64, BasicNode>;
-/// The consensus engine.
+/// The handle to openraft.
 pub type Raft = openraft::Raft<TypeConfig>;

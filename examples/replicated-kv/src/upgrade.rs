@@ -1,8 +1,9 @@
-//! The next release of this program takes the place of the one that runs, and has its links: no peer notices, and
-//! nobody is elected.
+//! Hot upgrade: a new process takes over the running replica's data and links. Peers see no disconnect and no
+//! election takes place.
 //!
-//! It connects to a socket in the directory of the data. The one that runs ends its engine then, and closes its
-//! databases; the next one opens them, and is given the links with all that came on them meanwhile.
+//! The successor connects to `upgrade.sock` in the data directory. The predecessor then stops Raft and closes
+//! its databases. The successor opens them and receives the links, with any frames that arrived in the
+//! meantime.
 
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
@@ -14,16 +15,16 @@ use tokio::net::UnixListener;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-/// How long all of it may take.
+/// The timeout for each step of an upgrade.
 pub(crate) const UPGRADE_MAX: Duration = Duration::from_secs(20);
 
-/// How often it is looked whether something is free.
+/// How often the successor retries a resource that the predecessor still holds.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// How long nobody is accepted after that has failed, for want of descriptors for example.
+/// The pause after a failed `accept`, for example when the process is out of descriptors.
 const ACCEPT_AGAIN: Duration = Duration::from_secs(1);
 
-/// Where the next release is waited for.
+/// The socket on which the running process waits for a successor. Holds `None` if it could not be bound.
 pub(crate) struct Upgrades(Option<UnixListener>);
 
 fn socket(directory: &Path) -> PathBuf {
@@ -31,26 +32,26 @@ fn socket(directory: &Path) -> PathBuf {
 }
 
 impl Upgrades {
-    /// Listens in `directory`, which nobody else has open.
+    /// Listens in `directory`. The caller holds the database locks there, so any existing socket is stale.
     pub(crate) fn listen(directory: &Path) -> Self {
         let path = socket(directory);
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path);
         if let Err(error) = &listener {
-            tracing::warn!("no next release can take over: {}: {error}", path.display());
+            tracing::warn!("hot upgrade is unavailable: cannot listen on {}: {error}", path.display());
         }
         Self(listener.ok())
     }
 
-    /// Waits until the next release is there.
+    /// Waits for a successor to connect.
     pub(crate) async fn asked(&self) -> tokio::net::UnixStream {
         let Some(listener) = &self.0 else { return std::future::pending().await };
         loop {
             match listener.accept().await {
                 Ok((stream, _)) if is_there(&stream).await => return stream,
-                Ok(_) => tracing::warn!("a next release was gone again before it could take over"),
+                Ok(_) => tracing::warn!("a new process disconnected before it could take over"),
                 Err(error) => {
-                    tracing::warn!("the next release can't take over: {error}");
+                    tracing::warn!("cannot accept on the upgrade socket: {error}");
                     sleep(ACCEPT_AGAIN).await;
                 }
             }
@@ -58,16 +59,17 @@ impl Upgrades {
     }
 }
 
-/// Whether the next release has not given up meanwhile. It says nothing before this one has given way.
+/// Returns whether the successor is still connected. It sends nothing until it has opened the databases, so a
+/// readable socket means that it has given up.
 async fn is_there(successor: &tokio::net::UnixStream) -> bool {
     let _ = timeout(LOOK_AGAIN, successor.readable()).await;
     matches!(successor.try_read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock)
 }
 
-/// Fails where the release that runs gives way to another one than this, or has ended.
+/// Fails if the predecessor has closed the connection, because it exited or chose another successor.
 fn check(predecessor: &mut UnixStream) -> io::Result<()> {
     predecessor.set_nonblocking(true)?;
-    // It says nothing before it is asked.
+    // The predecessor sends nothing until this process requests the links.
     let read = predecessor.read(&mut [0]);
     predecessor.set_nonblocking(false)?;
     match read {
@@ -77,20 +79,24 @@ fn check(predecessor: &mut UnixStream) -> io::Result<()> {
     }
 }
 
-/// Asks the release that runs in `directory` to give way.
+/// Connects to the process running in `directory`, which makes that process stop and release its data.
 pub(crate) fn ask(directory: &Path) -> io::Result<UnixStream> {
     let path = socket(directory);
     UnixStream::connect(&path).map_err(|error| {
-        io::Error::new(error.kind(), format!("there is nothing to take over at {}: {error}", path.display()))
+        io::Error::new(
+            error.kind(),
+            format!("cannot take over: no replica is listening at {}: {error}", path.display()),
+        )
     })
 }
 
-/// Tries something again until it is free, which it will be.
+/// Retries `attempt` until the predecessor has released the resource, for at most [`UPGRADE_TIMEOUT`].
 pub(crate) async fn when_free<T>(attempt: impl AsyncFnMut() -> io::Result<T>) -> io::Result<T> {
     when_free_as_long_as(|| Ok(()), attempt).await
 }
 
-/// The same for what `predecessor` has, if there is one, for as long as it gives way to this process.
+/// Like [`retry_until_released`], but fails as soon as `predecessor` disconnects. Without a predecessor,
+/// tries once.
 pub(crate) async fn when_given<T>(
     predecessor: Option<&mut UnixStream>,
     mut attempt: impl AsyncFnMut() -> io::Result<T>,
@@ -107,7 +113,8 @@ async fn when_free_as_long_as<T>(
 ) -> io::Result<T> {
     let deadline = Instant::now() + UPGRADE_MAX;
     loop {
-        // Before it is tried: who has the data and not the links would keep them from whoever is to have both.
+        // Check first: a successor that will never get the links must not lock the data away from the one
+        // that will.
         check()?;
         match attempt().await {
             Err(_) if Instant::now() < deadline => sleep(LOOK_AGAIN).await,
@@ -116,20 +123,20 @@ async fn when_free_as_long_as<T>(
     }
 }
 
-/// Waits until the next release has the data.
+/// Waits until the successor has opened the databases and requests the links.
 pub(crate) async fn until_ready(stream: &tokio::net::UnixStream) -> io::Result<()> {
     timeout(UPGRADE_MAX, stream.readable()).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Gives the links to the next release. The node's shard has to be polled meanwhile.
+/// Hands the links to the successor. The caller must keep polling the node's shard meanwhile.
 pub(crate) async fn hand_over(stream: tokio::net::UnixStream, handle: Handle) -> io::Result<()> {
     let stream = stream.into_std()?;
     stream.set_nonblocking(false)?;
     let handing = spawn_blocking(move || handle.hand_over(&stream, Instant::now() + UPGRADE_MAX));
     let handed = handing.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
     for lost in &handed.lost {
-        tracing::warn!("a link did not go over: {lost}");
+        tracing::warn!("a link was lost during the hand-off: {lost}");
     }
-    tracing::info!("the next release has {} links", handed.links);
+    tracing::info!("handed {} links to the new process", handed.links);
     Ok(())
 }

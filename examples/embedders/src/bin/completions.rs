@@ -1,5 +1,5 @@
-//! Links in a runtime of completions, whose operations own their memory until they are over: here compio, by `io_uring`
-//! where that can be used. Which links there are is the embedder's affair: one for each peer here, on lane 0.
+//! A replica on a completion-based runtime (compio, with `io_uring` where available), whose operations own
+//! their buffers. It uses no `Node` and manages the links itself: one per peer, on lane 0.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -19,14 +19,14 @@ use replink_transport::frame::{Command, GoodbyeReason, ReplicaId};
 use replink_transport::gate::{Gate, Terms};
 use replink_transport::{Endpoint, config::Config, handshake::Authenticated, incarnation};
 
-/// What every link has to know.
+/// The state shared by all link tasks.
 struct Replica {
     endpoint: Endpoint,
-    gate: RefCell<Gate>, // bounds what strangers cost
+    gate: RefCell<Gate>, // limits unauthenticated connections
     config: Config,
-    /// How many Prepares each peer is to answer, if it is not for the peers to ask.
+    /// How many Prepares to send to each peer, or `None` to only answer.
     prepares: Option<u32>,
-    /// Peers that have answered all, and have said goodbye.
+    /// The peers that have acknowledged every Prepare and closed their link.
     done: RefCell<BTreeSet<ReplicaId>>,
     one_is_done: Bell,
 }
@@ -40,7 +40,7 @@ async fn run(Arguments { config, replica: own, peers, prepares }: Arguments) -> 
     let listener = TcpListener::bind(&listen[..]).await?;
     let addresses = roster.values().flatten().map(SocketAddr::ip);
     let replica = Rc::new(Replica {
-        endpoint: config.endpoint(own, None, incarnation()?)?, // all that the file says of links
+        endpoint: config.endpoint(own, None, incarnation()?)?, // applies the file's link settings
         gate: RefCell::new(Gate::new(Terms::from(&config.auth), addresses)),
         config,
         prepares,
@@ -57,7 +57,7 @@ async fn run(Arguments { config, replica: own, peers, prepares }: Arguments) -> 
     Ok(())
 }
 
-/// Dials `peer` whenever there is no link to it.
+/// Dials `peer`, and redials whenever the link ends.
 async fn keep(peer: ReplicaId, addresses: Vec<SocketAddr>, replica: Rc<Replica>) {
     loop {
         let timeout = replica.config.auth.handshake_timeout;
@@ -66,14 +66,14 @@ async fn keep(peer: ReplicaId, addresses: Vec<SocketAddr>, replica: Rc<Replica>)
     }
 }
 
-/// Lets in whoever proves itself; strangers take no more than their places.
+/// Accepts connections. The gate limits how many of them can be unauthenticated at once.
 async fn let_in(listener: TcpListener, replica: Rc<Replica>) -> Result<(), Failure> {
     loop {
         let Ok((stream, from)) = listener.accept().await else {
-            sleep(PAUSE).await; // out of descriptors
+            sleep(PAUSE).await; // probably out of descriptors
             continue;
         };
-        let Ok(slot) = replica.gate.borrow_mut().admit(from.ip(), Instant::now()) else { continue }; // closed unread
+        let Ok(slot) = replica.gate.borrow_mut().admit(from.ip(), Instant::now()) else { continue }; // close it unread
         let replica = Rc::clone(&replica);
         spawn(async move {
             serve(accept(&replica.endpoint, stream, &replica.gate, slot), from, &replica).await;
@@ -82,22 +82,22 @@ async fn let_in(listener: TcpListener, replica: Rc<Replica>) -> Result<(), Failu
     }
 }
 
-/// Serves a link that `from` may have, and says why there is none, or how it failed.
+/// Runs the handshake and then the link, and logs any failure.
 async fn serve(link: impl Future<Output = Proved>, from: impl Display, replica: &Replica) {
     let end = async { exchange(link.await?, replica).await };
     end.await.unwrap_or_else(|failure| complain(from, &failure));
 }
 
-/// Answers what comes, and has the peer answer all Prepares, no faster than it takes them.
+/// Answers the peer's Prepares, and sends this replica's as fast as the peer acknowledges them.
 async fn exchange(link: Authenticated<TcpStream>, replica: &Replica) -> Result<(), Failure> {
     let (peer, all) = (link.peer().replica, replica.prepares.unwrap_or(0));
     let mut link = Link::open(link, &replica.endpoint, &replica.config.link)?;
     let (sending, cluster) = (link.sending(), replica.endpoint.local().cluster);
-    // What was not answered on a link before goes out again.
+    // Resend whatever the peer did not acknowledge on an earlier link.
     let mut answered = if replica.done.borrow().contains(&peer) { all } else { 0 };
     let mut next = answered;
     loop {
-        // Answers make room. With more under way both ends could wait for it, and neither would read.
+        // Limit the window. With more in flight, both ends could wait for queue space and neither would read.
         while next < all && next - answered < 100 && sending.try_queue(&operation(cluster, next))? {
             next += 1;
         }

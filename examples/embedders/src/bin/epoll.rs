@@ -1,5 +1,5 @@
-//! A shard as one of the things that an event loop of the embedder's own waits for: here epoll, with the standard input
-//! as another one, at whose end the replica leaves.
+//! A replica that polls its shard from the application's own epoll loop. The loop also watches standard
+//! input, and the replica shuts down when that closes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Read};
@@ -17,12 +17,12 @@ const INPUT: epoll::EventData = epoll::EventData::new_u64(1);
 fn main() -> Result<(), Failure> {
     let Arguments { config, replica, peers, prepares } = Arguments::parse()?;
     let shards = Node::bind(config, NodeOptions::new(replica))?.into_shards(1)?;
-    let Some(mut shard) = shards.into_iter().next() else { return Err("there is no shard".into()) };
+    let Some(mut shard) = shards.into_iter().next() else { return Err("the node has no shard".into()) };
     let mut input = io::stdin();
 
     let waits = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     epoll::add(&waits, &shard, SHARD, epoll::EventFlags::IN)?;
-    // A file, or /dev/null, is nothing that epoll waits for.
+    // This fails for a regular file or /dev/null, which epoll cannot watch.
     let _ = epoll::add(&waits, &input, INPUT, epoll::EventFlags::IN);
 
     let mut replication = Replication::new(&peers, prepares.unwrap_or(0));
@@ -34,7 +34,7 @@ fn main() -> Result<(), Failure> {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        // The shard is polled whatever it was: its timeout may be over.
+        // Poll the shard after every wake-up, since its timeout may have expired.
         replication.turn(&mut shard)?;
         let done = prepares.is_some() && replication.unanswered.is_empty();
         let ended =
@@ -55,12 +55,12 @@ fn timespec(timeout: Duration) -> Result<Timespec, Failure> {
     Ok(Timespec { tv_sec: timeout.as_secs().try_into()?, tv_nsec: timeout.subsec_nanos().into() })
 }
 
-/// What goes out and comes in.
+/// The replication state: unacknowledged Prepares and unsent frames.
 struct Replication {
-    /// What each peer has yet to answer, by view.
+    /// The Prepares that are not yet acknowledged, by peer and view.
     unanswered: BTreeSet<(ReplicaId, u32)>,
     answers: usize,
-    /// What is to be sent to each peer as soon as there is room: one that reads slowly holds up no other.
+    /// Frames waiting for queue space, kept per peer so that a slow peer does not delay the others.
     outgoing: BTreeMap<ReplicaId, VecDeque<(To, GenericHeader, Bytes)>>,
 }
 
@@ -70,13 +70,13 @@ impl Replication {
         Self { unanswered, answers: 0, outgoing: BTreeMap::new() }
     }
 
-    /// Takes what has happened, without waiting, and sends what is to be sent.
+    /// Handles the shard's events without blocking, then sends as much as the queues accept.
     fn turn(&mut self, shard: &mut Shard) -> Result<(), Failure> {
         let cluster = shard.handle().cluster();
         let mut events = shard.poll(Some(Duration::ZERO))?;
         while let Some(event) = events.next() {
             match event {
-                // A new link is a new beginning: what was not answered may have been lost with the one before.
+                // Send all unacknowledged Prepares: they may have been lost with the previous link.
                 Event::Up(up) => {
                     let peer = up.peer.replica;
                     let missing = self.unanswered.range((peer, 0)..=(peer, u32::MAX));
@@ -102,11 +102,11 @@ impl Replication {
                 match shard.queue(to, &header, body) {
                     Ok(()) => {}
                     Err(error) if error.is_misuse() => return Err(error.into()),
-                    Err(error) if error.is_gone() => {} // the next link brings it again
+                    Err(error) if error.is_gone() => {} // resent when the next link is up
                     Err(error) => {
                         let (header, body) = error.into_frame();
                         outgoing.push_front((to, header, body));
-                        break; // until the event `Drained` wakes this loop
+                        break; // `Event::Drained` wakes the loop when there is space
                     }
                 }
             }

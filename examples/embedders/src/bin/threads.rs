@@ -1,4 +1,4 @@
-//! A thread for each shard: the way that most will take.
+//! A replica with one thread per shard. This is the usual way to embed replink.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::mpsc::{Sender, channel};
@@ -12,18 +12,18 @@ use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::mesh::LinkId;
 use replink_transport::node::{Event, Handle, Node, NodeOptions, Placement, Shard, To};
 
-/// How long to wait for an answer.
+/// How long to wait for each acknowledgement.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What each peer has yet to answer, by view.
+/// The Prepares that are not yet acknowledged, by peer and view.
 type Unanswered = Arc<Mutex<BTreeSet<(ReplicaId, u32)>>>;
 
 fn main() -> Result<(), Failure> {
     let Arguments { config, replica, peers, prepares } = Arguments::parse()?;
-    // A link that is made anew stays with its thread, and so does what waits for room on it.
+    // Keep each peer on one shard, so that a renewed link stays on the thread that holds its backlog.
     let options = NodeOptions::new(replica).placement(Placement::ByPeer);
     let shards = Node::bind(config, options)?.into_shards(2)?;
-    let Some(handle) = shards.first().map(Shard::handle) else { return Err("there is no shard".into()) };
+    let Some(handle) = shards.first().map(Shard::handle) else { return Err("the node has no shard".into()) };
     let views = 0..prepares.unwrap_or(0);
     let all: BTreeSet<_> =
         peers.iter().flat_map(|&peer| views.clone().map(move |view| (peer, view))).collect();
@@ -42,22 +42,22 @@ fn main() -> Result<(), Failure> {
         handle.shutdown();
     }
     for thread in threads {
-        thread.join().map_err(|_| "a shard's thread has panicked")??;
+        thread.join().map_err(|_| "a shard's thread panicked")??;
     }
     Ok(())
 }
 
-/// One thread: it takes what happens on its shard, and sends what is to be sent.
+/// Runs one shard's event loop until the node stops.
 fn serve(mut shard: Shard, unanswered: &Unanswered, answered: &Sender<()>) -> Result<(), Failure> {
     let handle = shard.handle();
     let unanswered = || unanswered.lock().unwrap_or_else(PoisonError::into_inner);
-    // What each link has no room for yet.
+    // Frames waiting for space in each link's send queue.
     let mut waiting: HashMap<LinkId, VecDeque<(GenericHeader, Bytes)>> = HashMap::new();
     while !shard.is_stopped() {
         let mut events = shard.poll(None)?;
         while let Some(event) = events.next() {
             let to = match event {
-                // A new link is a new beginning: what was not answered may have been lost with the one before.
+                // Send all unacknowledged Prepares: they may have been lost with the previous link.
                 Event::Up(up) => {
                     let (peer, lane) = (up.peer.replica, up.peer.lane);
                     let missing: Vec<_> = unanswered().range((peer, 0)..=(peer, u32::MAX)).copied().collect();
@@ -77,12 +77,12 @@ fn serve(mut shard: Shard, unanswered: &Unanswered, answered: &Sender<()>) -> Re
                     (link, peer, lane)
                 }
                 Event::Drained { link, peer, lane } => (link, peer, lane),
-                // Who asked on it asks again on the next one.
+                // Drop the backlog. The peer resends its Prepares on the next link.
                 Event::Down(down) => {
                     waiting.remove(&down.link);
                     continue;
                 }
-                // Nobody asks again: what waits goes out on the link that has its place.
+                // A renewal loses nothing, so the peer will not resend. Move the backlog to the new link.
                 Event::Renewed { link, peer, lane, by } => {
                     let before = waiting.remove(&link).unwrap_or_default();
                     waiting.entry(by).or_default().extend(before);
@@ -96,7 +96,7 @@ fn serve(mut shard: Shard, unanswered: &Unanswered, answered: &Sender<()>) -> Re
     Ok(())
 }
 
-/// Queues frames as long as there is room; an event says when there is again, or what becomes of the link.
+/// Queues frames until the send queue is full or the link is gone. An event reports what happens next.
 fn send(
     handle: &Handle,
     (link, peer, lane): (LinkId, ReplicaId, u16),

@@ -1,5 +1,5 @@
-//! Links over sockets of the embedder's own in a tokio runtime: which there are, and when they are made anew, is its
-//! affair. One for each peer here, on lane 0.
+//! A replica that runs framed links over its own tokio sockets. It uses no `Node`, so it dials, accepts and
+//! reconnects itself: one link per peer, on lane 0.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -17,13 +17,13 @@ use tokio::time::sleep;
 
 type Link = FramedLink<TcpStream>;
 
-/// What every link has to know.
+/// The state shared by all link tasks.
 struct Replica {
-    /// How many Prepares each peer is to answer, if it is not for the peers to ask.
+    /// How many Prepares to send to each peer, or `None` to only answer.
     prepares: Option<u32>,
-    /// How many each has answered. On a new link those go out again that it has not.
+    /// How many Prepares each peer has acknowledged. A new link resumes from there.
     answered: Mutex<BTreeMap<ReplicaId, u32>>,
-    /// Of peers that have answered all.
+    /// Reports each peer that has acknowledged every Prepare.
     over: UnboundedSender<ReplicaId>,
 }
 
@@ -32,7 +32,7 @@ fn main() -> Result<(), Failure> {
 }
 
 async fn run(Arguments { config, replica: own, mut peers, prepares }: Arguments) -> Result<(), Failure> {
-    // Everything that the file says of links and of strangers.
+    // Apply the file's link settings and its limits on unauthenticated connections.
     let endpoint = StreamEndpoint::of(&config, own, None, incarnation()?)?;
     let (roster, listen) = look_up(&config, own)?;
     let addresses = roster.values().flatten().map(SocketAddr::ip);
@@ -48,14 +48,14 @@ async fn run(Arguments { config, replica: own, mut peers, prepares }: Arguments)
     let Some(prepares) = prepares else { return std::future::pending().await };
     let expected = peers.len() * prepares as usize;
     while !peers.is_empty() {
-        let done = ends.recv().await.ok_or("nobody is left to wait for")?;
+        let done = ends.recv().await.ok_or("all link tasks have exited")?;
         peers.retain(|&peer| peer != done);
     }
     say_answers(expected);
     Ok(())
 }
 
-/// Dials `peer` whenever there is no link to it.
+/// Dials `peer`, and redials whenever the link ends.
 async fn keep(endpoint: StreamEndpoint, peer: ReplicaId, at: Vec<SocketAddr>, replica: Arc<Replica>) {
     loop {
         serve(dial(&endpoint, peer, at.clone(), |at| connect_tcp(&endpoint, at)).await, peer, &replica).await;
@@ -63,20 +63,20 @@ async fn keep(endpoint: StreamEndpoint, peer: ReplicaId, at: Vec<SocketAddr>, re
     }
 }
 
-/// Lets in whoever proves itself; strangers take no more than their places.
+/// Accepts connections. The acceptor limits how many of them can be unauthenticated at once.
 async fn accept(listener: TcpListener, acceptor: Acceptor, replica: Arc<Replica>) {
     loop {
         let Ok((stream, from)) = listener.accept().await else {
-            sleep(PAUSE).await; // out of descriptors
+            sleep(PAUSE).await; // probably out of descriptors
             continue;
         };
-        let Ok(admission) = acceptor.admit(from.ip()) else { continue }; // closed unread
+        let Ok(admission) = acceptor.admit(from.ip()) else { continue }; // close it unread
         let replica = Arc::clone(&replica);
         tokio::spawn(async move { serve(admission.accept(stream).await, from, &replica).await });
     }
 }
 
-/// Serves a link that `from` may have, and says why there is none, or how it failed.
+/// Runs the link if its handshake succeeded, and logs any failure.
 async fn serve(link: Result<Link, impl Into<Failure>>, from: impl Display, replica: &Replica) {
     let end = match link {
         Ok(link) => exchange(link, replica).await,
@@ -85,11 +85,11 @@ async fn serve(link: Result<Link, impl Into<Failure>>, from: impl Display, repli
     end.unwrap_or_else(|failure| complain(from, &failure));
 }
 
-/// Answers what comes, and has the peer answer all Prepares, no faster than it does.
+/// Answers the peer's Prepares, and sends this replica's as fast as the peer acknowledges them.
 async fn exchange(mut link: Link, replica: &Replica) -> Result<(), Failure> {
-    link.stream().set_nodelay(true)?; // links are for small frames
+    link.stream().set_nodelay(true)?; // small frames must not wait for Nagle's algorithm
     if link.peer().lane != 0 {
-        return link.receive().await.map(drop).or(Ok(())); // a probe, which wants its ping answered
+        return link.receive().await.map(drop).or(Ok(())); // a probe: only answer its ping
     }
     let (peer, cluster) = (link.peer().replica, link.cluster());
     let answered = || replica.answered.lock().unwrap_or_else(PoisonError::into_inner);
@@ -98,8 +98,8 @@ async fn exchange(mut link: Link, replica: &Replica) -> Result<(), Failure> {
     while replica.prepares.is_none_or(|all| done < all) {
         while replica.prepares.is_some_and(|all| next < all) && next - done < 100 {
             let (header, body) = operation(cluster, next);
-            link.ready().await?; // waits for room, if there is none
-            link.queue(&header, body)?; // goes out with those behind it
+            link.ready().await?; // waits for space in the send queue
+            link.queue(&header, body)?; // written in a batch with the following frames
             next += 1;
         }
         let frame = match link.receive().await {

@@ -1,5 +1,5 @@
-//! A shard as one task of a tokio runtime, beside tasks of the embedder's own: here one for each peer, which sends it what it is
-//! to have.
+//! A replica that polls its shard in a tokio task, next to the application's own tasks: here, one sender per
+//! peer.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -15,17 +15,17 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 type Frame = (GenericHeader, Bytes);
 
 fn main() -> Result<(), Failure> {
-    // All on one thread: the shard, and whatever else is spawned here.
+    // The shard and all other tasks share one thread.
     Builder::new_current_thread().enable_all().build()?.block_on(run(Arguments::parse()?))
 }
 
-/// Takes what happens, and has sent what is to be sent.
+/// Handles the shard's events and passes outgoing frames to the sender tasks.
 async fn run(Arguments { config, replica, peers, prepares }: Arguments) -> Result<(), Failure> {
     let shards = into_shards(Node::bind(config, NodeOptions::new(replica))?, 1)?;
-    let Some(mut shard) = shards.into_iter().next() else { return Err("there is no shard".into()) };
+    let Some(mut shard) = shards.into_iter().next() else { return Err("the node has no shard".into()) };
     let handle = shard.handle();
     let views = 0..prepares.unwrap_or(0);
-    // What each peer has yet to answer, by view.
+    // The Prepares that are not yet acknowledged, by peer and view.
     let mut unanswered: BTreeSet<(ReplicaId, u32)> =
         peers.iter().flat_map(|&peer| views.clone().map(move |view| (peer, view))).collect();
     let mut expected = prepares.map(|_| unanswered.len());
@@ -38,7 +38,7 @@ async fn run(Arguments { config, replica, peers, prepares }: Arguments) -> Resul
         let mut events = shard.poll().await?;
         while let Some(event) = events.next() {
             match event {
-                // A new link is a new beginning: what was not answered may have been lost with the one before.
+                // Send all unacknowledged Prepares: they may have been lost with the previous link.
                 Event::Up(up) => {
                     let peer = up.peer.replica;
                     for &(_, view) in unanswered.range((peer, 0)..=(peer, u32::MAX)) {
@@ -60,7 +60,7 @@ async fn run(Arguments { config, replica, peers, prepares }: Arguments) -> Resul
     Ok(())
 }
 
-/// Where a peer reads slowly, what it is to have waits here, and that of others does not.
+/// One channel and sender task per peer and lane, so that a slow peer does not delay the others.
 struct Outgoing {
     handle: Handle,
     peers: HashMap<(ReplicaId, u16), UnboundedSender<Frame>>,
@@ -71,30 +71,32 @@ impl Outgoing {
         if let Some(frames) = self.peers.get(&to) {
             match frames.send(frame) {
                 Ok(()) => return,
-                // Its task has ended: the replica was taken off the roster, and is back.
+                // The task exited when the peer was removed from the roster. The peer is back, so start
+                // another.
                 Err(SendError(unsent)) => frame = unsent,
             }
         }
         let (sender, frames) = unbounded_channel();
-        let _ = sender.send(frame); // the other end is here
+        let _ = sender.send(frame); // cannot fail: the receiver is still here
         self.peers.insert(to, sender);
-        // Handles and their futures are at home in any task, on any thread.
+        // A `Handle` and its futures can be used from any task or thread.
         tokio::spawn(deliver(self.handle.clone(), to, frames));
     }
 }
 
-/// Sends a peer its frames, no faster than it takes them. It knows answers by their views, whichever link they come on.
+/// Sends frames to one peer, waiting under backpressure. The peer matches acknowledgements by view, so they
+/// may go out on any link.
 async fn deliver(handle: Handle, (peer, lane): (ReplicaId, u16), mut frames: UnboundedReceiver<Frame>) {
     while let Some((header, body)) = frames.recv().await {
         loop {
-            // Until the node is shut down, or the replica is off the roster.
+            // This fails once the node shuts down or the peer is removed from the roster.
             let Ok(sender) = handle.when_up(peer, lane).await else { return };
             match sender.queue(&header, body.clone()) {
                 Ok(()) => break,
-                // That it is gone, the next attempt says as well.
+                // If the link goes down during the wait, the next attempt notices.
                 Err(error) if error.is_backpressure() => _ = sender.when_room().await,
                 Err(error) if error.is_gone() => {}
-                // No link takes this one. Others may go.
+                // No link will accept this frame. Skip it and continue with the next.
                 Err(error) => break complain(peer, &error),
             }
         }

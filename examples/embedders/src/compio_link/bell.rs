@@ -1,22 +1,22 @@
-//! Waiting for another task of the same thread.
+//! A minimal notification primitive for tasks on one thread.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-/// Whoever rings wakes the one task that waits.
+/// Wakes a single waiting task, like a condition variable.
 #[derive(Default, Debug)]
 pub struct Bell(RefCell<Option<Waker>>);
 
 impl Bell {
-    /// Wakes it.
+    /// Wakes the waiting task, if there is one.
     pub fn ring(&self) {
         if let Some(waker) = self.0.take() {
             waker.wake();
         }
     }
 
-    /// Waits until there is what `find` looks for, which looks again after each ring.
+    /// Waits until `find` returns a value. It is called once now and again after each [`Self::ring`].
     pub async fn until<T>(&self, mut find: impl FnMut() -> Option<T>) -> T {
         poll_fn(|context| {
             let found = find();

@@ -1,5 +1,5 @@
-//! A link on compio: codecs lend memory to operations that own it until they are over, one read and one write at a time.
-//! So bytes are received where frames are looked at, and are sent from where they lie.
+//! A link on compio. The codecs lend their buffers to compio's operations, one read and one write at a time,
+//! so frames are received and sent without an extra copy.
 
 mod bell;
 mod sending;
@@ -25,24 +25,24 @@ use crate::{Failure, complain};
 pub use bell::Bell;
 pub use sending::Sending;
 
-const CLOSED: &str = "the peer has closed the connection without a goodbye";
+const CLOSED: &str = "the peer closed the connection without a goodbye";
 
-/// A link, for the task that receives. Another one writes meanwhile.
+/// The receiving side of a link. A separate task writes to the same socket.
 pub struct Link {
     inbound: Inbound,
     stream: TcpStream,
-    /// When the peer last showed life (C-1).
+    /// When the peer last gave a sign of liveness (C-1).
     heard: Instant,
     sending: Rc<Sending>,
     writer: JoinHandle<Result<(), Failure>>,
 }
 
 impl Link {
-    /// Begins with what a handshake has made. What the link lacks is told.
+    /// Opens a link after a successful handshake, and logs a warning for each protection that it lacks.
     ///
     /// # Errors
     ///
-    /// The connection has failed.
+    /// Fails if the socket cannot be configured.
     pub fn open(
         link: Authenticated<TcpStream>,
         endpoint: &Endpoint,
@@ -52,7 +52,7 @@ impl Link {
             complain(format_args!("replica {}", link.peer().replica), &warning);
         }
         let (stream, session) = link.into_parts();
-        stream.set_nodelay(true)?; // links are for small frames
+        stream.set_nodelay(true)?; // small frames must not wait for Nagle's algorithm
         let (receiving, sending) = session.split();
         let limits = endpoint.outbound_limits();
         let sending = Sending::new(Outbound::new(sending, limits), config);
@@ -61,16 +61,18 @@ impl Link {
         Ok(Self { inbound, stream, heard: Instant::now(), sending, writer })
     }
 
-    /// What frames are sent with.
+    /// Returns the link's sending side.
     pub fn sending(&self) -> Rc<Sending> {
         Rc::clone(&self.sending)
     }
 
-    /// The next frame, lent where it lies; `None` once the peer has left.
+    /// Returns the next frame, borrowed from the receive buffer, or `None` once the peer has closed the link
+    /// gracefully.
     ///
     /// # Errors
     ///
-    /// The link is lost, or the peer at fault, which is told.
+    /// Fails if the link is lost or the peer violates the protocol. In the latter case the peer is sent a
+    /// goodbye.
     pub async fn receive(&mut self) -> Result<Option<Admitted<'_>>, Failure> {
         loop {
             match self.inbound.find() {
@@ -91,7 +93,7 @@ impl Link {
                 Err(error) => {
                     if let Some(owed) = DownReason::Lost(Loss::Violation(error)).owed() {
                         self.sending.leave(owed);
-                        let _ = timeout(LINGER_TIME_MAX, &mut self.writer).await; // to whom it matters, reads
+                        let _ = timeout(LINGER_TIME_MAX, &mut self.writer).await; // best effort
                     }
                     return Err(error.into());
                 }
@@ -99,11 +101,11 @@ impl Link {
         }
         Ok(match self.inbound.take() {
             Some(Received::Frame(frame)) => Some(frame),
-            _ => None, // it was found just now
+            _ => None, // unreachable: `find` has just reported a frame
         })
     }
 
-    /// One read, to where the codec wants it.
+    /// Reads once into the buffers that the codec lends.
     async fn read(&mut self) -> Result<usize, Failure> {
         if self.inbound.take_life() {
             self.heard = Instant::now();
@@ -111,7 +113,7 @@ impl Link {
         self.sending.set_arriving(!self.inbound.is_at_frame_boundary());
         let places = self.inbound.lend().into_places().map(|Place { bytes, range }| bytes.slice(range));
         let reading = timeout_at(self.heard + self.sending.patience(), self.stream.read_vectored(places));
-        let BufResult(received, places) = reading.await.map_err(|_| "nothing was heard of the peer")?;
+        let BufResult(received, places) = reading.await.map_err(|_| "the peer timed out")?;
         let received = received?;
         let places = places.map(|place| {
             let range = place.begin()..place.end().unwrap_or(place.begin());
@@ -121,13 +123,14 @@ impl Link {
         Ok(received)
     }
 
-    /// Waits until all is out that was queued before the goodbye, whichever end said it.
+    /// Waits until the goodbye and all frames queued before it have been written, whichever end began the
+    /// close.
     ///
     /// # Errors
     ///
-    /// The peer has not taken it.
+    /// Fails if a write fails or the peer does not read in time.
     pub async fn close(self) -> Result<(), Failure> {
-        timeout(LEAVE_MAX, self.writer).await?.map_err(|_| "the writing task has panicked")?
+        timeout(LEAVE_MAX, self.writer).await?.map_err(|_| "the writer task panicked")?
     }
 }
 

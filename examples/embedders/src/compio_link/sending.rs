@@ -1,4 +1,4 @@
-//! The sending end.
+//! The sending side of a compio link: the send queue, heartbeats and the writer task.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -21,32 +21,32 @@ use replink_transport::mesh::{ARRIVING_INTERVAL, LEAVE_MAX};
 use super::Bell;
 use crate::Failure;
 
-/// As long as that nobody waits.
+/// A timeout long enough never to expire.
 const NEVER: Duration = Duration::from_secs(1 << 32);
 
-/// Header and body.
+/// A frame's header and body.
 type Frame = (GenericHeader, Bytes);
 
-/// What is sent on a link, by one task for all.
+/// A link's send queue. Any task on the thread can queue frames, and one task writes them.
 pub struct Sending {
     outbound: RefCell<Outbound>,
-    /// Whether a goodbye is queued, behind which nothing goes out.
+    /// Whether a goodbye is queued. Nothing is sent after it.
     leaves: Cell<bool>,
-    /// Whether nothing is written any more.
+    /// Whether the writer task has exited.
     is_over: Cell<bool>,
     to_write: Bell,
     room: Bell,
-    /// How often to ping; without heartbeats, only while a frame is arriving (C-2).
+    /// The ping interval. With heartbeats off, pings are sent only while a frame is arriving (C-2).
     interval: Duration,
     beats: bool,
     is_arriving: Cell<bool>,
-    /// How long the peer may show no life, and take nothing.
+    /// How long the peer may stay silent, or leave the send queue full.
     silence: Duration,
 }
 
 impl Sending {
     pub(super) fn new(outbound: Outbound, config: &LinkConfig) -> Rc<Self> {
-        // Version 1 has no pings.
+        // Protocol version 1 has no pings.
         let beats = !config.heartbeat_interval.is_zero() && outbound.peer().version == Version::V2;
         let [interval, silence] = if beats {
             [config.heartbeat_interval, config.heartbeat_timeout]
@@ -66,12 +66,11 @@ impl Sending {
         })
     }
 
-    /// Whether there was room for a frame, which is queued then. Behind a goodbye nothing goes out: what is queued there
-    /// is dropped.
+    /// Queues a frame, or returns `false` if the queue is full. A frame queued after the goodbye is dropped.
     ///
     /// # Errors
     ///
-    /// The link takes no such frame, or has failed.
+    /// Fails if the link rejects the frame or has failed.
     pub fn try_queue(&self, frame: &Frame) -> Result<bool, Failure> {
         if self.leaves.get() {
             return Ok(true);
@@ -87,17 +86,18 @@ impl Sending {
         Ok(true)
     }
 
-    /// Queues a frame as soon as there is room.
+    /// Queues a frame, waiting for space if necessary.
     ///
     /// # Errors
     ///
-    /// The link takes no such frame, or the peer nothing at all.
+    /// Fails if the link rejects the frame or has failed, or if the queue stays full for the heartbeat
+    /// timeout.
     pub async fn queue(&self, frame: &Frame) -> Result<(), Failure> {
         let queued = self.room.until(|| self.try_queue(frame).map(|queued| queued.then_some(())).transpose());
         timeout(self.silence, queued).await?
     }
 
-    /// Whether a part of a frame has come. The peer's pings wait behind the rest.
+    /// Records whether a frame is partly received. The peer's pings are then stuck behind the rest of it.
     pub(super) fn set_arriving(&self, is_arriving: bool) {
         self.is_arriving.set(is_arriving);
     }
@@ -109,17 +109,17 @@ impl Sending {
         }
     }
 
-    /// Whether a peer that closes the connection does so in peace: one of version 1 has no goodbye (H-13).
+    /// Returns whether end of stream counts as a graceful close. Version 1 has no goodbye message (H-13).
     pub(super) fn leaves_in_silence(&self) -> bool {
         self.leaves.get() && self.outbound.borrow().peer().version == Version::V1
     }
 
-    /// How long to wait for the peer: on a link that is being left, for its goodbye.
+    /// Returns the read timeout, which is capped while the link waits for the peer's goodbye.
     pub(super) fn patience(&self) -> Duration {
         if self.leaves.get() { self.silence.min(LEAVE_MAX) } else { self.silence }
     }
 
-    /// Says goodbye behind all that waits.
+    /// Queues a goodbye after all waiting frames.
     pub fn leave(&self, reason: GoodbyeReason) {
         if !self.leaves.replace(true) {
             self.outbound.borrow_mut().goodbye(reason);
@@ -127,10 +127,10 @@ impl Sending {
         }
     }
 
-    /// Writes what is queued, and pings, until a goodbye is out.
+    /// The writer task: writes queued frames and pings until the goodbye has been sent.
     pub(super) async fn write(self: Rc<Self>, stream: TcpStream) -> Result<(), Failure> {
         let written = self.write_to(stream).await;
-        // Whoever waits for room would wait for ever.
+        // Wake a task that is waiting for queue space, which would otherwise wait forever.
         self.is_over.set(true);
         self.room.ring();
         written
@@ -161,7 +161,7 @@ impl Sending {
     }
 }
 
-/// The pieces of what is to be sent, as many as go into one operation.
+/// Adapts a send batch to compio's vectored writes, up to the slice limit of one operation.
 struct Pieces(SendBatch);
 
 impl IoVectoredBuf for Pieces {

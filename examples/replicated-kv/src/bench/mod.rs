@@ -1,10 +1,11 @@
-//! How many writes the store takes over replink's links, sealed, and over what one could take instead, which protects
-//! nothing: frames over plain TCP, and tonic. All else is the same: engine, storage, encoding. At the end of each turn the
-//! leader dies, and its successor has to take a write.
+//! The `bench` command: compares the store's write throughput over sealed replink links, plain TCP and tonic.
 //!
-//! Each replica is a thread with a runtime of its own, and clients are tasks beside the leader, so that nothing is measured
-//! but what is between replicas, and the log. All contenders have their turn in each round, and the median of the
-//! rounds counts: what else the machine does meets all of them.
+//! The other two transports are neither authenticated nor encrypted. Raft, the storage and the encoding are
+//! the same for all three. Each run ends by killing the leader and timing the failover.
+//!
+//! Each replica is a thread with its own runtime, and the clients are tasks on the leader's, so only
+//! replication and the log are measured. Every round runs every transport and the median is reported, so
+//! background load affects all of them alike.
 
 mod replica;
 mod tcp;
@@ -19,12 +20,12 @@ use crate::serve::say;
 use crate::storage::Medium;
 use replica::run_cluster;
 
-/// What is measured.
+/// A transport under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Transport {
-    /// Sealed links.
+    /// Sealed replink links.
     Replink,
-    /// Frames with a length and a number, over plain TCP.
+    /// Length-prefixed frames over plain TCP.
     Tcp,
     #[cfg(feature = "tonic")]
     Tonic,
@@ -46,7 +47,7 @@ impl fmt::Display for Transport {
     }
 }
 
-/// How many write at the same time, and how much.
+/// The number of concurrent clients and the size of their values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Course {
     clients: usize,
@@ -60,11 +61,11 @@ const COURSES: [Course; 4] = [
     Course { clients: 64, bytes: 4096 },
 ];
 
-/// Measures, and prints a table: `rounds` times `seconds` for each.
+/// Measures each transport and workload for `rounds` rounds of `seconds` each, and prints the results.
 ///
 /// # Errors
 ///
-/// Why it can't be measured.
+/// Fails if `seconds` is not a valid duration or a cluster fails.
 pub fn bench(rounds: usize, seconds: f64) -> Result<(), Box<dyn Error + Send + Sync>> {
     let window = Duration::try_from_secs_f64(seconds)?;
     say(&format!("writes per second, medians of {rounds} rounds of {seconds} s"))?;
@@ -73,7 +74,7 @@ pub fn bench(rounds: usize, seconds: f64) -> Result<(), Box<dyn Error + Send + S
         let mut failovers = vec![Vec::new(); TRANSPORTS.len()];
         for round in 0..rounds {
             for turn in 0..TRANSPORTS.len() {
-                // Not always the same one first.
+                // Rotate the order, so that no transport always runs first.
                 let chosen = (round + turn) % TRANSPORTS.len();
                 let measured = run_cluster(TRANSPORTS[chosen], medium, window)?;
                 for (course, rate) in measured.rates.into_iter().enumerate() {
@@ -105,7 +106,7 @@ fn print(medium: Medium, all: Vec<Vec<Vec<f64>>>, failovers: Vec<Vec<f64>>) -> s
         let _ = write!(line, "{:>12}", format!("{:.0} ms", median(failovers)));
         say(&line)?;
     }
-    say("in parentheses: replink to it; failover: from the leader's death to a write that its successor took")
+    say("in parentheses: replink's rate / this rate; failover: from the leader's death to the next write")
 }
 
 fn median(mut rates: Vec<f64>) -> f64 {
@@ -118,11 +119,11 @@ mod tests {
     use super::replica::Measured;
     use super::*;
 
-    /// Every contender does the same work; how fast is another question.
+    /// Checks only that each transport works, not how fast it is.
     #[test]
     fn every_transport_replicates() {
         for transport in TRANSPORTS {
-            // Long enough for a busy machine to commit what 64 clients want at once.
+            // Long enough for a busy machine to commit the writes of 64 clients.
             let Measured { rates, .. } =
                 run_cluster(transport, Medium::Memory, Duration::from_millis(400)).unwrap();
             assert_eq!(rates.len(), COURSES.len());
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_is_in_the_middle() {
+    fn median_is_the_middle_value() {
         assert!((median(vec![3.0, 1.0, 2.0]) - 2.0).abs() < f64::EPSILON);
     }
 }

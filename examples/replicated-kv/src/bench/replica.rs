@@ -1,4 +1,4 @@
-//! Clusters in this process, a thread for each replica.
+//! Runs and measures a benchmark cluster in this process, with one thread per replica.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,25 +28,25 @@ use crate::types::{Raft, Write};
 
 const REPLICAS: u8 = 3;
 
-/// How long it takes until nothing is new any more.
+/// How long the clients write before the measurement starts.
 const WARM_UP: Duration = Duration::from_millis(200);
 
-/// How long a cluster may take to begin.
+/// The timeout for elections and for catching up.
 const BEGIN_MAX: Duration = Duration::from_secs(20);
 
-/// The replica that is elected when the leader is gone. It is always the same one, after the same time: what differs is how
-/// long the others take to hear of it, and to follow.
+/// The replica that is elected after the leader dies. It is always the same one, after the same timeout, so
+/// failover times differ only by the transport.
 const SUCCESSOR: u8 = 1;
 
-/// How long a follower waits for a leader, in milliseconds, before another one may be elected.
+/// The election timeout, in milliseconds.
 const PATIENCE: u64 = 300;
 
-/// How many keys each client writes, one after the other.
+/// The number of keys that each client cycles through.
 const KEYS: u64 = 256;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// What a replica of a measured cluster knows of the others.
+/// The resources of one replica, and the addresses of all.
 struct Place {
     id: u8,
     listener: TcpListener,
@@ -54,15 +54,15 @@ struct Place {
     directory: TempDir,
 }
 
-/// What was found out about a cluster.
+/// The results for one cluster.
 pub(super) struct Measured {
-    /// Writes per second, for each course.
+    /// Writes per second, for each workload.
     pub(super) rates: Vec<f64>,
-    /// From the leader's death to the first write that its successor takes.
+    /// The time from the leader's death to the first write that its successor commits.
     pub(super) failover: Duration,
 }
 
-/// How far a cluster is.
+/// The progress of a run, broadcast to the replicas.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Led,
@@ -70,7 +70,7 @@ enum Stage {
     Over,
 }
 
-/// Runs a cluster, measures it, and lets its leader die.
+/// Starts a cluster, measures its throughput, then kills the leader and measures the failover.
 pub(super) fn run_cluster(
     transport: Transport,
     medium: Medium,
@@ -103,7 +103,7 @@ pub(super) fn run_cluster(
     let mut threads = threads.into_iter();
     let mut next = || {
         let thread = threads.next().ok_or("a cluster has three replicas")?;
-        thread.join().map_err(|_| "a replica has panicked")?
+        thread.join().map_err(|_| "a replica panicked")?
     };
     let (rates, died) = next()?;
     stage.send_replace(Stage::LeaderIsGone);
@@ -113,8 +113,10 @@ pub(super) fn run_cluster(
     Ok(Measured { rates, failover: succeeded.saturating_duration_since(died) })
 }
 
-/// One replica. The first one leads, measures, and is gone at once, with all of its connections. The next one succeeds it
-/// and is done with its first write. Returns the rates, if there are any, and when it was done.
+/// Runs one replica, and returns its rates (empty unless it is replica 0) and the time at which it finished.
+///
+/// Replica 0 leads, measures, and then drops all its connections abruptly. `SUCCESSOR` takes over and
+/// finishes after its first write.
 async fn run(
     place: Place,
     transport: Transport,
@@ -124,13 +126,13 @@ async fn run(
 ) -> Result<(Vec<f64>, Instant), Failure> {
     let (id, addresses) = (place.id, place.addresses.clone());
     let (log, state) = storage::open(place.directory.path(), medium)?;
-    // Kept until this replica ends. The leader ends without a goodbye.
+    // Keeps the node alive until this replica returns. The leader drops it without a graceful close.
     let mut node_runs = None;
     let raft = match transport {
         Transport::Replink => {
             let node =
                 Node::with_listener(config(&addresses)?, NodeOptions::new(ReplicaId(id)), place.listener)?;
-            let shard = into_shards(node, 1)?.pop().ok_or("a node has a shard")?;
+            let shard = into_shards(node, 1)?.pop().ok_or("the node has no shard")?;
             let peers = Peers::new(shard.handle())?;
             let raft = engine(id, peers.clone(), log, state).await?;
             let leader = Leader::new(raft.clone(), None);
@@ -175,7 +177,7 @@ async fn run(
     if id == SUCCESSOR {
         stages.wait_for(|stage| *stage == Stage::LeaderIsGone).await?;
         raft.runtime_config().elect(true);
-        raft.wait(Some(BEGIN_MAX)).state(ServerState::Leader, "another one leads").await?;
+        raft.wait(Some(BEGIN_MAX)).state(ServerState::Leader, "the successor leads").await?;
         raft.client_write(Write::Delete { key: "none".to_owned() }).await?;
         return Ok((rates, Instant::now()));
     }
@@ -206,14 +208,14 @@ async fn engine<P: Ask>(
         heartbeat_interval: 100,
         election_timeout_min: PATIENCE,
         election_timeout_max: PATIENCE + 1,
-        // Only the first one leads, whatever else the machine is busy with, for as long as it lives.
+        // Only replica 0 may start an election while it lives, however busy the machine is.
         enable_elect: id == 0,
         ..openraft::Config::default()
     };
     Ok(Raft::new(id.into(), Arc::new(config.validate()?), Network::new(peers, &log), log, state).await?)
 }
 
-/// The other replicas may not be there yet.
+/// Commits a write and waits until every replica has it, since the followers may still be starting.
 async fn write_until_all_have_it(raft: &Raft) -> Result<(), Failure> {
     let last = raft.client_write(Write::Delete { key: "none".to_owned() }).await?.log_id.index;
     let all = raft.wait(Some(BEGIN_MAX));
@@ -222,11 +224,12 @@ async fn write_until_all_have_it(raft: &Raft) -> Result<(), Failure> {
             replication.values().all(|has| has.is_some_and(|has| has.index >= last))
         })
     };
-    all.metrics(has, "all have the first write").await?;
+    all.metrics(has, "all replicas have the write").await?;
     Ok(())
 }
 
-/// Writes per second in a window of time, or in several where a busy machine has none in the first.
+/// Measures writes per second over `window`. If a busy machine commits nothing in that time, extends the
+/// window.
 async fn measure(raft: &Raft, course: Course, window: Duration) -> Result<f64, Failure> {
     let (written, over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let mut clients = JoinSet::new();
@@ -257,6 +260,6 @@ async fn measure(raft: &Raft, course: Course, window: Duration) -> Result<f64, F
     while let Some(client) = clients.join_next().await {
         client??;
     }
-    #[expect(clippy::cast_precision_loss, reason = "counts of seconds")]
+    #[expect(clippy::cast_precision_loss, reason = "the count is far below 2^52")]
     Ok((after - before) as f64 / took.as_secs_f64())
 }

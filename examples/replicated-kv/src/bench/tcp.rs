@@ -1,5 +1,6 @@
-//! Frames over plain TCP, as a server with tokio would write them: a length, a number that says which question an answer
-//! is for, and the body. What is queued while the socket is at work goes out in one write.
+//! The benchmark's plain TCP transport, written as a typical tokio server would be.
+//!
+//! A frame is a length, a request ID and the body. Frames queued during one write are batched into the next.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -16,20 +17,20 @@ use tokio::time::timeout;
 use crate::peers::{Answer, Ask, Question, Unanswered, answer_engine};
 use crate::types::Raft;
 
-/// Longest frame that is read.
+/// The maximum size of a frame's body.
 const FRAME_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
-/// What is buffered for one read.
+/// The size of the read buffer and the target size of a write batch.
 const BUFFER_BYTES: usize = 128 * 1024;
 
-/// The other replicas, over TCP.
+/// The RPC client for all other replicas, over TCP.
 #[derive(Clone)]
 pub(super) struct TcpPeers {
     addresses: Arc<BTreeMap<u64, SocketAddr>>,
     connections: Arc<Mutex<HashMap<u64, mpsc::UnboundedSender<Asking>>>>,
 }
 
-/// A question on its way, and where its answer goes.
+/// An encoded request and the channel for its response.
 type Asking = (Vec<u8>, oneshot::Sender<Vec<u8>>);
 
 impl TcpPeers {
@@ -37,7 +38,7 @@ impl TcpPeers {
         Self { addresses: Arc::new(addresses), connections: Arc::default() }
     }
 
-    /// The connection to `peer`; one that ended is made anew.
+    /// Returns the connection to `peer`, reconnecting if the last one has closed.
     fn connection(&self, peer: u64) -> Option<mpsc::UnboundedSender<Asking>> {
         let address = *self.addresses.get(&peer)?;
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
@@ -76,7 +77,7 @@ impl Ask for TcpPeers {
 
 type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<Vec<u8>>>>>;
 
-/// Asks on one connection, until it ends.
+/// Connects to `address` and runs the client side until the connection closes.
 async fn converse(address: SocketAddr, asked: mpsc::UnboundedReceiver<Asking>) -> io::Result<()> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
@@ -91,7 +92,7 @@ async fn converse(address: SocketAddr, asked: mpsc::UnboundedReceiver<Asking>) -
     }
 }
 
-/// Gives each question a number.
+/// Assigns each request an ID and registers its response channel.
 async fn number(
     mut asked: mpsc::UnboundedReceiver<Asking>,
     frames: mpsc::UnboundedSender<(u64, Vec<u8>)>,
@@ -149,7 +150,7 @@ async fn write_frames(
     Ok(())
 }
 
-/// Answers other replicas, until the process ends.
+/// Serves Raft RPCs until the runtime shuts down.
 pub(super) async fn serve(listener: TcpListener, raft: Raft) -> io::Result<()> {
     loop {
         let (stream, _) = listener.accept().await?;

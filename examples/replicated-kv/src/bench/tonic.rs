@@ -1,4 +1,5 @@
-//! The same over tonic: one unary call for each question, with the bodies that all others have.
+//! The benchmark's tonic transport: one unary gRPC call per request, with the same postcard bodies as the
+//! others.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -27,7 +28,7 @@ const METHOD: &str = "/replicated_kv.Peers/Ask";
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The other replicas, over HTTP/2.
+/// The RPC client for all other replicas, over HTTP/2.
 #[derive(Clone)]
 pub(super) struct TonicPeers(Arc<BTreeMap<u64, Channel>>);
 
@@ -63,7 +64,7 @@ impl Ask for TonicPeers {
     }
 }
 
-/// Answers other replicas, until the process ends.
+/// Serves Raft RPCs until the runtime shuts down.
 pub(super) async fn serve(listener: TcpListener, raft: Raft) -> Result<(), Error> {
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     Server::builder().serve_with_incoming(Peers(raft), incoming).await
@@ -108,7 +109,7 @@ impl UnaryService<Bytes> for Method {
     }
 }
 
-/// Bodies as they are.
+/// A codec that passes bodies through unchanged.
 struct Raw;
 
 impl Codec for Raw {

@@ -1,4 +1,4 @@
-//! `/cluster`: how the replicas are, and who is one.
+//! The `/cluster` routes: cluster status and membership changes.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::Http;
 use super::failure::Failure;
 
-/// A replica that is to be added.
+/// The body of `POST /cluster/replicas`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewReplica {
@@ -21,7 +21,8 @@ struct NewReplica {
 }
 
 pub(super) async fn show(State(http): State<Http>) -> impl IntoResponse {
-    // The page asks other replicas too when its own is gone. What is told here is no secret to whoever reaches the port.
+    // Allow any origin, because the status page queries other replicas when its own is down. The status is
+    // not secret from anyone who can reach the port.
     ([(ACCESS_CONTROL_ALLOW_ORIGIN, "*"), (CACHE_CONTROL, "no-store")], Json(http.observer.cluster().await))
 }
 
@@ -31,11 +32,11 @@ pub(super) async fn add(
     body: Result<Bytes, BytesRejection>,
 ) -> Result<StatusCode, Failure> {
     if is_from_elsewhere(&headers) {
-        return Err(Failure::forbidden("pages of other sites change nothing here"));
+        return Err(Failure::forbidden("cross-origin requests cannot change the membership"));
     }
     let body = body.map_err(|error| Failure::bad(error.to_string()))?;
     let new: NewReplica = serde_json::from_slice(&body).map_err(|error| {
-        Failure::bad(format!("{error}; it has to be like {{\"id\": 3, \"address\": \"10.0.0.4:7400\"}}"))
+        Failure::bad(format!("{error}; expected a body like {{\"id\": 3, \"address\": \"10.0.0.4:7400\"}}"))
     })?;
     http.store.add(new.id, new.address).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -50,8 +51,8 @@ pub(super) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Whether a browser sends this for a page of another site. It asks before it sends a PUT or a DELETE for one, and is
-/// never permitted to, but not before a POST.
+/// Returns whether a browser sent the request on behalf of another origin. A cross-origin PUT or DELETE needs
+/// a CORS preflight, which this server never approves, but a POST does not.
 fn is_from_elsewhere(headers: &HeaderMap) -> bool {
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_owned();
     let origin = headers.get(ORIGIN).map(text);
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_of_other_sites_are_told_from_everyone_else() {
+    fn cross_origin_requests_are_detected() {
         let from = |origin: Option<&'static str>| {
             let mut headers = HeaderMap::new();
             headers.insert(HOST, HeaderValue::from_static("127.0.0.1:8000"));

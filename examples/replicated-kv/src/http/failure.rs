@@ -1,15 +1,14 @@
-//! How it is told what went wrong: with a status, and a line of text.
+//! HTTP error responses: a status code and one line of text.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
 use crate::peers::NotDone;
 
-/// Something was not done.
+/// A failed request: its status code and message.
 pub(super) struct Failure(StatusCode, String);
 
 impl Failure {
-    /// The client asks for what makes no sense.
     pub(super) fn bad(problem: impl Into<String>) -> Self {
         Self(StatusCode::BAD_REQUEST, problem.into())
     }

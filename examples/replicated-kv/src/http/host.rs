@@ -1,8 +1,8 @@
-//! Pages of other sites are kept from a store that is for this machine alone.
+//! Protects a store on loopback from DNS rebinding.
 //!
-//! Whoever has a page somewhere also says what address its name stands for. When the page is loaded, that may become this
-//! machine's own; to a browser the store is then part of the page's site, which may read and write there. But the browser still
-//! says which name it has asked.
+//! The owner of a website controls its DNS name and can point it at 127.0.0.1 after the page has loaded. The
+//! browser then treats the store as the same origin and lets the page read and write it. The `Host` header
+//! still carries the site's name, so checking it defeats the attack.
 
 use std::net::IpAddr;
 
@@ -14,15 +14,15 @@ use axum::response::{IntoResponse, Response};
 
 use super::failure::Failure;
 
-/// Answers only who asks for an address, or for `localhost`.
+/// Middleware that responds with 403 unless `Host` is an IP address or `localhost`.
 pub(super) async fn only_local(request: Request, next: Next) -> Response {
     if request.headers().get_all(HOST).iter().all(|host| is_local(host.as_bytes())) {
         return next.run(request).await;
     }
-    Failure::forbidden("on loopback only requests to an IP address or localhost are answered").into_response()
+    Failure::forbidden("on loopback, the Host header must be an IP address or localhost").into_response()
 }
 
-/// Nobody else can say what this name stands for, and an address has none.
+/// Returns whether `host` is `localhost` or an IP address, neither of which a third party can rebind.
 fn is_local(host: &[u8]) -> bool {
     let Ok(authority) = Authority::try_from(host) else { return false };
     let host = authority.host();
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_others_give_are_told_from_addresses() {
+    fn only_localhost_and_ip_addresses_are_accepted() {
         for good in [
             "127.0.0.1:8000",
             "127.0.0.1",

@@ -1,4 +1,4 @@
-//! `/kv`: keys and their values.
+//! The `/kv` routes: list, get, put and delete keys.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -26,7 +26,7 @@ pub(super) async fn get(State(http): State<Http>, path: Key) -> Result<impl Into
     let key = key(path)?;
     match http.store.get(&key).await? {
         Some(value) => Ok(([(CONTENT_TYPE, "application/octet-stream")], value)),
-        None => Err(Failure::not_found("there is no such key")),
+        None => Err(Failure::not_found("no such key")),
     }
 }
 
@@ -48,5 +48,5 @@ pub(super) async fn delete(State(http): State<Http>, path: Key) -> Result<Status
 }
 
 pub(super) async fn empty() -> Failure {
-    Failure::bad("a key has at least one character")
+    Failure::bad("the key must not be empty")
 }

@@ -1,4 +1,4 @@
-//! What clients and watchers use: the store and the cluster over HTTP, and a page.
+//! The HTTP server: the key-value API, the cluster API and the status page.
 
 mod cluster;
 mod failure;
@@ -18,21 +18,21 @@ use crate::status::Observer;
 use crate::store::Store;
 use crate::types::VALUE_BYTES_MAX;
 
-/// All that is shown at `/`: nothing of it is somewhere else.
+/// The status page served at `/`. It loads no external resources.
 const PAGE: &str = include_str!("page.html");
 
-/// What the page may do: its own style and script, and asking replicas how they are.
+/// The page's content security policy: inline style and script, and HTTP requests to the replicas.
 const PAGE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
     connect-src http:; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// What the handlers work on.
+/// The state shared by the handlers.
 #[derive(Clone)]
 pub(crate) struct Http {
     pub(crate) store: Store,
     pub(crate) observer: Observer,
 }
 
-/// Answers clients until `end`, and then those whose requests are under way.
+/// Serves clients until `end` completes, then finishes the requests in flight.
 pub(crate) async fn run(
     listener: TcpListener,
     http: Http,

@@ -1,4 +1,7 @@
-//! What replicas say to each other: one question in the body of a request, one answer in that of a reply.
+//! The messages between replicas, encoded with postcard in the bodies of request and reply frames.
+//!
+//! postcard identifies variants and fields by position, so reordering them breaks compatibility with running
+//! replicas.
 
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::{
@@ -10,43 +13,43 @@ use serde::{Deserialize, Serialize};
 use crate::status::ReplicaStatus;
 use crate::types::{TypeConfig, Write};
 
-/// What a replica asks another.
+/// A request from one replica to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// To take entries into the log.
+    /// Raft's `AppendEntries` RPC.
     Append(AppendEntriesRequest<TypeConfig>),
-    /// For its vote.
+    /// Raft's `RequestVote` RPC.
     Vote(VoteRequest<u64>),
-    /// To take one piece of a snapshot.
+    /// One chunk of Raft's `InstallSnapshot` RPC.
     Snapshot(InstallSnapshotRequest<TypeConfig>),
-    /// To do, as the leader, what a client wants.
+    /// A client operation, forwarded to the leader.
     Leader(Order),
-    /// How it is.
+    /// A query for the replica's status.
     Status,
 }
 
-/// What only a leader can do.
+/// An operation that only the leader can execute.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Order {
-    /// Writes.
+    /// Commits a write.
     Write(Write),
-    /// Says how much of the log is committed, as a leader that a majority still follows.
+    /// Returns the commit index, after confirming that a majority still follows this leader.
     ReadIndex,
     /// Adds a replica to the cluster.
     Add {
-        /// Its id.
+        /// The ID of the new replica.
         id: u64,
-        /// Where the others reach it.
+        /// The address at which its peers reach it.
         address: String,
     },
     /// Removes a replica from the cluster.
     Remove {
-        /// Its id.
+        /// The ID of the replica to remove.
         id: u64,
     },
 }
 
-/// What a replica answers: to each question the variant of its name.
+/// The response to the [`PeerRequest`] variant of the same name.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
     Append(Result<AppendEntriesResponse<u64>, RaftError<u64>>),
@@ -56,28 +59,29 @@ pub(crate) enum Answer {
     Status(ReplicaStatus),
 }
 
-/// An order was carried out: where the log stands by it, for [`Order::ReadIndex`].
+/// The result of a successful operation: the index of its log entry, or the read index for
+/// [`Operation::ReadIndex`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Done {
     pub(crate) index: Option<u64>,
 }
 
-/// Why an order was not carried out.
+/// Why an operation failed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum NotDone {
-    /// Nothing was done: this replica is no leader. It may be tried again elsewhere, and later.
+    /// This replica is not the leader. The operation had no effect and can safely be retried.
     #[error("there is no leader")]
     NotLeader,
-    /// It may have been done, or be done later.
-    #[error("{0}; what was asked may have been done, or be done yet")]
+    /// The outcome is unknown: the operation may have taken effect, or may do so later.
+    #[error("{0}; the outcome is unknown, and the operation may still take effect")]
     Unknown(String),
-    /// Nothing was done: it makes no sense.
+    /// The operation is invalid and had no effect.
     #[error("{0}")]
     Invalid(String),
-    /// Nothing was done: there is no such replica.
+    /// The replica to remove is not a member. The operation had no effect.
     #[error("there is no replica {0}")]
     NoSuchReplica(u64),
-    /// It is not done, and it was seen to that it will not be.
+    /// The operation failed and will not take effect later.
     #[error("{0}")]
     Failed(String),
 }

@@ -1,4 +1,4 @@
-//! Questions to the other replicas, and their answers, as frames on replink's links.
+//! RPCs between replicas, sent as request and reply frames on replink's links.
 
 mod message;
 mod network;
@@ -22,18 +22,18 @@ pub(crate) use self::network::{Ask, Network};
 pub(crate) use self::serving::{Serving, answer_engine};
 pub(crate) use self::shard_task::{Mode, run_shard};
 
-/// By these the frames of this store are known.
+/// The frame commands that mark this store's requests and replies.
 const COMMANDS: Commands = Commands::new(Command::REQUEST, Command::REPLY);
 
-/// The lane of all that is small and in haste.
+/// The lane for small, latency-sensitive messages: everything except snapshots.
 pub(crate) const LANE_SMALL: u16 = 0;
-/// The lane of snapshots, where there is one. They hold up no vote there.
+/// The lane for snapshots, if it is configured, so that they do not delay votes and heartbeats.
 const LANE_SNAPSHOTS: u16 = 1;
 
-/// So many questions wait for answers at a time.
+/// The maximum number of outstanding requests.
 const PENDING_MAX: usize = 16 * 1024;
 
-/// The other replicas. Clones are the same.
+/// The RPC client for all other replicas. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Peers {
     handle: Handle,
@@ -42,20 +42,21 @@ pub(crate) struct Peers {
 
 type Table = Requests<oneshot::Sender<Result<Answer, Unanswered>>>;
 
-/// Why there is no answer.
+/// Why an RPC got no response.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Unanswered {
-    /// The question was not sent.
-    #[error("there is no link to it, or no room on the link")]
+    /// The request was not sent.
+    #[error("no link to the peer, or its send queue is full")]
     NotSent,
-    /// The question was not sent, since it is a leader's, and this replica follows another one by now.
-    #[error("this replica does not lead any more")]
+    /// The request was not sent, because only a leader may send it and this replica has since voted for
+    /// another.
+    #[error("this replica is no longer the leader")]
     Deposed,
-    /// The question was sent, and its link went down or its time is over.
-    #[error("its link went down, or it took too long to answer")]
+    /// The request was sent, and then the link went down or the request timed out.
+    #[error("the link went down or the request timed out")]
     Lost,
-    /// The answer is of no use.
-    #[error("what it answered can't be read")]
+    /// The response could not be decoded, or has the wrong type.
+    #[error("the response is malformed")]
     Unreadable,
 }
 
@@ -84,7 +85,7 @@ impl Peers {
         let mut header = GenericHeader::new(self.handle.cluster(), COMMANDS.request(), body.len());
         let request = self.table().start(route, &mut header, Terms::until(deadline), answers);
         let request = request.map_err(|_| Unanswered::NotSent)?;
-        // At once: who asks waits for the answer.
+        // Send immediately instead of batching, because the caller is waiting for the response.
         if sender.send(&header, body).is_err() {
             self.table().cancel(request);
             return Err(Unanswered::NotSent);

@@ -1,5 +1,5 @@
-//! The network that openraft is given.
-#![expect(clippy::result_large_err, reason = "the errors are openraft's")]
+//! Implements openraft's network traits on top of an [`Rpc`] transport.
+#![expect(clippy::result_large_err, reason = "openraft defines the error types")]
 
 use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};
@@ -19,19 +19,21 @@ use super::{Answer, LANE_SMALL, Question, Unanswered};
 use crate::storage::{LogStore, Votes};
 use crate::types::{LogId, TypeConfig, Vote};
 
-/// How long a peer is left alone that can't be asked.
+/// How long openraft waits before it retries an unreachable peer.
 const BACKOFF: Duration = Duration::from_millis(100);
 
-/// How long entries may take that are under way, before they are sent again: less than it takes a peer that hears nothing to
-/// stand for election. A network that takes longer for 1 MiB to each of its peers is too slow.
+/// How long entries may be in flight before they are resent. This is shorter than the time after which a
+/// follower starts an election. A network that cannot deliver 1 MiB to each peer in this time is too slow for
+/// the store.
 const APPEND_MAX: Duration = Duration::from_millis(600);
 
-/// A piece of a snapshot has a part of the time that the last one has.
+/// Every snapshot chunk but the last, which also installs the snapshot, gets openraft's timeout divided by
+/// this.
 const PIECE_TIME_ONE_IN: u32 = 6;
 
-/// What asks other replicas, and waits for their answers: replink's links, and what they are measured beside.
+/// A request/response transport between replicas: replink, or one of the benchmark's alternatives.
 pub(crate) trait Ask: Clone + Send + Sync + 'static {
-    /// Asks `peer`, and waits for its answer, at most for `patience`.
+    /// Sends `request` to `peer` and waits at most `time_limit` for the response.
     fn ask(
         &self,
         peer: u64,
@@ -40,14 +42,14 @@ pub(crate) trait Ask: Clone + Send + Sync + 'static {
         patience: Duration,
     ) -> impl Future<Output = Result<Answer, Unanswered>> + Send;
 
-    /// The lane for snapshots.
+    /// Returns the lane on which to send snapshots to the peer.
     fn snapshot_lane(&self, _peer: u64) -> u16 {
         LANE_SMALL
     }
 }
 
-/// Makes what openraft asks each of the other replicas by. Where they are is the node's affair, which learns it from
-/// the same log.
+/// Creates openraft's per-peer clients. It ignores peer addresses: the replink node gets them from the same
+/// log, through `roster`.
 #[derive(Clone)]
 pub(crate) struct Network<P> {
     peers: P,
@@ -55,30 +57,30 @@ pub(crate) struct Network<P> {
 }
 
 impl<P> Network<P> {
-    /// Asks by `peers`, for the replica that has this log.
+    /// Creates a network that sends through `peers` for the replica that owns `log`.
     pub(crate) fn new(peers: P, log: &LogStore) -> Self {
         Self { peers, votes: log.votes() }
     }
 }
 
-/// How often somebody who gets a snapshot hears from the leader.
+/// The interval between heartbeats to a follower that is receiving a snapshot.
 const BEAT: Duration = Duration::from_millis(100);
 
-/// One other replica.
+/// openraft's client for one peer.
 pub(crate) struct Peer<P> {
     peers: P,
     votes: Votes,
     id: u64,
-    /// Entries that were sent and not answered in the time that openraft gives them.
+    /// The last `AppendEntries` RPC, if openraft's timeout expired before its response arrived.
     under_way: Option<Append>,
 }
 
-/// Entries on their way, or their answer.
+/// An `AppendEntries` RPC in flight.
 struct Append {
-    /// By whose vote, and behind which entry.
+    /// The vote and `prev_log_id` of the request, which identify a retry of it.
     place: (Vote, Option<LogId>),
     last: Option<LogId>,
-    /// Never locked: openraft wants something that threads could share.
+    /// Never locked. The mutex only makes the future `Sync`, as openraft requires.
     answer: Mutex<Pending>,
 }
 
@@ -104,7 +106,7 @@ impl<P: Ask> Peer<P> {
         self.peers.ask(self.id, lane, question, option.hard_ttl()).await.map_err(unanswered)
     }
 
-    /// What the peer itself says.
+    /// Converts an error that the peer itself returned into openraft's `RemoteError`.
     fn said<T, E: std::error::Error>(&self, answer: Result<T, RaftError<u64, E>>) -> Result<T, Failure<E>> {
         answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.id, error)))
     }
@@ -117,7 +119,7 @@ fn unanswered<E: std::error::Error>(error: Unanswered) -> Failure<E> {
     }
 }
 
-/// An answer to another question than the one that was asked.
+/// Returns the error for a response whose type does not match the request.
 fn other<E: std::error::Error>() -> Failure<E> {
     RPCError::Network(NetworkError::new(&Unanswered::Unreadable))
 }
@@ -134,13 +136,14 @@ impl<P: Ask> RaftNetwork<TypeConfig> for Peer<P> {
                 _ => Err(other()),
             };
         }
-        // openraft lets who led come to the end of what it was sending. These entries were read just now, and may be a newer
-        // leader's, behind one that is not in its log: a peer that has that one would take them.
+        // openraft lets a deposed leader finish what it was sending. The entries were read just now, so they
+        // may come from a newer leader and follow a `prev_log_id` that is no longer in this log. A peer that
+        // still has that entry would wrongly accept them.
         if !self.votes.stands(&rpc.vote) {
             return Err(unanswered(Unanswered::Deposed));
         }
-        // openraft waits no longer than a heartbeat, and sends the same again. On a slow network that would fill it with
-        // more and more copies; the first one is waited for instead.
+        // openraft gives up after one heartbeat interval and sends the same entries again. On a slow network
+        // the copies would pile up, so a retry waits for the first request instead.
         let place = (rpc.vote, rpc.prev_log_id);
         let last = rpc.entries.last().map(|entry| entry.log_id);
         if self.under_way.as_ref().is_none_or(|under_way| under_way.place != place) {
@@ -151,9 +154,9 @@ impl<P: Ask> RaftNetwork<TypeConfig> for Peer<P> {
         let Some(under_way) = &mut self.under_way else { return Err(other()) };
         let (answer, sent) =
             (under_way.answer.get_mut().unwrap_or_else(PoisonError::into_inner).await, under_way.last);
-        self.under_way = None; // not where openraft has given up waiting above
+        self.under_way = None; // not reached if openraft times out and drops this future
         match answer.map_err(unanswered)? {
-            // There were fewer entries when these were sent.
+            // The retry has more entries than the request that was actually sent.
             Answer::Append(Ok(AppendEntriesResponse::Success)) if sent != last => {
                 Ok(AppendEntriesResponse::PartialSuccess(sent))
             }
@@ -170,7 +173,8 @@ impl<P: Ask> RaftNetwork<TypeConfig> for Peer<P> {
     {
         let lane = self.peers.snapshot_lane(self.id);
         let patience = if rpc.done { option.hard_ttl() } else { option.hard_ttl() / PIECE_TIME_ONE_IN };
-        // openraft sends no heartbeats meanwhile, and who gets a snapshot would stand for election before it has all of it.
+        // openraft sends no heartbeats during a snapshot, so the follower would start an election before it
+        // had received all of it.
         let heartbeat = Question::Append(AppendEntriesRequest {
             vote: rpc.vote,
             prev_log_id: None,
@@ -179,7 +183,7 @@ impl<P: Ask> RaftNetwork<TypeConfig> for Peer<P> {
         });
         let beat = async {
             loop {
-                // While it installs what it has, it answers nothing, and hears all the same.
+                // A follower does not respond while it installs the snapshot, but the heartbeat still counts.
                 let _answer = self.peers.ask(self.id, LANE_SMALL, &heartbeat, BEAT).await;
                 sleep(BEAT).await;
             }
@@ -187,7 +191,7 @@ impl<P: Ask> RaftNetwork<TypeConfig> for Peer<P> {
         let question = Question::Snapshot(rpc);
         let answer = tokio::select! {
             answer = self.peers.ask(self.id, lane, &question, patience) => answer,
-            () = beat => Err(Unanswered::Lost), // it has no end
+            () = beat => Err(Unanswered::Lost), // unreachable: the loop never ends
         };
         match answer.map_err(unanswered)? {
             Answer::Snapshot(answer) => self.said(answer),
@@ -225,7 +229,7 @@ mod tests {
     use super::*;
     use crate::storage::{self, LogStore, Medium};
 
-    /// Answers when it is told to.
+    /// A transport that counts requests and responds only when notified.
     #[derive(Clone, Default)]
     struct Slow {
         asked: Arc<AtomicUsize>,
@@ -253,16 +257,16 @@ mod tests {
         RPCOption::new(Duration::from_millis(1))
     }
 
-    /// The log of the replica that sends, in a directory of its own.
+    /// Opens the sender's log in a temporary directory.
     fn log() -> (TempDir, LogStore) {
         let directory = TempDir::new().unwrap();
         let (log, _) = storage::open(directory.path(), Medium::Memory).unwrap();
         (directory, log)
     }
 
-    /// What is in its log may be a newer leader's by now, and would not fit to what it has sent before.
+    /// Its log may already hold a newer leader's entries, which do not follow on from those it sent before.
     #[tokio::test]
-    async fn who_leads_no_more_sends_no_entries() {
+    async fn deposed_leader_sends_no_entries() {
         let (slow, (_directory, mut log)) = (Slow::default(), log());
         let mut peer = Network::new(slow.clone(), &log).new_client(2, &BasicNode::default()).await;
         for (vote, asked) in [(Vote::new(1, 0), 1), (Vote::new_committed(1, 0), 2), (Vote::new(2, 1), 2)] {
@@ -273,9 +277,9 @@ mod tests {
         }
     }
 
-    /// It would never be through with them: each copy waits behind the ones before.
+    /// Otherwise replication would never finish, because each copy queues behind the previous ones.
     #[tokio::test]
-    async fn entries_that_take_long_are_sent_once() {
+    async fn entries_in_flight_are_not_resent() {
         let (slow, (_directory, log)) = (Slow::default(), log());
         let mut peer = Network::new(slow.clone(), &log).new_client(2, &BasicNode::default()).await;
         for last in [5, 6] {

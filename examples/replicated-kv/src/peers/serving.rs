@@ -1,11 +1,11 @@
-//! What a replica does when another one asks.
+//! Handles requests from other replicas.
 
 use super::{Answer, NotDone, Question};
 use crate::leader::Leader;
 use crate::status::Observer;
 use crate::types::Raft;
 
-/// Answers the questions of other replicas. Clones are the same.
+/// Dispatches a peer's request to Raft, the leader or the status observer. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Serving {
     pub(crate) raft: Raft,
@@ -23,7 +23,7 @@ impl Serving {
     }
 }
 
-/// Answers what engines ask each other.
+/// Handles Raft's own RPCs. Any other request gets `NotLeader`.
 pub(crate) async fn answer_engine(raft: &Raft, question: Question) -> Answer {
     match question {
         Question::Append(rpc) => Answer::Append(raft.append_entries(rpc).await),

@@ -1,4 +1,4 @@
-//! The task that a replica's one shard is: it takes what comes on the links, and gives it to whom it belongs.
+//! The task that polls the replica's only shard and dispatches incoming requests and replies.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,19 +13,18 @@ use tokio::sync::watch;
 
 use super::{Answer, COMMANDS, Peers, Question, Serving, Unanswered};
 
-/// What is done with what comes.
+/// What the shard task does with incoming frames.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mode {
-    /// It is for this process.
+    /// Handle them.
     Serve,
-    /// It is left where it is: it will be the next process's.
+    /// Do not poll, so that they stay in the sockets for the successor process.
     Pause,
-    /// Links go over to the next process.
+    /// Poll again, which the node needs in order to hand its links to the successor.
     HandOver,
 }
 
-/// Runs a replica's shard until its node was shut down or handed over. What peers ask is done by `serving`, in tasks of
-/// their own.
+/// Polls the shard until its node is shut down or handed off. Each request runs on `handler` in its own task.
 pub(crate) async fn run_shard(
     mut shard: AsyncShard,
     peers: Peers,
@@ -46,19 +45,20 @@ pub(crate) async fn run_shard(
         tokio::select! {
             events = shard.poll() => {
                 let mut events = events?;
-                // There may be no engine any more: then whoever asks is told so, and asks again.
+                // During a hand-off Raft has already stopped. Peers then get an error and retry.
                 while let Some(event) = events.next() {
                     work.event(event);
                 }
             }
             Ok(()) = mode.changed() => {}
         }
-        // Who has asked looks at the time, and does not wait any more.
+        // Only free the entries: each caller has its own timer and has stopped waiting.
         drop(work.peers.table().expire(Instant::now()));
     }
     Ok(())
 }
 
+/// Routes the shard's events to the request handler and to waiting callers.
 struct Work {
     peers: Peers,
     serving: Serving,
@@ -81,7 +81,7 @@ impl Work {
                 for (_, waiter) in self.peers.table().link_down(down.link) {
                     let _ = waiter.send(Err(Unanswered::Lost));
                 }
-                tracing::info!("the link to replica {} is down: {}", down.peer.replica, down.reason);
+                tracing::info!("link to replica {} is down: {}", down.peer.replica, down.reason);
             }
             Event::Renewed { link, by, .. } => {
                 self.peers.table().link_renewed(link, by);
@@ -90,9 +90,9 @@ impl Work {
             Event::Drained { link, .. } => {
                 self.owed.answers().drained(link, self.owed.sending());
             }
-            Event::Up(up) => tracing::info!("a link to replica {} is up", up.peer.replica),
+            Event::Up(up) => tracing::info!("link to replica {} is up", up.peer.replica),
             Event::Rejected(refusal) => tracing::warn!("{}", refusal.explanation),
-            // The node has logged the warnings. Nobody moves a link here.
+            // The node logs warnings itself, and with one shard no link is ever moved.
             _ => {}
         }
     }
@@ -100,14 +100,14 @@ impl Work {
     fn asked(&self, route: Route, header: &GenericHeader, body: &[u8]) {
         let Ok(Asked::Question(question)) = self.owed.answers().take(route, header) else { return };
         let Ok(content) = postcard::from_bytes::<Question>(body) else {
-            tracing::warn!("replica {} asks what this release does not understand", route.peer);
+            tracing::warn!("cannot decode a request from replica {}", route.peer);
             return;
         };
         let (serving, owed) = (self.serving.clone(), self.owed.clone());
         tokio::spawn(async move {
             match postcard::to_stdvec(&serving.answer(content).await) {
                 Ok(body) => owed.answer(question, body.into()),
-                Err(error) => tracing::error!("an answer can't be encoded: {error}"),
+                Err(error) => tracing::error!("cannot encode a response: {error}"),
             }
         });
     }
@@ -120,14 +120,14 @@ impl Work {
             Ok(Reply::Refused { waiter, .. } | Reply::Last { waiter, .. } | Reply::Broken { waiter }) => {
                 (waiter, Err(Unanswered::Lost))
             }
-            // Nobody waits for it any more, or nobody has asked for it.
+            // The request has expired, or the reply is unsolicited.
             Ok(_) | Err(_) => return,
         };
         let _ = waiter.send(answer);
     }
 }
 
-/// What peers have asked and not been told. Clones are the same.
+/// Tracks the peers' unanswered requests and sends the replies. Clones share their state.
 #[derive(Clone)]
 struct Debts {
     handle: Handle,
@@ -135,17 +135,17 @@ struct Debts {
 }
 
 impl Debts {
-    /// Answers, on whatever thread the answer was found.
+    /// Sends the reply to `request`. Can be called from any thread.
     fn answer(&self, question: Owed, body: Bytes) {
         let header = GenericHeader::new(self.handle.cluster(), COMMANDS.reply(), body.len());
         match self.answers().answer(question, header, body, self.sending()) {
             Ok(Answered::Sent | Answered::Kept | Answered::Dropped) => {}
-            Err(error) => tracing::warn!("an answer is lost: {}", error.cause()),
+            Err(error) => tracing::warn!("a response was dropped: {}", error.cause()),
         }
     }
 
-    /// Sends a frame on the link of a route, at once: somebody waits for it. Where that link is being made anew, the
-    /// frame goes out on the next one.
+    /// Returns a function that sends a frame on a route's link immediately, because the peer is waiting for
+    /// it. If that link is being renewed, the frame goes out on its successor.
     fn sending(&self) -> impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent> {
         move |route, header, body| {
             self.handle.send(To::back(route.link, route.peer, route.lane), header, body)?;

@@ -1,4 +1,4 @@
-//! Databases, how their errors are told, and files that have their name only when they are whole.
+//! Helpers for redb databases, and for files that get their final name only once they are complete.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,26 +12,26 @@ use tempfile::NamedTempFile;
 
 use super::{decoded, encoded};
 
-/// Single values of a database, by name.
+/// A table of named single values, such as the vote. Both databases have one.
 pub(super) const FACTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("facts");
 
-/// What the names of files begin with while they are written.
+/// The name prefix of files that are still being written.
 pub(super) const PART: &str = "part-";
 
-/// How much of a database is kept in memory.
+/// The size of each database's page cache.
 const CACHE_BYTES: usize = 64 * 1024 * 1024;
 
-/// Where databases are.
+/// Where the databases are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Medium {
-    /// In files.
+    /// In files in the data directory.
     Disk,
-    /// In memory, and lost with the process: to measure what else there is than the disk.
+    /// In memory, and lost on exit. The benchmark uses this to measure without the disk.
     Memory,
 }
 
-/// Opens a database, which is made if it is not there.
+/// Opens a database, creating it if it does not exist.
 pub(super) fn open(directory: &Path, name: &str, medium: Medium) -> io::Result<Database> {
     let path = directory.join(name);
     let mut builder = Database::builder();
@@ -44,8 +44,8 @@ pub(super) fn open(directory: &Path, name: &str, medium: Medium) -> io::Result<D
     opened.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
 }
 
-/// Makes an empty database. Half of one can't be opened: whoever is killed meanwhile, or has no room left, would never
-/// start again if it had its name.
+/// Creates an empty database under a temporary name and renames it. A partly written database cannot be
+/// opened, so creating it in place would let a crash or a full disk prevent every later start.
 fn create(directory: &Path, path: &Path) -> Result<(), DatabaseError> {
     let part = part(directory)?;
     Database::create(part.path())?.close()?;
@@ -53,12 +53,12 @@ fn create(directory: &Path, path: &Path) -> Result<(), DatabaseError> {
     Ok(File::open(directory)?.sync_all()?)
 }
 
-/// A file that is written, and gone again unless it is given a name.
+/// Creates a temporary file in `directory`, which is deleted on drop unless it is persisted.
 pub(super) fn part(directory: &Path) -> io::Result<NamedTempFile> {
     tempfile::Builder::new().prefix(PART).tempfile_in(directory)
 }
 
-/// Removes what is left over of files that nobody has come to the end of.
+/// Removes the temporary files that a crash left behind.
 pub(super) fn remove_parts(directory: &Path) -> io::Result<()> {
     for file in fs::read_dir(directory)? {
         let file = file?;
@@ -69,7 +69,7 @@ pub(super) fn remove_parts(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a file, if it is there.
+/// Removes a file if it exists.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -77,7 +77,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Any error of a database.
+/// Converts any redb error to an `io::Error`.
 pub(super) fn failed(error: impl Into<redb::Error>) -> io::Error {
     match error.into() {
         redb::Error::Io(error) => error,

@@ -1,5 +1,5 @@
-//! The log, and the vote, which is kept with it.
-#![expect(clippy::result_large_err, reason = "the errors are openraft's")]
+//! The Raft log and the vote. Recent entries are cached in memory, and `log_writer` does the disk writes.
+#![expect(clippy::result_large_err, reason = "openraft defines the error types")]
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,32 +20,33 @@ use super::state::DurableState;
 use super::{LOG, cannot_read_log, cannot_write_log, decoded, disk, encoded};
 use crate::types::{Entry, LogId, StorageError, StoredMembership, TypeConfig, Vote, Write};
 
-/// So many entries are kept in memory besides those that are not written yet: peers that keep up are sent them
-/// without a look at the disk.
+/// The number of entries above which written entries are evicted from the cache. Followers that keep up are
+/// served from the cache without a disk read.
 const RECENT_ENTRIES_MAX: usize = 4096;
 
-/// And so many bytes of them.
+/// The size in bytes above which written entries are evicted from the cache.
 const RECENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What is sent to a peer at once has so many bytes at most, or is one entry.
+/// The maximum size of a batch of entries sent to a peer. A single larger entry is sent alone.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
-/// What an entry takes besides key and value, more or less.
+/// The approximate size of an entry without its key and value.
 const ENTRY_BYTES: usize = 64;
 
-/// The log of a replica. Clones are the same log.
+/// A replica's Raft log. Clones refer to the same log.
 #[derive(Clone)]
 pub struct LogStore {
     writer: Arc<LogWriter>,
     shared: Arc<Shared>,
 }
 
-/// Knows for whom a replica has voted last, for as long as there is its log. Clones are the same.
+/// Reads a log's latest vote without keeping the log open.
 #[derive(Clone)]
 pub struct Votes(Weak<Shared>);
 
 impl Votes {
-    /// Whether there is none after `vote`. Then no later leader has changed anything in the log: the vote comes first.
+    /// Returns whether `vote` is still current. If so, no later leader has changed the log, because a replica
+    /// saves a leader's vote before it accepts that leader's entries. Returns `false` once the log is closed.
     pub fn stands(&self, vote: &Vote) -> bool {
         let Some(shared) = self.0.upgrade() else { return false };
         let last = shared.known().vote;
@@ -53,29 +54,30 @@ impl Votes {
     }
 }
 
-/// What the thread that writes has in common with those that read.
+/// The state shared by the writer thread and the readers.
 pub(super) struct Shared {
     database: Database,
     medium: Medium,
     known: Mutex<Known>,
 }
 
+/// The in-memory view of the log.
 #[derive(Default)]
 struct Known {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
-    /// The end of the log, without a gap: all that is not written yet, and some of what is.
+    /// A contiguous tail of the log: all entries not yet on disk, and some that are.
     recent: BTreeMap<u64, Entry>,
     recent_bytes: usize,
-    /// All entries before this one are written.
+    /// All entries below this index are on disk.
     written: u64,
 }
 
 impl LogStore {
-    /// Opens the log in `directory`, which is made if it is not there. It is never cut off further than `state` is
-    /// durable.
+    /// Opens the log in `directory`, creating it if necessary. The log is never purged beyond the point up to
+    /// which `state` is durable.
     pub(super) fn open(directory: &Path, medium: Medium, state: DurableState) -> io::Result<Self> {
         let database = disk::open(directory, LOG, medium)?;
         let transaction = database.begin_write().map_err(failed)?;
@@ -102,11 +104,11 @@ impl LogStore {
         Ok(Self { writer: Arc::new(writer), shared })
     }
 
-    /// The last membership that is in the log on disk behind `applied`, if there is one.
+    /// Returns the last membership entry on disk after `applied`, if there is one.
     ///
     /// # Errors
     ///
-    /// When the log can't be read.
+    /// Fails if the log cannot be read.
     pub fn last_membership(&self, applied: Option<LogId>) -> io::Result<Option<StoredMembership>> {
         let transaction = self.shared.database.begin_read().map_err(failed)?;
         let entries = transaction.open_table(ENTRIES).map_err(failed)?;
@@ -121,19 +123,19 @@ impl LogStore {
         Ok(None)
     }
 
-    /// What knows the last vote.
+    /// Returns a reader for the latest vote.
     pub fn votes(&self) -> Votes {
         Votes(Arc::downgrade(&self.shared))
     }
 
-    /// The term that replica `id` led when this was last written, if it led, and its last entry.
+    /// Returns the term and the last log index if the stored vote shows replica `id` as the elected leader.
     pub fn led_by(&self, id: u64) -> Option<(u64, u64)> {
         let known = self.shared.known();
         let leader = known.vote.filter(|vote| vote.committed)?.leader_id;
         (leader.node_id == id).then_some((leader.term, known.last?.index))
     }
 
-    /// Whether nothing was ever written.
+    /// Returns whether the log has never held a vote or an entry.
     pub fn is_pristine(&self) -> bool {
         let known = self.shared.known();
         known.vote.is_none() && known.last.is_none()
@@ -171,7 +173,7 @@ impl Shared {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// These jobs are done.
+    /// Records that `jobs` are on disk, and trims the cache.
     pub(super) fn written(&self, jobs: &[Job]) {
         let mut known = self.known();
         for job in jobs {
@@ -186,8 +188,8 @@ impl Shared {
         known.forget();
     }
 
-    /// Entries of the log in this range, up to the first whose bytes are too many. Which are gone, or not there yet,
-    /// are left out.
+    /// Reads the entries in `range`, stopping before the one that would exceed `bytes_max` (but returning at
+    /// least one). Indexes that are purged or not yet appended are skipped.
     fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         let mut take = |entry: Entry| {
@@ -202,7 +204,7 @@ impl Shared {
             let known = self.known();
             let range = known.within(&range);
             let recent = known.recent.range(range.clone()).map(|(_, entry)| entry.clone());
-            // What is in memory is a few mebibytes at most, and its values are shared, not copied.
+            // Cloning under the lock is cheap: the cache is bounded, and values are reference-counted.
             (range, recent.collect::<Vec<_>>())
         };
         let on_disk = range.start..recent.first().map_or(range.end, |entry| entry.log_id.index);
@@ -226,7 +228,7 @@ impl Shared {
 }
 
 impl Known {
-    /// What of a range is in the log.
+    /// Clamps `range` to the indexes that the log holds.
     fn within(&self, range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
         let first = self.purged.map_or(0, |purged| purged.index + 1);
         let end = self.last.map_or(0, |last| last.index + 1);
@@ -244,7 +246,7 @@ impl Known {
         start..stop.min(end).max(start)
     }
 
-    /// Leaves in memory what is not written, and not much else.
+    /// Evicts the oldest entries until the cache is within its limits, but never one that is not yet on disk.
     fn forget(&mut self) {
         while self.recent.len() > RECENT_ENTRIES_MAX || self.recent_bytes > RECENT_BYTES_MAX {
             match self.recent.first_entry() {
@@ -260,7 +262,7 @@ impl Known {
     }
 }
 
-/// About how many bytes an entry has.
+/// Returns the approximate size of an entry in bytes.
 fn bytes_of(entry: &Entry) -> usize {
     let bytes = match &entry.payload {
         EntryPayload::Normal(Write::Put { key, value }) => key.len() + value.len(),
@@ -307,7 +309,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        // Goes to disk with what is written next.
+        // The writer stores this with its next transaction.
         self.shared.known().committed = committed;
         Ok(())
     }
@@ -339,7 +341,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let since = log_id.index;
         self.wait_for(|done| Job::Truncate { since, done }).await?;
-        // Nothing is appended meanwhile: whoever owns the log waits for this.
+        // No append can interleave here, because openraft waits for this call to return.
         let before = {
             let mut known = self.shared.known();
             let gone = known.recent.split_off(&since);

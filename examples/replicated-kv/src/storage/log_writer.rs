@@ -1,4 +1,5 @@
-//! The thread that writes the log: all that was asked for while the disk was at work goes into one transaction.
+//! The thread that writes the log to disk. Jobs that arrive during one write are batched into the next
+//! transaction.
 
 use std::io;
 use std::sync::Arc;
@@ -15,29 +16,30 @@ use super::log::Shared;
 use super::postponed::Postponed;
 use crate::types::{LogId, TypeConfig, Vote};
 
-/// The entries of the log, encoded, by index.
+/// The encoded log entries, by index.
 pub(super) const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 
-/// Names of what else is known of a log.
+/// The keys of the log's `FACTS` table.
 pub(super) const VOTE: &str = "vote";
 pub(super) const COMMITTED: &str = "committed";
 pub(super) const PURGED: &str = "purged";
 
-/// So many bytes of entries go into one transaction, or one entry that has more.
+/// A batch takes no further jobs once its entries reach this size.
 const TRANSACTION_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// In memory nothing is durable. One transaction in so many is made as if it were: only then are pages used again.
+/// With `Medium::Memory`, one transaction in this many is committed as durable, because redb reuses freed
+/// pages only after a durable commit.
 const MEMORY_TURN: u64 = 256;
 
-/// What is to be written.
+/// A write to the log.
 pub(super) enum Job {
-    /// Entries behind all that there are.
+    /// Appends entries.
     Append { entries: Vec<(u64, Vec<u8>)>, flushed: LogFlushed<TypeConfig> },
-    /// The vote.
+    /// Saves the vote.
     Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
-    /// The entries from this index on go.
+    /// Deletes the entries from index `since` on.
     Truncate { since: u64, done: oneshot::Sender<io::Result<()>> },
-    /// The entries up to this one go, as soon as the state machine is durable as far as that.
+    /// Deletes the entries up to and including `upto`, once the state machine is durable that far.
     Purge { upto: LogId },
 }
 
@@ -50,7 +52,7 @@ impl Job {
     }
 }
 
-/// The thread. Whoever drops this waits until it has done what it was asked for.
+/// The handle to the writer thread. Dropping it waits for the queued jobs, except deferred ones.
 pub(super) struct LogWriter {
     jobs: Option<Sender<Job>>,
     thread: Option<JoinHandle<()>>,
@@ -66,7 +68,7 @@ impl LogWriter {
 
     pub(super) fn ask(&self, job: Job) -> io::Result<()> {
         let sent = self.jobs.as_ref().is_some_and(|jobs| jobs.send(job).is_ok());
-        if sent { Ok(()) } else { Err(io::Error::other("the thread that writes the log is gone")) }
+        if sent { Ok(()) } else { Err(io::Error::other("the log writer thread has exited")) }
     }
 }
 
@@ -74,7 +76,7 @@ impl Drop for LogWriter {
     fn drop(&mut self) {
         drop(self.jobs.take());
         if let Some(thread) = self.thread.take() {
-            // If it has panicked, whoever waited for it was told.
+            // If the thread panicked, its callers have already seen their channels close.
             let _ = thread.join();
         }
     }
@@ -85,7 +87,7 @@ fn run(shared: &Shared, waiting: &Receiver<Job>, mut postponed: Postponed) {
     while wait_for_jobs(waiting, postponed.patience(), &mut jobs) {
         postponed.sort(&mut jobs);
         for job in postponed.lost() {
-            answer(job, &Err(io::Error::other("the state machine that the log waits for has ended")));
+            answer(job, &Err(io::Error::other("the state machine closed before the log could be written")));
         }
         if jobs.is_empty() {
             continue;
@@ -102,7 +104,8 @@ fn run(shared: &Shared, waiting: &Receiver<Job>, mut postponed: Postponed) {
     }
 }
 
-/// Takes as many jobs as go into one transaction, or none when `patience` is over. Whether there can be more.
+/// Fills `jobs` with one batch, or leaves it empty if `time_limit` expires. Returns `false` once the channel
+/// is closed.
 fn wait_for_jobs(waiting: &Receiver<Job>, patience: Option<Duration>, jobs: &mut Vec<Job>) -> bool {
     let first = match patience {
         Some(patience) => waiting.recv_timeout(patience),
@@ -111,7 +114,7 @@ fn wait_for_jobs(waiting: &Receiver<Job>, patience: Option<Duration>, jobs: &mut
     let first = match first {
         Ok(first) => first,
         Err(RecvTimeoutError::Timeout) => return true,
-        // What is postponed stays undone: nobody was told that it is done.
+        // Dropping deferred jobs is safe, because none of them has been acknowledged.
         Err(RecvTimeoutError::Disconnected) => return false,
     };
     let mut bytes = first.bytes();
@@ -132,9 +135,9 @@ fn answer(job: Job, written: &io::Result<()>) {
     };
     match job {
         Job::Append { flushed, .. } => flushed.log_io_completed(result),
-        // Nobody may be there to hear it: the replica ends.
+        // The receiver is gone if the replica is shutting down.
         Job::Vote { done, .. } | Job::Truncate { done, .. } => drop(done.send(result)),
-        // What was not purged now is purged by the next.
+        // No caller waits for a purge. If this one failed, the next one covers its entries.
         Job::Purge { .. } => {}
     }
 }
@@ -162,7 +165,7 @@ fn write(shared: &Shared, jobs: &[Job], durability: Durability) -> io::Result<()
                 }
             }
         }
-        // It may be behind what is committed by now, and goes along for nothing.
+        // Store the commit index too, since it costs no extra sync. It is allowed to lag.
         set_fact(&mut facts, COMMITTED, &shared.committed())?;
     }
     transaction.commit().map_err(failed)

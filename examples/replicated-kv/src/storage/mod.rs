@@ -1,8 +1,8 @@
-//! What a replica keeps on its disk: the log in one file, the state machine in another, and the last snapshot.
+//! A replica's data directory: the Raft log, the state machine and the latest snapshot, each in its own file.
 //!
-//! An entry of the log is durable before anybody is told that it was written. The state machine is not: it is written
-//! without waiting for the disk, made durable every now and then, and what a crash takes from it is applied again out
-//! of the log. A log is never cut off further than the state machine is durable.
+//! A log entry is durable before it is acknowledged. The state machine is written without syncing and is made
+//! durable periodically. After a crash, the lost changes are replayed from the log. The log is therefore
+//! never purged beyond the point up to which the state machine is durable.
 
 mod disk;
 mod log;
@@ -30,32 +30,34 @@ pub use self::state::{Ending, StateMachine, StateReader};
 
 use crate::types::StorageError;
 
-/// Who a directory belongs to.
+/// The file that names the cluster and the replica that own the directory.
 const OWNER: &str = "owner";
-/// The log, with the vote.
+/// The database that holds the log and the vote.
 const LOG: &str = "log.redb";
-/// The state machine.
+/// The database that holds the state machine.
 const STATE: &str = "state.redb";
 
-/// Opens what is kept in `directory`, which is made if it is not there.
+/// Opens the log and the state machine in `directory`, creating whatever is missing.
 ///
 /// # Errors
 ///
-/// When there is no such directory and it can't be made, or what is in it can't be read.
+/// Fails if the directory cannot be created, or its databases are unreadable or open in another process.
 pub fn open(directory: &Path, medium: Medium) -> io::Result<(LogStore, StateMachine)> {
-    // What is in it is nobody else's, and so is the socket that links go over by.
+    // Mode 0700 keeps other users away from the data and the upgrade socket.
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let state = StateMachine::open(directory, medium)?;
     let log = LogStore::open(directory, medium, state.durable())?;
     Ok((log, state))
 }
 
-/// Notes whose data is in `directory`, on the first start. With the log of another cluster a replica would have its entries
-/// take the place of this one's: it may be the longer one.
+/// Records the owner of `directory` on the first start.
+///
+/// This prevents a later start with another cluster's log, which could win an election by being longer and
+/// overwrite this cluster's entries.
 ///
 /// # Errors
 ///
-/// When it is another cluster's or replica's, or can't be read or written.
+/// Fails if the directory belongs to another cluster or replica, or cannot be read or written.
 pub fn claim(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Result<()> {
     if is_claimed(directory, cluster, replica)? {
         return Ok(());
@@ -67,11 +69,12 @@ pub fn claim(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Result<
     File::open(directory)?.sync_all()
 }
 
-/// Whether a directory is this replica's already, or nobody's.
+/// Returns `true` if `directory` belongs to this replica, and `false` if it has no owner yet.
 ///
 /// # Errors
 ///
-/// As [`claim`], and when the log or the state is gone: with a new one the replica could vote twice in one term.
+/// Fails like [`claim`], and also if the log or the state is missing: with a fresh one, the replica could
+/// vote twice in one term.
 pub fn is_claimed(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Result<bool> {
     let owner = owner(cluster, replica);
     match fs::read_to_string(directory.join(OWNER)) {
@@ -79,8 +82,8 @@ pub fn is_claimed(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Re
             for file in [LOG, STATE].map(|name| directory.join(name)) {
                 if !file.try_exists()? {
                     return Err(io::Error::other(format!(
-                        "{} is gone, and this replica has forgotten what it has promised: remove it, and add \
-                         another one with a new id",
+                        "{} is missing, so this replica has lost its Raft state; remove it from the cluster \
+                         and add a replica with a new id",
                         file.display()
                     )));
                 }
@@ -88,7 +91,7 @@ pub fn is_claimed(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Re
             Ok(true)
         }
         Ok(found) => Err(io::Error::other(format!(
-            "{} has the data of {}, and this is {}: a new replica begins with an empty directory",
+            "{} has the data of {}, but this is {}; start a new replica with an empty directory",
             directory.display(),
             found.trim_end(),
             owner.trim_end()
@@ -98,6 +101,7 @@ pub fn is_claimed(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Re
     }
 }
 
+/// Returns the contents of the `OWNER` file. This text is a stored format and must not change.
 fn owner(cluster: &str, replica: ReplicaId) -> String {
     format!("replica {replica} of the cluster {cluster}\n")
 }

@@ -1,4 +1,4 @@
-//! What of the log's work has to wait for the state machine.
+//! Holds back log writes that must wait for the state machine.
 
 use std::mem;
 use std::time::Duration;
@@ -6,19 +6,19 @@ use std::time::Duration;
 use super::log_writer::Job;
 use super::state::DurableState;
 
-/// How often it is looked whether the state machine has come as far as it has to. It installs a snapshot, and that is
-/// over when it is.
+/// How often the writer checks whether the state machine has caught up. Installing a snapshot can take any
+/// length of time.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// Jobs that can't be done yet, in their order.
+/// Log jobs that cannot run yet, in submission order.
 ///
-/// The engine has the log cut off while the state machine is still busy with the snapshot that takes its place. If that
-/// were durable at once, a replica that is killed just then would have neither.
+/// openraft purges the log while the state machine is still installing the snapshot that replaces those
+/// entries. If the purge became durable first, a crash at that moment would leave the replica with neither.
 pub(super) struct Postponed {
     state: DurableState,
-    /// The first is always a purge.
+    /// The first job is always a purge.
     jobs: Vec<Job>,
-    /// The log on disk has no entry from here on.
+    /// The index after the last entry on disk.
     end: u64,
 }
 
@@ -27,12 +27,12 @@ impl Postponed {
         Self { state, jobs: Vec::new(), end }
     }
 
-    /// After how long to look again, if there is anything to wait for.
+    /// Returns how soon to call [`Self::schedule`] again, or `None` if no job is deferred.
     pub(super) fn patience(&self) -> Option<Duration> {
         (!self.jobs.is_empty()).then_some(LOOK_AGAIN)
     }
 
-    /// Leaves in `jobs` what is to be done now, with what has waited and can be done by now.
+    /// Defers those of `jobs` that must wait, and adds the deferred jobs that can now run.
     pub(super) fn sort(&mut self, jobs: &mut Vec<Job>) {
         let waited = mem::take(&mut self.jobs);
         for job in waited.into_iter().chain(mem::take(jobs)) {
@@ -57,7 +57,8 @@ impl Postponed {
         match job {
             Job::Vote { .. } => false,
             Job::Purge { upto } => !self.jobs.is_empty() || !self.state.reaches(*upto),
-            // Entries behind a hole are of no use to a replica that is started again.
+            // An append that would leave a gap waits for the purge: a restarted replica cannot use such a
+            // log.
             Job::Append { entries, .. } => {
                 let leaves_hole = entries.first().is_some_and(|&(first, _)| first > self.end);
                 behind_others || (leaves_hole && !self.jobs.is_empty())
@@ -66,7 +67,8 @@ impl Postponed {
         }
     }
 
-    /// What will never be done, since there is no state machine any more. Purges are not among it: nobody waits for them.
+    /// Removes and returns the jobs that can never run because the state machine has closed. Purges stay,
+    /// since no caller waits for them.
     pub(super) fn lost(&mut self) -> Vec<Job> {
         if self.jobs.is_empty() || self.state.is_open() {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! A disk that is full.
+//! Retries snapshot writes while the disk is full.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -7,14 +7,14 @@ use tokio::time::{Instant, sleep};
 
 use super::Ending;
 
-/// How often it is tried again.
+/// The interval between attempts.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// How often it is looked whether the replica ends meanwhile.
+/// How often to check for shutdown between attempts.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Writes a snapshot as soon as there is room for it. For want of that the engine would end, and so it would each time that the
-/// replica is started again.
+/// Calls `write` until it no longer fails for lack of disk space. Returning that error would stop Raft, and
+/// would stop it again after every restart.
 pub(super) async fn when_there_is_room<T, W: Future<Output = io::Result<T>>>(
     ending: &Ending,
     mut write: impl FnMut() -> W,
@@ -22,7 +22,7 @@ pub(super) async fn when_there_is_room<T, W: Future<Output = io::Result<T>>>(
     loop {
         match write().await {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                tracing::warn!("there is no room for a snapshot, and the log grows until there is: {error}");
+                tracing::warn!("no disk space for a snapshot; the log grows until space is freed: {error}");
                 let again = Instant::now() + AGAIN;
                 while Instant::now() < again {
                     ending.check()?;
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_disk_is_waited_for_and_nothing_else_is() {
+    async fn only_a_full_disk_is_retried() {
         let ending = Ending::default();
         let mut full = 3;
         let written = when_there_is_room(&ending, || {
@@ -50,7 +50,7 @@ mod tests {
         let broken =
             when_there_is_room(&ending, || std::future::ready(Err::<(), _>(ErrorKind::Other.into())));
         assert_eq!(broken.await.unwrap_err().kind(), ErrorKind::Other);
-        // One that ends waits for no room.
+        // Shutdown ends the wait.
         let ended = when_there_is_room(&ending, || {
             ending.begin();
             std::future::ready(Err::<(), _>(ErrorKind::StorageFull.into()))

@@ -1,7 +1,8 @@
-//! Snapshots: one file with everything that the state machine knew at some entry of the log.
+//! The snapshot file format: the whole state machine as of one log entry.
 //!
-//! What it is of comes first, then each key with its value, and at the end a hash of all that, since a file that was
-//! written in part has to be told from one that was written whole.
+//! A file holds the magic, the metadata, each key followed by its value, an end marker, and a BLAKE3 hash of
+//! all the preceding bytes. The hash detects truncated and damaged files. The metadata, keys and values are
+//! fields with a little-endian `u32` length prefix.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Seek, Write};
@@ -11,13 +12,13 @@ use crate::types::{KEY_BYTES_MAX, SnapshotMeta, VALUE_BYTES_MAX};
 
 const MAGIC: &[u8; 8] = b"RKVSNAP1";
 
-/// In the place of a key's length: there are no more.
+/// The end marker, written in place of a key's length.
 const END: u32 = u32::MAX;
 
 const META_BYTES_MAX: usize = 1024 * 1024;
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// Writes a snapshot.
+/// Writes a snapshot file.
 pub(super) struct SnapshotWriter {
     file: BufWriter<File>,
     hasher: blake3::Hasher,
@@ -37,7 +38,7 @@ impl SnapshotWriter {
         self.put_piece(value)
     }
 
-    /// Everything is in the file, and on the disk.
+    /// Writes the end marker and the hash, and syncs the file.
     pub(super) fn finish(mut self) -> io::Result<File> {
         self.put(&END.to_le_bytes())?;
         let hash = self.hasher.finalize();
@@ -59,35 +60,35 @@ impl SnapshotWriter {
     }
 }
 
-/// Reads a snapshot from the beginning of its file, whose every length it checks.
+/// Reads a snapshot file from its start, checking each length before it allocates.
 pub(super) struct SnapshotReader {
     file: BufReader<File>,
     hasher: blake3::Hasher,
 }
 
 impl SnapshotReader {
-    /// Reads what the snapshot is of. The rest follows with [`Self::pair`].
+    /// Reads the metadata. Call [`Self::pair`] for the contents.
     pub(super) fn new(mut file: File) -> io::Result<(SnapshotMeta, Self)> {
         file.rewind()?;
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
         let mut reader = Self { file, hasher: blake3::Hasher::new() };
         if reader.take(MAGIC.len())? != MAGIC {
-            return Err(broken("it does not begin as a snapshot does"));
+            return Err(broken("wrong magic number"));
         }
-        let meta = reader.piece(META_BYTES_MAX)?.ok_or_else(|| broken("it does not say what it is of"))?;
+        let meta = reader.piece(META_BYTES_MAX)?.ok_or_else(|| broken("missing metadata"))?;
         Ok((decoded(&meta)?, reader))
     }
 
-    /// The next key and value; `None` when there are no more, and all of it is whole.
+    /// Returns the next key and value, or `None` at the end of a file whose hash is correct.
     pub(super) fn pair(&mut self) -> io::Result<Option<(String, Vec<u8>)>> {
         let Some(key) = self.piece(KEY_BYTES_MAX)? else {
             let expected = self.hasher.finalize();
             let mut found = [0; 32];
             self.file.read_exact(&mut found)?;
-            // In the time that it takes: it keeps out accidents, and a peer has proved itself on its link.
-            return if expected == found { Ok(None) } else { Err(broken("its hash is another one")) };
+            // The hash only detects corruption, so timing does not matter: the link authenticates the sender.
+            return if expected == found { Ok(None) } else { Err(broken("hash mismatch")) };
         };
-        let key = String::from_utf8(key).map_err(|_| broken("a key is no text"))?;
+        let key = String::from_utf8(key).map_err(|_| broken("a key is not UTF-8"))?;
         let value = self.piece(VALUE_BYTES_MAX)?.ok_or_else(|| broken("a key has no value"))?;
         Ok(Some((key, value)))
     }
@@ -99,7 +100,7 @@ impl SnapshotReader {
             return Ok(None);
         }
         if len as usize > max {
-            return Err(broken("something in it is too long"));
+            return Err(broken("a field exceeds its size limit"));
         }
         self.take(len as usize).map(Some)
     }
@@ -113,5 +114,5 @@ impl SnapshotReader {
 }
 
 fn broken(why: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("a snapshot is broken: {why}"))
+    io::Error::new(ErrorKind::InvalidData, format!("corrupt snapshot: {why}"))
 }

@@ -1,4 +1,4 @@
-//! The state machine: keys and their values, and how far the log was applied to them.
+//! The state machine: the keys and values, the last applied log ID, and building and installing snapshots.
 
 use std::fmt;
 use std::fs::File;
@@ -28,34 +28,34 @@ const PAIRS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("pairs");
 const APPLIED: &str = "applied";
 const MEMBERSHIP: &str = "membership";
 
-/// After so many entries the state is made durable.
+/// The state is made durable after this many applied entries.
 const CHECKPOINT_ENTRIES: usize = 2000;
 
-/// The last snapshot.
+/// The file name of the latest snapshot.
 const SNAPSHOT: &str = "snapshot";
 
-/// The state machine of a replica.
+/// A replica's state machine.
 #[derive(Debug)]
 pub struct StateMachine {
     store: Store,
     since_checkpoint: usize,
 }
 
-/// Reads the state, on any thread, for as long as there is a state machine. Clones read the same.
+/// Reads the state from any thread while the state machine is open.
 ///
-/// It does not keep the file open: a client that takes its time must not keep it from the next release.
+/// A reader does not keep the database open, so a slow client cannot block a hot upgrade.
 #[derive(Clone)]
 pub struct StateReader(Weak<Database>);
 
-/// Whether a replica ends. Clones are the same.
+/// A shutdown flag that cancels snapshot work. Clones share the flag.
 ///
-/// The engine does not wait for a snapshot that is built or installed when it ends, and the state is open until that is
-/// done. So there is no more of it from then on.
+/// openraft does not wait at shutdown for a snapshot that is being built or installed. That work would keep
+/// the database open until it finished, so it checks this flag and gives up.
 #[derive(Clone, Default, Debug)]
 pub struct Ending(Arc<AtomicBool>);
 
 impl Ending {
-    /// From here on, snapshots are given up.
+    /// Sets the flag, which cancels current and future snapshot work.
     pub fn begin(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -65,20 +65,22 @@ impl Ending {
     }
 }
 
-/// Tells the log how far it may be cut off.
+/// Lets the log writer check how far the log may be purged.
 pub(super) struct DurableState {
     database: Weak<Database>,
     writing: Arc<Mutex<()>>,
 }
 
+/// The state machine's database and snapshot file, shared with blocking tasks.
 #[derive(Clone)]
 struct Store {
     database: Arc<Database>,
     directory: PathBuf,
-    /// Held by whoever writes: one has to be waited for without holding up the thread that all others run on.
+    /// Serializes writers. It is an async mutex because redb's own write lock would block the runtime's only
+    /// thread.
     writing: Arc<Mutex<()>>,
-    /// The snapshot that is known to be whole, as its file system names it: it is asked for again and again while a replica
-    /// is away, and all writes wait meanwhile.
+    /// The identity of the snapshot file whose hash has been verified. openraft requests the snapshot
+    /// repeatedly while a peer is down, and rereading the file each time would stall all writes.
     looked_through: Arc<StandardMutex<Option<[u64; 3]>>>,
     ending: Ending,
 }
@@ -101,44 +103,45 @@ impl StateMachine {
         Ok(Self { store, since_checkpoint: 0 })
     }
 
-    /// What reads it.
+    /// Returns a reader for the state.
     pub fn reader(&self) -> StateReader {
         StateReader(Arc::downgrade(&self.store.database))
     }
 
-    /// By what it is told that its replica ends.
+    /// Returns the flag that cancels snapshot work at shutdown.
     pub fn ending(&self) -> Ending {
         self.store.ending.clone()
     }
 
-    /// What the log asks before it is cut off.
+    /// Returns the handle that the log consults before a purge.
     pub(super) fn durable(&self) -> DurableState {
         let Store { database, writing, .. } = &self.store;
         DurableState { database: Arc::downgrade(database), writing: Arc::clone(writing) }
     }
 
-    /// The last entry that was applied, and the membership as of then.
+    /// Returns the ID of the last applied entry and the membership at that entry.
     ///
     /// # Errors
     ///
-    /// When it can't be read.
+    /// Fails if the database cannot be read.
     pub fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
         applied(&self.store.database.begin_read().map_err(failed)?)
     }
 
-    /// Begins to make the state durable, if it is time.
+    /// Counts `applied` entries and starts a background sync if one is due.
     async fn checkpoint(&mut self, applied: usize) {
         self.since_checkpoint += applied;
         if self.since_checkpoint >= CHECKPOINT_ENTRIES {
             self.since_checkpoint = 0;
             let store = self.store.clone();
             let writing = store.writing().await;
-            // Whoever writes next waits for it. What it fails at, that fails at as well, and is told.
+            // The next writer waits for the lock. If the sync fails, that write fails too and reports the
+            // error to Raft.
             drop(spawn_blocking(move || {
                 let made = make_durable(&store.database);
                 drop(writing);
                 if let Err(error) = made {
-                    tracing::error!("can't make the state durable: {error}");
+                    tracing::error!("cannot sync the state machine: {error}");
                 }
             }));
         }
@@ -146,8 +149,8 @@ impl StateMachine {
 }
 
 impl DurableState {
-    /// Whether the state is durable with all entries up to this one. If they are applied and no more than that, they are
-    /// made durable. Who writes is not waited for.
+    /// Returns whether the state is durable up to `upto`, syncing it if those entries are applied. Returns
+    /// `false` instead of waiting if another writer is active.
     pub(super) fn reaches(&self, upto: LogId) -> bool {
         let (Some(database), Ok(_writing)) = (self.database.upgrade(), self.writing.try_lock()) else {
             return false;
@@ -160,11 +163,11 @@ impl DurableState {
             }
             Ok::<_, io::Error>(reaches)
         };
-        // What this fails at, whoever writes next fails at as well, and is told.
+        // The next write will hit the same error and report it to Raft.
         reached().unwrap_or(false)
     }
 
-    /// Whether there is still a state machine.
+    /// Returns whether the state machine is still open.
     pub(super) fn is_open(&self) -> bool {
         self.database.strong_count() > 0
     }
@@ -175,11 +178,11 @@ impl StateReader {
         self.0.upgrade().ok_or_else(ended)
     }
 
-    /// The value of `key`.
+    /// Returns the value of `key`, if it exists.
     ///
     /// # Errors
     ///
-    /// When it can't be read.
+    /// Fails if the database is closed or cannot be read.
     pub fn get(&self, key: &str) -> io::Result<Option<Bytes>> {
         let transaction = self.database()?.begin_read().map_err(failed)?;
         let pairs = transaction.open_table(PAIRS).map_err(failed)?;
@@ -187,11 +190,11 @@ impl StateReader {
         Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
     }
 
-    /// All keys, in order.
+    /// Returns all keys in sorted order.
     ///
     /// # Errors
     ///
-    /// When they can't be read.
+    /// Fails if the database is closed or cannot be read.
     pub fn keys(&self) -> io::Result<Vec<String>> {
         let transaction = self.database()?.begin_read().map_err(failed)?;
         let pairs = transaction.open_table(PAIRS).map_err(failed)?;
@@ -201,7 +204,7 @@ impl StateReader {
 }
 
 fn ended() -> io::Error {
-    io::Error::other("this replica has ended")
+    io::Error::other("this replica is shutting down")
 }
 
 fn applied(transaction: &ReadTransaction) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -209,7 +212,7 @@ fn applied(transaction: &ReadTransaction) -> io::Result<(Option<LogId>, StoredMe
     Ok((fact(&facts, APPLIED)?.flatten(), fact(&facts, MEMBERSHIP)?.unwrap_or_default()))
 }
 
-/// All that was applied so far survives from here on.
+/// Syncs everything applied so far to disk.
 fn make_durable(database: &Database) -> io::Result<()> {
     let mut transaction = database.begin_write().map_err(failed)?;
     transaction.set_durability(redb::Durability::Immediate).map_err(failed)?;
@@ -249,7 +252,7 @@ impl Store {
         transaction.commit().map_err(failed)
     }
 
-    /// Writes a snapshot of what `transaction` sees. It is not yet the last one.
+    /// Writes the state that `transaction` sees to a temporary snapshot file.
     fn build(&self, transaction: &ReadTransaction) -> io::Result<(SnapshotMeta, NamedTempFile)> {
         let (last_log_id, last_membership) = applied(transaction)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -268,23 +271,24 @@ impl Store {
         Ok((meta, part))
     }
 
-    /// Puts a whole snapshot into the place of the last one, unless that is newer. Nobody else may write meanwhile.
+    /// Makes `part` the latest snapshot, unless the existing one is newer. The caller must hold the write
+    /// lock.
     fn keep(&self, meta: &SnapshotMeta, part: NamedTempFile) -> io::Result<File> {
-        // One that can't be read is no better than none.
+        // An unreadable snapshot counts as none.
         let last = File::open(self.directory.join(SNAPSHOT)).and_then(SnapshotReader::new);
         if last.is_ok_and(|(last, _)| last.last_log_id > meta.last_log_id) {
             return part.reopen();
         }
         let file = part.persist(self.directory.join(SNAPSHOT))?;
         File::open(&self.directory)?.sync_all()?;
-        // It was written here just now, from beginning to end.
+        // This process has just written the whole file, so it needs no verification.
         *self.looked_through.lock().unwrap_or_else(PoisonError::into_inner) = Some(identity(&file)?);
         Ok(file)
     }
 
-    /// Replaces the whole state by that of a snapshot. Nobody else may write meanwhile.
+    /// Replaces the whole state with the snapshot in `file`. The caller must hold the write lock.
     fn install(&self, mut file: File) -> io::Result<()> {
-        // Before anything is touched.
+        // Verify the file before changing anything.
         let meta = self.look_through(&mut file)?;
         let mut part = disk::part(&self.directory)?;
         io::copy(&mut file, part.as_file_mut())?;
@@ -303,8 +307,9 @@ impl Store {
             set_fact(&mut facts, APPLIED, &meta.last_log_id)?;
             set_fact(&mut facts, MEMBERSHIP, &meta.last_membership)?;
         }
-        // Where this is cut short from here on, there is no snapshot, and the engine makes one of the state. The last one
-        // would be too old: the log that goes on from it is cut off.
+        // Remove the old snapshot before the commit. After a crash from here on, openraft finds no snapshot
+        // and builds one from the state. The old one would be useless, because the log that follows it gets
+        // purged.
         remove(&self.directory.join(SNAPSHOT))?;
         File::open(&self.directory)?.sync_all()?;
         transaction.commit().map_err(failed)?;
@@ -330,7 +335,7 @@ impl Store {
         Ok(Some((meta, file)))
     }
 
-    /// What a snapshot is of that is whole to its end. The file is at its beginning then.
+    /// Reads the whole snapshot to verify its hash, rewinds the file, and returns the metadata.
     fn look_through(&self, file: &mut File) -> io::Result<SnapshotMeta> {
         let (meta, mut reader) = SnapshotReader::new(file.try_clone()?)?;
         while reader.pair()?.is_some() {
@@ -341,13 +346,13 @@ impl Store {
     }
 }
 
-/// By what a file is known: device, number and length.
+/// Identifies a file by its device, inode and length.
 fn identity(file: &File) -> io::Result<[u64; 3]> {
     let metadata = file.metadata()?;
     Ok([metadata.dev(), metadata.ino(), metadata.len()])
 }
 
-/// Does what waits for the disk on a thread that may.
+/// Runs disk I/O on tokio's blocking pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
@@ -356,7 +361,7 @@ fn snapshot((meta, file): (SnapshotMeta, File)) -> Snapshot<TypeConfig> {
     Snapshot { meta, snapshot: Box::new(tokio::fs::File::from_std(file)) }
 }
 
-/// Makes snapshots of a state machine.
+/// Builds snapshots of a state machine.
 #[derive(Debug)]
 pub struct SnapshotBuilder(Store);
 
@@ -370,7 +375,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let (meta, part) = built.map_err(|error| cannot_write_state(&error))?;
         let (store, writing) = (self.0.clone(), self.0.writing().await);
         let kept = blocking(move || {
-            // The log is cut off behind a snapshot, and can't give back then what the state loses in a crash.
+            // The log is purged up to the snapshot, after which it cannot replay what the state loses in a
+            // crash.
             make_durable(&store.database)?;
             let mut file = store.keep(&meta, part)?;
             drop(writing);
@@ -396,7 +402,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let entries: Vec<Entry> = entries.into_iter().collect();
         {
             let _writing = self.store.writing().await;
-            // Nothing waits for the disk in here.
+            // This does not sync, so it can run on the runtime's thread.
             self.store.apply(&entries).map_err(|error| cannot_write_state(&error))?;
         }
         self.checkpoint(entries.len()).await;
@@ -408,7 +414,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<tokio::fs::File>, StorageError> {
-        // It has no name, so that none is left over by one that was begun and never came to its end.
+        // An unnamed file leaves nothing behind if the transfer is abandoned.
         let directory = self.store.directory.clone();
         let file = blocking(move || tempfile::tempfile_in(directory)).await;
         let file = file.map_err(|error| cannot_write_state(&error))?;
@@ -434,8 +440,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let store = self.store.clone();
         match blocking(move || store.current()).await {
             Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
-                // The state has all that was in it. The broken file goes first: it can't pass for a newer one.
-                tracing::warn!("the last snapshot is of no use, and another one takes its place: {error}");
+                // Rebuild it from the state. Remove the corrupt file first, so that its metadata cannot pass
+                // for newer.
+                tracing::warn!("rebuilding an unreadable snapshot: {error}");
                 remove(&self.store.directory.join(SNAPSHOT)).map_err(|error| cannot_write_state(&error))?;
                 SnapshotBuilder(self.store.clone()).build_snapshot().await.map(Some)
             }

@@ -1,3 +1,5 @@
+//! Tests of the storage: openraft's conformance suite, restarts, simulated crashes and damaged files.
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::mem::MaybeUninit;
@@ -31,30 +33,30 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 }
 
 #[test]
-fn openraft_is_content_with_the_storage_on_disk() {
+fn openraft_suite_passes_on_disk() {
     Suite::test_all(Builder(Medium::Disk)).unwrap();
 }
 
 #[test]
-fn openraft_is_content_with_the_storage_in_memory() {
+fn openraft_suite_passes_in_memory() {
     Suite::test_all(Builder(Medium::Memory)).unwrap();
 }
 
-/// Half a database can't be opened, and a replica may be killed, or have no room left, while it makes one.
+/// A partly written database cannot be opened, and a crash or a full disk can interrupt its creation.
 #[test]
-fn a_first_start_that_is_cut_short_keeps_no_later_one_from_it() {
+fn interrupted_first_start_does_not_block_the_next() {
     let directory = TempDir::new().unwrap();
     let half = directory.path().join(format!("{PART}half"));
     fs::write(&half, [0; 4096]).unwrap();
     let watch = inotify::init(inotify::CreateFlags::NONBLOCK).unwrap();
     inotify::add_watch(&watch, directory.path(), inotify::WatchFlags::CREATE).unwrap();
     drop(open(directory.path(), Medium::Disk).unwrap());
-    assert!(!half.exists(), "it is left over for good");
+    assert!(!half.exists(), "the stale temporary file was not removed");
     let (mut buffer, mut created) = ([MaybeUninit::uninit(); 4096], 0);
     let mut events = inotify::Reader::new(watch, &mut buffer);
     while let Ok(event) = events.next() {
         let name = event.file_name().unwrap().to_str().unwrap();
-        assert!(name.starts_with(PART), "{name} has its name before it is whole");
+        assert!(name.starts_with(PART), "{name} was created under its final name");
         created += 1;
     }
     assert_eq!(created, 2, "the log and the state");
@@ -69,7 +71,7 @@ fn put(index: u64, key: &str, value: &'static str) -> Entry {
 }
 
 #[tokio::test]
-async fn what_was_written_is_there_when_the_store_is_opened_again() {
+async fn data_survives_reopening() {
     let directory = TempDir::new().unwrap();
     let (mut log, mut state) = open(directory.path(), Medium::Disk).unwrap();
     assert!(log.is_pristine());
@@ -83,7 +85,7 @@ async fn what_was_written_is_there_when_the_store_is_opened_again() {
     let (mut log, state) = open(directory.path(), Medium::Disk).unwrap();
     assert!(!log.is_pristine());
     assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
-    assert_eq!(log.led_by(1), None, "it was no leader yet");
+    assert_eq!(log.led_by(1), None, "the vote is not committed yet");
     log.save_vote(&Vote::new_committed(3, 1)).await.unwrap();
     assert_eq!((log.led_by(1), log.led_by(0)), (Some((3, 3)), None));
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 0, 3)));
@@ -95,7 +97,7 @@ async fn what_was_written_is_there_when_the_store_is_opened_again() {
 }
 
 #[tokio::test]
-async fn the_log_is_read_across_what_is_on_disk_and_what_is_not_yet() {
+async fn log_reads_span_disk_and_cache() {
     let directory = TempDir::new().unwrap();
     let (mut log, _) = open(directory.path(), Medium::Disk).unwrap();
     let entries: Vec<Entry> = (0..10_000).map(|index| put(index, "k", "v")).collect();
@@ -113,7 +115,7 @@ async fn the_log_is_read_across_what_is_on_disk_and_what_is_not_yet() {
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 0, 99)));
 }
 
-/// A frame has to hold what is sent at once.
+/// Each batch must fit in one frame.
 #[tokio::test]
 async fn large_entries_are_read_a_few_at_a_time() {
     let directory = TempDir::new().unwrap();
@@ -128,12 +130,12 @@ async fn large_entries_are_read_a_few_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_snapshot_takes_the_state_to_another_replica() {
+async fn snapshot_transfers_the_state_to_another_replica() {
     let (one, two) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (_log, mut from) = open(one.path(), Medium::Disk).unwrap();
     from.apply([put(0, "a", "one"), put(1, "b", "two")]).await.unwrap();
     let built = from.get_snapshot_builder().await.build_snapshot().await.unwrap();
-    // What comes later is not in it.
+    // This entry is applied after the snapshot, so it must not be transferred.
     from.apply([put(2, "c", "three")]).await.unwrap();
     let (_log, mut to) = open(two.path(), Medium::Disk).unwrap();
     to.apply([put(0, "z", "gone")]).await.unwrap();
@@ -148,25 +150,25 @@ async fn a_snapshot_takes_the_state_to_another_replica() {
     assert_eq!(to.get_current_snapshot().await.unwrap().unwrap().meta, built.meta);
 }
 
-/// The log is cut off behind a snapshot, so what is in that has to survive a crash.
+/// The log is purged up to a snapshot, so the state must survive a crash that far.
 #[tokio::test]
-async fn the_state_is_durable_as_far_as_there_is_a_snapshot_of_it() {
+async fn state_is_durable_up_to_the_snapshot() {
     let (running, crashed) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (_log, mut state) = open(running.path(), Medium::Disk).unwrap();
     state.apply([put(0, "a", "one"), put(1, "b", "two")]).await.unwrap();
     let built = state.get_snapshot_builder().await.build_snapshot().await.unwrap();
     state.apply([put(2, "c", "three")]).await.unwrap();
-    // As the disk is when the process is killed just now.
+    // Copying the open database simulates a crash at this point.
     std::fs::copy(running.path().join("state.redb"), crashed.path().join("state.redb")).unwrap();
     let (_log, state) = open(crashed.path(), Medium::Disk).unwrap();
     assert!(state.applied().unwrap().0 >= built.meta.last_log_id);
     assert_eq!(state.reader().get("b").unwrap().unwrap(), "two");
 }
 
-/// The engine cuts the log off as soon as a snapshot is to be installed. Until that is done, the log is all that a
-/// replica has.
+/// openraft purges the log as soon as it starts to install a snapshot. Until the installation finishes, the
+/// log is the replica's only copy of those entries.
 #[tokio::test]
-async fn a_replica_that_is_killed_while_it_installs_a_snapshot_starts_again() {
+async fn replica_restarts_after_a_crash_during_snapshot_installation() {
     let (running, crashed) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (mut log, mut state) = open(running.path(), Medium::Disk).unwrap();
     let entries: Vec<Entry> = (0..=10).map(|index| put(index, "k", "v")).collect();
@@ -175,7 +177,7 @@ async fn a_replica_that_is_killed_while_it_installs_a_snapshot_starts_again() {
     log.save_committed(Some(log_id(1, 0, 10))).await.unwrap();
     log.purge(log_id(1, 0, 50)).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 0, 50)));
-    // It comes behind the purge, and is durable now.
+    // The vote is queued after the purge, so the writer has seen the purge once this returns.
     log.save_vote(&Vote::new(3, 1)).await.unwrap();
     for file in ["log.redb", "state.redb"] {
         std::fs::copy(running.path().join(file), crashed.path().join(file)).unwrap();
@@ -185,28 +187,28 @@ async fn a_replica_that_is_killed_while_it_installs_a_snapshot_starts_again() {
     assert_eq!(state.applied().unwrap().0, Some(log_id(1, 0, 10)));
 }
 
-/// A log that begins at entry 0, is cut off at 50 for a snapshot that is not installed yet, and then goes on.
-async fn go_on_behind_a_snapshot(log: &mut LogStore) -> JoinHandle<Result<(), StorageError>> {
+/// Writes entry 0, purges up to 50 for a snapshot that is not installed yet, and starts to append entry 51.
+async fn append_after_pending_snapshot(log: &mut LogStore) -> JoinHandle<Result<(), StorageError>> {
     log.blocking_append([put(0, "k", "v")]).await.unwrap();
     log.purge(log_id(1, 0, 50)).await.unwrap();
     let mut behind = log.clone();
     let appended = tokio::spawn(async move { behind.blocking_append([put(51, "b", "two")]).await });
-    // The first of them lets the entry be asked for, and the second comes behind it.
+    // The first vote yields so that the append is submitted. The second is queued after it.
     for term in [3, 4] {
         log.save_vote(&Vote::new(term, 1)).await.unwrap();
     }
-    assert!(!appended.is_finished(), "there would be a hole in the log");
+    assert!(!appended.is_finished(), "the append left a gap in the log");
     appended
 }
 
 #[tokio::test]
-async fn entries_behind_a_snapshot_are_written_when_it_is_installed() {
+async fn entries_after_a_snapshot_are_written_once_it_is_installed() {
     let (one, two) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (_log, mut ahead) = open(one.path(), Medium::Disk).unwrap();
     ahead.apply([put(50, "a", "one")]).await.unwrap();
     let snapshot = ahead.get_snapshot_builder().await.build_snapshot().await.unwrap();
     let (mut log, mut state) = open(two.path(), Medium::Disk).unwrap();
-    let appended = go_on_behind_a_snapshot(&mut log).await;
+    let appended = append_after_pending_snapshot(&mut log).await;
     state.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
     timeout(SOON, appended).await.unwrap().unwrap().unwrap();
     drop((log, state));
@@ -217,17 +219,17 @@ async fn entries_behind_a_snapshot_are_written_when_it_is_installed() {
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), [put(51, "b", "two")]);
 }
 
-/// The engine waits for its entries, and has to be told that they will never be written.
+/// openraft waits for the append, so it must get an error instead of hanging.
 #[tokio::test]
-async fn entries_behind_a_snapshot_that_nobody_installs_are_refused() {
+async fn entries_after_a_snapshot_fail_if_the_state_machine_closes() {
     let directory = TempDir::new().unwrap();
     let (mut log, state) = open(directory.path(), Medium::Disk).unwrap();
-    let appended = go_on_behind_a_snapshot(&mut log).await;
+    let appended = append_after_pending_snapshot(&mut log).await;
     drop(state);
     timeout(SOON, appended).await.unwrap().unwrap().unwrap_err();
 }
 
-/// What a replica in `directory` gives to others that has come to this entry.
+/// Builds the snapshot of a replica in `directory` that has applied entry `index`.
 async fn newer_snapshot(directory: &TempDir, index: u64) -> Snapshot<TypeConfig> {
     let (_log, mut ahead) = open(directory.path(), Medium::Disk).unwrap();
     ahead.apply([put(index, "a", "newer")]).await.unwrap();
@@ -235,7 +237,7 @@ async fn newer_snapshot(directory: &TempDir, index: u64) -> Snapshot<TypeConfig>
 }
 
 #[tokio::test]
-async fn a_snapshot_is_built_while_a_newer_one_is_installed() {
+async fn building_a_snapshot_does_not_replace_a_newer_installed_one() {
     let (one, two) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let newer = newer_snapshot(&one, 3000).await;
     let (_log, mut state) = open(two.path(), Medium::Disk).unwrap();
@@ -250,15 +252,15 @@ async fn a_snapshot_is_built_while_a_newer_one_is_installed() {
     installed.unwrap();
     built.unwrap();
     let current = state.get_current_snapshot().await.unwrap().unwrap();
-    assert_eq!(current.meta.last_log_id, newer.meta.last_log_id, "the older one has not taken its place");
+    assert_eq!(current.meta.last_log_id, newer.meta.last_log_id, "the older snapshot replaced it");
     let (_, mut reader) = SnapshotReader::new(current.snapshot.into_std().await).unwrap();
     assert_eq!(reader.pair().unwrap(), Some(("a".to_owned(), b"newer".to_vec())));
     assert_eq!(reader.pair().unwrap(), None);
 }
 
-/// The next release waits until nobody has the state open, and a snapshot of much of it takes longer than that.
+/// A successor process waits for the database to close, and a large snapshot could outlast its timeout.
 #[tokio::test]
-async fn a_replica_that_ends_gives_up_its_snapshots() {
+async fn shutdown_cancels_snapshot_work() {
     let (directory, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let newer = newer_snapshot(&other, 5).await;
     let (log, mut state) = open(directory.path(), Medium::Disk).unwrap();
@@ -273,9 +275,9 @@ async fn a_replica_that_ends_gives_up_its_snapshots() {
     assert!(state.get_current_snapshot().await.unwrap().is_none());
 }
 
-/// The state has all that was in it. The log does not: it is cut off.
+/// The log has been purged, so the snapshot must be rebuilt from the state.
 #[tokio::test]
-async fn a_snapshot_that_is_damaged_on_disk_is_built_anew() {
+async fn damaged_snapshot_is_rebuilt() {
     let (one, two) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let file = one.path().join("snapshot");
     let (mut log, mut state) = open(one.path(), Medium::Disk).unwrap();
@@ -300,11 +302,11 @@ async fn a_snapshot_that_is_damaged_on_disk_is_built_anew() {
     let (_log, mut peer) = open(two.path(), Medium::Disk).unwrap();
     peer.install_snapshot(&sent.meta, sent.snapshot).await.unwrap();
     assert_eq!(peer.reader().keys().unwrap(), ["a", "b"]);
-    assert_eq!(state.get_current_snapshot().await.unwrap().unwrap().meta, sent.meta, "it is kept");
+    assert_eq!(state.get_current_snapshot().await.unwrap().unwrap().meta, sent.meta, "it is built once");
 }
 
 #[tokio::test]
-async fn a_broken_snapshot_changes_nothing() {
+async fn installing_a_corrupt_snapshot_changes_nothing() {
     use std::io::{Seek, SeekFrom, Write};
     let directory = TempDir::new().unwrap();
     let (_log, mut state) = open(directory.path(), Medium::Disk).unwrap();
@@ -325,7 +327,7 @@ async fn a_broken_snapshot_changes_nothing() {
 }
 
 #[test]
-fn a_directory_is_one_replica_s_of_one_cluster() {
+fn directory_belongs_to_one_replica_of_one_cluster() {
     let directory = TempDir::new().unwrap();
     drop(open(directory.path(), Medium::Disk).unwrap());
     for _ in 0..2 {
@@ -337,9 +339,9 @@ fn a_directory_is_one_replica_s_of_one_cluster() {
     }
 }
 
-/// It would vote twice in one term.
+/// Starting with fresh files would let it vote twice in one term.
 #[test]
-fn a_replica_that_has_lost_its_log_or_its_state_is_told_so() {
+fn missing_log_or_state_is_an_error() {
     for lost in [LOG, STATE] {
         let directory = TempDir::new().unwrap();
         assert!(!is_claimed(directory.path(), "orders", ReplicaId(3)).unwrap(), "a first start");
@@ -348,6 +350,6 @@ fn a_replica_that_has_lost_its_log_or_its_state_is_told_so() {
         assert!(is_claimed(directory.path(), "orders", ReplicaId(3)).unwrap());
         fs::remove_file(directory.path().join(lost)).unwrap();
         let refused = is_claimed(directory.path(), "orders", ReplicaId(3)).unwrap_err().to_string();
-        assert!(refused.contains("add another one with a new id"), "{refused}");
+        assert!(refused.contains("add a replica with a new id"), "{refused}");
     }
 }

@@ -1,10 +1,10 @@
-//! The checker that the other tests rely on: what it lets pass, and what it does not.
+//! Tests of the linearizability checker itself, on small fixed histories.
 
 use std::time::{Duration, Instant};
 
 use super::{Action, Operation, Outcome, Verdict, check};
 
-/// Operations of one key, with times in milliseconds.
+/// Builds a history for one key, with times in milliseconds.
 struct Story(Instant, Vec<Operation>);
 
 impl Story {
@@ -34,20 +34,20 @@ impl Story {
         match check(&self.1) {
             Verdict::Linearizable => true,
             Verdict::Not { .. } => false,
-            Verdict::Unknown { .. } => panic!("too long"),
+            Verdict::Unknown { .. } => panic!("the checker ran out of steps"),
         }
     }
 }
 
 #[test]
-fn what_one_machine_could_have_shown_passes() {
+fn linearizable_histories_are_accepted() {
     assert!(Story::new().is_linearizable());
     assert!(Story::new().read(0, 1, None).is_linearizable());
     assert!(Story::new().put(0, 1, 7).read(2, 3, Some(7)).is_linearizable());
-    // A read beside a write sees it, or does not.
+    // A read concurrent with a write may or may not see it.
     assert!(Story::new().put(0, 9, 7).read(2, 3, Some(7)).is_linearizable());
     assert!(Story::new().put(0, 9, 7).read(2, 3, None).is_linearizable());
-    // Two writes at the same time come in either order, which is the same for all.
+    // Concurrent writes may take effect in either order, as long as all reads agree.
     let two = || Story::new().put(0, 9, 1).put(0, 9, 2);
     assert!(two().read(10, 11, Some(1)).read(12, 13, Some(1)).is_linearizable());
     assert!(two().read(10, 11, Some(2)).read(12, 13, Some(2)).is_linearizable());
@@ -56,16 +56,16 @@ fn what_one_machine_could_have_shown_passes() {
 }
 
 #[test]
-fn what_no_machine_could_have_shown_does_not() {
+fn non_linearizable_histories_are_rejected() {
     // A lost write.
     assert!(!Story::new().put(0, 1, 7).read(2, 3, None).is_linearizable());
     // A stale read.
     assert!(!Story::new().put(0, 1, 1).put(2, 3, 2).read(4, 5, Some(1)).is_linearizable());
-    // A value that nobody has written.
+    // A value that was never written.
     assert!(!Story::new().put(0, 1, 1).read(2, 3, Some(9)).is_linearizable());
-    // Seen, and not seen again.
+    // A write that is seen and then disappears.
     assert!(!Story::new().put(0, 9, 7).read(2, 3, Some(7)).read(4, 5, None).is_linearizable());
-    // In one order for one, and in another for another.
+    // Reads that disagree about the order of two writes.
     let two = Story::new().put(0, 9, 1).put(0, 9, 2);
     let two = two.read(10, 11, Some(1)).read(12, 13, Some(2)).read(14, 15, Some(1));
     assert!(!two.is_linearizable());
@@ -74,19 +74,19 @@ fn what_no_machine_could_have_shown_does_not() {
 }
 
 #[test]
-fn what_became_of_it_unknown_may_have_been_done_at_any_time_or_never() {
+fn write_with_unknown_outcome_may_take_effect_later_or_never() {
     assert!(Story::new().lost_put(0, 1, 7).read(2, 3, None).is_linearizable());
     assert!(Story::new().lost_put(0, 1, 7).read(2, 3, Some(7)).is_linearizable());
     assert!(Story::new().lost_put(0, 1, 7).read(2, 3, None).read(8, 9, Some(7)).is_linearizable());
-    // But once, and not before it was asked for.
+    // But it takes effect at most once, and not before it was sent.
     let seen = Story::new().lost_put(0, 1, 7).read(2, 3, Some(7));
     assert!(!seen.read(4, 5, None).read(6, 7, Some(7)).is_linearizable());
     assert!(!Story::new().read(0, 1, Some(7)).lost_put(2, 3, 7).is_linearizable());
 }
 
-/// Each of many clients overlaps with some others, all the time.
+/// In every round, several clients' operations overlap.
 #[test]
-fn a_long_history_takes_no_long_time() {
+fn long_history_is_checked_quickly() {
     let mut story = Story::new();
     for round in 0..2000 {
         let value = round + 1;

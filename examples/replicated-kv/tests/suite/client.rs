@@ -1,10 +1,10 @@
-//! HTTP, as little of it as the tests need.
+//! A minimal blocking HTTP client for the tests.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// What came back.
+/// An HTTP response. `head` is lowercased.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -18,16 +18,16 @@ impl Answer {
     }
 }
 
-/// Why nothing came back.
+/// Why there is no response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Failure {
-    /// Nothing was asked.
+    /// The connection failed, so the request had no effect.
     NotSent,
-    /// It may have been done.
+    /// The request may have taken effect.
     Unknown,
 }
 
-/// Asks once, on a connection of its own.
+/// Sends one request on a new connection.
 pub(crate) fn request(
     address: SocketAddr,
     method: &str,
@@ -38,7 +38,7 @@ pub(crate) fn request(
     request_for(&address.to_string(), address, method, path, body, patience)
 }
 
-/// The same, for a `host`.
+/// Like [`request`], with `host` as the `Host` header.
 pub(crate) fn request_for(
     host: &str,
     address: SocketAddr,
@@ -73,7 +73,7 @@ pub(crate) fn request_for(
     parse(&answer).ok_or(Failure::Unknown)
 }
 
-/// A whole answer, or nothing.
+/// Parses a response, or returns `None` if it is incomplete.
 fn parse(answer: &[u8]) -> Option<Answer> {
     let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
     let head = std::str::from_utf8(&answer[..end]).ok()?.to_lowercase();

@@ -1,4 +1,4 @@
-//! Replicas, each a process, with proxies between them.
+//! A test cluster of replica processes, with a proxy in front of each replica.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -20,23 +20,23 @@ use super::{Answer, request, wait_for};
 
 const PORT: u16 = 7400;
 
-/// How long anything may take that has to happen.
+/// The deadline for anything that is expected to happen.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
 
-/// A cluster, and the addresses of this machine that it has for itself.
+/// A cluster with its own range of loopback addresses.
 pub(crate) struct Cluster {
     pub(crate) directory: TempDir,
     pub(crate) partitions: Partitions,
     pub(crate) replicas: Vec<Replica>,
     network: [u8; 4],
     founders: u8,
-    /// Replicas that are where another one was.
+    /// Maps a new replica to the removed replica whose addresses it reuses.
     successors: BTreeMap<u8, u8>,
-    /// What else the files say of links.
+    /// Extra lines for `[cluster.link]`.
     link: &'static str,
 }
 
-/// One replica.
+/// A replica process and its HTTP address.
 pub(crate) struct Replica {
     pub(crate) id: u8,
     pub(crate) http: SocketAddr,
@@ -48,7 +48,7 @@ impl Replica {
         self.child.as_mut().is_some_and(|child| child.try_wait().unwrap().is_none())
     }
 
-    /// Kills it, if it runs.
+    /// Kills the process if it is running.
     pub(crate) fn end(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -58,12 +58,12 @@ impl Replica {
 }
 
 impl Cluster {
-    /// Starts so many replicas, and waits for a leader.
+    /// Starts `founders` replicas and waits for a leader.
     pub(crate) fn start(founders: u8) -> Self {
         Self::start_with(founders, "")
     }
 
-    /// The same, with more lines in `[cluster.link]`.
+    /// Like [`Self::start`], with extra lines for `[cluster.link]`.
     pub(crate) fn start_with(founders: u8, link: &'static str) -> Self {
         let mut cluster = Self::prepare(founders, link);
         for id in 0..founders {
@@ -76,7 +76,8 @@ impl Cluster {
     fn prepare(founders: u8, link: &'static str) -> Self {
         static CLUSTERS: AtomicU8 = AtomicU8::new(0);
         let [.., high, low] = std::process::id().to_be_bytes();
-        // All of 127.0.0.0/8 is this machine: nobody else listens there.
+        // All of 127.0.0.0/8 is loopback. A range derived from the process ID avoids clashes with other
+        // tests.
         let network = [127, 64 | (high & 63), low, CLUSTERS.fetch_add(16, Ordering::Relaxed)];
         let cluster = Self {
             directory: TempDir::new().unwrap(),
@@ -95,12 +96,12 @@ impl Cluster {
         cluster
     }
 
-    /// Gives replica `id` the addresses of another one, which is gone.
+    /// Gives replica `id` the addresses of the removed replica `of`.
     pub(crate) fn take_place(&mut self, id: u8, of: u8) {
         self.successors.insert(id, of);
     }
 
-    /// Where a replica listens and dials from.
+    /// Returns the address at which a replica listens, and whose IP it dials from.
     fn own_address(&self, id: u8) -> SocketAddr {
         let [a, b, c, base] = self.network;
         SocketAddr::new(Ipv4Addr::new(a, b, c, base + self.place(id)).into(), PORT)
@@ -110,13 +111,13 @@ impl Cluster {
         self.successors.get(&id).copied().unwrap_or(id)
     }
 
-    /// Where the others reach it.
+    /// Returns a replica's roster address, which is that of its proxy.
     pub(crate) fn address(&self, id: u8) -> SocketAddr {
         let [a, b, c, base] = self.network;
         SocketAddr::new(Ipv4Addr::new(a, b, c, base + 8 + self.place(id)).into(), PORT)
     }
 
-    /// Lets replica `id` be reached at its address.
+    /// Starts the proxy through which the peers reach replica `id`.
     pub(crate) fn stand_between(&self, id: u8) {
         let listener = TcpListener::bind(self.address(id)).unwrap();
         let network = self.network;
@@ -138,13 +139,14 @@ impl Cluster {
         self.directory.path().join(format!("cluster-{id}.toml"))
     }
 
-    /// Writes the file of replica `id`, with the roster that the cluster begins with or without one.
+    /// Writes the configuration of replica `id`, with the founding roster if `roster` is true and otherwise
+    /// with none.
     pub(crate) fn configure(&self, id: u8, secrets: &str, roster: bool) {
         let founders: Vec<u8> = (0..self.founders).filter(|_| roster).collect();
         self.configure_with(id, secrets, &founders);
     }
 
-    /// Writes the file of replica `id`, with these in its roster.
+    /// Writes the configuration of replica `id`, with the given roster.
     pub(crate) fn configure_with(&self, id: u8, secrets: &str, roster: &[u8]) {
         let own = self.own_address(id);
         let mut text = format!(
@@ -161,7 +163,7 @@ impl Cluster {
         fs::write(self.config_path(id), text).unwrap();
     }
 
-    /// Starts the process of a replica, and waits until it answers.
+    /// Starts a replica's process and waits until it prints its HTTP address.
     pub(crate) fn launch(&mut self, id: u8) {
         let (child, http) = spawn(self.directory.path(), &self.config_path(id), id, &[]);
         match self.replicas.iter_mut().find(|replica| replica.id == id) {
@@ -170,56 +172,56 @@ impl Cluster {
         }
     }
 
-    /// Starts the next release of replica `id`, which takes over from the one that runs, and waits until that has ended.
+    /// Hot-upgrades replica `id` and waits for the old process to exit.
     pub(crate) fn upgrade(&mut self, id: u8) {
         let (child, http) = spawn(self.directory.path(), &self.config_path(id), id, &["--take-over"]);
         let log = self.log(id);
         let replica = self.replica(id);
         replica.http = http;
-        let mut before = replica.child.replace(child).expect("it runs");
-        let status = wait_for("the end of the release before", SOON, || before.try_wait().unwrap());
-        assert!(status.success(), "replica {id} ended with {status}:\n{log}");
+        let mut before = replica.child.replace(child).expect("the replica is running");
+        let status = wait_for("the old process to exit", SOON, || before.try_wait().unwrap());
+        assert!(status.success(), "replica {id} exited with {status}:\n{log}");
     }
 
     pub(crate) fn replica(&mut self, id: u8) -> &mut Replica {
-        self.replicas.iter_mut().find(|replica| replica.id == id).expect("there is such a replica")
+        self.replicas.iter_mut().find(|replica| replica.id == id).expect("the replica exists")
     }
 
     pub(crate) fn http(&self, id: u8) -> SocketAddr {
-        self.replicas.iter().find(|replica| replica.id == id).expect("there is such a replica").http
+        self.replicas.iter().find(|replica| replica.id == id).expect("the replica exists").http
     }
 
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         self.replicas.iter().map(|replica| replica.http).collect()
     }
 
-    /// Kills a replica as a loss of power would.
+    /// Kills a replica with SIGKILL.
     pub(crate) fn kill(&mut self, id: u8) {
-        let mut child = self.replica(id).child.take().expect("it runs");
+        let mut child = self.replica(id).child.take().expect("the replica is running");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// Stops a replica as an operator would.
+    /// Stops a replica with SIGTERM and checks that it exits cleanly.
     pub(crate) fn stop(&mut self, id: u8) {
         self.signal(id, Signal::TERM);
-        let mut child = self.replica(id).child.take().expect("it runs");
-        let status = wait_for("the end of a replica", SOON, || child.try_wait().unwrap());
-        assert!(status.success(), "replica {id} ended with {status}:\n{}", self.log(id));
+        let mut child = self.replica(id).child.take().expect("the replica is running");
+        let status = wait_for("the replica to exit", SOON, || child.try_wait().unwrap());
+        assert!(status.success(), "replica {id} exited with {status}:\n{}", self.log(id));
     }
 
     pub(crate) fn signal(&mut self, id: u8, signal: Signal) {
-        let child = self.replica(id).child.as_ref().expect("it runs");
+        let child = self.replica(id).child.as_ref().expect("the replica is running");
         let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
         kill_process(pid, signal).unwrap();
     }
 
-    /// What replica `id` has logged.
+    /// Returns the log output of replica `id`.
     pub(crate) fn log(&self, id: u8) -> String {
         fs::read_to_string(self.directory.path().join(format!("replica-{id}.log"))).unwrap_or_default()
     }
 
-    /// Asks replica `id`.
+    /// Sends an HTTP request to replica `id`, and panics if there is no response.
     pub(crate) fn ask(&self, id: u8, method: &str, path: &str, body: &[u8]) -> Answer {
         match request(self.http(id), method, path, body, Duration::from_secs(100)) {
             Ok(answer) => answer,
@@ -227,14 +229,14 @@ impl Cluster {
         }
     }
 
-    /// How replica `id` says that the cluster is.
+    /// Returns the response of replica `id` to `GET /cluster`.
     pub(crate) fn status(&self, id: u8) -> Option<Value> {
         let answer = request(self.http(id), "GET", "/cluster", b"", Duration::from_secs(2)).ok()?;
         serde_json::from_slice(&answer.body).ok()
     }
 
-    /// The replica that says of itself that it leads, and that others follow: there may be an older one that does not
-    /// know yet that it does not any more.
+    /// Waits for a leader that a majority of the responding replicas follows, and returns it. A replica's own
+    /// claim is not enough, because a deposed leader may not know it yet.
     pub(crate) fn leader(&self) -> u8 {
         wait_for("a leader", SOON, || self.leader_now())
     }
@@ -248,16 +250,21 @@ impl Cluster {
         (leads && follow.count() * 2 > said.len()).then(|| u8::try_from(leader).unwrap())
     }
 
-    /// Some replica that does not lead.
+    /// Returns a replica that is not the leader.
     pub(crate) fn follower(&self) -> u8 {
         let leader = self.leader();
-        self.replicas.iter().map(|replica| replica.id).find(|&id| id != leader).expect("there are others")
+        self.replicas
+            .iter()
+            .map(|replica| replica.id)
+            .find(|&id| id != leader)
+            .expect("the cluster has a follower")
     }
 
-    /// Waits until every replica of `ids` says that these are all, that it has a leader, and links to all others.
+    /// Waits until each replica in `ids` reports exactly those members, a leader, and links between all of
+    /// them.
     pub(crate) fn wait_until_whole(&self, ids: &[u8]) {
         for &id in ids {
-            wait_for("a whole cluster", SOON, || {
+            wait_for("a healthy cluster", SOON, || {
                 let status = self.status(id)?;
                 let replicas = status["replicas"].as_array()?;
                 let whole = replicas.iter().all(|replica| {
@@ -307,7 +314,7 @@ fn spawn(directory: &Path, config: &Path, id: u8, more: &[&str]) -> (Child, Sock
     (child, http)
 }
 
-/// The address in a line such as `replica 0: http://127.0.0.1:8000/`.
+/// Parses the address from a line such as `replica 0: http://127.0.0.1:8000/`.
 pub(crate) fn url(line: &str, id: u8) -> Option<SocketAddr> {
     let rest = line.strip_prefix(&format!("replica {id}: http://"))?;
     rest.trim_end().strip_suffix('/')?.parse().ok()

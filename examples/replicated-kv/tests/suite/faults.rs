@@ -1,4 +1,5 @@
-//! What must not lose an acknowledged write, nor show anybody an old value: with clients at work all the time.
+//! Injects faults while clients keep working, and checks that no acknowledged write is lost and no read is
+//! stale.
 
 use std::fs;
 use std::io::Write;
@@ -12,11 +13,11 @@ use rustix::process::Signal;
 
 use super::{Cluster, Load, SOON, alone, request, wait_for};
 
-/// For how long a fault lasts: longer than links and leaders live without a word.
+/// How long a fault lasts: longer than the link and election timeouts.
 const WHILE: Duration = Duration::from_millis(1500);
 
 #[test]
-fn a_leader_that_is_killed() {
+fn survives_killing_the_leader() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
@@ -25,7 +26,7 @@ fn a_leader_that_is_killed() {
         cluster.kill(leader);
         let killed = Instant::now();
         load.wait_for_writes(1);
-        println!("written again after {:?}", killed.elapsed());
+        println!("writes resumed after {:?}", killed.elapsed());
         load.wait_for_writes(30);
         cluster.launch(leader);
         load.follow(&cluster);
@@ -33,9 +34,9 @@ fn a_leader_that_is_killed() {
     load.finish(&cluster);
 }
 
-/// Nobody is left who knows what was committed: only the disks do.
+/// No process remembers what was committed, so recovery depends on the disks alone.
 #[test]
-fn all_replicas_that_are_killed() {
+fn survives_killing_all_replicas() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
@@ -49,7 +50,7 @@ fn all_replicas_that_are_killed() {
 }
 
 #[test]
-fn replicas_that_are_frozen() {
+fn survives_frozen_replicas() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
@@ -63,9 +64,9 @@ fn replicas_that_are_frozen() {
     load.finish(&cluster);
 }
 
-/// The leader is alone, both ways and each way.
+/// Isolates the leader in both directions, then in each direction alone.
 #[test]
-fn partitions() {
+fn survives_partitions() {
     let _alone = alone();
     let cluster = Cluster::start(3);
     let load = Load::start(&cluster);
@@ -88,9 +89,9 @@ fn partitions() {
     load.finish(&cluster);
 }
 
-/// Each replica in turn, in peace, with a release that might be another one.
+/// Stops each replica gracefully and restarts it, as a rolling upgrade would.
 #[test]
-fn a_rolling_restart() {
+fn survives_a_rolling_restart() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
@@ -104,37 +105,39 @@ fn a_rolling_restart() {
     load.finish(&cluster);
 }
 
-/// Each replica in turn gives way to its next release, which has its links: no peer notices, and nobody is elected.
+/// Each replica in turn hands its links to a new process.
 #[test]
-fn a_hot_upgrade() {
+fn hot_upgrade_causes_no_link_loss_or_election() {
     let _alone = alone();
-    // A machine that stands still for a second is noticed as well: then once more, from the beginning.
+    // A machine that stalls for a second also causes those, so allow three attempts.
     let passes = std::iter::repeat_with(upgrade_all).take(3);
     let noticed: Vec<_> = passes.take_while(|(before, after)| before != after).collect();
-    assert!(noticed.len() < 3, "peers have noticed, each time: {noticed:?}");
+    assert!(noticed.len() < 3, "every attempt lost a link or held an election: {noticed:?}");
 }
 
-/// It is killed as soon as the one that runs has given way to it.
+/// The successor disconnects just after the running process has stopped serving.
 #[test]
-fn a_next_release_that_is_gone_before_it_has_the_links() {
+fn links_close_gracefully_if_the_successor_dies() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     cluster.wait_until_whole(&[0, 1, 2]);
     let successor = UnixStream::connect(cluster.directory.path().join("data-0/upgrade.sock")).unwrap();
-    wait_for("it gives way", SOON, || cluster.status(0).is_none().then_some(()));
+    wait_for("the replica to stop serving", SOON, || cluster.status(0).is_none().then_some(()));
     drop(successor);
-    wait_for("the end", SOON, || (!cluster.replica(0).is_running()).then_some(()));
+    wait_for("the replica to exit", SOON, || (!cluster.replica(0).is_running()).then_some(()));
     for peer in [1, 2] {
-        wait_for("a goodbye", SOON, || cluster.log(peer).contains("the peer left: shutdown").then_some(()));
+        wait_for("a graceful close", SOON, || {
+            cluster.log(peer).contains("the peer left: shutdown").then_some(())
+        });
     }
     cluster.launch(0);
     cluster.wait_until_whole(&[0, 1, 2]);
 }
 
-/// Links that were lost, the leader and its term.
+/// The number of lost links, the leader and its term.
 type Seen = (usize, u8, serde_json::Value);
 
-/// What is seen before and after.
+/// Hot-upgrades all replicas under load, and returns the observations from before and after.
 fn upgrade_all() -> (Seen, Seen) {
     let mut cluster = Cluster::start(3);
     cluster.wait_until_whole(&[0, 1, 2]);
@@ -144,7 +147,7 @@ fn upgrade_all() -> (Seen, Seen) {
         ((0..3).map(downs).sum(), cluster.leader(), cluster.status(0).unwrap()["term"].clone())
     };
     let before = seen(&cluster);
-    // One that could not start lets the one that runs go on.
+    // A successor with an invalid configuration must leave the running process alone.
     let wrong = cluster.directory.path().join("wrong.toml");
     fs::write(&wrong, "[cluster]\nname = 7\n").unwrap();
     let refused = Command::new(env!("CARGO_BIN_EXE_replicated-kv"))
@@ -156,29 +159,29 @@ fn upgrade_all() -> (Seen, Seen) {
         .unwrap();
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("cluster.name"));
     for id in 0..3 {
-        // A client that never comes to the end of what it wants has no say in this.
+        // A client that never finishes its request must not block the upgrade.
         let mut slow = TcpStream::connect(cluster.http(id)).unwrap();
         slow.write_all(b"PUT /kv/slow HTTP/1.1\r\nhost: store\r\ncontent-length: 10\r\n\r\nhalf ").unwrap();
         cluster.upgrade(id);
         load.follow(&cluster);
         load.wait_for_writes(20);
-        assert!(cluster.log(id).contains("the next release has 4 links"), "{}", cluster.log(id));
+        assert!(cluster.log(id).contains("handed 4 links to the new process"), "{}", cluster.log(id));
     }
     let after = seen(&cluster);
     load.finish(&cluster);
     (before, after)
 }
 
-/// Links are made anew all the time, as they are for their age. No answer is lost by that: whoever has asked would wait
-/// for it in vain, as long as he has patience.
+/// Links are renewed constantly because of a short `link_max_age`. A lost response would show as a request
+/// that takes until its timeout.
 #[test]
-fn links_that_are_made_anew() {
-    /// A little less than a replica waits for the leader's answer.
+fn link_renewal_loses_no_response() {
+    /// Slightly less than the timeout for a write forwarded to the leader.
     const ANSWER_MAX: Duration = Duration::from_millis(4500);
 
     let _alone = alone();
     let cluster = Cluster::start_with(3, "link_max_age = \"300ms\"");
-    // It takes as long until a link is left, and answers come in the meantime.
+    // Latency keeps the old link open longer, so that responses arrive during a renewal.
     cluster.partitions.slow_down(Duration::from_millis(10));
     let leader = cluster.leader();
     let over = Instant::now() + Duration::from_secs(5);
@@ -190,7 +193,7 @@ fn links_that_are_made_anew() {
             while Instant::now() < over {
                 let began = Instant::now();
                 let put = request(address, "PUT", &format!("/kv/key-{client}"), b"value", SOON).unwrap();
-                // A busy machine may bring an election about, which says so at once.
+                // A busy machine may cause an election, but that fails the request quickly.
                 assert!(
                     began.elapsed() < ANSWER_MAX,
                     "after {written} writes: {} {}",
@@ -205,13 +208,13 @@ fn links_that_are_made_anew() {
     let clients: Vec<_> = clients.collect();
     let written: Vec<u32> = clients.into_iter().map(|client| client.join().unwrap()).collect();
     let renewed = [0, 1, 2].map(|id| cluster.log(id).matches("link renewed").count());
-    println!("{written:?} writes of clients, {renewed:?} links made anew");
+    println!("{written:?} writes per client, {renewed:?} links renewed");
     assert!(written.iter().all(|&written| written > 0) && renewed.iter().all(|&renewed| renewed > 0));
 }
 
-/// A key takes the place of another one, step by step, and no write waits for that.
+/// Rotates the key in three steps while writes continue.
 #[test]
-fn a_rotation_of_the_key() {
+fn survives_a_key_rotation() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
@@ -233,7 +236,7 @@ fn a_rotation_of_the_key() {
         }
         load.wait_for_writes(30);
     }
-    let after = wait_for("links by the new key alone", SOON, || {
+    let after = wait_for("all links to use the new key", SOON, || {
         let after = key_ids(&cluster);
         (after.len() == 1 && after != before).then_some(after)
     });
@@ -242,7 +245,7 @@ fn a_rotation_of_the_key() {
     load.finish(&cluster);
 }
 
-/// The keys of all links.
+/// Returns the key IDs of all links.
 fn key_ids(cluster: &Cluster) -> std::collections::BTreeSet<String> {
     let shown = (0..3).filter_map(|id| cluster.status(id));
     let mut keys = std::collections::BTreeSet::new();
@@ -255,7 +258,7 @@ fn key_ids(cluster: &Cluster) -> std::collections::BTreeSet<String> {
     keys
 }
 
-/// Minutes of all of it, in an order that chance gives: `just store-faults`.
+/// Injects all kinds of fault in random order for minutes. Run it with `just store-faults`.
 #[test]
 #[ignore = "takes minutes"]
 fn everything_for_minutes() {
@@ -295,7 +298,7 @@ fn everything_for_minutes() {
                 cluster.launch(id);
             }
             3 => {
-                // Two are apart from the three others, or one way only.
+                // Separate two replicas from the other three, in one direction or both.
                 let with = (id + 1 + draw(4)) % 5;
                 let one_way = draw(3);
                 for apart in [id, with] {
@@ -314,7 +317,7 @@ fn everything_for_minutes() {
             }
             4 => cluster.upgrade(id),
             _ => {
-                // One loses sight of another.
+                // Block one direction between two replicas.
                 cluster.partitions.hold(id, (id + 1) % 5);
                 thread::sleep(Duration::from_millis(500 + u64::from(draw(30)) * 100));
                 cluster.partitions.heal();
@@ -326,9 +329,9 @@ fn everything_for_minutes() {
     load.finish(&cluster);
 }
 
-/// It takes no write either.
+/// It also rejects writes without appending them.
 #[test]
-fn who_leads_nobody_any_more_does_not_say_that_it_leads() {
+fn leader_without_a_majority_reports_no_leader() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     cluster.wait_until_whole(&[0, 1, 2]);
@@ -341,5 +344,5 @@ fn who_leads_nobody_any_more_does_not_say_that_it_leads() {
     let before = last(&cluster);
     let answer = request(cluster.http(leader), "PUT", "/kv/key", b"value", SOON).unwrap();
     assert!(answer.head.contains(" 503 "), "{}", answer.head);
-    assert_eq!(last(&cluster), before, "nothing is in its log that nobody takes");
+    assert_eq!(last(&cluster), before, "the rejected write was appended to the log");
 }

@@ -1,9 +1,9 @@
-//! What clients did, and what they saw.
+//! The history of client operations that the linearizability checker examines.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-/// What a client wants of a key.
+/// What a client does to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Action {
     Put(u64),
@@ -11,18 +11,18 @@ pub(crate) enum Action {
     Get,
 }
 
-/// What became of it.
+/// The outcome that the client observed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
     /// A write was acknowledged.
     Written,
-    /// A read gave this.
+    /// A read returned this value.
     Read(Option<u64>),
-    /// It may have been done, or be done later.
+    /// The operation may have taken effect, or may do so later.
     Unknown,
 }
 
-/// One thing that a client did, from when to when.
+/// One client operation, with its start and end times.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Operation {
     pub(crate) key: u32,
@@ -32,7 +32,7 @@ pub(crate) struct Operation {
     pub(crate) to: Instant,
 }
 
-/// What all clients did.
+/// The operations of all clients.
 #[derive(Default)]
 pub(crate) struct History(Mutex<Vec<Operation>>);
 
@@ -45,7 +45,7 @@ impl History {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How many writes were acknowledged since `from`.
+    /// Counts the acknowledged writes that started at or after `from`.
     pub(crate) fn written_since(&self, from: Instant) -> usize {
         let all = self.operations();
         all.iter().filter(|done| done.outcome == Outcome::Written && done.from >= from).count()

@@ -1,28 +1,29 @@
-//! Whether what clients saw could have been seen of one register for each key, on one machine.
+//! A linearizability checker that models each key as one register.
 //!
-//! The search of Wing and Gong, with what Lowe adds: a set of operations done, with the value after them, is looked at
-//! once. A history is linearizable if that of each key is, so each key is searched by itself.
+//! It uses the search of Wing and Gong with Lowe's memoization: each combination of completed operations and
+//! register value is visited once. A history is linearizable if the history of each key is, so keys are
+//! checked separately.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Instant;
 
 use super::{Action, Operation, Outcome};
 
-/// So many steps are tried for one key.
+/// The maximum number of search steps per key.
 const STEPS_MAX: u64 = 20_000_000;
 
-/// What was found.
+/// The result of a check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// There is such an order.
+    /// A valid order exists.
     Linearizable,
-    /// There is none for this key. So many of its operations can be put in order.
+    /// No valid order exists for `key`. The longest valid prefix has `in_order` operations.
     Not { key: u32, in_order: usize, operations: Vec<Operation> },
-    /// It would take too long to find out.
+    /// The search for `key` ran out of steps.
     Unknown { key: u32 },
 }
 
-/// Looks for an order in which all operations could have been done, each between its beginning and its end.
+/// Searches for a valid sequential order in which each operation takes effect between its start and its end.
 pub(crate) fn check(operations: &[Operation]) -> Verdict {
     let mut by_key: BTreeMap<u32, Vec<Operation>> = BTreeMap::new();
     for &operation in operations {
@@ -39,8 +40,8 @@ pub(crate) fn check(operations: &[Operation]) -> Verdict {
     Verdict::Linearizable
 }
 
-/// Leaves out what says nothing: reads of which nothing is known, and writes of which nothing is known and whose value
-/// nobody has seen. They may never have been done.
+/// Drops the operations that constrain nothing: reads with an unknown outcome, and puts with an unknown
+/// outcome whose value was never read. These may never have taken effect.
 fn relevant(mut operations: Vec<Operation>) -> Vec<Operation> {
     let seen: HashSet<u64> = operations
         .iter()
@@ -64,14 +65,15 @@ enum Found {
     TooLong,
 }
 
-/// Beginnings and ends in the order of time, as a list out of which operations are lifted that have their place.
+/// The start and end events in time order, as a doubly linked list. An operation's events are unlinked once
+/// the operation has been placed in the order.
 struct Search<'a> {
     operations: &'a [Operation],
     events: Vec<Event>,
-    /// Neighbours of each event; the last place stands for both ends of the list.
+    /// The neighbours of each event. The last index is the sentinel for both ends of the list.
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// The event of each operation's end.
+    /// The index of each operation's end event, or `None` if its outcome is unknown.
     end_of: Vec<Option<usize>>,
 }
 
@@ -90,7 +92,7 @@ impl<'a> Search<'a> {
                 times.push((operation.to, Event { operation: index, is_end: true }));
             }
         }
-        // At the same time a beginning comes first: then the two may have been done in either order.
+        // On a tie, starts sort before ends, so the two operations count as concurrent.
         times.sort_by_key(|(time, event)| (*time, event.is_end));
         let events: Vec<Event> = times.into_iter().map(|(_, event)| event).collect();
         let count = events.len();
@@ -137,7 +139,7 @@ impl<'a> Search<'a> {
                 at = self.next[at];
                 continue;
             }
-            // Something has ended, and has no place before that: what was put in order last does not belong there.
+            // An operation has ended without being placed. Backtrack by undoing the last placement.
             let Some((last, before)) = way.pop() else { return Found::None { in_order } };
             let operation = self.events[last].operation;
             done[operation / 64] &= !(1 << (operation % 64));
@@ -180,7 +182,7 @@ impl<'a> Search<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Register(Option<u64>);
 
-/// The value after `operation`, if it can be done where the value is `before`.
+/// Returns the value after `operation`, or `None` if the operation is impossible with the value `before`.
 fn after(operation: &Operation, before: Register) -> Option<Register> {
     match (operation.action, operation.outcome) {
         (Action::Put(value), _) => Some(Register(Some(value))),

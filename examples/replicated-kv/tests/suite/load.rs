@@ -1,4 +1,4 @@
-//! Clients that write, read and delete all the time, and write down what they saw.
+//! Background clients that put, get and delete continuously, and record a history.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,10 +13,10 @@ use super::{
 const CLIENTS: u64 = 8;
 const KEYS: u64 = 12;
 
-/// A client does not wait for long: it may have asked a replica that is frozen.
+/// A short request timeout, because the chosen replica may be frozen.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A client's pause: the history is to be long in time, not in operations.
+/// The pause between a client's operations, which keeps the history small enough to check.
 const PAUSE: Duration = Duration::from_millis(4);
 
 pub(crate) struct Load {
@@ -27,7 +27,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Starts clients of all replicas that there are.
+    /// Starts the clients, which spread their requests over all replicas.
     pub(crate) fn start(cluster: &Cluster) -> Self {
         let mut load = Self {
             history: Arc::default(),
@@ -45,12 +45,12 @@ impl Load {
         load
     }
 
-    /// A replica has another address, or there is another replica.
+    /// Updates the clients' address list after a replica was restarted, added or removed.
     pub(crate) fn follow(&self, cluster: &Cluster) {
         *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = cluster.addresses();
     }
 
-    /// Waits until so many writes were acknowledged that began from now on.
+    /// Waits until `count` writes that started after this call have been acknowledged.
     pub(crate) fn wait_for_writes(&self, count: usize) {
         let now = Instant::now();
         wait_for("acknowledged writes", Duration::from_secs(30), || {
@@ -58,7 +58,7 @@ impl Load {
         });
     }
 
-    /// Ends the clients, reads all keys at all replicas, and looks whether all of it is as of one machine.
+    /// Stops the clients, reads every key at every replica, and asserts that the history is linearizable.
     pub(crate) fn finish(mut self, cluster: &Cluster) {
         self.wait_for_writes(30);
         self.over.store(true, Ordering::Relaxed);
@@ -67,7 +67,7 @@ impl Load {
         }
         for key in 0..KEYS {
             for &address in &cluster.addresses() {
-                let read = wait_for("a read at the end", Duration::from_secs(20), || {
+                let read = wait_for("a final read", Duration::from_secs(20), || {
                     perform(address, key, Action::Get).filter(|read| read.outcome != Outcome::Unknown)
                 });
                 self.history.add(read);
@@ -75,7 +75,7 @@ impl Load {
         }
         let operations = self.history.operations();
         let unknown = operations.iter().filter(|done| done.outcome == Outcome::Unknown).count();
-        println!("{} operations, of {unknown} of which it is not known what became", operations.len());
+        println!("{} operations, {unknown} with an unknown outcome", operations.len());
         let begun = Instant::now();
         match check(&operations) {
             Verdict::Linearizable => println!("checked in {:?}", begun.elapsed()),
@@ -97,7 +97,7 @@ fn run(
     over: &AtomicBool,
     values: &AtomicU64,
 ) {
-    // A generator of its own for each client, and the same in each run.
+    // Each client has its own xorshift generator with a fixed seed.
     let mut random = 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(client + 1);
     let mut draw = |below: u64| {
         random ^= random << 13;
@@ -124,7 +124,7 @@ fn run(
     }
 }
 
-/// Does one thing. Nothing if it was certainly not done.
+/// Performs one operation. Returns `None` if it certainly had no effect.
 fn perform(address: SocketAddr, key: u64, action: Action) -> Option<Operation> {
     let path = format!("/kv/key-{key}");
     let from = Instant::now();

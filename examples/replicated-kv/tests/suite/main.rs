@@ -1,8 +1,9 @@
-//! Clusters of real processes, clients that write down what they saw, and what checks it.
+//! End-to-end tests of the store: clusters of real processes, recorded client histories, and a
+//! linearizability checker.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
-    reason = "tests fail by panicking, and tell what they measured"
+    reason = "tests fail by panicking, and print their measurements"
 )]
 
 mod checking;
@@ -27,20 +28,21 @@ pub(crate) use history::{Action, History, Operation, Outcome};
 pub(crate) use linearizability::{Verdict, check};
 pub(crate) use load::Load;
 
-/// One cluster at a time: three of them on two processors elect leaders, and do nothing else.
+/// Lets only one test run a cluster at a time. Several clusters on two cores starve each other into constant
+/// elections.
 pub(crate) fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Waits until `found` finds something.
+/// Polls `found` until it returns a value, and panics after `within`.
 pub(crate) fn wait_for<T>(what: &str, within: Duration, mut found: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + within;
     loop {
         if let Some(found) = found() {
             return found;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {within:?}");
+        assert!(Instant::now() < deadline, "timed out after {within:?} waiting for {what}");
         thread::sleep(Duration::from_millis(20));
     }
 }

@@ -1,4 +1,4 @@
-//! Who is in the cluster is in the log.
+//! Tests of membership changes, and of replicas whose log or configuration file is out of date.
 
 use std::fs;
 use std::thread;
@@ -24,7 +24,8 @@ fn join_in_place(cluster: &mut Cluster, id: u8, at: u8) {
     change(cluster, at, "POST", "/cluster/replicas", new.as_bytes());
 }
 
-/// Who is elected meanwhile can't say what has become of it: then it is asked for once more.
+/// Requests a membership change at replica `at`. Retries on 503, since an election leaves the outcome
+/// unknown.
 fn change(cluster: &Cluster, at: u8, method: &str, path: &str, body: &[u8]) {
     let (mut asked, deadline) = (0, Instant::now() + SOON);
     loop {
@@ -43,10 +44,9 @@ fn remove(cluster: &Cluster, id: u8, at: u8) {
     change(cluster, at, "DELETE", &format!("/cluster/replicas/{id}"), b"");
 }
 
-/// A fourth replica comes, all others learn of it from the log, and it is one of them: it can be the last that has
-/// what was written before. Then the leader is removed, by itself.
+/// A fourth replica joins, and the others learn of it from the log. Then the leader removes itself.
 #[test]
-fn a_replica_is_added_and_one_removed_under_load() {
+fn replicas_are_added_and_removed_under_load() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
@@ -55,14 +55,14 @@ fn a_replica_is_added_and_one_removed_under_load() {
     cluster.wait_until_whole(&[0, 1, 2, 3]);
     load.follow(&cluster);
     load.wait_for_writes(50);
-    // Asked for once more, nothing is changed by it.
+    // Repeating the request succeeds and changes nothing.
     let new = format!(r#"{{"id": 3, "address": "{}"}}"#, cluster.address(3));
     assert_eq!(cluster.ask(0, "POST", "/cluster/replicas", new.as_bytes()).status, 204);
 
     let leader = cluster.leader();
     remove(&cluster, leader, leader);
     let left: Vec<u8> = (0..4).filter(|&id| id != leader).collect();
-    // It still runs, and is turned away: nothing that it knows is of use to anybody.
+    // The removed replica keeps running, but its peers reject it, so the clients must stop using it.
     let gone = cluster.replicas.iter().position(|replica| replica.id == leader).unwrap();
     let mut removed = cluster.replicas.remove(gone);
     load.follow(&cluster);
@@ -73,9 +73,10 @@ fn a_replica_is_added_and_one_removed_under_load() {
     removed.end();
 }
 
-/// The two that are left would have to commit its removal, and one of them is down: nothing would be committed any more.
+/// The two remaining replicas would have to commit the removal. One of them is down, so the cluster would
+/// stall.
 #[test]
-fn a_replica_that_the_others_need_is_not_removed() {
+fn removal_that_would_lose_the_majority_is_refused() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
@@ -83,24 +84,24 @@ fn a_replica_that_the_others_need_is_not_removed() {
     cluster.kill(others[0]);
     let refused = cluster.ask(leader, "DELETE", &format!("/cluster/replicas/{}", others[1]), b"");
     assert_eq!(refused.status, 400, "{}", refused.text());
-    assert!(refused.text().contains(&format!("start replica {} again", others[0])), "{}", refused.text());
+    assert!(refused.text().contains(&format!("restart replica {}", others[0])), "{}", refused.text());
     assert_eq!(cluster.ask(leader, "PUT", "/kv/a", b"1").status, 204);
-    // Or the other way round.
+    // Removing the dead replica first works.
     remove(&cluster, others[0], leader);
     remove(&cluster, others[1], leader);
     assert_eq!(cluster.ask(leader, "PUT", "/kv/a", b"2").status, 204);
 }
 
-/// Every replica starts again with a file that says nothing of the others, and knows them from the log.
+/// Every replica restarts with a file that lists no nodes, and finds its peers through the log.
 #[test]
-fn a_replica_that_starts_again_needs_no_roster() {
+fn restarted_replica_needs_no_roster() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     join(&mut cluster, 3, 0);
     remove(&cluster, 1, 0);
     cluster.kill(1);
     cluster.replicas.retain(|replica| replica.id != 1);
-    // It may have been the leader.
+    // The killed replica may have been the leader.
     cluster.leader();
     let kept = cluster.ask(3, "PUT", "/kv/kept", b"by the log");
     assert_eq!(kept.status, 204, "{}", kept.text());
@@ -116,10 +117,10 @@ fn a_replica_that_starts_again_needs_no_roster() {
     assert_eq!(cluster.ask(2, "GET", "/kv/kept", b"").text(), "by the log");
 }
 
-/// A replica was away while all others were replaced: its log names nobody who is there. Its file does. It led when it went
-/// away, and believes at first that it still does.
+/// A replica was down while all others were replaced, so only its file names the current members. It was the
+/// leader when it went down, and at first still believes that it is.
 #[test]
-fn a_replica_that_knows_nobody_any_more_is_told_by_its_file() {
+fn replica_with_a_stale_log_finds_the_cluster_through_its_file() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let away = cluster.leader();
@@ -131,7 +132,7 @@ fn a_replica_that_knows_nobody_any_more_is_told_by_its_file() {
         remove(&cluster, id, 3);
         cluster.kill(id);
         cluster.replicas.retain(|replica| replica.id != id);
-        cluster.leader(); // of what is asked of the one that was killed just now nobody knows whether it was done
+        cluster.leader(); // a request forwarded to the killed replica would have an unknown outcome
     }
     let kept = cluster.ask(3, "PUT", "/kv/kept", b"by the new ones");
     assert_eq!(kept.status, 204, "{}", kept.text());
@@ -139,15 +140,15 @@ fn a_replica_that_knows_nobody_any_more_is_told_by_its_file() {
     cluster.launch(away);
     cluster.wait_until_whole(&[away, 3, 4]);
     assert_eq!(cluster.ask(away, "GET", "/kv/kept", b"").text(), "by the new ones");
-    // One that is new gets a log in which those who are gone come first.
+    // A new replica replays a log that begins with members that no longer exist.
     cluster.configure_with(5, KEY, &[away, 3, 4]);
     join_as_configured(&mut cluster, 5, 3);
     cluster.wait_until_whole(&[away, 3, 4, 5]);
 }
 
-/// The same on machines that stay: those who are there now have the addresses of those whom its log names.
+/// The log is stale again, but here the new members reuse the addresses of the members that it names.
 #[test]
-fn a_replica_that_was_away_finds_new_ones_at_the_addresses_that_it_knows() {
+fn replica_with_a_stale_log_finds_new_members_at_old_addresses() {
     let _alone = alone();
     let mut cluster = Cluster::start(4);
     cluster.kill(0);
@@ -165,31 +166,31 @@ fn a_replica_that_was_away_finds_new_ones_at_the_addresses_that_it_knows() {
     cluster.wait_until_whole(&[0, 4, 5]);
     assert_eq!(cluster.ask(0, "GET", "/kv/kept", b"").text(), "by the new ones");
 
-    // Where it is the files that are old, no replica believes them for long.
+    // When the files are stale instead, the replicas prefer them only briefly.
     for id in [0, 4, 5] {
         cluster.kill(id);
         cluster.configure(id, KEY, true);
     }
-    let believes = |cluster: &Cluster| cluster.log(0).matches("no link leads to replica 4").count();
+    let believes = |cluster: &Cluster| cluster.log(0).matches("not connecting to replica 4").count();
     let before = believes(&cluster);
     cluster.launch(0);
-    wait_for("a look at the file", SOON, || (believes(&cluster) > before).then_some(()));
+    wait_for("a round that prefers the file", SOON, || (believes(&cluster) > before).then_some(()));
     cluster.launch(4);
     cluster.launch(5);
     cluster.wait_until_whole(&[0, 4, 5]);
 }
 
-/// Replica `id` is removed, and its process ends.
+/// Removes replica `id` through replica `at`, and kills its process.
 fn leave(cluster: &mut Cluster, id: u8, at: u8) {
     remove(cluster, id, at);
     cluster.kill(id);
     cluster.replicas.retain(|replica| replica.id != id);
-    cluster.leader(); // of what is asked of the one that was killed just now nobody knows whether it was done
+    cluster.leader(); // a request forwarded to the killed replica would have an unknown outcome
 }
 
-/// A replica that is new needs more than what the log of the others still has.
+/// The new replicas need entries that the leader has already purged.
 #[test]
-fn a_new_replica_gets_a_snapshot() {
+fn new_replica_receives_a_snapshot() {
     let _alone = alone();
     let mut cluster = Cluster::start(1);
     let clients: Vec<_> = (0..8)
@@ -213,9 +214,9 @@ fn a_new_replica_gets_a_snapshot() {
     join(&mut cluster, 1, 0);
     join(&mut cluster, 2, 1);
     cluster.wait_until_whole(&[0, 1, 2]);
-    assert!(cluster.directory.path().join("data-2/snapshot").exists(), "it came by the log alone");
+    assert!(cluster.directory.path().join("data-2/snapshot").exists(), "replica 2 has no snapshot");
     assert_eq!(cluster.ask(2, "GET", "/kv/key-7-79", b"").body.len(), 50_000);
-    // The first one is not needed any more.
+    // The new replicas have all the data without the first one.
     cluster.kill(0);
     cluster.replicas.retain(|replica| replica.id != 0);
     cluster.leader();

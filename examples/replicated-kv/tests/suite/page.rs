@@ -1,4 +1,4 @@
-//! The page, in a real browser.
+//! Tests the status page in a headless browser.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -8,19 +8,18 @@ use tempfile::TempDir;
 
 use super::{Cluster, SOON, alone, request, wait_for};
 
-/// Whatever it is called on this machine.
+/// The names under which Chromium may be installed.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
-/// The longest that a browser may take.
 const BROWSER_MAX: Duration = Duration::from_secs(60);
 
-/// What the browser has made of the page after a few seconds; nothing where there is no browser.
+/// Returns the page's DOM after five seconds of virtual time, or `None` if no browser is installed.
 fn browse(url: &str) -> Option<String> {
     for browser in BROWSERS {
         let (profile, output) = (TempDir::new().unwrap(), tempfile::tempfile().unwrap());
         let started = Command::new(browser)
             .args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run"])
-            // As root it does not start with its protection.
+            // Chromium refuses to start as root with its sandbox on.
             .args(rustix::process::geteuid().is_root().then_some("--no-sandbox"))
             .args(["--disable-background-networking", "--disable-component-update", "--disable-sync"])
             .arg(format!("--user-data-dir={}", profile.path().display()))
@@ -39,14 +38,14 @@ fn browse(url: &str) -> Option<String> {
 }
 
 #[test]
-fn the_page_shows_how_the_cluster_is() {
+fn page_shows_the_cluster_status() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     cluster.wait_until_whole(&[0, 1, 2]);
     let page = request(cluster.http(0), "GET", "/", b"", SOON).unwrap();
     assert!(page.head.contains("content-type: text/html"), "{}", page.head);
     assert!(page.head.contains("default-src 'none'"), "{}", page.head);
-    // Nothing of it is somewhere else.
+    // The page must load no external resources.
     for word in ["src=", "@import", "url(", "https://"] {
         assert!(!page.text().contains(word), "the page has {word}");
     }
@@ -60,9 +59,9 @@ fn the_page_shows_how_the_cluster_is() {
     shows(&whole, &format!("data-leader=\"{leader}\""));
     shows(&whole, "data-verdict=\"good\"");
     shows(&whole, "data-sealed=\"6/6\"");
-    shows(&whole, &format!("Replica {leader} leads, in term"));
-    shows(&whole, "class=\"area\""); // it has asked more than once, and drawn what changed
-    assert_eq!(whole.matches("class=\"link sealed\" d=\"M").count() - 1, 6, "beside the one of the legend");
+    shows(&whole, &format!("Replica {leader} is the leader in term"));
+    shows(&whole, "class=\"area\""); // the chart appears after the second poll
+    assert_eq!(whole.matches("class=\"link sealed\" d=\"M").count() - 1, 6, "not counting the legend");
     assert_eq!(whole.matches("<article").count(), 3);
 
     let gone = (1..3).find(|&id| id != leader).unwrap();
@@ -75,5 +74,5 @@ fn the_page_shows_how_the_cluster_is() {
     shows(&broken, "data-verdict=\"warn\"");
     shows(&broken, "data-sealed=\"2/6\"");
     shows(&broken, &format!("data-replica=\"{gone}\" data-state=\"unreachable\""));
-    shows(&broken, "2 of 3 replicas answer");
+    shows(&broken, "2 of 3 replicas responding");
 }

@@ -1,7 +1,8 @@
-//! What stands between two replicas, and can hold back what one says to the other.
+//! A TCP proxy between replicas that can block or delay traffic in either direction.
 //!
-//! Every replica is reached through a proxy, which knows by the address of whoever connects who that is. What is held
-//! back is not lost, as TCP loses nothing: it arrives when the network is whole again, if the connection still is.
+//! Every replica is reached through a proxy, which identifies the dialer by its source address. Blocked data
+//! is held rather than dropped, as with TCP retransmission: it arrives after the partition heals if the
+//! connection is still open.
 
 use std::collections::HashSet;
 use std::io::{ErrorKind, Read, Write};
@@ -10,10 +11,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// How often it is looked whether the test is over.
+/// How often the proxy's threads check whether the test has ended.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Who can't speak to whom.
+/// The blocked directions and the latency, shared by all proxies of a cluster.
 #[derive(Clone, Default)]
 pub(crate) struct Partitions(Arc<(Mutex<State>, Condvar)>);
 
@@ -25,29 +26,29 @@ struct State {
 }
 
 impl Partitions {
-    /// What `from` says to `to` does not arrive.
+    /// Blocks traffic from replica `from` to replica `to`.
     pub(crate) fn hold(&self, from: u8, to: u8) {
         self.state().held.insert((from, to));
     }
 
-    /// All that was said arrives.
+    /// Unblocks all traffic and delivers the held data.
     pub(crate) fn heal(&self) {
         self.state().held.clear();
         self.0.1.notify_all();
     }
 
-    /// What is said from here on takes so long to arrive.
+    /// Delays all later traffic by `latency`.
     pub(crate) fn slow_down(&self, latency: Duration) {
         self.state().latency = latency;
     }
 
-    /// The test is over.
+    /// Stops the proxies.
     pub(crate) fn end(&self) {
         self.state().over = true;
         self.0.1.notify_all();
     }
 
-    /// Waits until what `from` says to `to` may go on. Whether there is still a test.
+    /// Waits until traffic from `from` to `to` may pass. Returns `false` if the test has ended.
     fn pass(&self, from: u8, to: u8) -> bool {
         let latency = self.state().latency;
         thread::sleep(latency);
@@ -67,7 +68,8 @@ impl Partitions {
     }
 }
 
-/// Listens for replica `to`, which is at `target`. Others connect from the addresses that `who` knows.
+/// Starts a proxy that forwards to replica `to` at `target`. `replica_of` maps a source address to the
+/// dialing replica.
 pub(crate) fn start(
     listener: TcpListener,
     to: u8,
@@ -122,7 +124,7 @@ fn relay(mut source: TcpStream, mut sink: TcpStream, from: u8, to: u8, partition
             break;
         }
     }
-    // An end does not arrive either where nothing arrives.
+    // A partition holds back the FIN too.
     partitions.pass(from, to);
     let _ = sink.shutdown(Shutdown::Write);
     let _ = source.shutdown(Shutdown::Read);

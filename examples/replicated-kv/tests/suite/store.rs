@@ -1,4 +1,4 @@
-//! The store as its clients have it: the commands, the API, and what is there after a restart.
+//! Tests the store as its users see it: the `local` command, the HTTP API and restarts.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::{Answer, Cluster, SOON, alone, request, request_for, url, wait_for};
 
-/// `replicated-kv local`, and where its replicas are.
+/// A running `replicated-kv local` and the HTTP addresses of its replicas.
 struct Local {
     child: Child,
     http: Vec<SocketAddr>,
@@ -35,7 +35,7 @@ impl Local {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let said: Vec<String> = lines.by_ref().take(3).collect();
-        let http = (0..3).map(|id| said.iter().find_map(|line| url(line, id)).expect("it says where it is"));
+        let http = (0..3).map(|id| said.iter().find_map(|line| url(line, id)).expect("an HTTP address"));
         Self { http: http.collect(), child }
     }
 
@@ -48,7 +48,7 @@ impl Local {
         kill_process(pid, signal).unwrap();
     }
 
-    /// Kills one of its replicas.
+    /// Kills the process of replica `id`.
     fn kill(&self, id: u8) {
         let (parent, replica) = (format!("\nPPid:\t{}\n", self.child.id()), format!("--replica-id\0{id}\0"));
         let is_it = |pid: &i32| {
@@ -57,20 +57,21 @@ impl Local {
         };
         let mut all =
             fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        kill_process(Pid::from_raw(all.find(is_it).expect("it runs")).unwrap(), Signal::KILL).unwrap();
+        kill_process(Pid::from_raw(all.find(is_it).expect("the replica is running")).unwrap(), Signal::KILL)
+            .unwrap();
     }
 
-    /// Interrupts it, as a terminal does, and waits for its end.
+    /// Sends SIGINT, as Ctrl-C does, and waits for a clean exit.
     fn interrupt(self) {
         self.end(Signal::INT);
     }
 
     fn end(mut self, signal: Signal) {
         self.signal(signal);
-        let status = wait_for("the end", SOON, || self.child.try_wait().unwrap());
+        let status = wait_for("the command to exit", SOON, || self.child.try_wait().unwrap());
         assert!(status.success(), "{status}");
         for &http in &self.http {
-            assert!(request(http, "GET", "/kv", b"", SOON).is_err(), "a replica goes on without it");
+            assert!(request(http, "GET", "/kv", b"", SOON).is_err(), "a replica outlived the command");
         }
     }
 }
@@ -83,11 +84,11 @@ impl Drop for Local {
 }
 
 #[test]
-fn local_runs_three_replicas_that_do_what_the_api_says() {
+fn local_serves_the_documented_api() {
     let _alone = alone();
     let local = Local::start(None);
     assert_eq!(local.ask(0, "GET", "/kv", b"").text(), "[]");
-    // What is written at one is seen at all, whoever leads.
+    // A write at any replica is visible at all of them.
     for replica in 0..3 {
         let path = format!("/kv/key-{replica}");
         let put = local.ask(replica, "PUT", &path, format!("value {replica}").as_bytes());
@@ -101,7 +102,7 @@ fn local_runs_three_replicas_that_do_what_the_api_says() {
     assert_eq!(local.ask(2, "DELETE", "/kv/key-1", b"").status, 204);
     assert_eq!(local.ask(2, "DELETE", "/kv/key-1", b"").status, 204);
     assert_eq!(local.ask(0, "GET", "/kv/key-1", b"").status, 404);
-    // Any bytes are a value, and most text is a key.
+    // Values are arbitrary bytes, and keys are percent-decoded text.
     let bytes: Vec<u8> = (0..=255).cycle().take(1024 * 1024).collect();
     for (path, value) in [("/kv/large", &bytes[..]), ("/kv/none", b""), ("/kv/a%2Fb/%C3%BC%20c?x=1", b"odd")]
     {
@@ -110,14 +111,14 @@ fn local_runs_three_replicas_that_do_what_the_api_says() {
     }
     let keys: Vec<String> = serde_json::from_slice(&local.ask(0, "GET", "/kv", b"").body).unwrap();
     assert_eq!(keys, ["a/b/ü c", "key-0", "key-2", "large", "none"]);
-    bad_input_is_told_of(&local);
-    the_cluster_is_shown(&local);
-    a_name_of_another_site_opens_nothing(&local);
+    assert_bad_input_is_explained(&local);
+    assert_cluster_status(&local);
+    assert_foreign_hosts_are_forbidden(&local);
     local.interrupt();
 }
 
-/// A page whose site says that its name stands for this machine.
-fn a_name_of_another_site_opens_nothing(local: &Local) {
+/// Simulates DNS rebinding: a website's name resolves to this machine.
+fn assert_foreign_hosts_are_forbidden(local: &Local) {
     let ask = |host: &str, method: &str, path: &str, body: &[u8]| {
         request_for(host, local.http[0], method, path, body, SOON).unwrap().status
     };
@@ -128,7 +129,7 @@ fn a_name_of_another_site_opens_nothing(local: &Local) {
     assert_eq!(ask("localhost:8000", "GET", "/kv/a", b""), 404);
 }
 
-fn bad_input_is_told_of(local: &Local) {
+fn assert_bad_input_is_explained(local: &Local) {
     let long = format!("/kv/{}", "k".repeat(1025));
     let too_large = vec![0; 1024 * 1024 + 1];
     let bad: [(&str, &str, &[u8]); 13] = [
@@ -157,7 +158,7 @@ fn bad_input_is_told_of(local: &Local) {
     assert_eq!(local.ask(0, "PATCH", "/kv/key-0", b"").status, 405);
 }
 
-fn the_cluster_is_shown(local: &Local) {
+fn assert_cluster_status(local: &Local) {
     let answer = wait_for("measured links", SOON, || {
         let answer = local.ask(1, "GET", "/cluster", b"");
         (!answer.text().contains("null")).then_some(answer)
@@ -185,7 +186,7 @@ fn the_cluster_is_shown(local: &Local) {
 }
 
 #[test]
-fn local_goes_on_with_what_is_in_its_directory() {
+fn local_resumes_from_its_directory() {
     let _alone = alone();
     let directory = TempDir::new().unwrap();
     let local = Local::start(Some(directory.path()));
@@ -198,12 +199,13 @@ fn local_goes_on_with_what_is_in_its_directory() {
     local.interrupt();
 }
 
-/// Each by the line that is printed then. What they have is there although none is left that `local` has started itself.
+/// Each replica is restarted with the command that `local` prints. The data must survive even when none of
+/// the original processes is left.
 #[test]
-fn replicas_of_local_that_were_killed_start_again() {
+fn killed_replicas_of_local_can_be_restarted() {
     let _alone = alone();
     let temporary = TempDir::new().unwrap();
-    // As `nohup` does it.
+    // Ignore SIGHUP, as `nohup` does.
     let command = ["-c", "trap '' HUP; exec \"$0\" local", env!("CARGO_BIN_EXE_replicated-kv")];
     let mut local =
         Local::run(Command::new("sh").args(command).env("TMPDIR", temporary.path()).stderr(Stdio::piped()));
@@ -213,15 +215,15 @@ fn replicas_of_local_that_were_killed_start_again() {
     let mut started = Vec::new();
     for id in 0..3 {
         local.kill(id);
-        let again = said.find_map(|line| line.strip_prefix("to have it again: ").map(str::to_owned)).unwrap();
+        let again = said.find_map(|line| line.strip_prefix("restart it with: ").map(str::to_owned)).unwrap();
         if id == 2 {
-            assert!(said.any(|line| line.contains("it goes on until it is interrupted")));
+            assert!(said.any(|line| line.contains("keeps running until interrupted")));
         }
         let again = Command::new("sh").args(["-c", &format!("exec {again}")]).stdout(Stdio::piped()).spawn();
         let mut again = Started(again.unwrap());
         let mut line = String::new();
         BufReader::new(again.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        local.http[usize::from(id)] = url(&line, id).expect("it says where it is");
+        local.http[usize::from(id)] = url(&line, id).expect("an HTTP address");
         started.push(again);
     }
     for id in 0..3 {
@@ -231,14 +233,14 @@ fn replicas_of_local_that_were_killed_start_again() {
     }
     drop(started);
     local.interrupt();
-    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "it leaves a key behind");
+    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "the key was left behind");
 }
 
 #[test]
-fn local_leaves_no_key_behind_when_its_terminal_is_closed() {
+fn local_deletes_its_key_when_the_terminal_closes() {
     let _alone = alone();
     let temporary = TempDir::new().unwrap();
-    // Whoever runs the tests may ignore the signal, and with it all that is started here.
+    // Restore the default action: the test runner may ignore SIGHUP, and children inherit that.
     let command = ["--default-signal=HUP", env!("CARGO_BIN_EXE_replicated-kv"), "local"];
     let local = Local::run(Command::new("env").args(command).env("TMPDIR", temporary.path()));
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 1);
@@ -246,9 +248,9 @@ fn local_leaves_no_key_behind_when_its_terminal_is_closed() {
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
 }
 
-/// A majority is gone, and then is back.
+/// A majority is killed and later restarted.
 #[test]
-fn without_a_leader_there_is_an_answer_all_the_same() {
+fn requests_get_503_without_a_leader() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     assert_eq!(cluster.ask(0, "PUT", "/kv/a", b"1").status, 204);

@@ -142,9 +142,9 @@ pub struct Link<S> {
 }
 
 impl<S: Stream> Link<S> {
-    fn open(proved: Authenticated<S>) -> Result<Self, Failure> {
-        let peer = *proved.peer();
-        let (stream, session) = proved.into_parts();
+    fn open(authenticated: Authenticated<S>) -> Result<Self, Failure> {
+        let peer = *authenticated.peer();
+        let (stream, session) = authenticated.into_parts();
         let exported = session.export("channel-binding example")?;
         let (receiving, sending) = session.split();
         let inbound = Inbound::new(receiving, LIMITS.frame_size);

@@ -18,7 +18,7 @@ const EXPORTER_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 #[derive(Debug)]
 pub struct TlsStream {
     session: Connection,
-    socket: UntilDeadline,
+    socket: DeadlineSocket,
 }
 
 impl TlsStream {
@@ -28,7 +28,7 @@ impl TlsStream {
     ///
     /// Fails if the handshake fails or misses the deadline.
     pub fn connect(socket: TcpStream, config: Arc<ClientConfig>, deadline: Instant) -> Result<Self, Failure> {
-        Self::shake_hands(ClientConnection::new(config, tls::name()?)?.into(), socket, deadline)
+        Self::handshake(ClientConnection::new(config, tls::name()?)?.into(), socket, deadline)
     }
 
     /// Runs the server's side of the TLS handshake.
@@ -37,12 +37,12 @@ impl TlsStream {
     ///
     /// Fails if the handshake fails or misses the deadline.
     pub fn accept(socket: TcpStream, config: Arc<ServerConfig>, deadline: Instant) -> Result<Self, Failure> {
-        Self::shake_hands(ServerConnection::new(config)?.into(), socket, deadline)
+        Self::handshake(ServerConnection::new(config)?.into(), socket, deadline)
     }
 
-    fn shake_hands(session: Connection, socket: TcpStream, deadline: Instant) -> Result<Self, Failure> {
+    fn handshake(session: Connection, socket: TcpStream, deadline: Instant) -> Result<Self, Failure> {
         socket.set_nodelay(true)?;
-        let mut stream = Self { session, socket: UntilDeadline { socket, deadline } };
+        let mut stream = Self { session, socket: DeadlineSocket { socket, deadline } };
         while stream.session.is_handshaking() {
             stream.session.complete_io(&mut stream.socket)?;
         }
@@ -114,26 +114,26 @@ impl Write for TlsStream {
 
 /// A socket that sets each operation's timeout to the time left until the deadline.
 #[derive(Debug)]
-struct UntilDeadline {
+struct DeadlineSocket {
     socket: TcpStream,
     deadline: Instant,
 }
 
-impl UntilDeadline {
+impl DeadlineSocket {
     fn left(&self) -> io::Result<Option<std::time::Duration>> {
         let left = self.deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero());
         left.map(Some).ok_or_else(|| io::ErrorKind::TimedOut.into())
     }
 }
 
-impl Read for UntilDeadline {
+impl Read for DeadlineSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.socket.set_read_timeout(self.left()?)?;
         self.socket.read(buffer)
     }
 }
 
-impl Write for UntilDeadline {
+impl Write for DeadlineSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.socket.set_write_timeout(self.left()?)?;
         self.socket.write(bytes)

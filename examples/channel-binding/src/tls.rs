@@ -34,9 +34,9 @@ impl Identity {
     ///
     /// Fails if the OS random source fails.
     pub fn generate() -> Result<Self, Failure> {
-        let made = rcgen::generate_simple_self_signed([NAME.to_owned()])?;
-        let certificate = made.cert.der().clone();
-        let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+        let generated = rcgen::generate_simple_self_signed([NAME.to_owned()])?;
+        let certificate = generated.cert.der().clone();
+        let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?

@@ -102,11 +102,11 @@ fn direct_session_links_and_both_ends_export_the_same_key() {
 #[test]
 fn relay_that_terminates_tls_is_detected() {
     watched(|| {
-        let (identity, relays) = (Identity::generate().unwrap(), Identity::generate().unwrap());
+        let (identity, relay_identity) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let (address, accepting) = acceptor(&identity, true);
-        let (address, relaying) = relay(&relays, address, tls::client(&[&identity]).unwrap());
+        let (address, relaying) = relay(&relay_identity, address, tls::client(&[&identity]).unwrap());
         // The worst case: the dialer also trusts the relay's certificate.
-        let dialed = dial(address, &tls::client(&[&identity, &relays]).unwrap(), true);
+        let dialed = dial(address, &tls::client(&[&identity, &relay_identity]).unwrap(), true);
         assert_eq!(relaying.join().unwrap(), 2, "only Hello and Challenge were relayed");
         assert_dialer_refuses(dialed, accepting.join().unwrap());
     });
@@ -116,10 +116,10 @@ fn relay_that_terminates_tls_is_detected() {
 #[test]
 fn relay_goes_undetected_without_a_binding() {
     watched(|| {
-        let (identity, relays) = (Identity::generate().unwrap(), Identity::generate().unwrap());
+        let (identity, relay_identity) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let (address, accepting) = acceptor(&identity, false);
-        let (address, relaying) = relay(&relays, address, tls::client(&[&identity]).unwrap());
-        let dialed = dial(address, &tls::client(&[&relays]).unwrap(), false).unwrap();
+        let (address, relaying) = relay(&relay_identity, address, tls::client(&[&identity]).unwrap());
+        let dialed = dial(address, &tls::client(&[&relay_identity]).unwrap(), false).unwrap();
         let accepted = accepting.join().unwrap().unwrap();
         assert_eq!(dialed.exported().bytes(), accepted.exported().bytes());
         dialed.into_stream().close();
@@ -144,9 +144,9 @@ fn binding_on_one_side_only_is_refused() {
 #[test]
 fn untrusted_certificate_fails_the_tls_handshake() {
     watched(|| {
-        let (identity, relays) = (Identity::generate().unwrap(), Identity::generate().unwrap());
+        let (identity, relay_identity) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let (address, accepting) = acceptor(&identity, true);
-        assert!(dial(address, &tls::client(&[&relays]).unwrap(), true).is_err());
+        assert!(dial(address, &tls::client(&[&relay_identity]).unwrap(), true).is_err());
         assert!(accepting.join().unwrap().is_err());
     });
 }

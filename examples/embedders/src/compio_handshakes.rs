@@ -79,7 +79,7 @@ fn authenticated<L>(link: Authenticated<L>, gate: &RefCell<Gate>, slot: Slot) ->
 }
 
 /// The result of a completed I/O operation.
-enum Done {
+enum Completion {
     Written(usize),
     /// The number of bytes read, and the buffer that holds them.
     Read(usize, Vec<u8>),
@@ -98,17 +98,17 @@ async fn drive(exchange: &mut impl Exchange<Link = TcpStream>) {
             }
             Want::Write { link, bytes } => timeout_at(until, link.write(bytes.to_vec()))
                 .await
-                .map(|BufResult(written, _)| written.map(Done::Written)),
+                .map(|BufResult(written, _)| written.map(Completion::Written)),
             Want::Read { link, at_most } | Want::Discard { link, at_most } => {
                 let len = at_most.min(HEADER_SIZE);
-                timeout_at(until, link.read(vec![0; len].slice(..len)))
-                    .await
-                    .map(|BufResult(read, memory)| read.map(|count| Done::Read(count, memory.into_inner())))
+                timeout_at(until, link.read(vec![0; len].slice(..len))).await.map(
+                    |BufResult(read, memory)| read.map(|count| Completion::Read(count, memory.into_inner())),
+                )
             }
         };
         match done {
-            Ok(Ok(Done::Written(count))) => exchange.written(count, Instant::now()),
-            Ok(Ok(Done::Read(count, memory))) => exchange.received(&memory[..count], Instant::now()),
+            Ok(Ok(Completion::Written(count))) => exchange.written(count, Instant::now()),
+            Ok(Ok(Completion::Read(count, memory))) => exchange.received(&memory[..count], Instant::now()),
             Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
             Ok(Err(error)) => exchange.failed(error, Instant::now()),
             Err(_) => exchange.timed_out(Instant::now()),

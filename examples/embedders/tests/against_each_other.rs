@@ -34,7 +34,7 @@ const EMBEDDERS: [(&str, &str); 5] = [
 const PREPARES: usize = 3000;
 
 /// A deadline that only a broken build misses.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn every_embedder_replicates_to_all_others() {
@@ -54,7 +54,7 @@ fn every_embedder_resends_after_a_peer_restarts() {
 }
 
 /// Has each example replicate to all others. With `one_restarts`, one peer first receives a frame and dies.
-fn replicate(sealed: &str, one_starts_again: bool) {
+fn replicate(sealed: &str, one_restarts: bool) {
     for (sender, (name, _)) in EMBEDDERS.iter().enumerate() {
         let directory = tempfile::tempdir().unwrap();
         let config = configuration(directory.path(), sealed);
@@ -63,31 +63,31 @@ fn replicate(sealed: &str, one_starts_again: bool) {
             command.arg(&config).arg(id.to_string()).args(more).stdin(Stdio::null()).stdout(Stdio::piped());
             Started(command.spawn().unwrap())
         };
-        let again = (sender + 1) % EMBEDDERS.len();
-        let before = one_starts_again.then(|| take_one(&config, again));
-        let others = (0..EMBEDDERS.len()).filter(|&id| id != sender && (id != again || before.is_none()));
+        let restarted = (sender + 1) % EMBEDDERS.len();
+        let before = one_restarts.then(|| run_silent(&config, restarted));
+        let others = (0..EMBEDDERS.len()).filter(|&id| id != sender && (id != restarted || before.is_none()));
         let mut others: Vec<_> = others.map(|id| start(id, &[])).collect();
-        let mut sends = start(sender, &[&PREPARES.to_string()]);
+        let mut sender_process = start(sender, &[&PREPARES.to_string()]);
         if let Some((before, taken)) = before {
-            taken.recv_timeout(PATIENCE).unwrap();
+            taken.recv_timeout(TIMEOUT).unwrap();
             drop(before);
             // The kernel may hold the port briefly. A `Node` retries its bind, but the other examples do not.
-            let address = Config::load(&config).unwrap().nodes[again].address.to_string();
+            let address = Config::load(&config).unwrap().nodes[restarted].address.to_string();
             wait_until("its port is free", || TcpListener::bind(&address).is_ok());
-            others.push(start(again, &[]));
+            others.push(start(restarted, &[]));
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let status = loop {
-            if let Some(status) = sends.0.try_wait().unwrap() {
+            if let Some(status) = sender_process.0.try_wait().unwrap() {
                 break status;
             }
             assert!(Instant::now() < deadline, "{name} did not finish");
             thread::sleep(Duration::from_millis(10));
         };
-        let mut said = String::new();
-        sends.0.stdout.take().unwrap().read_to_string(&mut said).unwrap();
+        let mut output = String::new();
+        sender_process.0.stdout.take().unwrap().read_to_string(&mut output).unwrap();
         assert!(status.success(), "{name}: {status}");
-        assert_eq!(said, format!("{} answers\n", PREPARES * others.len()), "{name}");
+        assert_eq!(output, format!("{} answers\n", PREPARES * others.len()), "{name}");
     }
 }
 
@@ -104,7 +104,7 @@ fn run(
 }
 
 /// Runs a replica that never answers, and signals when it receives a frame.
-fn take_one(config: &Path, replica: usize) -> (Running, Receiver<()>) {
+fn run_silent(config: &Path, replica: usize) -> (Running, Receiver<()>) {
     let (taken, one) = channel();
     let running = run(config, replica, move |_, event| {
         if matches!(event, Event::Frame { .. }) {
@@ -132,12 +132,12 @@ fn slow_peer_does_not_delay_the_others() {
                 }
             }
         });
-        let _at_work = work.lock().unwrap();
+        let _blocked = work.lock().unwrap();
         let mut command = Command::new(program);
         command.arg(&config).args([sender.to_string(), MANY.to_string()]).stdin(Stdio::null());
-        let _sends = Started(command.spawn().unwrap());
-        one.recv_timeout(PATIENCE).unwrap();
-        let _swift = run(&config, (sender + 2) % EMBEDDERS.len(), move |handle, event| {
+        let _sender_process = Started(command.spawn().unwrap());
+        one.recv_timeout(TIMEOUT).unwrap();
+        let _fast = run(&config, (sender + 2) % EMBEDDERS.len(), move |handle, event| {
             let Event::Frame { link, peer, lane, frame } = event else { return };
             if let Some(answer) = answer(frame.header(), frame.body()) {
                 let _ = handle.queue(To::back(*link, *peer, *lane), &answer, Bytes::new());
@@ -146,7 +146,7 @@ fn slow_peer_does_not_delay_the_others() {
         });
         for count in 0..MANY {
             // Shorter than the time after which the link to the blocked peer would be dropped.
-            all.recv_timeout(PATIENCE / 4).unwrap_or_else(|_| panic!("{name} stalled after {count}"));
+            all.recv_timeout(TIMEOUT / 4).unwrap_or_else(|_| panic!("{name} stalled after {count}"));
         }
     }
 }

@@ -7,19 +7,19 @@ use std::io::{self, Read, Write};
 use replink_transport::frame::{Command, GenericHeader, HEADER_SIZE, ReplicaId};
 
 /// The maximum number of pending acknowledgements that a successor accepts.
-const OWED_MAX: usize = 1 << 20;
+const PENDING_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct Ledger {
     count: u64,
     chain: [u8; 32],
     /// Unsent acknowledgements, queued per peer so that a slow or dead peer does not delay the others.
-    owed: BTreeMap<ReplicaId, VecDeque<GenericHeader>>,
+    pending: BTreeMap<ReplicaId, VecDeque<GenericHeader>>,
 }
 
 impl Ledger {
     /// Records a Prepare and returns its acknowledgement, which carries the new count and hash.
-    pub(crate) fn enter(&mut self, prepare: &GenericHeader, body: &[u8]) -> GenericHeader {
+    pub(crate) fn record(&mut self, prepare: &GenericHeader, body: &[u8]) -> GenericHeader {
         self.count += 1;
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.chain).update(prepare.bytes()).update(body);
@@ -31,15 +31,15 @@ impl Ledger {
         ok
     }
 
-    pub(crate) fn owe(&mut self, peer: ReplicaId, ok: GenericHeader) {
-        self.owed.entry(peer).or_default().push_back(ok);
+    pub(crate) fn enqueue(&mut self, peer: ReplicaId, ok: GenericHeader) {
+        self.pending.entry(peer).or_default().push_back(ok);
     }
 
     /// Passes a peer's pending acknowledgements to `send` in order, until it returns `false`.
-    pub(crate) fn pay(&mut self, peer: ReplicaId, mut send: impl FnMut(&GenericHeader) -> bool) {
-        let Some(owed) = self.owed.get_mut(&peer) else { return };
-        while owed.front().is_some_and(&mut send) {
-            owed.pop_front();
+    pub(crate) fn flush(&mut self, peer: ReplicaId, mut send: impl FnMut(&GenericHeader) -> bool) {
+        let Some(pending) = self.pending.get_mut(&peer) else { return };
+        while pending.front().is_some_and(&mut send) {
+            pending.pop_front();
         }
     }
 
@@ -47,9 +47,9 @@ impl Ledger {
         let mut bytes = Vec::new();
         bytes.extend_from_slice(&self.count.to_le_bytes());
         bytes.extend_from_slice(&self.chain);
-        let owed = self.owed.iter().flat_map(|(peer, owed)| owed.iter().map(|ok| (peer.0, ok)));
-        bytes.extend_from_slice(&(owed.clone().count() as u64).to_le_bytes());
-        for (peer, ok) in owed {
+        let pending = self.pending.iter().flat_map(|(peer, pending)| pending.iter().map(|ok| (peer.0, ok)));
+        bytes.extend_from_slice(&(pending.clone().count() as u64).to_le_bytes());
+        for (peer, ok) in pending {
             bytes.push(peer);
             bytes.extend_from_slice(ok.bytes());
         }
@@ -59,15 +59,15 @@ impl Ledger {
     pub(crate) fn read_from(stream: &mut impl Read) -> io::Result<Self> {
         let mut ledger = Self { count: read_u64(stream)?, ..Self::default() };
         stream.read_exact(&mut ledger.chain)?;
-        let owed = usize::try_from(read_u64(stream)?).unwrap_or(usize::MAX);
-        if owed > OWED_MAX {
+        let pending = usize::try_from(read_u64(stream)?).unwrap_or(usize::MAX);
+        if pending > PENDING_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "too many pending acknowledgements"));
         }
-        for _ in 0..owed {
+        for _ in 0..pending {
             let (mut peer, mut ok) = ([0; 1], [0; HEADER_SIZE]);
             stream.read_exact(&mut peer)?;
             stream.read_exact(&mut ok)?;
-            ledger.owe(ReplicaId(peer[0]), *GenericHeader::view(&ok));
+            ledger.enqueue(ReplicaId(peer[0]), *GenericHeader::view(&ok));
         }
         Ok(ledger)
     }
@@ -88,12 +88,12 @@ mod tests {
         let mut ledger = Ledger::default();
         let prepare = GenericHeader::new(replink_transport::frame::ClusterId([1; 16]), Command::PREPARE, 0);
         for peer in [0, 2, 0, 2] {
-            let ok = ledger.enter(&prepare, &[]);
-            ledger.owe(ReplicaId(peer), ok);
+            let ok = ledger.record(&prepare, &[]);
+            ledger.enqueue(ReplicaId(peer), ok);
         }
-        ledger.pay(ReplicaId(0), |_| false);
+        ledger.flush(ReplicaId(0), |_| false);
         let mut counts = Vec::new();
-        ledger.pay(ReplicaId(2), |ok| {
+        ledger.flush(ReplicaId(2), |ok| {
             counts.push(ok.reserved_command[32]);
             true
         });
@@ -101,6 +101,6 @@ mod tests {
         let mut bytes = Vec::new();
         ledger.write_to(&mut bytes).unwrap();
         let next = Ledger::read_from(&mut &bytes[..]).unwrap();
-        assert_eq!(next.owed.values().map(VecDeque::len).collect::<Vec<_>>(), [2]);
+        assert_eq!(next.pending.values().map(VecDeque::len).collect::<Vec<_>>(), [2]);
     }
 }

@@ -36,13 +36,13 @@ type Failure = Box<dyn Error + Send + Sync>;
 const SHARDS: usize = 2;
 
 /// The timeout for a hand-off.
-const HAND_OVER_MAX: Duration = Duration::from_secs(10);
+const HAND_OFF_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (config, replica, socket, takes_over) = match &arguments[..] {
         [config, replica, socket] => (config, replica, socket, false),
-        [config, replica, socket, word] if word == "take-over" => (config, replica, socket, true),
+        [config, replica, socket, argument] if argument == "take-over" => (config, replica, socket, true),
         _ => return Err("usage: hot-upgrade CONFIG REPLICA_ID SOCKET [take-over]".into()),
     };
     let config = Config::load(config).map_err(|errors| errors.to_string())?;
@@ -63,24 +63,24 @@ fn main() -> Result<(), Failure> {
                 let result = catch_unwind(AssertUnwindSafe(|| run(shard, &ledger)));
                 if !matches!(result, Ok(Ok(()))) {
                     // A node cannot run without one of its shards. Exit, so that a supervisor restarts it.
-                    eprintln_line(&format!("a shard has failed: {result:?}"));
+                    log(&format!("a shard has failed: {result:?}"));
                     process::exit(1);
                 }
             })
         })
         .collect();
     // The parent process waits for this line.
-    say("running")?;
+    print_line("running")?;
 
     let mut stream = loop {
         let (stream, _) = listener.accept()?;
-        match handle.hand_over(&stream, Instant::now() + HAND_OVER_MAX) {
+        match handle.hand_over(&stream, Instant::now() + HAND_OFF_TIMEOUT) {
             Ok(handed) => {
-                eprintln_line(&format!("{} links handed over, {} lost", handed.links, handed.lost.len()));
+                log(&format!("{} links handed over, {} lost", handed.links, handed.lost.len()));
                 break stream;
             }
             Err(error @ (HandOverError::NotBegun(_) | HandOverError::Listener(_))) => {
-                eprintln_line(&error.to_string());
+                log(&error.to_string());
             }
             // After any other error the node has stopped.
             Err(error) => return Err(error.to_string().into()),
@@ -105,9 +105,9 @@ fn start(config: Config, options: NodeOptions, socket: &Path) -> Result<(Node, L
 
 fn take_over(config: Config, options: NodeOptions, socket: &Path) -> Result<(Node, Ledger), Failure> {
     let mut stream = UnixStream::connect(socket)?;
-    let deadline = Instant::now() + HAND_OVER_MAX;
+    let deadline = Instant::now() + HAND_OFF_TIMEOUT;
     let node = Node::take_over(config, options, &stream, deadline).map_err(|error| error.to_string())?;
-    stream.set_read_timeout(Some(HAND_OVER_MAX))?;
+    stream.set_read_timeout(Some(HAND_OFF_TIMEOUT))?;
     // The ledger must arrive before this process handles any frame.
     let ledger = Ledger::read_from(&mut stream)?;
     Ok((node, ledger))
@@ -122,8 +122,8 @@ fn run(mut shard: Shard, ledger: &Mutex<Ledger>) -> Result<(), Failure> {
             let mut ledger = ledger.lock().unwrap_or_else(PoisonError::into_inner);
             let peer = match event {
                 Event::Frame { peer, frame, .. } if frame.header().command == Command::PREPARE => {
-                    let ok = ledger.enter(frame.header(), frame.body());
-                    ledger.owe(peer, ok);
+                    let ok = ledger.record(frame.header(), frame.body());
+                    ledger.enqueue(peer, ok);
                     peer
                 }
                 // Acknowledgements inherited from the predecessor can be sent now.
@@ -133,19 +133,19 @@ fn run(mut shard: Shard, ledger: &Mutex<Ledger>) -> Result<(), Failure> {
             };
             // A send fails under backpressure, or if the link has already moved to the successor. The
             // acknowledgement then stays in the ledger and is handed off with it.
-            ledger.pay(peer, |ok| handle.send(peer, ok, Bytes::new()).is_ok());
+            ledger.flush(peer, |ok| handle.send(peer, ok, Bytes::new()).is_ok());
         }
     }
     Ok(())
 }
 
-fn say(word: &str) -> std::io::Result<()> {
+fn print_line(line: &str) -> std::io::Result<()> {
     let mut stdout = std::io::stdout().lock();
-    writeln!(stdout, "{word}")?;
+    writeln!(stdout, "{line}")?;
     stdout.flush()
 }
 
 #[expect(clippy::print_stderr, reason = "the example logs to stderr")]
-fn eprintln_line(line: &str) {
+fn log(line: &str) {
     eprintln!("hot-upgrade: {line}");
 }

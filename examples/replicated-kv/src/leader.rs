@@ -10,132 +10,137 @@ use replink_transport::config::Address;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::peers::{Done, NotDone, Order};
-use crate::place::place;
-use crate::roster::is_followed;
+use crate::address::canonical_address;
+use crate::peers::{Operation, OperationError, OperationOutput};
+use crate::roster::has_quorum;
 use crate::types::{KEY_BYTES_MAX, LogId, Raft, RaftMetrics, VALUE_BYTES_MAX, Write};
 
 /// How long a write may take to commit.
-pub(crate) const WRITE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a new replica may take to catch up with the log.
-const CATCH_UP_MAX: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for each step of a membership change.
-pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(10);
+pub(crate) const CHANGE_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for a whole membership change.
-pub(crate) const CHANGES_MAX: Duration = Duration::from_secs(90);
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How long the remaining voters have to respond before a voter is removed.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A new replica becomes a voter once it lags by at most this many entries.
-const BEHIND_MAX: u64 = 100;
+const LAG_MAX: u64 = 100;
 
 /// The interval between retries of a membership change while another is in progress.
-const CHANGE_AGAIN: Duration = Duration::from_millis(50);
+const CHANGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Executes operations while this replica is the leader. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Leader {
     raft: Raft,
     /// If this replica was the leader before it restarted: that term, and its last log index at startup.
-    led: Option<(u64, u64)>,
+    previous_leadership: Option<(u64, u64)>,
     /// Held from the address check until the new replica is in the log, so that two concurrent additions
     /// cannot take the same address.
-    naming: Arc<Mutex<()>>,
+    address_lock: Arc<Mutex<()>>,
 }
 
 impl Leader {
-    pub(crate) fn new(raft: Raft, led: Option<(u64, u64)>) -> Self {
-        Self { raft, led, naming: Arc::default() }
+    pub(crate) fn new(raft: Raft, previous_leadership: Option<(u64, u64)>) -> Self {
+        Self { raft, previous_leadership, address_lock: Arc::default() }
     }
 
-    pub(crate) async fn obey(&self, order: Order) -> Result<Done, NotDone> {
+    pub(crate) async fn execute(&self, operation: Operation) -> Result<OperationOutput, OperationError> {
         {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
             // Without a majority, new entries would only grow the log and leave clients with unknown
             // outcomes.
-            let appends = !matches!(order, Order::ReadIndex);
-            if metrics.state != ServerState::Leader || appends && !is_followed(&metrics) {
-                return Err(NotDone::NotLeader);
+            let appends = !matches!(operation, Operation::ReadIndex);
+            if metrics.state != ServerState::Leader || appends && !has_quorum(&metrics) {
+                return Err(OperationError::NotLeader);
             }
         }
-        match order {
-            Order::Write(write) => self.write(write).await,
-            Order::ReadIndex => {
+        match operation {
+            Operation::Write(write) => self.write(write).await,
+            Operation::ReadIndex => {
                 // Read the term first: this replica may lose it while it waits for the read index.
                 let term = self.metrics().current_term;
                 // This fails if no majority confirms the leadership. It has no side effects, so a retry is
                 // safe.
-                let read = self.raft.get_read_log_id().await.map_err(|_| NotDone::NotLeader)?;
+                let read = self.raft.get_read_log_id().await.map_err(|_| OperationError::NotLeader)?;
                 let index = read.0.map(|log_id| log_id.index);
                 // A leader that restarted within its term does not know how much of its log was committed
                 // before. Any of those entries may have been acknowledged, and all of them will be committed,
                 // so wait for all.
-                let led = self.led.filter(|(led, _)| *led == term).map(|(_, last)| last);
-                Ok(Done { index: index.max(led) })
+                let last_at_startup =
+                    self.previous_leadership.filter(|(led_term, _)| *led_term == term).map(|(_, last)| last);
+                Ok(OperationOutput { index: index.max(last_at_startup) })
             }
             // Membership changes take several steps. Spawn them so that they finish even if the client
             // disconnects.
-            Order::Add { id, address } => {
+            Operation::Add { id, address } => {
                 let leader = self.clone();
                 finish(tokio::spawn(async move { leader.add(id, address).await })).await
             }
-            Order::Remove { id } => {
+            Operation::Remove { id } => {
                 let leader = self.clone();
                 finish(tokio::spawn(async move { leader.remove(id).await })).await
             }
         }
     }
 
-    async fn write(&self, write: Write) -> Result<Done, NotDone> {
-        check(&write).map_err(NotDone::Invalid)?;
-        match timeout(WRITE_MAX, self.raft.client_write(write)).await {
-            Ok(Ok(written)) => Ok(Done { index: Some(written.log_id.index) }),
+    async fn write(&self, write: Write) -> Result<OperationOutput, OperationError> {
+        check(&write).map_err(OperationError::Invalid)?;
+        match timeout(WRITE_TIMEOUT, self.raft.client_write(write)).await {
+            Ok(Ok(written)) => Ok(OperationOutput { index: Some(written.log_id.index) }),
             // This replica was the leader when the write arrived. Even if it now reports another leader, the
             // entry may have reached other logs.
-            Ok(Err(error)) => Err(NotDone::Unknown(error.to_string())),
-            Err(_) => Err(NotDone::Unknown(format!("not committed within {WRITE_MAX:?}"))),
+            Ok(Err(error)) => Err(OperationError::Unknown(error.to_string())),
+            Err(_) => Err(OperationError::Unknown(format!("not committed within {WRITE_TIMEOUT:?}"))),
         }
     }
 
-    async fn add(&self, id: u64, address: String) -> Result<Done, NotDone> {
-        check_address(id, &address).map_err(NotDone::Invalid)?;
-        let naming = self.naming.lock().await;
+    async fn add(&self, id: u64, address: String) -> Result<OperationOutput, OperationError> {
+        check_address(id, &address).map_err(OperationError::Invalid)?;
+        let address_lock = self.address_lock.lock().await;
         let membership = self.metrics().membership_config;
-        let (mut nodes, wanted) = (membership.nodes(), place(&address));
-        if let Some((other, _)) = nodes.find(|&(other, node)| *other != id && place(&node.addr) == wanted) {
-            return Err(NotDone::Invalid(format!("replica {other} already has the address {address}")));
+        let (mut nodes, wanted) = (membership.nodes(), canonical_address(&address));
+        if let Some((other, _)) =
+            nodes.find(|&(other, node)| *other != id && canonical_address(&node.addr) == wanted)
+        {
+            return Err(OperationError::Invalid(format!(
+                "replica {other} already has the address {address}"
+            )));
         }
         let known = membership.membership().get_node(&id);
         if let Some(known) = known.filter(|known| known.addr != address) {
-            return Err(NotDone::Invalid(format!(
+            return Err(OperationError::Invalid(format!(
                 "replica {id} is already a member, at {}; remove it first",
                 known.addr
             )));
         }
-        let votes = ChangeMembers::AddVoterIds([id].into());
+        let add_voter = ChangeMembers::AddVoterIds([id].into());
         if membership.voter_ids().any(|voter| voter == id) {
             // The replica may be a voter only in a joint or an uncommitted membership. Repeat the change: the
             // new entry commits only once the replica is fully a voter.
-            return self.change(votes, true).await;
+            return self.change(add_voter, true).await;
         }
         let node = BasicNode::new(&address);
-        let learns = ChangeMembers::AddNodes([(id, node)].into());
-        let named = self.change(learns, true).await?;
-        drop(naming);
-        if !self.caught_up(id, named).await {
+        let add_learner = ChangeMembers::AddNodes([(id, node)].into());
+        let added = self.change(add_learner, true).await?;
+        drop(address_lock);
+        if !self.caught_up(id, added).await {
             self.change(ChangeMembers::RemoveNodes([id].into()), false).await?;
-            let problem = format!("replica {id} at {address} did not catch up within {CATCH_UP_MAX:?}");
-            return Err(NotDone::Failed(problem));
+            let problem = format!("replica {id} at {address} did not catch up within {CATCH_UP_TIMEOUT:?}");
+            return Err(OperationError::Failed(problem));
         }
-        self.change(votes, true).await
+        self.change(add_voter, true).await
     }
 
-    async fn remove(&self, id: u64) -> Result<Done, NotDone> {
+    async fn remove(&self, id: u64) -> Result<OperationOutput, OperationError> {
         let metrics = self.metrics();
         let membership = metrics.membership_config;
         if membership.membership().get_node(&id).is_none() {
@@ -144,11 +149,11 @@ impl Leader {
             if *membership.log_id() > metrics.last_applied {
                 self.change(ChangeMembers::RemoveNodes([id].into()), false).await?;
             }
-            return Err(NotDone::NoSuchReplica(id));
+            return Err(OperationError::NoSuchReplica(id));
         }
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         if voters == BTreeSet::from([id]) {
-            return Err(NotDone::Invalid(format!("replica {id} is the only voter")));
+            return Err(OperationError::Invalid(format!("replica {id} is the only voter")));
         }
         if voters.contains(&id) {
             self.check_majority_without(id, &voters).await?;
@@ -166,13 +171,13 @@ impl Leader {
     ///
     /// A voter change takes two steps. If the leader fails after the first, the cluster needs majorities of
     /// both the old and the new voters until the second step is made.
-    pub(crate) async fn end_changes(self, patience: Duration) {
+    pub(crate) async fn complete_abandoned_changes(self, grace_period: Duration) {
         let mut metrics = self.raft.metrics();
         loop {
-            let before = half_done(&metrics.borrow_and_update());
+            let before = joint_consensus(&metrics.borrow_and_update());
             if let Some(before) = before {
-                sleep(patience).await;
-                let now = half_done(&self.metrics());
+                sleep(grace_period).await;
+                let now = joint_consensus(&self.metrics());
                 if let Some((_, voters)) = now.filter(|now| *now == before) {
                     tracing::info!("completing an interrupted membership change; new voters: {voters:?}");
                     if let Err(error) = self.change(ChangeMembers::ReplaceAllVoters(voters), false).await {
@@ -187,27 +192,27 @@ impl Leader {
 
     /// Refuses to remove replica `id` if too few of the other `voters` respond. Once the removal is in the
     /// log, nothing can commit without them, not even an entry that undoes it.
-    async fn check_majority_without(&self, id: u64, voters: &BTreeSet<u64>) -> Result<(), NotDone> {
-        let left: Vec<u64> = voters.iter().copied().filter(|&voter| voter != id).collect();
+    async fn check_majority_without(&self, id: u64, voters: &BTreeSet<u64>) -> Result<(), OperationError> {
+        let remaining: Vec<u64> = voters.iter().copied().filter(|&voter| voter != id).collect();
         // Append a no-op entry as a probe: a voter that replicates it is alive.
-        let asked = self.change(ChangeMembers::AddNodes(BTreeMap::new()), true).await?;
+        let probe = self.change(ChangeMembers::AddNodes(BTreeMap::new()), true).await?;
         let silent = |metrics: &RaftMetrics| -> Vec<u64> {
-            left.iter().copied().filter(|&voter| replicated(metrics, voter) < asked.index).collect()
+            remaining.iter().copied().filter(|&voter| replicated(metrics, voter) < probe.index).collect()
         };
-        let over = |metrics: &RaftMetrics| {
-            metrics.state != ServerState::Leader || silent(metrics).len() * 2 < left.len()
+        let is_settled = |metrics: &RaftMetrics| {
+            metrics.state != ServerState::Leader || silent(metrics).len() * 2 < remaining.len()
         };
         let answered = self
             .raft
-            .wait(Some(ANSWER_MAX))
-            .metrics(over, "a majority of the remaining voters responds")
+            .wait(Some(PROBE_TIMEOUT))
+            .metrics(is_settled, "a majority of the remaining voters responds")
             .await;
         let metrics = self.metrics();
         if metrics.state != ServerState::Leader {
-            return Err(NotDone::NotLeader);
+            return Err(OperationError::NotLeader);
         }
         match silent(&metrics).first() {
-            Some(silent) if answered.is_err() => Err(NotDone::Invalid(format!(
+            Some(silent) if answered.is_err() => Err(OperationError::Invalid(format!(
                 "replica {silent} is not responding, so removing replica {id} would leave no majority; \
                  restart replica {silent} or remove it first"
             ))),
@@ -216,20 +221,28 @@ impl Leader {
     }
 
     /// Commits one membership change. With `retain`, removed voters stay as learners.
-    async fn change(&self, change: ChangeMembers<u64, BasicNode>, retain: bool) -> Result<Done, NotDone> {
-        let deadline = Instant::now() + CHANGE_MAX;
+    async fn change(
+        &self,
+        change: ChangeMembers<u64, BasicNode>,
+        retain: bool,
+    ) -> Result<OperationOutput, OperationError> {
+        let deadline = Instant::now() + CHANGE_STEP_TIMEOUT;
         loop {
             let changed = self.raft.change_membership(change.clone(), retain);
             match tokio::time::timeout_at(deadline, changed).await {
-                Ok(Ok(changed)) => return Ok(Done { index: Some(changed.log_id.index) }),
+                Ok(Ok(changed)) => return Ok(OperationOutput { index: Some(changed.log_id.index) }),
                 Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error)))) => match error {
                     ChangeMembershipError::InProgress(_) if Instant::now() < deadline => {
-                        sleep(CHANGE_AGAIN).await;
+                        sleep(CHANGE_RETRY_INTERVAL).await;
                     }
-                    error => return Err(NotDone::Failed(error.to_string())),
+                    error => return Err(OperationError::Failed(error.to_string())),
                 },
-                Ok(Err(error)) => return Err(NotDone::Unknown(error.to_string())),
-                Err(_) => return Err(NotDone::Unknown(format!("not committed within {CHANGE_MAX:?}"))),
+                Ok(Err(error)) => return Err(OperationError::Unknown(error.to_string())),
+                Err(_) => {
+                    return Err(OperationError::Unknown(format!(
+                        "not committed within {CHANGE_STEP_TIMEOUT:?}"
+                    )));
+                }
             }
         }
     }
@@ -238,14 +251,14 @@ impl Leader {
     ///
     /// The replica must also have `added`, the entry that added it. That proves it is alive now: it may have
     /// replicated everything else during an earlier attempt and failed since.
-    async fn caught_up(&self, id: u64, named: Done) -> bool {
+    async fn caught_up(&self, id: u64, added: OperationOutput) -> bool {
         let has = |metrics: &RaftMetrics| {
             let (has, last) = (replicated(metrics, id), metrics.last_log_index.unwrap_or(0));
-            has >= named.index && has.is_some_and(|has| has + BEHIND_MAX >= last)
+            has >= added.index && has.is_some_and(|has| has + LAG_MAX >= last)
         };
-        let wait = self.raft.wait(Some(CATCH_UP_MAX));
-        let over = |metrics: &RaftMetrics| has(metrics) || metrics.state != ServerState::Leader;
-        wait.metrics(over, "a new replica has caught up").await.is_ok_and(|metrics| has(&metrics))
+        let wait = self.raft.wait(Some(CATCH_UP_TIMEOUT));
+        let is_settled = |metrics: &RaftMetrics| has(metrics) || metrics.state != ServerState::Leader;
+        wait.metrics(is_settled, "a new replica has caught up").await.is_ok_and(|metrics| has(&metrics))
     }
 
     fn metrics(&self) -> RaftMetrics {
@@ -260,15 +273,17 @@ fn replicated(metrics: &RaftMetrics, id: u64) -> Option<u64> {
 
 /// If this replica leads a cluster in joint consensus, returns the entry that began it and the new set of
 /// voters.
-fn half_done(metrics: &RaftMetrics) -> Option<(Option<LogId>, BTreeSet<u64>)> {
+fn joint_consensus(metrics: &RaftMetrics) -> Option<(Option<LogId>, BTreeSet<u64>)> {
     let membership = &metrics.membership_config;
     let [_, .., after] = &membership.membership().get_joint_config()[..] else { return None };
-    let leads = metrics.state == ServerState::Leader && is_followed(metrics);
+    let leads = metrics.state == ServerState::Leader && has_quorum(metrics);
     leads.then(|| (*membership.log_id(), after.clone()))
 }
 
-async fn finish(task: tokio::task::JoinHandle<Result<Done, NotDone>>) -> Result<Done, NotDone> {
-    task.await.unwrap_or_else(|error| Err(NotDone::Unknown(error.to_string())))
+async fn finish(
+    task: tokio::task::JoinHandle<Result<OperationOutput, OperationError>>,
+) -> Result<OperationOutput, OperationError> {
+    task.await.unwrap_or_else(|error| Err(OperationError::Unknown(error.to_string())))
 }
 
 /// Checks the size limits of a write. The leader also applies them to writes forwarded by peers.
@@ -290,7 +305,7 @@ fn check_address(id: u64, address: &str) -> Result<(), String> {
         return Err(format!("replica ID {id} is out of range; the maximum is 255"));
     }
     let parsed: Address = address.parse().map_err(|error| format!("invalid address {address:?}: {error}"))?;
-    if place(address).is_none() {
+    if canonical_address(address).is_none() {
         return Err(format!("peers cannot connect to {address}; give a specific host and port"));
     }
     if parsed.to_string() != address {
@@ -307,16 +322,16 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::peers::{Answer, Ask, Network, Question, Unanswered, answer_engine};
+    use crate::peers::{CallError, Network, PeerRequest, PeerResponse, Rpc, handle_raft_request};
     use crate::storage::{self, Medium};
 
-    const SOON: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// An in-process network whose replicas call each other directly.
     #[derive(Clone, Default)]
-    struct Near(Arc<Mutex<BTreeMap<u64, Raft>>>);
+    struct LocalNetwork(Arc<Mutex<BTreeMap<u64, Raft>>>);
 
-    impl Near {
+    impl LocalNetwork {
         fn get(&self, id: u64) -> Option<Raft> {
             self.0.lock().unwrap().get(&id).cloned()
         }
@@ -339,23 +354,23 @@ mod tests {
             let leader = self.start(0, &directories[0]).await;
             let other = self.start(1, &directories[1]).await;
             leader.initialize(BTreeMap::from([(0, BasicNode::new("127.0.0.1:7400"))])).await.unwrap();
-            leader.wait(Some(SOON)).state(ServerState::Leader, "replica 0 leads").await.unwrap();
+            leader.wait(Some(TIMEOUT)).state(ServerState::Leader, "replica 0 leads").await.unwrap();
             [leader, other]
         }
     }
 
-    impl Ask for Near {
-        async fn ask(
+    impl Rpc for LocalNetwork {
+        async fn call(
             &self,
             peer: u64,
             _lane: u16,
-            question: &Question,
-            _patience: Duration,
-        ) -> Result<Answer, Unanswered> {
-            let raft = self.get(peer).ok_or(Unanswered::NotSent)?;
-            let question = postcard::to_stdvec(question).map_err(|_| Unanswered::NotSent)?;
-            let question = postcard::from_bytes(&question).map_err(|_| Unanswered::Unreadable)?;
-            Ok(answer_engine(&raft, question).await)
+            request: &PeerRequest,
+            _time_limit: Duration,
+        ) -> Result<PeerResponse, CallError> {
+            let raft = self.get(peer).ok_or(CallError::NotSent)?;
+            let request = postcard::to_stdvec(request).map_err(|_| CallError::NotSent)?;
+            let request = postcard::from_bytes(&request).map_err(|_| CallError::Malformed)?;
+            Ok(handle_raft_request(&raft, request).await)
         }
     }
 
@@ -366,16 +381,17 @@ mod tests {
     /// Simulates a leader that fails between the two steps that make a replica a voter.
     #[tokio::test]
     async fn repeating_an_interrupted_addition_completes_it() {
-        let (near, directories) = (Near::default(), [TempDir::new().unwrap(), TempDir::new().unwrap()]);
-        let [raft, other] = near.start_two(&directories).await;
+        let (network, directories) =
+            (LocalNetwork::default(), [TempDir::new().unwrap(), TempDir::new().unwrap()]);
+        let [raft, other] = network.start_two(&directories).await;
         let new = BTreeMap::from([(1, BasicNode::new("127.0.0.1:7401"))]);
         raft.change_membership(ChangeMembers::AddNodes(new), true).await.unwrap();
-        let votes = ChangeMembers::AddVoterIds(BTreeSet::from([1]));
-        let wait = raft.wait(Some(SOON));
+        let add_voter = ChangeMembers::AddVoterIds(BTreeSet::from([1]));
+        let wait = raft.wait(Some(TIMEOUT));
         tokio::select! {
             biased;
-            begun = wait.metrics(|metrics| configurations(metrics) == 2, "joint consensus") => drop(begun.unwrap()),
-            done = raft.change_membership(votes, true) => panic!("the change was not interrupted: {done:?}"),
+            joint = wait.metrics(|metrics| configurations(metrics) == 2, "joint consensus") => drop(joint.unwrap()),
+            done = raft.change_membership(add_voter, true) => panic!("the change was not interrupted: {done:?}"),
         }
         let leader = Leader::new(raft.clone(), None);
         leader.add(1, "127.0.0.1:7401".to_owned()).await.unwrap();
@@ -389,51 +405,53 @@ mod tests {
     /// No client retries here, so the cluster would otherwise need both majorities forever.
     #[tokio::test]
     async fn leader_completes_an_abandoned_membership_change() {
-        let (near, directories) = (Near::default(), [TempDir::new().unwrap(), TempDir::new().unwrap()]);
-        let [raft, other] = near.start_two(&directories).await;
+        let (network, directories) =
+            (LocalNetwork::default(), [TempDir::new().unwrap(), TempDir::new().unwrap()]);
+        let [raft, other] = network.start_two(&directories).await;
         let leader = Leader::new(raft.clone(), None);
         leader.add(1, "127.0.0.1:7401".to_owned()).await.unwrap();
-        let wait = raft.wait(Some(SOON));
+        let wait = raft.wait(Some(TIMEOUT));
         let removal = ChangeMembers::RemoveVoters(BTreeSet::from([1]));
         tokio::select! {
             biased;
-            begun = wait.metrics(|metrics| configurations(metrics) == 2, "joint consensus") => drop(begun.unwrap()),
+            joint = wait.metrics(|metrics| configurations(metrics) == 2, "joint consensus") => drop(joint.unwrap()),
             done = raft.change_membership(removal, false) => panic!("the change was not interrupted: {done:?}"),
         }
-        let ending = tokio::spawn(leader.clone().end_changes(Duration::from_millis(20)));
-        let wait = raft.wait(Some(SOON));
+        let completion = tokio::spawn(leader.clone().complete_abandoned_changes(Duration::from_millis(20)));
+        let wait = raft.wait(Some(TIMEOUT));
         wait.metrics(|metrics| configurations(metrics) == 1, "the change completes").await.unwrap();
         let membership = leader.metrics().membership_config;
         assert_eq!(membership.nodes().map(|(id, _)| *id).collect::<Vec<_>>(), [0], "replica 1 is removed");
         for raft in [raft, other] {
             raft.shutdown().await.unwrap();
         }
-        ending.await.unwrap();
+        completion.await.unwrap();
     }
 
     /// The learner had every entry when it failed, so it looks up to date. If it became a voter, every later
     /// write would need its vote.
     #[tokio::test]
     async fn failed_learner_is_not_promoted_until_it_returns() {
-        let (near, directories) = (Near::default(), [TempDir::new().unwrap(), TempDir::new().unwrap()]);
-        let [raft, other] = near.start_two(&directories).await;
+        let (network, directories) =
+            (LocalNetwork::default(), [TempDir::new().unwrap(), TempDir::new().unwrap()]);
+        let [raft, other] = network.start_two(&directories).await;
         let leader = Leader::new(raft.clone(), None);
         let new = ChangeMembers::AddNodes(BTreeMap::from([(1, BasicNode::new("127.0.0.1:7401"))]));
-        let named = leader.change(new, true).await.unwrap();
-        assert!(leader.caught_up(1, named).await);
-        near.0.lock().unwrap().remove(&1);
+        let added = leader.change(new, true).await.unwrap();
+        assert!(leader.caught_up(1, added).await);
+        network.0.lock().unwrap().remove(&1);
         let adding = tokio::spawn({
             let leader = leader.clone();
             async move { leader.add(1, "127.0.0.1:7401".to_owned()).await }
         });
-        let wait = raft.wait(Some(SOON));
-        let named_again =
-            wait.applied_index_at_least(named.index.map(|index| index + 1), "replica 1 is added again");
-        named_again.await.unwrap();
+        let wait = raft.wait(Some(TIMEOUT));
+        let added_again =
+            wait.applied_index_at_least(added.index.map(|index| index + 1), "replica 1 is added again");
+        added_again.await.unwrap();
         for _ in 0..20 {
             leader.write(Write::Delete { key: "a".to_owned() }).await.unwrap();
         }
-        near.0.lock().unwrap().insert(1, other.clone());
+        network.0.lock().unwrap().insert(1, other.clone());
         adding.await.unwrap().unwrap();
         assert_eq!(leader.metrics().membership_config.voter_ids().collect::<Vec<_>>(), [0, 1]);
         for raft in [raft, other] {
@@ -444,23 +462,23 @@ mod tests {
     /// A node allows only one replica per address, however the address is spelled.
     #[tokio::test]
     async fn concurrent_additions_cannot_share_an_address() {
-        let (near, directories) = (Near::default(), [(); 3].map(|()| TempDir::new().unwrap()));
+        let (network, directories) = (LocalNetwork::default(), [(); 3].map(|()| TempDir::new().unwrap()));
         let mut rafts = Vec::new();
         for (id, directory) in (0..).zip(&directories) {
-            rafts.push(near.start(id, directory).await);
+            rafts.push(network.start(id, directory).await);
         }
         let first = BTreeMap::from([(0, BasicNode::new("127.0.0.1:7400"))]);
         rafts[0].initialize(first).await.unwrap();
-        rafts[0].wait(Some(SOON)).state(ServerState::Leader, "replica 0 leads").await.unwrap();
+        rafts[0].wait(Some(TIMEOUT)).state(ServerState::Leader, "replica 0 leads").await.unwrap();
         let leader = Leader::new(rafts[0].clone(), None);
         let add = |id: u64, address: &str| {
             let (leader, address) = (leader.clone(), address.to_owned());
             async move { leader.add(id, address).await }
         };
         let added = tokio::join!(add(1, "127.0.0.1:7401"), add(2, "127.0.0.1:7401"));
-        assert!(matches!(added, (Ok(_), Err(NotDone::Invalid(_)))), "{added:?}");
+        assert!(matches!(added, (Ok(_), Err(OperationError::Invalid(_)))), "{added:?}");
         let added = add(2, "[::ffff:127.0.0.1]:7400").await;
-        assert!(matches!(added, Err(NotDone::Invalid(_))), "{added:?}");
+        assert!(matches!(added, Err(OperationError::Invalid(_))), "{added:?}");
         for raft in rafts {
             raft.shutdown().await.unwrap();
         }

@@ -12,12 +12,12 @@
 //! | [`serve`], [`local`] | The `serve` and `local` commands |
 //! | [`bench`](mod@bench) | The `bench` command, which compares replink with other transports |
 
+mod address;
 pub mod bench;
 mod http;
 mod leader;
 pub mod local;
 mod peers;
-mod place;
 mod roster;
 mod search;
 pub mod serve;

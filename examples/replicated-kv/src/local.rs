@@ -29,7 +29,7 @@ const FIRST_PORT: u16 = 17_400;
 const PORTS: u16 = 15_000;
 
 /// How long the replicas get to exit before they are killed.
-const STOP_MAX: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -43,19 +43,19 @@ type Failure = Box<dyn Error + Send + Sync>;
 /// Fails if the files cannot be written or the replicas cannot be started.
 pub fn local(directory: Option<&Path>) -> Result<(), Failure> {
     let temporary = if directory.is_none() { Some(TempDir::with_prefix("replicated-kv-")?) } else { None };
-    let place = match (directory, &temporary) {
+    let root = match (directory, &temporary) {
         (Some(directory), _) => directory.to_owned(),
         (None, Some(temporary)) => temporary.path().to_owned(),
         (None, None) => return Err("no data directory".into()),
     };
-    fs::create_dir_all(&place)?;
-    let config = prepare(&place)?;
-    Builder::new_current_thread().enable_all().build()?.block_on(run(&place, &config, temporary.is_some()))
+    fs::create_dir_all(&root)?;
+    let config = prepare(&root)?;
+    Builder::new_current_thread().enable_all().build()?.block_on(run(&root, &config, temporary.is_some()))
 }
 
 /// Writes a key and a configuration unless the configuration exists, and returns its path.
-fn prepare(place: &Path) -> Result<PathBuf, Failure> {
-    let (config, key) = (place.join("cluster.toml"), place.join("cluster.key"));
+fn prepare(root: &Path) -> Result<PathBuf, Failure> {
+    let (config, key) = (root.join("cluster.toml"), root.join("cluster.key"));
     if config.exists() {
         return Ok(config);
     }
@@ -66,7 +66,7 @@ fn prepare(place: &Path) -> Result<PathBuf, Failure> {
     }
     writeln!(file)?;
     // Write and rename, so that an existing `cluster.toml` is always complete.
-    let part = place.join("cluster.toml.part");
+    let part = root.join("cluster.toml.part");
     let mut file = File::create(&part)?;
     file.write_all(configuration(&free_ports()?).as_bytes())?;
     fs::rename(&part, &config)?;
@@ -97,24 +97,24 @@ lanes = 2   # lane 0 carries votes and entries, lane 1 snapshots
 fn free_ports() -> io::Result<Vec<u16>> {
     let is_free = |&port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     // Start at a random port, so that concurrent runs do not pick the same ones.
-    let some = incarnation().map_err(io::Error::other)? % u64::from(PORTS);
-    let start = FIRST_PORT + u16::try_from(some).unwrap_or(0);
+    let offset = incarnation().map_err(io::Error::other)? % u64::from(PORTS);
+    let start = FIRST_PORT + u16::try_from(offset).unwrap_or(0);
     Ok((start..).filter(is_free).take(REPLICAS.into()).collect())
 }
 
-async fn run(place: &Path, config: &Path, is_temporary: bool) -> Result<(), Failure> {
+async fn run(root: &Path, config: &Path, is_temporary: bool) -> Result<(), Failure> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let outlives_terminal = outlives_terminal();
+    let ignores_sighup = ignores_sighup();
     let mut hang_up = signal(SignalKind::hangup())?;
     let program = std::env::current_exe()?;
-    let again = |id| {
-        let (program, config, directory) = (program.display(), config.display(), directory(place, id));
+    let restart_command = |id| {
+        let (program, config, directory) = (program.display(), config.display(), directory(root, id));
         let directory = directory.display();
         format!("{program} serve --config {config} --replica-id {id} --http 127.0.0.1:0 --dir {directory}")
     };
     let (mut replicas, mut inputs) = (JoinSet::new(), Vec::new());
     for id in 0..REPLICAS {
-        let mut replica = start(place, config, id)?;
+        let mut replica = start(root, config, id)?;
         // A replica stops when its stdin closes, which happens however this process exits.
         inputs.push(replica.stdin.take());
         replicas.spawn(async move { (id, replica.wait().await) });
@@ -123,45 +123,45 @@ async fn run(place: &Path, config: &Path, is_temporary: bool) -> Result<(), Fail
         tokio::select! {
             _ = interrupt.recv() => break,
             _ = terminate.recv() => break,
-            _ = hang_up.recv(), if !outlives_terminal => break,
+            _ = hang_up.recv(), if !ignores_sighup => break,
             // The user may have killed a replica to watch the failover. Keep running even when all three are
             // gone: replicas restarted by hand still need the files in this directory.
             Some(ended) = replicas.join_next() => {
                 let (id, status) = ended?;
-                say(&format!("replica {id} exited: {}\nrestart it with: {}", status?, again(id)));
+                notify(&format!("replica {id} exited: {}\nrestart it with: {}", status?, restart_command(id)));
                 if is_temporary {
-                    say("its data will be deleted when this command exits");
+                    notify("its data will be deleted when this command exits");
                 }
                 if replicas.is_empty() {
-                    say("all original replicas have exited; this command keeps running until interrupted");
+                    notify("all original replicas have exited; this command keeps running until interrupted");
                 }
             }
         }
     }
     drop(inputs);
     // Dropping `replicas` kills those that are still running after the timeout.
-    let _ = timeout(STOP_MAX, async { while replicas.join_next().await.is_some() {} }).await;
+    let _ = timeout(STOP_TIMEOUT, async { while replicas.join_next().await.is_some() {} }).await;
     Ok(())
 }
 
 /// Returns whether this process was started with SIGHUP ignored, as `nohup` does.
-fn outlives_terminal() -> bool {
+fn ignores_sighup() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap_or_default();
     u64::from_str_radix(ignored.trim(), 16).is_ok_and(|ignored| ignored & 1 == 1)
 }
 
 /// Writes a line to standard error, ignoring failure.
-fn say(line: &str) {
+fn notify(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-fn directory(place: &Path, id: u8) -> PathBuf {
-    place.join(format!("replica-{id}"))
+fn directory(root: &Path, id: u8) -> PathBuf {
+    root.join(format!("replica-{id}"))
 }
 
 /// Starts one replica process, which prints its own HTTP address.
-fn start(place: &Path, config: &Path, id: u8) -> io::Result<Child> {
+fn start(root: &Path, config: &Path, id: u8) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     if std::env::var_os(LOG_VARIABLE).is_none() {
         // Hide warnings: at startup each replica would warn that its peers are not up yet.
@@ -173,7 +173,7 @@ fn start(place: &Path, config: &Path, id: u8) -> io::Result<Child> {
         .arg(config)
         .args(["--replica-id", &id.to_string(), "--http", "127.0.0.1:0", "--until-stdin-ends"])
         .arg("--dir")
-        .arg(directory(place, id))
+        .arg(directory(root, id))
         .stdin(Stdio::piped())
         .kill_on_drop(true)
         .spawn()

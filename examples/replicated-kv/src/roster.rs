@@ -26,13 +26,13 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use zeroize::Zeroizing;
 
-use crate::place::place;
-use crate::search::{ALONE_MAX, Search, Sought};
+use crate::address::canonical_address;
+use crate::search::{ExtraPeers, LEADERLESS_TIMEOUT, Search};
 use crate::types::{Raft, RaftMetrics, StoredMembership};
 
 /// How long links to a removed replica stay up. It may be a leader that removed itself and needs the
 /// followers' responses to learn that the removal has committed.
-const REMOVED_AFTER: Duration = Duration::from_secs(2);
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The smallest usable `max_frame_size`. A frame must hold a 1 MiB value or snapshot chunk plus its envelope.
 const FRAME_SIZE_MIN: u32 = 2 * 1024 * 1024;
@@ -69,7 +69,7 @@ pub(crate) struct Roster {
     replica: ReplicaId,
     /// The file as of startup or the last SIGHUP. Membership changes use this copy, because the file on disk
     /// may be in the middle of an edit.
-    said: Option<Config>,
+    cached: Option<Config>,
 }
 
 /// The address of each member, by replica ID.
@@ -77,7 +77,7 @@ pub(crate) type Members = BTreeMap<u64, String>;
 
 impl Roster {
     pub(crate) fn new(file: PathBuf, replica: ReplicaId) -> Self {
-        Self { file, replica, said: None }
+        Self { file, replica, cached: None }
     }
 
     /// Reads the file and returns the node's configuration and the seed membership. The seed is empty unless
@@ -87,19 +87,19 @@ impl Roster {
         members: &Members,
     ) -> Result<(Config, BTreeMap<u64, BasicNode>), RosterError> {
         let config = self.read(members)?;
-        self.said = Some(config.clone());
+        self.cached = Some(config.clone());
         let seed = if members.is_empty() && config.node(self.replica).is_some() {
             config.nodes.iter().map(|node| (node.id.0.into(), BasicNode::new(&node.address))).collect()
         } else {
             BTreeMap::new()
         };
-        Ok((self.with(config, members, Sought::Nobody)?, seed))
+        Ok((self.with_roster(config, members, ExtraPeers::None)?, seed))
     }
 
     /// Builds the configuration for `members` and `extra_peers` from the cached copy of the file.
-    fn configuration(&self, members: &Members, sought: Sought) -> Result<Config, RosterError> {
-        let said = self.said.clone().map_or_else(|| self.read(members), Ok)?;
-        self.with(said, members, sought)
+    fn configuration(&self, members: &Members, extra_peers: ExtraPeers) -> Result<Config, RosterError> {
+        let cached = self.cached.clone().map_or_else(|| self.read(members), Ok)?;
+        self.with_roster(cached, members, extra_peers)
     }
 
     /// Reads the file, using `members` as its roster if it has none.
@@ -109,7 +109,12 @@ impl Roster {
 
     /// Replaces the roster of `config` with `members` (if there are any), this replica, and the nodes of
     /// `config` that `extra_peers` selects.
-    fn with(&self, config: Config, members: &Members, sought: Sought) -> Result<Config, RosterError> {
+    fn with_roster(
+        &self,
+        config: Config,
+        members: &Members,
+        extra_peers: ExtraPeers,
+    ) -> Result<Config, RosterError> {
         let mut nodes = if members.is_empty() { config.nodes.clone() } else { nodes(members) };
         // A node must be in its own roster, but a joining or removed replica is not a member.
         if !nodes.iter().any(|node| node.id == self.replica) {
@@ -122,10 +127,10 @@ impl Roster {
         }
         let is_new = |node: &&NodeConfig| nodes.iter().all(|known| known.id != node.id);
         let others: Vec<_> = config.nodes.iter().filter(is_new).cloned().collect();
-        let nodes = match sought {
-            Sought::Nobody => nodes,
-            Sought::Others => [nodes, others].concat(),
-            Sought::Successors => [others, nodes].concat(),
+        let nodes = match extra_peers {
+            ExtraPeers::None => nodes,
+            ExtraPeers::FromFile => [nodes, others].concat(),
+            ExtraPeers::PreferFile => [others, nodes].concat(),
         };
         let nodes = distinct(nodes, self.replica);
         config.with_nodes(nodes).map_err(|errors| RosterError::Config(errors.to_string()))
@@ -139,7 +144,7 @@ impl Roster {
 fn nodes(members: &Members) -> Vec<NodeConfig> {
     let node = |(&id, address): (&u64, &String)| {
         let id = u8::try_from(id).map(ReplicaId).ok()?;
-        place(address)?;
+        canonical_address(address)?;
         Some(NodeConfig::new(id, address.parse::<Address>().ok()?, Role::Voter))
     };
     let known = members.iter().filter_map(|member| {
@@ -154,10 +159,10 @@ fn nodes(members: &Members) -> Vec<NodeConfig> {
 
 /// Keeps one node per address: this replica at its own address, and the first node at any other.
 fn distinct(mut nodes: Vec<NodeConfig>, own: ReplicaId) -> Vec<NodeConfig> {
-    let place = |node: &NodeConfig| place(&node.address.to_string());
-    let mut taken: HashSet<_> = nodes.iter().filter(|node| node.id == own).filter_map(place).collect();
+    let canonical = |node: &NodeConfig| canonical_address(&node.address.to_string());
+    let mut taken: HashSet<_> = nodes.iter().filter(|node| node.id == own).filter_map(canonical).collect();
     nodes.retain(|node| {
-        let stays = node.id == own || place(node).is_none_or(|place| taken.insert(place));
+        let stays = node.id == own || canonical(node).is_none_or(|canonical| taken.insert(canonical));
         if !stays {
             tracing::warn!("not connecting to replica {}: another replica is at {}", node.id, node.address);
         }
@@ -172,14 +177,14 @@ pub(crate) fn members(stored: &StoredMembership) -> Members {
 
 /// Validates the file, which may omit its roster, and returns the cluster's name.
 pub(crate) fn check(path: &Path) -> Result<String, RosterError> {
-    let anybody = Members::from([(0, "127.0.0.1:1".to_owned())]);
-    read(path, &nodes(&anybody)).map(|config| config.name)
+    let placeholder = Members::from([(0, "127.0.0.1:1".to_owned())]);
+    read(path, &nodes(&placeholder)).map(|config| config.name)
 }
 
 /// Loads the file, using `nodes` as its roster if it has none, and checks the settings that the store depends
 /// on.
 fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
-    let config = Config::load(path).or_else(|errors| read_with(path, nodes, &errors))?;
+    let config = Config::load(path).or_else(|errors| read_with_roster(path, nodes, &errors))?;
     if config.link.max_frame_size < FRAME_SIZE_MIN {
         return Err(RosterError::SmallFrames { file: path.display().to_string() });
     }
@@ -190,7 +195,7 @@ fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
 }
 
 /// Loads a file that failed with `errors` again, with `nodes` appended, if only its roster was missing.
-fn read_with(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) -> Result<Config, RosterError> {
+fn read_with_roster(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) -> Result<Config, RosterError> {
     let file = || path.display().to_string();
     // `errors` would also include any problem with the file's permissions, which `Config::parse` does not
     // check.
@@ -206,7 +211,7 @@ fn read_with(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) -> Result
         // An address contains no characters that need escaping in a TOML string.
         let _ = write!(roster, "\n[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\n");
     }
-    let text = read_with_room(path, roster.len());
+    let text = read_with_spare_capacity(path, roster.len());
     let mut text = text.map_err(|error| RosterError::Config(format!("{}: {error}", file())))?;
     text.push_str(&roster);
     Config::parse(&text, path, &SystemSources).map_err(|errors| RosterError::Config(errors.to_string()))
@@ -214,10 +219,10 @@ fn read_with(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) -> Result
 
 /// Reads a file into a string with `spare` bytes of extra capacity. The file may hold a secret, and a
 /// reallocation would leave an unwiped copy of it in memory.
-fn read_with_room(path: &Path, room: usize) -> io::Result<Zeroizing<String>> {
+fn read_with_spare_capacity(path: &Path, spare: usize) -> io::Result<Zeroizing<String>> {
     let mut file = open_file(path)?;
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(0);
-    let mut text = Zeroizing::new(String::with_capacity(length + room + 1));
+    let mut text = Zeroizing::new(String::with_capacity(length + spare + 1));
     file.read_to_string(&mut text)?;
     Ok(text)
 }
@@ -226,63 +231,64 @@ fn read_with_room(path: &Path, room: usize) -> io::Result<Zeroizing<String>> {
 /// `reload_requests`. `initial` is the membership that the node started with.
 pub(crate) async fn follow(
     mut roster: Roster,
-    begun: Members,
+    initial: Members,
     raft: Raft,
     handle: Handle,
-    mut asked: mpsc::Receiver<()>,
+    mut reload_requests: mpsc::Receiver<()>,
 ) {
     let mut metrics = raft.server_metrics();
-    let (mut known, mut search) = (Known::default(), Search::default());
-    let mut in_force = Some((begun, Sought::Nobody));
+    let (mut known, mut search) = (RecentMembers::default(), Search::default());
+    let mut applied = Some((initial, ExtraPeers::None));
     loop {
         let (leader, now) = (metrics.borrow_and_update().current_leader, Instant::now());
-        let (leader, look_again) = match leader {
-            Some(leader) if leader == metrics.borrow().id => {
-                (Some(leader).filter(|_| is_followed(&raft.metrics().borrow())), Some(now + ALONE_MAX))
-            }
+        let (leader, recheck_at) = match leader {
+            Some(leader) if leader == metrics.borrow().id => (
+                Some(leader).filter(|_| has_quorum(&raft.metrics().borrow())),
+                Some(now + LEADERLESS_TIMEOUT),
+            ),
             leader => (leader, None),
         };
         known.update(&members(&metrics.borrow().membership_config), now);
         let members = known.members();
         search.update(leader.map(|leader| members.contains_key(&leader)), now);
-        let wanted = (members, search.sought());
-        if in_force.as_ref() != Some(&wanted) {
-            let (members, sought) = &wanted;
-            let reload = |roster: &Roster| Ok(handle.reload(roster.configuration(members, *sought)?));
-            let mut read_anew = None;
-            if in_force.is_none() {
-                let before = roster.said.clone();
+        let wanted = (members, search.extra_peers());
+        if applied.as_ref() != Some(&wanted) {
+            let (members, extra_peers) = &wanted;
+            let reload = |roster: &Roster| Ok(handle.reload(roster.configuration(members, *extra_peers)?));
+            let mut reread = None;
+            if applied.is_none() {
+                let before = roster.cached.clone();
                 let read = roster.load(members).and_then(|_| reload(&roster));
-                if let Some(refused) = refused(&read) {
-                    tracing::warn!("reload failed; keeping the old configuration: {refused}");
-                    roster.said = before; // later membership changes use the old file
+                if let Some(reload_error) = reload_error(&read) {
+                    tracing::warn!("reload failed; keeping the old configuration: {reload_error}");
+                    roster.cached = before; // later membership changes use the old file
                 } else {
-                    read_anew = Some(read);
+                    reread = Some(read);
                 }
             }
-            match read_anew.unwrap_or_else(|| reload(&roster)) {
-                Ok(Ok(())) if *sought != Sought::Nobody => {
+            match reread.unwrap_or_else(|| reload(&roster)) {
+                Ok(Ok(())) if *extra_peers != ExtraPeers::None => {
                     tracing::info!("no leader; connecting to {members:?} and to the replicas in the file");
                 }
                 Ok(Ok(())) => tracing::info!("the roster is now {members:?}"),
                 result => {
-                    let error = refused(&result).unwrap_or_default();
+                    let error = reload_error(&result).unwrap_or_default();
                     tracing::warn!("reload failed; keeping the old configuration: {error}");
                 }
             }
             // Record a failed attempt too: a retry is pointless until the file or the membership changes.
-            in_force = Some(wanted);
+            applied = Some(wanted);
         }
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
-            Some(()) = asked.recv() => in_force = None,
-            () = until(known.next().into_iter().chain(search.next()).chain(look_again).min()) => {}
+            Some(()) = reload_requests.recv() => applied = None,
+            () = until(known.next().into_iter().chain(search.next()).chain(recheck_at).min()) => {}
         }
     }
 }
 
 /// Returns the error message if the reload failed.
-fn refused(reloaded: &Result<Result<(), ReloadError>, RosterError>) -> Option<String> {
+fn reload_error(reloaded: &Result<Result<(), ReloadError>, RosterError>) -> Option<String> {
     match reloaded {
         Ok(Ok(())) => None,
         Ok(Err(error)) => Some(error.to_string()),
@@ -292,10 +298,10 @@ fn refused(reloaded: &Result<Result<(), ReloadError>, RosterError>) -> Option<St
 
 /// Returns whether a majority has recently acknowledged this leader. A leader that was down while all its
 /// peers were replaced has no followers, but still considers itself the leader.
-pub(crate) fn is_followed(metrics: &RaftMetrics) -> bool {
+pub(crate) fn has_quorum(metrics: &RaftMetrics) -> bool {
     let is_alone = metrics.membership_config.voter_ids().count() == 1;
     let heard = metrics.millis_since_quorum_ack.map(Duration::from_millis);
-    is_alone || heard.is_some_and(|ago| ago < ALONE_MAX)
+    is_alone || heard.is_some_and(|ago| ago < LEADERLESS_TIMEOUT)
 }
 
 async fn until(time: Option<Instant>) {
@@ -308,20 +314,21 @@ async fn until(time: Option<Instant>) {
 /// The current members, and removed members within their grace period. Maps an ID to its address and expiry
 /// time.
 #[derive(Default)]
-struct Known(BTreeMap<u64, (String, Option<Instant>)>);
+struct RecentMembers(BTreeMap<u64, (String, Option<Instant>)>);
 
-impl Known {
+impl RecentMembers {
     fn update(&mut self, members: &Members, now: Instant) {
         for (&id, address) in members {
             self.0.insert(id, (address.clone(), None));
         }
         for (id, (_, until)) in &mut self.0 {
             if !members.contains_key(id) {
-                until.get_or_insert(now + REMOVED_AFTER);
+                until.get_or_insert(now + REMOVAL_GRACE_PERIOD);
             }
         }
-        let places: HashSet<_> = members.values().filter_map(|address| place(address)).collect();
-        let is_free = |address: &str| place(address).is_none_or(|place| !places.contains(&place));
+        let in_use: HashSet<_> = members.values().filter_map(|address| canonical_address(address)).collect();
+        let is_free =
+            |address: &str| canonical_address(address).is_none_or(|canonical| !in_use.contains(&canonical));
         self.0.retain(|_, (address, until)| until.is_none_or(|until| until > now && is_free(address)));
     }
 
@@ -345,14 +352,17 @@ mod tests {
 
     #[test]
     fn removed_member_is_kept_for_the_grace_period() {
-        let (mut known, start) = (Known::default(), Instant::now());
+        let (mut known, start) = (RecentMembers::default(), Instant::now());
         known.update(&members(&[0, 1, 2]), start);
         assert_eq!((known.members(), known.next()), (members(&[0, 1, 2]), None));
         known.update(&members(&[0, 1]), start);
-        assert_eq!((known.members(), known.next()), (members(&[0, 1, 2]), Some(start + REMOVED_AFTER)));
-        known.update(&members(&[0, 1]), start + REMOVED_AFTER / 2);
+        assert_eq!(
+            (known.members(), known.next()),
+            (members(&[0, 1, 2]), Some(start + REMOVAL_GRACE_PERIOD))
+        );
+        known.update(&members(&[0, 1]), start + REMOVAL_GRACE_PERIOD / 2);
         assert_eq!(known.members(), members(&[0, 1, 2]));
-        known.update(&members(&[0, 1]), start + REMOVED_AFTER);
+        known.update(&members(&[0, 1]), start + REMOVAL_GRACE_PERIOD);
         assert_eq!((known.members(), known.next()), (members(&[0, 1]), None));
         // The grace period ends early if a new member takes over the address.
         let successor = Members::from([(0, "127.0.0.1:7400".to_owned()), (3, "127.0.0.1:7401".to_owned())]);
@@ -366,13 +376,13 @@ mod tests {
         std::fs::write(&path, text).unwrap();
         let key = directory.path().join("cluster.key");
         std::fs::write(&key, "a secret of a test, of 32 bytes or more").unwrap();
-        keep_to_oneself(&key);
+        make_private(&key);
         (directory, path)
     }
 
-    fn keep_to_oneself(path: &Path) {
-        let only_ours = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-        std::fs::set_permissions(path, only_ours).unwrap();
+    fn make_private(path: &Path) {
+        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
+        std::fs::set_permissions(path, mode).unwrap();
     }
 
     const HEAD: &str =
@@ -398,7 +408,7 @@ mod tests {
         assert_eq!((ids(&config), seed.len()), (vec![1, 2, 3], 0));
         // For a member, the address in the log wins over the one in the file.
         let moved = Members::from([(1, "127.0.0.1:7501".to_owned()), (2, "127.0.0.1:7402".to_owned())]);
-        let config = roster.configuration(&moved, Sought::Others).unwrap();
+        let config = roster.configuration(&moved, ExtraPeers::FromFile).unwrap();
         assert_eq!(ids(&config), [1, 2, 0]);
         assert_eq!(config.node(ReplicaId(1)).unwrap().address.to_string(), "127.0.0.1:7501");
     }
@@ -410,8 +420,8 @@ mod tests {
         assert_eq!((ids(&config), seed.len()), (vec![0, 1, 9], 0));
         assert_eq!(config.listen_address(ReplicaId(9)).unwrap().to_string(), "127.0.0.1:7409");
         let (_directory, path) = file(&text("", NODES));
-        let lost = Roster::new(path, ReplicaId(9)).load(&Members::new());
-        assert!(matches!(lost, Err(RosterError::NoAddress { .. })), "{lost:?}");
+        let result = Roster::new(path, ReplicaId(9)).load(&Members::new());
+        assert!(matches!(result, Err(RosterError::NoAddress { .. })), "{result:?}");
     }
 
     /// With smaller frames, large writes would fail with "no leader" and a snapshot transfer would never
@@ -442,17 +452,17 @@ mod tests {
     fn file_needs_no_roster_once_the_log_has_one() {
         let (_directory, path) = file(&text("", ""));
         let mut roster = Roster::new(path, ReplicaId(1));
-        let lost = roster.load(&Members::new());
-        assert!(matches!(lost, Err(RosterError::NoSeed { .. })), "{lost:?}");
+        let result = roster.load(&Members::new());
+        assert!(matches!(result, Err(RosterError::NoSeed { .. })), "{result:?}");
         let (config, _) = roster.load(&members(&[0, 1, 2])).unwrap();
         assert_eq!(ids(&config), [0, 1, 2]);
         assert_eq!(config.listen_address(ReplicaId(1)).unwrap().to_string(), "127.0.0.1:7401");
         let inline = text("", "").replace("shared_secret_file = \"cluster.key\"", "shared_secret = \"KEY\"");
         let (_directory, path) = file(&inline.replace("KEY", &"k".repeat(32)));
         let mut roster = Roster::new(path.clone(), ReplicaId(1));
-        let refused = roster.load(&members(&[0, 1, 2])).unwrap_err().to_string();
-        assert!(refused.contains("open to every user"), "{refused}");
-        keep_to_oneself(&path);
+        let reload_error = roster.load(&members(&[0, 1, 2])).unwrap_err().to_string();
+        assert!(reload_error.contains("open to every user"), "{reload_error}");
+        make_private(&path);
         assert_eq!(ids(&roster.load(&members(&[0, 1, 2])).unwrap().0), [0, 1, 2]);
     }
 
@@ -496,8 +506,10 @@ mod tests {
         let mut roster = Roster::new(path, ReplicaId(0));
         let members = members(&[0, 1, 2]);
         roster.load(&members).unwrap();
-        for (sought, expected) in [(Sought::Others, [0, 1, 2]), (Sought::Successors, [0, 2, 3])] {
-            let mut ids = ids(&roster.configuration(&members, sought).unwrap());
+        for (extra_peers, expected) in
+            [(ExtraPeers::FromFile, [0, 1, 2]), (ExtraPeers::PreferFile, [0, 2, 3])]
+        {
+            let mut ids = ids(&roster.configuration(&members, extra_peers).unwrap());
             ids.sort_unstable();
             assert_eq!(ids, expected);
         }

@@ -9,64 +9,65 @@ use tokio::time::Instant;
 
 /// How long a replica goes without a leader before it starts the search, and the length of each round. An
 /// election takes less time.
-pub(crate) const ALONE_MAX: Duration = Duration::from_secs(3);
+pub(crate) const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The number of rounds in a cycle. Only one of them prefers the file to the log, so that replicas whose
 /// files are all stale still stay connected most of the time.
-const TURNS: u32 = 8;
+const ROUNDS: u32 = 8;
 
 /// The round of each cycle that prefers the file.
-const TURN_OF_THE_FILE: u32 = 2;
+const FILE_ROUND: u32 = 2;
 
 /// The replicas to connect to in addition to the members in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Sought {
+pub(crate) enum ExtraPeers {
     /// Only the members in the log.
-    Nobody,
+    None,
     /// Also the replicas in the file, except where the log has another replica at the same address.
-    Others,
+    FromFile,
     /// All replicas in the file. Where the log has another replica at the same address, assume that it was
     /// replaced.
-    Successors,
+    PreferFile,
 }
 
 /// The state of the search for a leader.
 #[derive(Default)]
 pub(crate) struct Search {
     /// Zero while there is no search. Then cycles from 1 to [`ROUNDS`].
-    turn: u32,
+    round: u32,
     /// When the current round ends, unless a leader is found first.
-    over: Option<Instant>,
+    round_end: Option<Instant>,
 }
 
 impl Search {
     /// Advances the search. `leader_is_member` is `None` without a leader, and otherwise says whether the log
     /// names it.
-    pub(crate) fn update(&mut self, leader_is_named: Option<bool>, now: Instant) {
-        match leader_is_named {
+    pub(crate) fn update(&mut self, leader_is_member: Option<bool>, now: Instant) {
+        match leader_is_member {
             Some(true) => *self = Self::default(),
             // A leader was found through the file. Stay in this round, to keep its link until the log catches
             // up.
-            Some(false) => *self = Self { turn: self.turn.max(1), over: None },
+            Some(false) => *self = Self { round: self.round.max(1), round_end: None },
             None => {
-                if now >= *self.over.get_or_insert(now + ALONE_MAX) {
-                    *self = Self { turn: self.turn % TURNS + 1, over: Some(now + ALONE_MAX) };
+                if now >= *self.round_end.get_or_insert(now + LEADERLESS_TIMEOUT) {
+                    *self =
+                        Self { round: self.round % ROUNDS + 1, round_end: Some(now + LEADERLESS_TIMEOUT) };
                 }
             }
         }
     }
 
-    pub(crate) fn sought(&self) -> Sought {
-        match self.turn {
-            0 => Sought::Nobody,
-            TURN_OF_THE_FILE => Sought::Successors,
-            _ => Sought::Others,
+    pub(crate) fn extra_peers(&self) -> ExtraPeers {
+        match self.round {
+            0 => ExtraPeers::None,
+            FILE_ROUND => ExtraPeers::PreferFile,
+            _ => ExtraPeers::FromFile,
         }
     }
 
     /// Returns when [`Self::update`] must be called again to start the next round.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.over
+        self.round_end
     }
 }
 
@@ -78,17 +79,23 @@ mod tests {
     fn search_continues_until_the_log_names_the_leader() {
         let (mut search, start) = (Search::default(), Instant::now());
         search.update(None, start);
-        assert_eq!((search.sought(), search.next()), (Sought::Nobody, Some(start + ALONE_MAX)));
+        assert_eq!(
+            (search.extra_peers(), search.next()),
+            (ExtraPeers::None, Some(start + LEADERLESS_TIMEOUT))
+        );
         search.update(Some(true), start);
-        assert_eq!((search.sought(), search.next()), (Sought::Nobody, None));
+        assert_eq!((search.extra_peers(), search.next()), (ExtraPeers::None, None));
         search.update(None, start);
-        search.update(None, start + ALONE_MAX);
-        assert_eq!((search.sought(), search.next()), (Sought::Others, Some(start + 2 * ALONE_MAX)));
-        search.update(Some(false), start + ALONE_MAX);
-        search.update(None, start + ALONE_MAX);
-        assert_eq!(search.sought(), Sought::Others);
-        search.update(Some(true), start + ALONE_MAX);
-        assert_eq!(search.sought(), Sought::Nobody);
+        search.update(None, start + LEADERLESS_TIMEOUT);
+        assert_eq!(
+            (search.extra_peers(), search.next()),
+            (ExtraPeers::FromFile, Some(start + 2 * LEADERLESS_TIMEOUT))
+        );
+        search.update(Some(false), start + LEADERLESS_TIMEOUT);
+        search.update(None, start + LEADERLESS_TIMEOUT);
+        assert_eq!(search.extra_peers(), ExtraPeers::FromFile);
+        search.update(Some(true), start + LEADERLESS_TIMEOUT);
+        assert_eq!(search.extra_peers(), ExtraPeers::None);
     }
 
     /// A replica cannot tell which of the two is stale.
@@ -96,28 +103,28 @@ mod tests {
     fn one_round_per_cycle_prefers_the_file() {
         let (mut search, mut now) = (Search::default(), Instant::now());
         search.update(None, now);
-        let mut turns = Vec::new();
-        for _ in 0..2 * TURNS {
-            now += ALONE_MAX;
+        let mut rounds = Vec::new();
+        for _ in 0..2 * ROUNDS {
+            now += LEADERLESS_TIMEOUT;
             search.update(None, now);
-            turns.push(search.sought());
+            rounds.push(search.extra_peers());
         }
-        let of_the_file = turns.iter().filter(|&&sought| sought == Sought::Successors).count();
-        assert_eq!((of_the_file, turns[1]), (2, Sought::Successors));
-        assert!(!turns.contains(&Sought::Nobody));
+        let file_rounds = rounds.iter().filter(|&&extra_peers| extra_peers == ExtraPeers::PreferFile).count();
+        assert_eq!((file_rounds, rounds[1]), (2, ExtraPeers::PreferFile));
+        assert!(!rounds.contains(&ExtraPeers::None));
     }
 
     #[test]
     fn file_stays_preferred_once_it_has_led_to_a_leader() {
         let (mut search, start) = (Search::default(), Instant::now());
-        for turn in 0..=TURN_OF_THE_FILE {
-            search.update(None, start + turn * ALONE_MAX);
+        for round in 0..=FILE_ROUND {
+            search.update(None, start + round * LEADERLESS_TIMEOUT);
         }
-        let found = start + TURN_OF_THE_FILE * ALONE_MAX;
+        let found = start + FILE_ROUND * LEADERLESS_TIMEOUT;
         // A leader is known, then an election runs, then a leader is known again.
         for (leader, later) in [(Some(false), 1), (Some(false), 9), (None, 10), (Some(false), 11)] {
-            search.update(leader, found + later * ALONE_MAX / 2);
-            assert_eq!(search.sought(), Sought::Successors);
+            search.update(leader, found + later * LEADERLESS_TIMEOUT / 2);
+            assert_eq!(search.extra_peers(), ExtraPeers::PreferFile);
         }
     }
 }

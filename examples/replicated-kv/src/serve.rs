@@ -20,39 +20,39 @@ use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use tokio::time::timeout;
 
 use crate::http::{self, Http};
-use crate::leader::{CHANGE_MAX, Leader};
-use crate::peers::{Mode, Network, Peers, Serving, run_shard};
+use crate::leader::{CHANGE_STEP_TIMEOUT, Leader};
+use crate::peers::{Mode, Network, Peers, RequestHandler, run_shard};
 use crate::roster::{self, Roster, follow, members};
-use crate::status::Observer;
+use crate::status::StatusObserver;
 use crate::storage::{self, Medium};
 use crate::store::Store;
 use crate::types::{Raft, RaftMetrics};
-use crate::upgrade::{self, UPGRADE_MAX, Upgrades, when_free, when_given};
+use crate::upgrade::{self, UPGRADE_TIMEOUT, UpgradeListener, retry_until_released, retry_while_connected};
 
 /// The leader's heartbeat interval, in milliseconds.
-const HEARTBEAT: u64 = 100;
+const HEARTBEAT_INTERVAL_MS: u64 = 100;
 
 /// The range of the election timeout, in milliseconds. A follower starts an election after the upper bound
 /// (openraft's leader lease) plus a random time within the range.
-const ELECTION: (u64, u64) = (300, 600);
+const ELECTION_TIMEOUT_MS: (u64, u64) = (300, 600);
 
 /// The default number of log entries between snapshots.
 pub const SNAPSHOT_ENTRIES: u64 = 5000;
 
 /// How much of the log is kept after compaction, in snapshot intervals. The retained entries serve followers
 /// that lag slightly, and a follower that is still receiving an older snapshot.
-const ENTRIES_KEPT: u64 = 2;
+const SNAPSHOT_INTERVALS_KEPT: u64 = 2;
 
 /// The size of a snapshot chunk, in bytes.
-const SNAPSHOT_PIECE: u64 = 1024 * 1024;
+const SNAPSHOT_CHUNK_BYTES: u64 = 1024 * 1024;
 /// The timeout for the last chunk of a snapshot, in milliseconds. It includes installing the snapshot.
-const SNAPSHOT_PIECE_TIME: u64 = 60_000;
+const SNAPSHOT_INSTALL_TIMEOUT_MS: u64 = 60_000;
 
 /// How long shutdown waits for HTTP requests in flight.
-const HTTP_END_MAX: Duration = Duration::from_secs(1);
+const HTTP_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long shutdown waits for the links to close gracefully.
-const STOP_MAX: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The options of [`serve`].
 #[derive(Clone, Debug)]
@@ -97,21 +97,21 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
     // Validate first, before `storage::open` recreates missing files and before the running process is asked
     // to stop.
     storage::is_claimed(&options.directory, &roster::check(&options.config)?, replica)?;
-    let mut predecessor = if options.take_over { Some(upgrade::ask(&options.directory)?) } else { None };
+    let mut predecessor = if options.take_over { Some(upgrade::connect(&options.directory)?) } else { None };
     let open = async || storage::open(&options.directory, Medium::Disk);
-    let (log, state) = when_given(predecessor.as_mut(), open).await?;
+    let (log, state) = retry_while_connected(predecessor.as_mut(), open).await?;
     let stored = match log.last_membership(state.applied()?.0)? {
         Some(membership) => membership,
         None => state.applied()?.1,
     };
     let mut roster = Roster::new(options.config.clone(), replica);
-    let begun = members(&stored);
-    let (config, seed) = roster.load(&begun)?;
+    let initial_members = members(&stored);
+    let (config, seed) = roster.load(&initial_members)?;
     let seed = if log.is_pristine() { seed } else { BTreeMap::new() };
     let name = config.name.clone();
     let node = match &predecessor {
         Some(stream) => {
-            Node::take_over(config, NodeOptions::new(replica), stream, Instant::now() + UPGRADE_MAX)?
+            Node::take_over(config, NodeOptions::new(replica), stream, Instant::now() + UPGRADE_TIMEOUT)?
         }
         None => Node::bind(config, NodeOptions::new(replica))?,
     };
@@ -119,68 +119,68 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
     // corrected.
     storage::claim(&options.directory, &name, replica)?;
     let listen = async || TcpListener::bind(options.http).await;
-    let listener = if predecessor.is_some() { when_free(listen).await? } else { listen().await? };
+    let listener = if predecessor.is_some() { retry_until_released(listen).await? } else { listen().await? };
     let address = listener.local_addr()?;
     let mut shards = into_shards(node, 1)?;
     let shard = shards.pop().ok_or("the node has no shard")?;
     let handle = shard.handle();
     let peers = Peers::new(handle.clone())?;
     let (reader, ending) = (state.reader(), state.ending());
-    let config = engine_config(name, options.snapshot_entries)?;
-    let led = log.led_by(id);
+    let config = raft_config(name, options.snapshot_entries)?;
+    let previous_leadership = log.led_by(id);
     let raft = Raft::new(id, config, Network::new(peers.clone(), &log), log, state).await?;
-    let leader = Leader::new(raft.clone(), led);
-    tokio::spawn(leader.clone().end_changes(CHANGE_MAX));
-    let observer = Observer::new(raft.clone(), peers.clone(), address.to_string());
-    let serving = Serving { raft: raft.clone(), leader: leader.clone(), observer: observer.clone() };
+    let leader = Leader::new(raft.clone(), previous_leadership);
+    tokio::spawn(leader.clone().complete_abandoned_changes(CHANGE_STEP_TIMEOUT));
+    let observer = StatusObserver::new(raft.clone(), peers.clone(), address.to_string());
+    let handler = RequestHandler { raft: raft.clone(), leader: leader.clone(), observer: observer.clone() };
     let (mode, modes) = watch::channel(Mode::Serve);
-    let mut sharding = spawn_local(run_shard(shard, peers.clone(), serving, modes));
-    found(&raft, seed).await?;
-    let (ask_reload, asked) = mpsc::channel(1);
-    tokio::spawn(follow(roster, begun, raft.clone(), handle.clone(), asked));
+    let mut shard_task = spawn_local(run_shard(shard, peers.clone(), handler, modes));
+    initialize_if_seeded(&raft, seed).await?;
+    let (request_reload, reload_requests) = mpsc::channel(1);
+    tokio::spawn(follow(roster, initial_members, raft.clone(), handle.clone(), reload_requests));
     let store = Store { id, raft: raft.clone(), peers, leader, state: reader };
-    let (end_http, http_ends) = oneshot::channel::<()>();
-    let http_ends = async { drop(http_ends.await) };
-    let mut serving_http = tokio::spawn(http::run(listener, Http { store, observer }, http_ends));
-    let upgrades = Upgrades::listen(&options.directory);
-    say(&format!("replica {replica}: http://{address}/"))?;
+    let (stop_http, http_stop) = oneshot::channel::<()>();
+    let http_stop = async { drop(http_stop.await) };
+    let mut http_task = tokio::spawn(http::run(listener, Http { store, observer }, http_stop));
+    let upgrades = UpgradeListener::listen(&options.directory);
+    print_line(&format!("replica {replica}: http://{address}/"))?;
 
-    let end = loop {
+    let reason = loop {
         tokio::select! {
             signal = signals.next(options.until_stdin_ends) => match signal {
                 // If the channel is full, the pending reload will read the same file.
-                Signal::Reload => drop(ask_reload.try_send(())),
-                Signal::Stop => break End::Stop,
+                Signal::Reload => drop(request_reload.try_send(())),
+                Signal::Stop => break StopReason::Stop,
             },
-            successor = upgrades.asked() => break End::HandOver(successor),
-            failure = failed(&raft) => break End::Failed(failure),
-            ended = &mut sharding => return Err(end_of("the node", ended)),
-            ended = &mut serving_http => break End::Failed(end_of("HTTP", ended)),
+            successor = upgrades.accept() => break StopReason::HandOver(successor),
+            failure = failed(&raft) => break StopReason::Failed(failure),
+            result = &mut shard_task => return Err(task_failure("the node", result)),
+            result = &mut http_task => break StopReason::Failed(task_failure("HTTP", result)),
         }
     };
     // Close the socket now, so that a second successor fails at once instead of waiting.
     drop(upgrades);
-    drop(end_http);
-    if !serving_http.is_finished() && timeout(HTTP_END_MAX, &mut serving_http).await.is_err() {
-        serving_http.abort();
+    drop(stop_http);
+    if !http_task.is_finished() && timeout(HTTP_DRAIN_TIMEOUT, &mut http_task).await.is_err() {
+        http_task.abort();
     }
-    if matches!(end, End::HandOver(_)) {
+    if matches!(reason, StopReason::HandOver(_)) {
         mode.send_replace(Mode::Pause);
     }
     raft.shutdown().await?;
     // Cancel snapshots only after Raft has stopped, or it would treat the cancellation as a disk failure.
     ending.begin();
-    let result = match end {
-        End::Stop => {
+    let result = match reason {
+        StopReason::Stop => {
             handle.shutdown();
             Ok(())
         }
-        End::Failed(failure) => {
+        StopReason::Failed(failure) => {
             handle.shutdown();
             Err(failure)
         }
-        End::HandOver(successor) => {
-            let ready = upgrade::until_ready(&successor).await;
+        StopReason::HandOver(successor) => {
+            let ready = upgrade::wait_until_ready(&successor).await;
             mode.send_replace(Mode::HandOver);
             let handed = match ready {
                 Ok(()) => upgrade::hand_over(successor, handle.clone()).await,
@@ -194,31 +194,31 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
             handed.map_err(|error| format!("hand-off to the new process failed: {error}").into())
         }
     };
-    if !sharding.is_finished() && timeout(handle.leave_max().min(STOP_MAX), sharding).await.is_err() {
+    if !shard_task.is_finished() && timeout(handle.leave_max().min(STOP_TIMEOUT), shard_task).await.is_err() {
         tracing::warn!("timed out waiting for links to close; exiting anyway");
     }
     result
 }
 
 /// Why the replica stops.
-enum End {
+enum StopReason {
     Stop,
     Failed(Failure),
     /// A successor process has connected to the upgrade socket.
     HandOver(UnixStream),
 }
 
-fn engine_config(name: String, snapshot_entries: u64) -> Result<Arc<openraft::Config>, Failure> {
+fn raft_config(name: String, snapshot_entries: u64) -> Result<Arc<openraft::Config>, Failure> {
     let config = openraft::Config {
         cluster_name: name,
-        heartbeat_interval: HEARTBEAT,
-        election_timeout_min: ELECTION.0,
-        election_timeout_max: ELECTION.1,
+        heartbeat_interval: HEARTBEAT_INTERVAL_MS,
+        election_timeout_min: ELECTION_TIMEOUT_MS.0,
+        election_timeout_max: ELECTION_TIMEOUT_MS.1,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
-        max_in_snapshot_log_to_keep: snapshot_entries.saturating_mul(ENTRIES_KEPT),
+        max_in_snapshot_log_to_keep: snapshot_entries.saturating_mul(SNAPSHOT_INTERVALS_KEPT),
         replication_lag_threshold: snapshot_entries,
-        snapshot_max_chunk_size: SNAPSHOT_PIECE,
-        install_snapshot_timeout: SNAPSHOT_PIECE_TIME,
+        snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
+        install_snapshot_timeout: SNAPSHOT_INSTALL_TIMEOUT_MS,
         ..openraft::Config::default()
     };
     Ok(Arc::new(config.validate()?))
@@ -226,7 +226,7 @@ fn engine_config(name: String, snapshot_entries: u64) -> Result<Arc<openraft::Co
 
 /// Writes the initial membership as the first entry of an empty log. Every founding replica writes the same
 /// entry.
-async fn found(raft: &Raft, seed: BTreeMap<u64, BasicNode>) -> Result<(), Failure> {
+async fn initialize_if_seeded(raft: &Raft, seed: BTreeMap<u64, BasicNode>) -> Result<(), Failure> {
     if !seed.is_empty() {
         tracing::info!("the log is empty; initializing the cluster with replicas {:?}", seed.keys());
         raft.initialize(seed).await?;
@@ -247,11 +247,11 @@ async fn failed(raft: &Raft) -> Failure {
     }
 }
 
-fn end_of(what: &str, ended: Result<io::Result<()>, tokio::task::JoinError>) -> Failure {
-    match ended {
-        Ok(Ok(())) => format!("{what} stopped").into(),
-        Ok(Err(error)) => format!("{what} stopped: {error}").into(),
-        Err(error) => format!("{what} stopped: {error}").into(),
+fn task_failure(task: &str, result: Result<io::Result<()>, tokio::task::JoinError>) -> Failure {
+    match result {
+        Ok(Ok(())) => format!("{task} stopped").into(),
+        Ok(Err(error)) => format!("{task} stopped: {error}").into(),
+        Err(error) => format!("{task} stopped: {error}").into(),
     }
 }
 
@@ -301,7 +301,7 @@ impl Signals {
 }
 
 /// Writes a line to standard output and flushes it.
-pub(crate) fn say(line: &str) -> io::Result<()> {
+pub(crate) fn print_line(line: &str) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     writeln!(stdout, "{line}")?;
     stdout.flush()

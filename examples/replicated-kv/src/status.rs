@@ -9,12 +9,12 @@ use replink_transport::node::{Handle, LinkStats};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::peers::{Answer, Ask, LANE_SMALL, Peers, Question};
-use crate::roster::is_followed;
+use crate::peers::{LANE_SMALL, PeerRequest, PeerResponse, Peers, Rpc};
+use crate::roster::has_quorum;
 use crate::types::Raft;
 
 /// How long a peer may take to report its status. A healthy peer needs one round trip.
-const ASK_MAX: Duration = Duration::from_millis(400);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The status that a replica reports about itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -68,13 +68,13 @@ struct ReplicaView {
 
 /// Reports this replica's status and queries its peers for theirs. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct Observer {
+pub(crate) struct StatusObserver {
     raft: Raft,
     peers: Peers,
     http: String,
 }
 
-impl Observer {
+impl StatusObserver {
     pub(crate) fn new(raft: Raft, peers: Peers, http: String) -> Self {
         Self { raft, peers, http }
     }
@@ -84,9 +84,9 @@ impl Observer {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         // A leader that has lost its majority may not know it yet. Do not report it as the leader.
-        let leader = metrics.current_leader.filter(|&leader| leader != metrics.id || is_followed(&metrics));
+        let leader = metrics.current_leader.filter(|&leader| leader != metrics.id || has_quorum(&metrics));
         ReplicaStatus {
-            state: state_word(metrics.state).to_owned(),
+            state: state_name(metrics.state).to_owned(),
             term: metrics.current_term,
             leader,
             last_log: metrics.last_log_index,
@@ -104,34 +104,36 @@ impl Observer {
             let metrics = metrics.borrow();
             metrics.membership_config.nodes().map(|(&id, node)| (id, node.addr.clone())).collect()
         };
-        let mut asked = JoinSet::new();
+        let mut queries = JoinSet::new();
         for &id in members.keys().filter(|&&id| id != replica) {
             let peers = self.peers.clone();
-            asked.spawn(async move { (id, peers.ask(id, LANE_SMALL, &Question::Status, ASK_MAX).await) });
+            queries.spawn(async move {
+                (id, peers.call(id, LANE_SMALL, &PeerRequest::Status, STATUS_TIMEOUT).await)
+            });
         }
         let (leader, term) = (own.leader, own.term);
-        let mut said = BTreeMap::from([(replica, own)]);
-        while let Some(answer) = asked.join_next().await {
-            if let Ok((id, Ok(Answer::Status(status)))) = answer {
-                said.insert(id, status);
+        let mut reported = BTreeMap::from([(replica, own)]);
+        while let Some(response) = queries.join_next().await {
+            if let Ok((id, Ok(PeerResponse::Status(status)))) = response {
+                reported.insert(id, status);
             }
         }
-        let replicas = members.into_iter().map(|(id, address)| view(id, address, said.remove(&id)));
+        let replicas = members.into_iter().map(|(id, address)| view(id, address, reported.remove(&id)));
         ClusterStatus { leader, term, replica, replicas: replicas.collect() }
     }
 }
 
-fn view(id: u64, address: String, said: Option<ReplicaStatus>) -> ReplicaView {
-    match said {
-        Some(said) => ReplicaView {
+fn view(id: u64, address: String, reported: Option<ReplicaStatus>) -> ReplicaView {
+    match reported {
+        Some(reported) => ReplicaView {
             id,
             address,
-            state: said.state,
-            term: Some(said.term),
-            last_log: said.last_log,
-            applied: said.applied,
-            http: Some(said.http),
-            links: said.links,
+            state: reported.state,
+            term: Some(reported.term),
+            last_log: reported.last_log,
+            applied: reported.applied,
+            http: Some(reported.http),
+            links: reported.links,
         },
         None => ReplicaView {
             id,
@@ -146,7 +148,7 @@ fn view(id: u64, address: String, said: Option<ReplicaStatus>) -> ReplicaView {
     }
 }
 
-fn state_word(state: ServerState) -> &'static str {
+fn state_name(state: ServerState) -> &'static str {
     match state {
         ServerState::Leader => "leader",
         ServerState::Follower => "follower",

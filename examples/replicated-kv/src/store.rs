@@ -6,20 +6,22 @@ use bytes::Bytes;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::leader::{CHANGES_MAX, Leader, WRITE_MAX, check};
-use crate::peers::{Answer, Ask, Done, LANE_SMALL, NotDone, Order, Peers, Question, Unanswered};
+use crate::leader::{CHANGE_TIMEOUT, Leader, WRITE_TIMEOUT, check};
+use crate::peers::{
+    CallError, LANE_SMALL, Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, Peers, Rpc,
+};
 use crate::storage::StateReader;
 use crate::types::{Raft, Write};
 
 /// How long an operation waits for a leader to be elected.
-const LEADER_MAX: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the leader may take to return a read index before the request is retried, possibly at a new
 /// leader.
-const READ_INDEX_MAX: Duration = Duration::from_secs(1);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The interval between retries while there is no leader.
-const LOOK_AGAIN: Duration = Duration::from_millis(25);
+const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The key-value store as seen by a client of this replica. Clones share their state.
 #[derive(Clone)]
@@ -33,90 +35,101 @@ pub(crate) struct Store {
 
 impl Store {
     /// Applies `write` and returns once it is committed.
-    pub(crate) async fn write(&self, write: Write) -> Result<(), NotDone> {
-        check(&write).map_err(NotDone::Invalid)?;
-        self.order(Order::Write(write)).await.map(drop)
+    pub(crate) async fn write(&self, write: Write) -> Result<(), OperationError> {
+        check(&write).map_err(OperationError::Invalid)?;
+        self.on_leader(Operation::Write(write)).await.map(drop)
     }
 
     /// Returns the value of `key`. The read is linearizable: it sees every write acknowledged before the
     /// call.
-    pub(crate) async fn get(&self, key: &str) -> Result<Option<Bytes>, NotDone> {
+    pub(crate) async fn get(&self, key: &str) -> Result<Option<Bytes>, OperationError> {
         self.catch_up().await?;
-        self.state.get(key).map_err(|error| NotDone::Failed(error.to_string()))
+        self.state.get(key).map_err(|error| OperationError::Failed(error.to_string()))
     }
 
     /// Returns all keys. The read is linearizable, like [`Self::get`].
-    pub(crate) async fn keys(&self) -> Result<Vec<String>, NotDone> {
+    pub(crate) async fn keys(&self) -> Result<Vec<String>, OperationError> {
         self.catch_up().await?;
         // This scans the whole table, so keep it off the thread that runs Raft.
         let state = self.state.clone();
-        let keys =
-            spawn_blocking(move || state.keys()).await.map_err(|error| NotDone::Failed(error.to_string()))?;
-        keys.map_err(|error| NotDone::Failed(error.to_string()))
+        let keys = spawn_blocking(move || state.keys())
+            .await
+            .map_err(|error| OperationError::Failed(error.to_string()))?;
+        keys.map_err(|error| OperationError::Failed(error.to_string()))
     }
 
     /// Adds a replica to the cluster.
-    pub(crate) async fn add(&self, id: u64, address: String) -> Result<(), NotDone> {
-        self.order(Order::Add { id, address }).await.map(drop)
+    pub(crate) async fn add(&self, id: u64, address: String) -> Result<(), OperationError> {
+        self.on_leader(Operation::Add { id, address }).await.map(drop)
     }
 
     /// Removes a replica from the cluster.
-    pub(crate) async fn remove(&self, id: u64) -> Result<(), NotDone> {
-        self.order(Order::Remove { id }).await.map(drop)
+    pub(crate) async fn remove(&self, id: u64) -> Result<(), OperationError> {
+        self.on_leader(Operation::Remove { id }).await.map(drop)
     }
 
     /// Waits until this replica has applied everything that was committed before the call. It can then serve
     /// the read from its own state, and no value has to cross a link.
-    async fn catch_up(&self) -> Result<(), NotDone> {
-        let Done { index } = self.order(Order::ReadIndex).await?;
-        let wait = self.raft.wait(Some(LEADER_MAX));
+    async fn catch_up(&self) -> Result<(), OperationError> {
+        let OperationOutput { index } = self.on_leader(Operation::ReadIndex).await?;
+        let wait = self.raft.wait(Some(LEADER_TIMEOUT));
         let applied = wait.applied_index_at_least(index, "a read").await;
-        applied.map(drop).map_err(|_| NotDone::Failed("this replica is too far behind the leader".to_owned()))
+        applied
+            .map(drop)
+            .map_err(|_| OperationError::Failed("this replica is too far behind the leader".to_owned()))
     }
 
     /// Executes `operation` on the leader, waiting for one to be elected if necessary.
-    async fn order(&self, order: Order) -> Result<Done, NotDone> {
-        let deadline = Instant::now() + LEADER_MAX;
+    async fn on_leader(&self, operation: Operation) -> Result<OperationOutput, OperationError> {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            let again = Instant::now() + LOOK_AGAIN;
+            let retry_at = Instant::now() + RETRY_INTERVAL;
             let leader = self.raft.metrics().borrow().current_leader;
-            let done = match leader {
-                Some(id) if id == self.id => self.here(&order, deadline).await,
-                Some(id) => self.there(id, &order).await,
-                None => Err(NotDone::NotLeader),
+            let result = match leader {
+                Some(id) if id == self.id => self.execute_locally(&operation, deadline).await,
+                Some(id) => self.forward(id, &operation).await,
+                None => Err(OperationError::NotLeader),
             };
             // Retry only if the operation certainly had no effect.
-            if done != Err(NotDone::NotLeader) || again >= deadline {
-                return done;
+            if result != Err(OperationError::NotLeader) || retry_at >= deadline {
+                return result;
             }
-            sleep_until(again).await;
+            sleep_until(retry_at).await;
         }
     }
 
-    async fn here(&self, order: &Order, deadline: Instant) -> Result<Done, NotDone> {
-        let done = self.leader.obey(order.clone());
-        match order {
-            Order::ReadIndex => timeout_at(deadline, done).await.unwrap_or(Err(NotDone::NotLeader)),
+    async fn execute_locally(
+        &self,
+        operation: &Operation,
+        deadline: Instant,
+    ) -> Result<OperationOutput, OperationError> {
+        let result = self.leader.execute(operation.clone());
+        match operation {
+            Operation::ReadIndex => {
+                timeout_at(deadline, result).await.unwrap_or(Err(OperationError::NotLeader))
+            }
             // Writes and membership changes have their own timeouts.
-            _ => done.await,
+            _ => result.await,
         }
     }
 
-    async fn there(&self, leader: u64, order: &Order) -> Result<Done, NotDone> {
-        let patience = match order {
-            Order::ReadIndex => READ_INDEX_MAX,
-            Order::Write(_) => WRITE_MAX,
-            Order::Add { .. } | Order::Remove { .. } => CHANGES_MAX,
+    async fn forward(&self, leader: u64, operation: &Operation) -> Result<OperationOutput, OperationError> {
+        let time_limit = match operation {
+            Operation::ReadIndex => READ_INDEX_TIMEOUT,
+            Operation::Write(_) => WRITE_TIMEOUT,
+            Operation::Add { .. } | Operation::Remove { .. } => CHANGE_TIMEOUT,
         };
-        let question = Question::Leader(order.clone());
-        match self.peers.ask(leader, LANE_SMALL, &question, patience).await {
-            Ok(Answer::Leader(done)) => done,
-            Err(Unanswered::NotSent) => Err(NotDone::NotLeader),
-            _ if matches!(order, Order::ReadIndex) => Err(NotDone::NotLeader),
-            Ok(_) => Err(NotDone::Unknown(format!("replica {leader} sent a response of the wrong type"))),
-            Err(error) => {
-                Err(NotDone::Unknown(format!("request to the leader, replica {leader}, failed: {error}")))
+        let request = PeerRequest::Leader(operation.clone());
+        match self.peers.call(leader, LANE_SMALL, &request, time_limit).await {
+            Ok(PeerResponse::Leader(result)) => result,
+            Err(CallError::NotSent) => Err(OperationError::NotLeader),
+            _ if matches!(operation, Operation::ReadIndex) => Err(OperationError::NotLeader),
+            Ok(_) => {
+                Err(OperationError::Unknown(format!("replica {leader} sent a response of the wrong type")))
             }
+            Err(error) => Err(OperationError::Unknown(format!(
+                "request to the leader, replica {leader}, failed: {error}"
+            ))),
         }
     }
 }

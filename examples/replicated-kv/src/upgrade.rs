@@ -16,25 +16,25 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 /// The timeout for each step of an upgrade.
-pub(crate) const UPGRADE_MAX: Duration = Duration::from_secs(20);
+pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often the successor retries a resource that the predecessor still holds.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The pause after a failed `accept`, for example when the process is out of descriptors.
-const ACCEPT_AGAIN: Duration = Duration::from_secs(1);
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The socket on which the running process waits for a successor. Holds `None` if it could not be bound.
-pub(crate) struct Upgrades(Option<UnixListener>);
+pub(crate) struct UpgradeListener(Option<UnixListener>);
 
-fn socket(directory: &Path) -> PathBuf {
+fn socket_path(directory: &Path) -> PathBuf {
     directory.join("upgrade.sock")
 }
 
-impl Upgrades {
+impl UpgradeListener {
     /// Listens in `directory`. The caller holds the database locks there, so any existing socket is stale.
     pub(crate) fn listen(directory: &Path) -> Self {
-        let path = socket(directory);
+        let path = socket_path(directory);
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path);
         if let Err(error) = &listener {
@@ -44,15 +44,15 @@ impl Upgrades {
     }
 
     /// Waits for a successor to connect.
-    pub(crate) async fn asked(&self) -> tokio::net::UnixStream {
+    pub(crate) async fn accept(&self) -> tokio::net::UnixStream {
         let Some(listener) = &self.0 else { return std::future::pending().await };
         loop {
             match listener.accept().await {
-                Ok((stream, _)) if is_there(&stream).await => return stream,
+                Ok((stream, _)) if is_connected(&stream).await => return stream,
                 Ok(_) => tracing::warn!("a new process disconnected before it could take over"),
                 Err(error) => {
                     tracing::warn!("cannot accept on the upgrade socket: {error}");
-                    sleep(ACCEPT_AGAIN).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -61,13 +61,13 @@ impl Upgrades {
 
 /// Returns whether the successor is still connected. It sends nothing until it has opened the databases, so a
 /// readable socket means that it has given up.
-async fn is_there(successor: &tokio::net::UnixStream) -> bool {
-    let _ = timeout(LOOK_AGAIN, successor.readable()).await;
+async fn is_connected(successor: &tokio::net::UnixStream) -> bool {
+    let _ = timeout(RETRY_INTERVAL, successor.readable()).await;
     matches!(successor.try_read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock)
 }
 
 /// Fails if the predecessor has closed the connection, because it exited or chose another successor.
-fn check(predecessor: &mut UnixStream) -> io::Result<()> {
+fn check_connected(predecessor: &mut UnixStream) -> io::Result<()> {
     predecessor.set_nonblocking(true)?;
     // The predecessor sends nothing until this process requests the links.
     let read = predecessor.read(&mut [0]);
@@ -80,8 +80,8 @@ fn check(predecessor: &mut UnixStream) -> io::Result<()> {
 }
 
 /// Connects to the process running in `directory`, which makes that process stop and release its data.
-pub(crate) fn ask(directory: &Path) -> io::Result<UnixStream> {
-    let path = socket(directory);
+pub(crate) fn connect(directory: &Path) -> io::Result<UnixStream> {
+    let path = socket_path(directory);
     UnixStream::connect(&path).map_err(|error| {
         io::Error::new(
             error.kind(),
@@ -91,49 +91,49 @@ pub(crate) fn ask(directory: &Path) -> io::Result<UnixStream> {
 }
 
 /// Retries `attempt` until the predecessor has released the resource, for at most [`UPGRADE_TIMEOUT`].
-pub(crate) async fn when_free<T>(attempt: impl AsyncFnMut() -> io::Result<T>) -> io::Result<T> {
-    when_free_as_long_as(|| Ok(()), attempt).await
+pub(crate) async fn retry_until_released<T>(attempt: impl AsyncFnMut() -> io::Result<T>) -> io::Result<T> {
+    retry_while(|| Ok(()), attempt).await
 }
 
 /// Like [`retry_until_released`], but fails as soon as `predecessor` disconnects. Without a predecessor,
 /// tries once.
-pub(crate) async fn when_given<T>(
+pub(crate) async fn retry_while_connected<T>(
     predecessor: Option<&mut UnixStream>,
     mut attempt: impl AsyncFnMut() -> io::Result<T>,
 ) -> io::Result<T> {
     match predecessor {
-        Some(predecessor) => when_free_as_long_as(|| check(predecessor), attempt).await,
+        Some(predecessor) => retry_while(|| check_connected(predecessor), attempt).await,
         None => attempt().await,
     }
 }
 
-async fn when_free_as_long_as<T>(
+async fn retry_while<T>(
     mut check: impl FnMut() -> io::Result<()>,
     mut attempt: impl AsyncFnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let deadline = Instant::now() + UPGRADE_MAX;
+    let deadline = Instant::now() + UPGRADE_TIMEOUT;
     loop {
         // Check first: a successor that will never get the links must not lock the data away from the one
         // that will.
         check()?;
         match attempt().await {
-            Err(_) if Instant::now() < deadline => sleep(LOOK_AGAIN).await,
+            Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
             result => return result,
         }
     }
 }
 
 /// Waits until the successor has opened the databases and requests the links.
-pub(crate) async fn until_ready(stream: &tokio::net::UnixStream) -> io::Result<()> {
-    timeout(UPGRADE_MAX, stream.readable()).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+pub(crate) async fn wait_until_ready(stream: &tokio::net::UnixStream) -> io::Result<()> {
+    timeout(UPGRADE_TIMEOUT, stream.readable()).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// Hands the links to the successor. The caller must keep polling the node's shard meanwhile.
 pub(crate) async fn hand_over(stream: tokio::net::UnixStream, handle: Handle) -> io::Result<()> {
     let stream = stream.into_std()?;
     stream.set_nonblocking(false)?;
-    let handing = spawn_blocking(move || handle.hand_over(&stream, Instant::now() + UPGRADE_MAX));
-    let handed = handing.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+    let hand_off = spawn_blocking(move || handle.hand_over(&stream, Instant::now() + UPGRADE_TIMEOUT));
+    let handed = hand_off.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
     for lost in &handed.lost {
         tracing::warn!("a link was lost during the hand-off: {lost}");
     }

@@ -28,7 +28,7 @@ struct Replica {
     prepares: Option<u32>,
     /// The peers that have acknowledged every Prepare and closed their link.
     done: RefCell<BTreeSet<ReplicaId>>,
-    one_is_done: Bell,
+    peer_done: Bell,
 }
 
 fn main() -> Result<(), Failure> {
@@ -45,20 +45,20 @@ async fn run(Arguments { config, replica: own, peers, prepares }: Arguments) -> 
         config,
         prepares,
         done: RefCell::default(),
-        one_is_done: Bell::default(),
+        peer_done: Bell::default(),
     });
     for (peer, addresses) in roster.into_iter().filter(|&(peer, _)| peer > own) {
-        spawn(keep(peer, addresses, Rc::clone(&replica))).detach(); // the lower id dials (H-1)
+        spawn(dial_loop(peer, addresses, Rc::clone(&replica))).detach(); // the lower id dials (H-1)
     }
-    let Some(prepares) = prepares else { return let_in(listener, replica).await };
-    spawn(let_in(listener, Rc::clone(&replica))).detach();
-    replica.one_is_done.until(|| (replica.done.borrow().len() == peers.len()).then_some(())).await;
+    let Some(prepares) = prepares else { return accept_loop(listener, replica).await };
+    spawn(accept_loop(listener, Rc::clone(&replica))).detach();
+    replica.peer_done.until(|| (replica.done.borrow().len() == peers.len()).then_some(())).await;
     say_answers(peers.len() * prepares as usize);
     Ok(())
 }
 
 /// Dials `peer`, and redials whenever the link ends.
-async fn keep(peer: ReplicaId, addresses: Vec<SocketAddr>, replica: Rc<Replica>) {
+async fn dial_loop(peer: ReplicaId, addresses: Vec<SocketAddr>, replica: Rc<Replica>) {
     loop {
         let timeout = replica.config.auth.handshake_timeout;
         serve(dial(&replica.endpoint, peer, addresses.clone(), timeout), peer, &replica).await;
@@ -67,7 +67,7 @@ async fn keep(peer: ReplicaId, addresses: Vec<SocketAddr>, replica: Rc<Replica>)
 }
 
 /// Accepts connections. The gate limits how many of them can be unauthenticated at once.
-async fn let_in(listener: TcpListener, replica: Rc<Replica>) -> Result<(), Failure> {
+async fn accept_loop(listener: TcpListener, replica: Rc<Replica>) -> Result<(), Failure> {
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             sleep(PAUSE).await; // probably out of descriptors
@@ -114,7 +114,7 @@ async fn exchange(link: Authenticated<TcpStream>, replica: &Replica) -> Result<(
     link.close().await?;
     if replica.prepares == Some(answered) {
         replica.done.borrow_mut().insert(peer);
-        replica.one_is_done.ring();
+        replica.peer_done.ring();
     }
     Ok(())
 }

@@ -20,31 +20,31 @@ fn main() -> Result<(), Failure> {
     let Some(mut shard) = shards.into_iter().next() else { return Err("the node has no shard".into()) };
     let mut input = io::stdin();
 
-    let waits = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-    epoll::add(&waits, &shard, SHARD, epoll::EventFlags::IN)?;
+    let epoll_fd = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+    epoll::add(&epoll_fd, &shard, SHARD, epoll::EventFlags::IN)?;
     // This fails for a regular file or /dev/null, which epoll cannot watch.
-    let _ = epoll::add(&waits, &input, INPUT, epoll::EventFlags::IN);
+    let _ = epoll::add(&epoll_fd, &input, INPUT, epoll::EventFlags::IN);
 
     let mut replication = Replication::new(&peers, prepares.unwrap_or(0));
     let mut ready = Vec::with_capacity(8);
-    let mut leaves = false;
+    let mut is_closing = false;
     while !shard.is_stopped() {
         let timeout = shard.timeout().map(timespec).transpose()?;
-        match epoll::wait(&waits, rustix::buffer::spare_capacity(&mut ready), timeout.as_ref()) {
+        match epoll::wait(&epoll_fd, rustix::buffer::spare_capacity(&mut ready), timeout.as_ref()) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
         // Poll the shard after every wake-up, since its timeout may have expired.
-        replication.turn(&mut shard)?;
+        replication.tick(&mut shard)?;
         let done = prepares.is_some() && replication.unanswered.is_empty();
         let ended =
             ready.drain(..).any(|event| event.data.u64() == INPUT.u64()) && input.read(&mut [0; 1024])? == 0;
         if ended {
-            epoll::delete(&waits, &input)?;
+            epoll::delete(&epoll_fd, &input)?;
         }
-        if (done || ended) && !leaves {
+        if (done || ended) && !is_closing {
             say_answers(replication.answers);
-            leaves = true;
+            is_closing = true;
             shard.handle().shutdown();
         }
     }
@@ -71,7 +71,7 @@ impl Replication {
     }
 
     /// Handles the shard's events without blocking, then sends as much as the queues accept.
-    fn turn(&mut self, shard: &mut Shard) -> Result<(), Failure> {
+    fn tick(&mut self, shard: &mut Shard) -> Result<(), Failure> {
         let cluster = shard.handle().cluster();
         let mut events = shard.poll(Some(Duration::ZERO))?;
         while let Some(event) = events.next() {

@@ -1,5 +1,5 @@
 //! The first program of replink-tokio's README.
-#![allow(clippy::print_stdout, reason = "that is how it shows that it works")]
+#![allow(clippy::print_stdout, reason = "the program prints what it receives")]
 
 use replink_tokio::into_shards;
 use replink_tokio::transport::config::Config;

@@ -1,5 +1,5 @@
 //! The program of replink-transport's README.
-#![allow(clippy::print_stdout, reason = "that is how it shows that it works")]
+#![allow(clippy::print_stdout, reason = "the program prints what it receives")]
 
 use std::time::Duration;
 

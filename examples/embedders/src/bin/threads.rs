@@ -13,7 +13,7 @@ use replink_transport::mesh::LinkId;
 use replink_transport::node::{Event, Handle, Node, NodeOptions, Placement, Shard, To};
 
 /// How long to wait for each acknowledgement.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The Prepares that are not yet acknowledged, by peer and view.
 type Unanswered = Arc<Mutex<BTreeSet<(ReplicaId, u32)>>>;
@@ -36,7 +36,7 @@ fn main() -> Result<(), Failure> {
     let threads: Vec<_> = shards.into_iter().map(serve).collect();
     if prepares.is_some() {
         for _ in 0..expected {
-            answers.recv_timeout(PATIENCE)?;
+            answers.recv_timeout(TIMEOUT)?;
         }
         say_answers(expected);
         handle.shutdown();

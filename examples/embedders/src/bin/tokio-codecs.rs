@@ -24,7 +24,7 @@ struct Replica {
     /// How many Prepares each peer has acknowledged. A new link resumes from there.
     answered: Mutex<BTreeMap<ReplicaId, u32>>,
     /// Reports each peer that has acknowledged every Prepare.
-    over: UnboundedSender<ReplicaId>,
+    finished: UnboundedSender<ReplicaId>,
 }
 
 fn main() -> Result<(), Failure> {
@@ -39,11 +39,11 @@ async fn run(Arguments { config, replica: own, mut peers, prepares }: Arguments)
     let acceptor = Acceptor::new(endpoint.clone(), Terms::from(&config.auth), addresses);
     let listener = TcpListener::bind(&listen[..]).await?;
 
-    let (over, mut ends) = unbounded_channel();
-    let replica = Arc::new(Replica { prepares, answered: Mutex::default(), over });
+    let (finished, mut ends) = unbounded_channel();
+    let replica = Arc::new(Replica { prepares, answered: Mutex::default(), finished });
     tokio::spawn(accept(listener, acceptor, Arc::clone(&replica)));
     for (peer, addresses) in roster.into_iter().filter(|&(peer, _)| peer > own) {
-        tokio::spawn(keep(endpoint.clone(), peer, addresses, Arc::clone(&replica))); // the lower id dials (H-1)
+        tokio::spawn(dial_loop(endpoint.clone(), peer, addresses, Arc::clone(&replica))); // the lower id dials (H-1)
     }
     let Some(prepares) = prepares else { return std::future::pending().await };
     let expected = peers.len() * prepares as usize;
@@ -56,7 +56,7 @@ async fn run(Arguments { config, replica: own, mut peers, prepares }: Arguments)
 }
 
 /// Dials `peer`, and redials whenever the link ends.
-async fn keep(endpoint: StreamEndpoint, peer: ReplicaId, at: Vec<SocketAddr>, replica: Arc<Replica>) {
+async fn dial_loop(endpoint: StreamEndpoint, peer: ReplicaId, at: Vec<SocketAddr>, replica: Arc<Replica>) {
     loop {
         serve(dial(&endpoint, peer, at.clone(), |at| connect_tcp(&endpoint, at)).await, peer, &replica).await;
         sleep(PAUSE).await;
@@ -115,6 +115,6 @@ async fn exchange(mut link: Link, replica: &Replica) -> Result<(), Failure> {
         }
     }
     link.close().await?;
-    let _ = replica.over.send(peer);
+    let _ = replica.finished.send(peer);
     Ok(())
 }

@@ -2,7 +2,7 @@
 //! so frames are received and sent without an extra copy.
 
 mod bell;
-mod sending;
+mod sender;
 
 use std::fmt;
 use std::rc::Rc;
@@ -23,7 +23,7 @@ use replink_transport::{Admitted, Endpoint, Found, Inbound, Outbound, Received};
 
 use crate::{Failure, complain};
 pub use bell::Bell;
-pub use sending::Sending;
+pub use sender::Sending;
 
 const CLOSED: &str = "the peer closed the connection without a goodbye";
 
@@ -32,7 +32,7 @@ pub struct Link {
     inbound: Inbound,
     stream: TcpStream,
     /// When the peer last gave a sign of liveness (C-1).
-    heard: Instant,
+    last_heard: Instant,
     sending: Rc<Sending>,
     writer: JoinHandle<Result<(), Failure>>,
 }
@@ -58,7 +58,7 @@ impl Link {
         let sending = Sending::new(Outbound::new(sending, limits), config);
         let writer = spawn(Rc::clone(&sending).write(stream.clone()));
         let inbound = Inbound::new(receiving, limits.frame_size);
-        Ok(Self { inbound, stream, heard: Instant::now(), sending, writer })
+        Ok(Self { inbound, stream, last_heard: Instant::now(), sending, writer })
     }
 
     /// Returns the link's sending side.
@@ -87,7 +87,11 @@ impl Link {
                 },
                 Ok(None) => {
                     if self.read().await? == 0 {
-                        return if self.sending.leaves_in_silence() { Ok(None) } else { Err(CLOSED.into()) };
+                        return if self.sending.closes_without_goodbye() {
+                            Ok(None)
+                        } else {
+                            Err(CLOSED.into())
+                        };
                     }
                 }
                 Err(error) => {
@@ -108,11 +112,12 @@ impl Link {
     /// Reads once into the buffers that the codec lends.
     async fn read(&mut self) -> Result<usize, Failure> {
         if self.inbound.take_life() {
-            self.heard = Instant::now();
+            self.last_heard = Instant::now();
         }
         self.sending.set_arriving(!self.inbound.is_at_frame_boundary());
         let places = self.inbound.lend().into_places().map(|Place { bytes, range }| bytes.slice(range));
-        let reading = timeout_at(self.heard + self.sending.patience(), self.stream.read_vectored(places));
+        let reading =
+            timeout_at(self.last_heard + self.sending.read_timeout(), self.stream.read_vectored(places));
         let BufResult(received, places) = reading.await.map_err(|_| "the peer timed out")?;
         let received = received?;
         let places = places.map(|place| {

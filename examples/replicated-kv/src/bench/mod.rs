@@ -16,7 +16,7 @@ use std::error::Error;
 use std::fmt::{self, Write as _};
 use std::time::Duration;
 
-use crate::serve::say;
+use crate::serve::print_line;
 use crate::storage::Medium;
 use replica::run_cluster;
 
@@ -49,16 +49,16 @@ impl fmt::Display for Transport {
 
 /// The number of concurrent clients and the size of their values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Course {
+struct Workload {
     clients: usize,
     bytes: usize,
 }
 
-const COURSES: [Course; 4] = [
-    Course { clients: 1, bytes: 64 },
-    Course { clients: 64, bytes: 64 },
-    Course { clients: 1, bytes: 4096 },
-    Course { clients: 64, bytes: 4096 },
+const WORKLOADS: [Workload; 4] = [
+    Workload { clients: 1, bytes: 64 },
+    Workload { clients: 64, bytes: 64 },
+    Workload { clients: 1, bytes: 4096 },
+    Workload { clients: 64, bytes: 4096 },
 ];
 
 /// Measures each transport and workload for `rounds` rounds of `seconds` each, and prints the results.
@@ -68,19 +68,19 @@ const COURSES: [Course; 4] = [
 /// Fails if `seconds` is not a valid duration or a cluster fails.
 pub fn bench(rounds: usize, seconds: f64) -> Result<(), Box<dyn Error + Send + Sync>> {
     let window = Duration::try_from_secs_f64(seconds)?;
-    say(&format!("writes per second, medians of {rounds} rounds of {seconds} s"))?;
+    print_line(&format!("writes per second, medians of {rounds} rounds of {seconds} s"))?;
     for medium in [Medium::Memory, Medium::Disk] {
-        let mut all = vec![vec![Vec::new(); COURSES.len()]; TRANSPORTS.len()];
+        let mut all = vec![vec![Vec::new(); WORKLOADS.len()]; TRANSPORTS.len()];
         let mut failovers = vec![Vec::new(); TRANSPORTS.len()];
         for round in 0..rounds {
             for turn in 0..TRANSPORTS.len() {
                 // Rotate the order, so that no transport always runs first.
                 let chosen = (round + turn) % TRANSPORTS.len();
-                let measured = run_cluster(TRANSPORTS[chosen], medium, window)?;
-                for (course, rate) in measured.rates.into_iter().enumerate() {
-                    all[chosen][course].push(rate);
+                let measurement = run_cluster(TRANSPORTS[chosen], medium, window)?;
+                for (workload, rate) in measurement.rates.into_iter().enumerate() {
+                    all[chosen][workload].push(rate);
                 }
-                failovers[chosen].push(measured.failover.as_secs_f64() * 1000.0);
+                failovers[chosen].push(measurement.failover.as_secs_f64() * 1000.0);
             }
         }
         print(medium, all, failovers)?;
@@ -89,24 +89,26 @@ pub fn bench(rounds: usize, seconds: f64) -> Result<(), Box<dyn Error + Send + S
 }
 
 fn print(medium: Medium, all: Vec<Vec<Vec<f64>>>, failovers: Vec<Vec<f64>>) -> std::io::Result<()> {
-    say(&format!("\nlog {}", if medium == Medium::Memory { "in memory" } else { "on disk" }))?;
+    print_line(&format!("\nlog {}", if medium == Medium::Memory { "in memory" } else { "on disk" }))?;
     let mut head = format!("{:10}", "");
-    for Course { clients, bytes } in COURSES {
+    for Workload { clients, bytes } in WORKLOADS {
         let _ = write!(head, "{:>24}", format!("{clients} × {bytes} B"));
     }
     let _ = write!(head, "{:>12}", "failover");
-    say(&head)?;
+    print_line(&head)?;
     let medians: Vec<Vec<f64>> =
-        all.into_iter().map(|courses| courses.into_iter().map(median).collect()).collect();
+        all.into_iter().map(|workloads| workloads.into_iter().map(median).collect()).collect();
     for ((transport, rates), failovers) in TRANSPORTS.iter().zip(&medians).zip(failovers) {
         let mut line = format!("{transport:10}");
         for (rate, replink) in rates.iter().zip(&medians[0]) {
             let _ = write!(line, "{:>24}", format!("{rate:.0} ({:.2})", replink / rate));
         }
         let _ = write!(line, "{:>12}", format!("{:.0} ms", median(failovers)));
-        say(&line)?;
+        print_line(&line)?;
     }
-    say("in parentheses: replink's rate / this rate; failover: from the leader's death to the next write")
+    print_line(
+        "in parentheses: replink's rate / this rate; failover: from the leader's death to the next write",
+    )
 }
 
 fn median(mut rates: Vec<f64>) -> f64 {
@@ -116,7 +118,7 @@ fn median(mut rates: Vec<f64>) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::replica::Measured;
+    use super::replica::Measurement;
     use super::*;
 
     /// Checks only that each transport works, not how fast it is.
@@ -124,9 +126,9 @@ mod tests {
     fn every_transport_replicates() {
         for transport in TRANSPORTS {
             // Long enough for a busy machine to commit the writes of 64 clients.
-            let Measured { rates, .. } =
+            let Measurement { rates, .. } =
                 run_cluster(transport, Medium::Memory, Duration::from_millis(400)).unwrap();
-            assert_eq!(rates.len(), COURSES.len());
+            assert_eq!(rates.len(), WORKLOADS.len());
             assert!(rates.iter().all(|&rate| rate > 0.0), "{transport}: {rates:?}");
         }
     }

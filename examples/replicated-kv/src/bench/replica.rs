@@ -19,10 +19,10 @@ use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, LocalSet, spawn_local};
 
-use super::{COURSES, Course, Transport, tcp};
+use super::{Transport, WORKLOADS, Workload, tcp};
 use crate::leader::Leader;
-use crate::peers::{Ask, Mode, Network, Peers, Serving, run_shard};
-use crate::status::Observer;
+use crate::peers::{Mode, Network, Peers, RequestHandler, Rpc, run_shard};
+use crate::status::StatusObserver;
 use crate::storage::{self, Medium};
 use crate::types::{Raft, Write};
 
@@ -32,14 +32,14 @@ const REPLICAS: u8 = 3;
 const WARM_UP: Duration = Duration::from_millis(200);
 
 /// The timeout for elections and for catching up.
-const BEGIN_MAX: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The replica that is elected after the leader dies. It is always the same one, after the same timeout, so
 /// failover times differ only by the transport.
 const SUCCESSOR: u8 = 1;
 
 /// The election timeout, in milliseconds.
-const PATIENCE: u64 = 300;
+const ELECTION_TIMEOUT_MS: u64 = 300;
 
 /// The number of keys that each client cycles through.
 const KEYS: u64 = 256;
@@ -47,7 +47,7 @@ const KEYS: u64 = 256;
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The resources of one replica, and the addresses of all.
-struct Place {
+struct ReplicaSetup {
     id: u8,
     listener: TcpListener,
     addresses: BTreeMap<u64, SocketAddr>,
@@ -55,7 +55,7 @@ struct Place {
 }
 
 /// The results for one cluster.
-pub(super) struct Measured {
+pub(super) struct Measurement {
     /// Writes per second, for each workload.
     pub(super) rates: Vec<f64>,
     /// The time from the leader's death to the first write that its successor commits.
@@ -65,9 +65,9 @@ pub(super) struct Measured {
 /// The progress of a run, broadcast to the replicas.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Led,
+    Measuring,
     LeaderIsGone,
-    Over,
+    Finished,
 }
 
 /// Starts a cluster, measures its throughput, then kills the leader and measures the failover.
@@ -75,26 +75,26 @@ pub(super) fn run_cluster(
     transport: Transport,
     medium: Medium,
     window: Duration,
-) -> Result<Measured, Failure> {
-    let mut places = Vec::new();
+) -> Result<Measurement, Failure> {
+    let mut setups = Vec::new();
     for id in 0..REPLICAS {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        places.push(Place { id, listener, addresses: BTreeMap::new(), directory: TempDir::new()? });
+        setups.push(ReplicaSetup { id, listener, addresses: BTreeMap::new(), directory: TempDir::new()? });
     }
-    let addresses: BTreeMap<u64, SocketAddr> = places
+    let addresses: BTreeMap<u64, SocketAddr> = setups
         .iter()
-        .map(|place| Ok((place.id.into(), place.listener.local_addr()?)))
+        .map(|setup| Ok((setup.id.into(), setup.listener.local_addr()?)))
         .collect::<io::Result<_>>()?;
-    for place in &mut places {
-        place.addresses.clone_from(&addresses);
+    for setup in &mut setups {
+        setup.addresses.clone_from(&addresses);
     }
-    let (stage, stages) = watch::channel(Stage::Led);
+    let (stage, stages) = watch::channel(Stage::Measuring);
     let mut threads = Vec::new();
-    for place in places {
+    for setup in setups {
         let stages = stages.clone();
-        threads.push(thread::Builder::new().name(format!("replica-{}", place.id)).spawn(move || {
+        threads.push(thread::Builder::new().name(format!("replica-{}", setup.id)).spawn(move || {
             let runtime = Builder::new_current_thread().enable_all().build()?;
-            let run = run(place, transport, medium, window, stages);
+            let run = run(setup, transport, medium, window, stages);
             let result = LocalSet::new().block_on(&runtime, run);
             runtime.shutdown_background();
             result
@@ -108,9 +108,9 @@ pub(super) fn run_cluster(
     let (rates, died) = next()?;
     stage.send_replace(Stage::LeaderIsGone);
     let (_, succeeded) = next()?;
-    stage.send_replace(Stage::Over);
+    stage.send_replace(Stage::Finished);
     next()?;
-    Ok(Measured { rates, failover: succeeded.saturating_duration_since(died) })
+    Ok(Measurement { rates, failover: succeeded.saturating_duration_since(died) })
 }
 
 /// Runs one replica, and returns its rates (empty unless it is replica 0) and the time at which it finished.
@@ -118,45 +118,45 @@ pub(super) fn run_cluster(
 /// Replica 0 leads, measures, and then drops all its connections abruptly. `SUCCESSOR` takes over and
 /// finishes after its first write.
 async fn run(
-    place: Place,
+    setup: ReplicaSetup,
     transport: Transport,
     medium: Medium,
     window: Duration,
     mut stages: watch::Receiver<Stage>,
 ) -> Result<(Vec<f64>, Instant), Failure> {
-    let (id, addresses) = (place.id, place.addresses.clone());
-    let (log, state) = storage::open(place.directory.path(), medium)?;
+    let (id, addresses) = (setup.id, setup.addresses.clone());
+    let (log, state) = storage::open(setup.directory.path(), medium)?;
     // Keeps the node alive until this replica returns. The leader drops it without a graceful close.
-    let mut node_runs = None;
+    let mut running_node = None;
     let raft = match transport {
         Transport::Replink => {
             let node =
-                Node::with_listener(config(&addresses)?, NodeOptions::new(ReplicaId(id)), place.listener)?;
+                Node::with_listener(config(&addresses)?, NodeOptions::new(ReplicaId(id)), setup.listener)?;
             let shard = into_shards(node, 1)?.pop().ok_or("the node has no shard")?;
             let peers = Peers::new(shard.handle())?;
-            let raft = engine(id, peers.clone(), log, state).await?;
+            let raft = start_raft(id, peers.clone(), log, state).await?;
             let leader = Leader::new(raft.clone(), None);
-            let observer = Observer::new(raft.clone(), peers.clone(), String::new());
-            let serving = Serving { raft: raft.clone(), leader, observer };
+            let observer = StatusObserver::new(raft.clone(), peers.clone(), String::new());
+            let handler = RequestHandler { raft: raft.clone(), leader, observer };
             let (mode, modes) = watch::channel(Mode::Serve);
             let handle = shard.handle();
-            let sharding = spawn_local(run_shard(shard, peers, serving, modes));
-            node_runs = Some((handle, sharding, mode));
+            let shard_task = spawn_local(run_shard(shard, peers, handler, modes));
+            running_node = Some((handle, shard_task, mode));
             raft
         }
         Transport::Tcp => {
-            let raft = engine(id, tcp::TcpPeers::new(addresses.clone()), log, state).await?;
-            place.listener.set_nonblocking(true)?;
-            let listener = tokio::net::TcpListener::from_std(place.listener)?;
+            let raft = start_raft(id, tcp::TcpPeers::new(addresses.clone()), log, state).await?;
+            setup.listener.set_nonblocking(true)?;
+            let listener = tokio::net::TcpListener::from_std(setup.listener)?;
             tokio::spawn(tcp::serve(listener, raft.clone()));
             raft
         }
         #[cfg(feature = "tonic")]
         Transport::Tonic => {
             let peers = super::tonic::TonicPeers::new(&addresses)?;
-            let raft = engine(id, peers, log, state).await?;
-            place.listener.set_nonblocking(true)?;
-            let listener = tokio::net::TcpListener::from_std(place.listener)?;
+            let raft = start_raft(id, peers, log, state).await?;
+            setup.listener.set_nonblocking(true)?;
+            let listener = tokio::net::TcpListener::from_std(setup.listener)?;
             tokio::spawn(super::tonic::serve(listener, raft.clone()));
             raft
         }
@@ -165,27 +165,27 @@ async fn run(
     if id == 0 {
         let nodes = addresses.iter().map(|(&id, address)| (id, BasicNode::new(address)));
         raft.initialize(nodes.collect::<BTreeMap<_, _>>()).await?;
-        let leads = raft.wait(Some(BEGIN_MAX)).state(ServerState::Leader, "the first replica leads").await;
+        let leads = raft.wait(Some(WAIT_TIMEOUT)).state(ServerState::Leader, "the first replica leads").await;
         leads?;
-        write_until_all_have_it(&raft).await?;
-        for course in COURSES {
-            rates.push(measure(&raft, course, window).await?);
+        write_to_all(&raft).await?;
+        for workload in WORKLOADS {
+            rates.push(measure(&raft, workload, window).await?);
         }
-        write_until_all_have_it(&raft).await?;
+        write_to_all(&raft).await?;
         return Ok((rates, Instant::now()));
     }
     if id == SUCCESSOR {
         stages.wait_for(|stage| *stage == Stage::LeaderIsGone).await?;
         raft.runtime_config().elect(true);
-        raft.wait(Some(BEGIN_MAX)).state(ServerState::Leader, "the successor leads").await?;
+        raft.wait(Some(WAIT_TIMEOUT)).state(ServerState::Leader, "the successor leads").await?;
         raft.client_write(Write::Delete { key: "none".to_owned() }).await?;
         return Ok((rates, Instant::now()));
     }
-    stages.wait_for(|stage| *stage == Stage::Over).await?;
+    stages.wait_for(|stage| *stage == Stage::Finished).await?;
     raft.shutdown().await?;
-    if let Some((handle, sharding, _mode)) = node_runs {
+    if let Some((handle, shard_task, _mode)) = running_node {
         handle.shutdown();
-        sharding.await??;
+        shard_task.await??;
     }
     Ok((rates, Instant::now()))
 }
@@ -198,7 +198,7 @@ fn config(addresses: &BTreeMap<u64, SocketAddr>) -> Result<Config, Failure> {
     Ok(builder.shared_secret(Secret::new(vec![b'b'; 32])?).build()?)
 }
 
-async fn engine<P: Ask>(
+async fn start_raft<P: Rpc>(
     id: u8,
     peers: P,
     log: storage::LogStore,
@@ -206,8 +206,8 @@ async fn engine<P: Ask>(
 ) -> Result<Raft, Failure> {
     let config = openraft::Config {
         heartbeat_interval: 100,
-        election_timeout_min: PATIENCE,
-        election_timeout_max: PATIENCE + 1,
+        election_timeout_min: ELECTION_TIMEOUT_MS,
+        election_timeout_max: ELECTION_TIMEOUT_MS + 1,
         // Only replica 0 may start an election while it lives, however busy the machine is.
         enable_elect: id == 0,
         ..openraft::Config::default()
@@ -216,9 +216,9 @@ async fn engine<P: Ask>(
 }
 
 /// Commits a write and waits until every replica has it, since the followers may still be starting.
-async fn write_until_all_have_it(raft: &Raft) -> Result<(), Failure> {
+async fn write_to_all(raft: &Raft) -> Result<(), Failure> {
     let last = raft.client_write(Write::Delete { key: "none".to_owned() }).await?.log_id.index;
-    let all = raft.wait(Some(BEGIN_MAX));
+    let all = raft.wait(Some(WAIT_TIMEOUT));
     let has = |metrics: &crate::types::RaftMetrics| {
         metrics.replication.as_ref().is_some_and(|replication| {
             replication.values().all(|has| has.is_some_and(|has| has.index >= last))
@@ -230,15 +230,15 @@ async fn write_until_all_have_it(raft: &Raft) -> Result<(), Failure> {
 
 /// Measures writes per second over `window`. If a busy machine commits nothing in that time, extends the
 /// window.
-async fn measure(raft: &Raft, course: Course, window: Duration) -> Result<f64, Failure> {
-    let (written, over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+async fn measure(raft: &Raft, workload: Workload, window: Duration) -> Result<f64, Failure> {
+    let (written, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let mut clients = JoinSet::new();
-    for client in 0..course.clients {
-        let (raft, written, over) = (raft.clone(), Arc::clone(&written), Arc::clone(&over));
-        let value = bytes::Bytes::from(vec![b'v'; course.bytes]);
+    for client in 0..workload.clients {
+        let (raft, written, stop) = (raft.clone(), Arc::clone(&written), Arc::clone(&stop));
+        let value = bytes::Bytes::from(vec![b'v'; workload.bytes]);
         clients.spawn(async move {
             let mut number = 0;
-            while !over.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) {
                 let key = format!("key-{client}-{}", number % KEYS);
                 raft.client_write(Write::Put { key, value: value.clone() }).await?;
                 number += 1;
@@ -248,15 +248,15 @@ async fn measure(raft: &Raft, course: Course, window: Duration) -> Result<f64, F
         });
     }
     tokio::time::sleep(WARM_UP).await;
-    let (begun, before) = (Instant::now(), written.load(Ordering::Relaxed));
+    let (start, before) = (Instant::now(), written.load(Ordering::Relaxed));
     let (took, after) = loop {
         tokio::time::sleep(window).await;
-        let seen = (begun.elapsed(), written.load(Ordering::Relaxed));
-        if seen.1 > before || seen.0 > BEGIN_MAX {
+        let seen = (start.elapsed(), written.load(Ordering::Relaxed));
+        if seen.1 > before || seen.0 > WAIT_TIMEOUT {
             break seen;
         }
     };
-    over.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     while let Some(client) = clients.join_next().await {
         client??;
     }

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::peers::{Answer, Ask, Question, Unanswered, answer_engine};
+use crate::peers::{CallError, PeerRequest, PeerResponse, Rpc, handle_raft_request};
 use crate::types::Raft;
 
 /// The maximum size of a frame's body.
@@ -27,11 +27,11 @@ const BUFFER_BYTES: usize = 128 * 1024;
 #[derive(Clone)]
 pub(super) struct TcpPeers {
     addresses: Arc<BTreeMap<u64, SocketAddr>>,
-    connections: Arc<Mutex<HashMap<u64, mpsc::UnboundedSender<Asking>>>>,
+    connections: Arc<Mutex<HashMap<u64, mpsc::UnboundedSender<PendingCall>>>>,
 }
 
 /// An encoded request and the channel for its response.
-type Asking = (Vec<u8>, oneshot::Sender<Vec<u8>>);
+type PendingCall = (Vec<u8>, oneshot::Sender<Vec<u8>>);
 
 impl TcpPeers {
     pub(super) fn new(addresses: BTreeMap<u64, SocketAddr>) -> Self {
@@ -39,38 +39,38 @@ impl TcpPeers {
     }
 
     /// Returns the connection to `peer`, reconnecting if the last one has closed.
-    fn connection(&self, peer: u64) -> Option<mpsc::UnboundedSender<Asking>> {
+    fn connection(&self, peer: u64) -> Option<mpsc::UnboundedSender<PendingCall>> {
         let address = *self.addresses.get(&peer)?;
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(connection) = connections.get(&peer).filter(|connection| !connection.is_closed()) {
             return Some(connection.clone());
         }
-        let (asks, asked) = mpsc::unbounded_channel();
-        connections.insert(peer, asks.clone());
+        let (sender, calls) = mpsc::unbounded_channel();
+        connections.insert(peer, sender.clone());
         tokio::spawn(async move {
-            if let Err(error) = converse(address, asked).await {
+            if let Err(error) = run_client(address, calls).await {
                 tracing::debug!("connection to {address}: {error}");
             }
         });
-        Some(asks)
+        Some(sender)
     }
 }
 
-impl Ask for TcpPeers {
-    async fn ask(
+impl Rpc for TcpPeers {
+    async fn call(
         &self,
         peer: u64,
         _lane: u16,
-        question: &Question,
-        patience: Duration,
-    ) -> Result<Answer, Unanswered> {
-        let body = postcard::to_stdvec(question).map_err(|_| Unanswered::NotSent)?;
-        let (answers, answer) = oneshot::channel();
-        let connection = self.connection(peer).ok_or(Unanswered::NotSent)?;
-        connection.send((body, answers)).map_err(|_| Unanswered::NotSent)?;
-        match timeout(patience, answer).await {
-            Ok(Ok(body)) => postcard::from_bytes(&body).map_err(|_| Unanswered::Unreadable),
-            Ok(Err(_)) | Err(_) => Err(Unanswered::Lost),
+        request: &PeerRequest,
+        time_limit: Duration,
+    ) -> Result<PeerResponse, CallError> {
+        let body = postcard::to_stdvec(request).map_err(|_| CallError::NotSent)?;
+        let (responses, response) = oneshot::channel();
+        let connection = self.connection(peer).ok_or(CallError::NotSent)?;
+        connection.send((body, responses)).map_err(|_| CallError::NotSent)?;
+        match timeout(time_limit, response).await {
+            Ok(Ok(body)) => postcard::from_bytes(&body).map_err(|_| CallError::Malformed),
+            Ok(Err(_)) | Err(_) => Err(CallError::Lost),
         }
     }
 }
@@ -78,29 +78,29 @@ impl Ask for TcpPeers {
 type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<Vec<u8>>>>>;
 
 /// Connects to `address` and runs the client side until the connection closes.
-async fn converse(address: SocketAddr, asked: mpsc::UnboundedReceiver<Asking>) -> io::Result<()> {
+async fn run_client(address: SocketAddr, calls: mpsc::UnboundedReceiver<PendingCall>) -> io::Result<()> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     let (read, write) = stream.into_split();
     let waiting = Waiting::default();
     let (frames, to_write) = mpsc::unbounded_channel();
-    let asking = number(asked, frames, Arc::clone(&waiting));
+    let numbering = assign_ids(calls, frames, Arc::clone(&waiting));
     tokio::select! {
-        result = read_answers(read, waiting) => result,
+        result = read_responses(read, waiting) => result,
         result = write_frames(write, to_write) => result,
-        () = asking => Ok(()),
+        () = numbering => Ok(()),
     }
 }
 
 /// Assigns each request an ID and registers its response channel.
-async fn number(
-    mut asked: mpsc::UnboundedReceiver<Asking>,
+async fn assign_ids(
+    mut calls: mpsc::UnboundedReceiver<PendingCall>,
     frames: mpsc::UnboundedSender<(u64, Vec<u8>)>,
     waiting: Waiting,
 ) {
     let mut next = 0;
-    while let Some((body, answers)) = asked.recv().await {
-        waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(next, answers);
+    while let Some((body, responses)) = calls.recv().await {
+        waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(next, responses);
         if frames.send((next, body)).is_err() {
             return;
         }
@@ -108,13 +108,13 @@ async fn number(
     }
 }
 
-async fn read_answers(read: OwnedReadHalf, waiting: Waiting) -> io::Result<()> {
+async fn read_responses(read: OwnedReadHalf, waiting: Waiting) -> io::Result<()> {
     let mut read = BufReader::with_capacity(BUFFER_BYTES, read);
     loop {
-        let (number, body) = read_frame(&mut read).await?;
-        let waits = waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&number);
-        if let Some(answers) = waits {
-            let _ = answers.send(body);
+        let (id, body) = read_frame(&mut read).await?;
+        let waiter = waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        if let Some(responses) = waiter {
+            let _ = responses.send(body);
         }
     }
 }
@@ -124,10 +124,10 @@ async fn read_frame(read: &mut BufReader<OwnedReadHalf>) -> io::Result<(u64, Vec
     if length > FRAME_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame is too long"));
     }
-    let number = read.read_u64_le().await?;
+    let id = read.read_u64_le().await?;
     let mut body = vec![0; length as usize];
     read.read_exact(&mut body).await?;
-    Ok((number, body))
+    Ok((id, body))
 }
 
 async fn write_frames(
@@ -137,10 +137,10 @@ async fn write_frames(
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     while let Some(first) = frames.recv().await {
         let mut next = Some(first);
-        while let Some((number, body)) = next {
+        while let Some((id, body)) = next {
             let length = u32::try_from(body.len()).map_err(io::Error::other)?;
             buffer.extend_from_slice(&length.to_le_bytes());
-            buffer.extend_from_slice(&number.to_le_bytes());
+            buffer.extend_from_slice(&id.to_le_bytes());
             buffer.extend_from_slice(&body);
             next = if buffer.len() < BUFFER_BYTES { frames.try_recv().ok() } else { None };
         }
@@ -158,29 +158,29 @@ pub(super) async fn serve(listener: TcpListener, raft: Raft) -> io::Result<()> {
         let raft = raft.clone();
         tokio::spawn(async move {
             let (read, write) = stream.into_split();
-            let (answers, to_write) = mpsc::unbounded_channel();
+            let (responses, to_write) = mpsc::unbounded_channel();
             tokio::select! {
-                result = answer_all(read, raft, answers) => result,
+                result = handle_requests(read, raft, responses) => result,
                 result = write_frames(write, to_write) => result,
             }
         });
     }
 }
 
-async fn answer_all(
+async fn handle_requests(
     read: OwnedReadHalf,
     raft: Raft,
-    answers: mpsc::UnboundedSender<(u64, Vec<u8>)>,
+    responses: mpsc::UnboundedSender<(u64, Vec<u8>)>,
 ) -> io::Result<()> {
     let mut read = BufReader::with_capacity(BUFFER_BYTES, read);
     loop {
-        let (number, body) = read_frame(&mut read).await?;
-        let question: Question = postcard::from_bytes(&body).map_err(io::Error::other)?;
-        let (raft, answers) = (raft.clone(), answers.clone());
+        let (id, body) = read_frame(&mut read).await?;
+        let request: PeerRequest = postcard::from_bytes(&body).map_err(io::Error::other)?;
+        let (raft, responses) = (raft.clone(), responses.clone());
         tokio::spawn(async move {
-            let answer = answer_engine(&raft, question).await;
-            if let Ok(body) = postcard::to_stdvec(&answer) {
-                let _ = answers.send((number, body));
+            let response = handle_raft_request(&raft, request).await;
+            if let Ok(body) = postcard::to_stdvec(&response) {
+                let _ = responses.send((id, body));
             }
         });
     }

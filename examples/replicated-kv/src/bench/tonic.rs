@@ -21,7 +21,7 @@ use tonic::transport::{Channel, Endpoint, Error, Server};
 use tonic::{Request, Response, Status};
 use tower_service::Service;
 
-use crate::peers::{Answer, Ask, Question, Unanswered, answer_engine};
+use crate::peers::{CallError, PeerRequest, PeerResponse, Rpc, handle_raft_request};
 use crate::types::Raft;
 
 const METHOD: &str = "/replicated_kv.Peers/Ask";
@@ -42,25 +42,25 @@ impl TonicPeers {
     }
 }
 
-impl Ask for TonicPeers {
-    async fn ask(
+impl Rpc for TonicPeers {
+    async fn call(
         &self,
         peer: u64,
         _lane: u16,
-        question: &Question,
-        patience: Duration,
-    ) -> Result<Answer, Unanswered> {
-        let body = postcard::to_stdvec(question).map_err(|_| Unanswered::NotSent)?;
-        let channel = self.0.get(&peer).ok_or(Unanswered::NotSent)?.clone();
+        request: &PeerRequest,
+        time_limit: Duration,
+    ) -> Result<PeerResponse, CallError> {
+        let body = postcard::to_stdvec(request).map_err(|_| CallError::NotSent)?;
+        let channel = self.0.get(&peer).ok_or(CallError::NotSent)?.clone();
         let call = async move {
             let mut client = tonic::client::Grpc::new(channel);
-            client.ready().await.map_err(|_| Unanswered::NotSent)?;
+            client.ready().await.map_err(|_| CallError::NotSent)?;
             let request = Request::new(Bytes::from(body));
-            let answer = client.unary(request, PathAndQuery::from_static(METHOD), Raw).await;
-            answer.map(Response::into_inner).map_err(|_| Unanswered::Lost)
+            let response = client.unary(request, PathAndQuery::from_static(METHOD), Raw).await;
+            response.map(Response::into_inner).map_err(|_| CallError::Lost)
         };
-        let body = timeout(patience, call).await.map_err(|_| Unanswered::Lost)??;
-        postcard::from_bytes(&body).map_err(|_| Unanswered::Unreadable)
+        let body = timeout(time_limit, call).await.map_err(|_| CallError::Lost)??;
+        postcard::from_bytes(&body).map_err(|_| CallError::Malformed)
     }
 }
 
@@ -101,10 +101,12 @@ impl UnaryService<Bytes> for Method {
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         let raft = self.0.clone();
         Box::pin(async move {
-            let question: Question = postcard::from_bytes(&request.into_inner())
+            let request: PeerRequest = postcard::from_bytes(&request.into_inner())
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            let answer = postcard::to_stdvec(&answer_engine(&raft, question).await);
-            answer.map(|body| Response::new(body.into())).map_err(|error| Status::internal(error.to_string()))
+            let response = postcard::to_stdvec(&handle_raft_request(&raft, request).await);
+            response
+                .map(|body| Response::new(body.into()))
+                .map_err(|error| Status::internal(error.to_string()))
         })
     }
 }

@@ -31,12 +31,14 @@ pub(super) async fn add(
     headers: HeaderMap,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<StatusCode, Failure> {
-    if is_from_elsewhere(&headers) {
+    if is_cross_origin(&headers) {
         return Err(Failure::forbidden("cross-origin requests cannot change the membership"));
     }
-    let body = body.map_err(|error| Failure::bad(error.to_string()))?;
+    let body = body.map_err(|error| Failure::bad_request(error.to_string()))?;
     let new: NewReplica = serde_json::from_slice(&body).map_err(|error| {
-        Failure::bad(format!("{error}; expected a body like {{\"id\": 3, \"address\": \"10.0.0.4:7400\"}}"))
+        Failure::bad_request(format!(
+            "{error}; expected a body like {{\"id\": 3, \"address\": \"10.0.0.4:7400\"}}"
+        ))
     })?;
     http.store.add(new.id, new.address).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -46,14 +48,14 @@ pub(super) async fn remove(
     State(http): State<Http>,
     path: Result<Path<u64>, PathRejection>,
 ) -> Result<StatusCode, Failure> {
-    let Path(id) = path.map_err(|error| Failure::bad(error.to_string()))?;
+    let Path(id) = path.map_err(|error| Failure::bad_request(error.to_string()))?;
     http.store.remove(id).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Returns whether a browser sent the request on behalf of another origin. A cross-origin PUT or DELETE needs
 /// a CORS preflight, which this server never approves, but a POST does not.
-fn is_from_elsewhere(headers: &HeaderMap) -> bool {
+fn is_cross_origin(headers: &HeaderMap) -> bool {
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_owned();
     let origin = headers.get(ORIGIN).map(text);
     let host = headers.get(HOST).map(text).unwrap_or_default();
@@ -72,7 +74,7 @@ mod tests {
             if let Some(origin) = origin {
                 headers.insert(ORIGIN, HeaderValue::from_static(origin));
             }
-            is_from_elsewhere(&headers)
+            is_cross_origin(&headers)
         };
         assert!(!from(None));
         assert!(!from(Some("http://127.0.0.1:8000")));

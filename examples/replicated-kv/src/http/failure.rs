@@ -3,13 +3,13 @@
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use crate::peers::NotDone;
+use crate::peers::OperationError;
 
 /// A failed request: its status code and message.
 pub(super) struct Failure(StatusCode, String);
 
 impl Failure {
-    pub(super) fn bad(problem: impl Into<String>) -> Self {
+    pub(super) fn bad_request(problem: impl Into<String>) -> Self {
         Self(StatusCode::BAD_REQUEST, problem.into())
     }
 
@@ -22,14 +22,16 @@ impl Failure {
     }
 }
 
-impl From<NotDone> for Failure {
-    fn from(not_done: NotDone) -> Self {
-        let status = match not_done {
-            NotDone::Invalid(_) => StatusCode::BAD_REQUEST,
-            NotDone::NoSuchReplica(_) => StatusCode::NOT_FOUND,
-            NotDone::NotLeader | NotDone::Unknown(_) | NotDone::Failed(_) => StatusCode::SERVICE_UNAVAILABLE,
+impl From<OperationError> for Failure {
+    fn from(error: OperationError) -> Self {
+        let status = match error {
+            OperationError::Invalid(_) => StatusCode::BAD_REQUEST,
+            OperationError::NoSuchReplica(_) => StatusCode::NOT_FOUND,
+            OperationError::NotLeader | OperationError::Unknown(_) | OperationError::Failed(_) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
         };
-        Self(status, not_done.to_string())
+        Self(status, error.to_string())
     }
 }
 

@@ -15,7 +15,7 @@ use crate::types::Write;
 type Key = Result<Path<String>, PathRejection>;
 
 fn key(path: Key) -> Result<String, Failure> {
-    path.map(|Path(key)| key).map_err(|error| Failure::bad(error.to_string()))
+    path.map(|Path(key)| key).map_err(|error| Failure::bad_request(error.to_string()))
 }
 
 pub(super) async fn list(State(http): State<Http>) -> Result<impl IntoResponse, Failure> {
@@ -36,7 +36,7 @@ pub(super) async fn put(
     body: Result<Bytes, BytesRejection>,
 ) -> Result<StatusCode, Failure> {
     let key = key(path)?;
-    let value = body.map_err(|error| Failure::bad(error.to_string()))?;
+    let value = body.map_err(|error| Failure::bad_request(error.to_string()))?;
     http.store.write(Write::Put { key, value }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -48,5 +48,5 @@ pub(super) async fn delete(State(http): State<Http>, path: Key) -> Result<Status
 }
 
 pub(super) async fn empty() -> Failure {
-    Failure::bad("the key must not be empty")
+    Failure::bad_request("the key must not be empty")
 }

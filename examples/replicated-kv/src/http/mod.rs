@@ -14,7 +14,7 @@ use axum::routing::{delete, get, post};
 use axum::{Router, middleware};
 use tokio::net::TcpListener;
 
-use crate::status::Observer;
+use crate::status::StatusObserver;
 use crate::store::Store;
 use crate::types::VALUE_BYTES_MAX;
 
@@ -29,7 +29,7 @@ const PAGE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script
 #[derive(Clone)]
 pub(crate) struct Http {
     pub(crate) store: Store,
-    pub(crate) observer: Observer,
+    pub(crate) observer: StatusObserver,
 }
 
 /// Serves clients until `end` completes, then finishes the requests in flight.

@@ -15,7 +15,7 @@ use crate::types::{TypeConfig, Write};
 
 /// A request from one replica to another.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum PeerRequest {
     /// Raft's `AppendEntries` RPC.
     Append(AppendEntriesRequest<TypeConfig>),
     /// Raft's `RequestVote` RPC.
@@ -23,14 +23,14 @@ pub(crate) enum Question {
     /// One chunk of Raft's `InstallSnapshot` RPC.
     Snapshot(InstallSnapshotRequest<TypeConfig>),
     /// A client operation, forwarded to the leader.
-    Leader(Order),
+    Leader(Operation),
     /// A query for the replica's status.
     Status,
 }
 
 /// An operation that only the leader can execute.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Order {
+pub(crate) enum Operation {
     /// Commits a write.
     Write(Write),
     /// Returns the commit index, after confirming that a majority still follows this leader.
@@ -51,24 +51,24 @@ pub(crate) enum Order {
 
 /// The response to the [`PeerRequest`] variant of the same name.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum PeerResponse {
     Append(Result<AppendEntriesResponse<u64>, RaftError<u64>>),
     Vote(Result<VoteResponse<u64>, RaftError<u64>>),
     Snapshot(Result<InstallSnapshotResponse<u64>, RaftError<u64, InstallSnapshotError>>),
-    Leader(Result<Done, NotDone>),
+    Leader(Result<OperationOutput, OperationError>),
     Status(ReplicaStatus),
 }
 
 /// The result of a successful operation: the index of its log entry, or the read index for
 /// [`Operation::ReadIndex`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Done {
+pub(crate) struct OperationOutput {
     pub(crate) index: Option<u64>,
 }
 
 /// Why an operation failed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
-pub(crate) enum NotDone {
+pub(crate) enum OperationError {
     /// This replica is not the leader. The operation had no effect and can safely be retried.
     #[error("there is no leader")]
     NotLeader,

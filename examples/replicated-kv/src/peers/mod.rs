@@ -1,8 +1,8 @@
 //! RPCs between replicas, sent as request and reply frames on replink's links.
 
+mod handler;
 mod message;
 mod network;
-mod serving;
 mod shard_task;
 
 use std::io;
@@ -17,9 +17,9 @@ use thiserror::Error;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
-pub(crate) use self::message::{Answer, Done, NotDone, Order, Question};
-pub(crate) use self::network::{Ask, Network};
-pub(crate) use self::serving::{Serving, answer_engine};
+pub(crate) use self::handler::{RequestHandler, handle_raft_request};
+pub(crate) use self::message::{Operation, OperationError, OperationOutput, PeerRequest, PeerResponse};
+pub(crate) use self::network::{Network, Rpc};
 pub(crate) use self::shard_task::{Mode, run_shard};
 
 /// The frame commands that mark this store's requests and replies.
@@ -40,11 +40,11 @@ pub(crate) struct Peers {
     table: Arc<Mutex<Table>>,
 }
 
-type Table = Requests<oneshot::Sender<Result<Answer, Unanswered>>>;
+type Table = Requests<oneshot::Sender<Result<PeerResponse, CallError>>>;
 
 /// Why an RPC got no response.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Unanswered {
+pub(crate) enum CallError {
     /// The request was not sent.
     #[error("no link to the peer, or its send queue is full")]
     NotSent,
@@ -57,13 +57,13 @@ pub(crate) enum Unanswered {
     Lost,
     /// The response could not be decoded, or has the wrong type.
     #[error("the response is malformed")]
-    Unreadable,
+    Malformed,
 }
 
 impl Peers {
     pub(crate) fn new(handle: Handle) -> io::Result<Self> {
-        let life = replink_transport::incarnation().map_err(io::Error::other)?;
-        let table = Requests::new(COMMANDS, handle.cluster(), life, PENDING_MAX);
+        let incarnation = replink_transport::incarnation().map_err(io::Error::other)?;
+        let table = Requests::new(COMMANDS, handle.cluster(), incarnation, PENDING_MAX);
         Ok(Self { handle, table: Arc::new(Mutex::new(table)) })
     }
 
@@ -77,20 +77,20 @@ impl Peers {
         lane: u16,
         body: Bytes,
         deadline: Instant,
-    ) -> Result<oneshot::Receiver<Result<Answer, Unanswered>>, Unanswered> {
-        let peer = u8::try_from(peer).map(ReplicaId).map_err(|_| Unanswered::NotSent)?;
-        let sender = self.handle.sender(peer, lane).ok_or(Unanswered::NotSent)?;
+    ) -> Result<oneshot::Receiver<Result<PeerResponse, CallError>>, CallError> {
+        let peer = u8::try_from(peer).map(ReplicaId).map_err(|_| CallError::NotSent)?;
+        let sender = self.handle.sender(peer, lane).ok_or(CallError::NotSent)?;
         let route = Route::new(sender.link(), peer, lane);
-        let (answers, answer) = oneshot::channel();
+        let (respond, response) = oneshot::channel();
         let mut header = GenericHeader::new(self.handle.cluster(), COMMANDS.request(), body.len());
-        let request = self.table().start(route, &mut header, Terms::until(deadline), answers);
-        let request = request.map_err(|_| Unanswered::NotSent)?;
+        let request = self.table().start(route, &mut header, Terms::until(deadline), respond);
+        let request = request.map_err(|_| CallError::NotSent)?;
         // Send immediately instead of batching, because the caller is waiting for the response.
         if sender.send(&header, body).is_err() {
             self.table().cancel(request);
-            return Err(Unanswered::NotSent);
+            return Err(CallError::NotSent);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -98,26 +98,26 @@ impl Peers {
     }
 }
 
-impl Ask for Peers {
-    async fn ask(
+impl Rpc for Peers {
+    async fn call(
         &self,
         peer: u64,
         lane: u16,
-        question: &Question,
-        patience: Duration,
-    ) -> Result<Answer, Unanswered> {
-        let body = postcard::to_stdvec(question).map_err(|_| Unanswered::NotSent)?;
-        let deadline = Instant::now() + patience;
-        let answer = self.send(peer, lane, body.into(), deadline)?;
-        match timeout_at(deadline.into(), answer).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) | Err(_) => Err(Unanswered::Lost),
+        request: &PeerRequest,
+        time_limit: Duration,
+    ) -> Result<PeerResponse, CallError> {
+        let body = postcard::to_stdvec(request).map_err(|_| CallError::NotSent)?;
+        let deadline = Instant::now() + time_limit;
+        let response = self.send(peer, lane, body.into(), deadline)?;
+        match timeout_at(deadline.into(), response).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(_)) | Err(_) => Err(CallError::Lost),
         }
     }
 
     fn snapshot_lane(&self, peer: u64) -> u16 {
         let peer = u8::try_from(peer).map(ReplicaId);
-        let has_one = peer.is_ok_and(|peer| self.handle.link(peer, LANE_SNAPSHOTS).is_some());
-        if has_one { LANE_SNAPSHOTS } else { LANE_SMALL }
+        let has_lane = peer.is_ok_and(|peer| self.handle.link(peer, LANE_SNAPSHOTS).is_some());
+        if has_lane { LANE_SNAPSHOTS } else { LANE_SMALL }
     }
 }

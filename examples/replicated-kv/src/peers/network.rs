@@ -15,7 +15,7 @@ use openraft::raft::{
 
 use tokio::time::sleep;
 
-use super::{Answer, LANE_SMALL, Question, Unanswered};
+use super::{CallError, LANE_SMALL, PeerRequest, PeerResponse};
 use crate::storage::{LogStore, Votes};
 use crate::types::{LogId, TypeConfig, Vote};
 
@@ -25,22 +25,22 @@ const BACKOFF: Duration = Duration::from_millis(100);
 /// How long entries may be in flight before they are resent. This is shorter than the time after which a
 /// follower starts an election. A network that cannot deliver 1 MiB to each peer in this time is too slow for
 /// the store.
-const APPEND_MAX: Duration = Duration::from_millis(600);
+const APPEND_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// Every snapshot chunk but the last, which also installs the snapshot, gets openraft's timeout divided by
 /// this.
-const PIECE_TIME_ONE_IN: u32 = 6;
+const CHUNK_TIMEOUT_DIVISOR: u32 = 6;
 
 /// A request/response transport between replicas: replink, or one of the benchmark's alternatives.
-pub(crate) trait Ask: Clone + Send + Sync + 'static {
+pub(crate) trait Rpc: Clone + Send + Sync + 'static {
     /// Sends `request` to `peer` and waits at most `time_limit` for the response.
-    fn ask(
+    fn call(
         &self,
         peer: u64,
         lane: u16,
-        question: &Question,
-        patience: Duration,
-    ) -> impl Future<Output = Result<Answer, Unanswered>> + Send;
+        request: &PeerRequest,
+        time_limit: Duration,
+    ) -> impl Future<Output = Result<PeerResponse, CallError>> + Send;
 
     /// Returns the lane on which to send snapshots to the peer.
     fn snapshot_lane(&self, _peer: u64) -> u16 {
@@ -64,7 +64,7 @@ impl<P> Network<P> {
 }
 
 /// The interval between heartbeats to a follower that is receiving a snapshot.
-const BEAT: Duration = Duration::from_millis(100);
+const SNAPSHOT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// openraft's client for one peer.
 pub(crate) struct Peer<P> {
@@ -72,96 +72,101 @@ pub(crate) struct Peer<P> {
     votes: Votes,
     id: u64,
     /// The last `AppendEntries` RPC, if openraft's timeout expired before its response arrived.
-    under_way: Option<Append>,
+    in_flight: Option<InFlightAppend>,
 }
 
 /// An `AppendEntries` RPC in flight.
-struct Append {
+struct InFlightAppend {
     /// The vote and `prev_log_id` of the request, which identify a retry of it.
-    place: (Vote, Option<LogId>),
+    position: (Vote, Option<LogId>),
     last: Option<LogId>,
     /// Never locked. The mutex only makes the future `Sync`, as openraft requires.
-    answer: Mutex<Pending>,
+    response: Mutex<Pending>,
 }
 
-type Pending = Pin<Box<dyn Future<Output = Result<Answer, Unanswered>> + Send>>;
+type Pending = Pin<Box<dyn Future<Output = Result<PeerResponse, CallError>> + Send>>;
 
 type Failure<E> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
-impl<P: Ask> RaftNetworkFactory<TypeConfig> for Network<P> {
+impl<P: Rpc> RaftNetworkFactory<TypeConfig> for Network<P> {
     type Network = Peer<P>;
 
     async fn new_client(&mut self, target: u64, _node: &BasicNode) -> Peer<P> {
-        Peer { peers: self.peers.clone(), votes: self.votes.clone(), id: target, under_way: None }
+        Peer { peers: self.peers.clone(), votes: self.votes.clone(), id: target, in_flight: None }
     }
 }
 
-impl<P: Ask> Peer<P> {
-    async fn ask<E: std::error::Error>(
+impl<P: Rpc> Peer<P> {
+    async fn call<E: std::error::Error>(
         &self,
         lane: u16,
-        question: &Question,
+        request: &PeerRequest,
         option: &RPCOption,
-    ) -> Result<Answer, Failure<E>> {
-        self.peers.ask(self.id, lane, question, option.hard_ttl()).await.map_err(unanswered)
+    ) -> Result<PeerResponse, Failure<E>> {
+        self.peers.call(self.id, lane, request, option.hard_ttl()).await.map_err(to_rpc_error)
     }
 
     /// Converts an error that the peer itself returned into openraft's `RemoteError`.
-    fn said<T, E: std::error::Error>(&self, answer: Result<T, RaftError<u64, E>>) -> Result<T, Failure<E>> {
-        answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.id, error)))
+    fn remote_result<T, E: std::error::Error>(
+        &self,
+        response: Result<T, RaftError<u64, E>>,
+    ) -> Result<T, Failure<E>> {
+        response.map_err(|error| RPCError::RemoteError(RemoteError::new(self.id, error)))
     }
 }
 
-fn unanswered<E: std::error::Error>(error: Unanswered) -> Failure<E> {
+fn to_rpc_error<E: std::error::Error>(error: CallError) -> Failure<E> {
     match error {
-        Unanswered::NotSent | Unanswered::Deposed => RPCError::Unreachable(Unreachable::new(&error)),
-        Unanswered::Lost | Unanswered::Unreadable => RPCError::Network(NetworkError::new(&error)),
+        CallError::NotSent | CallError::Deposed => RPCError::Unreachable(Unreachable::new(&error)),
+        CallError::Lost | CallError::Malformed => RPCError::Network(NetworkError::new(&error)),
     }
 }
 
 /// Returns the error for a response whose type does not match the request.
-fn other<E: std::error::Error>() -> Failure<E> {
-    RPCError::Network(NetworkError::new(&Unanswered::Unreadable))
+fn wrong_response<E: std::error::Error>() -> Failure<E> {
+    RPCError::Network(NetworkError::new(&CallError::Malformed))
 }
 
-impl<P: Ask> RaftNetwork<TypeConfig> for Peer<P> {
+impl<P: Rpc> RaftNetwork<TypeConfig> for Peer<P> {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
         if rpc.entries.is_empty() {
-            return match self.ask(LANE_SMALL, &Question::Append(rpc), &option).await? {
-                Answer::Append(answer) => self.said(answer),
-                _ => Err(other()),
+            return match self.call(LANE_SMALL, &PeerRequest::Append(rpc), &option).await? {
+                PeerResponse::Append(response) => self.remote_result(response),
+                _ => Err(wrong_response()),
             };
         }
         // openraft lets a deposed leader finish what it was sending. The entries were read just now, so they
         // may come from a newer leader and follow a `prev_log_id` that is no longer in this log. A peer that
         // still has that entry would wrongly accept them.
         if !self.votes.stands(&rpc.vote) {
-            return Err(unanswered(Unanswered::Deposed));
+            return Err(to_rpc_error(CallError::Deposed));
         }
         // openraft gives up after one heartbeat interval and sends the same entries again. On a slow network
         // the copies would pile up, so a retry waits for the first request instead.
-        let place = (rpc.vote, rpc.prev_log_id);
+        let position = (rpc.vote, rpc.prev_log_id);
         let last = rpc.entries.last().map(|entry| entry.log_id);
-        if self.under_way.as_ref().is_none_or(|under_way| under_way.place != place) {
+        if self.in_flight.as_ref().is_none_or(|in_flight| in_flight.position != position) {
             let (peers, id) = (self.peers.clone(), self.id);
-            let answer = async move { peers.ask(id, LANE_SMALL, &Question::Append(rpc), APPEND_MAX).await };
-            self.under_way = Some(Append { place, last, answer: Mutex::new(Box::pin(answer)) });
+            let response =
+                async move { peers.call(id, LANE_SMALL, &PeerRequest::Append(rpc), APPEND_TIMEOUT).await };
+            self.in_flight =
+                Some(InFlightAppend { position, last, response: Mutex::new(Box::pin(response)) });
         }
-        let Some(under_way) = &mut self.under_way else { return Err(other()) };
-        let (answer, sent) =
-            (under_way.answer.get_mut().unwrap_or_else(PoisonError::into_inner).await, under_way.last);
-        self.under_way = None; // not reached if openraft times out and drops this future
-        match answer.map_err(unanswered)? {
+        let Some(in_flight) = &mut self.in_flight else { return Err(wrong_response()) };
+        let (response, sent) =
+            (in_flight.response.get_mut().unwrap_or_else(PoisonError::into_inner).await, in_flight.last);
+        self.in_flight = None; // not reached if openraft times out and drops this future
+        match response.map_err(to_rpc_error)? {
             // The retry has more entries than the request that was actually sent.
-            Answer::Append(Ok(AppendEntriesResponse::Success)) if sent != last => {
+            PeerResponse::Append(Ok(AppendEntriesResponse::Success)) if sent != last => {
                 Ok(AppendEntriesResponse::PartialSuccess(sent))
             }
-            Answer::Append(answer) => self.said(answer),
-            _ => Err(other()),
+            PeerResponse::Append(response) => self.remote_result(response),
+            _ => Err(wrong_response()),
         }
     }
 
@@ -172,30 +177,31 @@ impl<P: Ask> RaftNetwork<TypeConfig> for Peer<P> {
     ) -> Result<InstallSnapshotResponse<u64>, RPCError<u64, BasicNode, RaftError<u64, InstallSnapshotError>>>
     {
         let lane = self.peers.snapshot_lane(self.id);
-        let patience = if rpc.done { option.hard_ttl() } else { option.hard_ttl() / PIECE_TIME_ONE_IN };
+        let time_limit = if rpc.done { option.hard_ttl() } else { option.hard_ttl() / CHUNK_TIMEOUT_DIVISOR };
         // openraft sends no heartbeats during a snapshot, so the follower would start an election before it
         // had received all of it.
-        let heartbeat = Question::Append(AppendEntriesRequest {
+        let heartbeat = PeerRequest::Append(AppendEntriesRequest {
             vote: rpc.vote,
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         });
-        let beat = async {
+        let heartbeats = async {
             loop {
                 // A follower does not respond while it installs the snapshot, but the heartbeat still counts.
-                let _answer = self.peers.ask(self.id, LANE_SMALL, &heartbeat, BEAT).await;
-                sleep(BEAT).await;
+                let _response =
+                    self.peers.call(self.id, LANE_SMALL, &heartbeat, SNAPSHOT_HEARTBEAT_INTERVAL).await;
+                sleep(SNAPSHOT_HEARTBEAT_INTERVAL).await;
             }
         };
-        let question = Question::Snapshot(rpc);
-        let answer = tokio::select! {
-            answer = self.peers.ask(self.id, lane, &question, patience) => answer,
-            () = beat => Err(Unanswered::Lost), // unreachable: the loop never ends
+        let request = PeerRequest::Snapshot(rpc);
+        let response = tokio::select! {
+            response = self.peers.call(self.id, lane, &request, time_limit) => response,
+            () = heartbeats => Err(CallError::Lost), // unreachable: the loop never ends
         };
-        match answer.map_err(unanswered)? {
-            Answer::Snapshot(answer) => self.said(answer),
-            _ => Err(other()),
+        match response.map_err(to_rpc_error)? {
+            PeerResponse::Snapshot(response) => self.remote_result(response),
+            _ => Err(wrong_response()),
         }
     }
 
@@ -204,9 +210,9 @@ impl<P: Ask> RaftNetwork<TypeConfig> for Peer<P> {
         rpc: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        match self.ask(LANE_SMALL, &Question::Vote(rpc), &option).await? {
-            Answer::Vote(answer) => self.said(answer),
-            _ => Err(other()),
+        match self.call(LANE_SMALL, &PeerRequest::Vote(rpc), &option).await? {
+            PeerResponse::Vote(response) => self.remote_result(response),
+            _ => Err(wrong_response()),
         }
     }
 
@@ -231,16 +237,22 @@ mod tests {
 
     /// A transport that counts requests and responds only when notified.
     #[derive(Clone, Default)]
-    struct Slow {
-        asked: Arc<AtomicUsize>,
-        answers: Arc<Notify>,
+    struct ManualRpc {
+        calls: Arc<AtomicUsize>,
+        respond: Arc<Notify>,
     }
 
-    impl Ask for Slow {
-        async fn ask(&self, _: u64, _: u16, _: &Question, _: Duration) -> Result<Answer, Unanswered> {
-            self.asked.fetch_add(1, Ordering::Relaxed);
-            self.answers.notified().await;
-            Ok(Answer::Append(Ok(AppendEntriesResponse::Success)))
+    impl Rpc for ManualRpc {
+        async fn call(
+            &self,
+            _: u64,
+            _: u16,
+            _: &PeerRequest,
+            _: Duration,
+        ) -> Result<PeerResponse, CallError> {
+            self.calls.fetch_add(1, Ordering::Relaxed);
+            self.respond.notified().await;
+            Ok(PeerResponse::Append(Ok(AppendEntriesResponse::Success)))
         }
     }
 
@@ -267,32 +279,35 @@ mod tests {
     /// Its log may already hold a newer leader's entries, which do not follow on from those it sent before.
     #[tokio::test]
     async fn deposed_leader_sends_no_entries() {
-        let (slow, (_directory, mut log)) = (Slow::default(), log());
-        let mut peer = Network::new(slow.clone(), &log).new_client(2, &BasicNode::default()).await;
-        for (vote, asked) in [(Vote::new(1, 0), 1), (Vote::new_committed(1, 0), 2), (Vote::new(2, 1), 2)] {
+        let (transport, (_directory, mut log)) = (ManualRpc::default(), log());
+        let mut peer = Network::new(transport.clone(), &log).new_client(2, &BasicNode::default()).await;
+        for (vote, calls) in [(Vote::new(1, 0), 1), (Vote::new_committed(1, 0), 2), (Vote::new(2, 1), 2)] {
             log.save_vote(&vote).await.unwrap();
-            slow.answers.notify_one();
+            transport.respond.notify_one();
             let sent = peer.append_entries(entries(5), option()).await;
-            assert_eq!((sent.is_ok(), slow.asked.load(Ordering::Relaxed)), (vote.leader_id.term == 1, asked));
+            assert_eq!(
+                (sent.is_ok(), transport.calls.load(Ordering::Relaxed)),
+                (vote.leader_id.term == 1, calls)
+            );
         }
     }
 
     /// Otherwise replication would never finish, because each copy queues behind the previous ones.
     #[tokio::test]
     async fn entries_in_flight_are_not_resent() {
-        let (slow, (_directory, log)) = (Slow::default(), log());
-        let mut peer = Network::new(slow.clone(), &log).new_client(2, &BasicNode::default()).await;
+        let (transport, (_directory, log)) = (ManualRpc::default(), log());
+        let mut peer = Network::new(transport.clone(), &log).new_client(2, &BasicNode::default()).await;
         for last in [5, 6] {
             let gave_up =
                 timeout(Duration::from_millis(5), peer.append_entries(entries(last), option())).await;
             assert!(gave_up.is_err());
         }
-        slow.answers.notify_one();
-        let answer = peer.append_entries(entries(7), option()).await.unwrap();
+        transport.respond.notify_one();
+        let response = peer.append_entries(entries(7), option()).await.unwrap();
         assert!(
-            matches!(answer, AppendEntriesResponse::PartialSuccess(Some(sent)) if sent.index == 5),
-            "{answer}"
+            matches!(response, AppendEntriesResponse::PartialSuccess(Some(sent)) if sent.index == 5),
+            "{response}"
         );
-        assert_eq!(slow.asked.load(Ordering::Relaxed), 1);
+        assert_eq!(transport.calls.load(Ordering::Relaxed), 1);
     }
 }

@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use replink_requests::{Answered, Answers, Asked, Question as Owed, Reply, Route, Unsent};
+use replink_requests::{Answered, Answers, Asked, Question as PendingRequest, Reply, Route, Unsent};
 use replink_tokio::AsyncShard;
 use replink_transport::frame::GenericHeader;
 use replink_transport::node::{Event, Handle, To};
 use tokio::sync::watch;
 
-use super::{Answer, COMMANDS, Peers, Question, Serving, Unanswered};
+use super::{COMMANDS, CallError, PeerRequest, PeerResponse, Peers, RequestHandler};
 
 /// What the shard task does with incoming frames.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,15 +28,15 @@ pub(crate) enum Mode {
 pub(crate) async fn run_shard(
     mut shard: AsyncShard,
     peers: Peers,
-    serving: Serving,
+    handler: RequestHandler,
     mut mode: watch::Receiver<Mode>,
 ) -> io::Result<()> {
     let answers = Answers::new(COMMANDS, replink_requests::AnswerLimits::default());
-    let owed = Debts { handle: peers.handle.clone(), answers: Arc::new(Mutex::new(answers)) };
-    let work = Work { peers, serving, owed };
+    let replies = Replies { handle: peers.handle.clone(), answers: Arc::new(Mutex::new(answers)) };
+    let dispatcher = Dispatcher { peers, handler, replies };
     while !shard.is_stopped() {
-        let now = *mode.borrow_and_update();
-        if now == Mode::Pause {
+        let current = *mode.borrow_and_update();
+        if current == Mode::Pause {
             if mode.changed().await.is_err() {
                 return Ok(());
             }
@@ -47,48 +47,48 @@ pub(crate) async fn run_shard(
                 let mut events = events?;
                 // During a hand-off Raft has already stopped. Peers then get an error and retry.
                 while let Some(event) = events.next() {
-                    work.event(event);
+                    dispatcher.handle_event(event);
                 }
             }
             Ok(()) = mode.changed() => {}
         }
         // Only free the entries: each caller has its own timer and has stopped waiting.
-        drop(work.peers.table().expire(Instant::now()));
+        drop(dispatcher.peers.table().expire(Instant::now()));
     }
     Ok(())
 }
 
 /// Routes the shard's events to the request handler and to waiting callers.
-struct Work {
+struct Dispatcher {
     peers: Peers,
-    serving: Serving,
-    owed: Debts,
+    handler: RequestHandler,
+    replies: Replies,
 }
 
-impl Work {
-    fn event(&self, event: Event<'_>) {
+impl Dispatcher {
+    fn handle_event(&self, event: Event<'_>) {
         match event {
             Event::Frame { link, peer, lane, frame } => {
                 let (route, header, body) = (Route::new(link, peer, lane), frame.header(), frame.body());
                 if COMMANDS.is_request(header) {
-                    self.asked(route, header, body);
+                    self.handle_request(route, header, body);
                 } else if COMMANDS.is_reply(header) {
-                    self.replied(route, header, body);
+                    self.handle_reply(route, header, body);
                 }
             }
             Event::Down(down) => {
-                self.owed.answers().link_down(down.link);
+                self.replies.answers().link_down(down.link);
                 for (_, waiter) in self.peers.table().link_down(down.link) {
-                    let _ = waiter.send(Err(Unanswered::Lost));
+                    let _ = waiter.send(Err(CallError::Lost));
                 }
                 tracing::info!("link to replica {} is down: {}", down.peer.replica, down.reason);
             }
             Event::Renewed { link, by, .. } => {
                 self.peers.table().link_renewed(link, by);
-                self.owed.answers().link_renewed(link, by, self.owed.sending());
+                self.replies.answers().link_renewed(link, by, self.replies.frame_sender());
             }
             Event::Drained { link, .. } => {
-                self.owed.answers().drained(link, self.owed.sending());
+                self.replies.answers().drained(link, self.replies.frame_sender());
             }
             Event::Up(up) => tracing::info!("link to replica {} is up", up.peer.replica),
             Event::Rejected(refusal) => tracing::warn!("{}", refusal.explanation),
@@ -97,28 +97,28 @@ impl Work {
         }
     }
 
-    fn asked(&self, route: Route, header: &GenericHeader, body: &[u8]) {
-        let Ok(Asked::Question(question)) = self.owed.answers().take(route, header) else { return };
-        let Ok(content) = postcard::from_bytes::<Question>(body) else {
+    fn handle_request(&self, route: Route, header: &GenericHeader, body: &[u8]) {
+        let Ok(Asked::Question(request)) = self.replies.answers().take(route, header) else { return };
+        let Ok(content) = postcard::from_bytes::<PeerRequest>(body) else {
             tracing::warn!("cannot decode a request from replica {}", route.peer);
             return;
         };
-        let (serving, owed) = (self.serving.clone(), self.owed.clone());
+        let (handler, replies) = (self.handler.clone(), self.replies.clone());
         tokio::spawn(async move {
-            match postcard::to_stdvec(&serving.answer(content).await) {
-                Ok(body) => owed.answer(question, body.into()),
+            match postcard::to_stdvec(&handler.handle(content).await) {
+                Ok(body) => replies.reply(request, body.into()),
                 Err(error) => tracing::error!("cannot encode a response: {error}"),
             }
         });
     }
 
-    fn replied(&self, route: Route, header: &GenericHeader, body: &[u8]) {
+    fn handle_reply(&self, route: Route, header: &GenericHeader, body: &[u8]) {
         let (waiter, answer) = match self.peers.table().take(route, header) {
             Ok(Reply::Whole(waiter)) => {
-                (waiter, postcard::from_bytes::<Answer>(body).map_err(|_| Unanswered::Unreadable))
+                (waiter, postcard::from_bytes::<PeerResponse>(body).map_err(|_| CallError::Malformed))
             }
             Ok(Reply::Refused { waiter, .. } | Reply::Last { waiter, .. } | Reply::Broken { waiter }) => {
-                (waiter, Err(Unanswered::Lost))
+                (waiter, Err(CallError::Lost))
             }
             // The request has expired, or the reply is unsolicited.
             Ok(_) | Err(_) => return,
@@ -129,16 +129,16 @@ impl Work {
 
 /// Tracks the peers' unanswered requests and sends the replies. Clones share their state.
 #[derive(Clone)]
-struct Debts {
+struct Replies {
     handle: Handle,
     answers: Arc<Mutex<Answers>>,
 }
 
-impl Debts {
+impl Replies {
     /// Sends the reply to `request`. Can be called from any thread.
-    fn answer(&self, question: Owed, body: Bytes) {
+    fn reply(&self, request: PendingRequest, body: Bytes) {
         let header = GenericHeader::new(self.handle.cluster(), COMMANDS.reply(), body.len());
-        match self.answers().answer(question, header, body, self.sending()) {
+        match self.answers().answer(request, header, body, self.frame_sender()) {
             Ok(Answered::Sent | Answered::Kept | Answered::Dropped) => {}
             Err(error) => tracing::warn!("a response was dropped: {}", error.cause()),
         }
@@ -146,7 +146,7 @@ impl Debts {
 
     /// Returns a function that sends a frame on a route's link immediately, because the peer is waiting for
     /// it. If that link is being renewed, the frame goes out on its successor.
-    fn sending(&self) -> impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent> {
+    fn frame_sender(&self) -> impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent> {
         move |route, header, body| {
             self.handle.send(To::back(route.link, route.peer, route.lane), header, body)?;
             Ok(())

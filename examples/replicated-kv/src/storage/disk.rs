@@ -13,10 +13,10 @@ use tempfile::NamedTempFile;
 use super::{decoded, encoded};
 
 /// A table of named single values, such as the vote. Both databases have one.
-pub(super) const FACTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("facts");
+pub(super) const METADATA: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("facts");
 
 /// The name prefix of files that are still being written.
-pub(super) const PART: &str = "part-";
+pub(super) const TEMP_PREFIX: &str = "part-";
 
 /// The size of each database's page cache.
 const CACHE_BYTES: usize = 64 * 1024 * 1024;
@@ -47,22 +47,22 @@ pub(super) fn open(directory: &Path, name: &str, medium: Medium) -> io::Result<D
 /// Creates an empty database under a temporary name and renames it. A partly written database cannot be
 /// opened, so creating it in place would let a crash or a full disk prevent every later start.
 fn create(directory: &Path, path: &Path) -> Result<(), DatabaseError> {
-    let part = part(directory)?;
-    Database::create(part.path())?.close()?;
-    part.persist_noclobber(path).map_err(|error| error.error)?;
+    let temp_file = temp_file(directory)?;
+    Database::create(temp_file.path())?.close()?;
+    temp_file.persist_noclobber(path).map_err(|error| error.error)?;
     Ok(File::open(directory)?.sync_all()?)
 }
 
 /// Creates a temporary file in `directory`, which is deleted on drop unless it is persisted.
-pub(super) fn part(directory: &Path) -> io::Result<NamedTempFile> {
-    tempfile::Builder::new().prefix(PART).tempfile_in(directory)
+pub(super) fn temp_file(directory: &Path) -> io::Result<NamedTempFile> {
+    tempfile::Builder::new().prefix(TEMP_PREFIX).tempfile_in(directory)
 }
 
 /// Removes the temporary files that a crash left behind.
-pub(super) fn remove_parts(directory: &Path) -> io::Result<()> {
+pub(super) fn remove_temp_files(directory: &Path) -> io::Result<()> {
     for file in fs::read_dir(directory)? {
         let file = file?;
-        if file.file_name().as_encoded_bytes().starts_with(PART.as_bytes()) {
+        if file.file_name().as_encoded_bytes().starts_with(TEMP_PREFIX.as_bytes()) {
             remove(&file.path())?;
         }
     }
@@ -78,26 +78,26 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Converts any redb error to an `io::Error`.
-pub(super) fn failed(error: impl Into<redb::Error>) -> io::Error {
+pub(super) fn db_error(error: impl Into<redb::Error>) -> io::Error {
     match error.into() {
         redb::Error::Io(error) => error,
         error => io::Error::other(error),
     }
 }
 
-pub(super) fn fact<T: DeserializeOwned>(
-    facts: &impl ReadableTable<&'static str, &'static [u8]>,
+pub(super) fn get_meta<T: DeserializeOwned>(
+    metadata: &impl ReadableTable<&'static str, &'static [u8]>,
     name: &str,
 ) -> io::Result<Option<T>> {
-    let found = facts.get(name).map_err(failed)?;
+    let found = metadata.get(name).map_err(db_error)?;
     found.map(|bytes| decoded(bytes.value())).transpose()
 }
 
-pub(super) fn set_fact(
-    facts: &mut Table<'_, &'static str, &'static [u8]>,
+pub(super) fn set_meta(
+    metadata: &mut Table<'_, &'static str, &'static [u8]>,
     name: &str,
     value: &impl Serialize,
 ) -> io::Result<()> {
-    facts.insert(name, encoded(value)?.as_slice()).map_err(failed)?;
+    metadata.insert(name, encoded(value)?.as_slice()).map_err(db_error)?;
     Ok(())
 }

@@ -13,9 +13,9 @@ use openraft::{EntryPayload, LogState, OptionalSend, RaftLogId, RaftLogReader};
 use redb::{Database, ReadableDatabase, ReadableTable};
 use tokio::sync::oneshot;
 
-use super::disk::{FACTS, Medium, fact, failed};
+use super::deferred_jobs::DeferredJobs;
+use super::disk::{METADATA, Medium, db_error, get_meta};
 use super::log_writer::{COMMITTED, ENTRIES, Job, LogWriter, PURGED, VOTE};
-use super::postponed::Postponed;
 use super::state::DurableState;
 use super::{LOG, cannot_read_log, cannot_write_log, decoded, disk, encoded};
 use crate::types::{Entry, LogId, StorageError, StoredMembership, TypeConfig, Vote, Write};
@@ -49,7 +49,7 @@ impl Votes {
     /// saves a leader's vote before it accepts that leader's entries. Returns `false` once the log is closed.
     pub fn stands(&self, vote: &Vote) -> bool {
         let Some(shared) = self.0.upgrade() else { return false };
-        let last = shared.known().vote;
+        let last = shared.cache().vote;
         last.is_none_or(|last| last.leader_id <= vote.leader_id)
     }
 }
@@ -58,12 +58,12 @@ impl Votes {
 pub(super) struct Shared {
     database: Database,
     medium: Medium,
-    known: Mutex<Known>,
+    cache: Mutex<LogCache>,
 }
 
 /// The in-memory view of the log.
 #[derive(Default)]
-struct Known {
+struct LogCache {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -80,27 +80,27 @@ impl LogStore {
     /// which `state` is durable.
     pub(super) fn open(directory: &Path, medium: Medium, state: DurableState) -> io::Result<Self> {
         let database = disk::open(directory, LOG, medium)?;
-        let transaction = database.begin_write().map_err(failed)?;
-        let known = {
-            let entries = transaction.open_table(ENTRIES).map_err(failed)?;
-            let facts = transaction.open_table(FACTS).map_err(failed)?;
-            let last = entries.last().map_err(failed)?;
+        let transaction = database.begin_write().map_err(db_error)?;
+        let cache = {
+            let entries = transaction.open_table(ENTRIES).map_err(db_error)?;
+            let metadata = transaction.open_table(METADATA).map_err(db_error)?;
+            let last = entries.last().map_err(db_error)?;
             let last = last.map(|(_, bytes)| decoded::<Entry>(bytes.value())).transpose()?;
-            let purged = fact(&facts, PURGED)?.flatten();
+            let purged = get_meta(&metadata, PURGED)?.flatten();
             let last = last.map(|entry| entry.log_id).or(purged);
-            Known {
-                vote: fact(&facts, VOTE)?,
-                committed: fact(&facts, COMMITTED)?.flatten(),
+            LogCache {
+                vote: get_meta(&metadata, VOTE)?,
+                committed: get_meta(&metadata, COMMITTED)?.flatten(),
                 purged,
                 last,
                 written: last.map_or(0, |last| last.index + 1),
-                ..Known::default()
+                ..LogCache::default()
             }
         };
-        transaction.commit().map_err(failed)?;
-        let postponed = Postponed::new(state, known.written);
-        let shared = Arc::new(Shared { database, medium, known: Mutex::new(known) });
-        let writer = LogWriter::start(Arc::clone(&shared), postponed)?;
+        transaction.commit().map_err(db_error)?;
+        let deferred = DeferredJobs::new(state, cache.written);
+        let shared = Arc::new(Shared { database, medium, cache: Mutex::new(cache) });
+        let writer = LogWriter::start(Arc::clone(&shared), deferred)?;
         Ok(Self { writer: Arc::new(writer), shared })
     }
 
@@ -110,11 +110,11 @@ impl LogStore {
     ///
     /// Fails if the log cannot be read.
     pub fn last_membership(&self, applied: Option<LogId>) -> io::Result<Option<StoredMembership>> {
-        let transaction = self.shared.database.begin_read().map_err(failed)?;
-        let entries = transaction.open_table(ENTRIES).map_err(failed)?;
-        let behind = applied.map_or(0, |applied| applied.index + 1);
-        for stored in entries.range(behind..).map_err(failed)?.rev() {
-            let (_, stored) = stored.map_err(failed)?;
+        let transaction = self.shared.database.begin_read().map_err(db_error)?;
+        let entries = transaction.open_table(ENTRIES).map_err(db_error)?;
+        let first = applied.map_or(0, |applied| applied.index + 1);
+        for stored in entries.range(first..).map_err(db_error)?.rev() {
+            let (_, stored) = stored.map_err(db_error)?;
             let entry: Entry = decoded(stored.value())?;
             if let EntryPayload::Membership(membership) = entry.payload {
                 return Ok(Some(StoredMembership::new(Some(entry.log_id), membership)));
@@ -130,19 +130,19 @@ impl LogStore {
 
     /// Returns the term and the last log index if the stored vote shows replica `id` as the elected leader.
     pub fn led_by(&self, id: u64) -> Option<(u64, u64)> {
-        let known = self.shared.known();
-        let leader = known.vote.filter(|vote| vote.committed)?.leader_id;
-        (leader.node_id == id).then_some((leader.term, known.last?.index))
+        let cache = self.shared.cache();
+        let leader = cache.vote.filter(|vote| vote.committed)?.leader_id;
+        (leader.node_id == id).then_some((leader.term, cache.last?.index))
     }
 
     /// Returns whether the log has never held a vote or an entry.
     pub fn is_pristine(&self) -> bool {
-        let known = self.shared.known();
-        known.vote.is_none() && known.last.is_none()
+        let cache = self.shared.cache();
+        cache.vote.is_none() && cache.last.is_none()
     }
 
-    fn ask(&self, job: Job) -> Result<(), StorageError> {
-        self.writer.ask(job).map_err(|error| cannot_write_log(&error))
+    fn submit(&self, job: Job) -> Result<(), StorageError> {
+        self.writer.submit(job).map_err(|error| cannot_write_log(&error))
     }
 
     async fn wait_for(
@@ -150,7 +150,7 @@ impl LogStore {
         job: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Job,
     ) -> Result<(), StorageError> {
         let (done, answer) = oneshot::channel();
-        self.ask(job(done))?;
+        self.submit(job(done))?;
         let answer = answer.await.unwrap_or_else(|error| Err(io::Error::other(error)));
         answer.map_err(|error| cannot_write_log(&error))
     }
@@ -166,26 +166,26 @@ impl Shared {
     }
 
     pub(super) fn committed(&self) -> Option<LogId> {
-        self.known().committed
+        self.cache().committed
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, LogCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that `jobs` are on disk, and trims the cache.
     pub(super) fn written(&self, jobs: &[Job]) {
-        let mut known = self.known();
+        let mut cache = self.cache();
         for job in jobs {
             match job {
                 Job::Append { entries, .. } => {
-                    known.written = entries.last().map_or(known.written, |&(index, _)| index + 1);
+                    cache.written = entries.last().map_or(cache.written, |&(index, _)| index + 1);
                 }
-                Job::Truncate { since, .. } => known.written = known.written.min(*since),
+                Job::Truncate { since, .. } => cache.written = cache.written.min(*since),
                 Job::Vote { .. } | Job::Purge { .. } => {}
             }
         }
-        known.forget();
+        cache.evict();
     }
 
     /// Reads the entries in `range`, stopping before the one that would exceed `bytes_max` (but returning at
@@ -201,18 +201,18 @@ impl Shared {
             fits
         };
         let (range, recent) = {
-            let known = self.known();
-            let range = known.within(&range);
-            let recent = known.recent.range(range.clone()).map(|(_, entry)| entry.clone());
+            let cache = self.cache();
+            let range = cache.clamp(&range);
+            let recent = cache.recent.range(range.clone()).map(|(_, entry)| entry.clone());
             // Cloning under the lock is cheap: the cache is bounded, and values are reference-counted.
             (range, recent.collect::<Vec<_>>())
         };
         let on_disk = range.start..recent.first().map_or(range.end, |entry| entry.log_id.index);
         if !on_disk.is_empty() {
-            let transaction = self.database.begin_read().map_err(failed)?;
-            let entries = transaction.open_table(ENTRIES).map_err(failed)?;
-            for stored in entries.range(on_disk).map_err(failed)? {
-                let (_, stored) = stored.map_err(failed)?;
+            let transaction = self.database.begin_read().map_err(db_error)?;
+            let entries = transaction.open_table(ENTRIES).map_err(db_error)?;
+            for stored in entries.range(on_disk).map_err(db_error)? {
+                let (_, stored) = stored.map_err(db_error)?;
                 if !take(decoded(stored.value())?) {
                     return Ok(found);
                 }
@@ -227,9 +227,9 @@ impl Shared {
     }
 }
 
-impl Known {
+impl LogCache {
     /// Clamps `range` to the indexes that the log holds.
-    fn within(&self, range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
+    fn clamp(&self, range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
         let first = self.purged.map_or(0, |purged| purged.index + 1);
         let end = self.last.map_or(0, |last| last.index + 1);
         let start = match range.start_bound() {
@@ -247,7 +247,7 @@ impl Known {
     }
 
     /// Evicts the oldest entries until the cache is within its limits, but never one that is not yet on disk.
-    fn forget(&mut self) {
+    fn evict(&mut self) {
         while self.recent.len() > RECENT_ENTRIES_MAX || self.recent_bytes > RECENT_BYTES_MAX {
             match self.recent.first_entry() {
                 Some(first) if *first.key() < self.written => self.recent_bytes -= bytes_of(&first.remove()),
@@ -289,8 +289,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
-        let known = self.shared.known();
-        Ok(LogState { last_purged_log_id: known.purged, last_log_id: known.last })
+        let cache = self.shared.cache();
+        Ok(LogState { last_purged_log_id: cache.purged, last_log_id: cache.last })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -300,22 +300,22 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let vote = *vote;
         self.wait_for(|done| Job::Vote { vote, done }).await?;
-        self.shared.known().vote = Some(vote);
+        self.shared.cache().vote = Some(vote);
         Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.shared.known().vote)
+        Ok(self.shared.cache().vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         // The writer stores this with its next transaction.
-        self.shared.known().committed = committed;
+        self.shared.cache().committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        Ok(self.shared.known().committed)
+        Ok(self.shared.cache().committed)
     }
 
     async fn append<I>(&mut self, entries: I, flushed: LogFlushed<TypeConfig>) -> Result<(), StorageError>
@@ -328,14 +328,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let job = entries.iter().map(encode).collect::<io::Result<_>>();
         let job = job.map_err(|error| cannot_write_log(&error))?;
         {
-            let mut known = self.shared.known();
+            let mut cache = self.shared.cache();
             for entry in entries {
-                known.last = Some(*entry.get_log_id());
-                known.recent_bytes += bytes_of(&entry);
-                known.recent.insert(entry.log_id.index, entry);
+                cache.last = Some(*entry.get_log_id());
+                cache.recent_bytes += bytes_of(&entry);
+                cache.recent.insert(entry.log_id.index, entry);
             }
         }
-        self.ask(Job::Append { entries: job, flushed })
+        self.submit(Job::Append { entries: job, flushed })
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
@@ -343,10 +343,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.wait_for(|done| Job::Truncate { since, done }).await?;
         // No append can interleave here, because openraft waits for this call to return.
         let before = {
-            let mut known = self.shared.known();
-            let gone = known.recent.split_off(&since);
-            known.recent_bytes -= gone.values().map(bytes_of).sum::<usize>();
-            known.log_id_before(since).or(known.purged.filter(|purged| purged.index + 1 == since))
+            let mut cache = self.shared.cache();
+            let removed = cache.recent.split_off(&since);
+            cache.recent_bytes -= removed.values().map(bytes_of).sum::<usize>();
+            cache.log_id_before(since).or(cache.purged.filter(|purged| purged.index + 1 == since))
         };
         let before = match before {
             None if since > 0 => {
@@ -356,32 +356,32 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             before => before,
         };
-        self.shared.known().last = before;
+        self.shared.cache().last = before;
         Ok(())
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         {
-            let mut known = self.shared.known();
-            let kept = known.recent.split_off(&(log_id.index + 1));
-            let gone = std::mem::replace(&mut known.recent, kept);
-            known.recent_bytes -= gone.values().map(bytes_of).sum::<usize>();
-            known.purged = Some(log_id);
-            if known.last < known.purged {
-                known.last = known.purged;
-                known.written = log_id.index + 1;
+            let mut cache = self.shared.cache();
+            let kept = cache.recent.split_off(&(log_id.index + 1));
+            let removed = std::mem::replace(&mut cache.recent, kept);
+            cache.recent_bytes -= removed.values().map(bytes_of).sum::<usize>();
+            cache.purged = Some(log_id);
+            if cache.last < cache.purged {
+                cache.last = cache.purged;
+                cache.written = log_id.index + 1;
             }
         }
-        self.ask(Job::Purge { upto: log_id })
+        self.submit(Job::Purge { upto: log_id })
     }
 }
 
 impl fmt::Debug for LogStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known = self.shared.known();
+        let cache = self.shared.cache();
         f.debug_struct("LogStore")
-            .field("purged", &known.purged)
-            .field("last", &known.last)
+            .field("purged", &cache.purged)
+            .field("last", &cache.last)
             .finish_non_exhaustive()
     }
 }

@@ -11,15 +11,15 @@ use openraft::storage::LogFlushed;
 use redb::{Durability, TableDefinition};
 use tokio::sync::oneshot;
 
-use super::disk::{FACTS, Medium, failed, set_fact};
+use super::deferred_jobs::DeferredJobs;
+use super::disk::{METADATA, Medium, db_error, set_meta};
 use super::log::Shared;
-use super::postponed::Postponed;
 use crate::types::{LogId, TypeConfig, Vote};
 
 /// The encoded log entries, by index.
 pub(super) const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 
-/// The keys of the log's `FACTS` table.
+/// The keys of the log's `METADATA` table.
 pub(super) const VOTE: &str = "vote";
 pub(super) const COMMITTED: &str = "committed";
 pub(super) const PURGED: &str = "purged";
@@ -29,7 +29,7 @@ const TRANSACTION_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// With `Medium::Memory`, one transaction in this many is committed as durable, because redb reuses freed
 /// pages only after a durable commit.
-const MEMORY_TURN: u64 = 256;
+const MEMORY_DURABLE_INTERVAL: u64 = 256;
 
 /// A write to the log.
 pub(super) enum Job {
@@ -59,14 +59,14 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
-    pub(super) fn start(shared: Arc<Shared>, postponed: Postponed) -> io::Result<Self> {
-        let (jobs, waiting) = channel();
+    pub(super) fn start(shared: Arc<Shared>, deferred: DeferredJobs) -> io::Result<Self> {
+        let (jobs, queue) = channel();
         let thread = thread::Builder::new().name("log".to_owned());
-        let thread = thread.spawn(move || run(&shared, &waiting, postponed))?;
+        let thread = thread.spawn(move || run(&shared, &queue, deferred))?;
         Ok(Self { jobs: Some(jobs), thread: Some(thread) })
     }
 
-    pub(super) fn ask(&self, job: Job) -> io::Result<()> {
+    pub(super) fn submit(&self, job: Job) -> io::Result<()> {
         let sent = self.jobs.as_ref().is_some_and(|jobs| jobs.send(job).is_ok());
         if sent { Ok(()) } else { Err(io::Error::other("the log writer thread has exited")) }
     }
@@ -82,34 +82,34 @@ impl Drop for LogWriter {
     }
 }
 
-fn run(shared: &Shared, waiting: &Receiver<Job>, mut postponed: Postponed) {
-    let (mut jobs, mut turn) = (Vec::new(), 0_u64);
-    while wait_for_jobs(waiting, postponed.patience(), &mut jobs) {
-        postponed.sort(&mut jobs);
-        for job in postponed.lost() {
-            answer(job, &Err(io::Error::other("the state machine closed before the log could be written")));
+fn run(shared: &Shared, queue: &Receiver<Job>, mut deferred: DeferredJobs) {
+    let (mut jobs, mut transactions) = (Vec::new(), 0_u64);
+    while wait_for_jobs(queue, deferred.retry_interval(), &mut jobs) {
+        deferred.schedule(&mut jobs);
+        for job in deferred.take_orphans() {
+            complete(job, &Err(io::Error::other("the state machine closed before the log could be written")));
         }
         if jobs.is_empty() {
             continue;
         }
-        turn += 1;
-        let durable = shared.medium() == Medium::Disk || turn.is_multiple_of(MEMORY_TURN);
+        transactions += 1;
+        let durable = shared.medium() == Medium::Disk || transactions.is_multiple_of(MEMORY_DURABLE_INTERVAL);
         let written = write(shared, &jobs, if durable { Durability::Immediate } else { Durability::None });
         if written.is_ok() {
             shared.written(&jobs);
         }
         for job in jobs.drain(..) {
-            answer(job, &written);
+            complete(job, &written);
         }
     }
 }
 
 /// Fills `jobs` with one batch, or leaves it empty if `time_limit` expires. Returns `false` once the channel
 /// is closed.
-fn wait_for_jobs(waiting: &Receiver<Job>, patience: Option<Duration>, jobs: &mut Vec<Job>) -> bool {
-    let first = match patience {
-        Some(patience) => waiting.recv_timeout(patience),
-        None => waiting.recv().map_err(RecvTimeoutError::from),
+fn wait_for_jobs(queue: &Receiver<Job>, time_limit: Option<Duration>, jobs: &mut Vec<Job>) -> bool {
+    let first = match time_limit {
+        Some(time_limit) => queue.recv_timeout(time_limit),
+        None => queue.recv().map_err(RecvTimeoutError::from),
     };
     let first = match first {
         Ok(first) => first,
@@ -120,7 +120,7 @@ fn wait_for_jobs(waiting: &Receiver<Job>, patience: Option<Duration>, jobs: &mut
     let mut bytes = first.bytes();
     jobs.push(first);
     while bytes < TRANSACTION_BYTES_MAX
-        && let Ok(next) = waiting.try_recv()
+        && let Ok(next) = queue.try_recv()
     {
         bytes += next.bytes();
         jobs.push(next);
@@ -128,7 +128,7 @@ fn wait_for_jobs(waiting: &Receiver<Job>, patience: Option<Duration>, jobs: &mut
     true
 }
 
-fn answer(job: Job, written: &io::Result<()>) {
+fn complete(job: Job, written: &io::Result<()>) {
     let result = match written {
         Ok(()) => Ok(()),
         Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
@@ -143,30 +143,30 @@ fn answer(job: Job, written: &io::Result<()>) {
 }
 
 fn write(shared: &Shared, jobs: &[Job], durability: Durability) -> io::Result<()> {
-    let mut transaction = shared.database().begin_write().map_err(failed)?;
-    transaction.set_durability(durability).map_err(failed)?;
+    let mut transaction = shared.database().begin_write().map_err(db_error)?;
+    transaction.set_durability(durability).map_err(db_error)?;
     {
-        let mut entries = transaction.open_table(ENTRIES).map_err(failed)?;
-        let mut facts = transaction.open_table(FACTS).map_err(failed)?;
+        let mut entries = transaction.open_table(ENTRIES).map_err(db_error)?;
+        let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
         for job in jobs {
             match job {
                 Job::Append { entries: new, .. } => {
                     for (index, bytes) in new {
-                        entries.insert(index, bytes.as_slice()).map_err(failed)?;
+                        entries.insert(index, bytes.as_slice()).map_err(db_error)?;
                     }
                 }
-                Job::Vote { vote, .. } => set_fact(&mut facts, VOTE, vote)?,
+                Job::Vote { vote, .. } => set_meta(&mut metadata, VOTE, vote)?,
                 Job::Truncate { since, .. } => {
-                    entries.retain_in(*since.., |_, _| false).map_err(failed)?;
+                    entries.retain_in(*since.., |_, _| false).map_err(db_error)?;
                 }
                 Job::Purge { upto } => {
-                    entries.retain_in(..=upto.index, |_, _| false).map_err(failed)?;
-                    set_fact(&mut facts, PURGED, &Some(*upto))?;
+                    entries.retain_in(..=upto.index, |_, _| false).map_err(db_error)?;
+                    set_meta(&mut metadata, PURGED, &Some(*upto))?;
                 }
             }
         }
         // Store the commit index too, since it costs no extra sync. It is allowed to lag.
-        set_fact(&mut facts, COMMITTED, &shared.committed())?;
+        set_meta(&mut metadata, COMMITTED, &shared.committed())?;
     }
-    transaction.commit().map_err(failed)
+    transaction.commit().map_err(db_error)
 }

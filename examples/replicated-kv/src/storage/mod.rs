@@ -4,11 +4,11 @@
 //! durable periodically. After a crash, the lost changes are replayed from the log. The log is therefore
 //! never purged beyond the point up to which the state machine is durable.
 
+mod deferred_jobs;
 mod disk;
+mod disk_full;
 mod log;
 mod log_writer;
-mod postponed;
-mod room;
 mod snapshot;
 mod state;
 #[cfg(test)]
@@ -62,7 +62,7 @@ pub fn claim(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Result<
     if is_claimed(directory, cluster, replica)? {
         return Ok(());
     }
-    let mut file = disk::part(directory)?;
+    let mut file = disk::temp_file(directory)?;
     file.write_all(owner(cluster, replica).as_bytes())?;
     file.as_file().sync_all()?;
     file.persist(directory.join(OWNER))?;

@@ -29,13 +29,13 @@ impl SnapshotWriter {
         let file = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut writer = Self { file, hasher: blake3::Hasher::new() };
         writer.put(MAGIC)?;
-        writer.put_piece(&encoded(meta)?)?;
+        writer.put_field(&encoded(meta)?)?;
         Ok(writer)
     }
 
     pub(super) fn pair(&mut self, key: &str, value: &[u8]) -> io::Result<()> {
-        self.put_piece(key.as_bytes())?;
-        self.put_piece(value)
+        self.put_field(key.as_bytes())?;
+        self.put_field(value)
     }
 
     /// Writes the end marker and the hash, and syncs the file.
@@ -48,7 +48,7 @@ impl SnapshotWriter {
         Ok(file)
     }
 
-    fn put_piece(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn put_field(&mut self, bytes: &[u8]) -> io::Result<()> {
         let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         self.put(&len.to_le_bytes())?;
         self.put(bytes)
@@ -73,34 +73,34 @@ impl SnapshotReader {
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
         let mut reader = Self { file, hasher: blake3::Hasher::new() };
         if reader.take(MAGIC.len())? != MAGIC {
-            return Err(broken("wrong magic number"));
+            return Err(corrupt("wrong magic number"));
         }
-        let meta = reader.piece(META_BYTES_MAX)?.ok_or_else(|| broken("missing metadata"))?;
+        let meta = reader.field(META_BYTES_MAX)?.ok_or_else(|| corrupt("missing metadata"))?;
         Ok((decoded(&meta)?, reader))
     }
 
     /// Returns the next key and value, or `None` at the end of a file whose hash is correct.
     pub(super) fn pair(&mut self) -> io::Result<Option<(String, Vec<u8>)>> {
-        let Some(key) = self.piece(KEY_BYTES_MAX)? else {
+        let Some(key) = self.field(KEY_BYTES_MAX)? else {
             let expected = self.hasher.finalize();
             let mut found = [0; 32];
             self.file.read_exact(&mut found)?;
             // The hash only detects corruption, so timing does not matter: the link authenticates the sender.
-            return if expected == found { Ok(None) } else { Err(broken("hash mismatch")) };
+            return if expected == found { Ok(None) } else { Err(corrupt("hash mismatch")) };
         };
-        let key = String::from_utf8(key).map_err(|_| broken("a key is not UTF-8"))?;
-        let value = self.piece(VALUE_BYTES_MAX)?.ok_or_else(|| broken("a key has no value"))?;
+        let key = String::from_utf8(key).map_err(|_| corrupt("a key is not UTF-8"))?;
+        let value = self.field(VALUE_BYTES_MAX)?.ok_or_else(|| corrupt("a key has no value"))?;
         Ok(Some((key, value)))
     }
 
-    fn piece(&mut self, max: usize) -> io::Result<Option<Vec<u8>>> {
+    fn field(&mut self, max: usize) -> io::Result<Option<Vec<u8>>> {
         let len = self.take(4)?;
         let len = u32::from_le_bytes(len.try_into().unwrap_or_default());
         if len == END {
             return Ok(None);
         }
         if len as usize > max {
-            return Err(broken("a field exceeds its size limit"));
+            return Err(corrupt("a field exceeds its size limit"));
         }
         self.take(len as usize).map(Some)
     }
@@ -113,6 +113,6 @@ impl SnapshotReader {
     }
 }
 
-fn broken(why: &str) -> io::Error {
+fn corrupt(why: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, format!("corrupt snapshot: {why}"))
 }

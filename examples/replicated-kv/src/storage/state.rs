@@ -17,8 +17,8 @@ use tempfile::NamedTempFile;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
 
-use super::disk::{FACTS, Medium, fact, failed, remove, remove_parts, set_fact};
-use super::room::when_there_is_room;
+use super::disk::{METADATA, Medium, db_error, get_meta, remove, remove_temp_files, set_meta};
+use super::disk_full::retry_while_disk_full;
 use super::snapshot::{SnapshotReader, SnapshotWriter};
 use super::{STATE, cannot_read_state, cannot_write_state, disk};
 use crate::types::{Entry, LogId, SnapshotMeta, StorageError, StoredMembership, TypeConfig, Write, Written};
@@ -61,14 +61,14 @@ impl Ending {
     }
 
     pub(super) fn check(&self) -> io::Result<()> {
-        if self.0.load(Ordering::Relaxed) { Err(ended()) } else { Ok(()) }
+        if self.0.load(Ordering::Relaxed) { Err(shutdown_error()) } else { Ok(()) }
     }
 }
 
 /// Lets the log writer check how far the log may be purged.
 pub(super) struct DurableState {
     database: Weak<Database>,
-    writing: Arc<Mutex<()>>,
+    write_lock: Arc<Mutex<()>>,
 }
 
 /// The state machine's database and snapshot file, shared with blocking tasks.
@@ -78,26 +78,26 @@ struct Store {
     directory: PathBuf,
     /// Serializes writers. It is an async mutex because redb's own write lock would block the runtime's only
     /// thread.
-    writing: Arc<Mutex<()>>,
+    write_lock: Arc<Mutex<()>>,
     /// The identity of the snapshot file whose hash has been verified. openraft requests the snapshot
     /// repeatedly while a peer is down, and rereading the file each time would stall all writes.
-    looked_through: Arc<StandardMutex<Option<[u64; 3]>>>,
+    verified_snapshot: Arc<StandardMutex<Option<[u64; 3]>>>,
     ending: Ending,
 }
 
 impl StateMachine {
     pub(super) fn open(directory: &Path, medium: Medium) -> io::Result<Self> {
         let database = disk::open(directory, STATE, medium)?;
-        let transaction = database.begin_write().map_err(failed)?;
-        transaction.open_table(PAIRS).map_err(failed)?;
-        transaction.open_table(FACTS).map_err(failed)?;
-        transaction.commit().map_err(failed)?;
-        remove_parts(directory)?;
+        let transaction = database.begin_write().map_err(db_error)?;
+        transaction.open_table(PAIRS).map_err(db_error)?;
+        transaction.open_table(METADATA).map_err(db_error)?;
+        transaction.commit().map_err(db_error)?;
+        remove_temp_files(directory)?;
         let store = Store {
             database: Arc::new(database),
             directory: directory.to_owned(),
-            writing: Arc::new(Mutex::new(())),
-            looked_through: Arc::default(),
+            write_lock: Arc::new(Mutex::new(())),
+            verified_snapshot: Arc::default(),
             ending: Ending::default(),
         };
         Ok(Self { store, since_checkpoint: 0 })
@@ -115,8 +115,8 @@ impl StateMachine {
 
     /// Returns the handle that the log consults before a purge.
     pub(super) fn durable(&self) -> DurableState {
-        let Store { database, writing, .. } = &self.store;
-        DurableState { database: Arc::downgrade(database), writing: Arc::clone(writing) }
+        let Store { database, write_lock, .. } = &self.store;
+        DurableState { database: Arc::downgrade(database), write_lock: Arc::clone(write_lock) }
     }
 
     /// Returns the ID of the last applied entry and the membership at that entry.
@@ -125,7 +125,7 @@ impl StateMachine {
     ///
     /// Fails if the database cannot be read.
     pub fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        applied(&self.store.database.begin_read().map_err(failed)?)
+        applied(&self.store.database.begin_read().map_err(db_error)?)
     }
 
     /// Counts `applied` entries and starts a background sync if one is due.
@@ -134,12 +134,12 @@ impl StateMachine {
         if self.since_checkpoint >= CHECKPOINT_ENTRIES {
             self.since_checkpoint = 0;
             let store = self.store.clone();
-            let writing = store.writing().await;
+            let write_lock = store.write_lock().await;
             // The next writer waits for the lock. If the sync fails, that write fails too and reports the
             // error to Raft.
             drop(spawn_blocking(move || {
                 let made = make_durable(&store.database);
-                drop(writing);
+                drop(write_lock);
                 if let Err(error) = made {
                     tracing::error!("cannot sync the state machine: {error}");
                 }
@@ -152,11 +152,11 @@ impl DurableState {
     /// Returns whether the state is durable up to `upto`, syncing it if those entries are applied. Returns
     /// `false` instead of waiting if another writer is active.
     pub(super) fn reaches(&self, upto: LogId) -> bool {
-        let (Some(database), Ok(_writing)) = (self.database.upgrade(), self.writing.try_lock()) else {
+        let (Some(database), Ok(_write_lock)) = (self.database.upgrade(), self.write_lock.try_lock()) else {
             return false;
         };
         let reached = || {
-            let (applied, _) = applied(&database.begin_read().map_err(failed)?)?;
+            let (applied, _) = applied(&database.begin_read().map_err(db_error)?)?;
             let reaches = applied.is_some_and(|applied| applied.index >= upto.index);
             if reaches {
                 make_durable(&database)?;
@@ -175,7 +175,7 @@ impl DurableState {
 
 impl StateReader {
     fn database(&self) -> io::Result<Arc<Database>> {
-        self.0.upgrade().ok_or_else(ended)
+        self.0.upgrade().ok_or_else(shutdown_error)
     }
 
     /// Returns the value of `key`, if it exists.
@@ -184,9 +184,9 @@ impl StateReader {
     ///
     /// Fails if the database is closed or cannot be read.
     pub fn get(&self, key: &str) -> io::Result<Option<Bytes>> {
-        let transaction = self.database()?.begin_read().map_err(failed)?;
-        let pairs = transaction.open_table(PAIRS).map_err(failed)?;
-        let value = pairs.get(key).map_err(failed)?;
+        let transaction = self.database()?.begin_read().map_err(db_error)?;
+        let pairs = transaction.open_table(PAIRS).map_err(db_error)?;
+        let value = pairs.get(key).map_err(db_error)?;
         Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
     }
 
@@ -196,60 +196,60 @@ impl StateReader {
     ///
     /// Fails if the database is closed or cannot be read.
     pub fn keys(&self) -> io::Result<Vec<String>> {
-        let transaction = self.database()?.begin_read().map_err(failed)?;
-        let pairs = transaction.open_table(PAIRS).map_err(failed)?;
-        let pairs = pairs.iter().map_err(failed)?;
-        pairs.map(|pair| Ok(pair.map_err(failed)?.0.value().to_owned())).collect()
+        let transaction = self.database()?.begin_read().map_err(db_error)?;
+        let pairs = transaction.open_table(PAIRS).map_err(db_error)?;
+        let pairs = pairs.iter().map_err(db_error)?;
+        pairs.map(|pair| Ok(pair.map_err(db_error)?.0.value().to_owned())).collect()
     }
 }
 
-fn ended() -> io::Error {
+fn shutdown_error() -> io::Error {
     io::Error::other("this replica is shutting down")
 }
 
 fn applied(transaction: &ReadTransaction) -> io::Result<(Option<LogId>, StoredMembership)> {
-    let facts = transaction.open_table(FACTS).map_err(failed)?;
-    Ok((fact(&facts, APPLIED)?.flatten(), fact(&facts, MEMBERSHIP)?.unwrap_or_default()))
+    let metadata = transaction.open_table(METADATA).map_err(db_error)?;
+    Ok((get_meta(&metadata, APPLIED)?.flatten(), get_meta(&metadata, MEMBERSHIP)?.unwrap_or_default()))
 }
 
 /// Syncs everything applied so far to disk.
 fn make_durable(database: &Database) -> io::Result<()> {
-    let mut transaction = database.begin_write().map_err(failed)?;
-    transaction.set_durability(redb::Durability::Immediate).map_err(failed)?;
-    transaction.commit().map_err(failed)
+    let mut transaction = database.begin_write().map_err(db_error)?;
+    transaction.set_durability(redb::Durability::Immediate).map_err(db_error)?;
+    transaction.commit().map_err(db_error)
 }
 
 impl Store {
-    async fn writing(&self) -> OwnedMutexGuard<()> {
-        Arc::clone(&self.writing).lock_owned().await
+    async fn write_lock(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.write_lock).lock_owned().await
     }
 
     fn apply(&self, entries: &[Entry]) -> io::Result<()> {
-        let mut transaction = self.database.begin_write().map_err(failed)?;
-        transaction.set_durability(redb::Durability::None).map_err(failed)?;
+        let mut transaction = self.database.begin_write().map_err(db_error)?;
+        transaction.set_durability(redb::Durability::None).map_err(db_error)?;
         {
-            let mut pairs = transaction.open_table(PAIRS).map_err(failed)?;
-            let mut facts = transaction.open_table(FACTS).map_err(failed)?;
+            let mut pairs = transaction.open_table(PAIRS).map_err(db_error)?;
+            let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
             for entry in entries {
                 match &entry.payload {
                     EntryPayload::Blank => {}
                     EntryPayload::Normal(Write::Put { key, value }) => {
-                        pairs.insert(key.as_str(), &**value).map_err(failed)?;
+                        pairs.insert(key.as_str(), &**value).map_err(db_error)?;
                     }
                     EntryPayload::Normal(Write::Delete { key }) => {
-                        pairs.remove(key.as_str()).map_err(failed)?;
+                        pairs.remove(key.as_str()).map_err(db_error)?;
                     }
                     EntryPayload::Membership(membership) => {
                         let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
-                        set_fact(&mut facts, MEMBERSHIP, &stored)?;
+                        set_meta(&mut metadata, MEMBERSHIP, &stored)?;
                     }
                 }
             }
             if let Some(last) = entries.last() {
-                set_fact(&mut facts, APPLIED, &Some(last.log_id))?;
+                set_meta(&mut metadata, APPLIED, &Some(last.log_id))?;
             }
         }
-        transaction.commit().map_err(failed)
+        transaction.commit().map_err(db_error)
     }
 
     /// Writes the state that `transaction` sees to a temporary snapshot file.
@@ -259,61 +259,61 @@ impl Store {
         let index = last_log_id.map_or(0, |last| last.index);
         let snapshot_id = format!("{index}-{}", now.as_nanos());
         let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id };
-        let part = disk::part(&self.directory)?;
-        let mut writer = SnapshotWriter::new(part.as_file().try_clone()?, &meta)?;
-        let pairs = transaction.open_table(PAIRS).map_err(failed)?;
-        for pair in pairs.iter().map_err(failed)? {
+        let temp_file = disk::temp_file(&self.directory)?;
+        let mut writer = SnapshotWriter::new(temp_file.as_file().try_clone()?, &meta)?;
+        let pairs = transaction.open_table(PAIRS).map_err(db_error)?;
+        for pair in pairs.iter().map_err(db_error)? {
             self.ending.check()?;
-            let (key, value) = pair.map_err(failed)?;
+            let (key, value) = pair.map_err(db_error)?;
             writer.pair(key.value(), value.value())?;
         }
         writer.finish()?;
-        Ok((meta, part))
+        Ok((meta, temp_file))
     }
 
-    /// Makes `part` the latest snapshot, unless the existing one is newer. The caller must hold the write
+    /// Makes `temp_file` the latest snapshot, unless the existing one is newer. The caller must hold the write
     /// lock.
-    fn keep(&self, meta: &SnapshotMeta, part: NamedTempFile) -> io::Result<File> {
+    fn keep(&self, meta: &SnapshotMeta, temp_file: NamedTempFile) -> io::Result<File> {
         // An unreadable snapshot counts as none.
         let last = File::open(self.directory.join(SNAPSHOT)).and_then(SnapshotReader::new);
         if last.is_ok_and(|(last, _)| last.last_log_id > meta.last_log_id) {
-            return part.reopen();
+            return temp_file.reopen();
         }
-        let file = part.persist(self.directory.join(SNAPSHOT))?;
+        let file = temp_file.persist(self.directory.join(SNAPSHOT))?;
         File::open(&self.directory)?.sync_all()?;
         // This process has just written the whole file, so it needs no verification.
-        *self.looked_through.lock().unwrap_or_else(PoisonError::into_inner) = Some(identity(&file)?);
+        *self.verified_snapshot.lock().unwrap_or_else(PoisonError::into_inner) = Some(identity(&file)?);
         Ok(file)
     }
 
     /// Replaces the whole state with the snapshot in `file`. The caller must hold the write lock.
     fn install(&self, mut file: File) -> io::Result<()> {
         // Verify the file before changing anything.
-        let meta = self.look_through(&mut file)?;
-        let mut part = disk::part(&self.directory)?;
-        io::copy(&mut file, part.as_file_mut())?;
-        part.as_file().sync_all()?;
-        let mut transaction = self.database.begin_write().map_err(failed)?;
-        transaction.set_durability(redb::Durability::Immediate).map_err(failed)?;
-        transaction.delete_table(PAIRS).map_err(failed)?;
+        let meta = self.verify(&mut file)?;
+        let mut temp_file = disk::temp_file(&self.directory)?;
+        io::copy(&mut file, temp_file.as_file_mut())?;
+        temp_file.as_file().sync_all()?;
+        let mut transaction = self.database.begin_write().map_err(db_error)?;
+        transaction.set_durability(redb::Durability::Immediate).map_err(db_error)?;
+        transaction.delete_table(PAIRS).map_err(db_error)?;
         {
-            let mut pairs = transaction.open_table(PAIRS).map_err(failed)?;
+            let mut pairs = transaction.open_table(PAIRS).map_err(db_error)?;
             let (_, mut reader) = SnapshotReader::new(file)?;
             while let Some((key, value)) = reader.pair()? {
                 self.ending.check()?;
-                pairs.insert(key.as_str(), value.as_slice()).map_err(failed)?;
+                pairs.insert(key.as_str(), value.as_slice()).map_err(db_error)?;
             }
-            let mut facts = transaction.open_table(FACTS).map_err(failed)?;
-            set_fact(&mut facts, APPLIED, &meta.last_log_id)?;
-            set_fact(&mut facts, MEMBERSHIP, &meta.last_membership)?;
+            let mut metadata = transaction.open_table(METADATA).map_err(db_error)?;
+            set_meta(&mut metadata, APPLIED, &meta.last_log_id)?;
+            set_meta(&mut metadata, MEMBERSHIP, &meta.last_membership)?;
         }
         // Remove the old snapshot before the commit. After a crash from here on, openraft finds no snapshot
         // and builds one from the state. The old one would be useless, because the log that follows it gets
         // purged.
         remove(&self.directory.join(SNAPSHOT))?;
         File::open(&self.directory)?.sync_all()?;
-        transaction.commit().map_err(failed)?;
-        self.keep(&meta, part).map(drop)
+        transaction.commit().map_err(db_error)?;
+        self.keep(&meta, temp_file).map(drop)
     }
 
     fn current(&self) -> io::Result<Option<(SnapshotMeta, File)>> {
@@ -323,20 +323,20 @@ impl Store {
             Err(error) => return Err(error),
         };
         let name = Some(identity(&file)?);
-        let known = || self.looked_through.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || self.verified_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
         let meta = if *known() == name {
             let (meta, _) = SnapshotReader::new(file.try_clone()?)?;
             file.rewind()?;
             meta
         } else {
-            self.look_through(&mut file)?
+            self.verify(&mut file)?
         };
         *known() = name;
         Ok(Some((meta, file)))
     }
 
     /// Reads the whole snapshot to verify its hash, rewinds the file, and returns the metadata.
-    fn look_through(&self, file: &mut File) -> io::Result<SnapshotMeta> {
+    fn verify(&self, file: &mut File) -> io::Result<SnapshotMeta> {
         let (meta, mut reader) = SnapshotReader::new(file.try_clone()?)?;
         while reader.pair()?.is_some() {
             self.ending.check()?;
@@ -369,17 +369,17 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
         let write = || {
             let store = self.0.clone();
-            blocking(move || store.build(&store.database.begin_read().map_err(failed)?))
+            blocking(move || store.build(&store.database.begin_read().map_err(db_error)?))
         };
-        let built = when_there_is_room(&self.0.ending, write).await;
-        let (meta, part) = built.map_err(|error| cannot_write_state(&error))?;
-        let (store, writing) = (self.0.clone(), self.0.writing().await);
+        let built = retry_while_disk_full(&self.0.ending, write).await;
+        let (meta, temp_file) = built.map_err(|error| cannot_write_state(&error))?;
+        let (store, write_lock) = (self.0.clone(), self.0.write_lock().await);
         let kept = blocking(move || {
             // The log is purged up to the snapshot, after which it cannot replay what the state loses in a
             // crash.
             make_durable(&store.database)?;
-            let mut file = store.keep(&meta, part)?;
-            drop(writing);
+            let mut file = store.keep(&meta, temp_file)?;
+            drop(write_lock);
             file.rewind()?;
             Ok((meta, file))
         });
@@ -401,7 +401,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         {
-            let _writing = self.store.writing().await;
+            let _write_lock = self.store.write_lock().await;
             // This does not sync, so it can run on the runtime's thread.
             self.store.apply(&entries).map_err(|error| cannot_write_state(&error))?;
         }
@@ -426,11 +426,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMeta,
         snapshot: Box<tokio::fs::File>,
     ) -> Result<(), StorageError> {
-        let (store, writing) = (self.store.clone(), self.store.writing().await);
+        let (store, write_lock) = (self.store.clone(), self.store.write_lock().await);
         let file = snapshot.into_std().await;
         let installed = blocking(move || {
             let installed = store.install(file);
-            drop(writing);
+            drop(write_lock);
             installed
         });
         installed.await.map_err(|error| cannot_write_state(&error))

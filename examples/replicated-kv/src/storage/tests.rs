@@ -15,12 +15,12 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::disk::PART;
+use super::disk::TEMP_PREFIX;
 use super::snapshot::SnapshotReader;
 use super::{LOG, LogStore, Medium, STATE, StateMachine, claim, is_claimed, open};
 use crate::types::{Entry, StorageError, TypeConfig, Vote, Write};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Builder(Medium);
 
@@ -46,7 +46,7 @@ fn openraft_suite_passes_in_memory() {
 #[test]
 fn interrupted_first_start_does_not_block_the_next() {
     let directory = TempDir::new().unwrap();
-    let half = directory.path().join(format!("{PART}half"));
+    let half = directory.path().join(format!("{TEMP_PREFIX}half"));
     fs::write(&half, [0; 4096]).unwrap();
     let watch = inotify::init(inotify::CreateFlags::NONBLOCK).unwrap();
     inotify::add_watch(&watch, directory.path(), inotify::WatchFlags::CREATE).unwrap();
@@ -56,7 +56,7 @@ fn interrupted_first_start_does_not_block_the_next() {
     let mut events = inotify::Reader::new(watch, &mut buffer);
     while let Ok(event) = events.next() {
         let name = event.file_name().unwrap().to_str().unwrap();
-        assert!(name.starts_with(PART), "{name} was created under its final name");
+        assert!(name.starts_with(TEMP_PREFIX), "{name} was created under its final name");
         created += 1;
     }
     assert_eq!(created, 2, "the log and the state");
@@ -210,7 +210,7 @@ async fn entries_after_a_snapshot_are_written_once_it_is_installed() {
     let (mut log, mut state) = open(two.path(), Medium::Disk).unwrap();
     let appended = append_after_pending_snapshot(&mut log).await;
     state.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
-    timeout(SOON, appended).await.unwrap().unwrap().unwrap();
+    timeout(TIMEOUT, appended).await.unwrap().unwrap().unwrap();
     drop((log, state));
     let (mut log, _state) = open(two.path(), Medium::Disk).unwrap();
     let known = log.get_log_state().await.unwrap();
@@ -226,7 +226,7 @@ async fn entries_after_a_snapshot_fail_if_the_state_machine_closes() {
     let (mut log, state) = open(directory.path(), Medium::Disk).unwrap();
     let appended = append_after_pending_snapshot(&mut log).await;
     drop(state);
-    timeout(SOON, appended).await.unwrap().unwrap().unwrap_err();
+    timeout(TIMEOUT, appended).await.unwrap().unwrap().unwrap_err();
 }
 
 /// Builds the snapshot of a replica in `directory` that has applied entry `index`.

@@ -16,12 +16,12 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::proxy::{self, Partitions};
-use super::{Answer, request, wait_for};
+use super::{Response, request, wait_for};
 
 const PORT: u16 = 7400;
 
 /// The deadline for anything that is expected to happen.
-pub(crate) const SOON: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A cluster with its own range of loopback addresses.
 pub(crate) struct Cluster {
@@ -91,41 +91,41 @@ impl Cluster {
         cluster.write_key("cluster.key", 'a');
         for id in 0..founders {
             cluster.configure(id, "shared_secret_file = \"cluster.key\"", true);
-            cluster.stand_between(id);
+            cluster.start_proxy(id);
         }
         cluster
     }
 
     /// Gives replica `id` the addresses of the removed replica `of`.
-    pub(crate) fn take_place(&mut self, id: u8, of: u8) {
+    pub(crate) fn reuse_address(&mut self, id: u8, of: u8) {
         self.successors.insert(id, of);
     }
 
     /// Returns the address at which a replica listens, and whose IP it dials from.
     fn own_address(&self, id: u8) -> SocketAddr {
         let [a, b, c, base] = self.network;
-        SocketAddr::new(Ipv4Addr::new(a, b, c, base + self.place(id)).into(), PORT)
+        SocketAddr::new(Ipv4Addr::new(a, b, c, base + self.slot(id)).into(), PORT)
     }
 
-    fn place(&self, id: u8) -> u8 {
+    fn slot(&self, id: u8) -> u8 {
         self.successors.get(&id).copied().unwrap_or(id)
     }
 
     /// Returns a replica's roster address, which is that of its proxy.
     pub(crate) fn address(&self, id: u8) -> SocketAddr {
         let [a, b, c, base] = self.network;
-        SocketAddr::new(Ipv4Addr::new(a, b, c, base + 8 + self.place(id)).into(), PORT)
+        SocketAddr::new(Ipv4Addr::new(a, b, c, base + 8 + self.slot(id)).into(), PORT)
     }
 
     /// Starts the proxy through which the peers reach replica `id`.
-    pub(crate) fn stand_between(&self, id: u8) {
+    pub(crate) fn start_proxy(&self, id: u8) {
         let listener = TcpListener::bind(self.address(id)).unwrap();
         let network = self.network;
-        let who = move |address: IpAddr| match address {
+        let replica_of = move |address: IpAddr| match address {
             IpAddr::V4(address) => address.octets()[3].checked_sub(network[3]).filter(|&id| id < 8),
             IpAddr::V6(_) => None,
         };
-        proxy::start(listener, id, self.own_address(id), self.partitions.clone(), who);
+        proxy::start(listener, id, self.own_address(id), self.partitions.clone(), replica_of);
     }
 
     pub(crate) fn write_key(&self, name: &str, letter: char) {
@@ -179,7 +179,7 @@ impl Cluster {
         let replica = self.replica(id);
         replica.http = http;
         let mut before = replica.child.replace(child).expect("the replica is running");
-        let status = wait_for("the old process to exit", SOON, || before.try_wait().unwrap());
+        let status = wait_for("the old process to exit", TIMEOUT, || before.try_wait().unwrap());
         assert!(status.success(), "replica {id} exited with {status}:\n{log}");
     }
 
@@ -206,7 +206,7 @@ impl Cluster {
     pub(crate) fn stop(&mut self, id: u8) {
         self.signal(id, Signal::TERM);
         let mut child = self.replica(id).child.take().expect("the replica is running");
-        let status = wait_for("the replica to exit", SOON, || child.try_wait().unwrap());
+        let status = wait_for("the replica to exit", TIMEOUT, || child.try_wait().unwrap());
         assert!(status.success(), "replica {id} exited with {status}:\n{}", self.log(id));
     }
 
@@ -222,32 +222,36 @@ impl Cluster {
     }
 
     /// Sends an HTTP request to replica `id`, and panics if there is no response.
-    pub(crate) fn ask(&self, id: u8, method: &str, path: &str, body: &[u8]) -> Answer {
+    pub(crate) fn send(&self, id: u8, method: &str, path: &str, body: &[u8]) -> Response {
         match request(self.http(id), method, path, body, Duration::from_secs(100)) {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(failure) => panic!("{method} {path} at replica {id}: {failure:?}\n{}", self.log(id)),
         }
     }
 
     /// Returns the response of replica `id` to `GET /cluster`.
     pub(crate) fn status(&self, id: u8) -> Option<Value> {
-        let answer = request(self.http(id), "GET", "/cluster", b"", Duration::from_secs(2)).ok()?;
-        serde_json::from_slice(&answer.body).ok()
+        let response = request(self.http(id), "GET", "/cluster", b"", Duration::from_secs(2)).ok()?;
+        serde_json::from_slice(&response.body).ok()
     }
 
     /// Waits for a leader that a majority of the responding replicas follows, and returns it. A replica's own
     /// claim is not enough, because a deposed leader may not know it yet.
     pub(crate) fn leader(&self) -> u8 {
-        wait_for("a leader", SOON, || self.leader_now())
+        wait_for("a leader", TIMEOUT, || self.leader_now())
     }
 
     fn leader_now(&self) -> Option<u8> {
-        let said: Vec<Value> = self.replicas.iter().filter_map(|replica| self.status(replica.id)).collect();
-        let newest = said.iter().max_by_key(|said| said["term"].as_u64())?;
+        let statuses: Vec<Value> =
+            self.replicas.iter().filter_map(|replica| self.status(replica.id)).collect();
+        let newest = statuses.iter().max_by_key(|statuses| statuses["term"].as_u64())?;
         let leader = newest["leader"].as_u64()?;
-        let follow = said.iter().filter(|said| said["leader"] == leader && said["term"] == newest["term"]);
-        let leads = said.iter().any(|said| said["replica"] == leader && said["leader"] == leader);
-        (leads && follow.count() * 2 > said.len()).then(|| u8::try_from(leader).unwrap())
+        let follow = statuses
+            .iter()
+            .filter(|statuses| statuses["leader"] == leader && statuses["term"] == newest["term"]);
+        let leads =
+            statuses.iter().any(|statuses| statuses["replica"] == leader && statuses["leader"] == leader);
+        (leads && follow.count() * 2 > statuses.len()).then(|| u8::try_from(leader).unwrap())
     }
 
     /// Returns a replica that is not the leader.
@@ -262,19 +266,19 @@ impl Cluster {
 
     /// Waits until each replica in `ids` reports exactly those members, a leader, and links between all of
     /// them.
-    pub(crate) fn wait_until_whole(&self, ids: &[u8]) {
+    pub(crate) fn wait_until_healthy(&self, ids: &[u8]) {
         for &id in ids {
-            wait_for("a healthy cluster", SOON, || {
+            wait_for("a healthy cluster", TIMEOUT, || {
                 let status = self.status(id)?;
                 let replicas = status["replicas"].as_array()?;
-                let whole = replicas.iter().all(|replica| {
+                let healthy = replicas.iter().all(|replica| {
                     let links = replica["links"].as_array().map_or(0, Vec::len);
                     links >= 2 * (ids.len() - 1)
                         && (replica["state"] == "leader" || replica["state"] == "follower")
                 });
                 let known: Vec<_> = replicas.iter().filter_map(|replica| replica["id"].as_u64()).collect();
                 let wanted: Vec<_> = ids.iter().map(|&id| u64::from(id)).collect();
-                (whole && known == wanted && status["leader"].is_u64()).then_some(())
+                (healthy && known == wanted && status["leader"].is_u64()).then_some(())
             });
         }
     }

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::{Cluster, Load, SOON, alone, request, wait_for};
+use super::{Cluster, Load, TIMEOUT, exclusive, request, wait_for};
 
 /// How long a fault lasts: longer than the link and election timeouts.
-const WHILE: Duration = Duration::from_millis(1500);
+const FAULT_DURATION: Duration = Duration::from_millis(1500);
 
 #[test]
 fn survives_killing_the_leader() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
     for _ in 0..2 {
@@ -29,7 +29,7 @@ fn survives_killing_the_leader() {
         println!("writes resumed after {:?}", killed.elapsed());
         load.wait_for_writes(30);
         cluster.launch(leader);
-        load.follow(&cluster);
+        load.update_addresses(&cluster);
     }
     load.finish(&cluster);
 }
@@ -37,13 +37,13 @@ fn survives_killing_the_leader() {
 /// No process remembers what was committed, so recovery depends on the disks alone.
 #[test]
 fn survives_killing_all_replicas() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
     for _ in 0..3 {
         (0..3).for_each(|id| cluster.kill(id));
         (0..3).for_each(|id| cluster.launch(id));
-        load.follow(&cluster);
+        load.update_addresses(&cluster);
         load.wait_for_writes(10);
     }
     load.finish(&cluster);
@@ -51,12 +51,12 @@ fn survives_killing_all_replicas() {
 
 #[test]
 fn survives_frozen_replicas() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
     for id in [cluster.follower(), cluster.leader()] {
         cluster.signal(id, Signal::STOP);
-        thread::sleep(WHILE);
+        thread::sleep(FAULT_DURATION);
         load.wait_for_writes(10);
         cluster.signal(id, Signal::CONT);
         load.wait_for_writes(10);
@@ -67,40 +67,40 @@ fn survives_frozen_replicas() {
 /// Isolates the leader in both directions, then in each direction alone.
 #[test]
 fn survives_partitions() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let cluster = Cluster::start(3);
     let load = Load::start(&cluster);
-    for (says, hears) in [(true, true), (true, false), (false, true)] {
+    for (outbound, inbound) in [(true, true), (true, false), (false, true)] {
         let leader = cluster.leader();
         for other in (0..3).filter(|&id| id != leader) {
-            if says {
+            if outbound {
                 cluster.partitions.hold(leader, other);
             }
-            if hears {
+            if inbound {
                 cluster.partitions.hold(other, leader);
             }
         }
-        thread::sleep(WHILE);
+        thread::sleep(FAULT_DURATION);
         load.wait_for_writes(10);
         cluster.partitions.heal();
         load.wait_for_writes(10);
     }
-    cluster.wait_until_whole(&[0, 1, 2]);
+    cluster.wait_until_healthy(&[0, 1, 2]);
     load.finish(&cluster);
 }
 
 /// Stops each replica gracefully and restarts it, as a rolling upgrade would.
 #[test]
 fn survives_a_rolling_restart() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
     for id in 0..3 {
         cluster.stop(id);
         load.wait_for_writes(10);
         cluster.launch(id);
-        load.follow(&cluster);
-        cluster.wait_until_whole(&[0, 1, 2]);
+        load.update_addresses(&cluster);
+        cluster.wait_until_healthy(&[0, 1, 2]);
     }
     load.finish(&cluster);
 }
@@ -108,7 +108,7 @@ fn survives_a_rolling_restart() {
 /// Each replica in turn hands its links to a new process.
 #[test]
 fn hot_upgrade_causes_no_link_loss_or_election() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     // A machine that stalls for a second also causes those, so allow three attempts.
     let passes = std::iter::repeat_with(upgrade_all).take(3);
     let noticed: Vec<_> = passes.take_while(|(before, after)| before != after).collect();
@@ -118,29 +118,29 @@ fn hot_upgrade_causes_no_link_loss_or_election() {
 /// The successor disconnects just after the running process has stopped serving.
 #[test]
 fn links_close_gracefully_if_the_successor_dies() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut cluster = Cluster::start(3);
-    cluster.wait_until_whole(&[0, 1, 2]);
+    cluster.wait_until_healthy(&[0, 1, 2]);
     let successor = UnixStream::connect(cluster.directory.path().join("data-0/upgrade.sock")).unwrap();
-    wait_for("the replica to stop serving", SOON, || cluster.status(0).is_none().then_some(()));
+    wait_for("the replica to stop serving", TIMEOUT, || cluster.status(0).is_none().then_some(()));
     drop(successor);
-    wait_for("the replica to exit", SOON, || (!cluster.replica(0).is_running()).then_some(()));
+    wait_for("the replica to exit", TIMEOUT, || (!cluster.replica(0).is_running()).then_some(()));
     for peer in [1, 2] {
-        wait_for("a graceful close", SOON, || {
+        wait_for("a graceful close", TIMEOUT, || {
             cluster.log(peer).contains("the peer left: shutdown").then_some(())
         });
     }
     cluster.launch(0);
-    cluster.wait_until_whole(&[0, 1, 2]);
+    cluster.wait_until_healthy(&[0, 1, 2]);
 }
 
 /// The number of lost links, the leader and its term.
-type Seen = (usize, u8, serde_json::Value);
+type Observation = (usize, u8, serde_json::Value);
 
 /// Hot-upgrades all replicas under load, and returns the observations from before and after.
-fn upgrade_all() -> (Seen, Seen) {
+fn upgrade_all() -> (Observation, Observation) {
     let mut cluster = Cluster::start(3);
-    cluster.wait_until_whole(&[0, 1, 2]);
+    cluster.wait_until_healthy(&[0, 1, 2]);
     let load = Load::start(&cluster);
     let seen = |cluster: &Cluster| {
         let downs = |id| cluster.log(id).lines().filter(|line| line.contains("link down: lost")).count();
@@ -163,7 +163,7 @@ fn upgrade_all() -> (Seen, Seen) {
         let mut slow = TcpStream::connect(cluster.http(id)).unwrap();
         slow.write_all(b"PUT /kv/slow HTTP/1.1\r\nhost: store\r\ncontent-length: 10\r\n\r\nhalf ").unwrap();
         cluster.upgrade(id);
-        load.follow(&cluster);
+        load.update_addresses(&cluster);
         load.wait_for_writes(20);
         assert!(cluster.log(id).contains("handed 4 links to the new process"), "{}", cluster.log(id));
     }
@@ -177,25 +177,25 @@ fn upgrade_all() -> (Seen, Seen) {
 #[test]
 fn link_renewal_loses_no_response() {
     /// Slightly less than the timeout for a write forwarded to the leader.
-    const ANSWER_MAX: Duration = Duration::from_millis(4500);
+    const LATENCY_MAX: Duration = Duration::from_millis(4500);
 
-    let _alone = alone();
+    let _exclusive = exclusive();
     let cluster = Cluster::start_with(3, "link_max_age = \"300ms\"");
     // Latency keeps the old link open longer, so that responses arrive during a renewal.
     cluster.partitions.slow_down(Duration::from_millis(10));
     let leader = cluster.leader();
-    let over = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + Duration::from_secs(5);
     let clients = (0..12).map(|client: u8| {
         let follower = (leader + 1 + client % 2) % 3;
         let address = cluster.http(follower);
         thread::spawn(move || {
             let mut written = 0;
-            while Instant::now() < over {
+            while Instant::now() < deadline {
                 let began = Instant::now();
-                let put = request(address, "PUT", &format!("/kv/key-{client}"), b"value", SOON).unwrap();
+                let put = request(address, "PUT", &format!("/kv/key-{client}"), b"value", TIMEOUT).unwrap();
                 // A busy machine may cause an election, but that fails the request quickly.
                 assert!(
-                    began.elapsed() < ANSWER_MAX,
+                    began.elapsed() < LATENCY_MAX,
                     "after {written} writes: {} {}",
                     put.status,
                     put.text()
@@ -215,7 +215,7 @@ fn link_renewal_loses_no_response() {
 /// Rotates the key in three steps while writes continue.
 #[test]
 fn survives_a_key_rotation() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster);
     cluster.write_key("next.key", 'b');
@@ -232,16 +232,16 @@ fn survives_a_key_rotation() {
             let before = reloads(&cluster);
             cluster.configure(id, secrets, true);
             cluster.signal(id, Signal::HUP);
-            wait_for("a reload", SOON, || (reloads(&cluster) > before).then_some(()));
+            wait_for("a reload", TIMEOUT, || (reloads(&cluster) > before).then_some(()));
         }
         load.wait_for_writes(30);
     }
-    let after = wait_for("all links to use the new key", SOON, || {
+    let after = wait_for("all links to use the new key", TIMEOUT, || {
         let after = key_ids(&cluster);
         (after.len() == 1 && after != before).then_some(after)
     });
     println!("{before:?} became {after:?}");
-    cluster.wait_until_whole(&[0, 1, 2]);
+    cluster.wait_until_healthy(&[0, 1, 2]);
     load.finish(&cluster);
 }
 
@@ -262,7 +262,7 @@ fn key_ids(cluster: &Cluster) -> std::collections::BTreeSet<String> {
 #[test]
 #[ignore = "takes minutes"]
 fn everything_for_minutes() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let seconds =
         std::env::var("REPLICATED_KV_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(180);
     let seed = std::env::var("REPLICATED_KV_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1_u64);
@@ -276,8 +276,8 @@ fn everything_for_minutes() {
         random ^= random << 17;
         u8::try_from((random >> 11) % below).unwrap()
     };
-    let over = Instant::now() + Duration::from_secs(seconds);
-    while Instant::now() < over {
+    let deadline = Instant::now() + Duration::from_secs(seconds);
+    while Instant::now() < deadline {
         let id = if draw(2) == 0 { cluster.leader() } else { draw(5) };
         let kind = draw(6);
         println!("{kind} for replica {id}");
@@ -323,7 +323,7 @@ fn everything_for_minutes() {
                 cluster.partitions.heal();
             }
         }
-        load.follow(&cluster);
+        load.update_addresses(&cluster);
         load.wait_for_writes(20);
     }
     load.finish(&cluster);
@@ -332,17 +332,17 @@ fn everything_for_minutes() {
 /// It also rejects writes without appending them.
 #[test]
 fn leader_without_a_majority_reports_no_leader() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut cluster = Cluster::start(3);
-    cluster.wait_until_whole(&[0, 1, 2]);
+    cluster.wait_until_healthy(&[0, 1, 2]);
     let leader = cluster.leader();
     for follower in (0..3).filter(|&id| id != leader) {
         cluster.kill(follower);
     }
-    wait_for("no leader", SOON, || cluster.status(leader)?["leader"].is_null().then_some(()));
+    wait_for("no leader", TIMEOUT, || cluster.status(leader)?["leader"].is_null().then_some(()));
     let last = |cluster: &Cluster| cluster.status(leader).unwrap()["replicas"][0]["last_log"].clone();
     let before = last(&cluster);
-    let answer = request(cluster.http(leader), "PUT", "/kv/key", b"value", SOON).unwrap();
-    assert!(answer.head.contains(" 503 "), "{}", answer.head);
+    let response = request(cluster.http(leader), "PUT", "/kv/key", b"value", TIMEOUT).unwrap();
+    assert!(response.head.contains(" 503 "), "{}", response.head);
     assert_eq!(last(&cluster), before, "the rejected write was appended to the log");
 }

@@ -97,11 +97,11 @@ impl<'a> Search<'a> {
         let events: Vec<Event> = times.into_iter().map(|(_, event)| event).collect();
         let count = events.len();
         let mut end_of = vec![None; operations.len()];
-        for (place, event) in events.iter().enumerate().filter(|(_, event)| event.is_end) {
-            end_of[event.operation] = Some(place);
+        for (index, event) in events.iter().enumerate().filter(|(_, event)| event.is_end) {
+            end_of[event.operation] = Some(index);
         }
-        let next = (0..=count).map(|place| if place == count { 0 } else { place + 1 }).collect();
-        let previous = (0..=count).map(|place| if place == 0 { count } else { place - 1 }).collect();
+        let next = (0..=count).map(|index| if index == count { 0 } else { index + 1 }).collect();
+        let previous = (0..=count).map(|index| if index == 0 { count } else { index - 1 }).collect();
         let mut search = Self { operations, events, next, previous, end_of };
         if count == 0 {
             search.next[0] = 0;
@@ -113,8 +113,8 @@ impl<'a> Search<'a> {
         let head = self.events.len();
         let mut left = self.end_of.iter().flatten().count();
         let mut done = vec![0_u64; self.operations.len().div_ceil(64)];
-        let mut looked_at: HashSet<(Vec<u64>, Register)> = HashSet::new();
-        let mut way: Vec<(usize, Register)> = Vec::new();
+        let mut visited: HashSet<(Vec<u64>, Register)> = HashSet::new();
+        let mut stack: Vec<(usize, Register)> = Vec::new();
         let (mut value, mut at, mut in_order) = (Register(None), self.next[head], 0);
         for _ in 0..STEPS_MAX {
             if left == 0 {
@@ -125,12 +125,12 @@ impl<'a> Search<'a> {
                 let operation = event.operation;
                 if let Some(after) = after(&self.operations[operation], value) {
                     done[operation / 64] |= 1 << (operation % 64);
-                    if looked_at.insert((done.clone(), after)) {
-                        way.push((at, value));
+                    if visited.insert((done.clone(), after)) {
+                        stack.push((at, value));
                         value = after;
                         self.lift(at);
                         left -= usize::from(self.end_of[operation].is_some());
-                        in_order = in_order.max(way.len());
+                        in_order = in_order.max(stack.len());
                         at = self.next[head];
                         continue;
                     }
@@ -140,7 +140,7 @@ impl<'a> Search<'a> {
                 continue;
             }
             // An operation has ended without being placed. Backtrack by undoing the last placement.
-            let Some((last, before)) = way.pop() else { return Found::None { in_order } };
+            let Some((last, before)) = stack.pop() else { return Found::None { in_order } };
             let operation = self.events[last].operation;
             done[operation / 64] &= !(1 << (operation % 64));
             value = before;
@@ -165,16 +165,16 @@ impl<'a> Search<'a> {
         self.link(begin);
     }
 
-    fn unlink(&mut self, place: usize) {
-        let (previous, next) = (self.previous[place], self.next[place]);
+    fn unlink(&mut self, index: usize) {
+        let (previous, next) = (self.previous[index], self.next[index]);
         self.next[previous] = next;
         self.previous[next] = previous;
     }
 
-    fn link(&mut self, place: usize) {
-        let (previous, next) = (self.previous[place], self.next[place]);
-        self.next[previous] = place;
-        self.previous[next] = place;
+    fn link(&mut self, index: usize) {
+        let (previous, next) = (self.previous[index], self.next[index]);
+        self.next[previous] = index;
+        self.previous[next] = index;
     }
 }
 

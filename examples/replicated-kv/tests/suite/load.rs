@@ -7,14 +7,14 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::{
-    Action, Answer, Cluster, Failure, History, Operation, Outcome, Verdict, check, request, wait_for,
+    Action, Cluster, Failure, History, Operation, Outcome, Response, Verdict, check, request, wait_for,
 };
 
 const CLIENTS: u64 = 8;
 const KEYS: u64 = 12;
 
 /// A short request timeout, because the chosen replica may be frozen.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause between a client's operations, which keeps the history small enough to check.
 const PAUSE: Duration = Duration::from_millis(4);
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(4);
 pub(crate) struct Load {
     pub(crate) history: Arc<History>,
     addresses: Arc<Mutex<Vec<SocketAddr>>>,
-    over: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     clients: Vec<JoinHandle<()>>,
 }
 
@@ -32,21 +32,21 @@ impl Load {
         let mut load = Self {
             history: Arc::default(),
             addresses: Arc::new(Mutex::new(cluster.addresses())),
-            over: Arc::default(),
+            stop: Arc::default(),
             clients: Vec::new(),
         };
         let values = Arc::new(AtomicU64::new(1));
         for client in 0..CLIENTS {
             let (history, addresses) = (Arc::clone(&load.history), Arc::clone(&load.addresses));
-            let (over, values) = (Arc::clone(&load.over), Arc::clone(&values));
-            load.clients.push(thread::spawn(move || run(client, &history, &addresses, &over, &values)));
+            let (stop, values) = (Arc::clone(&load.stop), Arc::clone(&values));
+            load.clients.push(thread::spawn(move || run(client, &history, &addresses, &stop, &values)));
         }
         load.wait_for_writes(30);
         load
     }
 
     /// Updates the clients' address list after a replica was restarted, added or removed.
-    pub(crate) fn follow(&self, cluster: &Cluster) {
+    pub(crate) fn update_addresses(&self, cluster: &Cluster) {
         *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = cluster.addresses();
     }
 
@@ -61,7 +61,7 @@ impl Load {
     /// Stops the clients, reads every key at every replica, and asserts that the history is linearizable.
     pub(crate) fn finish(mut self, cluster: &Cluster) {
         self.wait_for_writes(30);
-        self.over.store(true, Ordering::Relaxed);
+        self.stop.store(true, Ordering::Relaxed);
         for client in self.clients.drain(..) {
             client.join().unwrap();
         }
@@ -86,7 +86,7 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
+        self.stop.store(true, Ordering::Relaxed);
     }
 }
 
@@ -94,7 +94,7 @@ fn run(
     client: u64,
     history: &History,
     addresses: &Mutex<Vec<SocketAddr>>,
-    over: &AtomicBool,
+    stop: &AtomicBool,
     values: &AtomicU64,
 ) {
     // Each client has its own xorshift generator with a fixed seed.
@@ -105,7 +105,7 @@ fn run(
         random ^= random << 17;
         (random >> 11) % below
     };
-    while !over.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let key = draw(KEYS);
         let action = match draw(10) {
             0..4 => Action::Put(values.fetch_add(1, Ordering::Relaxed)),
@@ -128,21 +128,21 @@ fn run(
 fn perform(address: SocketAddr, key: u64, action: Action) -> Option<Operation> {
     let path = format!("/kv/key-{key}");
     let from = Instant::now();
-    let answer = match action {
-        Action::Put(value) => request(address, "PUT", &path, value.to_string().as_bytes(), PATIENCE),
-        Action::Delete => request(address, "DELETE", &path, b"", PATIENCE),
-        Action::Get => request(address, "GET", &path, b"", PATIENCE),
+    let response = match action {
+        Action::Put(value) => request(address, "PUT", &path, value.to_string().as_bytes(), REQUEST_TIMEOUT),
+        Action::Delete => request(address, "DELETE", &path, b"", REQUEST_TIMEOUT),
+        Action::Get => request(address, "GET", &path, b"", REQUEST_TIMEOUT),
     };
     let to = Instant::now();
-    let outcome = match (action, answer) {
+    let outcome = match (action, response) {
         (_, Err(Failure::NotSent)) => return None,
-        (Action::Get, Ok(Answer { status: 200, body, .. })) => {
+        (Action::Get, Ok(Response { status: 200, body, .. })) => {
             Outcome::Read(Some(String::from_utf8(body).unwrap().parse().unwrap()))
         }
-        (Action::Get, Ok(Answer { status: 404, .. })) => Outcome::Read(None),
-        (Action::Put(_) | Action::Delete, Ok(Answer { status: 204, .. })) => Outcome::Written,
-        (_, Err(Failure::Unknown) | Ok(Answer { status: 503, .. })) => Outcome::Unknown,
-        (action, Ok(answer)) => panic!("{action:?} at {address}: {answer:?}"),
+        (Action::Get, Ok(Response { status: 404, .. })) => Outcome::Read(None),
+        (Action::Put(_) | Action::Delete, Ok(Response { status: 204, .. })) => Outcome::Written,
+        (_, Err(Failure::Unknown) | Ok(Response { status: 503, .. })) => Outcome::Unknown,
+        (action, Ok(response)) => panic!("{action:?} at {address}: {response:?}"),
     };
     Some(Operation { key: u32::try_from(key).unwrap(), action, outcome, from, to })
 }

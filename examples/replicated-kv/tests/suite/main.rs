@@ -6,7 +6,7 @@
     reason = "tests fail by panicking, and print their measurements"
 )]
 
-mod checking;
+mod checker_tests;
 mod client;
 mod cluster;
 mod faults;
@@ -22,17 +22,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-pub(crate) use client::{Answer, Failure, request, request_for};
-pub(crate) use cluster::{Cluster, SOON, url};
+pub(crate) use client::{Failure, Response, request, request_with_host};
+pub(crate) use cluster::{Cluster, TIMEOUT, url};
 pub(crate) use history::{Action, History, Operation, Outcome};
 pub(crate) use linearizability::{Verdict, check};
 pub(crate) use load::Load;
 
 /// Lets only one test run a cluster at a time. Several clusters on two cores starve each other into constant
 /// elections.
-pub(crate) fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+pub(crate) fn exclusive() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Polls `found` until it returns a value, and panics after `within`.

@@ -6,12 +6,12 @@ use std::time::Duration;
 use replink_tests::skipped::skipped;
 use tempfile::TempDir;
 
-use super::{Cluster, SOON, alone, request, wait_for};
+use super::{Cluster, TIMEOUT, exclusive, request, wait_for};
 
 /// The names under which Chromium may be installed.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
-const BROWSER_MAX: Duration = Duration::from_secs(60);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the page's DOM after five seconds of virtual time, or `None` if no browser is installed.
 fn browse(url: &str) -> Option<String> {
@@ -29,7 +29,7 @@ fn browse(url: &str) -> Option<String> {
             .stderr(Stdio::null())
             .spawn();
         let Ok(mut child) = started else { continue };
-        wait_for("the browser", BROWSER_MAX, || child.try_wait().unwrap());
+        wait_for("the browser", BROWSER_TIMEOUT, || child.try_wait().unwrap());
         let mut output = output;
         std::io::Seek::rewind(&mut output).unwrap();
         return Some(std::io::read_to_string(output).unwrap());
@@ -39,10 +39,10 @@ fn browse(url: &str) -> Option<String> {
 
 #[test]
 fn page_shows_the_cluster_status() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut cluster = Cluster::start(3);
-    cluster.wait_until_whole(&[0, 1, 2]);
-    let page = request(cluster.http(0), "GET", "/", b"", SOON).unwrap();
+    cluster.wait_until_healthy(&[0, 1, 2]);
+    let page = request(cluster.http(0), "GET", "/", b"", TIMEOUT).unwrap();
     assert!(page.head.contains("content-type: text/html"), "{}", page.head);
     assert!(page.head.contains("default-src 'none'"), "{}", page.head);
     // The page must load no external resources.
@@ -50,23 +50,23 @@ fn page_shows_the_cluster_status() {
         assert!(!page.text().contains(word), "the page has {word}");
     }
     let url = format!("http://{}/", cluster.http(0));
-    let Some(whole) = browse(&url) else {
+    let Some(healthy) = browse(&url) else {
         skipped("no chromium on this machine: the page is not tested in a browser");
         return;
     };
     let leader = cluster.leader();
     let shows = |page: &str, what: &str| assert!(page.contains(what), "no {what} in\n{page}");
-    shows(&whole, &format!("data-leader=\"{leader}\""));
-    shows(&whole, "data-verdict=\"good\"");
-    shows(&whole, "data-sealed=\"6/6\"");
-    shows(&whole, &format!("Replica {leader} is the leader in term"));
-    shows(&whole, "class=\"area\""); // the chart appears after the second poll
-    assert_eq!(whole.matches("class=\"link sealed\" d=\"M").count() - 1, 6, "not counting the legend");
-    assert_eq!(whole.matches("<article").count(), 3);
+    shows(&healthy, &format!("data-leader=\"{leader}\""));
+    shows(&healthy, "data-verdict=\"good\"");
+    shows(&healthy, "data-sealed=\"6/6\"");
+    shows(&healthy, &format!("Replica {leader} is the leader in term"));
+    shows(&healthy, "class=\"area\""); // the chart appears after the second poll
+    assert_eq!(healthy.matches("class=\"link sealed\" d=\"M").count() - 1, 6, "not counting the legend");
+    assert_eq!(healthy.matches("<article").count(), 3);
 
     let gone = (1..3).find(|&id| id != leader).unwrap();
     cluster.kill(gone);
-    wait_for("links down", SOON, || {
+    wait_for("links down", TIMEOUT, || {
         let links = &cluster.status(0)?["replicas"][0]["links"];
         (links.as_array()?.len() == 2).then_some(())
     });

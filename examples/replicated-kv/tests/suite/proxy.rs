@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 /// How often the proxy's threads check whether the test has ended.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The blocked directions and the latency, shared by all proxies of a cluster.
 #[derive(Clone, Default)]
@@ -22,7 +22,7 @@ pub(crate) struct Partitions(Arc<(Mutex<State>, Condvar)>);
 struct State {
     held: HashSet<(u8, u8)>,
     latency: Duration,
-    over: bool,
+    stop: bool,
 }
 
 impl Partitions {
@@ -44,7 +44,7 @@ impl Partitions {
 
     /// Stops the proxies.
     pub(crate) fn end(&self) {
-        self.state().over = true;
+        self.state().stop = true;
         self.0.1.notify_all();
     }
 
@@ -53,14 +53,14 @@ impl Partitions {
         let latency = self.state().latency;
         thread::sleep(latency);
         let mut state = self.state();
-        while !state.over && state.held.contains(&(from, to)) {
+        while !state.stop && state.held.contains(&(from, to)) {
             state = self.0.1.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        !state.over
+        !state.stop
     }
 
     fn is_over(&self) -> bool {
-        self.state().over
+        self.state().stop
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -75,18 +75,18 @@ pub(crate) fn start(
     to: u8,
     target: SocketAddr,
     partitions: Partitions,
-    who: impl Fn(IpAddr) -> Option<u8> + Send + 'static,
+    replica_of: impl Fn(IpAddr) -> Option<u8> + Send + 'static,
 ) {
     listener.set_nonblocking(true).unwrap();
     thread::spawn(move || {
         while !partitions.is_over() {
             match listener.accept() {
                 Ok((stream, from)) => {
-                    let from = who(from.ip()).expect("only replicas connect");
+                    let from = replica_of(from.ip()).expect("only replicas connect");
                     let partitions = partitions.clone();
                     thread::spawn(move || connect(stream, from, to, target, &partitions));
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => thread::sleep(LOOK / 10),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => thread::sleep(POLL_INTERVAL / 10),
                 Err(error) => panic!("{error}"),
             }
         }
@@ -98,7 +98,7 @@ fn connect(near: TcpStream, from: u8, to: u8, target: SocketAddr, partitions: &P
     let Ok(far) = TcpStream::connect(target) else { return };
     for stream in [&near, &far] {
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(LOOK)).unwrap();
+        stream.set_read_timeout(Some(POLL_INTERVAL)).unwrap();
     }
     let (near_again, far_again) = (near.try_clone().unwrap(), far.try_clone().unwrap());
     let back = partitions.clone();

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Answer, Cluster, SOON, alone, request, request_for, url, wait_for};
+use super::{Cluster, Response, TIMEOUT, exclusive, request, request_with_host, url, wait_for};
 
 /// A running `replicated-kv local` and the HTTP addresses of its replicas.
 struct Local {
@@ -34,12 +34,12 @@ impl Local {
     fn run(command: &mut Command) -> Self {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let said: Vec<String> = lines.by_ref().take(3).collect();
-        let http = (0..3).map(|id| said.iter().find_map(|line| url(line, id)).expect("an HTTP address"));
+        let lines: Vec<String> = lines.by_ref().take(3).collect();
+        let http = (0..3).map(|id| lines.iter().find_map(|line| url(line, id)).expect("an HTTP address"));
         Self { http: http.collect(), child }
     }
 
-    fn ask(&self, replica: usize, method: &str, path: &str, body: &[u8]) -> Answer {
+    fn send(&self, replica: usize, method: &str, path: &str, body: &[u8]) -> Response {
         request(self.http[replica], method, path, body, Duration::from_secs(20)).unwrap()
     }
 
@@ -68,10 +68,10 @@ impl Local {
 
     fn end(mut self, signal: Signal) {
         self.signal(signal);
-        let status = wait_for("the command to exit", SOON, || self.child.try_wait().unwrap());
+        let status = wait_for("the command to exit", TIMEOUT, || self.child.try_wait().unwrap());
         assert!(status.success(), "{status}");
         for &http in &self.http {
-            assert!(request(http, "GET", "/kv", b"", SOON).is_err(), "a replica outlived the command");
+            assert!(request(http, "GET", "/kv", b"", TIMEOUT).is_err(), "a replica outlived the command");
         }
     }
 }
@@ -85,31 +85,31 @@ impl Drop for Local {
 
 #[test]
 fn local_serves_the_documented_api() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let local = Local::start(None);
-    assert_eq!(local.ask(0, "GET", "/kv", b"").text(), "[]");
+    assert_eq!(local.send(0, "GET", "/kv", b"").text(), "[]");
     // A write at any replica is visible at all of them.
     for replica in 0..3 {
         let path = format!("/kv/key-{replica}");
-        let put = local.ask(replica, "PUT", &path, format!("value {replica}").as_bytes());
+        let put = local.send(replica, "PUT", &path, format!("value {replica}").as_bytes());
         assert_eq!((put.status, put.text()), (204, String::new()));
         for other in 0..3 {
-            let got = local.ask(other, "GET", &path, b"");
+            let got = local.send(other, "GET", &path, b"");
             assert_eq!((got.status, got.text()), (200, format!("value {replica}")));
         }
     }
-    assert_eq!(local.ask(1, "GET", "/kv", b"").text(), r#"["key-0","key-1","key-2"]"#);
-    assert_eq!(local.ask(2, "DELETE", "/kv/key-1", b"").status, 204);
-    assert_eq!(local.ask(2, "DELETE", "/kv/key-1", b"").status, 204);
-    assert_eq!(local.ask(0, "GET", "/kv/key-1", b"").status, 404);
+    assert_eq!(local.send(1, "GET", "/kv", b"").text(), r#"["key-0","key-1","key-2"]"#);
+    assert_eq!(local.send(2, "DELETE", "/kv/key-1", b"").status, 204);
+    assert_eq!(local.send(2, "DELETE", "/kv/key-1", b"").status, 204);
+    assert_eq!(local.send(0, "GET", "/kv/key-1", b"").status, 404);
     // Values are arbitrary bytes, and keys are percent-decoded text.
     let bytes: Vec<u8> = (0..=255).cycle().take(1024 * 1024).collect();
     for (path, value) in [("/kv/large", &bytes[..]), ("/kv/none", b""), ("/kv/a%2Fb/%C3%BC%20c?x=1", b"odd")]
     {
-        assert_eq!(local.ask(0, "PUT", path, value).status, 204);
-        assert_eq!(local.ask(1, "GET", path, b"").body, value);
+        assert_eq!(local.send(0, "PUT", path, value).status, 204);
+        assert_eq!(local.send(1, "GET", path, b"").body, value);
     }
-    let keys: Vec<String> = serde_json::from_slice(&local.ask(0, "GET", "/kv", b"").body).unwrap();
+    let keys: Vec<String> = serde_json::from_slice(&local.send(0, "GET", "/kv", b"").body).unwrap();
     assert_eq!(keys, ["a/b/ü c", "key-0", "key-2", "large", "none"]);
     assert_bad_input_is_explained(&local);
     assert_cluster_status(&local);
@@ -119,14 +119,14 @@ fn local_serves_the_documented_api() {
 
 /// Simulates DNS rebinding: a website's name resolves to this machine.
 fn assert_foreign_hosts_are_forbidden(local: &Local) {
-    let ask = |host: &str, method: &str, path: &str, body: &[u8]| {
-        request_for(host, local.http[0], method, path, body, SOON).unwrap().status
+    let send = |host: &str, method: &str, path: &str, body: &[u8]| {
+        request_with_host(host, local.http[0], method, path, body, TIMEOUT).unwrap().status
     };
     for path in ["/", "/kv", "/kv/key-0", "/cluster", "/other"] {
-        assert_eq!(ask("evil.example:8000", "GET", path, b""), 403, "{path}");
+        assert_eq!(send("evil.example:8000", "GET", path, b""), 403, "{path}");
     }
-    assert_eq!(ask("evil.example:8000", "PUT", "/kv/a", b"evil"), 403);
-    assert_eq!(ask("localhost:8000", "GET", "/kv/a", b""), 404);
+    assert_eq!(send("evil.example:8000", "PUT", "/kv/a", b"evil"), 403);
+    assert_eq!(send("localhost:8000", "GET", "/kv/a", b""), 404);
 }
 
 fn assert_bad_input_is_explained(local: &Local) {
@@ -148,23 +148,23 @@ fn assert_bad_input_is_explained(local: &Local) {
         ("DELETE", "/cluster/replicas/many", b""),
     ];
     for (method, path, body) in bad {
-        let answer = local.ask(0, method, path, body);
+        let response = local.send(0, method, path, body);
         let shown = path.get(..40).unwrap_or(path);
-        assert_eq!(answer.status, 400, "{method} {shown}: {}", answer.text());
-        assert!(!answer.body.is_empty(), "{method} {shown} does not say what is wrong");
+        assert_eq!(response.status, 400, "{method} {shown}: {}", response.text());
+        assert!(!response.body.is_empty(), "{method} {shown} does not say what is wrong");
     }
-    assert_eq!(local.ask(0, "DELETE", "/cluster/replicas/9", b"").status, 404);
-    assert_eq!(local.ask(0, "GET", "/other", b"").status, 404);
-    assert_eq!(local.ask(0, "PATCH", "/kv/key-0", b"").status, 405);
+    assert_eq!(local.send(0, "DELETE", "/cluster/replicas/9", b"").status, 404);
+    assert_eq!(local.send(0, "GET", "/other", b"").status, 404);
+    assert_eq!(local.send(0, "PATCH", "/kv/key-0", b"").status, 405);
 }
 
 fn assert_cluster_status(local: &Local) {
-    let answer = wait_for("measured links", SOON, || {
-        let answer = local.ask(1, "GET", "/cluster", b"");
-        (!answer.text().contains("null")).then_some(answer)
+    let response = wait_for("measured links", TIMEOUT, || {
+        let response = local.send(1, "GET", "/cluster", b"");
+        (!response.text().contains("null")).then_some(response)
     });
-    assert!(answer.head.contains("access-control-allow-origin: *"), "{}", answer.head);
-    let cluster: Value = serde_json::from_slice(&answer.body).unwrap();
+    assert!(response.head.contains("access-control-allow-origin: *"), "{}", response.head);
+    let cluster: Value = serde_json::from_slice(&response.body).unwrap();
     assert!(cluster["term"].as_u64().unwrap() > 0);
     let leader = cluster["leader"].as_u64().unwrap();
     let replicas = cluster["replicas"].as_array().unwrap();
@@ -187,14 +187,14 @@ fn assert_cluster_status(local: &Local) {
 
 #[test]
 fn local_resumes_from_its_directory() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let directory = TempDir::new().unwrap();
     let local = Local::start(Some(directory.path()));
-    assert_eq!(local.ask(0, "PUT", "/kv/kept", b"over a restart").status, 204);
+    assert_eq!(local.send(0, "PUT", "/kv/kept", b"over a restart").status, 204);
     local.interrupt();
     let key = fs::read(directory.path().join("cluster.key")).unwrap();
     let local = Local::start(Some(directory.path()));
-    assert_eq!(local.ask(2, "GET", "/kv/kept", b"").text(), "over a restart");
+    assert_eq!(local.send(2, "GET", "/kv/kept", b"").text(), "over a restart");
     assert_eq!(fs::read(directory.path().join("cluster.key")).unwrap(), key);
     local.interrupt();
 }
@@ -203,21 +203,23 @@ fn local_resumes_from_its_directory() {
 /// the original processes is left.
 #[test]
 fn killed_replicas_of_local_can_be_restarted() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let temporary = TempDir::new().unwrap();
     // Ignore SIGHUP, as `nohup` does.
     let command = ["-c", "trap '' HUP; exec \"$0\" local", env!("CARGO_BIN_EXE_replicated-kv")];
     let mut local =
         Local::run(Command::new("sh").args(command).env("TMPDIR", temporary.path()).stderr(Stdio::piped()));
     local.signal(Signal::HUP);
-    wait_for("a write", SOON, || (local.ask(0, "PUT", "/kv/kept", b"by all").status == 204).then_some(()));
-    let mut said = BufReader::new(local.child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    wait_for("a write", TIMEOUT, || {
+        (local.send(0, "PUT", "/kv/kept", b"by all").status == 204).then_some(())
+    });
+    let mut lines = BufReader::new(local.child.stderr.take().unwrap()).lines().map(Result::unwrap);
     let mut started = Vec::new();
     for id in 0..3 {
         local.kill(id);
-        let again = said.find_map(|line| line.strip_prefix("restart it with: ").map(str::to_owned)).unwrap();
+        let again = lines.find_map(|line| line.strip_prefix("restart it with: ").map(str::to_owned)).unwrap();
         if id == 2 {
-            assert!(said.any(|line| line.contains("keeps running until interrupted")));
+            assert!(lines.any(|line| line.contains("keeps running until interrupted")));
         }
         let again = Command::new("sh").args(["-c", &format!("exec {again}")]).stdout(Stdio::piped()).spawn();
         let mut again = Started(again.unwrap());
@@ -227,8 +229,8 @@ fn killed_replicas_of_local_can_be_restarted() {
         started.push(again);
     }
     for id in 0..3 {
-        wait_for("the value", SOON, || {
-            (local.ask(id, "GET", "/kv/kept", b"").text() == "by all").then_some(())
+        wait_for("the value", TIMEOUT, || {
+            (local.send(id, "GET", "/kv/kept", b"").text() == "by all").then_some(())
         });
     }
     drop(started);
@@ -238,7 +240,7 @@ fn killed_replicas_of_local_can_be_restarted() {
 
 #[test]
 fn local_deletes_its_key_when_the_terminal_closes() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let temporary = TempDir::new().unwrap();
     // Restore the default action: the test runner may ignore SIGHUP, and children inherit that.
     let command = ["--default-signal=HUP", env!("CARGO_BIN_EXE_replicated-kv"), "local"];
@@ -251,9 +253,9 @@ fn local_deletes_its_key_when_the_terminal_closes() {
 /// A majority is killed and later restarted.
 #[test]
 fn requests_get_503_without_a_leader() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut cluster = Cluster::start(3);
-    assert_eq!(cluster.ask(0, "PUT", "/kv/a", b"1").status, 204);
+    assert_eq!(cluster.send(0, "PUT", "/kv/a", b"1").status, 204);
     let left = cluster.follower();
     let gone: Vec<u8> = (0..3).filter(|&id| id != left).collect();
     for &id in &gone {
@@ -262,11 +264,11 @@ fn requests_get_503_without_a_leader() {
     let http = cluster.http(left);
     let asked =
         [("PUT", "/kv/a"), ("GET", "/kv/a"), ("GET", "/kv"), ("DELETE", "/kv/a")].map(|(method, path)| {
-            thread::spawn(move || (method, path, request(http, method, path, b"2", SOON).unwrap()))
+            thread::spawn(move || (method, path, request(http, method, path, b"2", TIMEOUT).unwrap()))
         });
-    for answer in asked {
-        let (method, path, answer) = answer.join().unwrap();
-        assert_eq!(answer.status, 503, "{method} {path}: {}", answer.text());
+    for response in asked {
+        let (method, path, response) = response.join().unwrap();
+        assert_eq!(response.status, 503, "{method} {path}: {}", response.text());
     }
     let shown = cluster.status(left).unwrap();
     assert_eq!(shown["leader"], Value::Null, "{shown}");
@@ -276,5 +278,5 @@ fn requests_get_503_without_a_leader() {
         cluster.launch(id);
     }
     cluster.leader();
-    assert_eq!(cluster.ask(left, "PUT", "/kv/b", b"3").status, 204);
+    assert_eq!(cluster.send(left, "PUT", "/kv/b", b"3").status, 204);
 }

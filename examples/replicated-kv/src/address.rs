@@ -7,8 +7,8 @@ use replink_transport::config::Address;
 ///
 /// This must be as strict as the node's own validation, or the log could hold a membership that the node
 /// rejects.
-pub(crate) fn place(address: &str) -> Option<Address> {
-    let place = match address.parse().ok()? {
+pub(crate) fn canonical_address(address: &str) -> Option<Address> {
+    let canonical = match address.parse().ok()? {
         Address::Ip(mut address) => {
             address.set_ip(address.ip().to_canonical());
             Address::Ip(address)
@@ -16,8 +16,8 @@ pub(crate) fn place(address: &str) -> Option<Address> {
         Address::Name { host, port, .. } => format!("{}:{port}", host.trim_end_matches('.')).parse().ok()?,
         other => other,
     };
-    let unspecified = matches!(place, Address::Ip(address) if address.ip().is_unspecified());
-    (place.port() != 0 && !unspecified).then_some(place)
+    let unspecified = matches!(canonical, Address::Ip(address) if address.ip().is_unspecified());
+    (canonical.port() != 0 && !unspecified).then_some(canonical)
 }
 
 #[cfg(test)]
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     /// Returns whether a node accepts a roster with both addresses.
-    fn fit(one: &str, other: &str) -> bool {
+    fn node_accepts(one: &str, other: &str) -> bool {
         let config = Config::builder("test").shared_secret(Secret::new(vec![7; 32]).unwrap());
         let nodes = config.node(ReplicaId(0), one.parse::<Address>().unwrap());
         nodes.node(ReplicaId(1), other.parse::<Address>().unwrap()).build().is_ok()
@@ -52,9 +52,9 @@ mod tests {
         ];
         for (index, one) in addresses.iter().enumerate() {
             for other in &addresses[index + 1..] {
-                let places = (place(one), place(other));
-                let differ = places.0.is_some() && places.1.is_some() && places.0 != places.1;
-                assert_eq!(fit(one, other), differ, "{one} and {other}");
+                let canonical = (canonical_address(one), canonical_address(other));
+                let differ = canonical.0.is_some() && canonical.1.is_some() && canonical.0 != canonical.1;
+                assert_eq!(node_accepts(one, other), differ, "{one} and {other}");
             }
         }
     }

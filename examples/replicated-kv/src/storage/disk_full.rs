@@ -8,14 +8,14 @@ use tokio::time::{Instant, sleep};
 use super::Ending;
 
 /// The interval between attempts.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often to check for shutdown between attempts.
-const LOOK: Duration = Duration::from_millis(100);
+const SHUTDOWN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Calls `write` until it no longer fails for lack of disk space. Returning that error would stop Raft, and
 /// would stop it again after every restart.
-pub(super) async fn when_there_is_room<T, W: Future<Output = io::Result<T>>>(
+pub(super) async fn retry_while_disk_full<T, W: Future<Output = io::Result<T>>>(
     ending: &Ending,
     mut write: impl FnMut() -> W,
 ) -> io::Result<T> {
@@ -23,10 +23,10 @@ pub(super) async fn when_there_is_room<T, W: Future<Output = io::Result<T>>>(
         match write().await {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 tracing::warn!("no disk space for a snapshot; the log grows until space is freed: {error}");
-                let again = Instant::now() + AGAIN;
-                while Instant::now() < again {
+                let retry_at = Instant::now() + RETRY_INTERVAL;
+                while Instant::now() < retry_at {
                     ending.check()?;
-                    sleep(LOOK).await;
+                    sleep(SHUTDOWN_CHECK_INTERVAL).await;
                 }
             }
             written => return written,
@@ -42,16 +42,16 @@ mod tests {
     async fn only_a_full_disk_is_retried() {
         let ending = Ending::default();
         let mut full = 3;
-        let written = when_there_is_room(&ending, || {
+        let written = retry_while_disk_full(&ending, || {
             full -= 1;
             std::future::ready(if full > 0 { Err(ErrorKind::StorageFull.into()) } else { Ok("whole") })
         });
         assert_eq!(written.await.unwrap(), "whole");
         let broken =
-            when_there_is_room(&ending, || std::future::ready(Err::<(), _>(ErrorKind::Other.into())));
+            retry_while_disk_full(&ending, || std::future::ready(Err::<(), _>(ErrorKind::Other.into())));
         assert_eq!(broken.await.unwrap_err().kind(), ErrorKind::Other);
         // Shutdown ends the wait.
-        let ended = when_there_is_room(&ending, || {
+        let ended = retry_while_disk_full(&ending, || {
             ending.begin();
             std::future::ready(Err::<(), _>(ErrorKind::StorageFull.into()))
         });

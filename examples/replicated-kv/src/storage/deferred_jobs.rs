@@ -8,13 +8,13 @@ use super::state::DurableState;
 
 /// How often the writer checks whether the state machine has caught up. Installing a snapshot can take any
 /// length of time.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Log jobs that cannot run yet, in submission order.
 ///
 /// openraft purges the log while the state machine is still installing the snapshot that replaces those
 /// entries. If the purge became durable first, a crash at that moment would leave the replica with neither.
-pub(super) struct Postponed {
+pub(super) struct DeferredJobs {
     state: DurableState,
     /// The first job is always a purge.
     jobs: Vec<Job>,
@@ -22,21 +22,21 @@ pub(super) struct Postponed {
     end: u64,
 }
 
-impl Postponed {
+impl DeferredJobs {
     pub(super) fn new(state: DurableState, end: u64) -> Self {
         Self { state, jobs: Vec::new(), end }
     }
 
     /// Returns how soon to call [`Self::schedule`] again, or `None` if no job is deferred.
-    pub(super) fn patience(&self) -> Option<Duration> {
-        (!self.jobs.is_empty()).then_some(LOOK_AGAIN)
+    pub(super) fn retry_interval(&self) -> Option<Duration> {
+        (!self.jobs.is_empty()).then_some(RETRY_INTERVAL)
     }
 
     /// Defers those of `jobs` that must wait, and adds the deferred jobs that can now run.
-    pub(super) fn sort(&mut self, jobs: &mut Vec<Job>) {
+    pub(super) fn schedule(&mut self, jobs: &mut Vec<Job>) {
         let waited = mem::take(&mut self.jobs);
         for job in waited.into_iter().chain(mem::take(jobs)) {
-            if self.has_to_wait(&job) {
+            if self.must_wait(&job) {
                 self.jobs.push(job);
                 continue;
             }
@@ -52,30 +52,30 @@ impl Postponed {
         }
     }
 
-    fn has_to_wait(&self, job: &Job) -> bool {
-        let behind_others = self.jobs.iter().any(|job| !matches!(job, Job::Purge { .. }));
+    fn must_wait(&self, job: &Job) -> bool {
+        let after_deferred_write = self.jobs.iter().any(|job| !matches!(job, Job::Purge { .. }));
         match job {
             Job::Vote { .. } => false,
             Job::Purge { upto } => !self.jobs.is_empty() || !self.state.reaches(*upto),
             // An append that would leave a gap waits for the purge: a restarted replica cannot use such a
             // log.
             Job::Append { entries, .. } => {
-                let leaves_hole = entries.first().is_some_and(|&(first, _)| first > self.end);
-                behind_others || (leaves_hole && !self.jobs.is_empty())
+                let leaves_gap = entries.first().is_some_and(|&(first, _)| first > self.end);
+                after_deferred_write || (leaves_gap && !self.jobs.is_empty())
             }
-            Job::Truncate { .. } => behind_others,
+            Job::Truncate { .. } => after_deferred_write,
         }
     }
 
     /// Removes and returns the jobs that can never run because the state machine has closed. Purges stay,
     /// since no caller waits for them.
-    pub(super) fn lost(&mut self) -> Vec<Job> {
+    pub(super) fn take_orphans(&mut self) -> Vec<Job> {
         if self.jobs.is_empty() || self.state.is_open() {
             return Vec::new();
         }
-        let (purges, lost) =
+        let (purges, orphans) =
             mem::take(&mut self.jobs).into_iter().partition(|job| matches!(job, Job::Purge { .. }));
         self.jobs = purges;
-        lost
+        orphans
     }
 }

@@ -31,38 +31,38 @@ type Frame = (GenericHeader, Bytes);
 pub struct Sending {
     outbound: RefCell<Outbound>,
     /// Whether a goodbye is queued. Nothing is sent after it.
-    leaves: Cell<bool>,
+    is_closing: Cell<bool>,
     /// Whether the writer task has exited.
-    is_over: Cell<bool>,
-    to_write: Bell,
-    room: Bell,
+    is_finished: Cell<bool>,
+    writer_wakeup: Bell,
+    space_available: Bell,
     /// The ping interval. With heartbeats off, pings are sent only while a frame is arriving (C-2).
     interval: Duration,
-    beats: bool,
+    has_heartbeats: bool,
     is_arriving: Cell<bool>,
     /// How long the peer may stay silent, or leave the send queue full.
-    silence: Duration,
+    idle_timeout: Duration,
 }
 
 impl Sending {
     pub(super) fn new(outbound: Outbound, config: &LinkConfig) -> Rc<Self> {
         // Protocol version 1 has no pings.
-        let beats = !config.heartbeat_interval.is_zero() && outbound.peer().version == Version::V2;
-        let [interval, silence] = if beats {
+        let has_heartbeats = !config.heartbeat_interval.is_zero() && outbound.peer().version == Version::V2;
+        let [interval, idle_timeout] = if has_heartbeats {
             [config.heartbeat_interval, config.heartbeat_timeout]
         } else {
             [ARRIVING_INTERVAL, NEVER]
         };
         Rc::new(Self {
             outbound: RefCell::new(outbound),
-            leaves: Cell::new(false),
-            is_over: Cell::new(false),
-            to_write: Bell::default(),
-            room: Bell::default(),
+            is_closing: Cell::new(false),
+            is_finished: Cell::new(false),
+            writer_wakeup: Bell::default(),
+            space_available: Bell::default(),
             interval,
-            beats,
+            has_heartbeats,
             is_arriving: Cell::new(false),
-            silence,
+            idle_timeout,
         })
     }
 
@@ -72,17 +72,17 @@ impl Sending {
     ///
     /// Fails if the link rejects the frame or has failed.
     pub fn try_queue(&self, frame: &Frame) -> Result<bool, Failure> {
-        if self.leaves.get() {
+        if self.is_closing.get() {
             return Ok(true);
         }
-        if self.is_over.get() {
+        if self.is_finished.get() {
             return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
         }
         match self.outbound.borrow_mut().push(&frame.0, frame.1.clone()) {
             Err(error) if error.is_backpressure() => return Ok(false),
             result => result?,
         }
-        self.to_write.ring();
+        self.writer_wakeup.ring();
         Ok(true)
     }
 
@@ -93,8 +93,10 @@ impl Sending {
     /// Fails if the link rejects the frame or has failed, or if the queue stays full for the heartbeat
     /// timeout.
     pub async fn queue(&self, frame: &Frame) -> Result<(), Failure> {
-        let queued = self.room.until(|| self.try_queue(frame).map(|queued| queued.then_some(())).transpose());
-        timeout(self.silence, queued).await?
+        let queued = self
+            .space_available
+            .until(|| self.try_queue(frame).map(|queued| queued.then_some(())).transpose());
+        timeout(self.idle_timeout, queued).await?
     }
 
     /// Records whether a frame is partly received. The peer's pings are then stuck behind the rest of it.
@@ -103,27 +105,27 @@ impl Sending {
     }
 
     pub(super) fn pong(&self, echo: u64) {
-        if !self.leaves.get() {
+        if !self.is_closing.get() {
             self.outbound.borrow_mut().pong(echo);
-            self.to_write.ring();
+            self.writer_wakeup.ring();
         }
     }
 
     /// Returns whether end of stream counts as a graceful close. Version 1 has no goodbye message (H-13).
-    pub(super) fn leaves_in_silence(&self) -> bool {
-        self.leaves.get() && self.outbound.borrow().peer().version == Version::V1
+    pub(super) fn closes_without_goodbye(&self) -> bool {
+        self.is_closing.get() && self.outbound.borrow().peer().version == Version::V1
     }
 
     /// Returns the read timeout, which is capped while the link waits for the peer's goodbye.
-    pub(super) fn patience(&self) -> Duration {
-        if self.leaves.get() { self.silence.min(LEAVE_MAX) } else { self.silence }
+    pub(super) fn read_timeout(&self) -> Duration {
+        if self.is_closing.get() { self.idle_timeout.min(LEAVE_MAX) } else { self.idle_timeout }
     }
 
     /// Queues a goodbye after all waiting frames.
     pub fn leave(&self, reason: GoodbyeReason) {
-        if !self.leaves.replace(true) {
+        if !self.is_closing.replace(true) {
             self.outbound.borrow_mut().goodbye(reason);
-            self.to_write.ring();
+            self.writer_wakeup.ring();
         }
     }
 
@@ -131,22 +133,22 @@ impl Sending {
     pub(super) async fn write(self: Rc<Self>, stream: TcpStream) -> Result<(), Failure> {
         let written = self.write_to(stream).await;
         // Wake a task that is waiting for queue space, which would otherwise wait forever.
-        self.is_over.set(true);
-        self.room.ring();
+        self.is_finished.set(true);
+        self.space_available.ring();
         written
     }
 
     async fn write_to(&self, mut stream: TcpStream) -> Result<(), Failure> {
         let mut ping_at = Instant::now() + self.interval;
         loop {
-            if ping_at <= Instant::now() && !self.leaves.get() {
-                if self.beats || self.is_arriving.get() {
+            if ping_at <= Instant::now() && !self.is_closing.get() {
+                if self.has_heartbeats || self.is_arriving.get() {
                     self.outbound.borrow_mut().ping();
                 }
                 ping_at = Instant::now() + self.interval;
             }
-            let batch = self.to_write.until(|| match self.outbound.borrow_mut().lend() {
-                None if self.leaves.get() => Some(None),
+            let batch = self.writer_wakeup.until(|| match self.outbound.borrow_mut().lend() {
+                None if self.is_closing.get() => Some(None),
                 batch => batch.map(Some),
             });
             let batch = match timeout_at(ping_at, batch).await {
@@ -154,17 +156,17 @@ impl Sending {
                 Ok(None) => return Ok(stream.shutdown().await?),
                 Err(_) => continue,
             };
-            let BufResult(written, Pieces(batch)) = stream.write_vectored(Pieces(batch)).await;
+            let BufResult(written, Slices(batch)) = stream.write_vectored(Slices(batch)).await;
             self.outbound.borrow_mut().take_back(batch, written?);
-            self.room.ring();
+            self.space_available.ring();
         }
     }
 }
 
 /// Adapts a send batch to compio's vectored writes, up to the slice limit of one operation.
-struct Pieces(SendBatch);
+struct Slices(SendBatch);
 
-impl IoVectoredBuf for Pieces {
+impl IoVectoredBuf for Slices {
     fn iter_slice(&self) -> impl Iterator<Item = &[u8]> {
         self.0.iter().take(SLICES_MAX)
     }

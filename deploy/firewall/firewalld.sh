@@ -1,13 +1,13 @@
 #!/bin/sh
-# The same as replink.nft where firewalld keeps the rules. Its zones let in nothing that they do not name, so strangers are
-# kept out as long as the zone of this machine's interface has neither port open to all.
+# The equivalent of replink.nft for firewalld. A zone drops whatever it does not allow, so other hosts stay out as long as
+# the zone of this machine's interface does not open either port to everyone.
 set -eu
 
 replicas="10.0.0.1 10.0.0.2 10.0.0.3"
 scrapers="10.0.0.10"
 zone=public
 
-# An address that is not named any more loses its right.
+# Remove the old rules first, so that an address that is no longer listed loses access.
 firewall-cmd --permanent --zone="$zone" --list-rich-rules |
     { grep -E 'port port="(7400|9400)" protocol="tcp" accept' || true; } |
     while read -r rule; do
@@ -17,7 +17,7 @@ for address in $replicas; do
     firewall-cmd --permanent --zone="$zone" \
         --add-rich-rule="rule family=ipv4 source address=$address port port=7400 protocol=tcp accept"
 done
-# `replink rotate` on a replica's machine asks all of them.
+# Replicas need the metrics port too: `replink rotate` on one machine queries all replicas.
 for address in $scrapers $replicas; do
     firewall-cmd --permanent --zone="$zone" \
         --add-rich-rule="rule family=ipv4 source address=$address port port=9400 protocol=tcp accept"

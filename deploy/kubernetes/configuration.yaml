@@ -1,9 +1,9 @@
-# The key is a Secret that is in no file:
+# The cluster's configuration. The key is a Secret that you create separately, so that it is in no manifest:
 #
 #   (umask 077 && replink keygen > cluster.key)
 #   kubectl --namespace replink create secret generic replink-keys --from-file=cluster.key
 #
-# Pods read both when they start: kubectl --namespace replink rollout restart statefulset/replink
+# Pods read both at startup. After a change: kubectl --namespace replink rollout restart statefulset/replink
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,3 +1,4 @@
+# The replicas' namespace, which enforces the "restricted" Pod Security Standard.
 apiVersion: v1
 kind: Namespace
 metadata:

@@ -1,4 +1,5 @@
-# Replicas talk to replicas, ask for names, and answer Prometheus. Probes come from the node, which is always let in.
+# Allows only traffic between replicas, DNS queries and Prometheus scrapes. Health probes come from the pod's
+# node, which is always allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -16,7 +17,7 @@ spec:
       ports:
         - {protocol: TCP, port: 7400}
     - from:
-        # Where yours runs, and what its pods are called.
+        # Change these to the namespace and pod labels of your Prometheus.
         - namespaceSelector:
             matchLabels: {kubernetes.io/metadata.name: monitoring}
           podSelector:
@@ -30,7 +31,7 @@ spec:
       ports:
         - {protocol: TCP, port: 7400}
     - to:
-        # The cluster's name servers. Where nodes have a cache of their own, its address goes here as an ipBlock.
+        # The cluster's DNS servers. With a node-local DNS cache, add its address here as an ipBlock.
         - namespaceSelector:
             matchLabels: {kubernetes.io/metadata.name: kube-system}
           podSelector:

@@ -1,5 +1,8 @@
-# Gives each pod its name. A replica is ready once it is linked with a majority, and it needs the others' names for that:
-# so names are there before pods are ready, and all pods start at once.
+# A three-replica StatefulSet with its Service, ServiceAccount and disruption budget.
+#
+# The headless Service gives each pod a DNS name. A replica is ready only once it has links to a majority,
+# which requires its peers' names. Names are therefore published before pods are ready, and all pods start in
+# parallel.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,7 +17,7 @@ spec:
     - {name: replica, port: 7400, targetPort: replica}
     - {name: metrics, port: 9400, targetPort: metrics}
 ---
-# Has no rights, and its token goes to no pod.
+# An account with no permissions, whose token is not mounted in any pod.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -23,7 +26,7 @@ metadata:
   labels: {app.kubernetes.io/name: replink}
 automountServiceAccountToken: false
 ---
-# Whoever drains nodes takes one replica after the other.
+# A node drain evicts one replica at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -42,9 +45,11 @@ metadata:
   namespace: replink
   labels: {app.kubernetes.io/name: replink}
 spec:
-  # As many as configuration.yaml has nodes. For one more, first apply configuration.yaml alone, restart as it says there, and
-  # wait for `kubectl --namespace replink rollout status statefulset/replink`; then raise this. The other way round the new pod
-  # waits for the others to know it, and their restart for the new pod. For one fewer, lower this first.
+  # Must match the number of nodes in configuration.yaml.
+  # To scale up, apply configuration.yaml alone, restart the pods as described there, wait for `kubectl
+  # --namespace replink rollout status statefulset/replink`, and then raise this number. The opposite order
+  # deadlocks: the new pod is not ready until the others know it, and their restart waits for the new pod.
+  # To scale down, lower this number first.
   replicas: 3
   serviceName: replink
   podManagementPolicy: Parallel
@@ -57,16 +62,16 @@ spec:
       serviceAccountName: replink
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Leaving takes five seconds at most.
+      # A graceful shutdown takes at most five seconds.
       terminationGracePeriodSeconds: 10
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
-        # The group that may read the keys.
+        # The group that can read the key files.
         fsGroup: 65532
         seccompProfile: {type: RuntimeDefault}
-      # Each on a machine of its own, also while one is missing: no pod would move back when it returns.
+      # One replica per node, even while a node is down: a pod that doubled up would not move back later.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -75,7 +80,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: replink}
       containers:
         - name: replink
-          # Made with deploy/container/Containerfile.
+          # Built from deploy/container/Containerfile.
           image: registry.example/replink:0.1.0
           args:
             - serve
@@ -88,7 +93,7 @@ spec:
           env:
             - name: REPLICA_ID
               valueFrom:
-                # The number at the end of the pod's name; there since Kubernetes 1.28.
+                # The ordinal at the end of the pod's name. Requires Kubernetes 1.28 or later.
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
             - name: POD_IP
               valueFrom:
@@ -96,14 +101,15 @@ spec:
           ports:
             - {name: replica, containerPort: 7400}
             - {name: metrics, containerPort: 9400}
-          # A replica that hangs is restarted. One that is cut off is not: that would mend nothing.
+          # Restarts a replica that hangs, but not one that is partitioned, since that would not help.
           livenessProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 5
             failureThreshold: 3
-          # One link makes a majority of three. A rollout and a drain go on to the next pod only once the other peer has found
-          # this one's new address as well: names are cached for 30 s, and an attempt at the old address takes
-          # handshake_timeout, and then reconnect_max until the next one.
+          # With three replicas, one link is already a majority. The high successThreshold holds a rollout or
+          # drain back until the other peer has also found this pod's new address. That can take 30 s of DNS
+          # caching, plus handshake_timeout for an attempt at the old address, plus reconnect_max until the
+          # next attempt.
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 2

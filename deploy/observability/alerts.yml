@@ -1,9 +1,10 @@
-# Rules for Prometheus over what `replink serve --metrics` shows. What each means and what to do about it is in
-# docs/operations.md, "What is told where". alerts_test.yml tries them out: `promtool test rules alerts_test.yml`.
+# Prometheus alerts for the metrics of `replink serve --metrics`. docs/operating.md explains how to respond to
+# each. Test the rules with `promtool test rules alerts_test.yml`.
 #
-# The counters are there with 0 from the first scrape on, so that `increase` sees the first of everything. Where a replica
-# was started so lately that its first scrape has more than 0 already, the time of its start tells. (That a series was not there
-# some minutes ago would not: so it is after each gap in the scraping.)
+# Counters start at 0, so `increase` sees the first event. But a replica that has just started may already
+# report more than 0 in its first scrape, so some rules also fire on a nonzero counter in a young process.
+# They use the process's start time rather than the series' earlier absence, which any gap in scraping would
+# also cause.
 groups:
   - name: replink
     interval: 15s
@@ -14,32 +15,34 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no link to replica {{ $labels.peer }} on lane {{ $labels.lane }}"
-          description: "replink_dial_failures_total says why, on the side with the lower id."
+          description: "See replink_dial_failures_total on the replica with the lower ID for the reason."
 
-      # Known by what it showed within the last month, so that it needs no name of a job.
+      # Recognizes a replica by its replink_build_info in the last 30 days, so that the rule needs no job
+      # name.
       - alert: ReplinkGone
         expr: up == 0 and on (job, instance) last_over_time(replink_build_info[30d])
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer: its process or its machine is gone, or the way to its metrics"
+          summary: "{{ $labels.instance }} cannot be scraped: its process or host is down, or its metrics are unreachable"
 
       - alert: ReplinkNotReady
         expr: replink_ready == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} and the voters that it is linked with are no majority"
+          summary: "{{ $labels.instance }} is not connected to a majority of the voters"
 
       - alert: ReplinkStuck
-        # One look that was bad is enough: whoever restarts a process that hangs leaves none to be seen for long.
+        # One bad sample is enough, because a watchdog soon restarts a hung process.
         expr: min_over_time(replink_healthy[2m]) == 0
         labels: {severity: critical}
         annotations:
-          summary: "a shard of {{ $labels.instance }} has not turned for longer than heartbeat_timeout"
-          description: "replink_shard_last_turn_seconds says which."
+          summary: "a shard of {{ $labels.instance }} has not been polled for longer than heartbeat_timeout"
+          description: "replink_shard_last_turn_seconds shows which shard is stuck."
 
-      # Goodbyes, and links that newer ones took over, are planned: rotations, restarts, moves. A crash takes each lane once.
+      # Goodbyes and superseded links are planned (rotations, restarts, hand-offs). A crash ends each lane
+      # only once.
       - alert: ReplinkLinksFlap
         expr: >
           sum by (instance, peer) (
@@ -47,17 +50,18 @@ groups:
           ) > 3 * count by (instance, peer) (replink_peer_up)
         labels: {severity: warning}
         annotations:
-          summary: "links between {{ $labels.instance }} and replica {{ $labels.peer }} are lost again and again"
+          summary: "links between {{ $labels.instance }} and replica {{ $labels.peer }} are flapping"
 
-      # Two copies of one process take each link from each other, and none is ever missed. A rotation makes each anew once.
+      # Two copies of one replica keep replacing each other's links, so the peer never appears down. A key
+      # rotation renews each link only once.
       - alert: ReplinkLinksRenewed
         expr: >
           sum by (instance, peer) (increase(replink_links_renewed_total[10m]))
           > 20 * count by (instance, peer) (replink_peer_up)
         labels: {severity: warning}
         annotations:
-          summary: "links between {{ $labels.instance }} and replica {{ $labels.peer }} are made anew again and again"
-          description: "A cloned_replica warning says where the copies are; or link_max_age is very short."
+          summary: "links between {{ $labels.instance }} and replica {{ $labels.peer }} are being renewed unusually often"
+          description: "Either two processes run the same replica (see the cloned_replica warning) or link_max_age is very short."
 
       - alert: ReplinkRefused
         expr: >
@@ -76,22 +80,22 @@ groups:
           or replink_broken_records_total > 0 and on (job, instance) time() - process_start_time_seconds < 600
         labels: {severity: critical}
         annotations:
-          summary: "what came to {{ $labels.instance }} from replica {{ $labels.peer }} is not what that one sent"
+          summary: "{{ $labels.instance }} received data from replica {{ $labels.peer }} that was corrupted or altered in transit"
 
-      # Where sealed = "required" is not set everywhere.
+      # Can fire only where sealed = "required" is not set on every replica.
       - alert: ReplinkNotSealed
         expr: replink_links - replink_sealed_links > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} links that anyone on the path can read"
+          summary: "{{ $labels.instance }} has {{ $value }} unencrypted links"
 
-      # Authentication is off, or migrating: whoever reaches the port can be a replica.
+      # Authentication is off or migrating, so any client that reaches the port can act as a replica.
       - alert: ReplinkNotAuthenticated
         expr: replink_unauthenticated_links > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} links that nobody has proved"
+          summary: "{{ $labels.instance }} has {{ $value }} unauthenticated links"
 
       - alert: ReplinkWeakerLink
         expr: >
@@ -99,46 +103,46 @@ groups:
           or replink_weaker_links_total > 0 and on (job, instance) time() - process_start_time_seconds < 600
         labels: {severity: warning}
         annotations:
-          summary: "a link to replica {{ $labels.peer }} is weaker than {{ $labels.instance }} would have it"
+          summary: "a link to replica {{ $labels.peer }} lacks a protection that {{ $labels.instance }} prefers"
 
       - alert: ReplinkStrangers
         expr: rate(replink_handshakes_broken_total[5m]) + rate(replink_closed_unread_total[5m]) > 1
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has more than one connection a second from those who are no replicas"
+          summary: "{{ $labels.instance }} gets more than one connection per second from clients that are not replicas"
 
       - alert: ReplinkCannotAccept
         expr: increase(replink_accept_errors_total[5m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} can't accept connections"
+          summary: "{{ $labels.instance }} cannot accept connections"
 
       - alert: ReplinkFilesShort
         expr: process_open_fds / process_max_fds > 0.8 and on (instance) replink_build_info
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has most of the files open that it may have"
+          summary: "{{ $labels.instance }} is using more than 80% of its file descriptor limit"
 
-      # Half of the defaults of send_queue_frames and send_queue_bytes: large frames reach the one that counts bytes
-      # long before the one that counts frames.
+      # Half of the default send_queue_frames and send_queue_bytes. Large frames reach the byte limit long
+      # before the frame limit.
       - alert: ReplinkSlowPeer
         expr: replink_link_queue_frames > 512 or replink_link_queue_bytes > 67108864
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "replica {{ $labels.peer }} takes less than {{ $labels.instance }} sends"
+          summary: "replica {{ $labels.peer }} is reading more slowly than {{ $labels.instance }} is sending"
 
       - alert: ReplinkBackpressure
         expr: rate(replink_backpressure_total[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "queues of {{ $labels.instance }} have been full again and again"
+          summary: "send queues of {{ $labels.instance }} keep filling up"
 
       - alert: ReplinkRotationUnfinished
-        # That the series is there says that the key is accepted; after a restart no link has it, and its holder still gets in.
-        # Not `for: 1d`: that would begin anew with each scrape that fails.
+        # The series exists as long as the key is accepted, even if no link uses it. Anyone who holds the key
+        # can still connect. `for: 1d` would not work here, because every failed scrape would reset it.
         expr: >
           sum by (instance, key_id) (last_over_time(replink_key_links{offered="false"}[10m]))
           and on (instance, key_id) last_over_time(replink_key_links{offered="false"}[1h] offset 1d)
@@ -150,10 +154,10 @@ groups:
         expr: increase(replink_reloads_total{result="failed"}[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} could not take a changed configuration; the old one is in force"
+          summary: "{{ $labels.instance }} failed to reload its configuration and is still using the old one"
 
       - alert: ReplinkOutputDropped
         expr: increase(replink_events_dropped_total[10m]) + increase(replink_log_lines_dropped_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "events or log lines of {{ $labels.instance }} are lost: their reader is slow, or their disk is full"
+          summary: "{{ $labels.instance }} is dropping events or log lines: the reader is slow or the disk is full"

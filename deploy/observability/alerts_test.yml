@@ -1,9 +1,9 @@
-# Each rule with what it must see and what it must not: `promtool test rules alerts_test.yml`.
+# Checks that each alert fires when it should and not otherwise: `promtool test rules alerts_test.yml`.
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: a peer is down for more than a minute, and nothing is wrong with another
+  - name: a peer that is down for over a minute fires and a healthy one does not
     interval: 15s
     input_series:
       - series: 'replink_peer_up{instance="a", peer="1", lane="0"}'
@@ -18,9 +18,9 @@ tests:
           - exp_labels: {severity: warning, instance: a, peer: "1", lane: "0"}
             exp_annotations:
               summary: a has no link to replica 1 on lane 0
-              description: replink_dial_failures_total says why, on the side with the lower id.
+              description: See replink_dial_failures_total on the replica with the lower ID for the reason.
 
-  - name: a process is gone, and something else that is no replica too
+  - name: a dead replica fires and a dead target that is not a replica does not
     interval: 15s
     input_series:
       - {series: 'up{job="replicas", instance="a"}', values: '1x10 0x20'}
@@ -35,9 +35,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: replicas, instance: a}
             exp_annotations:
-              summary: "a does not answer: its process or its machine is gone, or the way to its metrics"
+              summary: "a cannot be scraped: its process or host is down, or its metrics are unreachable"
 
-  - name: a link that nobody has proved is told of at once
+  - name: an unauthenticated link fires immediately
     interval: 15s
     input_series:
       - {series: 'replink_unauthenticated_links{instance="a"}', values: '0x3 1x20'}
@@ -48,9 +48,9 @@ tests:
         eval_time: 1m
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: a has 1 links that nobody has proved}
+            exp_annotations: {summary: a has 1 unauthenticated links}
 
-  - name: no majority, a stuck shard
+  - name: a lost majority and a stuck shard fire
     interval: 15s
     input_series:
       - {series: 'replink_ready{instance="a"}', values: '1 0x20'}
@@ -62,16 +62,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
-              summary: a and the voters that it is linked with are no majority
+              summary: a is not connected to a majority of the voters
       - alertname: ReplinkStuck
         eval_time: 1m
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
-              summary: a shard of a has not turned for longer than heartbeat_timeout
-              description: replink_shard_last_turn_seconds says which.
+              summary: a shard of a has not been polled for longer than heartbeat_timeout
+              description: replink_shard_last_turn_seconds shows which shard is stuck.
 
-  - name: a process that hung is told of although it was restarted at once
+  - name: a hung process fires even if it is restarted at once
     interval: 15s
     input_series:
       - {series: 'replink_healthy{instance="a"}', values: '1x4 0 1x20'}
@@ -82,11 +82,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
-              summary: a shard of a has not turned for longer than heartbeat_timeout
-              description: replink_shard_last_turn_seconds says which.
+              summary: a shard of a has not been polled for longer than heartbeat_timeout
+              description: replink_shard_last_turn_seconds shows which shard is stuck.
       - {alertname: ReplinkStuck, eval_time: 5m, exp_alerts: []}
 
-  - name: a link that was weaker before anybody looked
+  - name: a weaker link from before the first scrape fires
     interval: 15s
     input_series:
       - {series: 'replink_weaker_links_total{instance="a", peer="1"}', values: '_x4 1x60'}
@@ -96,9 +96,9 @@ tests:
         eval_time: 3m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, peer: "1"}
-            exp_annotations: {summary: a link to replica 1 is weaker than a would have it}
+            exp_annotations: {summary: a link to replica 1 lacks a protection that a prefers}
 
-  - name: a rotation with 16 lanes is no flapping, a link that is lost and made again is
+  - name: a rotation with 16 lanes is not flapping, but repeated link loss is
     interval: 15s
     input_series:
       - series: 'replink_links_ended_total{instance="a", peer="1", reason="goodbye_key_retired"}'
@@ -117,9 +117,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, peer: "2"}
             exp_annotations:
-              summary: links between a and replica 2 are lost again and again
+              summary: links between a and replica 2 are flapping
 
-  - name: a peer with four lanes that crashes once does not flap, and one that does so again and again does
+  - name: one crash of a peer with four lanes is not flapping, but repeated crashes are
     interval: 15s
     input_series:
       - {series: 'replink_links_ended_total{instance="a", peer="1", reason="reset"}', values: '0x10 4x40'}
@@ -138,9 +138,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, peer: "2"}
             exp_annotations:
-              summary: links between a and replica 2 are lost again and again
+              summary: links between a and replica 2 are flapping
 
-  - name: the first intruder is seen, whether the replica has run for long or was started just now
+  - name: the first refused handshake fires on both a long-running and a new process
     interval: 15s
     input_series:
       - series: 'replink_handshakes_total{instance="a", status="mac_mismatch", by="us"}'
@@ -167,7 +167,7 @@ tests:
             exp_annotations:
               summary: "a handshake with b was refused by us: unknown_key"
 
-  - name: one broken record is enough
+  - name: one broken record fires
     interval: 15s
     input_series:
       - {series: 'replink_broken_records_total{instance="a", peer="1"}', values: '0x40 1x20'}
@@ -182,12 +182,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a, peer: "1"}
             exp_annotations:
-              summary: what came to a from replica 1 is not what that one sent
+              summary: a received data from replica 1 that was corrupted or altered in transit
           - exp_labels: {severity: critical, instance: b, peer: "1"}
             exp_annotations:
-              summary: what came to b from replica 1 is not what that one sent
+              summary: b received data from replica 1 that was corrupted or altered in transit
 
-  - name: what is long over is not told of again because nobody could scrape for a while
+  - name: old events do not fire again after a gap in scraping
     interval: 15s
     input_series:
       - {series: 'replink_broken_records_total{instance="a", peer="1"}', values: '1x80 stale stale stale stale 1x80'}
@@ -200,7 +200,7 @@ tests:
       - {alertname: ReplinkWeakerLink, eval_time: 30m30s, exp_alerts: []}
       - {alertname: ReplinkRefused, eval_time: 25m45s, exp_alerts: []}
 
-  - name: queues that are half full for a minute, of small frames and of frames of 1 MiB
+  - name: queues that stay half full for a minute fire, by frames or by bytes
     interval: 15s
     input_series:
       - {series: 'replink_link_queue_frames{instance="a", peer="1", lane="0"}', values: '600x20'}
@@ -214,11 +214,11 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, peer: "1", lane: "0"}
-            exp_annotations: {summary: replica 1 takes less than a sends}
+            exp_annotations: {summary: replica 1 is reading more slowly than a is sending}
           - exp_labels: {severity: warning, instance: a, peer: "2", lane: "0"}
-            exp_annotations: {summary: replica 2 takes less than a sends}
+            exp_annotations: {summary: replica 2 is reading more slowly than a is sending}
 
-  - name: what is rare and short is seen for a while
+  - name: rare one-off events keep firing for a while
     interval: 15s
     input_series:
       - {series: 'replink_reloads_total{instance="a", result="failed"}', values: '0x10 1x30'}
@@ -234,25 +234,25 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, result: failed}
             exp_annotations:
-              summary: a could not take a changed configuration; the old one is in force
+              summary: a failed to reload its configuration and is still using the old one
       - alertname: ReplinkOutputDropped
         eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
-              summary: "events or log lines of a are lost: their reader is slow, or their disk is full"
+              summary: "a is dropping events or log lines: the reader is slow or the disk is full"
       - alertname: ReplinkCannotAccept
         eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: "a can't accept connections"}
+            exp_annotations: {summary: "a cannot accept connections"}
       - alertname: ReplinkWeakerLink
         eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, peer: "1"}
-            exp_annotations: {summary: a link to replica 1 is weaker than a would have it}
+            exp_annotations: {summary: a link to replica 1 lacks a protection that a prefers}
 
-  - name: links that are not sealed, strangers, few files left, backpressure
+  - name: unsealed links, unknown clients, descriptor use and backpressure fire
     interval: 15s
     input_series:
       - {series: 'replink_links{instance="a"}', values: '2x60'}
@@ -275,33 +275,33 @@ tests:
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a has 1 links that anyone on the path can read}
+            exp_annotations: {summary: a has 1 unencrypted links}
       - alertname: ReplinkStrangers
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
-              summary: a has more than one connection a second from those who are no replicas
+              summary: a gets more than one connection per second from clients that are not replicas
       - alertname: ReplinkFilesShort
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a has most of the files open that it may have}
+            exp_annotations: {summary: a is using more than 80% of its file descriptor limit}
       - alertname: ReplinkBackpressure
         eval_time: 14m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: queues of a have been full again and again}
+            exp_annotations: {summary: send queues of a keep filling up}
 
-  - name: a key that is not offered any more is still accepted after a day, with links or without
+  - name: an old key that is still accepted after a day fires, with or without links
     interval: 4m
     input_series:
-      # A scrape fails now and then.
+      # Some scrapes fail.
       - {series: 'replink_key_links{instance="a", key_id="k", offered="false"}', values: '2x100 stale 2x150 stale 2x150'}
       - {series: 'replink_key_links{instance="a", key_id="n", offered="true"}', values: '2x400'}
-      # Forgotten half-way, and restarted.
+      # The rotation was abandoned halfway, and the replica restarted.
       - {series: 'replink_key_links{instance="c", key_id="k", offered="false"}', values: '0x400'}
-      # Between the two steps of a rotation that is over.
+      # The key is accepted only between the two steps of a completed rotation.
       - {series: 'replink_key_links{instance="b", key_id="k", offered="false"}', values: '_x10 2x20 stale'}
       - {series: 'replink_key_links{instance="d", key_id="k", offered="false"}', values: '_x370 0x30'}
     alert_rule_test:
@@ -316,7 +316,7 @@ tests:
             exp_annotations:
               summary: c still accepts the key k, which it has not offered for a day
 
-  - name: copies of a process take a link from each other, and it is never missed
+  - name: copies of a replica that replace each other's links fire although the peer stays up
     interval: 15s
     input_series:
       - {series: 'replink_peer_up{instance="a", peer="1", lane="0"}', values: '1x60'}
@@ -329,5 +329,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, peer: "1"}
             exp_annotations:
-              summary: links between a and replica 1 are made anew again and again
-              description: A cloned_replica warning says where the copies are; or link_max_age is very short.
+              summary: links between a and replica 1 are being renewed unusually often
+              description: Either two processes run the same replica (see the cloned_replica warning) or link_max_age is very short.

@@ -5,4 +5,5 @@ mod compile_fail;
 #[cfg(unix)]
 mod public_api;
 mod publishing;
+mod released_api;
 mod sans_io;

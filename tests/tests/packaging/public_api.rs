@@ -1,10 +1,6 @@
-//! What the libraries offer is in `snapshots/public-api`, a file for each, so that a change shows in review and is
-//! taken for what it is: `just public-api` accepts it.
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "tests fail by panicking, and say what they left out"
-)]
+//! Compares the libraries' public items with `snapshots/public-api`, and with the released commit.
+//!
+//! The snapshots make every change of the API visible in review. `just public-api` updates them.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,10 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use replink_tests::packages::{Published, metadata, published, root, run};
+use replink_tests::skipped::skipped;
 use replink_tests::{rules, snapshot};
 use serde_json::Value;
 
-/// Traits that nearly every type has, and that nobody implements by hand or relies on.
+use crate::released_api;
+
+/// Auto traits that nearly every type has and that callers do not rely on.
 const OMITTED: [&str; 4] = [
     "impl core::marker::Freeze for ",
     "impl core::marker::Unpin for ",
@@ -23,7 +22,7 @@ const OMITTED: [&str; 4] = [
     "impl core::panic::unwind_safe::UnwindSafe for ",
 ];
 
-/// The format that it is read from differs from compiler to compiler, and so do the names of things.
+/// Rustdoc's JSON format and the paths of standard types differ between compiler versions.
 fn has_pinned_compiler() -> bool {
     let pinned = fs::read_to_string(root().join("rust-toolchain.toml")).unwrap();
     let pinned = pinned.split("channel = \"").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
@@ -31,8 +30,8 @@ fn has_pinned_compiler() -> bool {
     String::from_utf8(found.stdout).unwrap().split(' ').nth(1) == Some(pinned)
 }
 
-/// A `rustdoc` that writes JSON, which the stable one does not by itself. Only it is told so: what it needs is not built
-/// anew for that.
+/// Returns a wrapper that lets the stable `rustdoc` write JSON. Setting `RUSTC_BOOTSTRAP` for cargo itself would rebuild
+/// the dependencies.
 fn rustdoc() -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rustdoc-for-json");
     fs::write(&path, "#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc \"$@\"\n").unwrap();
@@ -41,10 +40,9 @@ fn rustdoc() -> PathBuf {
 }
 
 #[test]
-fn what_the_libraries_offer_is_known() {
+fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
     if !has_pinned_compiler() {
-        println!("another compiler than rust-toolchain.toml says; left out");
-        return;
+        return skipped("the compiler is not the one that rust-toolchain.toml pins");
     }
     let rustdoc = rustdoc();
     let target = metadata(&["--no-deps"])["target_directory"].as_str().unwrap().to_owned();
@@ -52,18 +50,20 @@ fn what_the_libraries_offer_is_known() {
         let name = &package.name;
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["rustdoc", "--quiet", "--offline", "--locked", "--all-features", "--lib", "-p", name]);
-        cargo.args(["--", "-Z", "unstable-options", "--output-format", "json"]);
+        cargo.args(["--", "-Z", "unstable-options", "--output-format", "json", "--document-hidden-items"]);
         run(cargo.env("RUSTDOC", &rustdoc));
         let json = Path::new(&target).join(format!("doc/{}.json", name.replace('-', "_")));
-        let offered = public_api::Builder::from_rustdoc_json(&json).omit_blanket_impls(true).build().unwrap();
-        let lines = offered.items().map(|item| format!("{item}\n"));
+        let api = public_api::Builder::from_rustdoc_json(&json).omit_blanket_impls(true).build().unwrap();
+        let lines = api.items().map(|item| format!("{item}\n"));
         let lines = lines.filter(|line| !OMITTED.iter().any(|omitted| line.contains(omitted)));
-        snapshot::check(&format!("public-api/{name}.txt"), &lines.collect::<String>());
+        let listing: String = lines.collect();
+        released_api::check(name, &listing);
+        snapshot::check(&format!("public-api/{name}.txt"), &listing);
         check_rules(name, &serde_json::from_slice(&fs::read(json).unwrap()).unwrap());
     }
 }
 
-/// Whoever reads of a rule in the documentation gets to its text with a click.
+/// Checks that every protocol rule cited in public documentation is a link to the rule.
 fn check_rules(package: &str, documentation: &Value) {
     let protocol = fs::read_to_string(root().join("docs/internals/protocol.md")).unwrap();
     for item in documentation["index"].as_object().unwrap().values().filter(|item| item["crate_id"] == 0) {

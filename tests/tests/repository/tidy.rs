@@ -250,7 +250,11 @@ fn what_is_committed_is_text_but_for_the_corpora() {
         skipped("no git here");
         return;
     };
-    for file in listed.split('\0').filter(|file| !file.is_empty() && !file.starts_with("fuzz/corpus/")) {
+    let may_be_binary = |file: &str| {
+        ["fuzz/corpus/", "tests/compat/fixtures/"].iter().any(|folder| file.starts_with(folder))
+            || Path::new(file).extension().is_some_and(|extension| extension == "png")
+    };
+    for file in listed.split('\0').filter(|file| !file.is_empty() && !may_be_binary(file)) {
         // What is deleted and not committed yet is listed as well.
         let Ok(content) = fs::read(root().join(file)) else { continue };
         assert!(String::from_utf8(content).is_ok(), "{file} is no text");

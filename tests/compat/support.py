@@ -1,0 +1,157 @@
+"""Processes, configurations and comparisons that the compatibility tests share.
+
+`.ci/compat` builds the released binaries and names their directories in the environment.
+"""
+
+import http.client
+import json
+import os
+import re
+import socket
+import subprocess
+import tempfile
+import time
+import unittest
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[2]
+FIXTURES = Path(__file__).resolve().parent / "fixtures"
+FIRST = Path(os.environ["FIRST_RELEASE"])
+SECOND = Path(os.environ["SECOND_RELEASE"])
+CURRENT = Path(os.environ["CURRENT_BUILD"])
+RELEASES = [FIRST, SECOND]
+
+# Only a broken build reaches this deadline.
+DEADLINE_SECONDS = 60
+
+
+def run(*command: object, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [str(word) for word in command],
+        cwd=cwd,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE_SECONDS,
+        check=False,
+    )
+
+
+def wait_for(condition: Callable[[], Any], subject: str) -> Any:
+    """Returns the first true value of `condition`. A refused connection counts as false."""
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while time.monotonic() < deadline:
+        try:
+            if value := condition():
+                return value
+        except ConnectionError:
+            pass
+        time.sleep(0.02)
+    raise AssertionError(f"timed out waiting for {subject}")
+
+
+def free_addresses(count: int) -> list[str]:
+    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
+    addresses = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
+    for listener in listeners:
+        listener.close()
+    return addresses
+
+
+def request(address: str, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
+    connection = http.client.HTTPConnection(address, timeout=DEADLINE_SECONDS)
+    try:
+        connection.request(method, path, body)
+        response = connection.getresponse()
+        return response.status, response.read()
+    finally:
+        connection.close()
+
+
+def leaves(value: Any, path: str = "") -> set[tuple[str, Any]]:
+    """Returns the path and value of every scalar in a JSON document. All items of an array share one path."""
+    if isinstance(value, dict):
+        return {leaf for key, item in value.items() for leaf in leaves(item, f"{path}.{key}")}
+    if isinstance(value, list):
+        return {(path, "[]")} | {leaf for item in value for leaf in leaves(item, f"{path}[]")}
+    return {(path, value)}
+
+
+def fields(value: Any) -> set[str]:
+    """Returns the path of every field in a JSON document, objects included."""
+    paths = {path for path, _ in leaves(value)}
+    return paths | {path[: dot.start()] for path in paths for dot in re.finditer(r"\.", path)}
+
+
+class Process:
+    """A running program whose output goes to files."""
+
+    def __init__(self, directory: Path, *command: object) -> None:
+        files = Path(tempfile.mkdtemp(dir=directory))
+        self.stdout, self.stderr = files / "stdout", files / "stderr"
+        with self.stdout.open("w") as stdout, self.stderr.open("w") as stderr:
+            words = [str(word) for word in command]
+            self.child = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr)
+
+    def events(self) -> list[dict[str, Any]]:
+        """Returns the complete lines that `replink serve --events json` has written."""
+        return [json.loads(line) for line in self.stdout.read_text().split("\n")[:-1]]
+
+    def event(self, name: str) -> dict[str, Any]:
+        """Waits for the first event called `name`."""
+        return wait_for(lambda: next((e for e in self.events() if e["event"] == name), None), f"the event {name}")
+
+    def wait(self) -> int:
+        return self.child.wait(DEADLINE_SECONDS)
+
+    def stop(self) -> int:
+        self.child.terminate()
+        return self.wait()
+
+    def kill(self) -> None:
+        self.child.kill()
+        self.child.wait()
+
+
+class TestCase(unittest.TestCase):
+    """A test with a temporary directory. No process outlives it."""
+
+    def setUp(self) -> None:
+        temporary = tempfile.TemporaryDirectory()
+        self.addCleanup(temporary.cleanup)
+        self.directory = Path(temporary.name)
+
+    def start(self, *command: object) -> Process:
+        process = Process(self.directory, *command)
+        self.addCleanup(process.kill)
+        return process
+
+    def serve(self, build: Path, config: Path, replica: int, *more: str) -> Process:
+        """Starts `replink serve` and waits until it listens."""
+        arguments = ["--config", config, "--replica-id", replica, "--events", "json", *more]
+        process = self.start(build / "replink", "serve", *arguments)
+        process.event("listening")
+        return process
+
+    def write_private(self, name: str, content: bytes) -> Path:
+        path = self.directory / name
+        path.write_bytes(content)
+        path.chmod(0o600)
+        return path
+
+    def write_config(self, addresses: list[str], name: str = "cluster", key: str = "a", link: str = "") -> Path:
+        """Writes `name`.toml and its key file. The secret is `key`, repeated."""
+        self.write_private(f"{name}.key", key.encode() * 64)
+        text = (
+            f'[cluster]\nname = "orders"\n[cluster.auth]\nshared_secret_file = "{name}.key"\n[cluster.link]\n{link}\n'
+        )
+        for replica, address in enumerate(addresses):
+            text += f'[[cluster.nodes]]\nid = {replica}\naddress = "{address}"\n'
+        return self.write_private(f"{name}.toml", text.encode())
+
+    def assert_kept(self, released: set[Any], current: set[Any]) -> None:
+        self.assertTrue(released, "found nothing in the release to compare")
+        missing = sorted(map(str, released - current))
+        self.assertFalse(missing, f"missing since the release: {missing}")

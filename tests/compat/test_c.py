@@ -1,0 +1,51 @@
+"""The released C and C++ programs build against today's header and library, and the ABI is unchanged."""
+
+import re
+from pathlib import Path
+
+import support
+from support import CURRENT, ROOT, SECOND, free_addresses, run
+
+RELEASED = SECOND / "source/crates/c"
+INCLUDE = ROOT / "crates/c/include"
+
+
+def without_comments(header: Path) -> str:
+    return re.sub(r"/\*.*?\*/|//[^\n]*", "", header.read_text(), flags=re.DOTALL)
+
+
+class C(support.TestCase):
+    def compile(self, source: Path, include: Path = INCLUDE) -> Path:
+        compiler = ["c++", "-std=c++17"] if source.suffix == ".cpp" else ["cc", "-std=gnu11"]
+        program = self.directory / source.name.replace(".", "_")
+        library = [f"-L{CURRENT}", "-lreplink_c", f"-Wl,-rpath,{CURRENT}", "-lpthread"]
+        result = run(*compiler, "-Wall", "-Werror", "-I", include, source, *library, "-o", program)
+        self.assertEqual(result.returncode, 0, result.stderr)
+        return program
+
+    def test_the_released_programs_build_and_replicate(self) -> None:
+        readme = (RELEASED / "README.md").read_text().split("```c\n")[1].split("```")[0]
+        self.compile(self.write_private("readme.c", readme.encode()))
+        c, cpp = (self.compile(RELEASED / "tests/programs" / name) for name in ["replica.c", "replica.cpp"])
+        config = self.write_config(free_addresses(2), link="send_queue_frames = 16")
+        follower = self.start(cpp, config, 1, "follow")
+        self.assertIn("done: 100 acknowledged", run(c, config, 0, "lead", 100).stdout)
+        self.assertEqual(follower.wait(), 0)
+
+    def test_every_function_constant_and_field_is_unchanged(self) -> None:
+        header = without_comments(RELEASED / "include/replink.h")
+        functions = re.findall(r"^(\w[\w *]*\b(replink_\w+)\([^;]*\);)", header, re.MULTILINE)
+        self.assertGreater(len(functions), 20)
+        numbers = sorted(set(re.findall(r"\bREPLINK_\w+", header)) - {"REPLINK_H"})
+        for name, body in re.findall(r"typedef struct (\w+) \{(.*?)\} \1;", header, re.DOTALL):
+            numbers.append(f"sizeof({name})")
+            members = re.findall(r"(\w+)(?:\[\w+\]|\)\([^;]*\))?;", body)
+            numbers += [f"offsetof({name}, {member})" for member in members]
+
+        # Taking a function's address fails if it is gone. Declaring it again fails if its type has changed.
+        source = "#include <stdio.h>\n#include <replink.h>\n"
+        source += "".join(f"void *address_of_{name} = {name};\n{declaration}\n" for declaration, name in functions)
+        prints = "".join(f'printf("{number} = %lld\\n", (long long)({number}));\n' for number in numbers)
+        file = self.write_private("abi.c", f"{source}int main(void) {{\n{prints}}}\n".encode())
+        released, current = (run(self.compile(file, include)).stdout for include in [RELEASED / "include", INCLUDE])
+        self.assert_kept(set(released.splitlines()), set(current.splitlines()))

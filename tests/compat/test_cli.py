@@ -1,0 +1,156 @@
+"""Runs the released `replink` and today's in the same situations, and compares their interfaces."""
+
+import json
+import re
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import support
+from support import CURRENT, FIRST, RELEASES, ROOT, SECOND, fields, free_addresses, request, run
+
+TEST_MODULES = {"tests", "documented"}
+
+# The two releases contradict each other here, and the second one counts. The changelog lists these under "Upgrading".
+CHANGED_IN_SECOND = {"a shutdown is reported as shutdown", "serve on a port in use exits with 1"}
+
+
+def documented_options(program: Path, *command: str) -> Iterator[list[str]]:
+    """Yields a command line for each subcommand, flag and listed value in the program's help."""
+    text = run(program, *command, "--help").stdout
+    subcommands = re.search(r"^Commands:\n((?:  .*\n)+)", text, re.MULTILINE)
+    for name in re.findall(r"^  (\S+)", subcommands[1], re.MULTILINE) if subcommands else []:
+        if name != "help":
+            yield [*command, name]
+            yield from documented_options(program, *command, name)
+    for option in re.split(r"^ {2,6}(?=-\w, |--|<)", text, flags=re.MULTILINE)[1:]:
+        flag = re.findall(r"^(?:-\w, )?(--[\w-]+)", option)
+        if flag in (["--help"], ["--version"]):
+            continue
+        yield [*command, *flag]
+        listed = re.search(r"\[possible values: (.*?)\]", option)
+        for value in listed[1].split(", ") if listed else re.findall(r"^ +- ([\w-]+)", option, re.MULTILINE):
+            yield [*command, *flag, value]
+
+
+def string_literals(checkout: Path, *patterns: str) -> set[str]:
+    """Returns the string literals that consist of one lowercase word, outside unit tests."""
+    files = [
+        file
+        for pattern in patterns
+        for file in checkout.glob(pattern)
+        if not {file.stem, file.parent.name} & TEST_MODULES
+    ]
+    sources = (re.split(r"#\[cfg\(.*test.*\)\]\nmod \w+ \{", file.read_text())[0] for file in files)
+    return {word for source in sources for word in re.findall(r'"([a-z][a-z0-9_]+)"', source)}
+
+
+class Options(support.TestCase):
+    def test_every_subcommand_flag_and_value_is_accepted(self) -> None:
+        for program in [FIRST / "replink", SECOND / "replink", SECOND / "replicated-kv"]:
+            lines = list(documented_options(program))
+            self.assertGreater(len(lines), 10)
+            for line in lines:
+                # The unknown last flag keeps the command from running. The parser reports the first mistake it meets.
+                error = run(CURRENT / program.name, *line, "--end-of-test").stderr
+                with self.subTest(program=program, line=line):
+                    self.assertRegex(error, r"^error: (unexpected argument '--end-of-test'|a value is required)")
+
+    def test_every_documented_word_is_still_in_the_source(self) -> None:
+        """Covers the events, reasons, statuses and warning kinds that are too rare for the scenario below."""
+        released = SECOND / "source"
+        manual = "".join(page.read_text() for page in (released / "docs").glob("*.md"))
+        words = string_literals(released, "crates/*/src/**/*.rs") & set(re.findall(r"`\"?(\w+)\"?`", manual))
+        self.assertGreater(len(words), 100)
+        self.assert_kept(words, string_literals(ROOT, "crates/*/src/**/*.rs"))
+
+
+class Scenario(support.TestCase):
+    def observe(self, build: Path, release: Path) -> set[str]:
+        """Takes two replicas through a link, a refusal, a reload and a shutdown. Returns what a script could rely on."""
+        seen: set[str] = set()
+
+        def record(subject: str, document: Any) -> None:
+            seen.update(f"{subject} has {field}" for field in fields(document))
+
+        def command(subject: str, *arguments: object) -> None:
+            result = run(build / "replink", *arguments)
+            seen.add(f"{subject} exits with {result.returncode}")
+            if "--json" in arguments and result.stdout:
+                record(subject, json.loads(result.stdout))
+
+        *replicas, metrics, unused = free_addresses(4)
+        config = self.write_config(replicas)
+        wrong_key = self.write_config(replicas, name="wrong", key="b")
+        broken = self.write_private("broken.toml", b"[cluster]\nnmae = 1\n")
+        probe = ["probe", "--json", "--replica-id", 0, "--peer", 1, "--config"]
+
+        command("an unknown flag", "check", "--unknown")
+        command("keygen", "keygen")
+        command("check", "check", "--json", "--config", config, "--replica-id", 0)
+        command("check of a broken file", "check", "--json", "--config", broken)
+        command("serve of a broken file", "serve", "--config", broken, "--replica-id", 0)
+        command("probe of a broken file", *probe, broken)
+        command("probe of a closed port", *probe, config)
+        command("bench", "bench", "--json", "--seconds", 1)
+
+        acceptor = self.serve(build, config, 1, "--metrics", metrics)
+        command("serve on a port in use", "serve", "--config", config, "--replica-id", 1)
+        command("probe with a wrong key", *probe, wrong_key)
+        acceptor.event("rejected")
+        command("probe", *probe, config)
+        dialer = self.serve(build, config, 0)
+        dialer.event("up")
+        support.wait_for(lambda: request(metrics, "GET", "/metrics")[0] == 200, "the metrics")
+
+        paths = ["/metrics"]
+        if release != FIRST:
+            paths += ["/healthz", "/readyz"]
+            support.wait_for(lambda: request(metrics, "GET", "/readyz")[0] == 200, "readiness")
+            command("status", "status", "--json", "--expect", "ready", "--metrics", metrics)
+            command("status of a closed port", "status", "--metrics", unused)
+            rotate = ["rotate", "--wait", 1, "--new-key", self.directory / "wrong.key", "--metrics", unused, "--config"]
+            command("rotate of a broken file", *rotate, broken)
+            command("rotate without a replica", *rotate, self.write_config(replicas, name="copy"))
+        seen.update(f"{path} answers {request(metrics, 'GET', path)[0]}" for path in paths)
+
+        acceptor.child.send_signal(signal.SIGHUP)
+        acceptor.event("reloaded")
+        page = request(metrics, "GET", "/metrics")[1].decode()
+        seen.update(re.findall(r"^# TYPE .*", page, re.MULTILINE))
+        for name, labels in re.findall(r"^(\w+)(\{.*\})? ", page, re.MULTILINE):
+            seen.update([f"metric {name}", *(f"metric {name} has {label}" for label in re.findall(r'(\w+)="', labels))])
+
+        seen.add(f"serve exits with {acceptor.stop()}")
+        seen.add(f"a shutdown is reported as {dialer.event('down')['reason']}")
+        dialer.stop()
+        for event in acceptor.events() + dialer.events():
+            if event["event"] in ("listening", "up", "down", "rejected", "reloaded"):
+                record(f"the event {event['event']}", event)
+        return seen
+
+    def test_exit_codes_json_fields_events_and_metrics_are_kept(self) -> None:
+        for release in RELEASES:
+            with self.subTest(release=release.name):
+                self.assert_kept(self.observe(release, release) - CHANGED_IN_SECOND, self.observe(CURRENT, release))
+
+
+class Links(support.TestCase):
+    def link(self, builds: tuple[Path, Path], sealed: str) -> list[bool]:
+        """Links a dialer and an acceptor, and returns for each whether the link is sealed."""
+        config = self.write_config(free_addresses(2), link=f'sealed = "{sealed}"')
+        replicas = [self.serve(build, config, replica) for replica, build in enumerate(builds)]
+        ups = [replica.event("up") for replica in replicas]
+        # The goodbye is authenticated, so its arrival shows that both ends derived the same keys.
+        replicas[0].stop()
+        self.assertIn(replicas[1].event("down")["reason"], ["goodbye_shutdown", "shutdown"])
+        return [up["sealed"] for up in ups]
+
+    def test_the_second_release_forms_a_sealed_link_in_both_roles(self) -> None:
+        for builds in [(SECOND, CURRENT), (CURRENT, SECOND)]:
+            self.assertEqual(self.link(builds, "required"), [True, True])
+
+    def test_the_first_release_forms_an_unsealed_link_in_both_roles(self) -> None:
+        for builds in [(FIRST, CURRENT), (CURRENT, FIRST)]:
+            self.assertEqual(self.link(builds, "optional"), [False, False])

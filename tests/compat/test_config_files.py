@@ -1,0 +1,36 @@
+"""Configurations, key files and pair files of the releases load with the same meaning."""
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+import support
+from support import CURRENT, FIRST, FIXTURES, SECOND, leaves, run
+
+
+class ConfigFiles(support.TestCase):
+    def effective_settings(self, build: Path, config: Path) -> set[tuple[str, Any]]:
+        """Returns the values that `check --json` reports, key ids included."""
+        result = run(build / "replink", "check", "--json", "--config", config)
+        self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
+        prose = (".warnings", ".security", ".cipher")
+        return {leaf for leaf in leaves(json.loads(result.stdout)) if not leaf[0].startswith(prose)}
+
+    def test_every_fixture_loads_with_the_same_values(self) -> None:
+        for release in [FIRST, SECOND]:
+            files = (FIXTURES / release.name).iterdir()
+            copies = [self.write_private(file.name, file.read_bytes()) for file in files]
+            for config in (copy for copy in copies if copy.suffix == ".toml"):
+                with self.subTest(release=release.name, config=config.name):
+                    self.assert_kept(self.effective_settings(release, config), self.effective_settings(CURRENT, config))
+
+    def test_the_fixtures_set_every_documented_key(self) -> None:
+        for release in [FIRST, SECOND]:
+            reference = (release / "source/docs/configuration.md").read_text()
+            tables = re.findall(r"^\| key \| type.*\n((?:\|.*\n)+)", reference, re.MULTILINE)
+            fixtures = "".join(file.read_text() for file in (FIXTURES / release.name).glob("*.toml"))
+            self.assert_kept(
+                set(re.findall(r"^\| `(\w+)`", "".join(tables), re.MULTILINE)),
+                set(re.findall(r"^(\w+) = ", fixtures, re.MULTILINE)),
+            )

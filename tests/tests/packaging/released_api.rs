@@ -1,0 +1,112 @@
+//! Checks that a crate's API listing still contains every item of the released commit.
+//!
+//! A listing has one line per item, in the format of the `public-api` crate. Items may move between modules, so lines
+//! are compared without module paths. The path under which each item was exported is checked separately.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
+
+use replink_tests::packages::{root, run};
+
+const RELEASE: &str = "343b9b0e";
+
+/// Panics if `current`, the listing of `package`, breaks a program written against [`RELEASE`].
+pub(crate) fn check(package: &str, current: &str) {
+    let git = |arguments: &[&str]| {
+        String::from_utf8(run(Command::new("git").current_dir(root()).args(arguments)).stdout).unwrap()
+    };
+    let file = format!("tests/snapshots/public-api/{package}.txt");
+    if git(&["ls-tree", RELEASE, &file]).is_empty() {
+        return; // The package is newer than the release.
+    }
+    let breaks = breaks(&git(&["show", &format!("{RELEASE}:{file}")]), current);
+    assert!(breaks.is_empty(), "{package} breaks the API of {RELEASE}:\n{}", breaks.join("\n"));
+}
+
+fn breaks(released: &str, current: &str) -> Vec<String> {
+    let aliases = aliases(current);
+    let signatures = |listing: &str| -> BTreeSet<String> {
+        listing.lines().map(|line| signature(line, &aliases)).collect()
+    };
+    let (before, now) = (signatures(released), signatures(current));
+    let mut breaks = Vec::new();
+
+    for line in &before {
+        // Dropping `#[non_exhaustive]` or making a function `const` only allows more.
+        let relaxed = [line.replace("#[non_exhaustive] ", ""), line.replace("pub fn ", "pub const fn ")];
+        if !now.contains(line) && !relaxed.iter().any(|line| now.contains(line)) {
+            breaks.push(format!("removed or changed: {line}"));
+        }
+        if let Some(name) = line.strip_prefix("pub enum ") {
+            let variant = format!("pub {}::", name.split('<').next().unwrap());
+            let added = now.difference(&before).filter(|line| line.starts_with(&variant));
+            breaks.extend(added.map(|line| format!("added to an exhaustive enum: {line}")));
+        }
+    }
+
+    let exported: BTreeSet<&str> = current.lines().filter_map(exported_path).collect();
+    let lost = released.lines().filter_map(exported_path).filter(|path| !exported.contains(path));
+    breaks.extend(lost.collect::<BTreeSet<_>>().iter().map(|path| format!("no longer exported: {path}")));
+    breaks
+}
+
+/// Maps the old name of each renamed type to its new name, from lines of the form `pub type a::Old = b::New`.
+fn aliases(listing: &str) -> BTreeMap<&str, &str> {
+    fn type_name(path: &str) -> Option<&str> {
+        let path = path.split('<').next()?;
+        let name = without_modules(path);
+        (path.starts_with("replink_") && !name.contains("::")).then_some(name)
+    }
+    let pairs = listing.lines().filter_map(|line| line.split_once("pub type ")?.1.split_once(" = "));
+    pairs.filter_map(|(old, new)| Some((type_name(old)?, type_name(new)?))).collect()
+}
+
+/// Returns `line` without module paths, and with renamed types under their new names.
+fn signature(line: &str, aliases: &BTreeMap<&str, &str>) -> String {
+    let pieces = line.split_inclusive(|c| !is_in_path(c)).map(|piece| {
+        let path = piece.trim_end_matches(|c| !is_in_path(c));
+        let names = without_modules(path).split("::").map(|name| *aliases.get(name).unwrap_or(&name));
+        names.collect::<Vec<_>>().join("::") + &piece[path.len()..]
+    });
+    pieces.collect()
+}
+
+/// Returns the path of the module, type, constant or free function that `line` declares.
+fn exported_path(line: &str) -> Option<&str> {
+    let rest = &line[line.find("pub ")?..];
+    let path = rest[rest.find(" replink_")? + 1..].split(|c| !is_in_path(c)).next()?.trim_end_matches(':');
+    let is_member = without_modules(path).contains("::") || rest.contains(">::");
+    (!is_member).then_some(path)
+}
+
+/// Turns `a::b::Type::method` into `Type::method`, and `a::b::function` into `function`.
+fn without_modules(mut path: &str) -> &str {
+    while let Some((module, rest)) = path.split_once("::")
+        && module.starts_with(char::is_lowercase)
+    {
+        path = rest;
+    }
+    path
+}
+
+fn is_in_path(c: char) -> bool {
+    c.is_alphanumeric() || c == '_' || c == ':'
+}
+
+#[test]
+fn removals_are_breaks_but_moves_and_aliased_renames_are_not() {
+    let released =
+        "pub enum replink_x::Old\npub replink_x::Old::A\npub fn replink_x::Old::get(&self) -> u8\n";
+    let moved = released.replace("x::Old", "x::codec::New");
+    let aliased = format!("{moved}pub type replink_x::Old = replink_x::codec::New\n");
+    assert_eq!(breaks(released, &aliased), [""; 0]);
+    assert_eq!(breaks(released, &released.replace("x::", "x::y::")), ["no longer exported: replink_x::Old"]);
+    assert_eq!(
+        breaks(released, &released.replace("u8", "u16")),
+        ["removed or changed: pub fn Old::get(&self) -> u8"]
+    );
+    assert_eq!(
+        breaks(released, &format!("{released}pub replink_x::Old::B\n")),
+        ["added to an exhaustive enum: pub Old::B"]
+    );
+}

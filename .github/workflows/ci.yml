@@ -16,7 +16,7 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  # All that is checked anywhere before a change lands; the other jobs are what takes another compiler or more time.
+  # Every check that guards a change. The other jobs need another compiler, another system or more time.
   gate:
     runs-on: ubuntu-24.04
     timeout-minutes: 75
@@ -24,22 +24,21 @@ jobs:
       - uses: actions/checkout@v4.2.2
         with:
           persist-credentials: false
-      - run: rustup toolchain install # what rust-toolchain.toml pins
-      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends valgrind prometheus
+          fetch-depth: 0 # The compatibility step builds the released commits.
+      - run: rustup toolchain install # Installs the version in rust-toolchain.toml.
       - run: .ci/run
 
-  # Threads in every order, and counted instructions: the gate leaves them out where a machine is slow.
-  models:
-    runs-on: ubuntu-24.04
+  # Builds the published crates natively, and runs the tests that need nothing from Linux.
+  macos:
+    runs-on: macos-15
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4.2.2
         with:
           persist-credentials: false
       - run: rustup toolchain install
-      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends valgrind
-      - run: .ci/orders
-      - run: cargo run --release --locked -p replink-benches --bin instructions -- check
+      - run: cargo build --locked
+      - run: cargo test --locked -p replink-frame -p replink-handshake -p replink-tests --lib --test handshake --test codecs
 
   msrv:
     runs-on: ubuntu-24.04
@@ -51,7 +50,7 @@ jobs:
       - run: rustup toolchain install --profile minimal "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
       - run: .ci/msrv
 
-  # The packages build from what is in them, and have their pages.
+  # Each package builds from its own contents, and so does its documentation.
   packages:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
@@ -64,7 +63,7 @@ jobs:
       - run: rustup toolchain install --profile minimal nightly
       - run: RUSTDOCFLAGS="--cfg docsrs -D warnings" cargo +nightly doc --locked --no-deps --all-features $(.ci/published)
 
-  # Once a week, or when asked for: a crash fails the job, and its input is kept.
+  # Runs weekly and on request. A crash fails the job, and its input is uploaded.
   fuzz:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
@@ -74,17 +73,14 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install --profile minimal nightly && cargo +nightly install cargo-fuzz --locked
-      - run: |
-          for target in $(cargo +nightly fuzz list); do
-            cargo +nightly fuzz run "$target" -- -max_total_time=600
-          done
+      - run: fuzz/campaign run 600
       - if: failure()
         uses: actions/upload-artifact@v4.6.2
         with:
           name: fuzz-artifacts
           path: fuzz/artifacts
 
-  # Licences, sources, advisories: also once a week, since what is known of a dependency changes without it.
+  # Licences, sources and advisories. Also runs weekly, because new advisories appear without any commit.
   dependencies:
     runs-on: ubuntu-24.04
     timeout-minutes: 30

@@ -9,7 +9,8 @@ import sys
 import time
 from functools import partial
 
-sys.dont_write_bytecode = True  # this is a folder of sources
+# ruff: noqa: E402
+sys.dont_write_bytecode = True  # Set before the imports below, to keep __pycache__ out of the source tree.
 
 import known_answers
 import published

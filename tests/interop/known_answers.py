@@ -6,7 +6,7 @@ from pathlib import Path
 from blake3 import keyed
 from handshake import Accepting, Dialing, End, Key, Rejected, pair_secret
 from records import Direction
-from wire import LINK_GOODBYE, Control, Header, cluster_id
+from wire import LINK_GOODBYE, Header, cluster_id
 
 DIRECTORY = Path(__file__).parent.parent / "vectors"
 

@@ -2,9 +2,9 @@
 
 import socket
 
-from blake3 import hash, keyed
-from handshake import ACCEPTOR, Accepting, Dialing, End, Key, Rejected, pair_secret, with_mac
-from link import Ended, Link, has, read_exactly
+from blake3 import hash
+from handshake import Accepting, Dialing, End, Key, Rejected, pair_secret, with_mac
+from link import Link, has, read_exactly
 from serve import CLUSTER, SECRET, SERVED
 from wire import (EPHEMERAL, HEADER_BYTES, LINK_GOODBYE, LINK_PING, LINK_PONG, PREPARE, PREPARE_OK, REPLICA_FINISH,
                   SEALED, STATUSES, Handshake, Header, cluster_id)

@@ -1,8 +1,10 @@
+//! Exponential backoff for reconnecting.
+
 use std::time::Duration;
 
-/// How long to wait before the next attempt to connect: exponential, with full jitter.
+/// Computes the delay before the next connection attempt, using exponential backoff with full jitter.
 ///
-/// Pure: the caller brings the randomness.
+/// The caller supplies the randomness, so the delays are reproducible.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     min: Duration,
@@ -11,15 +13,15 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Waits between zero and `min` after the first failure, and up to `max` after many.
+    /// Creates a backoff whose delay is at most `min` after the first failure, and at most `max` after many.
     pub fn new(min: Duration, max: Duration) -> Self {
         Self { min, max, failures: 0 }
     }
 
-    /// The wait after one more failure. `random` is uniform over all of `u64`.
+    /// Records a failure and returns the delay before the next attempt. `random` must be uniform over `u64`.
     ///
-    /// The ceiling doubles with each failure; within it every wait is as likely (full jitter), so
-    /// that the replicas of a cluster that fell over together do not come back together.
+    /// The upper bound doubles with each failure, and the delay is uniform between zero and that bound.
+    /// Replicas that lost their links at the same moment therefore do not all reconnect at the same moment.
     pub fn next_wait(&mut self, random: u64) -> Duration {
         let doublings = self.failures.min(31);
         self.failures = self.failures.saturating_add(1);
@@ -27,18 +29,18 @@ impl Backoff {
         fraction(ceiling, random)
     }
 
-    /// Other limits from now on; how often it failed stays.
+    /// Changes the bounds without resetting the failure count.
     pub fn set_range(&mut self, min: Duration, max: Duration) {
         (self.min, self.max) = (min, max);
     }
 
-    /// Starts over, after a link that stayed up.
+    /// Resets the failure count. Call this once a link has proved stable.
     pub fn reset(&mut self) {
         self.failures = 0;
     }
 }
 
-/// Less than `span`: as much of it as `random` is of all of `u64`.
+/// Returns `span * random / 2^64`, which is uniform in `0..span` if `random` is uniform.
 pub(crate) fn fraction(span: Duration, random: u64) -> Duration {
     let span = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
     let nanos = (u128::from(span) * u128::from(random)) >> 64;
@@ -50,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubles_up_to_the_maximum_and_starts_over() {
+    fn doubles_up_to_the_maximum_and_resets() {
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
         let mut longest = || backoff.next_wait(u64::MAX).as_millis();
         let waits: Vec<_> = (0..8).map(|_| longest()).collect();

@@ -1,4 +1,4 @@
-//! How fast the cipher of sealed links is on this processor (section 5).
+//! Measures the speed of the record cipher on this CPU (protocol section 5).
 
 use std::fmt;
 use std::hint::black_box;
@@ -7,24 +7,24 @@ use std::time::{Duration, Instant};
 use aegis::aegis128x2::Aegis128X2;
 use replink_handshake::{RECORD_CIPHERTEXT_MAX, RECORD_TAG_LEN};
 
-/// Megabytes in a second below which the cipher is slow: any processor with instructions for AES does several
-/// times as much, and software on a fast one a tenth of it.
+/// The speed in MB/s below which the cipher counts as slow. A CPU with AES and AVX instructions is several
+/// times faster than this, and the software fallback reaches about a tenth of it.
 pub const CIPHER_SLOW_MEGABYTES: u64 = 2000;
 
-/// Records that are sealed at most, with a look at the clock after each: less than a millisecond on a processor with AES.
+/// The maximum number of records in a measurement. With hardware AES they take less than a millisecond.
 const RECORDS_MAX: u32 = 128;
 
-/// Records that are sealed whatever the clock says. Whoever else wants the processor holds it for milliseconds, a hundred
-/// times what a record takes: a few may be interrupted, but not so many one after the other.
+/// The number of records that are measured even if `MEASURING_MAX` has passed. Preemption lasts milliseconds,
+/// about a hundred times as long as one record. It may distort a few samples, but not this many in a row.
 const RECORDS_MIN: u32 = 8;
 
-/// No further record is begun when so much time has passed.
+/// The time after which the measurement starts no further record.
 const MEASURING_MAX: Duration = Duration::from_millis(2);
 
-/// What the cipher of sealed links did when it was measured.
+/// The measured speed of the cipher that sealed links use.
 ///
-/// No configuration says how fast it will be: one crate that turns on the feature `pure-rust` of the crate `aegis`
-/// slows every link of the program a hundredfold, and so does a processor without instructions for AES.
+/// The speed cannot be derived from the configuration. The cipher is about a hundred times slower if the CPU
+/// lacks AES or AVX instructions, or if any crate in the program enables the `pure-rust` feature of `aegis`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CipherSpeed {
     megabytes_per_second: u64,
@@ -34,50 +34,50 @@ impl CipherSpeed {
     /// The cipher's name.
     pub const CIPHER: &'static str = "AEGIS-128X2";
 
-    /// Seals whole records, for a few milliseconds of the processor's time at most, by the clock that `now` reads.
+    /// Measures the speed by sealing full-size records for a few milliseconds at most. `now` reads the clock.
     pub fn measure(mut now: impl FnMut() -> Instant) -> Self {
         let mut record = vec![0; RECORD_CIPHERTEXT_MAX];
         let began = now();
         let mut before = began;
-        let mut least = Duration::MAX;
+        let mut fastest = Duration::MAX;
         for nonce in 0..RECORDS_MAX {
             if nonce >= RECORDS_MIN && before.saturating_duration_since(began) >= MEASURING_MAX {
                 break;
             }
             seal(&mut record, nonce);
             let after = now();
-            // The fastest record is the cipher; all others are the cipher and what else the machine does.
-            least = least.min(after.saturating_duration_since(before));
+            // Keep the fastest sample. The slower ones include time lost to other work on the machine.
+            fastest = fastest.min(after.saturating_duration_since(before));
             before = after;
         }
-        Self::of(RECORD_CIPHERTEXT_MAX as u64, least)
+        Self::of(RECORD_CIPHERTEXT_MAX as u64, fastest)
     }
 
-    /// That of a cipher which took `took` for `bytes`.
+    /// Returns the speed of a cipher that processed `bytes` in `took`.
     pub fn of(bytes: u64, took: Duration) -> Self {
-        // A byte in a nanosecond is a gigabyte in a second.
+        // One byte per nanosecond is 1000 MB/s.
         let megabytes = u128::from(bytes) * 1000 / took.as_nanos().max(1);
         Self { megabytes_per_second: u64::try_from(megabytes).unwrap_or(u64::MAX) }
     }
 
-    /// In megabytes (10^6 bytes) in a second, of one thread that does nothing else.
+    /// Returns the single-threaded speed in megabytes (10^6 bytes) per second.
     pub fn megabytes_per_second(self) -> u64 {
         self.megabytes_per_second
     }
 
-    /// In gigabytes (10^9 bytes) in a second, likewise.
-    #[expect(clippy::cast_precision_loss, reason = "a speed has no 15 digits")]
+    /// Returns the single-threaded speed in gigabytes (10^9 bytes) per second.
+    #[expect(clippy::cast_precision_loss, reason = "real speeds are far below 2^53")]
     pub fn gigabytes_per_second(self) -> f64 {
         self.megabytes_per_second as f64 / 1000.0
     }
 
-    /// What an operator should know, where the cipher holds sealed links up.
+    /// Returns a warning for the operator if the speed is below [`CIPHER_SLOW_MEGABYTES`].
     pub fn warning(self) -> Option<SlowCipher> {
         (self.megabytes_per_second < CIPHER_SLOW_MEGABYTES).then_some(SlowCipher(self))
     }
 }
 
-/// As in `20.1 GB/s`.
+/// Formats the speed like `20.1 GB/s`.
 impl fmt::Display for CipherSpeed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hundreds = self.megabytes_per_second.saturating_add(50) / 100;
@@ -85,7 +85,7 @@ impl fmt::Display for CipherSpeed {
     }
 }
 
-/// That the cipher is slow; its text says why that may be.
+/// A warning that the cipher is slow. Its `Display` output lists the possible causes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SlowCipher(CipherSpeed);
 
@@ -102,7 +102,7 @@ impl fmt::Display for SlowCipher {
     }
 }
 
-/// What sealing one record takes, but for deriving its key. There is no secret in it.
+/// Does the work of sealing one record, except for key derivation. The key is a dummy, not a secret.
 fn seal(record: &mut [u8], nonce: u32) {
     let mut key = [0; 16];
     key[..4].copy_from_slice(&nonce.to_le_bytes());
@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// A clock that goes on by the next of `steps` whenever it is looked at, and then stands.
+    /// Returns a clock that advances by the next of `steps` on each reading, and stops when they run out.
     fn clock(steps: impl IntoIterator<Item = Duration>) -> impl FnMut() -> Instant {
         let (mut now, mut steps) = (Instant::now(), steps.into_iter());
         move || {
@@ -125,9 +125,9 @@ mod tests {
         }
     }
 
-    /// Another process has the processor while all records but one are sealed, the first of them too.
+    /// Simulates preemption during every record except the last.
     #[test]
-    fn a_record_that_was_interrupted_does_not_count() {
+    fn preempted_samples_are_ignored() {
         let mut steps = [Duration::from_millis(3); 9];
         steps[8] = Duration::from_micros(4);
         let speed = CipherSpeed::measure(clock(steps));
@@ -136,25 +136,25 @@ mod tests {
     }
 
     #[test]
-    fn it_stops_when_time_is_up() {
+    fn measurement_stops_at_the_time_limit() {
         for (step, records) in [(1000, 8), (200, 10), (4, 128)] {
-            let looks = Cell::new(0);
+            let readings = Cell::new(0);
             let mut steps = clock([Duration::from_micros(step); 200]);
             CipherSpeed::measure(|| {
-                looks.set(looks.get() + 1);
+                readings.set(readings.get() + 1);
                 steps()
             });
-            assert_eq!(looks.get(), 1 + records, "{step} us for each record");
+            assert_eq!(readings.get(), 1 + records, "{step} us for each record");
         }
         let speed = CipherSpeed::measure(clock([Duration::from_micros(200); 200]));
         assert_eq!(speed.to_string(), "0.3 GB/s");
         assert!(speed.warning().unwrap().to_string().contains("measured at 0.3 GB/s"));
-        // And it stops by a clock that stands.
+        // The measurement also ends if the clock never advances.
         assert_eq!(CipherSpeed::measure(clock([])).warning(), None);
     }
 
     #[test]
-    fn below_two_gigabytes_in_a_second_is_slow() {
+    fn speed_below_two_gigabytes_per_second_is_slow() {
         let speed = |megabytes| CipherSpeed::of(megabytes, Duration::from_millis(1) / 1000);
         for (megabytes, shown, slow) in
             [(1999, "2.0 GB/s", true), (2000, "2.0 GB/s", false), (34_960, "35.0 GB/s", false)]

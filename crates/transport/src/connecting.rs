@@ -1,5 +1,7 @@
-//! The socket that a peer is dialed with, in whichever runtime: [`socket`] makes it, the runtime connects it, and [`confirm`]
-//! looks whom it has met. Nodes and the blocking driver do the same.
+//! Creates sockets for dialing a peer, for use with any runtime.
+//!
+//! Create the socket with [`socket`], connect it with your runtime, and then call [`confirm`] to rule out a
+//! TCP self-connection. Nodes and the blocking driver follow the same steps.
 //!
 //! ```
 //! use std::net::TcpListener;
@@ -23,65 +25,68 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
-/// A socket that has yet to connect to `address`, from [`source`](crate::Endpoint::source) and any port of it that is free.
-/// It blocks, and small frames don't wait for each other on it (no Nagle delay).
+/// Creates an unconnected, blocking socket for dialing `address`, with `TCP_NODELAY` set. If a
+/// [`source`](crate::Endpoint::source) is given, the socket is bound to it on an ephemeral port.
 ///
-/// Until it is [confirmed](confirm), closing it resets its connection, and what was not sent yet is lost.
+/// Until [`confirm`] succeeds, closing the socket resets the connection and discards unsent data.
 ///
 /// # Errors
 ///
-/// What the system says; also where `address` is of another family than `source`.
+/// Fails if a system call fails, or if `source` and `address` belong to different address families.
 pub fn socket(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_tcp_nodelay(true)?;
-    // Else one that has met itself would keep the peer's port for a minute (TIME_WAIT). From the start, for an attempt can be
-    // given up, and its process can die, before anybody has looked.
+    // With a zero linger time, closing skips TIME_WAIT, in which a self-connected socket would occupy the
+    // peer's port for a minute. Set it now, because the attempt may be abandoned, or the process may die,
+    // before `confirm` runs.
     socket.set_linger(Some(Duration::ZERO))?;
     if let Some(source) = source {
-        socket.bind(&bound_to(source, address)?.into()).map_err(|error| {
-            let problem = format!("cluster.source is {source}, and nobody can dial from that here: {error}");
+        socket.bind(&bind_address(source, address)?.into()).map_err(|error| {
+            let problem =
+                format!("cluster.source is {source}, but this host cannot bind to that address: {error}");
             io::Error::new(error.kind(), problem)
         })?;
     }
     Ok(socket.into())
 }
 
-/// Makes sure that a [`socket`] has connected to somebody else. From here on it is closed as any other is.
+/// Checks that a [`socket`] is not connected to itself, and restores its normal close behaviour.
 ///
 /// # Errors
 ///
-/// [`io::ErrorKind::ConnectionRefused`] for one that is connected to itself. TCP allows that: who dials a port of his own host
-/// that nobody listens on, may be given that very port to dial from. Otherwise what the socket says.
+/// Returns [`io::ErrorKind::ConnectionRefused`] for a self-connection. TCP creates one when a socket dials an
+/// unused port on its own host and is assigned that same port as its source. Other errors come from the
+/// socket.
 pub fn confirm(socket: &impl AsFd) -> io::Result<()> {
     let socket = SockRef::from(socket);
     if let (Some(own), Some(peer)) = (socket.local_addr()?.as_socket(), socket.peer_addr()?.as_socket())
-        && is_own_end(own, peer)
+        && is_self_connection(own, peer)
     {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
     socket.set_linger(None)
 }
 
-fn is_own_end(own: SocketAddr, peer: SocketAddr) -> bool {
+fn is_self_connection(own: SocketAddr, peer: SocketAddr) -> bool {
     own.port() == peer.port() && own.ip() == peer.ip()
 }
 
-/// Where a socket to `address` is bound whose own address is `source`.
-fn bound_to(source: IpAddr, address: SocketAddr) -> io::Result<SocketAddr> {
+/// Returns the local address to bind in order to dial `address` from `source`.
+fn bind_address(source: IpAddr, address: SocketAddr) -> io::Result<SocketAddr> {
     match (source, address) {
         (IpAddr::V4(_), SocketAddr::V4(_)) => Ok(SocketAddr::new(source, 0)),
-        // A socket to an IPv4 address in the clothes of IPv6 wants its own address in them too.
+        // A socket that dials an IPv4-mapped IPv6 address needs an IPv4-mapped source too.
         (IpAddr::V4(source), SocketAddr::V6(address)) if address.ip().to_ipv4_mapped().is_some() => {
             Ok(SocketAddr::new(source.to_ipv6_mapped().into(), 0))
         }
-        // An address within a link belongs to an interface: to the one that the peer is behind.
+        // A link-local source needs a scope ID. Use the interface through which the peer is reached.
         (IpAddr::V6(source), SocketAddr::V6(address)) => {
             let scope = if source.is_unicast_link_local() { address.scope_id() } else { 0 };
             Ok(SocketAddrV6::new(source, 0, 0, scope).into())
         }
         _ => Err(io::Error::new(
             io::ErrorKind::AddrNotAvailable,
-            format!("cluster.source is {source}, which is not of the same family"),
+            format!("cluster.source is {source}, which is not of the same family as the peer's address"),
         )),
     }
 }
@@ -94,18 +99,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_is_its_own_where_host_and_port_are_the_same() {
+    fn self_connection_requires_equal_address_and_port() {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
         let own = address("127.0.0.1:7101");
-        assert!(is_own_end(own, own));
-        assert!(!is_own_end(own, address("127.0.0.1:7102")));
-        assert!(!is_own_end(own, address("127.0.0.2:7101")));
-        assert!(is_own_end(address("[::1]:7101"), address("[::1]:7101")));
+        assert!(is_self_connection(own, own));
+        assert!(!is_self_connection(own, address("127.0.0.1:7102")));
+        assert!(!is_self_connection(own, address("127.0.0.2:7101")));
+        assert!(is_self_connection(address("[::1]:7101"), address("[::1]:7101")));
     }
 
-    /// Connected to itself for certain: bound to the very address that it connects to.
+    /// Forces a self-connection by connecting the socket to the address that it is bound to.
     #[test]
-    fn who_meets_himself_is_refused_and_leaves_his_port_free() {
+    fn self_connection_is_refused_and_frees_its_port() {
         let host = IpAddr::from([127, 0, 0, 1]);
         let stream = socket(SocketAddr::new(host, 1), Some(host)).unwrap();
         let own = stream.local_addr().unwrap().into();
@@ -114,12 +119,12 @@ mod tests {
         assert_eq!(SockRef::from(&stream).linger().unwrap(), Some(Duration::ZERO));
         drop(stream);
         let listener = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        listener.bind(&own).expect("nothing of it is left, so nothing has to be reused");
+        listener.bind(&own).expect("the port should be free without SO_REUSEADDR");
     }
 
-    /// A reset would throw away what has not gone out yet: a goodbye, for instance.
+    /// Resetting a confirmed connection would discard unsent data, such as a goodbye.
     #[test]
-    fn only_what_is_not_confirmed_is_reset() {
+    fn only_unconfirmed_sockets_are_reset_on_close() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         for (is_confirmed, end) in [(true, Ok(0)), (false, Err(io::ErrorKind::ConnectionReset))] {

@@ -1,4 +1,4 @@
-//! What a link has not that its end would have it have.
+//! The local side of a handshake: this replica's identity, keys and link policy.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -14,36 +14,36 @@ use thiserror::Error;
 
 use crate::OutboundLimits;
 
-/// What one replica is, and what its links are to be: all that a handshake in either role goes by.
+/// The identity and link policy of one replica, from which an [`Endpoint`] is built.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct EndpointSettings {
-    /// Who this node is.
+    /// This replica's identity.
     pub local: Local,
-    /// The keys to prove oneself with; `None` where authentication is disabled ([H-12](crate::protocol#h-12)).
+    /// The keys to authenticate with, or `None` if authentication is disabled ([H-12](crate::protocol#h-12)).
     pub keys: Option<Arc<KeyRing>>,
-    /// Whether this node is on its way to keys: it dials with its key and then without, and lets both in
-    /// ([H-12](crate::protocol#h-12)).
+    /// Whether the cluster is migrating to authenticated links. A migrating node dials with its key first and
+    /// falls back to no key, and it accepts both kinds of link ([H-12](crate::protocol#h-12)).
     pub migrating: bool,
-    /// The replicas of the cluster, this one among them.
+    /// The replicas of the cluster, including this one.
     pub roster: Roster,
-    /// The version to dial with.
+    /// The handshake version to dial with.
     pub version: Version,
-    /// The lowest version of a peer that dials ([H-6](crate::protocol#h-6)).
+    /// The lowest handshake version to accept from a dialer ([H-6](crate::protocol#h-6)).
     pub min_version: Version,
-    /// What links can have, and must have.
+    /// The link features that are supported, and those that are required.
     pub flags: FlagPolicy,
-    /// The releases of peers that get in (`release_mismatch`).
+    /// The software releases that peers may run. Others are rejected with `release_mismatch`.
     pub releases: RangeInclusive<u32>,
-    /// How much may wait on a link, and how large a frame may be.
+    /// The limits on frame size and on each link's send queue.
     pub limits: OutboundLimits,
-    /// The address of this machine to dial from; `None` lets the system choose.
+    /// The local address to dial from, or `None` to let the operating system choose.
     pub source: Option<IpAddr>,
 }
 
 impl EndpointSettings {
-    /// What an empty `[cluster.link]` means: version 2 in both directions, peers of any release, and links that are sealed
-    /// and have forward secrecy where the peer takes part.
+    /// Creates settings with the defaults of an empty `[cluster.link]` table: version 2 in both directions,
+    /// any peer release, and sealing and forward secrecy if the peer supports them.
     pub fn new(local: Local, keys: Option<Arc<KeyRing>>, roster: Roster) -> Self {
         let supported = if keys.is_some() { Flags::SEALED | Flags::EPHEMERAL } else { Flags::NONE };
         Self {
@@ -61,9 +61,9 @@ impl EndpointSettings {
     }
 }
 
-/// One replica, ready to shake hands in both roles: over a stream of any kind, by whatever drives it.
+/// The validated settings with which one replica dials and accepts handshakes, over any kind of stream.
 ///
-/// With `cluster.toml` it is `Config::endpoint` that makes one. Without, it is made of settings:
+/// `Config::endpoint` builds an endpoint from `cluster.toml`. To build one in code, use [`EndpointSettings`]:
 ///
 /// ```
 /// use std::sync::Arc;
@@ -73,70 +73,71 @@ impl EndpointSettings {
 /// use replink_transport::{Endpoint, EndpointError, EndpointSettings, incarnation};
 ///
 /// let app = App::default();
-/// let secret = Secret::new(b"of a file, and 32 bytes or more!".to_vec())?;
+/// let secret = Secret::new(b"read 32 or more bytes from a file".to_vec())?;
 /// let ring = Arc::new(KeyRing::new(Key::derive(&app, &secret), []));
 /// let roster = (0..3).map(ReplicaId).collect();
-/// let process = incarnation()?; // once, when it starts
+/// let process = incarnation()?; // once, at startup
 /// let local = |replica| Local::new(App::default(), cluster_id("orders"), ReplicaId(replica)).incarnation(process);
 ///
 /// let mut settings = EndpointSettings::new(local(0), Some(Arc::clone(&ring)), roster);
-/// settings.flags = FlagPolicy::new(Flags::EPHEMERAL, Flags::SEALED); // no link that is not sealed
+/// settings.flags = FlagPolicy::new(Flags::EPHEMERAL, Flags::SEALED); // require sealing
 /// let endpoint = Endpoint::new(settings)?;
 /// assert_eq!(endpoint.local().replica, ReplicaId(0));
 ///
-/// let stranger = EndpointSettings::new(local(9), Some(ring), roster);
-/// assert_eq!(Endpoint::new(stranger).err(), Some(EndpointError::UnknownReplica(ReplicaId(9))));
+/// let unlisted = EndpointSettings::new(local(9), Some(ring), roster);
+/// assert_eq!(Endpoint::new(unlisted).err(), Some(EndpointError::UnknownReplica(ReplicaId(9))));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// [`exchange`](crate::exchange) shakes hands with it.
+/// The state machines in [`exchange`](crate::exchange) run handshakes for an endpoint.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     local: Local,
     roster: Roster,
-    /// `None` where authentication is disabled ([H-12](crate::protocol#h-12)).
+    /// `None` if authentication is disabled ([H-12](crate::protocol#h-12)).
     keyed: Option<Keyed>,
     outbound_limits: OutboundLimits,
     migrating: bool,
     source: Option<IpAddr>,
 }
 
-/// How this node dials and answers with its keys.
+/// The two handshake roles of an endpoint that has keys.
 #[derive(Clone, Debug)]
 pub(crate) struct Keyed {
     pub(crate) dialer: Dialer,
     pub(crate) acceptor: Acceptor,
 }
 
-/// Settings that describe no endpoint.
+/// The reason why [`EndpointSettings`] are invalid.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum EndpointError {
-    /// The replica is not one of `cluster.nodes`.
+    /// The replica is not listed in `cluster.nodes`.
     #[error("replica {0} is not in cluster.nodes; add it, or use another replica id")]
     UnknownReplica(ReplicaId),
-    /// Something is required that no link of this endpoint can have: it dials with version 1
-    /// ([H-13](crate::protocol#h-13)), or without authentication ([H-12](crate::protocol#h-12)).
-    #[error("{flags} is required, which no link of version 1 or without authentication can have")]
+    /// A link feature is required, but the endpoint dials with version 1 ([H-13](crate::protocol#h-13)) or
+    /// has no keys ([H-12](crate::protocol#h-12)). Such links support no features.
+    #[error("{flags} is required, but is not available with version 1 or without authentication")]
     Unavailable {
-        /// What.
+        /// The required features.
         flags: Flags,
     },
-    /// Links without a key come up while a node migrates ([H-12](crate::protocol#h-12)): there has to be a key to
-    /// migrate to, and nothing can be required that such a link can't have.
+    /// `migrating` is set without a key to migrate to, or together with required features. A migrating node
+    /// accepts unauthenticated links, which support no features ([H-12](crate::protocol#h-12)).
     #[error("a migrating node needs a key, and can't require sealed links or forward secrecy")]
     CannotMigrate,
-    /// Peers could not tell two processes of this replica apart, and would give each the other's place.
-    #[error("there is no incarnation: draw a random number, not 0, once when the process starts")]
+    /// The incarnation is 0. Peers could not distinguish two processes of this replica, and would let each
+    /// replace the other's links.
+    #[error("the incarnation is 0; generate a nonzero random number once at startup")]
     NoIncarnation,
 }
 
 impl Endpoint {
-    /// An endpoint of these settings.
+    /// Validates `settings` and creates an endpoint.
     ///
     /// # Errors
     ///
-    /// [`EndpointError`].
+    /// Returns [`EndpointError`] if the settings are inconsistent.
     pub fn new(settings: EndpointSettings) -> Result<Self, EndpointError> {
         let EndpointSettings {
             local,
@@ -153,7 +154,7 @@ impl Endpoint {
         if !roster.contains(local.replica) {
             return Err(EndpointError::UnknownReplica(local.replica));
         }
-        // H-12, H-13: a link without authentication or of version 1 has no flags at all.
+        // H-12, H-13: unauthenticated links and version 1 links have no flags.
         let has_flags = keys.is_some() && version == Version::V2;
         if flags.required != Flags::NONE && !has_flags {
             return Err(EndpointError::Unavailable { flags: flags.required });
@@ -181,64 +182,68 @@ impl Endpoint {
         Ok(Self { local, roster, keyed, outbound_limits: limits, migrating, source })
     }
 
-    /// Who this node is.
+    /// Returns this replica's identity.
     pub fn local(&self) -> &Local {
         &self.local
     }
 
-    /// The handshake version that this node dials with.
+    /// Returns the handshake version that this endpoint dials with.
     pub fn version(&self) -> Version {
         self.keyed.as_ref().map_or(Version::V1, |keyed| keyed.dialer.config().version) // H-12
     }
 
-    /// How many keys there are to dial `peer` with ([K-2](crate::protocol#k-2), [K-3](crate::protocol#k-3)); 0 without
-    /// authentication.
+    /// Returns the number of keys that can be tried when dialing `peer` ([K-2](crate::protocol#k-2),
+    /// [K-3](crate::protocol#k-3)), or 0 if authentication is disabled.
     pub fn key_count(&self, peer: ReplicaId) -> usize {
         let count = |keyed: &Keyed| keyed.dialer.config().ring.ids_between(self.local.replica, peer).count();
         self.keyed.as_ref().map_or(0, count)
     }
 
-    /// Whether this node is on its way to keys ([H-12](crate::protocol#h-12)).
+    /// Returns whether this endpoint is migrating to authenticated links ([H-12](crate::protocol#h-12)).
     pub fn is_migrating(&self) -> bool {
         self.migrating
     }
 
-    /// The address of this machine to dial from; `None` lets the system choose.
+    /// Returns the local address to dial from, or `None` if the operating system chooses.
     pub fn source(&self) -> Option<IpAddr> {
         self.source
     }
 
-    /// The limits of `[cluster.link]` for frames and send queues.
+    /// Returns the limits on frame size and send queues.
     pub fn outbound_limits(&self) -> OutboundLimits {
         self.outbound_limits
     }
 
-    /// What a link with `peer` has not that this end would have it have, where its handshake was bound to nothing, or
-    /// took place `inside_tls`: there seals are wanted only where they are required ([S-6](crate::protocol#s-6)).
+    /// Returns the protection that this endpoint offered but the link with `peer` did not negotiate, if any.
+    ///
+    /// Set `inside_tls` if the handshake was bound to a TLS session. Sealing is then expected only if it is
+    /// required ([S-6](crate::protocol#s-6)).
     pub fn lack(&self, peer: &Peer, inside_tls: bool) -> Option<Lack> {
         let FlagPolicy { supported, required, .. } = self.keyed.as_ref()?.acceptor.config().flags;
         let supported = if inside_tls { supported.without(Flags::SEALED) } else { supported };
         Lack::of(supported | required, peer)
     }
 
-    /// Whether a link with `peer` is one without authentication that this end has to tell of (H-12): where it is
-    /// disabled on both ends, the one that lets the other in does.
+    /// Returns whether the link with `peer` is unauthenticated and this side must warn about it (H-12). A
+    /// migrating node always warns. If neither side has a key, only the acceptor does.
     pub(crate) fn tells_of_no_proof(&self, peer: &Peer) -> bool {
-        let tells = self.migrating || peer.side == Side::Acceptor;
-        peer.authentication == Authentication::Disabled && tells
+        let is_responsible = self.migrating || peer.side == Side::Acceptor;
+        peer.authentication == Authentication::Disabled && is_responsible
     }
 
-    /// What operators are to be told of a link with `peer` that has come up, so that nobody gets less protection than
-    /// his configuration says without a word: what it [lacks](Endpoint::lack), and that nobody has proved anything. Nodes,
-    /// and whoever else makes links here, log it as warnings.
+    /// Returns the warnings to log when a link with `peer` comes up: that [protection is
+    /// missing](Endpoint::lack), and that the peer is not authenticated.
+    ///
+    /// Every driver should log them, so that a link is never silently weaker than the configuration suggests.
+    /// Nodes and the blocking driver do.
     pub fn warnings(&self, peer: &Peer, inside_tls: bool) -> impl Iterator<Item = String> + use<> {
         let replica = peer.replica;
         let lack =
             self.lack(peer, inside_tls).map(|lack| format!("the link with replica {replica} is {lack}"));
-        let no_proof = self.tells_of_no_proof(peer);
-        let no_proof = no_proof
-            .then(|| format!("took the other end for replica {replica} without authentication: {SET_A_KEY}"));
-        lack.into_iter().chain(no_proof)
+        let unauthenticated = self.tells_of_no_proof(peer);
+        let unauthenticated = unauthenticated
+            .then(|| format!("accepted the peer as replica {replica} without authentication: {SET_A_KEY}"));
+        lack.into_iter().chain(unauthenticated)
     }
 
     pub(crate) fn roster(&self) -> Roster {
@@ -250,38 +255,41 @@ impl Endpoint {
     }
 }
 
-/// What it means that a link is not [`Flags::SEALED`].
-const NOT_SEALED: &str = "not sealed, so whoever is on the path can read and change what it carries";
+/// The consequence of a link without [`Flags::SEALED`].
+const NOT_SEALED: &str = "not sealed, so anyone on the network path can read and modify its traffic";
 
-/// What it means that a link is not [`Flags::EPHEMERAL`] (S-5).
+/// The consequence of a link without [`Flags::EPHEMERAL`] (S-5).
 const NOT_FORWARD_SECRET: &str =
-    "not forward-secret, so every holder of the secret can read it, also from a recording";
+    "not forward-secret, so anyone who has the secret can decrypt its traffic, even from a recording";
 
-/// What to do about links without authentication.
-pub(crate) const SET_A_KEY: &str = "set a key there and here, with cluster.auth.migrating for as long as not all replicas \
-                                    have one";
+/// The remedy that warnings about unauthenticated links suggest.
+pub(crate) const SET_A_KEY: &str =
+    "set a key on both replicas, and enable cluster.auth.migrating until every replica has one";
 
-/// That a link is weaker than this end would have it: the peer has something off, or speaks version 1, which has none
-/// of it ([H-13](crate::protocol#h-13)). What this end requires is never missing: then there is no link.
+/// Protection that this endpoint offered but a link does not have.
+///
+/// Either the peer has disabled the feature, or it uses version 1, which has no features
+/// ([H-13](crate::protocol#h-13)). A required feature is never missing, because the handshake would have
+/// failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lack(Flags);
 
 impl Lack {
-    /// What a link with `peer` has not of what this end has `offered`. Where this end itself dials with version 1, or
-    /// nobody asks for a proof (H-12), nobody declined.
+    /// Returns the `offered` flags that the peer declined. A peer declines nothing if this side dialed with
+    /// version 1 or the link is unauthenticated (H-12), because no flags were offered then.
     pub(crate) fn of(offered: Flags, peer: &Peer) -> Option<Self> {
-        let ours = peer.authentication == Authentication::Disabled
+        let nothing_offered = peer.authentication == Authentication::Disabled
             || (peer.version == Version::V1 && peer.side == Side::Dialer);
-        let missing = if ours { Flags::NONE } else { offered.without(peer.flags) };
+        let missing = if nothing_offered { Flags::NONE } else { offered.without(peer.flags) };
         (missing != Flags::NONE).then_some(Self(missing))
     }
 
-    /// That these flags are missing.
+    /// Wraps a set of missing flags.
     pub(crate) fn new(missing: Flags) -> Self {
         Self(missing)
     }
 
-    /// What is missing.
+    /// Returns the missing flags.
     pub fn flags(self) -> Flags {
         self.0
     }
@@ -289,10 +297,10 @@ impl Lack {
 
 impl fmt::Display for Lack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lacks = [(Flags::SEALED, NOT_SEALED), (Flags::EPHEMERAL, NOT_FORWARD_SECRET)];
-        let lacks = lacks.into_iter().filter(|&(flag, _)| self.0.contains(flag));
-        f.write_str("weaker than this end would have it: ")?;
-        for (index, (_, lack)) in lacks.enumerate() {
+        let consequences = [(Flags::SEALED, NOT_SEALED), (Flags::EPHEMERAL, NOT_FORWARD_SECRET)];
+        let consequences = consequences.into_iter().filter(|&(flag, _)| self.0.contains(flag));
+        f.write_str("weaker than configured: ")?;
+        for (index, (_, lack)) in consequences.enumerate() {
             write!(f, "{}{lack}", if index == 0 { "" } else { ", and " })?;
         }
         write!(f, "; compare {} and cluster.auth.version on both ends", settings_of(self.0))

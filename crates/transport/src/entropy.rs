@@ -11,17 +11,19 @@ use zeroize::Zeroizing;
 
 use crate::EntropyError;
 
-/// Randomness for one side of one handshake, straight from the operating system's CSPRNG ([H-2](crate::protocol#h-2)):
-/// that keeps no state in this process, so there is nothing that a fork could double.
+/// Generates the nonce and ephemeral secret for one side of one handshake ([H-2](crate::protocol#h-2)).
+///
+/// The bytes come directly from the operating system's CSPRNG, so the process holds no generator state that a
+/// fork could duplicate.
 ///
 /// # Errors
 ///
-/// [`EntropyError`] when the operating system gives none.
+/// Returns [`EntropyError`] if the operating system cannot provide randomness.
 pub fn fresh() -> Result<Fresh, EntropyError> {
-    // Both with one system call.
+    // Fetch both values with one system call.
     let mut drawn = Zeroizing::new([[0; 32]; 2]);
     loop {
-        SysRng.try_fill_bytes(drawn.as_flattened_mut()).map_err(failed)?;
+        SysRng.try_fill_bytes(drawn.as_flattened_mut()).map_err(entropy_error)?;
         let [nonce, ephemeral] = &*drawn;
         if let Some(nonce) = Nonce::new(*nonce) {
             return Ok(Fresh::new(nonce, EphemeralSecret::new(*ephemeral)));
@@ -29,35 +31,35 @@ pub fn fresh() -> Result<Fresh, EntropyError> {
     }
 }
 
-/// The random number that tells this process from the one before it (section 2). To be drawn
-/// once, when the process starts.
+/// Generates an incarnation: the random number by which peers distinguish this process from earlier processes
+/// of the same replica (protocol section 2). Call this once at startup.
 ///
 /// # Errors
 ///
-/// [`EntropyError`] when the operating system gives none.
+/// Returns [`EntropyError`] if the operating system cannot provide randomness.
 pub fn incarnation() -> Result<u64, EntropyError> {
-    SysRng.try_next_u64().map(|number| number.max(1)).map_err(failed) // 0 stands for none
+    SysRng.try_next_u64().map(|number| number.max(1)).map_err(entropy_error) // 0 means "no incarnation"
 }
 
-/// 256 bits for a new secret. They are wiped when dropped.
+/// Generates 256 bits for a new secret. The bytes are wiped on drop.
 ///
 /// # Errors
 ///
-/// [`EntropyError`] when the operating system gives none.
+/// Returns [`EntropyError`] if the operating system cannot provide randomness.
 pub fn secret_bytes() -> Result<Zeroizing<[u8; 32]>, EntropyError> {
     let mut bytes = Zeroizing::new([0; 32]);
-    SysRng.try_fill_bytes(&mut *bytes).map_err(failed)?;
+    SysRng.try_fill_bytes(&mut *bytes).map_err(entropy_error)?;
     Ok(bytes)
 }
 
-/// Numbers that spread waits, and are no secret: they come from a small generator of this process.
+/// A fast, non-cryptographic generator for jitter. Never use it for secrets.
 #[cfg(feature = "node")]
 pub(crate) struct RandomNumbers(SmallRng);
 
 #[cfg(feature = "node")]
 impl RandomNumbers {
     pub(crate) fn new() -> Self {
-        // Without a seed from the system two replicas may wait for as long as each other, no more.
+        // A weak fallback seed is harmless: at worst, two replicas choose the same delays.
         let seed = SysRng.try_next_u64().unwrap_or_else(|_| std::process::id().into());
         Self(SmallRng::seed_from_u64(seed))
     }
@@ -67,6 +69,6 @@ impl RandomNumbers {
     }
 }
 
-fn failed(error: rand::rngs::SysError) -> EntropyError {
+fn entropy_error(error: rand::rngs::SysError) -> EntropyError {
     EntropyError::new(error.raw_os_error())
 }

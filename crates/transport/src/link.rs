@@ -1,3 +1,5 @@
+//! [`Link`], the TCP socket between two replicas.
+
 use std::fmt;
 use std::io::{self, IoSlice, IoSliceMut, Read};
 #[cfg(any(feature = "node", feature = "blocking"))]
@@ -13,52 +15,52 @@ use crate::GatherWrite;
 #[cfg(any(feature = "node", feature = "blocking"))]
 use crate::connecting;
 
-/// A connected TCP socket between two replicas: plain, and dup-able.
+/// A connected TCP socket between two replicas. It is an ordinary socket whose descriptor can be duplicated.
 ///
-/// A `Link` alone carries no frames. It goes into a handshake, comes back as
-/// [`Authenticated<Link>`](replink_handshake::Authenticated), and only that opens into the
-/// codecs that read and write frames.
+/// A `Link` alone cannot carry frames. A handshake turns it into an
+/// [`Authenticated<Link>`](replink_handshake::Authenticated), which is the only way to obtain the codecs that
+/// read and write frames.
 pub struct Link {
-    /// Shared with the operations that a driver has under way on it.
+    /// Shared with the driver's in-flight operations.
     stream: Arc<TcpStream>,
     peer_address: SocketAddr,
-    /// Whether reads and writes return at once, whatever the mode of the socket: a node's do.
+    /// Whether to write with `MSG_DONTWAIT`, regardless of the socket's blocking mode. Set for a node's
+    /// links.
     dont_wait: bool,
 }
 
 impl Link {
-    /// Takes a connected stream over and sets it up for small frames (no Nagle delay).
+    /// Wraps a connected stream and sets `TCP_NODELAY`.
     ///
     /// # Errors
     ///
-    /// What the socket says; for instance that the peer is gone already.
+    /// Returns the socket's error, for example if the peer has already disconnected.
     pub fn new(stream: TcpStream) -> io::Result<Self> {
         let peer_address = stream.peer_addr()?;
         Self::connected(stream, peer_address)
     }
 
-    /// As [`Link::new`], with a stream that is known to lead to `peer_address`.
+    /// Like [`Link::new`], for a stream whose peer address is already known.
     pub(crate) fn connected(stream: TcpStream, peer_address: SocketAddr) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         Ok(Self { stream: Arc::new(stream), peer_address, dont_wait: false })
     }
 
-    /// A second handle to the same socket (`dup`, close-on-exec).
+    /// Duplicates the descriptor, with close-on-exec set.
     ///
     /// # Errors
     ///
-    /// When the process is out of file descriptors.
+    /// Fails if the process is out of file descriptors.
     pub fn try_clone(&self) -> io::Result<Self> {
         Ok(Self { stream: Arc::new(self.stream.try_clone()?), ..*self })
     }
 
-    /// Has the system ask the peer's machine whether it is there while nothing is sent (TCP keepalive), and end
-    /// the connection within 19 seconds where it is not. Of a machine that vanishes while something is on its way
-    /// [`Link::unacknowledged_for`] knows.
+    /// Enables TCP keepalive, so that an idle connection fails within 19 seconds if the peer's host vanishes.
+    /// Keepalive does not run while data is in flight; [`Link::unacknowledged_for`] covers that case.
     ///
     /// # Errors
     ///
-    /// What the socket says.
+    /// Returns the socket's error.
     pub fn keep_alive(&self) -> io::Result<()> {
         let keepalive = TcpKeepalive::new()
             .with_time(Duration::from_secs(10))
@@ -67,24 +69,27 @@ impl Link {
         SockRef::from(&*self.stream).set_tcp_keepalive(&keepalive)
     }
 
-    /// For how long the peer's machine has owed an answer to what was sent. `None` where it owes none, or the
-    /// system can't say (only Linux does). A peer that reads slowly, or not at all, owes none: its machine
-    /// answers that its window is shut. So this is no `TCP_USER_TIMEOUT`, which ends such a connection.
+    /// Returns how long the peer's host has been silent while an acknowledgement is outstanding.
+    ///
+    /// Returns `None` if none is outstanding, and on systems other than Linux. A peer that reads slowly or
+    /// not at all still acknowledges, with a zero window, so it does not count as silent. `TCP_USER_TIMEOUT`
+    /// differs here: it would abort such a connection.
     pub fn unacknowledged_for(&self) -> Option<Duration> {
         crate::sys::unacknowledged_for(&self.stream)
     }
 
-    /// Where the peer is.
+    /// Returns the peer's address.
     pub fn peer_address(&self) -> SocketAddr {
         self.peer_address
     }
 
-    /// The underlying stream, for options that this type has no name for.
+    /// Returns the underlying stream, for example to set other socket options.
     pub fn stream(&self) -> &TcpStream {
         &self.stream
     }
 
-    /// Ends both directions, for every handle to this socket. Already ended is fine.
+    /// Shuts down both directions, for every descriptor of this socket. Does nothing if it is already shut
+    /// down.
     pub fn shutdown(&self) {
         let _ = self.stream.shutdown(Shutdown::Both);
     }
@@ -93,25 +98,26 @@ impl Link {
         SockRef::from(&*self.stream).send_vectored_with_flags(slices, NO_SIGNAL | self.wait_flag())
     }
 
-    /// One read into the places that [`Inbound::room`](crate::Inbound::room) gives, the first one first. Returns
-    /// the bytes received, to be told to [`Inbound::received`](crate::Inbound::received); 0 is the end of the
-    /// stream.
+    /// Reads once into the buffers from [`Inbound::room`](crate::Inbound::room), filling them in order.
+    ///
+    /// Returns the number of bytes read, to be passed to [`Inbound::received`](crate::Inbound::received).
+    /// Zero means end of stream.
     ///
     /// # Errors
     ///
-    /// What the socket says; [`io::ErrorKind::Interrupted`] as well, so that signals put no timeout off. With
-    /// [`io::ErrorKind::ResourceBusy`], this end's mistake: there is no room, for frames that have come wait to
-    /// be taken.
+    /// Returns the socket's error. [`io::ErrorKind::Interrupted`] is not retried, because a retry would
+    /// restart the read timeout. [`io::ErrorKind::ResourceBusy`] means that both buffers are empty: the
+    /// caller must first take the frames that the codec already holds.
     pub fn receive(&self, [first, second]: [&mut [u8]; 2]) -> io::Result<usize> {
-        let mut places = [IoSliceMut::new(first), IoSliceMut::new(second)];
-        if places.iter().all(|place| place.is_empty()) {
-            // A read without room gives 0, which would pass for the end of the stream.
+        let mut buffers = [IoSliceMut::new(first), IoSliceMut::new(second)];
+        if buffers.iter().all(|buffer| buffer.is_empty()) {
+            // A read into empty buffers returns 0, which would look like end of stream.
             return Err(io::Error::new(
                 io::ErrorKind::ResourceBusy,
-                "frames received before wait to be taken",
+                "the receive buffer is full; take the buffered frames first",
             ));
         }
-        (&*self.stream).read_vectored(&mut places)
+        (&*self.stream).read_vectored(&mut buffers)
     }
 
     pub(crate) fn wait_flag(&self) -> libc::c_int {
@@ -119,10 +125,10 @@ impl Link {
     }
 }
 
-/// What a thread of its own does.
+/// Operations for the blocking driver.
 #[cfg(feature = "blocking")]
 impl Link {
-    /// Connects from `source`, within `timeout`.
+    /// Connects to `address` from `source` within `timeout`.
     pub(crate) fn connect(
         address: SocketAddr,
         source: Option<IpAddr>,
@@ -134,8 +140,8 @@ impl Link {
         Self::connected(stream, address)
     }
 
-    /// The same, whose reads and writes wait: a node's do not, and those of a runtime's sockets don't either.
-    pub(crate) fn waiting(self) -> io::Result<Self> {
+    /// Switches to blocking mode. Links that come from a node or an async runtime are non-blocking.
+    pub(crate) fn into_blocking(self) -> io::Result<Self> {
         self.stream.set_nonblocking(false)?;
         Ok(Self { dont_wait: false, ..self })
     }
@@ -148,68 +154,69 @@ impl Link {
         io::Write::write(&mut &*self.stream, bytes)
     }
 
-    /// Writes what there is room for, and does not wait for more.
-    pub(crate) fn write_at_once(&self, bytes: &[u8]) -> io::Result<usize> {
+    /// Writes as much as the socket buffer accepts, without blocking.
+    pub(crate) fn write_nonblocking(&self, bytes: &[u8]) -> io::Result<usize> {
         SockRef::from(&*self.stream).send_with_flags(bytes, NO_SIGNAL | libc::MSG_DONTWAIT)
     }
 }
 
-/// What a driver does.
+/// Operations for the node's drivers.
 #[cfg(feature = "node")]
 impl Link {
-    /// Takes a connection over that was accepted from `peer_address`, and is set up already. It
-    /// does not block.
+    /// Wraps an accepted stream whose socket options are already set. The link is non-blocking.
     pub(crate) fn accepted(stream: TcpStream, peer_address: SocketAddr) -> Self {
         Self { stream: Arc::new(stream), peer_address, dont_wait: true }
     }
 
-    /// Begins to connect from `source`, without blocking then or later.
+    /// Starts a non-blocking connect to `address` from `source`.
     pub(crate) fn begin_connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Self> {
         let socket = connecting::socket(address, source)?;
         socket.set_nonblocking(true)?;
         match SockRef::from(&socket).connect(&address.into()) {
             Ok(()) => {}
-            Err(error) if is_under_way(&error) => {}
+            Err(error) if is_in_progress(&error) => {}
             Err(error) => return Err(error),
         }
         Ok(Self::accepted(socket, address))
     }
 
-    /// A socket that has yet to connect to `address`, which is somebody else's to do.
+    /// Creates a socket for `address` without connecting it. The caller submits the connect to `io_uring`.
     #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
     pub(crate) fn unconnected(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Self> {
         Ok(Self::accepted(connecting::socket(address, source)?, address))
     }
 
-    /// What an operation under way holds, so that the descriptor stays this socket's.
+    /// Returns the shared stream. An in-flight operation holds a clone, so that the descriptor is not closed
+    /// and reused while the kernel still refers to it.
     pub(crate) fn socket(&self) -> &Arc<TcpStream> {
         &self.stream
     }
 
-    /// The same, whose reads and writes return at once.
+    /// Makes writes non-blocking, regardless of the socket's mode.
     #[cfg(all(feature = "hand-off", target_os = "linux"))]
     pub(crate) fn without_waiting(self) -> Self {
         Self { dont_wait: true, ..self }
     }
 }
 
-/// A connection that is being made is no failure.
+/// Returns whether `connect` only reported that the connection is still being established.
 #[cfg(feature = "node")]
-fn is_under_way(error: &io::Error) -> bool {
+fn is_in_progress(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::EINPROGRESS) || error.kind() == io::ErrorKind::WouldBlock
 }
 
-/// A peer that is gone is an error and no signal: SIGPIPE would end a process that has its default
-/// action back, as commands often do. The standard library's gathered write has no such flag.
+/// Makes a write to a closed connection fail instead of raising SIGPIPE, which would kill a process that has
+/// restored the default action, as command-line tools often do. `write_vectored` in `std` does not pass this
+/// flag.
 #[cfg(not(target_vendor = "apple"))]
 const NO_SIGNAL: libc::c_int = libc::MSG_NOSIGNAL;
-/// There the standard library sets the option `SO_NOSIGPIPE` on every socket.
+/// On Apple platforms `SO_NOSIGPIPE` is set on every socket instead.
 #[cfg(target_vendor = "apple")]
 const NO_SIGNAL: libc::c_int = 0;
 
-/// Flags of a send that does not wait.
+/// The flags for a non-blocking send.
 #[cfg(feature = "node")]
-pub(crate) const SEND_AT_ONCE: libc::c_int = NO_SIGNAL | libc::MSG_DONTWAIT;
+pub(crate) const SEND_NONBLOCKING: libc::c_int = NO_SIGNAL | libc::MSG_DONTWAIT;
 
 impl GatherWrite for Link {
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {

@@ -1,5 +1,5 @@
-//! The synchronization that lock-sharing code is built on: the standard library's, or under
-//! `cfg(loom)` that of the model checker, which runs it in every order.
+//! Synchronization primitives: those of `std`, or under `cfg(loom)` those of the loom model checker, which
+//! explores every interleaving.
 
 #[cfg(loom)]
 pub(crate) use loom::sync::{Mutex, MutexGuard};
@@ -12,17 +12,17 @@ pub(crate) use loom::sync::atomic::{AtomicBool, AtomicUsize};
 pub(crate) use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 #[cfg(all(not(loom), feature = "node"))]
-thread_local!(static HERE: u8 = const { 0 });
+thread_local!(static THREAD_MARKER: u8 = const { 0 });
 
-// The model checker's threads are one to the system.
+// loom runs all of its threads on one OS thread, so it needs its own thread-local storage.
 #[cfg(all(loom, feature = "node"))]
-loom::thread_local!(static HERE: Box<u8> = Box::default());
+loom::thread_local!(static THREAD_MARKER: Box<u8> = Box::default());
 
-/// Tells this thread from all others that are there.
+/// Returns an ID that is unique among running threads: the address of a thread-local variable.
 #[cfg(feature = "node")]
 pub(crate) fn current_thread() -> usize {
-    HERE.with(|here| {
-        let here: &u8 = here; // out of the model checker's box
-        std::ptr::from_ref(here) as usize
+    THREAD_MARKER.with(|marker| {
+        let marker: &u8 = marker; // under loom, this dereferences the box
+        std::ptr::from_ref(marker) as usize
     })
 }

@@ -1,4 +1,4 @@
-//! Moves the bytes of a handshake over a socket that blocks.
+//! Runs handshakes over blocking sockets.
 
 use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr};
@@ -13,14 +13,15 @@ use crate::exchange::{
 };
 use crate::{Endpoint, Link, fresh};
 
-/// Connects to the first of `addresses` that proves to be the peer, all of it before `deadline`. One that refuses,
-/// closes, answers anything else or says nothing gives way to the next, and each gets its equal share of the time. A
-/// peer that does not know the offered key is asked again with the next ([K-2](crate::protocol#k-2)), each time over a
-/// new connection.
+/// Tries `addresses` in order and returns the first link that authenticates as `target`, before `deadline`.
+///
+/// Each address gets an equal share of the time. The next one is tried if the connection is refused or
+/// closed, or if the answer is wrong or does not arrive. If the peer does not know the offered key, the next
+/// key is tried on a new connection ([K-2](crate::protocol#k-2)).
 ///
 /// # Errors
 ///
-/// The [`DialFailure`] that tells the most, see [`Dialing::finish`].
+/// Returns the most informative [`DialFailure`]; see [`Dialing::finish`].
 pub fn connect(
     endpoint: &Endpoint,
     target: DialTarget,
@@ -30,8 +31,8 @@ pub fn connect(
     connect_with_address(endpoint, target, addresses, deadline).0
 }
 
-/// The same, with the address that it has come of: a failure does not say which of several it is about. `None` where
-/// there was none to try.
+/// Like [`connect`], but also returns the address that the result refers to, or `None` if `addresses` is
+/// empty.
 pub fn connect_with_address(
     endpoint: &Endpoint,
     target: DialTarget,
@@ -44,7 +45,7 @@ pub fn connect_with_address(
         timeouts.drive(&mut dialing);
         let Want::Connect { address } = dialing.want() else {
             let address = dialing.address();
-            return (up(endpoint, dialing, timeouts), address);
+            return (finish_dial(endpoint, dialing, timeouts), address);
         };
         let link = match connect_until(address, endpoint.source(), dialing.until()) {
             Ok(link) => link,
@@ -62,18 +63,18 @@ pub fn connect_with_address(
 }
 
 fn connect_until(address: SocketAddr, source: Option<IpAddr>, until: Instant) -> io::Result<Link> {
-    let left = until.saturating_duration_since(Instant::now());
-    if left.is_zero() {
+    let remaining = until.saturating_duration_since(Instant::now());
+    if remaining.is_zero() {
         return Err(io::ErrorKind::TimedOut.into());
     }
-    Link::connect(address, source, left)
+    Link::connect(address, source, remaining)
 }
 
-/// Shakes hands on a connected link, all of it before `deadline`.
+/// Runs the dialer's side of the handshake on a connected link, before `deadline`.
 ///
 /// # Errors
 ///
-/// [`DialFailure`]; never [`DialFailure::Connect`].
+/// Returns a [`DialFailure`] other than [`DialFailure::Connect`].
 pub fn dial(
     link: Link,
     endpoint: &Endpoint,
@@ -84,28 +85,28 @@ pub fn dial(
     let mut dialing = Dialing::on(link, endpoint, target, ChannelBinding::None, deadline, fresh()?);
     let mut timeouts = Timeouts::default();
     timeouts.drive(&mut dialing);
-    up(endpoint, dialing, timeouts)
+    finish_dial(endpoint, dialing, timeouts)
 }
 
-fn up(
+fn finish_dial(
     endpoint: &Endpoint,
     dialing: Dialing<Link>,
     timeouts: Timeouts,
 ) -> Result<Authenticated<Link>, DialFailure> {
     let authenticated = dialing.finish()?;
-    warn_of_lack(endpoint, authenticated.peer());
-    timeouts.take_off(authenticated.link())?;
+    log_warnings(endpoint, authenticated.peer());
+    timeouts.clear(authenticated.link())?;
     Ok(authenticated)
 }
 
-/// Answers a handshake on an accepted connection, all of it before `deadline`.
+/// Runs the acceptor's side of the handshake on an accepted connection, before `deadline`.
 ///
-/// Which lanes there are is up to the caller. A link on [`PROBE_LANE`](crate::mesh::PROBE_LANE) is a probe's: it wants its
-/// ping answered, and takes no other one's place.
+/// The caller decides which lanes are valid. A link on [`PROBE_LANE`](crate::mesh::PROBE_LANE) is a probe:
+/// answer its ping, and do not let it replace another link.
 ///
 /// # Errors
 ///
-/// [`AcceptFailure`]; a peer that is turned away has been told why.
+/// Returns an [`AcceptFailure`]. A rejected peer has been sent the reason.
 pub fn accept(
     link: Link,
     endpoint: &Endpoint,
@@ -113,16 +114,18 @@ pub fn accept(
     deadline: Instant,
 ) -> Result<Authenticated<Link>, AcceptFailure> {
     make_blocking(&link, Step::Hello)?;
-    shake_hands(endpoint, Accepting::new(link, endpoint, ChannelBinding::None, deadline), availability)
+    run_acceptor(endpoint, Accepting::new(link, endpoint, ChannelBinding::None, deadline), availability)
 }
 
-/// The same for a connection from an address of the roster: a peer of version 1, whose Hello names no key, is answered
-/// with each key of the ring in turn until one fits ([K-2](crate::protocol#k-2)), so that its keys can be changed.
-/// `keys` is to be the same one for all connections.
+/// Like [`accept`], but supports key rotation with version 1 peers. Use it for connections from roster
+/// addresses.
+///
+/// A version 1 Hello does not identify its key, so successive connections are answered with each key of the
+/// ring until one matches ([K-2](crate::protocol#k-2)). Pass the same `keys` for all connections.
 ///
 /// # Errors
 ///
-/// As [`accept`].
+/// See [`accept`].
 pub fn accept_trying_keys(
     link: Link,
     endpoint: &Endpoint,
@@ -132,10 +135,10 @@ pub fn accept_trying_keys(
 ) -> Result<Authenticated<Link>, AcceptFailure> {
     make_blocking(&link, Step::Hello)?;
     let accepting = Accepting::new(link, endpoint, ChannelBinding::None, deadline).trying_keys(keys);
-    shake_hands(endpoint, accepting, availability)
+    run_acceptor(endpoint, accepting, availability)
 }
 
-fn shake_hands(
+fn run_acceptor(
     endpoint: &Endpoint,
     mut accepting: Accepting<Link>,
     availability: Availability,
@@ -149,46 +152,46 @@ fn shake_hands(
     let authenticated = match accepting.finish() {
         Accepted::Proved(verified) => verified.admit(),
         Accepted::Unproved(authenticated) => authenticated,
-        Accepted::Rejected(mut leaving) => {
-            timeouts.drive(&mut leaving);
-            return Err(leaving.finish().into());
+        Accepted::Rejected(mut rejecting) => {
+            timeouts.drive(&mut rejecting);
+            return Err(rejecting.finish().into());
         }
         Accepted::Failed(failure) => return Err(failure),
     };
-    warn_of_lack(endpoint, authenticated.peer());
-    timeouts.take_off(authenticated.link())?;
+    log_warnings(endpoint, authenticated.peer());
+    timeouts.clear(authenticated.link())?;
     Ok(authenticated)
 }
 
-/// A socket from a runtime may be set not to block. Waiting on it would then spin, and sending
-/// fail where it should wait.
+/// Switches the socket to blocking mode. A socket from an async runtime is non-blocking, which would make
+/// reads spin and writes fail instead of waiting.
 pub(super) fn make_blocking(link: &Link, step: Step) -> Result<(), StreamError> {
     link.stream().set_nonblocking(false).map_err(|source| StreamError::Io { step, source })
 }
 
-/// How much longer than it may a read can wait. For less than that the socket's timeout is not set
-/// anew, which would be a system call for each frame.
+/// How far a read may overrun the deadline. The socket's timeout is updated only when it exceeds the
+/// remaining time by more than this, which saves a system call per frame.
 const SLACK: Duration = Duration::from_millis(10);
 
-/// What is read at once: a handshake frame, or what a peer that was turned away still sends.
+/// The size of one read. It bounds how fast the input of a rejected peer is discarded.
 const READ_MAX: usize = 16 * 1024;
 
-/// The timeouts that one socket has for the time of its handshake.
+/// Drives a handshake, and remembers which timeouts it has set on the socket.
 #[derive(Default)]
 pub(super) struct Timeouts {
-    /// What is set for reads.
+    /// The current read timeout.
     read: Option<Duration>,
-    /// Whether there is one for writes.
+    /// Whether a write timeout is set.
     write: bool,
 }
 
 impl Timeouts {
-    /// Does what is wanted of the connection, until something else is.
+    /// Performs the I/O that `exchange` requests, until it finishes or needs a new connection or a decision.
     pub(super) fn drive(&mut self, exchange: &mut impl Exchange<Link = Link>) {
         let mut buffer = [0; READ_MAX];
         loop {
             let (until, now) = (exchange.until(), Instant::now());
-            let left = until.saturating_duration_since(now);
+            let remaining = until.saturating_duration_since(now);
             let result = match exchange.want() {
                 Want::Connect { .. } | Want::Answer | Want::Done => return,
                 Want::EndSending { link } => {
@@ -196,19 +199,20 @@ impl Timeouts {
                     exchange.sending_ended();
                     continue;
                 }
-                // The socket would take a timeout of zero for none.
-                _ if left.is_zero() => Err(io::ErrorKind::WouldBlock.into()),
-                Want::Write { link, bytes } => self.write(link, bytes, left).map(|count| (true, count)),
-                Want::Read { link, at_most } | Want::Discard { link, at_most } => {
-                    self.read(link, &mut buffer[..at_most.min(READ_MAX)], left).map(|count| (false, count))
-                }
+                // The deadline has passed. A zero timeout cannot be set on a socket, where it means "no
+                // timeout".
+                _ if remaining.is_zero() => Err(io::ErrorKind::WouldBlock.into()),
+                Want::Write { link, bytes } => self.write(link, bytes, remaining).map(|count| (true, count)),
+                Want::Read { link, at_most } | Want::Discard { link, at_most } => self
+                    .read(link, &mut buffer[..at_most.min(READ_MAX)], remaining)
+                    .map(|count| (false, count)),
             };
             let now = Instant::now();
             match result {
                 Ok((true, count)) => exchange.written(count, now),
                 Ok((false, count)) => exchange.received(&buffer[..count], now),
-                // The timeout of a read or write is `WouldBlock`. `TimedOut` is the kernel giving the
-                // whole connection up.
+                // An expired socket timeout is reported as `WouldBlock`. `TimedOut` means that the kernel has
+                // aborted the connection.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => exchange.timed_out(now),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => exchange.failed(error, now),
@@ -216,19 +220,19 @@ impl Timeouts {
         }
     }
 
-    fn read(&mut self, link: &Link, buffer: &mut [u8], left: Duration) -> io::Result<usize> {
-        if self.read.is_none_or(|timeout| timeout > left + SLACK) {
-            link.stream().set_read_timeout(Some(left))?;
-            self.read = Some(left);
+    fn read(&mut self, link: &Link, buffer: &mut [u8], remaining: Duration) -> io::Result<usize> {
+        if self.read.is_none_or(|timeout| timeout > remaining + SLACK) {
+            link.stream().set_read_timeout(Some(remaining))?;
+            self.read = Some(remaining);
         }
         link.read(buffer)
     }
 
-    fn write(&mut self, link: &Link, bytes: &[u8], left: Duration) -> io::Result<usize> {
-        // So small a frame finds room at once, and needs no timeout.
-        match link.write_at_once(bytes) {
+    fn write(&mut self, link: &Link, bytes: &[u8], remaining: Duration) -> io::Result<usize> {
+        // A handshake frame almost always fits in the socket buffer, so set a timeout only if it does not.
+        match link.write_nonblocking(bytes) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                link.stream().set_write_timeout(Some(left))?;
+                link.stream().set_write_timeout(Some(remaining))?;
                 self.write = true;
                 link.write(bytes)
             }
@@ -236,8 +240,8 @@ impl Timeouts {
         }
     }
 
-    /// Takes the timeouts off a link that is up.
-    pub(super) fn take_off(self, link: &Link) -> Result<(), StreamError> {
+    /// Removes the timeouts from an established link.
+    pub(super) fn clear(self, link: &Link) -> Result<(), StreamError> {
         let failed = |source| StreamError::Io { step: Step::Finish, source };
         if self.read.is_some() {
             link.stream().set_read_timeout(None).map_err(failed)?;
@@ -249,8 +253,8 @@ impl Timeouts {
     }
 }
 
-/// A link may have less than this end would have it have, but never silently.
-pub(super) fn warn_of_lack(endpoint: &Endpoint, peer: &Peer) {
+/// Logs a warning if the link has less protection than the endpoint offered.
+pub(super) fn log_warnings(endpoint: &Endpoint, peer: &Peer) {
     for warning in endpoint.warnings(peer, false) {
         tracing::warn!(replica = %endpoint.local().replica, peer = %peer.replica, "{warning}");
     }

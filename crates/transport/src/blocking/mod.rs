@@ -1,12 +1,13 @@
-//! Links driven by threads: one call does one handshake, sends one frame, or waits for one.
+//! A blocking API for single links: each call runs one handshake, sends one frame or waits for one frame.
 //!
-//! A handshake has one deadline for all of it, so a peer that drips bytes gains nothing. Nothing
-//! is allocated for a peer that has not authenticated but the 32 bytes of an ephemeral secret: its
-//! handshake lives on the stack.
+//! One deadline covers the whole handshake, so a peer cannot prolong it by sending slowly. The handshake
+//! state lives on the stack: an unauthenticated client causes no allocation except for a 32-byte ephemeral
+//! secret.
 //!
-//! A link that comes up with less than its endpoint would have it have is warned of in the log.
+//! A link that comes up with less protection than the endpoint offered is logged as a warning.
 //!
-//! Nobody but the program answers the peer's pings. A peer that gets no answer for its `heartbeat_timeout` ends the link.
+//! The application must answer pings itself. A peer that gets no answer within its `heartbeat_timeout` closes
+//! the link.
 //!
 //! ```
 //! use std::net::TcpListener;
@@ -26,15 +27,15 @@
 //! # }
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let (near, far) = (endpoint(0)?, endpoint(1)?); // of a `Config`, or of settings
+//! let (near, far) = (endpoint(0)?, endpoint(1)?); // from a `Config` or `EndpointSettings`
 //! let listener = TcpListener::bind("127.0.0.1:0")?;
 //! let address = listener.local_addr()?;
 //! let deadline = Instant::now() + Duration::from_secs(5);
 //!
 //! let acceptor = thread::spawn(move || {
 //!     let link = Link::new(listener.accept().expect("a connection").0).expect("a link");
-//!     let link = blocking::accept(link, &far, Availability::Open, deadline).expect("a proof");
-//!     let (mut sender, mut receiver) = blocking::open(link, far.outbound_limits()).expect("two handles");
+//!     let link = blocking::accept(link, &far, Availability::Open, deadline).expect("handshake");
+//!     let (mut sender, mut receiver) = blocking::open(link, far.outbound_limits()).expect("open");
 //!     let mut bodies = Vec::new();
 //!     while let Ok(received) = receiver.receive() {
 //!         match received {
@@ -43,7 +44,7 @@
 //!             _ => {}
 //!         }
 //!     }
-//!     bodies // the peer has said goodbye
+//!     bodies // the peer has closed the link
 //! });
 //! let link = blocking::connect(&near, DialTarget::new(ReplicaId(1)), &[address], deadline)?;
 //! let (mut sender, _receiver) = blocking::open(link, near.outbound_limits())?;
@@ -70,34 +71,36 @@ pub use handshake::{accept, accept_trying_keys, connect, connect_with_address, d
 pub use receiver::{LinkEnd, Receiver};
 pub use sender::{SendFailure, Sender};
 
-/// Opens an authenticated link for sending and receiving; the two halves may live in two threads.
+/// Splits an authenticated link into a sender and a receiver, which may be used on different threads.
 ///
 /// # Errors
 ///
-/// When the process is out of file descriptors: each half has a handle of its own; or what the socket says.
+/// Fails if the descriptor cannot be duplicated (each half has its own) or a socket option cannot be set.
 pub fn open(link: Authenticated<Link>, limits: OutboundLimits) -> io::Result<(Sender, Receiver)> {
     let (link, session) = link.into_parts();
     let (receiving, sending) = session.split();
     resume(link, Inbound::new(receiving, limits.frame_size), Outbound::new(sending, limits))
 }
 
-/// Goes on with a link that another driver had, or another process. What waits in `outbound` goes out
-/// with the first frame sent, or with [`Sender::flush`].
+/// Resumes a link from another driver or process. Frames queued in `outbound` are written by the next send or
+/// [`Sender::flush`].
 ///
 /// # Errors
 ///
-/// When the process is out of file descriptors: each half has a handle of its own; or what the socket says.
+/// Fails if the descriptor cannot be duplicated (each half has its own) or a socket option cannot be set.
 pub fn resume(link: Link, inbound: Inbound, outbound: Outbound) -> io::Result<(Sender, Receiver)> {
-    let link = link.waiting()?;
-    // Nobody sends pings here but the caller, if at all: a peer whose machine vanishes is found out all the same.
+    let link = link.into_blocking()?;
+    // The caller might never send pings, so rely on TCP to detect a vanished host.
     link.keep_alive()?;
     link.stream().set_read_timeout(Some(LOOK_EVERY))?;
     link.stream().set_write_timeout(Some(LOOK_EVERY))?;
     Ok((Sender::new(link.try_clone()?, outbound), Receiver::new(link, inbound)))
 }
 
-/// Whether a read or a write may be made again: it was in vain, for its time is over, or a signal came. The latter puts the
-/// former off, so whoever waits looks around either way.
-fn is_passing(error: &io::Error) -> bool {
+/// Returns whether a read or write timed out or was interrupted by a signal, and may be retried.
+///
+/// Callers check for a vanished host in both cases. Each retry restarts the socket's timeout, so frequent
+/// signals could otherwise postpone that check forever.
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }

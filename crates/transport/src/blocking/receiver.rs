@@ -1,3 +1,5 @@
+//! The receiving half of a blocking link.
+
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -5,36 +7,36 @@ use replink_frame::GoodbyeReason;
 use replink_handshake::{ControlMessage, Peer};
 use thiserror::Error;
 
-use super::is_passing;
+use super::is_transient;
 use crate::ack_timeout::{LOOK_EVERY, Unanswered};
 use crate::mesh::owed_for;
 use crate::{Inbound, InboundError, Link, Received};
 
-/// The receiving half of a link: a call returns when a frame has come.
+/// The receiving half of a link.
 #[derive(Debug)]
 pub struct Receiver {
     link: Link,
     inbound: Inbound,
     received_bytes: u64,
-    unanswered: Unanswered,
-    /// Why the peer left, once it has said so.
-    left: Option<GoodbyeReason>,
+    ack_timeout: Unanswered,
+    /// The reason in the peer's goodbye, once that has been received.
+    goodbye: Option<GoodbyeReason>,
 }
 
-/// Why nothing more comes.
+/// The reason why no more frames will arrive.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum LinkEnd {
-    /// The peer left with a goodbye, which was received before (section 4).
+    /// The peer closed the link gracefully. Its goodbye was returned earlier (protocol section 4).
     #[error("peer left: {0}")]
     Left(GoodbyeReason),
-    /// The peer closed the connection without a goodbye (section 4: it has been lost).
+    /// The peer closed the connection without a goodbye, so the link counts as lost (protocol section 4).
     #[error("peer closed the connection without a goodbye")]
     Closed,
     /// The peer closed the connection in the middle of a frame.
     #[error("peer closed the connection in the middle of a frame")]
     Truncated,
-    /// The peer broke the protocol, or refused us late.
+    /// The peer violated the protocol, or sent a late reject.
     #[error(transparent)]
     Violation(#[from] InboundError),
     /// The connection failed.
@@ -43,9 +45,8 @@ pub enum LinkEnd {
 }
 
 impl LinkEnd {
-    /// What the peer is owed before the link is closed ([C-3](crate::protocol#c-3)): whoever has the
-    /// [`Sender`](super::Sender) says [goodbye](super::Sender::goodbye) with it. `None` where there is nothing to say,
-    /// or nobody to hear it.
+    /// Returns the reason to pass to [`Sender::goodbye`](super::Sender::goodbye) before closing the link
+    /// ([C-3](crate::protocol#c-3)), or `None` if no goodbye is needed or the peer can no longer receive one.
     pub fn owed(&self) -> Option<GoodbyeReason> {
         match self {
             Self::Violation(error) => owed_for(error),
@@ -56,77 +57,82 @@ impl LinkEnd {
 
 impl Receiver {
     pub(super) fn new(link: Link, inbound: Inbound) -> Self {
-        Self { link, inbound, received_bytes: 0, unanswered: Unanswered::default(), left: None }
+        Self { link, inbound, received_bytes: 0, ack_timeout: Unanswered::default(), goodbye: None }
     }
 
-    /// The other end.
+    /// Returns the peer's identity.
     pub fn peer(&self) -> &Peer {
         self.inbound.peer()
     }
 
-    /// The link, to look at.
+    /// Returns the underlying link.
     pub fn link(&self) -> &Link {
         &self.link
     }
 
-    /// The link and its codec, for another driver or another process.
+    /// Returns the link and its codec, for use by another driver or process.
     pub fn into_parts(self) -> (Link, Inbound) {
-        // Whoever has them next says himself how long to wait. It fails on a link that has ended alone.
+        // The next owner sets its own timeout. This can fail only if the connection has already ended.
         let _ = self.link.stream().set_read_timeout(None);
         (self.link, self.inbound)
     }
 
-    /// Whether a part of a frame has come. The peer's pings wait behind the rest of it, and so there is none to answer:
-    /// where that takes more than a second, [ping](super::Sender::ping) each second, or the peer takes this end for
+    /// Returns whether a frame has been partly received.
+    ///
+    /// The peer's pings are queued after that frame, so they cannot be answered yet. If the frame takes more
+    /// than a second, send a [ping](super::Sender::ping) every second, or the peer will consider this side
     /// dead ([C-2](crate::protocol#c-2)).
     pub fn is_arriving(&mut self) -> bool {
         !self.inbound.is_at_frame_boundary()
     }
 
-    /// How long [`Receiver::receive`] waits for bytes; `None`, and what is longer, is five seconds: then it looks
-    /// whether the peer's machine is there.
+    /// Sets how long [`Receiver::receive`] waits for data. The timeout is capped at five seconds, also for
+    /// `None`, because the receiver checks at that interval whether the peer's host has vanished.
     ///
     /// # Errors
     ///
-    /// What the socket says; a timeout of zero is invalid.
+    /// Returns the socket's error. A zero timeout is invalid.
     pub fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         self.link.stream().set_read_timeout(Some(timeout.unwrap_or(LOOK_EVERY).min(LOOK_EVERY)))
     }
 
-    /// Whether, since the last call, something has come that shows life of the peer ([C-1](crate::protocol#c-1)): on a
-    /// sealed link what has been proved, on any other bytes, also within a long frame.
+    /// Returns whether the peer has shown liveness since the last call ([C-1](crate::protocol#c-1)). On a
+    /// sealed link that takes an authenticated record. On other links any byte counts, even in the middle of
+    /// a frame.
     pub fn take_life(&mut self) -> bool {
         self.inbound.take_life()
     }
 
-    /// Bytes received since the handshake. On a sealed link they are no sign of life:
-    /// [`Receiver::take_life`] is.
+    /// Returns the number of bytes received since the handshake. For liveness use [`Receiver::take_life`],
+    /// because on a sealed link unverified bytes do not count.
     pub fn received_bytes(&self) -> u64 {
         self.received_bytes
     }
 
-    /// The next frame, after at most one read. A peer whose machine has owed an answer for half a minute is gone:
-    /// [`LinkEnd::Io`] with [`io::ErrorKind::TimedOut`]. A [goodbye](ControlMessage::Goodbye) is the peer's last frame:
-    /// it waits for what is queued here, and for our own goodbye ([C-3](crate::protocol#c-3)). `None` when the read
-    /// gave no whole frame, the timeout passed, or a signal came.
+    /// Returns the next frame, reading from the socket at most once.
+    ///
+    /// Returns `None` if the read did not complete a frame, timed out or was interrupted. A
+    /// [goodbye](ControlMessage::Goodbye) is the peer's last frame. The peer then waits for this side's
+    /// queued frames and goodbye ([C-3](crate::protocol#c-3)).
     ///
     /// # Errors
     ///
-    /// [`LinkEnd`].
+    /// Returns [`LinkEnd`] once the link has ended. If the peer's host stops acknowledging data, that is
+    /// [`LinkEnd::Io`] with [`io::ErrorKind::TimedOut`], within 30 seconds.
     pub fn receive(&mut self) -> Result<Option<Received<'_>>, LinkEnd> {
         if self.inbound.find()?.is_none() {
             match self.link.receive(self.inbound.room()) {
                 Ok(0) if !self.inbound.is_at_frame_boundary() => return Err(LinkEnd::Truncated),
-                Ok(0) => return Err(self.left.map_or(LinkEnd::Closed, LinkEnd::Left)),
+                Ok(0) => return Err(self.goodbye.map_or(LinkEnd::Closed, LinkEnd::Left)),
                 Ok(received) => {
                     self.inbound.received(received);
                     self.received_bytes += received as u64;
                 }
-                // The timeout of a read is this kind. `TimedOut` is the kernel giving the whole
-                // connection up, and is said once only.
-                Err(error) if is_passing(&error) => {
+                // An expired read timeout is `WouldBlock`. `TimedOut` is not transient: it means that the
+                // kernel has aborted the connection, and it is reported only once.
+                Err(error) if is_transient(&error) => {
                     let unacknowledged = self.link.unacknowledged_for();
-                    if self.unanswered.is_over(unacknowledged, Instant::now()) {
+                    if self.ack_timeout.is_over(unacknowledged, Instant::now()) {
                         self.link.shutdown();
                         return Err(io::Error::from(io::ErrorKind::TimedOut).into());
                     }
@@ -137,7 +143,7 @@ impl Receiver {
         }
         let received = self.inbound.next()?;
         if let Some(Received::Control(ControlMessage::Goodbye(reason))) = received {
-            self.left = Some(reason);
+            self.goodbye = Some(reason);
         }
         Ok(received)
     }

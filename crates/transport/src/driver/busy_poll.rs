@@ -1,27 +1,25 @@
-//! Looking for work before going to sleep.
-//! What is looked at before a driver sleeps.
+//! Busy polling: spinning briefly for new data before a driver sleeps.
 
 use std::time::{Duration, Instant};
 
 use super::Token;
 
-/// To sleep and to be woken takes far longer than most answers of a peer. So a thread that expects one may
-/// look for it first, for a while, which costs the processor's time instead.
+/// An adaptive time budget for spinning.
 ///
-/// It is worth it only where work comes within that while. So the while is shortened, down to nothing but
-/// a glance, when nothing has come, and is what was asked for again as soon as work comes that would have
-/// been found.
+/// Sleeping and being woken takes much longer than most replies from a peer, so spinning trades CPU time for
+/// latency. That pays only if work arrives within the budget. The budget therefore halves after each miss,
+/// and returns to the configured limit as soon as work arrives within that limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BusyPoll {
     limit: Duration,
     current: Duration,
 }
 
-/// What part of the limit is left where nothing comes.
-const SHORTEST: u32 = 16;
+/// The budget never drops below the limit divided by this.
+const SHRINK_MAX: u32 = 16;
 
 impl BusyPoll {
-    /// `limit` of zero: never.
+    /// Creates a budget. A `limit` of zero disables spinning.
     pub(super) fn new(limit: Duration) -> Self {
         Self { limit, current: limit }
     }
@@ -30,14 +28,14 @@ impl BusyPoll {
         self.limit.is_zero()
     }
 
-    /// Looks until `found` says yes, at most for `timeout`. Whether it did.
-    pub(super) fn look(
+    /// Calls `found` until it returns true or the budget or `timeout` runs out. Returns whether it succeeded.
+    pub(super) fn spin(
         &self,
         began: Instant,
         timeout: Option<Duration>,
         mut found: impl FnMut() -> bool,
     ) -> bool {
-        let while_ = timeout.map_or(self.current, |timeout| timeout.min(self.current));
+        let budget = timeout.map_or(self.current, |timeout| timeout.min(self.current));
         loop {
             for _ in 0..16 {
                 if found() {
@@ -45,37 +43,37 @@ impl BusyPoll {
                 }
                 std::hint::spin_loop();
             }
-            if began.elapsed() >= while_ {
+            if began.elapsed() >= budget {
                 return false;
             }
         }
     }
 
-    /// Work has come `after` the wait began, or nothing but the end of the timeout.
-    pub(super) fn learn(&mut self, after: Option<Duration>) {
+    /// Adjusts the budget. `after` is how long work took to arrive, or `None` if none did.
+    pub(super) fn adapt(&mut self, after: Option<Duration>) {
         self.current = match after {
             Some(after) if after <= self.limit => self.limit,
-            _ => (self.current / 2).max(self.limit / SHORTEST),
+            _ => (self.current / 2).max(self.limit / SHRINK_MAX),
         };
     }
 }
 
-/// Connections that are looked at by themselves. With more the system's poller, which knows all of them, is
-/// asked sooner.
+/// The number of connections that are polled directly. With more, asking the system's poller is faster.
 const ACTIVE_MAX: usize = 2;
 
-/// The connections that something came from last, the very last one first. What comes next is most likely
-/// theirs: while a peer's answer is waited for, they are asked directly, which takes one system call until it
-/// is here instead of two.
+/// The connections that received data most recently, newest first.
+///
+/// The next data probably arrives on one of them, so a spinning driver reads them directly. That takes one
+/// system call instead of a poll followed by a read.
 #[derive(Default)]
-pub(super) struct Active {
+pub(super) struct ActiveSet {
     tokens: [Option<Token>; ACTIVE_MAX],
-    /// Whose turn it is to be asked first.
-    turn: usize,
+    /// The index at which the next round starts.
+    cursor: usize,
 }
 
-impl Active {
-    /// Something came from it.
+impl ActiveSet {
+    /// Records that `token` received data.
     pub(super) fn note(&mut self, token: Token) {
         if self.tokens[0] != Some(token) {
             let before = self.tokens.iter().position(|&active| active == Some(token));
@@ -88,16 +86,16 @@ impl Active {
         self.tokens.contains(&Some(token))
     }
 
-    /// All of them, in turn: behind the one that had something comes the next.
-    pub(super) fn in_turn(&self) -> impl Iterator<Item = Token> + use<> {
-        let (tokens, turn) = (self.tokens, self.turn);
-        (0..ACTIVE_MAX).filter_map(move |index| tokens[(turn + index) % ACTIVE_MAX])
+    /// Iterates over the connections, starting after the one that was served last.
+    pub(super) fn round_robin(&self) -> impl Iterator<Item = Token> + use<> {
+        let (tokens, cursor) = (self.tokens, self.cursor);
+        (0..ACTIVE_MAX).filter_map(move |index| tokens[(cursor + index) % ACTIVE_MAX])
     }
 
-    /// It has had its turn.
-    pub(super) fn had_its_turn(&mut self, token: Token) {
+    /// Makes the next round start after `token`.
+    pub(super) fn mark_served(&mut self, token: Token) {
         let index = self.tokens.iter().position(|&active| active == Some(token));
-        self.turn = index.map_or(0, |index| (index + 1) % ACTIVE_MAX);
+        self.cursor = index.map_or(0, |index| (index + 1) % ACTIVE_MAX);
     }
 }
 
@@ -109,35 +107,35 @@ mod tests {
     const LIMIT: Duration = Duration::from_micros(160);
 
     #[test]
-    fn looks_longer_only_where_that_finds_something() {
+    fn budget_shrinks_after_misses_and_recovers_after_a_hit() {
         let mut busy = BusyPoll::new(LIMIT);
         assert_eq!(busy.current, LIMIT);
         for _ in 0..20 {
-            busy.learn(None);
+            busy.adapt(None);
         }
-        assert_eq!(busy.current, LIMIT / SHORTEST);
-        busy.learn(Some(LIMIT * 2));
-        assert_eq!(busy.current, LIMIT / SHORTEST);
-        busy.learn(Some(LIMIT));
+        assert_eq!(busy.current, LIMIT / SHRINK_MAX);
+        busy.adapt(Some(LIMIT * 2));
+        assert_eq!(busy.current, LIMIT / SHRINK_MAX);
+        busy.adapt(Some(LIMIT));
         assert_eq!(busy.current, LIMIT);
     }
 
     #[test]
-    fn stops_when_there_is_something_or_the_time_is_up() {
+    fn spinning_stops_on_success_or_timeout() {
         let busy = BusyPoll::new(Duration::from_secs(3600));
-        let mut looks = 0;
-        let found = busy.look(Instant::now(), None, || {
-            looks += 1;
-            looks == 40
+        let mut calls = 0;
+        let found = busy.spin(Instant::now(), None, || {
+            calls += 1;
+            calls == 40
         });
-        assert!(found && looks == 40);
-        assert!(!busy.look(Instant::now(), Some(Duration::ZERO), || false));
+        assert!(found && calls == 40);
+        assert!(!busy.spin(Instant::now(), Some(Duration::ZERO), || false));
         assert!(BusyPoll::new(Duration::ZERO).is_off());
     }
 
     #[test]
-    fn the_last_ones_are_active_each_once() {
-        let mut active = Active::default();
+    fn active_set_keeps_the_most_recent_distinct_tokens() {
+        let mut active = ActiveSet::default();
         let mut tokens = |token| {
             active.note(Token(token));
             active.tokens.map(|active| active.map(|active| active.0))
@@ -148,10 +146,10 @@ mod tests {
         assert_eq!(tokens(1), [Some(1), Some(2)]);
         assert_eq!(tokens(3), [Some(3), Some(1)]);
 
-        assert_eq!(active.in_turn().collect::<Vec<_>>(), [Token(3), Token(1)]);
-        active.had_its_turn(Token(3));
-        assert_eq!(active.in_turn().collect::<Vec<_>>(), [Token(1), Token(3)]);
-        active.had_its_turn(Token(1));
-        assert_eq!(active.in_turn().next(), Some(Token(3)));
+        assert_eq!(active.round_robin().collect::<Vec<_>>(), [Token(3), Token(1)]);
+        active.mark_served(Token(3));
+        assert_eq!(active.round_robin().collect::<Vec<_>>(), [Token(1), Token(3)]);
+        active.mark_served(Token(1));
+        assert_eq!(active.round_robin().next(), Some(Token(3)));
     }
 }

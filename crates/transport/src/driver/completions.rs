@@ -1,5 +1,5 @@
-//! What has come to an end and was not taken.
-//! Connections on which something was left when they were received from.
+//! Helpers that both system drivers use to report results: the completion queues and the check for unread
+//! data.
 
 use std::collections::VecDeque;
 use std::net::TcpStream;
@@ -7,62 +7,62 @@ use std::time::{Duration, Instant};
 
 use super::{Completion, Released, SHORT_RECEIVE_MAX, Token, system_calls};
 
-/// Completions, in the two orders in which a shard takes them.
-pub(super) struct Completed<S> {
+/// The completions that the shard has not taken yet.
+pub(super) struct CompletionQueues<S> {
     /// For [`Driver::next`](super::Driver::next).
-    quick: VecDeque<Completion<S>>,
+    short: VecDeque<Completion<S>>,
     /// For [`Driver::next_received`](super::Driver::next_received).
     received: VecDeque<Completion<S>>,
 }
 
-impl<S> Default for Completed<S> {
+impl<S> Default for CompletionQueues<S> {
     fn default() -> Self {
-        Self { quick: VecDeque::new(), received: VecDeque::new() }
+        Self { short: VecDeque::new(), received: VecDeque::new() }
     }
 }
 
-impl<S> Completed<S> {
+impl<S> CompletionQueues<S> {
     pub(super) fn push(&mut self, completion: Completion<S>) {
         let is_long = match &completion {
             Completion::Received { memory, .. } => memory.room() > SHORT_RECEIVE_MAX,
             _ => false,
         };
-        let queue = if is_long { &mut self.received } else { &mut self.quick };
+        let queue = if is_long { &mut self.received } else { &mut self.short };
         queue.push_back(completion);
     }
 
     pub(super) fn next(&mut self) -> Option<Completion<S>> {
-        self.quick.pop_front()
+        self.short.pop_front()
     }
 
     pub(super) fn next_received(&mut self) -> Option<Completion<S>> {
         self.received.pop_front()
     }
 
-    /// Whether [`Completed::next`] gives something.
+    /// Whether [`CompletionQueues::next`] gives something.
     pub(super) fn has_next(&self) -> bool {
-        !self.quick.is_empty()
+        !self.short.is_empty()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.quick.is_empty() && self.received.is_empty()
+        self.short.is_empty() && self.received.is_empty()
     }
 
     #[cfg(test)]
     pub(super) fn iter(&self) -> impl Iterator<Item = &Completion<S>> {
-        self.quick.iter().chain(&self.received)
+        self.short.iter().chain(&self.received)
     }
 
-    /// Nobody wants to know any more what has become of these.
+    /// Discards the completions of sockets whose registration was dropped.
     pub(super) fn forget(&mut self, departed: &[Token]) {
-        let is_there = |completion: &Completion<S>| !departed.contains(&completion.token());
-        self.quick.retain(is_there);
-        self.received.retain(is_there);
+        let is_registered = |completion: &Completion<S>| !departed.contains(&completion.token());
+        self.short.retain(is_registered);
+        self.received.retain(is_registered);
     }
 
-    /// Takes out what there is of one, which is released.
+    /// Moves the completions of `token` into `released`.
     pub(super) fn release(&mut self, token: Token, released: &mut Released) {
-        for queue in [&mut self.quick, &mut self.received] {
+        for queue in [&mut self.short, &mut self.received] {
             for completion in std::mem::take(queue) {
                 match completion {
                     completion if completion.token() != token => queue.push_back(completion),
@@ -77,36 +77,39 @@ impl<S> Completed<S> {
     }
 }
 
-/// How long something may lie in a socket until the shard is told of it once more.
-pub(super) const TOLD_AFTER: Duration = Duration::from_millis(50);
+/// How often to report connections that still have unread data.
+pub(super) const UNREAD_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The system tells of what comes, and not of what is there. So a shard whose embedder takes nothing for a while would
-/// not know that a peer has something for it, and take it for silent: the peer may have no room for another word.
-pub(super) struct LeftBehind {
-    told: Instant,
-    after: Duration,
+/// Periodically reports connections that have unread data.
+///
+/// The kernel reports new data, but not data that is already waiting. If the application stops reading, the
+/// peer's send buffer fills and nothing new arrives. Without this check the shard would consider that peer
+/// silent.
+pub(super) struct UnreadCheck {
+    last_check: Instant,
+    interval: Duration,
 }
 
-impl LeftBehind {
-    /// Tells again `after` a time.
-    pub(super) fn new(after: Duration) -> Self {
-        Self { told: Instant::now(), after }
+impl UnreadCheck {
+    /// Creates a check that runs at most once per `interval`.
+    pub(super) fn new(interval: Duration) -> Self {
+        Self { last_check: Instant::now(), interval }
     }
 
-    /// Adds those of `waiting` to `arrived` that there is something on, if it is time to. Where nobody waits it costs
-    /// nothing.
-    pub(super) fn tell<'a>(
+    /// If the interval has passed, appends the readable sockets among `waiting` to `arrived`. If `waiting` is
+    /// empty, it does not even read the clock.
+    pub(super) fn report<'a>(
         &mut self,
         waiting: impl Iterator<Item = (Token, &'a TcpStream)>,
         arrived: &mut Vec<Token>,
     ) {
         let mut waiting = waiting.peekable();
-        if waiting.peek().is_none() || self.told.elapsed() < self.after {
+        if waiting.peek().is_none() || self.last_check.elapsed() < self.interval {
             return;
         }
-        self.told = Instant::now();
+        self.last_check = Instant::now();
         while waiting.peek().is_some() {
-            system_calls::add_those_with_something(&mut waiting, arrived);
+            system_calls::collect_readable(&mut waiting, arrived);
         }
     }
 }

@@ -1,14 +1,12 @@
-//! What moves the bytes of a node's shards: operations with completions.
+//! The completion-based I/O interface on which a node's shards run.
 //!
-//! A shard begins operations on what it has registered (accept, connect, receive, send) and
-//! takes what has come of them from [`Driver::next`]. Memory goes with an operation and comes back with
-//! its completion, so it makes no difference to a shard whether the system carries operations out by
-//! itself (`io_uring`), or is asked when it is ready (`epoll`).
+//! A shard registers sockets, starts operations on them (accept, connect, receive, send), and collects the
+//! results from [`Driver::next`]. Each operation owns its buffer and returns it with the completion. The
+//! shard therefore works the same whether the kernel performs the operations (`io_uring`) or only reports
+//! readiness (`epoll`).
 //!
-//! [`SystemDriver`] is the operating system's: Linux's `io_uring`, or [`poll`] where that is not to be had. A
-//! simulated one runs whole clusters on a virtual network and clock, with the very code that runs in
-//! production.
-//! A table of what is registered.
+//! [`SystemDriver`] uses `io_uring` on Linux and otherwise falls back to [`poll`]. A simulated driver can run
+//! whole clusters of production code on a virtual network and clock.
 
 mod busy_poll;
 mod completions;
@@ -35,62 +33,66 @@ use crate::{EntropyError, GatherWrite};
 
 pub use system::SystemDriver;
 
-/// Names what is registered, in what a driver reports. Chosen by the shard; never the same twice at once.
+/// Identifies a registered socket in a driver's results. The shard chooses tokens, and must not use one for
+/// two registrations at the same time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "a number, and nothing else")]
+#[expect(clippy::exhaustive_structs, reason = "wraps a plain number")]
 pub struct Token(pub u64);
 
-/// Wakes a shard up from any thread. Cheap enough to be called for every message.
+/// Wakes a shard from any thread. It is cheap enough to call for every message.
 pub type Waker = Arc<dyn Fn() + Send + Sync>;
 
-/// A receive of at most so many bytes is a short one: those of handshakes are, which do not wait for a shard to
-/// have looked through what has come on its links.
+/// The largest receive that counts as *short*. Handshakes use short receives, which complete through
+/// [`Driver::next`] and so do not queue behind the traffic on established links.
 pub const SHORT_RECEIVE_MAX: usize = 256;
 
-/// What one shard's bytes are moved with. Belongs to the shard's thread.
+/// Performs the I/O of one shard, on that shard's thread.
 ///
-/// Each registered connection has at most one receive and one send under way.
+/// Each registered connection has at most one receive and one send in flight.
 pub trait Driver: Send + 'static {
-    /// A connection. Never blocks.
+    /// A non-blocking connection.
     type Socket: Socket;
-    /// Where connections come in.
+    /// A listening socket.
     type Listener: Send + 'static;
 
-    /// Ends a [`Driver::wait`] that is under way or comes next.
+    /// Returns a waker that ends the current or the next [`Driver::wait`].
     fn waker(&self) -> Waker;
 
-    /// The time.
+    /// Returns the current time.
     fn now(&self) -> Instant;
 
-    /// A number from anywhere in `u64`, each as likely; it is no secret.
+    /// Returns a uniformly distributed number. It is not suitable for secrets.
     fn random(&mut self) -> u64;
 
-    /// Randomness for one side of one handshake ([H-2](crate::protocol#h-2)).
+    /// Generates the randomness for one side of one handshake ([H-2](crate::protocol#h-2)).
     ///
     /// # Errors
     ///
-    /// When the operating system gives none.
+    /// Fails if the operating system cannot provide randomness.
     fn fresh(&mut self) -> Result<Fresh, EntropyError>;
 
-    /// Registers a listener. Connections are accepted once [`Driver::accept`] says how many.
+    /// Registers a listener. Nothing is accepted until [`Driver::accept`] sets a quota.
     ///
     /// # Errors
     ///
-    /// What the system says.
+    /// Returns the operating system's error.
     fn listen(&mut self, token: Token, listener: &Self::Listener) -> io::Result<Registration>;
 
-    /// From here on at most `at_most` connections are accepted, until this is called again: each
-    /// [`Completion::Accepted`] counts one, failures too. The system keeps all others waiting. What was accepted
-    /// before and has not been taken by [`Driver::next`] counts as well: a shard that does not look holds no
-    /// more than it has asked for.
+    /// Sets the listener's quota: the driver reports at most `at_most` more connections until the next call.
+    ///
+    /// Each [`Completion::Accepted`] counts, including failures. Connections that were accepted earlier but
+    /// not yet taken with [`Driver::next`] count too, so a stalled shard never holds more descriptors than it
+    /// asked for. All others wait in the kernel's backlog.
     fn accept(&mut self, token: Token, at_most: usize);
 
-    /// Begins to connect: from `source`, an address of this machine, or from whichever the system chooses. [`Completion::Connected`] brings the socket, which is registered under this token
-    /// already; dropping the registration before that gives the attempt up.
+    /// Starts connecting to `address`, from `source` if one is given.
+    ///
+    /// [`Completion::Connected`] returns the socket, already registered under `token`. Dropping the
+    /// registration earlier abandons the attempt.
     ///
     /// # Errors
     ///
-    /// What the system says at once.
+    /// Returns errors that occur immediately. Later ones arrive in the completion.
     fn connect(
         &mut self,
         token: Token,
@@ -102,95 +104,99 @@ pub trait Driver: Send + 'static {
     ///
     /// # Errors
     ///
-    /// What the system says, for instance that too many are registered.
+    /// Returns the operating system's error, for example if too many sockets are registered.
     fn register(&mut self, token: Token, socket: &Self::Socket) -> io::Result<Registration>;
 
-    /// Begins to receive at most `at_most` bytes, which is not zero: into `memory`, or where there is none into
-    /// a [`Block`] of the driver's own, which no idle connection has. Whether a receive is a
-    /// [short](SHORT_RECEIVE_MAX) one is by `at_most`, however much comes. Which memory it was comes with the
-    /// completion: [`ReceiveMemory::into_block`] gives nothing where the driver had to make memory that is none of
-    /// its blocks.
+    /// Starts receiving up to `at_most` bytes, which must not be zero. `at_most` alone determines whether the
+    /// receive is [short](SHORT_RECEIVE_MAX).
+    ///
+    /// If `memory` is `None`, the driver supplies a buffer once data arrives, so idle connections hold none.
+    /// The completion returns the buffer in either case. A supplied buffer is usually a [`Block`]; if not,
+    /// [`ReceiveMemory::into_block`] returns `None`.
     fn receive(&mut self, token: Token, memory: Option<ReceiveMemory>, at_most: usize);
 
-    /// Begins to send what is in `batch`, which is not empty: as much of it as the system takes at once.
+    /// Starts sending `batch`, which must not be empty. The send may be partial.
     fn send(&mut self, token: Token, batch: SendBatch);
 
-    /// A block that came with [`Completion::Received`] and is not needed any more.
+    /// Returns a block from a [`Completion::Received`] to the driver for reuse.
     fn recycle(&mut self, block: Block);
 
-    /// Waits until there is a completion, the waker is called or `timeout` is over. `None` waits without end.
-    /// Adds to `arrived` the connections on which something has come since the wait before, and is not taken yet: it
-    /// came at that time, whenever the shard gets to look at it. Those on which a receive has left something are named
-    /// too, and again while it lies there, within a twentieth of a second: else their peers count as silent.
+    /// Waits for a completion, a wake-up or the timeout. `None` waits indefinitely.
+    ///
+    /// Appends to `arrived` the connections on which data has arrived since the previous wait. The shard
+    /// dates the peer's liveness from this moment, however late it reads the data. Connections with unread
+    /// data left in the socket are appended again every 50 ms, so that their peers do not appear silent.
     ///
     /// # Errors
     ///
-    /// What the system says; being interrupted is none.
+    /// Returns the operating system's error. An interruption is not an error.
     fn wait(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()>;
 
-    /// The next thing that has come to an end, but for what was received in more than
-    /// [`SHORT_RECEIVE_MAX`] bytes; `None` when there is nothing more for now. What is not taken is there after
-    /// the next [`Driver::wait`], which does not wait then.
+    /// Returns the next completion, except for receives larger than [`SHORT_RECEIVE_MAX`], or `None` if there
+    /// is none now. Completions that are not taken make the next [`Driver::wait`] return immediately.
     fn next(&mut self) -> Option<Completion<Self::Socket>>;
 
-    /// The same for what was received in more bytes: one connection after the other has its turn. A driver may
-    /// receive only now, so that one block of memory, still in the processor's cache, serves many connections.
+    /// Returns the next completion of a larger receive, serving connections in turn. The driver may perform
+    /// the receive only during this call, so that one cached block can serve many connections.
     fn next_received(&mut self) -> Option<Completion<Self::Socket>>;
 
-    /// A connection that [`Driver::wait`] has named, and on which there was nothing after all: what had come was received
-    /// before that. To be asked when there is nothing more to take, or a peer that has fallen silent seems to have spoken.
+    /// Returns the next connection whose readiness was spurious: [`Driver::wait`] reported it, but its data
+    /// had already been read.
+    ///
+    /// Call this after taking all completions. Otherwise a peer that has gone silent can appear alive.
     fn next_in_vain(&mut self) -> Option<Token> {
         None
     }
 
-    /// Unregisters what goes elsewhere, and ends first what is under way for it.
+    /// Unregisters a socket that is moving to another owner. Stops its in-flight operations and returns their
+    /// buffers.
     fn release(&mut self, registration: Registration) -> Released;
 
-    /// Whether something is to be done that the next [`Driver::wait`] begins with, or is there for
-    /// [`Driver::next`]: an outer event loop must not wait then.
+    /// Returns whether the driver has work for the next [`Driver::wait`] or results for [`Driver::next`]. An
+    /// outer event loop must not sleep while this is true.
     fn is_busy(&self) -> bool;
 }
 
-/// What has come to an end.
+/// The result of an operation.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Completion<S> {
-    /// A connection came in, or could not be accepted.
+    /// An accept finished.
     Accepted {
-        /// The listener's.
+        /// The listener's token.
         token: Token,
-        /// The connection, and where it comes from.
+        /// The new connection and its peer's address.
         result: io::Result<(S, SocketAddr)>,
     },
-    /// A connection was made, or not.
+    /// A connect finished.
     Connected {
-        /// Whose.
+        /// The token that was passed to [`Driver::connect`].
         token: Token,
         /// The connection.
         result: io::Result<S>,
     },
-    /// Something was received.
+    /// A receive finished.
     Received {
-        /// From whom.
+        /// The connection's token.
         token: Token,
-        /// Where it was received to.
+        /// The buffer that holds the data.
         memory: ReceiveMemory,
-        /// How many bytes; 0 is the end of the stream. After that, and after an error, there is no more.
+        /// The number of bytes received. Zero means end of stream. Nothing follows that or an error.
         result: io::Result<usize>,
     },
-    /// Something was sent.
+    /// A send finished.
     Sent {
-        /// To whom.
+        /// The connection's token.
         token: Token,
-        /// What it was taken from, as it was.
+        /// The batch. The driver does not advance it.
         batch: SendBatch,
-        /// How many bytes were taken, at least one.
+        /// The number of bytes sent, which is at least one.
         result: io::Result<usize>,
     },
 }
 
 impl<S> Completion<S> {
-    /// Whose it is.
+    /// Returns the token of the socket that this completion belongs to.
     pub fn token(&self) -> Token {
         match self {
             Self::Accepted { token, .. }
@@ -201,55 +207,55 @@ impl<S> Completion<S> {
     }
 }
 
-/// What was under way when something was released.
+/// The operations that [`Driver::release`] stopped.
 #[derive(Debug, Default)]
-#[expect(clippy::exhaustive_structs, reason = "drivers make it")]
+#[expect(clippy::exhaustive_structs, reason = "drivers construct it")]
 pub struct Released {
-    /// The memory of a receive, and how many bytes had come.
+    /// The buffer of a receive, and the number of bytes that it had received.
     pub received: Option<(ReceiveMemory, usize)>,
-    /// The batch of a send, and how many bytes of it were taken: 0 where the system had not begun, after which all
-    /// of it is still to be sent; an error where that is not known.
+    /// The batch of a send, and the number of bytes that it had sent, possibly zero. An error means that the
+    /// number is unknown.
     pub sent: Option<(SendBatch, io::Result<usize>)>,
 }
 
-/// One connection of a [`Driver`]. Written to from any thread; never blocks.
+/// A connection of a [`Driver`]. Any thread may write to it, and writes never block.
 pub trait Socket: GatherWrite + Send + Sync + 'static {
-    /// Where the other end is.
+    /// Returns the peer's address.
     fn peer_address(&self) -> SocketAddr;
 
-    /// Has the system find out whether the peer's machine is there while nothing is sent, and end the connection
-    /// within half a minute where it is not.
+    /// Enables TCP keepalive, so that an idle connection fails within 30 seconds if the peer's host vanishes.
     fn keep_alive(&self);
 
-    /// For how long the peer's machine has owed an answer to what was sent. `None` where it owes none, or the
-    /// system can't say. A machine that answers with a window that is shut owes none.
+    /// Returns how long the peer's host has been silent while an acknowledgement is outstanding. Returns
+    /// `None` if none is outstanding or the system cannot tell. A host that advertises a zero window is not
+    /// silent.
     fn unacknowledged_for(&self) -> Option<Duration>;
 
-    /// Ends the direction to the peer; what it still sends can be received.
+    /// Shuts down the write side. Receiving remains possible.
     fn finish(&self);
 
-    /// Ends both directions at once.
+    /// Shuts down both directions immediately.
     fn shutdown(&self);
 }
 
-/// What is registered with a driver, until this is dropped.
+/// Keeps a socket registered with a driver until it is dropped.
 pub struct Registration {
     token: Token,
     departures: Option<Arc<Departures>>,
 }
 
 impl Registration {
-    /// For drivers: a registration that tells `departures` when it is dropped.
+    /// Creates a registration that adds `token` to `departures` when dropped. For use by drivers.
     pub fn new(token: Token, departures: &Arc<Departures>) -> Self {
         Self { token, departures: Some(Arc::clone(departures)) }
     }
 
-    /// Under which token.
+    /// Returns the socket's token.
     pub fn token(&self) -> Token {
         self.token
     }
 
-    /// For drivers, in [`Driver::release`]: whose it is. Nobody else is told.
+    /// Returns the token without adding it to the departures. For use in [`Driver::release`].
     pub fn into_token(mut self) -> Token {
         self.departures = None;
         self.token
@@ -270,9 +276,10 @@ impl fmt::Debug for Registration {
     }
 }
 
-/// For drivers: what was registered and is not any more. Looked at before each wait, each registration, and each
-/// [`Driver::next`] and [`Driver::next_received`]; only then what is under way ends, and a socket that nobody else
-/// holds closes.
+/// The tokens of dropped [`Registration`]s, for use by drivers.
+///
+/// A driver checks them before each wait, registration, [`Driver::next`] and [`Driver::next_received`]. Only
+/// then does it cancel the socket's operations and drop its reference to the socket.
 #[derive(Default)]
 pub struct Departures {
     any: AtomicBool,
@@ -285,14 +292,14 @@ impl Departures {
         self.any.store(true, Ordering::Release);
     }
 
-    /// Whether there are some.
+    /// Returns whether any tokens are pending.
     pub fn any(&self) -> bool {
         self.any.load(Ordering::Acquire)
     }
 
-    /// Takes them.
+    /// Removes and returns the pending tokens.
     pub fn take(&self) -> Vec<Token> {
-        // Most often there are none, and then looking is cheaper than taking.
+        // The list is usually empty, and a load is cheaper than a swap.
         if !self.any() || !self.any.swap(false, Ordering::Acquire) {
             return Vec::new();
         }
@@ -306,15 +313,15 @@ impl fmt::Debug for Departures {
     }
 }
 
-/// What is registered, by its token.
+/// A map from tokens to registered sockets.
 type Table<T> = HashMap<Token, T, BuildHasherDefault<CountedHasher>>;
 
-/// Spreads numbers that this process counts, as tokens and the ids of links: no peer chooses them. So they need no hash
-/// that withstands somebody, but one that is quick: each receive and each send looks its connection up.
+/// A fast hasher for keys that this process generates from counters, such as tokens and link IDs. Every
+/// receive and send does a lookup. Peers cannot choose the keys, so collision resistance is not needed.
 #[derive(Default)]
 pub(crate) struct CountedHasher(u64);
 
-/// 2⁶⁴ divided by the golden ratio: numbers that follow each other end up far apart.
+/// 2⁶⁴ divided by the golden ratio. Multiplying by it spreads consecutive keys evenly (Fibonacci hashing).
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
 
 impl Hasher for CountedHasher {

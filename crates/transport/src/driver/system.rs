@@ -1,4 +1,4 @@
-//! The operating system's driver: which of them, is known when the process runs.
+//! [`SystemDriver`], which selects a driver at run time.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -15,7 +15,7 @@ use crate::config::DriverChoice as Choice;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
 use crate::{EntropyError, Link};
 
-/// Calls the same on whichever driver it is.
+/// Evaluates `$call` on the selected driver.
 macro_rules! either {
     ($self:expr, $driver:ident => $call:expr) => {
         match $self {
@@ -26,25 +26,26 @@ macro_rules! either {
     };
 }
 
-/// What a node runs on, as `cluster.link.driver` says.
+/// The driver that `cluster.link.driver` selects.
 #[derive(Debug)]
 #[non_exhaustive]
 #[allow(clippy::large_enum_variant, reason = "there is one for each shard")]
 pub enum SystemDriver {
-    /// Readiness, from `epoll` or `kqueue`.
+    /// The readiness-based driver, on `epoll` or `kqueue`.
     Poll(PollDriver),
-    /// Completions, from Linux's `io_uring`.
+    /// The completion-based driver, on Linux's `io_uring`.
     #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
     IoUring(Box<IoUringDriver>),
 }
 
 impl SystemDriver {
-    /// `count` drivers of one kind, one for each shard. Where [`Auto`](Choice::Auto) finds
-    /// no `io_uring`, the log says why, once.
+    /// Creates `count` drivers of one kind, one per shard. If [`Auto`](Choice::Auto) cannot use `io_uring`,
+    /// it logs the reason once and falls back to polling.
     ///
     /// # Errors
     ///
-    /// When the process is out of descriptors; for [`IoUring`](Choice::IoUring) also why there is none.
+    /// Fails if the process is out of descriptors, or if [`IoUring`](Choice::IoUring) was chosen but is
+    /// unavailable.
     pub fn choose(choice: Choice, busy_poll: Duration, count: usize) -> io::Result<Vec<Self>> {
         let poll = || (0..count).map(|_| Ok(Self::Poll(PollDriver::new(busy_poll)?))).collect();
         match choice {
@@ -70,22 +71,22 @@ impl SystemDriver {
 
     #[cfg(not(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64")))]
     fn io_uring(_: Duration, _: usize) -> io::Result<Vec<Self>> {
-        Err(io::Error::new(io::ErrorKind::Unsupported, "it is Linux's, and a feature of the build"))
+        Err(io::Error::new(io::ErrorKind::Unsupported, "it needs 64-bit Linux and the io-uring feature"))
     }
 
-    /// Blocks that are in its hands.
+    /// Returns the number of blocks that the driver holds.
     #[cfg(test)]
     pub(super) fn blocks_held(&self) -> usize {
         either!(self, driver => driver.blocks_held())
     }
 
-    /// Connections that it has accepted and nobody has taken.
+    /// Returns the number of accepted connections that the shard has not taken.
     #[cfg(test)]
-    pub(super) fn accepted_and_not_taken(&self) -> usize {
-        either!(self, driver => driver.accepted_and_not_taken())
+    pub(super) fn pending_accepts(&self) -> usize {
+        either!(self, driver => driver.pending_accepts())
     }
 
-    /// Its name in `cluster.toml`.
+    /// Returns the driver's name as written in `cluster.toml`.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Poll(_) => "poll",
@@ -173,14 +174,14 @@ impl Driver for SystemDriver {
     }
 }
 
-/// Readable when there is something to do.
+/// The descriptor becomes readable when the driver has work.
 impl AsFd for SystemDriver {
     fn as_fd(&self) -> BorrowedFd<'_> {
         either!(self, driver => driver.as_fd())
     }
 }
 
-/// As [`AsFd`].
+/// See [`AsFd`].
 impl AsRawFd for SystemDriver {
     fn as_raw_fd(&self) -> RawFd {
         self.as_fd().as_raw_fd()
@@ -193,7 +194,7 @@ impl Socket for Link {
     }
 
     fn keep_alive(&self) {
-        // Only a socket that is at its end has no such option.
+        // This fails only on a dead socket, which the next receive or send reports.
         let _ = Link::keep_alive(self);
     }
 

@@ -1,4 +1,4 @@
-//! What drivers ask the system for, without ever waiting in it.
+//! The non-blocking system calls that the drivers share.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -9,36 +9,38 @@ use socket2::SockRef;
 
 use super::Token;
 use crate::connecting;
-use crate::link::SEND_AT_ONCE;
+use crate::link::SEND_NONBLOCKING;
 use crate::memory::{ReceiveMemory, SEND_MAX, SLICES_MAX, SendBatch};
 
-/// Connections that may wait to be accepted; the system may allow fewer. The standard library asks
-/// for 128, which a flood fills between two turns of a busy shard. Then a replica that connects
-/// waits for a second or more, until its system tries again. With 1024 that still happened while a
-/// busy machine did not let the shard run; all of these are accepted within half a second.
+/// The listen backlog, which the kernel may lower.
+///
+/// A connection flood fills the standard library's 128 slots between two iterations of a busy shard. A
+/// replica that connects then waits a second or more for its SYN to be retransmitted. With 1024 that still
+/// happened when a loaded machine did not schedule the shard. A full backlog of 4096 is accepted within half
+/// a second.
 const BACKLOG: i32 = 4096;
 
-/// Sets a listener up for many connections.
+/// Sets `TCP_NODELAY` and a large backlog on a listener.
 pub(super) fn prepare_listener(listener: &TcpListener) -> io::Result<()> {
-    // What is accepted inherits it, and needs no call of its own.
+    // Accepted sockets inherit this option, which saves a system call for each.
     SockRef::from(listener).set_tcp_nodelay(true)?;
-    // Again on a socket that listens already: only the length of the queue changes.
+    // Calling `listen` on a listening socket only changes its backlog.
     SockRef::from(listener).listen(BACKLOG)
 }
 
-/// No frame has urgent bytes (`MSG_OOB`). Left aside, one of them makes a socket readable without there being anything to
-/// receive, and has `io_uring` try each receive again and again.
+/// Makes TCP urgent data (`MSG_OOB`) arrive as ordinary data. The protocol never sends any. Otherwise an
+/// urgent byte makes the socket readable with nothing to read, and `io_uring` retries each receive endlessly.
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
-pub(super) fn take_urgent_bytes_as_others(socket: &TcpStream) -> io::Result<()> {
+pub(super) fn set_oob_inline(socket: &TcpStream) -> io::Result<()> {
     SockRef::from(socket).set_out_of_band_inline(true)
 }
 
-/// Accepts with one system call: in a flood most connections are closed right behind it.
+/// Accepts a connection with a single system call. During a flood, most are closed immediately afterwards.
 #[cfg(target_os = "linux")]
 pub(super) fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     use rustix::net::{SocketFlags, acceptfrom_with};
     let (socket, address) = acceptfrom_with(listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?;
-    // A peer that is gone already may have no address.
+    // A peer that has already disconnected may have no address.
     let gone = || io::Error::from(io::ErrorKind::ConnectionAborted);
     let address = address.and_then(|address| SocketAddr::try_from(address).ok()).ok_or_else(gone)?;
     Ok((TcpStream::from(socket), address))
@@ -57,8 +59,8 @@ pub(super) fn receive(socket: &TcpStream, memory: &mut ReceiveMemory, at_most: u
     let in_first = first.len().min(at_most);
     let in_second = second.len().min(at_most - in_first);
     let (first, second) = (&mut first[..in_first], &mut second[..in_second]);
-    // To receive nothing would look like the end of the stream.
-    assert!(in_first + in_second > 0, "a receive has room for a byte at least");
+    // A zero-length receive would look like end of stream.
+    assert!(in_first + in_second > 0, "the receive buffer is empty");
     loop {
         let flags = RecvFlags::DONTWAIT;
         let received = if in_second == 0 {
@@ -77,38 +79,38 @@ pub(super) fn receive(socket: &TcpStream, memory: &mut ReceiveMemory, at_most: u
     }
 }
 
-/// Adds those of some `sockets` to `arrived` on which a receive would give something: bytes, the end of the stream, or why it
-/// failed. One system call for a few of them, and no memory.
-pub(super) fn add_those_with_something<'a>(
+/// Takes up to 32 of `sockets`, and appends to `arrived` those that have data, end of stream or an error. It
+/// makes one system call and does not allocate.
+pub(super) fn collect_readable<'a>(
     sockets: &mut impl Iterator<Item = (Token, &'a TcpStream)>,
     arrived: &mut Vec<Token>,
 ) {
-    const AT_ONCE: usize = 32;
-    let some: [Option<(Token, &TcpStream)>; AT_ONCE] = std::array::from_fn(|_| sockets.next());
-    let Some((_, first)) = some[0] else { return };
-    // Not by a glance at the first byte: that would take the reason of a failure away.
+    const BATCH: usize = 32;
+    let batch: [Option<(Token, &TcpStream)>; BATCH] = std::array::from_fn(|_| sockets.next());
+    let Some((_, first)) = batch[0] else { return };
+    // Use `poll` rather than `MSG_PEEK`, which would consume a pending socket error.
     let mut polled =
-        some.map(|socket| PollFd::new(socket.map_or(first, |(_, socket)| socket), PollFlags::IN));
-    let polled = &mut polled[..some.iter().flatten().count()];
-    // Where it fails, nothing is marked.
+        batch.map(|socket| PollFd::new(socket.map_or(first, |(_, socket)| socket), PollFlags::IN));
+    let polled = &mut polled[..batch.iter().flatten().count()];
+    // If the call fails, no socket is marked as readable.
     let _ = poll(polled, Some(&Timespec::default()));
-    let found = some.iter().flatten().zip(polled).filter(|(_, polled)| !polled.revents().is_empty());
+    let found = batch.iter().flatten().zip(polled).filter(|(_, polled)| !polled.revents().is_empty());
     arrived.extend(found.map(|(&(token, _), _)| token));
 }
 
-/// Sends what comes first, with one system call.
+/// Sends from the front of `batch` with one system call.
 pub(super) fn send(socket: &TcpStream, batch: &SendBatch) -> io::Result<usize> {
     let socket = SockRef::from(socket);
     if let Some(only) = batch.only() {
         let only = &only[..only.len().min(SEND_MAX)];
-        return unless_interrupted(|| socket.send_with_flags(only, SEND_AT_ONCE));
+        return retry_interrupted(|| socket.send_with_flags(only, SEND_NONBLOCKING));
     }
     let mut slices = [IoSlice::new(&[]); SLICES_MAX];
     let count = batch.slices(&mut slices, SEND_MAX);
-    unless_interrupted(|| socket.send_vectored_with_flags(&slices[..count], SEND_AT_ONCE))
+    retry_interrupted(|| socket.send_vectored_with_flags(&slices[..count], SEND_NONBLOCKING))
 }
 
-fn unless_interrupted(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
+fn retry_interrupted(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
     loop {
         match call() {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -118,7 +120,7 @@ fn unless_interrupted(mut call: impl FnMut() -> io::Result<usize>) -> io::Result
     }
 }
 
-/// How an attempt to connect has ended; `WouldBlock` while it is under way.
+/// Returns the result of a non-blocking connect, or `WouldBlock` while it is in progress.
 pub(super) fn connected(socket: &TcpStream) -> io::Result<()> {
     if let Some(error) = socket.take_error()? {
         return Err(error);
@@ -136,11 +138,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn receives_what_it_is_asked_for_into_both_places_in_order() {
+    fn receive_fills_both_buffers_in_order_up_to_the_limit() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (socket, _) = accept(&listener).unwrap();
-        let mut memory = ReceiveMemory::in_two_places(4, 100);
+        let mut memory = ReceiveMemory::with_two_buffers(4, 100);
         assert_eq!(receive(&socket, &mut memory, 50).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         let sent = send(&peer, &bytes::Bytes::from_static(b"0123456789").into()).unwrap();
         assert_eq!(sent, 10);

@@ -1,5 +1,4 @@
-//! The same scenarios on every driver of the system.
-//! Shards that take their time: with what came while they were at work, or with what they have been told of.
+//! Runs the same scenarios over loopback sockets on every variant of the system drivers.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -18,12 +17,12 @@ use super::{Completion, Driver, Registration, SystemDriver, Table, Token};
 use crate::Link;
 use crate::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
 
-/// When a wait has been in vain. Only a broken build gets there.
+/// The timeout after which a test fails. A passing test never waits this long.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 const LISTENER: Token = Token(0);
 
-/// A driver to be tested.
+/// The driver under test.
 struct Rig {
     name: &'static str,
     driver: SystemDriver,
@@ -31,14 +30,14 @@ struct Rig {
     next_token: u64,
 }
 
-/// One end of a connection.
+/// The registered end of a connection.
 struct End {
     token: Token,
     link: Link,
     registration: Registration,
 }
 
-/// Runs `test` on every driver, each on a thread that has the driver's name.
+/// Runs `test` once per driver variant, on a thread named after the variant.
 fn on_every_driver(test: fn(Rig)) {
     let drivers = drivers();
     for (name, driver) in drivers {
@@ -49,16 +48,16 @@ fn on_every_driver(test: fn(Rig)) {
 }
 
 fn drivers() -> Vec<(&'static str, SystemDriver)> {
-    let looking = Duration::from_micros(50);
+    let spin = Duration::from_micros(50);
     let poll = |busy_poll| SystemDriver::Poll(PollDriver::new(busy_poll).unwrap());
     #[allow(unused_mut, reason = "only Linux has more")]
-    let mut drivers = vec![("poll", poll(Duration::ZERO)), ("poll, looking", poll(looking))];
-    // A machine without `io_uring` has nothing more to test here.
+    let mut drivers = vec![("poll", poll(Duration::ZERO)), ("poll, spinning", poll(spin))];
+    // Skip the remaining variants if `io_uring` is unavailable.
     #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
     if let Ok(newest) = IoUringDriver::new(Duration::ZERO) {
         let rings = [
             ("io_uring", newest),
-            ("io_uring, looking", IoUringDriver::new(looking).unwrap()),
+            ("io_uring, spinning", IoUringDriver::new(spin).unwrap()),
             ("io_uring, oldest", IoUringDriver::as_on_the_oldest_kernel().unwrap()),
             ("io_uring, no blocks provided", IoUringDriver::without_provided_blocks().unwrap()),
             ("io_uring, faults 1", IoUringDriver::with_faults(1).unwrap()),
@@ -70,7 +69,7 @@ fn drivers() -> Vec<(&'static str, SystemDriver)> {
 }
 
 impl Rig {
-    /// Whether operations of this driver do less than they were asked to.
+    /// Returns whether this driver injects failures and short transfers.
     fn has_faults(&self) -> bool {
         self.name.contains("faults")
     }
@@ -80,7 +79,7 @@ impl Rig {
         Token(self.next_token)
     }
 
-    /// Takes what completes, until `take` has what it wants.
+    /// Passes completions to `take` until it returns a value.
     fn wait_for<T>(&mut self, mut take: impl FnMut(&mut SystemDriver, Completion<Link>) -> Option<T>) -> T {
         let began = Instant::now();
         loop {
@@ -89,22 +88,22 @@ impl Rig {
                     return taken;
                 }
             }
-            assert!(began.elapsed() < DEADLINE, "nothing happens");
+            assert!(began.elapsed() < DEADLINE, "timed out waiting for a completion");
             self.driver.wait(Some(DEADLINE), &mut self.arrived).unwrap();
         }
     }
 
-    /// Waits without anything coming of it.
-    fn nothing_comes(&mut self) {
+    /// Waits briefly and asserts that nothing completes.
+    fn assert_idle(&mut self) {
         for _ in 0..3 {
             self.driver.wait(Some(Duration::from_millis(5)), &mut self.arrived).unwrap();
             if let Some(completion) = any(&mut self.driver) {
-                panic!("nothing was to come, and not {completion:?}");
+                panic!("unexpected completion: {completion:?}");
             }
         }
     }
 
-    /// The next connection that comes in.
+    /// Waits for the next accepted connection.
     fn accepted(&mut self) -> (Link, SocketAddr) {
         self.wait_for(|_, completion| match completion {
             Completion::Accepted { token: LISTENER, result } => Some(result.unwrap()),
@@ -112,7 +111,7 @@ impl Rig {
         })
     }
 
-    /// A registered connection, and its other end, which is not.
+    /// Returns a registered connection and its unregistered peer.
     fn connection(&mut self) -> (End, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -124,7 +123,7 @@ impl Rig {
         (End { token, link, registration }, peer)
     }
 
-    /// What is received next, on whichever connection.
+    /// Waits for the next receive to complete, on any connection.
     fn received(&mut self) -> (Token, ReceiveMemory, usize) {
         self.wait_for(|_, completion| match completion {
             Completion::Received { token, memory, result } => Some((token, memory, result.unwrap())),
@@ -132,7 +131,7 @@ impl Rig {
         })
     }
 
-    /// Receives `len` bytes with as many receives as that takes.
+    /// Receives exactly `len` bytes.
     fn receive_all(&mut self, end: &End, len: usize) -> Vec<u8> {
         let mut all = Vec::new();
         while all.len() < len {
@@ -152,25 +151,25 @@ impl Rig {
     }
 }
 
-/// Whatever has completed.
+/// Returns the next completion of either kind.
 fn any(driver: &mut SystemDriver) -> Option<Completion<Link>> {
     driver.next().or_else(|| driver.next_received())
 }
 
-/// `len` bytes that tell where they belong.
+/// Returns `len` bytes whose pattern reveals loss or reordering.
 fn numbered(len: usize) -> Bytes {
     let mut bytes = (0..251).collect::<Vec<u8>>().repeat(len / 251 + 1);
     bytes.truncate(len);
     bytes.into()
 }
 
-/// What was received into a memory.
+/// Copies the received bytes out of `memory`.
 fn bytes_of(memory: &ReceiveMemory, received: usize) -> Vec<u8> {
     memory.received(received).flatten().copied().collect()
 }
 
 #[test]
-fn connects_accepts_receives_and_sees_the_end() {
+fn connects_accepts_receives_and_reaches_end_of_stream() {
     on_every_driver(|mut rig| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let _listening = rig.driver.listen(LISTENER, &listener).unwrap();
@@ -192,7 +191,7 @@ fn connects_accepts_receives_and_sees_the_end() {
         let token = rig.token();
         let _registered = rig.driver.register(token, &accepted).unwrap();
 
-        // The one that was connected is registered already.
+        // `connect` has already registered the dialing socket.
         rig.driver.send(dialing, numbered(4).into());
         rig.driver.receive(token, None, 100);
         let mut got = Vec::new();
@@ -227,7 +226,7 @@ fn connects_accepts_receives_and_sees_the_end() {
 }
 
 #[test]
-fn connects_from_the_address_that_it_is_told() {
+fn connects_from_the_given_source_address() {
     on_every_driver(|mut rig| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let _listening = rig.driver.listen(LISTENER, &listener).unwrap();
@@ -246,7 +245,7 @@ fn connects_from_the_address_that_it_is_told() {
         });
         assert_eq!(from.unwrap().ip(), source);
         assert_eq!(dialed.unwrap().stream().local_addr().unwrap(), from.unwrap());
-        // An address that the machine does not have, and one that leads nowhere near.
+        // An address that this host does not have, and one of the wrong family.
         for source in ["192.0.2.1", "::1"] {
             let token = rig.token();
             let failed = rig.driver.connect(token, to, Some(source.parse().unwrap()));
@@ -256,86 +255,86 @@ fn connects_from_the_address_that_it_is_told() {
 }
 
 #[test]
-fn a_connection_that_nobody_takes_is_refused() {
+fn connect_to_a_closed_port_is_refused() {
     on_every_driver(|mut rig| {
-        let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let dialing = rig.token();
-        let registration = rig.driver.connect(dialing, nobody, None).unwrap();
+        let registration = rig.driver.connect(dialing, closed_port, None).unwrap();
         let error = rig.wait_for(|_, completion| match completion {
             Completion::Connected { result, .. } => Some(result.unwrap_err()),
             other => panic!("{other:?}"),
         });
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
-        // The token may name something else from here on.
+        // The token can be reused once its registration is dropped.
         drop(registration);
-        let _again = rig.driver.connect(dialing, nobody, None).unwrap();
+        let _again = rig.driver.connect(dialing, closed_port, None).unwrap();
     });
 }
 
 #[test]
-fn an_attempt_that_is_given_up_is_not_heard_of_again() {
+fn abandoned_connect_produces_no_completion() {
     on_every_driver(|mut rig| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let dialing = rig.token();
         let registration = rig.driver.connect(dialing, listener.local_addr().unwrap(), None).unwrap();
         drop(registration);
-        rig.nothing_comes();
-        // And once more, when it has been made already.
+        rig.assert_idle();
+        // The same, when the connection has already been established.
         let registration = rig.driver.connect(dialing, listener.local_addr().unwrap(), None).unwrap();
         rig.driver.wait(Some(DEADLINE), &mut rig.arrived).unwrap();
         drop(registration);
-        rig.nothing_comes();
+        rig.assert_idle();
     });
 }
 
 #[test]
-fn as_many_connections_are_accepted_as_there_is_room_for() {
+fn accept_respects_its_quota() {
     on_every_driver(|mut rig| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let listening = rig.driver.listen(LISTENER, &listener).unwrap();
         let peers: Vec<_> = (0..100).map(|_| TcpStream::connect(address).unwrap()).collect();
-        // Nobody has said that there is room.
-        rig.nothing_comes();
+        // No quota has been set yet.
+        rig.assert_idle();
         let mut accepted = Vec::new();
         for room in [1, 5, 40] {
             rig.driver.accept(LISTENER, room);
             accepted.extend((0..room).map(|_| rig.accepted()));
-            rig.nothing_comes();
+            rig.assert_idle();
         }
-        // Less room than before, none, and more again.
+        // Lower the quota, set it to zero, and raise it again.
         rig.driver.accept(LISTENER, 30);
         rig.driver.accept(LISTENER, 2);
         accepted.extend((0..2).map(|_| rig.accepted()));
-        rig.nothing_comes();
+        rig.assert_idle();
         rig.driver.accept(LISTENER, 20);
         rig.driver.accept(LISTENER, 0);
-        rig.nothing_comes();
+        rig.assert_idle();
         rig.driver.accept(LISTENER, usize::MAX);
         accepted.extend((0..52).map(|_| rig.accepted()));
-        rig.nothing_comes();
+        rig.assert_idle();
         let mut expected: Vec<_> = peers.iter().map(|peer| peer.local_addr().unwrap()).collect();
         let mut addresses: Vec<_> = accepted.iter().map(|(_, address)| *address).collect();
         expected.sort_unstable();
         addresses.sort_unstable();
-        assert_eq!(addresses, expected, "none is lost, and none comes twice");
-        // One more comes while the driver waits for it.
+        assert_eq!(addresses, expected, "each connection is accepted exactly once");
+        // A connection that arrives while the driver is waiting.
         let peer = TcpStream::connect(address).unwrap();
         assert_eq!(rig.accepted().1, peer.local_addr().unwrap());
 
-        // Whoever listens next gets what comes from here on.
+        // After the release, new connections go to the listener's next owner.
         rig.driver.release(listening);
         let peer = TcpStream::connect(address).unwrap();
-        rig.nothing_comes();
+        rig.assert_idle();
         let _again = rig.driver.listen(LISTENER, &listener).unwrap();
         rig.driver.accept(LISTENER, 1);
         assert_eq!(rig.accepted().1, peer.local_addr().unwrap());
     });
 }
 
-/// Strangers connect while the shard does something else: they take the room that there was, and no more.
+/// Clients connect while the shard is busy. The driver must hold only a bounded number of them.
 #[test]
-fn a_flood_takes_no_descriptors_while_nobody_looks() {
+fn connection_flood_holds_few_descriptors_while_the_shard_is_stalled() {
     on_every_driver(|mut rig| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let _listening = rig.driver.listen(LISTENER, &listener).unwrap();
@@ -344,15 +343,15 @@ fn a_flood_takes_no_descriptors_while_nobody_looks() {
         let peers: Vec<_> =
             (0..300).map(|_| TcpStream::connect(listener.local_addr().unwrap()).unwrap()).collect();
         rig.driver.wait(Some(DEADLINE), &mut rig.arrived).unwrap();
-        let held = rig.driver.accepted_and_not_taken();
-        assert!(held <= 32, "{held} connections are held that the shard knows nothing of");
+        let held = rig.driver.pending_accepts();
+        assert!(held <= 32, "the driver holds {held} unreported connections");
         let accepted: Vec<_> = peers.iter().map(|_| rig.accepted()).collect();
         assert_eq!(accepted.len(), 300);
     });
 }
 
 #[test]
-fn no_more_is_received_than_was_asked_for() {
+fn receive_respects_its_limit() {
     on_every_driver(|mut rig| {
         let (end, mut peer) = rig.connection();
         peer.write_all(&numbered(1000)).unwrap();
@@ -374,13 +373,13 @@ fn no_more_is_received_than_was_asked_for() {
 }
 
 #[test]
-fn memory_of_two_places_is_filled_in_order() {
+fn two_buffers_are_filled_in_order() {
     on_every_driver(|mut rig| {
         let (end, mut peer) = rig.connection();
         peer.write_all(&numbered(10_000)).unwrap();
         let mut got = Vec::new();
         while got.len() < 10_000 {
-            rig.driver.receive(end.token, Some(ReceiveMemory::in_two_places(700, 3000)), usize::MAX);
+            rig.driver.receive(end.token, Some(ReceiveMemory::with_two_buffers(700, 3000)), usize::MAX);
             let (_, memory, received) = rig.received();
             assert_eq!(memory.room(), 3700);
             got.extend(bytes_of(&memory, received));
@@ -390,7 +389,7 @@ fn memory_of_two_places_is_filled_in_order() {
 }
 
 #[test]
-fn a_receive_waits_for_what_comes_later() {
+fn receive_waits_for_later_data() {
     on_every_driver(|mut rig| {
         let (end, mut peer) = rig.connection();
         for round in 0..50 {
@@ -403,27 +402,27 @@ fn a_receive_waits_for_what_comes_later() {
             peer.write_all(&[round]).unwrap();
             let (_, memory, received) = rig.received();
             assert_eq!(bytes_of(&memory, received), [round]);
-            // Who looks may find it before it is reported.
-            if !rig.name.contains("looking") {
+            // A spinning driver may find the data before the poller reports it.
+            if !rig.name.contains("spinning") {
                 assert_eq!(rig.arrived, [end.token]);
             }
             assert!(memory.received(received).count() <= 2);
             rig.recycle(memory);
         }
-        // What has come before the receive.
+        // Data that arrives before the receive starts.
         peer.write_all(b"before").unwrap();
         assert_eq!(rig.receive_all(&end, 6), b"before");
         drop(peer);
         rig.driver.receive(end.token, None, BLOCK_SIZE);
         let (_, memory, received) = rig.received();
         assert_eq!(received, 0);
-        assert_eq!(memory.room(), BLOCK_SIZE, "an end comes with a block as well");
+        assert_eq!(memory.room(), BLOCK_SIZE, "end of stream also returns a block");
     });
 }
 
-/// A receive that got all bytes does not find the end behind them.
+/// Data and end of stream raise one readiness event, but take two receives.
 #[test]
-fn an_end_that_came_with_bytes_is_found() {
+fn end_of_stream_that_arrives_with_data_is_reported() {
     on_every_driver(|mut rig| {
         for memory in [true, false] {
             let (end, mut peer) = rig.connection();
@@ -438,7 +437,7 @@ fn an_end_that_came_with_bytes_is_found() {
 }
 
 #[test]
-fn a_connection_that_is_reset_fails() {
+fn receive_reports_a_reset() {
     on_every_driver(|mut rig| {
         let (end, peer) = rig.connection();
         rig.driver.receive(end.token, None, 100);
@@ -454,10 +453,10 @@ fn a_connection_that_is_reset_fails() {
 }
 
 #[test]
-fn more_is_under_way_than_one_submission_takes() {
+fn more_operations_than_the_submission_queue_holds_all_complete() {
     on_every_driver(|mut rig| {
         let (end, mut peer) = rig.connection();
-        // Each is one operation more: another handle to the same socket is another connection to the driver.
+        // The driver treats each duplicate descriptor as a connection, with its own operation.
         let handles: Vec<_> = (0..600)
             .map(|_| {
                 let (link, token) = (end.link.try_clone().unwrap(), rig.token());
@@ -480,21 +479,21 @@ fn more_is_under_way_than_one_submission_takes() {
 fn connections_take_turns() {
     on_every_driver(|mut rig| {
         if rig.has_faults() {
-            return; // which fail at random
+            return; // random failures would change the order
         }
         let (busy, mut busy_peer) = rig.connection();
-        let (calm, mut calm_peer) = rig.connection();
+        let (quiet, mut quiet_peer) = rig.connection();
         busy_peer.write_all(&[1; 5000]).unwrap();
-        calm_peer.write_all(&[2]).unwrap();
+        quiet_peer.write_all(&[2]).unwrap();
         rig.driver.receive(busy.token, None, 1);
-        rig.driver.receive(calm.token, None, 1);
+        rig.driver.receive(quiet.token, None, 1);
         let mut turns = 0;
         rig.wait_for(|driver, completion| match completion {
-            Completion::Received { token, .. } if token == calm.token => Some(()),
+            Completion::Received { token, .. } if token == quiet.token => Some(()),
             Completion::Received { token, .. } => {
                 turns += 1;
                 driver.receive(token, None, 1);
-                assert!(turns < 1000, "one connection keeps another from its turn");
+                assert!(turns < 1000, "one connection starves the other");
                 None
             }
             other => panic!("{other:?}"),
@@ -502,10 +501,10 @@ fn connections_take_turns() {
     });
 }
 
-/// Two connections have something at any time, and are looked at by the drivers that do that; a third has
-/// something once in a while. Whoever it is, has its turn.
+/// Two connections always have data, so spinning drivers poll them directly. A third has data occasionally.
+/// All three must be served.
 #[test]
-fn who_always_has_something_keeps_nobody_from_his_turn() {
+fn busy_connections_do_not_starve_a_quiet_one() {
     on_every_driver(|mut rig| {
         let (first, mut first_peer) = rig.connection();
         let (second, mut second_peer) = rig.connection();
@@ -515,8 +514,8 @@ fn who_always_has_something_keeps_nobody_from_his_turn() {
                 assert_eq!(rig.receive_all(end, 1), [1]);
             }
         }
-        let (calm, mut calm_peer) = rig.connection();
-        for end in [&first, &second, &calm] {
+        let (quiet, mut quiet_peer) = rig.connection();
+        for end in [&first, &second, &quiet] {
             rig.driver.receive(end.token, None, 1);
         }
         rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
@@ -524,10 +523,10 @@ fn who_always_has_something_keeps_nobody_from_his_turn() {
             peer.write_all(&numbered(20_000)).unwrap();
         }
         for _ in 0..5 {
-            calm_peer.write_all(&[2]).unwrap();
-            let mut waiting = vec![first.token, second.token, calm.token];
+            quiet_peer.write_all(&[2]).unwrap();
+            let mut waiting = vec![first.token, second.token, quiet.token];
             for turn in 0..500 {
-                // As a shard does, which waits again after so many.
+                // A shard also waits again after a batch of completions.
                 if turn % 16 == 0 {
                     rig.driver.wait(Some(DEADLINE), &mut rig.arrived).unwrap();
                 }
@@ -540,14 +539,14 @@ fn who_always_has_something_keeps_nobody_from_his_turn() {
                     break;
                 }
             }
-            assert_eq!(waiting, [], "these had no turn");
+            assert_eq!(waiting, [], "these connections were starved");
         }
     });
 }
 
-/// It is still in the processor's cache.
+/// That block is still in the CPU cache.
 #[test]
-fn what_a_receive_leaves_behind_goes_into_the_block_that_was_used_last() {
+fn leftover_data_is_received_into_the_most_recently_used_block() {
     on_every_driver(|mut rig| {
         if rig.has_faults() {
             return;
@@ -584,7 +583,7 @@ fn idle_connections_hold_no_blocks() {
         let faults = rig.has_faults();
         let limit = if faults { 200 } else { 4 };
         assert!(rig.driver.blocks_held() <= limit, "{} blocks", rig.driver.blocks_held());
-        // All at once: some have to wait for a block, and none is lost.
+        // Send on all connections at once. Some receives must wait for a block, and no data may be lost.
         for (_, peer) in &mut ends {
             peer.write_all(&numbered(1000)).unwrap();
         }
@@ -603,7 +602,7 @@ fn idle_connections_hold_no_blocks() {
             }
             other => panic!("{other:?}"),
         });
-        // The burst is over, and most of what it took is given back with time.
+        // After the burst, most of its blocks are freed over time.
         let (end, peer) = &mut ends[0];
         for _ in 0..12_000 {
             peer.write_all(&[7]).unwrap();
@@ -615,13 +614,13 @@ fn idle_connections_hold_no_blocks() {
                 return;
             }
         }
-        // A ring that is looked at itself has the kernel pick none of those that it was given.
-        let limit = if rig.name.contains("looking") { 72 } else { 16 };
+        // A spinning driver bypasses the ring, so the provided blocks are never picked and do not shrink.
+        let limit = if rig.name.contains("spinning") { 72 } else { 16 };
         assert!(rig.driver.blocks_held() <= limit, "{} blocks", rig.driver.blocks_held());
     });
 }
 
-/// A batch of many pieces, small and large.
+/// Returns a batch of `count` segments of varying size plus staged bytes, and its contents.
 fn pieces(count: usize) -> (SendBatch, Vec<u8>) {
     let mut batch = SendBatch::default();
     let mut all = Vec::new();
@@ -635,7 +634,7 @@ fn pieces(count: usize) -> (SendBatch, Vec<u8>) {
     (batch, all)
 }
 
-/// Sends all of it, with as many sends as that takes.
+/// Sends the whole batch and returns the number of sends.
 fn send_all(rig: &mut Rig, end: &End, mut batch: SendBatch) -> usize {
     let mut sends = 0;
     while !batch.is_empty() {
@@ -664,7 +663,7 @@ fn read_in_the_background(mut peer: TcpStream, len: usize) -> thread::JoinHandle
 }
 
 #[test]
-fn small_and_large_pieces_arrive_in_order() {
+fn small_and_large_segments_arrive_in_order() {
     on_every_driver(|mut rig| {
         for count in [0, 1, 3, 300, 1000] {
             let (end, peer) = rig.connection();
@@ -678,11 +677,11 @@ fn small_and_large_pieces_arrive_in_order() {
 }
 
 #[test]
-fn a_send_that_finds_no_room_completes_later() {
+fn blocked_send_completes_when_the_peer_reads() {
     on_every_driver(|mut rig| {
         let (end, peer) = rig.connection();
         let mut sent = 0;
-        // Until there is no room.
+        // Send until the socket buffer is full.
         let blocked = loop {
             rig.driver.send(end.token, numbered(251 * 1000).into());
             let begun = Instant::now();
@@ -698,7 +697,7 @@ fn a_send_that_finds_no_room_completes_later() {
             };
             let Some(taken) = completed else { break sent };
             sent += taken;
-            assert!(sent < 100 << 20, "there is always room");
+            assert!(sent < 100 << 20, "the socket never blocked");
         };
         let peer = read_in_the_background(peer, blocked);
         let (batch, result) = rig.wait_for(|_, completion| match completion {
@@ -706,7 +705,7 @@ fn a_send_that_finds_no_room_completes_later() {
             other => panic!("{other:?}"),
         });
         assert!(result.unwrap() > 0);
-        assert_eq!(batch.len(), 251 * 1000, "it comes back as it was");
+        assert_eq!(batch.len(), 251 * 1000, "the batch is returned unchanged");
         peer.join().unwrap();
     });
 }
@@ -723,7 +722,7 @@ fn a_large_body_arrives_whole() {
 }
 
 #[test]
-fn a_send_to_nobody_fails() {
+fn send_on_a_reset_connection_fails() {
     on_every_driver(|mut rig| {
         let (end, peer) = rig.connection();
         socket2::SockRef::from(&peer).set_linger(Some(Duration::ZERO)).unwrap();
@@ -745,7 +744,7 @@ fn a_send_to_nobody_fails() {
 }
 
 #[test]
-fn both_directions_are_under_way_at_once() {
+fn send_and_receive_run_concurrently() {
     on_every_driver(|mut rig| {
         let (end, peer) = rig.connection();
         let len = 3 << 20;
@@ -789,7 +788,7 @@ fn both_directions_are_under_way_at_once() {
 }
 
 #[test]
-fn memory_comes_back_with_what_it_was_for() {
+fn release_returns_the_receive_buffer() {
     on_every_driver(|mut rig| {
         for wait in [false, true] {
             let (end, _peer) = rig.connection();
@@ -805,14 +804,14 @@ fn memory_comes_back_with_what_it_was_for() {
             assert_eq!(memory.slices()[1][0], 99);
             assert!(released.sent.is_none());
         }
-        rig.nothing_comes();
+        rig.assert_idle();
     });
 }
 
-/// A connection goes from one owner to the next over and over again, while bytes come in all the time: they
-/// come in order, whether they were received, under way or not received yet.
+/// A connection is released and registered repeatedly while data streams in. The data must stay in order,
+/// whether each receive had completed, was in flight or had not started.
 #[test]
-fn what_was_received_comes_back_in_order() {
+fn release_preserves_received_data_in_order() {
     on_every_driver(|mut rig| {
         let (mut end, mut peer) = rig.connection();
         let all = numbered(2_000_000);
@@ -823,7 +822,7 @@ fn what_was_received_comes_back_in_order() {
         let mut got = Vec::new();
         let began = Instant::now();
         for round in 0_usize.. {
-            let memory = (round % 2 == 0).then(|| ReceiveMemory::in_two_places(100, 5000));
+            let memory = (round % 2 == 0).then(|| ReceiveMemory::with_two_buffers(100, 5000));
             rig.driver.receive(end.token, memory, 10_000);
             if round % 3 != 0 {
                 rig.driver.wait(Some(Duration::from_millis(1)), &mut rig.arrived).unwrap();
@@ -841,11 +840,11 @@ fn what_was_received_comes_back_in_order() {
             if got.len() == all.len() {
                 break;
             }
-            assert!(began.elapsed() < DEADLINE, "nothing more comes");
+            assert!(began.elapsed() < DEADLINE, "receiving stalled");
             end.token = rig.token();
             end.registration = rig.driver.register(end.token, &end.link).unwrap();
             if round % 7 == 0 {
-                // As it goes on when nobody disturbs it.
+                // Sometimes receive normally, without a release.
                 let len = (all.len() - got.len()).min(20_000);
                 got.extend(rig.receive_all(&end, len));
             }
@@ -856,7 +855,7 @@ fn what_was_received_comes_back_in_order() {
 }
 
 #[test]
-fn a_send_comes_back_with_how_much_was_taken() {
+fn release_reports_how_much_of_a_send_was_written() {
     on_every_driver(|mut rig| {
         let (mut end, mut peer) = rig.connection();
         let len = 20 << 20;
@@ -880,7 +879,7 @@ fn a_send_comes_back_with_how_much_was_taken() {
             if batch.is_empty() {
                 break;
             }
-            assert!(began.elapsed() < DEADLINE, "nothing more is taken");
+            assert!(began.elapsed() < DEADLINE, "sending stalled");
             end.token = rig.token();
             end.registration = rig.driver.register(end.token, &end.link).unwrap();
         }
@@ -888,9 +887,9 @@ fn a_send_comes_back_with_how_much_was_taken() {
     });
 }
 
-/// Nobody waits for it, and nobody hears of it again; the socket is closed with the next wait.
+/// The operations produce no completion, and the next wait closes the socket.
 #[test]
-fn a_registration_is_dropped_in_the_middle_of_things() {
+fn dropping_a_registration_cancels_its_operations() {
     on_every_driver(|mut rig| {
         for memory in [true, false] {
             let (end, mut peer) = rig.connection();
@@ -900,10 +899,10 @@ fn a_registration_is_dropped_in_the_middle_of_things() {
             let End { token, link, registration } = end;
             drop((link, registration));
             assert!(rig.driver.is_busy());
-            rig.nothing_comes();
+            rig.assert_idle();
             assert_eq!(peer.read(&mut [0]).unwrap(), 0, "its socket is closed");
 
-            // The same with what has come to an end and was not taken.
+            // The same, with a completion that has not been taken.
             let (end, mut peer) = rig.connection();
             rig.driver.receive(end.token, None, 100);
             peer.write_all(b"unheard").unwrap();
@@ -919,17 +918,17 @@ fn a_registration_is_dropped_in_the_middle_of_things() {
             assert_eq!(heard, token);
             assert_eq!(b"heard"[..received], bytes_of(&memory, received));
             drop(reused);
-            rig.nothing_comes();
+            rig.assert_idle();
         }
     });
 }
 
-/// An urgent byte makes a socket readable without there being anything to receive.
+/// TCP urgent data makes a socket readable although `recv` has nothing to return.
 #[test]
-fn a_peer_that_sends_an_urgent_byte_keeps_nobody_from_releasing_its_connection() {
+fn urgent_data_does_not_block_release() {
     on_every_driver(|mut rig| {
         let (end, peer) = rig.connection();
-        // As a socket may be that was somebody else's.
+        // A socket from another owner may have this option off.
         SockRef::from(end.link.stream()).set_out_of_band_inline(false).unwrap();
         SockRef::from(&peer).send_out_of_band(b"!").unwrap();
         thread::sleep(Duration::from_millis(20));
@@ -946,10 +945,10 @@ fn a_peer_that_sends_an_urgent_byte_keeps_nobody_from_releasing_its_connection()
 }
 
 #[test]
-fn an_urgent_byte_comes_as_any_other() {
+fn urgent_data_is_received_inline() {
     on_every_driver(|mut rig| {
         if !rig.name.starts_with("io_uring") {
-            return; // there it is left aside, and nobody minds
+            return; // the poll driver ignores urgent data, which is harmless
         }
         let (end, peer) = rig.connection();
         SockRef::from(&peer).send_out_of_band(b"!").unwrap();
@@ -959,13 +958,13 @@ fn an_urgent_byte_comes_as_any_other() {
 
 const MANY: usize = 100;
 
-/// What came while a shard was at work it learns with its next look, of however many connections: whom it does not hear
-/// of it takes for silent.
+/// One wait must report every connection that received data while the shard was busy. The shard would
+/// consider any other peer silent.
 #[test]
-fn everybody_who_has_something_is_told_of_at_once() {
+fn one_wait_reports_every_connection_with_data() {
     on_every_driver(|mut rig| {
         if rig.has_faults() {
-            return; // begins anew what has failed, and that takes another look
+            return; // a failed operation is restarted, which takes another wait
         }
         let (ends, peers): (Vec<_>, Vec<_>) = (0..MANY).map(|_| rig.connection()).unzip();
         for end in &ends {
@@ -982,9 +981,9 @@ fn everybody_who_has_something_is_told_of_at_once() {
     });
 }
 
-/// A peer may have no room for another word, and then nothing new ever comes.
+/// If the peer's send buffer is full, no new data arrives to raise an event.
 #[test]
-fn what_was_left_behind_is_told_of_although_nobody_takes_it() {
+fn unread_data_is_reported_again() {
     on_every_driver(|mut rig| {
         let (end, mut peer) = rig.connection();
         peer.write_all(&numbered(100_000)).unwrap();
@@ -993,7 +992,7 @@ fn what_was_left_behind_is_told_of_although_nobody_takes_it() {
         rig.arrived.clear();
         let began = Instant::now();
         while rig.arrived.is_empty() {
-            assert!(began.elapsed() < DEADLINE, "it counts as silent");
+            assert!(began.elapsed() < DEADLINE, "the unread data was never reported");
             rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
         }
         assert!(rig.arrived.iter().all(|&token| token == end.token));
@@ -1002,39 +1001,40 @@ fn what_was_left_behind_is_told_of_although_nobody_takes_it() {
     });
 }
 
-/// One that was looked at all the time, until others took its place, is there for a shard that never sleeps either.
+/// A busy-polled connection is displaced from the active set. A shard that never sleeps must still see its
+/// data.
 #[test]
-fn what_is_looked_at_no_more_is_found_without_sleeping() {
+fn displaced_connection_is_served_without_sleeping() {
     on_every_driver(|mut rig| {
-        let [(calm, mut calm_peer), (one, mut one_peer), (other, mut other_peer)] =
+        let [(quiet, mut quiet_peer), (one, mut one_peer), (other, mut other_peer)] =
             [0; 3].map(|_| rig.connection());
         for _ in 0..100 {
-            rig.driver.receive(calm.token, None, 100);
-            calm_peer.write_all(&[1]).unwrap();
+            rig.driver.receive(quiet.token, None, 100);
+            quiet_peer.write_all(&[1]).unwrap();
             let (token, memory, _) = rig.received();
-            assert_eq!(token, calm.token);
+            assert_eq!(token, quiet.token);
             rig.recycle(memory);
         }
-        rig.driver.receive(calm.token, None, 100);
+        rig.driver.receive(quiet.token, None, 100);
         for (end, peer) in [(&one, &mut one_peer), (&other, &mut other_peer)] {
             peer.write_all(&[1]).unwrap();
             assert_eq!(rig.receive_all(end, 1), [1]);
         }
-        calm_peer.write_all(&[7]).unwrap();
+        quiet_peer.write_all(&[7]).unwrap();
         let began = Instant::now();
         loop {
-            assert!(began.elapsed() < DEADLINE, "nobody looks at it");
+            assert!(began.elapsed() < DEADLINE, "the connection was never polled");
             rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
             if let Some(Completion::Received { token, .. }) = any(&mut rig.driver) {
-                break assert_eq!(token, calm.token);
+                break assert_eq!(token, quiet.token);
             }
         }
     });
 }
 
-/// The descriptor tells of changes only, and what many connections wait for may come at once.
+/// The descriptor is edge-triggered, and many connections may become writable at once.
 #[test]
-fn an_outer_event_loop_learns_of_all_that_have_room_again() {
+fn outer_event_loop_sees_every_connection_become_writable() {
     on_every_driver(|mut rig| {
         let mut outer = outer_loop(&rig.driver);
         let (ends, mut peers): (Vec<_>, Vec<_>) = (0..MANY).map(|_| rig.connection()).unzip();
@@ -1042,7 +1042,7 @@ fn an_outer_event_loop_learns_of_all_that_have_room_again() {
         for end in &ends {
             rig.driver.send(end.token, all.clone().into());
         }
-        // Until none of them has any more room.
+        // Send until every socket buffer is full.
         let mut full = 0;
         let wait = |rig: &mut Rig, sent: &mut dyn FnMut(&mut SystemDriver, Completion<Link>)| {
             rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
@@ -1066,7 +1066,7 @@ fn an_outer_event_loop_learns_of_all_that_have_room_again() {
         let mut sent = 0;
         while sent < MANY {
             if !rig.driver.is_busy() {
-                wait_outside(&mut outer, "some wait for ever");
+                wait_outside(&mut outer, "some sends never completed");
             }
             wait(&mut rig, &mut |_, _| sent += 1);
         }
@@ -1074,10 +1074,10 @@ fn an_outer_event_loop_learns_of_all_that_have_room_again() {
 }
 
 #[test]
-fn a_wake_ends_the_wait_that_is_under_way_or_comes_next() {
+fn wake_ends_the_current_or_next_wait() {
     on_every_driver(|mut rig| {
         let waker = rig.driver.waker();
-        // Before it is in use.
+        // Wake the driver before its first wait.
         waker();
         rig.driver.wait(Some(DEADLINE), &mut rig.arrived).unwrap();
         for round in 0..200 {
@@ -1100,7 +1100,7 @@ fn a_wake_ends_the_wait_that_is_under_way_or_comes_next() {
     });
 }
 
-/// Two threads hand each other a turn, so that each wake is needed.
+/// Two threads play ping-pong, so a single lost wake-up stalls the test.
 #[test]
 fn no_wake_is_lost() {
     on_every_driver(|mut rig| {
@@ -1132,7 +1132,7 @@ fn no_wake_is_lost() {
 }
 
 #[test]
-fn a_driver_may_go_to_another_thread_before_it_is_used() {
+fn driver_can_move_to_another_thread_before_its_first_wait() {
     on_every_driver(|mut rig| {
         let (end, mut peer) = rig.connection();
         rig.driver.receive(end.token, None, 100);
@@ -1151,9 +1151,9 @@ fn a_driver_may_go_to_another_thread_before_it_is_used() {
     });
 }
 
-/// The first that a driver does may be to let go of something.
+/// `release` may be the call that enables the ring. A wake-up before it must not suppress later ones.
 #[test]
-fn a_wake_before_something_is_released_is_not_the_last() {
+fn wake_before_the_first_release_does_not_block_later_wakes() {
     on_every_driver(|mut rig| {
         let (end, _peer) = rig.connection();
         rig.driver.send(end.token, numbered(2).into());
@@ -1169,9 +1169,9 @@ fn a_wake_before_something_is_released_is_not_the_last() {
     });
 }
 
-/// What is under way then lets go of its socket, also a listener's, and whoever still has the waker.
+/// In-flight accepts must release the listener, even while a waker is still alive.
 #[test]
-fn a_driver_that_is_gone_listens_no_more() {
+fn dropped_driver_releases_its_listener() {
     on_every_driver(|mut rig| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -1189,9 +1189,9 @@ fn a_driver_that_is_gone_listens_no_more() {
     });
 }
 
-/// What is under way then lets go of its socket.
+/// In-flight receives must release their sockets.
 #[test]
-fn a_driver_may_be_dropped_on_another_thread_than_it_was_used_on() {
+fn driver_can_be_dropped_on_another_thread() {
     on_every_driver(|mut rig| {
         let (end, mut peer) = rig.connection();
         let (second, mut second_peer) = rig.connection();
@@ -1200,16 +1200,16 @@ fn a_driver_may_be_dropped_on_another_thread_than_it_was_used_on() {
         rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
         thread::spawn(move || drop((rig, end, second))).join().unwrap();
         for peer in [&mut peer, &mut second_peer] {
-            // The kernel interrupts whoever closes a ring; this is read on.
+            // Closing a ring can interrupt system calls, and `read_to_end` retries them.
             let end = peer.read_to_end(&mut Vec::new());
-            assert!(matches!(end, Ok(0)), "the operation has let its socket go: {end:?}");
+            assert!(matches!(end, Ok(0)), "the socket should be closed: {end:?}");
         }
     });
 }
 
-/// The same of one that waits for room, whose memory the network may still send from.
+/// The same for a blocked send, whose buffer the kernel may still read.
 #[test]
-fn nor_does_a_send_that_waits_for_room_keep_its_socket() {
+fn dropped_driver_releases_the_socket_of_a_blocked_send() {
     on_every_driver(|mut rig| {
         let (end, mut peer) = rig.connection();
         let body = Bytes::from(vec![1; 16 << 20]);
@@ -1217,7 +1217,7 @@ fn nor_does_a_send_that_waits_for_room_keep_its_socket() {
             rig.driver.send(end.token, body.clone().into());
             rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
             if any(&mut rig.driver).is_none() {
-                break; // nobody reads
+                break; // the send is blocked, because the peer does not read
             }
         }
         thread::spawn(move || drop((rig, end))).join().unwrap();
@@ -1229,12 +1229,12 @@ fn nor_does_a_send_that_waits_for_room_keep_its_socket() {
 
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 #[test]
-fn a_ring_stays_with_the_thread_that_waited_first() {
+fn ring_belongs_to_the_first_thread_that_waits() {
     let Ok(mut driver) = IoUringDriver::new(Duration::ZERO) else { return };
     driver.waker()();
     driver.wait(None, &mut Vec::new()).unwrap();
     thread::spawn(move || {
-        // Without anything to do there is nothing wrong either.
+        // A wait that needs no system call succeeds on any thread.
         driver.wait(Some(Duration::ZERO), &mut Vec::new()).unwrap();
         let error = driver.wait(None, &mut Vec::new()).unwrap_err();
         assert!(error.to_string().contains("polled it first"), "{error}");
@@ -1243,7 +1243,7 @@ fn a_ring_stays_with_the_thread_that_waited_first() {
     .unwrap();
 }
 
-/// What an event loop of the embedder's does: it waits for the descriptor unless the driver is busy.
+/// Acts like an application's event loop, which waits on the descriptor message the driver is busy.
 #[test]
 fn an_outer_event_loop_waits_for_the_descriptor() {
     on_every_driver(|mut rig| {
@@ -1264,12 +1264,12 @@ fn an_outer_event_loop_waits_for_the_descriptor() {
                 continue;
             }
             if written > got {
-                wait_outside(&mut outer, "what has come is not seen");
+                wait_outside(&mut outer, "data did not wake the outer loop");
             } else if written % 2 == 0 {
-                // A wake alone is seen as well.
+                // A wake-up without data must also make the descriptor readable.
                 let waker = waker.clone();
                 let other = thread::spawn(move || waker());
-                wait_outside(&mut outer, "the wake is not seen");
+                wait_outside(&mut outer, "the waker did not wake the outer loop");
                 other.join().unwrap();
                 peer.write_all(&[1]).unwrap();
                 written += 1;
@@ -1281,10 +1281,10 @@ fn an_outer_event_loop_waits_for_the_descriptor() {
     });
 }
 
-/// Who waits for the descriptor is told of changes only: of many connections at once, of one that has more than was
-/// asked for, and of the end that came with the last bytes.
+/// The descriptor is edge-triggered. Nothing may be missed when many connections are ready at once, each with
+/// more data than one receive takes, followed by end of stream.
 #[test]
-fn an_outer_event_loop_misses_nothing_that_comes_at_once() {
+fn outer_event_loop_misses_no_simultaneous_events() {
     const CONNECTIONS: usize = 100;
     on_every_driver(|mut rig| {
         let mut outer = outer_loop(&rig.driver);
@@ -1301,7 +1301,7 @@ fn an_outer_event_loop_misses_nothing_that_comes_at_once() {
         let (mut got, mut ended) = (0, 0);
         while ended < CONNECTIONS {
             if !rig.driver.is_busy() {
-                wait_outside(&mut outer, "what has come is not seen");
+                wait_outside(&mut outer, "data did not wake the outer loop");
             }
             rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
             while let Some(completion) = any(&mut rig.driver) {
@@ -1320,22 +1320,22 @@ fn an_outer_event_loop_misses_nothing_that_comes_at_once() {
     });
 }
 
-/// Its own event alone the kernel raises up to 20 ms late, on every frame.
+/// Relying on the ring's eventfd alone would delay every frame by up to 20 ms.
 #[test]
-fn an_outer_event_loop_is_told_at_once() {
+fn outer_event_loop_is_notified_immediately() {
     on_every_driver(|mut rig| {
         let descriptor = rig.driver.as_fd().try_clone_to_owned().unwrap();
         let (end, mut peer) = rig.connection();
-        let mut told_at_once = 0;
+        let mut immediate = 0;
         for round in 1..=50 {
             rig.driver.receive(end.token, None, 100);
             while rig.driver.is_busy() {
                 rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
             }
             peer.write_all(&[1]).unwrap();
-            // Loopback brings it within the write, unless the system has too much else to do.
+            // Loopback delivers the data during the write, message the machine is overloaded.
             let mut polled = [PollFd::new(&descriptor, PollFlags::IN)];
-            told_at_once += rustix::event::poll(&mut polled, Some(&Timespec::default())).unwrap();
+            immediate += rustix::event::poll(&mut polled, Some(&Timespec::default())).unwrap();
             let completion = loop {
                 rig.driver.wait(Some(DEADLINE), &mut rig.arrived).unwrap();
                 if let Some(completion) = any(&mut rig.driver) {
@@ -1346,11 +1346,11 @@ fn an_outer_event_loop_is_told_at_once() {
             assert_eq!(result.unwrap(), 1, "round {round}");
             rig.recycle(memory);
         }
-        assert!(told_at_once > 25, "{told_at_once} of 50");
+        assert!(immediate > 25, "{immediate} of 50");
     });
 }
 
-/// An event loop of the embedder's, which waits for the driver's descriptor.
+/// Returns an event loop that waits on the driver's descriptor, as an application's would.
 fn outer_loop(driver: &SystemDriver) -> mio::Poll {
     let outer = mio::Poll::new().unwrap();
     let descriptor = driver.as_raw_fd();
@@ -1359,24 +1359,24 @@ fn outer_loop(driver: &SystemDriver) -> mio::Poll {
     outer
 }
 
-fn wait_outside(outer: &mut mio::Poll, unless: &str) {
+fn wait_outside(outer: &mut mio::Poll, message: &str) {
     let mut events = mio::Events::with_capacity(8);
     loop {
         match outer.poll(&mut events, Some(DEADLINE)) {
-            // An older ring has the kernel interrupt its thread.
+            // On older kernels, `io_uring` interrupts the ring's thread.
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
             result => {
                 result.unwrap();
-                assert!(!events.is_empty(), "{unless}");
+                assert!(!events.is_empty(), "{message}");
                 return;
             }
         }
     }
 }
 
-/// Sockets of a driver that was there before may be in either mode.
+/// A previous driver may have left a socket in either mode.
 #[test]
-fn the_mode_of_a_socket_makes_no_difference() {
+fn blocking_and_non_blocking_sockets_both_work() {
     on_every_driver(|mut rig| {
         for blocking in [true, false] {
             let (end, mut peer) = rig.connection();
@@ -1395,14 +1395,14 @@ fn the_mode_of_a_socket_makes_no_difference() {
     });
 }
 
-/// A connection that answers at once is looked at, by some drivers in ways of its own. It is none the worse for
-/// it when it has nothing to say for a while, or others have.
+/// Spinning drivers poll a busy connection directly. It must keep working after it goes quiet, after another
+/// connection becomes active, and after a release.
 #[test]
-fn what_was_looked_at_is_waited_for_again() {
+fn busy_polled_connection_returns_to_normal_waiting() {
     on_every_driver(|mut rig| {
         let (mut busy, mut busy_peer) = rig.connection();
-        let (calm, mut calm_peer) = rig.connection();
-        rig.driver.receive(calm.token, None, 100);
+        let (quiet, mut quiet_peer) = rig.connection();
+        rig.driver.receive(quiet.token, None, 100);
         for round in 0..12 {
             for number in 0..100 {
                 rig.driver.receive(busy.token, None, 100);
@@ -1413,11 +1413,11 @@ fn what_was_looked_at_is_waited_for_again() {
             }
             rig.driver.receive(busy.token, None, 100);
             match round % 4 {
-                0 => rig.nothing_comes(),
+                0 => rig.assert_idle(),
                 1 => {
-                    calm_peer.write_all(&[1]).unwrap();
-                    assert_eq!(rig.received().0, calm.token);
-                    rig.driver.receive(calm.token, None, 100);
+                    quiet_peer.write_all(&[1]).unwrap();
+                    assert_eq!(rig.received().0, quiet.token);
+                    rig.driver.receive(quiet.token, None, 100);
                 }
                 2 => {
                     let released = rig.driver.release(busy.registration);
@@ -1426,7 +1426,7 @@ fn what_was_looked_at_is_waited_for_again() {
                     rig.driver.receive(busy.token, None, 100);
                 }
                 _ => {
-                    // An outer event loop need not wait for long, either.
+                    // A wait with a zero timeout, as under an outer event loop.
                     rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
                     assert!(rig.driver.next().is_none());
                 }
@@ -1446,9 +1446,9 @@ fn what_was_looked_at_is_waited_for_again() {
     });
 }
 
-/// A connection that is looked at, and finds no room to write.
+/// A busy-polled connection may be missing from the poller, but must still learn when it becomes writable.
 #[test]
-fn what_is_looked_at_finds_room_to_write() {
+fn busy_polled_connection_completes_a_blocked_send() {
     on_every_driver(|mut rig| {
         let (end, mut peer) = rig.connection();
         for _ in 0..100 {
@@ -1478,7 +1478,7 @@ fn what_is_looked_at_finds_room_to_write() {
 }
 
 #[test]
-fn finds_what_was_put_in_under_any_token() {
+fn table_finds_entries_under_any_token() {
     let tokens = || (0..1000).chain((0..64).map(|shift| 1 << shift)).chain([u64::MAX]).map(Token);
     let mut table = Table::default();
     for token in tokens() {

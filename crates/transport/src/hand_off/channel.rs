@@ -1,5 +1,4 @@
-//! Bytes and descriptors over the Unix socket, up to a deadline.
-//! Descriptors that came from another process, and the name of a link's socket.
+//! The Unix socket between the two processes, and the validation of the descriptors that arrive on it.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -19,19 +18,21 @@ use rustix::process::geteuid;
 use super::{DescriptorError, HandOffError};
 use crate::Link;
 
-/// Descriptors that one receive has room for: enough to tell one from more. Further ones the kernel
-/// closes, and says so.
-const DESCRIPTORS_ROOM: usize = 2;
+/// The number of descriptors that one `recvmsg` accepts: enough to distinguish one from several. The kernel
+/// closes any others and sets `MSG_CTRUNC`.
+const DESCRIPTORS_MAX: usize = 2;
 
-/// Bytes to send at once: the system lets each piece of a longer send have all of the time that is left.
-const PIECE_MAX: usize = 32 * 1024;
+/// The maximum size of one send. The kernel splits a larger send into several buffers and applies the full
+/// timeout to each, so a slow reader could hold it past the deadline.
+const CHUNK_MAX: usize = 32 * 1024;
 
+/// Sends and receives bytes and descriptors, with one deadline for the whole transfer.
 pub(super) struct Channel<'a> {
     stream: &'a UnixStream,
     deadline: Instant,
 }
 
-/// What came along with some bytes.
+/// The descriptors that arrived with a message. Only the first is kept open.
 #[derive(Default)]
 pub(super) struct Descriptors {
     first: Option<OwnedFd>,
@@ -60,7 +61,7 @@ impl Descriptors {
 }
 
 impl<'a> Channel<'a> {
-    /// Refuses a process of another user.
+    /// Wraps `stream` after checking that the other process runs as the same user.
     pub(super) fn new(stream: &'a UnixStream, deadline: Instant) -> Result<Self, HandOffError> {
         let failed = |error: Errno| HandOffError::Channel(error.into());
         let found = sockopt::socket_peercred(stream).map_err(failed)?.uid.as_raw();
@@ -72,7 +73,7 @@ impl<'a> Channel<'a> {
         Ok(Self { stream, deadline })
     }
 
-    /// Sends all of `bytes`; `descriptor` goes with the first of them.
+    /// Sends all of `bytes`, with `descriptor` attached to the first byte.
     pub(super) fn send(
         &self,
         mut bytes: &[u8],
@@ -80,17 +81,17 @@ impl<'a> Channel<'a> {
     ) -> Result<(), HandOffError> {
         while !bytes.is_empty() {
             self.stream.set_write_timeout(Some(self.remaining()?)).map_err(HandOffError::Channel)?;
-            let piece = bytes.get(..PIECE_MAX).unwrap_or(bytes);
+            let chunk = bytes.get(..CHUNK_MAX).unwrap_or(bytes);
             let sent = match descriptor {
-                Some(descriptor) => self.send_with(piece, descriptor),
-                None => send(self.stream, piece, SendFlags::NOSIGNAL),
+                Some(descriptor) => self.send_with(chunk, descriptor),
+                None => send(self.stream, chunk, SendFlags::NOSIGNAL),
             };
             match sent {
                 Ok(sent) => {
                     descriptor = None;
                     bytes = bytes.get(sent..).unwrap_or_default();
                 }
-                Err(error) => Self::check(error)?,
+                Err(error) => Self::retry_or_fail(error)?,
             }
         }
         Ok(())
@@ -100,21 +101,21 @@ impl<'a> Channel<'a> {
         let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         let descriptors = [descriptor];
-        let has_room = control.push(SendAncillaryMessage::ScmRights(&descriptors));
-        assert!(has_room, "there is room for one descriptor");
+        let fits = control.push(SendAncillaryMessage::ScmRights(&descriptors));
+        assert!(fits, "the control buffer holds one descriptor");
         sendmsg(self.stream, &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL)
     }
 
-    /// Fills `buffer`. Descriptors that come along are closed by the kernel.
+    /// Fills `buffer`. The kernel closes any attached descriptors.
     pub(super) fn receive(&self, buffer: &mut [u8]) -> Result<(), HandOffError> {
         self.fill(buffer, |rest| recv(self.stream, rest, RecvFlags::empty()).map(|(_, received)| received))
     }
 
-    /// Fills `buffer`, and returns the descriptors that came along.
+    /// Fills `buffer` and returns the attached descriptors.
     pub(super) fn receive_with(&self, buffer: &mut [u8]) -> Result<Descriptors, HandOffError> {
         let mut descriptors = Descriptors::default();
         self.fill(buffer, |rest| {
-            let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(DESCRIPTORS_ROOM))];
+            let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
             let mut control = RecvAncillaryBuffer::new(&mut space);
             let flags = RecvFlags::CMSG_CLOEXEC;
             let received = recvmsg(self.stream, &mut [IoSliceMut::new(rest)], &mut control, flags)?;
@@ -124,7 +125,7 @@ impl<'a> Channel<'a> {
                 }
             }
             if received.flags.contains(ReturnFlags::CTRUNC) {
-                descriptors.count += 1; // at least one that did not fit, or that this process may not have
+                descriptors.count += 1; // at least one was dropped: the buffer was full, or the descriptor limit was hit
             }
             Ok(received.bytes)
         })?;
@@ -141,14 +142,14 @@ impl<'a> Channel<'a> {
             match receive(buffer) {
                 Ok(0) => return Err(HandOffError::Closed),
                 Ok(received) => buffer = buffer.get_mut(received..).unwrap_or_default(),
-                Err(error) => Self::check(error)?,
+                Err(error) => Self::retry_or_fail(error)?,
             }
         }
         Ok(())
     }
 
-    /// Passes what is to be tried again, while there is time.
-    fn check(error: Errno) -> Result<(), HandOffError> {
+    /// Returns `Ok` if the call should be retried. The caller's loop checks the deadline.
+    fn retry_or_fail(error: Errno) -> Result<(), HandOffError> {
         match error {
             Errno::INTR | Errno::AGAIN => Ok(()),
             Errno::PIPE | Errno::CONNRESET => Err(HandOffError::Closed),
@@ -164,24 +165,24 @@ impl<'a> Channel<'a> {
 
 const ADDRESS_LEN: usize = 23;
 
-/// Bytes of [`name`].
-const NAME_LEN: usize = 2 * ADDRESS_LEN + 8;
+/// The length of a [`socket_id`].
+const SOCKET_ID_LEN: usize = 2 * ADDRESS_LEN + 8;
 
-/// Names this socket and, until the system is started anew, no other: the kernel's cookie for it, which
-/// every duplicate of the descriptor has too, and both addresses.
-pub(super) fn name(link: &Link) -> io::Result<[u8; NAME_LEN]> {
+/// Returns an ID that no other socket has until the next reboot: both addresses and the kernel's socket
+/// cookie. Duplicates of a descriptor have the same ID.
+pub(super) fn socket_id(link: &Link) -> io::Result<[u8; SOCKET_ID_LEN]> {
     let cookie = sockopt::socket_cookie(link)?;
-    let mut bytes = [0; NAME_LEN];
+    let mut bytes = [0; SOCKET_ID_LEN];
     let (addresses, rest) = bytes.split_at_mut(2 * ADDRESS_LEN);
     let (local, peer) = addresses.split_at_mut(ADDRESS_LEN);
-    local.copy_from_slice(&address(link.stream().local_addr()?));
-    peer.copy_from_slice(&address(link.stream().peer_addr()?));
+    local.copy_from_slice(&encode_address(link.stream().local_addr()?));
+    peer.copy_from_slice(&encode_address(link.stream().peer_addr()?));
     rest.copy_from_slice(&cookie.to_le_bytes());
     Ok(bytes)
 }
 
-/// Family (4 or 6), address (an IPv4 one before 12 zeros), port, scope.
-fn address(address: SocketAddr) -> [u8; ADDRESS_LEN] {
+/// Encodes the family (4 or 6), the address (IPv4 is padded with 12 zeros), the port and the scope ID.
+fn encode_address(address: SocketAddr) -> [u8; ADDRESS_LEN] {
     let mut bytes = [0; ADDRESS_LEN];
     match address.ip() {
         IpAddr::V4(ip) => {
@@ -200,7 +201,7 @@ fn address(address: SocketAddr) -> [u8; ADDRESS_LEN] {
     bytes
 }
 
-/// A connected TCP socket.
+/// Converts `descriptor` to a link if it is a connected TCP socket.
 pub(super) fn link(descriptor: OwnedFd) -> Result<Link, DescriptorError> {
     let expected = "a connected TCP socket";
     check_tcp(&descriptor, expected)?;
@@ -210,7 +211,7 @@ pub(super) fn link(descriptor: OwnedFd) -> Result<Link, DescriptorError> {
     Ok(Link::new(TcpStream::from(descriptor))?)
 }
 
-/// A listening TCP socket.
+/// Converts `descriptor` to a listener if it is a listening TCP socket.
 pub(super) fn listener(descriptor: OwnedFd) -> Result<TcpListener, DescriptorError> {
     let expected = "a listening TCP socket";
     check_tcp(&descriptor, expected)?;
@@ -221,7 +222,7 @@ pub(super) fn listener(descriptor: OwnedFd) -> Result<TcpListener, DescriptorErr
     }
 }
 
-/// What has no such options is no socket at all.
+/// Checks that `descriptor` is a TCP socket. `getsockopt` fails if it is not a socket at all.
 fn check_tcp(descriptor: &OwnedFd, expected: &'static str) -> Result<(), DescriptorError> {
     let wrong = DescriptorError::Kind { expected };
     let properties = (
@@ -250,24 +251,24 @@ mod tests {
 
     use super::*;
 
-    /// Ports are used again: the next connection between the same two is another one.
+    /// Ports are reused, so the two addresses alone do not identify a connection.
     #[test]
-    fn no_later_socket_has_the_name_of_this_one() {
+    fn sockets_with_the_same_addresses_have_different_ids() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let to = listener.local_addr().unwrap().into();
         let mut from = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let names = [(); 2].map(|()| {
+        let ids = [(); 2].map(|()| {
             let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
             socket.set_reuse_address(true).unwrap();
             socket.bind(&from.into()).unwrap();
             socket.connect(&to).unwrap();
-            // Nothing is left of it when it is closed.
+            // Skip TIME_WAIT, so that the second socket can use the same port.
             socket.set_linger(Some(Duration::ZERO)).unwrap();
             let link = Link::new(socket.into()).unwrap();
             from = link.stream().local_addr().unwrap();
-            name(&link).unwrap()
+            socket_id(&link).unwrap()
         });
-        assert_eq!(names[0][..2 * ADDRESS_LEN], names[1][..2 * ADDRESS_LEN]);
-        assert_ne!(names[0], names[1]);
+        assert_eq!(ids[0][..2 * ADDRESS_LEN], ids[1][..2 * ADDRESS_LEN]);
+        assert_ne!(ids[0], ids[1]);
     }
 }

@@ -1,3 +1,5 @@
+//! The errors of a hand-off.
+
 use std::{fmt, io};
 
 use replink_frame::{ClusterId, FrameError, ReplicaId};
@@ -6,100 +8,103 @@ use thiserror::Error;
 
 use crate::{EntropyError, InboundError};
 
-/// What went wrong between the two processes, or with one link.
+/// An error that ends either the whole transfer or the transfer of one link. Each variant says which.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum HandOffError {
-    /// The Unix socket failed. The transfer is over.
+    /// The Unix socket failed. This ends the transfer.
     #[error("the socket between the two processes failed: {0}")]
     Channel(#[source] io::Error),
-    /// The other process closed the Unix socket before the transfer was complete. The transfer is over.
+    /// The other process closed the Unix socket early. This ends the transfer.
     #[error("the other process ended the transfer before it was complete")]
     Closed,
-    /// The deadline passed. The transfer is over.
+    /// The deadline passed. This ends the transfer.
     #[error("the transfer took too long")]
     TimedOut,
-    /// The other process belongs to another user. Nothing was sent.
+    /// The other process runs as a different user. Nothing was sent.
     #[error(
         "the other process runs as user {found}, this one as {expected}; no link is handed to another user"
     )]
     User {
-        /// This process's effective user.
+        /// The effective user ID of this process.
         expected: u32,
-        /// The other's.
+        /// The effective user ID of the other process.
         found: u32,
     },
-    /// The other process speaks another version of the hand-off. Nothing was handed off.
-    #[error("the other process speaks hand-off version {found}, this release version {known}", known = super::message::VERSION)]
+    /// The other process uses a different version of the hand-off format. Nothing was handed off.
+    #[error("the other process uses hand-off version {found}, but this release uses version {known}", known = super::message::VERSION)]
     Version {
-        /// Its version.
+        /// The other process's version.
         found: u8,
     },
-    /// The predecessor is another replica, or one of another cluster. It was told, and goes on as before.
+    /// The predecessor is a different replica or belongs to a different cluster. It was notified and keeps
+    /// running.
     #[error("the other process is replica {replica} of cluster {cluster}, and this one is not")]
     Another {
-        /// Its cluster.
+        /// The predecessor's cluster.
         cluster: ClusterId,
-        /// Its number there.
+        /// The predecessor's replica ID.
         replica: ReplicaId,
     },
-    /// The other process did not send what a hand-off has at this place. The transfer is over.
-    #[error("the other process does not follow the hand-off's format: {what}")]
+    /// The other process sent a malformed or unexpected message. This ends the transfer.
+    #[error("the other process sent an invalid hand-off message: {what}")]
     Format {
-        /// What is wrong.
+        /// A description of the problem.
         what: &'static str,
     },
     /// An earlier error ended the transfer.
-    #[error("the transfer is over since an earlier error")]
+    #[error("an earlier error ended the transfer")]
     Over,
-    /// The operating system gave no randomness.
+    /// The operating system could not provide randomness.
     #[error(transparent)]
     Entropy(#[from] EntropyError),
-    /// The link's own socket failed. The link is closed; the transfer goes on.
+    /// The link's socket failed. The link is closed and the transfer continues.
     #[error("the link's connection failed: {0}")]
     Link(#[source] io::Error),
-    /// What the peer sent on the link has ended it already. The link is closed; the transfer goes on.
+    /// The link had already failed because of the peer's input. The link is closed and the transfer
+    /// continues.
     #[error("the link has ended: {0}")]
     Inbound(#[from] InboundError),
-    /// Something is being received or sent on the link, by operations that have memory of its codecs: these have to end
-    /// before. The link is closed; the transfer goes on.
-    #[error("memory of the link is lent to an operation that is under way")]
+    /// An in-flight receive or send still holds a buffer of the link's codecs. Complete such operations
+    /// first. The link is closed and the transfer continues.
+    #[error("an in-flight operation still holds one of the link's buffers")]
     Lent,
-    /// There is no ticket for the link. The link is closed; the transfer goes on.
+    /// No ticket could be issued for the link. The link is closed and the transfer continues.
     #[error(transparent)]
     Ticket(#[from] IssueError),
-    /// Its shard did not give it up in time, for it was not polled. The link is closed; the transfer goes on.
+    /// The link's shard was not polled in time to release it. The link is closed and the transfer continues.
     #[error("the link's shard was busy for too long")]
     Late,
-    /// The successor does not take it. A link is closed; the transfer goes on, unless it was the node itself.
+    /// The successor refused the node, a listener or a link. A refused link is closed. The transfer continues
+    /// unless the node was refused.
     #[error("the other process refused it: {0}")]
     Refused(RefusalCode),
 }
 
-/// Why the successor does not take the node, a link or a listener, as the predecessor is told. Total: a number
-/// that this release does not know is kept.
+/// The reason that the successor gives for refusing the node, a link or a listener. Unknown codes are
+/// preserved.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "a number on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "wraps a wire value")]
 pub struct RefusalCode(pub u8);
 
 impl RefusalCode {
-    /// No descriptor came along, or not what it must be.
+    /// The descriptor is missing or of the wrong kind.
     pub const DESCRIPTOR: Self = Self(1);
-    /// The state that came along is malformed, or beyond the successor's limits.
+    /// The link's state is malformed or exceeds the successor's limits.
     pub const STATE: Self = Self(2);
-    /// The ticket is not good, or not within the successor's configuration.
+    /// The ticket is invalid, or the successor's configuration does not allow the link.
     pub const TICKET: Self = Self(3);
-    /// The successor is another replica, or one of another cluster.
+    /// The successor is a different replica or belongs to a different cluster.
     pub const NODE: Self = Self(4);
 }
 
 impl fmt::Display for RefusalCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::DESCRIPTOR => f.write_str("no descriptor of the right kind arrived there"),
-            Self::STATE => f.write_str("the state is malformed, or beyond its limits"),
-            Self::TICKET => f.write_str("the ticket is not good there"),
-            Self::NODE => f.write_str("it is another replica, or one of another cluster"),
+            Self::DESCRIPTOR => f.write_str("the descriptor is missing or of the wrong kind"),
+            Self::STATE => f.write_str("the state is malformed or exceeds its limits"),
+            Self::TICKET => f.write_str("the ticket is invalid under its configuration"),
+            Self::NODE => f.write_str("it is another replica, or belongs to another cluster"),
             Self(code) => write!(f, "reason {code}, which this release does not know"),
         }
     }
@@ -111,17 +116,18 @@ impl fmt::Debug for RefusalCode {
     }
 }
 
-/// Why this process did not take a link or a listener. The predecessor was told, and closes the link.
+/// The reason why this process refused a link or listener. The predecessor was notified, and closes a refused
+/// link.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum RefusedLink {
-    /// No, or no usable, descriptor.
+    /// The descriptor is missing or unusable.
     #[error(transparent)]
     Descriptor(#[from] DescriptorError),
-    /// What came along with the ticket.
+    /// The link's buffered state is invalid.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The ticket.
+    /// The ticket is invalid.
     #[error(transparent)]
     Ticket(#[from] TicketError),
 }
@@ -136,53 +142,53 @@ impl RefusedLink {
     }
 }
 
-/// A descriptor that can't be a link or a listener.
+/// The reason why a received descriptor cannot be used as a link or listener.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum DescriptorError {
-    /// Not exactly one came.
-    #[error("{found} descriptors came where one was expected")]
+    /// The message did not carry exactly one descriptor.
+    #[error("expected one descriptor, but received {found}")]
     Count {
-        /// How many came; beyond a few the number is a lower bound.
+        /// The number received. Above two, this is a lower bound.
         found: usize,
     },
-    /// One was sent, and the system did not deliver it.
+    /// A descriptor was sent, but the kernel did not deliver it.
     #[error(
-        "the system delivered no descriptor: this process has as many open files as it may (ulimit -n, LimitNOFILE=)"
+        "the kernel dropped the descriptor because this process has too many open files; raise the limit (ulimit -n, LimitNOFILE=)"
     )]
     Undelivered,
-    /// It is something else.
+    /// The descriptor is of the wrong kind.
     #[error("the descriptor is not {expected}")]
     Kind {
-        /// What it was to be.
+        /// The expected kind.
         expected: &'static str,
     },
-    /// The socket has failed, or it can't be looked at.
-    #[error("the socket that came is of no use: {0}")]
+    /// The socket has failed or cannot be inspected.
+    #[error("the received socket is unusable: {0}")]
     Io(#[from] io::Error),
 }
 
-/// State that no link can have here.
+/// The reason why the state sent with a link is invalid.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum StateError {
-    /// The parts do not fit together.
+    /// The state is inconsistent.
     #[error("the link's state is malformed: {what}")]
     Malformed {
-        /// What is wrong.
+        /// A description of the problem.
         what: &'static str,
     },
-    /// It is larger than this process's configuration allows.
+    /// The state exceeds a limit of this process's configuration.
     #[error("the link's state has {found} {what}; this node's configuration allows {limit}")]
     Limit {
-        /// Of what.
+        /// The quantity that is limited.
         what: &'static str,
-        /// That many.
+        /// Its value in the state.
         found: u64,
-        /// At most.
+        /// The maximum allowed.
         limit: u64,
     },
-    /// The frame that has come in part is none that this node would take.
-    #[error("the frame under way is none for this link: {0}")]
+    /// The header of the partly received frame is invalid for this node.
+    #[error("the partly received frame is invalid: {0}")]
     Frame(#[from] FrameError),
 }

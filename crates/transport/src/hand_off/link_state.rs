@@ -1,6 +1,8 @@
-//! What a link is while neither process has it: a ticket, and the bytes that were under way.
-//! What travels with a ticket: the bytes on their way in and out. Integers are little-endian.
-//! Tickets under an endpoint's configuration.
+//! Serializes a link for transfer to another process. Integers are little-endian.
+//!
+//! A serialized link consists of a ticket, a [`StateHead`], and then the buffers whose lengths the head
+//! gives: the partial body, unread plaintext, unopened records, unwritten records, the sizes of the queued
+//! frames, and those frames. The ticket authenticates all of these and the socket.
 
 use bytes::BytesMut;
 use replink_frame::{Flags, GenericHeader, GoodbyeReason, HEADER_SIZE, ReplicatedHeader, Version};
@@ -12,22 +14,22 @@ use zeroize::Zeroizing;
 
 use super::channel::Channel;
 use super::{HandOffError, RefusedLink, StateError};
-use crate::inbound::CarriedInbound;
+use crate::inbound::InboundState;
 use crate::memory::BLOCK_SIZE;
-use crate::outbound::{CarriedOutbound, SEALED_MAX};
+use crate::outbound::{OutboundState, SEALED_MAX};
 use crate::{Endpoint, Inbound, Outbound, OutboundLimits};
 
-/// Gives what a link's codecs hold to `give`: a ticket for the socket of this `name`, and the parts that belong to it.
+/// Serializes a link's codecs and passes the parts to `emit`, starting with a ticket bound to `socket_id`.
 pub(crate) fn pack<T>(
     issuer: &mut TicketIssuer,
     endpoint: &Endpoint,
-    name: &[u8],
+    socket_id: &[u8],
     (inbound, outbound): (Inbound, Outbound),
-    give: impl FnOnce(&[&[u8]]) -> Result<T, HandOffError>,
+    emit: impl FnOnce(&[&[u8]]) -> Result<T, HandOffError>,
 ) -> Result<T, HandOffError> {
-    let inbound = inbound.carry()?;
-    let (sending, outbound) = outbound.carry();
-    let state = |_| HandOffError::Format { what: "a link of this process holds more than it can" };
+    let inbound = inbound.export()?;
+    let (sending, outbound) = outbound.export();
+    let state = |_| HandOffError::Format { what: "the link's buffers are too large to serialize" };
     let head = StateHead::of(&inbound, &outbound).map_err(state)?.write();
 
     let mut sizes = Vec::with_capacity(outbound.frame_sizes.len() * FRAME_SIZE_LEN);
@@ -39,17 +41,18 @@ pub(crate) fn pack<T>(
     payload.push(&outbound.ciphertext);
     payload.push(&sizes);
     payload.extend(outbound.unwritten());
-    let binding = TicketBinding { socket: name, payload: &payload };
+    let binding = TicketBinding { socket: socket_id, payload: &payload };
     let halves = (inbound.receiving, sending);
     let ticket = issue(issuer, halves, endpoint, &binding)?;
     payload.insert(0, ticket.bytes());
-    give(&payload)
+    emit(&payload)
 }
 
-/// Why a link was not taken.
+/// The reason why a link could not be restored.
 pub(crate) enum Failure {
-    /// The others still come.
+    /// Only this link is refused, and the transfer continues.
     Link(RefusedLink),
+    /// The whole transfer has failed.
     Transfer(HandOffError),
 }
 
@@ -59,10 +62,10 @@ impl<E: Into<RefusedLink>> From<E> for Failure {
     }
 }
 
-/// Makes the codecs of a link from what its last owner has [packed](pack). `name` is that of the socket which is here.
+/// Restores the codecs that [`pack`] serialized. `socket_id` must be computed from the received descriptor.
 pub(crate) fn unpack<S: Source>(
     body: &mut Body<S>,
-    name: &[u8],
+    socket_id: &[u8],
     redemption: Redemption,
     endpoint: &Endpoint,
 ) -> Result<(Inbound, Outbound), Failure> {
@@ -75,7 +78,7 @@ pub(crate) fn unpack<S: Source>(
 
     let direct = match &state.direct {
         Some((header, len)) => {
-            let size = (header.size.get() as usize).saturating_sub(HEADER_SIZE); // checked against the limit
+            let size = (header.size.get() as usize).saturating_sub(HEADER_SIZE); // bounded by `check` above
             let mut bytes = BytesMut::with_capacity(size);
             body.read_into(&mut bytes, *len as usize)?;
             Some((*header, bytes))
@@ -90,34 +93,34 @@ pub(crate) fn unpack<S: Source>(
     let mut sealed = BytesMut::new();
     body.read_into(&mut sealed, ciphertext.unwritten as usize)?;
     let mut sizes = BytesMut::new();
-    body.read_into(&mut sizes, in_memory(u64::from(state.frame_count) * FRAME_SIZE_LEN as u64)?)?;
+    body.read_into(&mut sizes, to_usize(u64::from(state.frame_count) * FRAME_SIZE_LEN as u64)?)?;
     let frame_sizes = state.frame_sizes(&sizes)?;
     let mut unwritten = BytesMut::new();
-    body.read_into(&mut unwritten, in_memory(state.unwritten_len)?)?;
+    body.read_into(&mut unwritten, to_usize(state.unwritten_len)?)?;
 
     let direct_bytes = direct.as_ref().map_or(&[][..], |(_, bytes)| &bytes[..]);
     let payload: [&[u8]; 7] = [&head, direct_bytes, &unread, &unopened, &sealed, &sizes, &unwritten];
-    let binding = TicketBinding { socket: name, payload: &payload };
+    let binding = TicketBinding { socket: socket_id, payload: &payload };
     let (receiving, sending) = redeem(redemption, &ticket[..], endpoint, &binding)?;
 
     let (begun, control, limits) = (state.begun, state.control, endpoint.outbound_limits());
     if state.ciphertext.is_some() != receiving.peer().flags.contains(Flags::SEALED) {
-        return Err(malformed("records, on a link that is not sealed, or the reverse").into());
+        return Err(malformed("the state and the ticket disagree on whether the link is sealed").into());
     }
     let (direct, unread) = (direct.map(|(header, bytes)| (header, bytes.into())), unread.into());
-    let carried = CarriedInbound { receiving, begun, control, direct, unread, ciphertext: unopened.into() };
-    let inbound = Inbound::resume(carried, limits.frame_size).map_err(StateError::Frame)?;
+    let exported = InboundState { receiving, begun, control, direct, unread, ciphertext: unopened.into() };
+    let inbound = Inbound::resume(exported, limits.frame_size).map_err(StateError::Frame)?;
     let outbound =
         Outbound::resume(sending, limits, sealed.into(), frame_sizes.into_iter(), unwritten.freeze());
     Ok((inbound, outbound))
 }
 
-/// The length of something that is to be read, where `usize` may have 32 bits.
-fn in_memory(len: u64) -> Result<usize, StateError> {
-    usize::try_from(len).map_err(|_| malformed("more than memory"))
+/// Converts a length to `usize`, which can fail on 32-bit targets.
+fn to_usize(len: u64) -> Result<usize, StateError> {
+    usize::try_from(len).map_err(|_| malformed("a length exceeds the address space"))
 }
 
-/// Where the bytes of a message come from.
+/// A source of message bytes: the Unix socket, or a buffer.
 pub(crate) trait Source {
     /// Fills `buffer`.
     fn receive(&mut self, buffer: &mut [u8]) -> Result<(), HandOffError>;
@@ -138,13 +141,13 @@ impl Source for &[u8] {
     }
 }
 
-/// The rest of a message.
+/// Reads the body of one message, and never past its end.
 pub(crate) struct Body<S> {
     source: S,
     remaining: u64,
 }
 
-/// Bytes that are skipped at once.
+/// The chunk size for discarding a body.
 const SKIP_SIZE: usize = 16 * 1024;
 
 impl<S: Source> Body<S> {
@@ -154,24 +157,24 @@ impl<S: Source> Body<S> {
 
     fn read(&mut self, buffer: &mut [u8]) -> Result<(), Failure> {
         let Some(remaining) = self.remaining.checked_sub(buffer.len() as u64) else {
-            return Err(malformed("shorter than its parts").into());
+            return Err(malformed("the message is shorter than its parts").into());
         };
         self.remaining = remaining;
         self.source.receive(buffer).map_err(Failure::Transfer)
     }
 
-    /// The caller has bounded `len`.
+    /// Resizes `buffer` to `len` and fills it. The caller must have checked `len` against a limit.
     fn read_into(&mut self, buffer: &mut BytesMut, len: usize) -> Result<(), Failure> {
         if len as u64 > self.remaining {
-            return Err(malformed("shorter than its parts").into());
+            return Err(malformed("the message is shorter than its parts").into());
         }
         buffer.resize(len, 0);
         self.read(buffer)
     }
 
-    /// The predecessor reads no answer before all is sent.
+    /// Discards the rest of the body. The predecessor does not read the answer until it has sent everything.
     pub(super) fn skip(&mut self) -> Result<(), HandOffError> {
-        let mut buffer = Zeroizing::new([0; SKIP_SIZE]); // a ticket may be in it
+        let mut buffer = Zeroizing::new([0; SKIP_SIZE]); // may contain a ticket
         while self.remaining > 0 {
             let len = usize::try_from(self.remaining).map_or(SKIP_SIZE, |remaining| remaining.min(SKIP_SIZE));
             self.source.receive(&mut buffer[..len])?;
@@ -183,37 +186,37 @@ impl<S: Source> Body<S> {
 
 const FIXED_LEN: usize = 40;
 
-/// Bytes of a [`StateHead`].
+/// The encoded length of a [`StateHead`].
 pub(super) const STATE_HEAD_LEN: usize = FIXED_LEN + HEADER_SIZE;
 
-/// Bytes that say how large one waiting frame is.
+/// The encoded length of one queued frame's size.
 pub(super) const FRAME_SIZE_LEN: usize = 4;
 
-/// How much of what there is, and what has no bytes of its own.
+/// The fixed-size part of a link's state: its flags, and the lengths of the buffers that follow.
 pub(super) struct StateHead {
     pub(super) begun: bool,
     pub(super) control: Option<ControlMessage>,
-    /// The header of the body under way, and how many bytes of it are here.
+    /// The header of a partly received large frame, and the number of body bytes received.
     pub(super) direct: Option<(GenericHeader, u32)>,
     pub(super) unread_len: u32,
-    /// On sealed links.
+    /// Present only on sealed links.
     pub(super) ciphertext: Option<CiphertextLens>,
     pub(super) frame_count: u32,
     pub(super) unwritten_len: u64,
 }
 
-/// Bytes of records (section 5).
+/// The lengths of a sealed link's buffered records (protocol section 5).
 #[derive(Clone, Copy)]
 pub(super) struct CiphertextLens {
-    /// That have come and are not opened.
+    /// Bytes received but not yet decrypted.
     pub(super) unopened: u32,
-    /// That were sealed and are not written.
+    /// Bytes sealed but not yet written.
     pub(super) unwritten: u32,
 }
 
 impl StateHead {
-    pub(super) fn of(inbound: &CarriedInbound, outbound: &CarriedOutbound) -> Result<Self, StateError> {
-        let len = |len: usize| u32::try_from(len).map_err(|_| malformed("a length above 32 bits"));
+    pub(super) fn of(inbound: &InboundState, outbound: &OutboundState) -> Result<Self, StateError> {
+        let len = |len: usize| u32::try_from(len).map_err(|_| malformed("a length exceeds 32 bits"));
         let direct = match &inbound.direct {
             Some((header, body)) => Some((*header, len(body.len())?)),
             None => None,
@@ -259,12 +262,12 @@ impl StateHead {
         bytes
     }
 
-    /// Zeros on links that are not sealed.
+    /// Returns the record lengths, which are zero if the link is not sealed.
     pub(super) fn ciphertext_lens(&self) -> CiphertextLens {
         self.ciphertext.unwrap_or(CiphertextLens { unopened: 0, unwritten: 0 })
     }
 
-    /// Checks that the fields are possible. Their sizes are checked by [`StateHead::check`].
+    /// Decodes the head and validates its flags. [`StateHead::check`] validates the lengths.
     pub(super) fn read(bytes: &[u8; STATE_HEAD_LEN]) -> Result<Self, StateError> {
         let mut rest = &bytes[..];
         let [begun, control, direct, sealed] = field(&mut rest)?;
@@ -277,76 +280,77 @@ impl StateHead {
         let unwritten = u32::from_le_bytes(field(&mut rest)?);
         let header: [u8; HEADER_SIZE] = field(&mut rest)?;
         if begun > 1 {
-            return Err(malformed("a mark that is neither set nor not"));
+            return Err(malformed("a boolean field is neither 0 nor 1"));
         }
         let ciphertext = match (sealed, unopened, unwritten) {
             (1, ..) => Some(CiphertextLens { unopened, unwritten }),
             (0, 0, 0) => None,
-            _ => return Err(malformed("records of a link that is not sealed")),
+            _ => return Err(malformed("an unsealed link has records")),
         };
         let control = match (control, u8::try_from(value)) {
             (0, Ok(0)) => None,
             (1, _) => Some(ControlMessage::Ping { counter: value }),
             (2, _) => Some(ControlMessage::Pong { echo: value }),
             (3, Ok(reason)) => Some(ControlMessage::Goodbye(GoodbyeReason(reason))),
-            _ => return Err(malformed("a control frame of unknown kind")),
+            _ => return Err(malformed("unknown control frame kind")),
         };
         let direct = match direct {
             0 if direct_len == 0 && header == [0; HEADER_SIZE] => None,
             1 => Some((*GenericHeader::view(&header), direct_len)),
-            _ => return Err(malformed("a body without its header, or the reverse")),
+            _ => return Err(malformed("inconsistent fields for the partial frame")),
         };
         Ok(Self { begun: begun == 1, control, direct, unread_len, ciphertext, frame_count, unwritten_len })
     }
 
-    /// Checks that this node has room for it, before anything is allocated. `len` is the number of bytes
-    /// that follow.
+    /// Checks the lengths against this node's limits, before anything is allocated. `len` is the number of
+    /// bytes left in the message.
     pub(super) fn check(&self, endpoint: &Endpoint, len: u64) -> Result<(), StateError> {
         let limits: OutboundLimits = endpoint.outbound_limits();
         let ciphertext = self.ciphertext_lens();
-        at_most("bytes that are not read", self.unread_len.into(), BLOCK_SIZE as u64)?;
-        at_most("bytes that are not opened", ciphertext.unopened.into(), BLOCK_SIZE as u64)?;
-        at_most("sealed bytes that wait", ciphertext.unwritten.into(), SEALED_MAX as u64)?;
-        at_most("frames that wait", self.frame_count.into(), limits.held_frames_max())?;
-        at_most("bytes that wait", self.unwritten_len, limits.held_bytes_max())?;
+        at_most("unread bytes", self.unread_len.into(), BLOCK_SIZE as u64)?;
+        at_most("undecrypted bytes", ciphertext.unopened.into(), BLOCK_SIZE as u64)?;
+        at_most("unwritten sealed bytes", ciphertext.unwritten.into(), SEALED_MAX as u64)?;
+        at_most("queued frames", self.frame_count.into(), limits.held_frames_max())?;
+        at_most("queued bytes", self.unwritten_len, limits.held_bytes_max())?;
         let mut expected = u64::from(self.unread_len)
             .saturating_add(ciphertext.unopened.into())
             .saturating_add(ciphertext.unwritten.into())
             .saturating_add(u64::from(self.frame_count) * FRAME_SIZE_LEN as u64)
             .saturating_add(self.unwritten_len);
         if let Some((header, len)) = &self.direct {
-            // Its reserved bytes are checked once the ticket has told the link's version.
+            // Version 1 skips the reserved bytes. They are checked later, when the ticket gives the real
+            // version.
             let (cluster, version) = (endpoint.local().cluster, Version::V1);
             let header = ReplicatedHeader::check(header, cluster, limits.frame_size, version)?;
-            at_most("bytes of a body", u64::from(*len), header.body_len() as u64)?;
+            at_most("body bytes", u64::from(*len), header.body_len() as u64)?;
             expected = expected.saturating_add(u64::from(*len));
         }
         if expected == len { Ok(()) } else { Err(malformed("the lengths do not add up")) }
     }
 
-    /// Reads the sizes of the waiting frames.
+    /// Decodes and validates the sizes of the queued frames.
     pub(super) fn frame_sizes(&self, bytes: &[u8]) -> Result<Vec<u32>, StateError> {
         let mut sizes = Vec::with_capacity(bytes.len() / FRAME_SIZE_LEN);
         let (mut rest, mut total) = (bytes, 0u64);
         while !rest.is_empty() {
             let size = u32::from_le_bytes(field(&mut rest)?);
-            // Only the first can have been written, or sealed, in part.
+            // Only the first frame can be shorter than a header, because it may be partly written or sealed.
             if size == 0 || (!sizes.is_empty() && (size as usize) < HEADER_SIZE) {
-                return Err(malformed("a waiting frame that is smaller than a header"));
+                return Err(malformed("a queued frame is smaller than a header"));
             }
             total = total.saturating_add(size.into());
             sizes.push(size);
         }
         if total != self.unwritten_len {
-            return Err(malformed("the sizes of the waiting frames do not add up"));
+            return Err(malformed("the sizes of the queued frames do not add up"));
         }
         Ok(sizes)
     }
 }
 
 fn field<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], StateError> {
-    let (field, behind) = rest.split_first_chunk().ok_or(malformed("too short"))?;
-    *rest = behind;
+    let (field, tail) = rest.split_first_chunk().ok_or(malformed("too short"))?;
+    *rest = tail;
     Ok(*field)
 }
 
@@ -358,22 +362,23 @@ pub(super) fn malformed(what: &'static str) -> StateError {
     StateError::Malformed { what }
 }
 
+/// Issues a ticket for the link. An unauthenticated link gets a ticket without a key (H-12).
 pub(super) fn issue(
     issuer: &mut TicketIssuer,
     halves: (Receiving, Sending),
     endpoint: &Endpoint,
     binding: &TicketBinding<'_>,
 ) -> Result<Ticket, IssueError> {
-    let is_proved = halves.0.peer().authentication != Authentication::Disabled;
+    let is_authenticated = halves.0.peer().authentication != Authentication::Disabled;
     match endpoint.keyed() {
-        Some(keyed) if is_proved || !endpoint.is_migrating() => {
+        Some(keyed) if is_authenticated || !endpoint.is_migrating() => {
             issuer.issue(halves, endpoint.local(), &keyed.dialer.config().ring, binding)
         }
         _ => disabled::issue(issuer, halves, endpoint.local(), binding), // H-12
     }
 }
 
-/// A link must be one that this endpoint would make itself, in one role or the other.
+/// Verifies a ticket. The link must be one that this endpoint would itself dial or accept.
 pub(super) fn redeem(
     redemption: Redemption,
     ticket: &[u8],

@@ -1,22 +1,23 @@
-//! Authenticated links from one process to the next one of the same replica, for an upgrade that the
-//! peers don't notice (`docs/hand-off.md`). Linux only.
+//! Transfers authenticated links to a new process of the same replica, so that peers do not notice an
+//! upgrade. Linux only. See `docs/hand-off.md` in the repository.
 //!
-//! The two processes have a connected Unix stream socket between them. Over it the **predecessor** gives
-//! each link's socket, what was received and not yet read, what waits to be sent, and a
-//! [`Ticket`](crate::handshake::Ticket). The **successor** proves the ticket, with the cluster's key, for
-//! the very socket that came with it; only then are there codecs for the link.
+//! The two processes share a connected Unix stream socket. For each link, the **predecessor** sends the
+//! socket's descriptor, the unread input, the unsent output and a [`Ticket`](crate::handshake::Ticket). The
+//! **successor** uses the cluster's key to verify that the ticket was issued for exactly that socket. Only
+//! then does it get the link's codecs.
 //!
-//! A link always has one owner. When anything goes wrong with it, its connection is shut down, and the
-//! peers make a new one.
+//! A link always has exactly one owner. If its transfer fails, the connection is shut down and the replicas
+//! reconnect.
 //!
-//! **The Unix socket must be private.** Session keys go over it. Both ends refuse a process of another
-//! user, and that is all they can tell: keep its path in a directory that no other user can enter, or
-//! inherit it.
+//! **The Unix socket must be private**, because session keys are sent over it. Each side refuses a process of
+//! another user, but can check nothing more. Inherit the socket, or put it in a directory that no other user
+//! can enter.
 //!
-//! Every call blocks, until the deadline given to `begin` at most. The socket is made blocking and its
-//! timeouts are set; use it for nothing else until the transfer is over.
+//! Every call blocks, at most until the deadline passed to `begin`. The transfer makes the socket blocking
+//! and changes its timeouts, so do not use the socket for anything else meanwhile.
 //!
-//! A node gives away all that it has at once, `Node::take_over` at the other end takes it; with links of one's own:
+//! A node transfers all of its links in one call, and the new process receives them with `Node::take_over`.
+//! To transfer links that you drive yourself:
 //!
 //! ```no_run
 //! use std::os::unix::net::UnixStream;
@@ -25,7 +26,7 @@
 //! use replink_transport::hand_off::{HandOffError, NodeState, Predecessor, Successor, Taken};
 //! use replink_transport::{Endpoint, Inbound, Link, Outbound};
 //!
-//! /// The process that goes.
+//! /// Runs in the old process.
 //! fn give(
 //!     links: Vec<(Link, Inbound, Outbound)>,
 //!     endpoint: &Endpoint,
@@ -37,13 +38,13 @@
 //!         if let Err(error) = predecessor.link(link, inbound, outbound) {
 //!             if predecessor.is_over() {
 //!                 return Err(error);
-//!             } // else only this link is lost
+//!             } // otherwise only this link is lost
 //!         }
 //!     }
 //!     predecessor.finish()
 //! }
 //!
-//! /// The process that comes. Its endpoint has the incarnation of the one that goes.
+//! /// Runs in the new process, whose endpoint must use the old process's incarnation.
 //! fn take(
 //!     endpoint: impl FnOnce(NodeState) -> Endpoint,
 //!     stream: &UnixStream,
@@ -78,18 +79,18 @@ pub use error::{DescriptorError, HandOffError, RefusalCode, RefusedLink, StateEr
 pub use predecessor::Predecessor;
 pub use successor::{Successor, Taken};
 
-/// What peers know the process by, to be taken over before any link is.
+/// The identity by which peers know the predecessor. It is transferred before any link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct NodeState {
-    /// The cluster. A successor of another one is refused before it is given anything.
+    /// The cluster. If the successor belongs to another one, the transfer ends before anything is handed off.
     pub cluster: ClusterId,
-    /// The replica, likewise.
+    /// The replica. It must also match the successor's.
     pub replica: ReplicaId,
-    /// The random number of the process. The successor builds its [`Endpoint`](crate::Endpoint) with it:
-    /// towards the peers it *is* the process before it.
+    /// The predecessor's incarnation. The successor must build its [`Endpoint`](crate::Endpoint) with it, so
+    /// that peers see the same process.
     pub incarnation: u64,
-    /// The embedder's software release of the predecessor. The successor may have a newer one, which
-    /// later handshakes tell; links taken over keep this one.
+    /// The predecessor's software release. Transferred links keep it, while new handshakes announce the
+    /// successor's release.
     pub release: u32,
 }

@@ -1,3 +1,5 @@
+//! The sending side of a hand-off.
+
 use std::fmt;
 use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -12,7 +14,7 @@ use super::message::{self, ANSWER_LEN, GREETING_LEN, Kind};
 use super::{HandOffError, NodeState};
 use crate::{Endpoint, Inbound, Link, Outbound};
 
-/// The end that has the links, and gives them.
+/// The side of a hand-off that sends links, in the old process.
 pub struct Predecessor<'a> {
     channel: Channel<'a>,
     endpoint: &'a Endpoint,
@@ -21,13 +23,14 @@ pub struct Predecessor<'a> {
 }
 
 impl<'a> Predecessor<'a> {
-    /// Waits for the successor's greeting, tells it what it is to be known by, and waits until it has found that it is the
-    /// same replica.
+    /// Waits for the successor's greeting, sends this node's identity, and waits for the successor to confirm
+    /// that it is the same replica.
     ///
     /// # Errors
     ///
-    /// [`HandOffError`]: [`User`](HandOffError::User) if the process at the other end of `stream` is not
-    /// of the same effective user, [`Refused`](HandOffError::Refused) if it is another replica. Nothing has been given away, and this process goes on as before.
+    /// Returns a [`HandOffError`]: [`User`](HandOffError::User) if the other process runs as a different
+    /// effective user, or [`Refused`](HandOffError::Refused) if it is a different replica. Nothing has been
+    /// handed off, so this process can keep running.
     pub fn begin(
         stream: &'a UnixStream,
         endpoint: &'a Endpoint,
@@ -45,82 +48,84 @@ impl<'a> Predecessor<'a> {
             incarnation: local.incarnation,
             release: local.release,
         });
-        predecessor.tell(Kind::Node, None, &[&node])?;
+        predecessor.request(Kind::Node, None, &[&node])?;
         Ok(predecessor)
     }
 
-    /// What links are proved by from here on: another configuration may have come since the beginning.
+    /// Replaces the endpoint whose keys issue tickets. The configuration may have been reloaded since
+    /// `begin`.
     #[cfg(feature = "node")]
     pub(crate) fn proves_by(&mut self, endpoint: &'a Endpoint) {
         self.endpoint = endpoint;
     }
 
-    /// Gives a listener. Both processes have it afterwards, until this one drops it; connections that
-    /// wait to be accepted are not lost.
+    /// Sends a listener. Both processes then hold it until this one drops it, so pending connections are not
+    /// lost.
     ///
     /// # Errors
     ///
-    /// [`HandOffError`]; after [`HandOffError::Refused`] the transfer goes on.
+    /// Returns a [`HandOffError`]. The transfer can continue after [`HandOffError::Refused`].
     pub fn listener(&mut self, listener: &TcpListener) -> Result<(), HandOffError> {
-        self.tell(Kind::Listener, Some(listener.as_fd()), &[])
+        self.request(Kind::Listener, Some(listener.as_fd()), &[])
     }
 
-    /// Gives a link, with what `inbound` and `outbound` hold, and returns when the successor has it. No memory of theirs
-    /// may be lent: end what is under way, and take it back.
-    /// Other handles to the same socket in this process are to be dropped; a
-    /// [`shutdown`](Link::shutdown) of one would end the successor's link.
+    /// Sends a link with the data buffered in its codecs, and waits until the successor has accepted it.
+    ///
+    /// The codecs must not have lent out any buffer, so complete in-flight operations first. Drop this
+    /// process's other handles to the socket without calling [`shutdown`](Link::shutdown), which would end
+    /// the successor's link too.
     ///
     /// # Errors
     ///
-    /// [`HandOffError`]. Whatever it is, the link's connection is shut down then: there are never two
-    /// owners. [`Predecessor::is_over`] says whether others can still be given.
+    /// On any [`HandOffError`] the connection is shut down, so that it never has two owners.
+    /// [`Predecessor::is_over`] tells whether other links can still be sent.
     pub fn link(&mut self, link: Link, inbound: Inbound, outbound: Outbound) -> Result<(), HandOffError> {
-        let mut link = Given { link, is_taken: false };
-        self.give(&link.link, inbound, outbound)?;
-        link.is_taken = true;
+        let mut link = ShutdownGuard { link, is_accepted: false };
+        self.send_link(&link.link, inbound, outbound)?;
+        link.is_accepted = true;
         Ok(())
     }
 
-    fn give(&mut self, link: &Link, inbound: Inbound, outbound: Outbound) -> Result<(), HandOffError> {
+    fn send_link(&mut self, link: &Link, inbound: Inbound, outbound: Outbound) -> Result<(), HandOffError> {
         if self.over {
             return Err(HandOffError::Over);
         }
         if inbound.is_lent() || outbound.is_lent() {
             return Err(HandOffError::Lent);
         }
-        let name = channel::name(link).map_err(HandOffError::Link)?;
+        let socket_id = channel::socket_id(link).map_err(HandOffError::Link)?;
         let Self { channel, endpoint, issuer, over } = self;
-        link_state::pack(issuer, endpoint, &name, (inbound, outbound), |payload| {
-            tell(channel, over, Kind::Link, Some(link.as_fd()), payload)
+        link_state::pack(issuer, endpoint, &socket_id, (inbound, outbound), |payload| {
+            request(channel, over, Kind::Link, Some(link.as_fd()), payload)
         })
     }
 
-    /// Says that this was all, and waits until the successor has understood.
+    /// Ends the transfer and waits for the successor's acknowledgement.
     ///
     /// # Errors
     ///
-    /// [`HandOffError`]. What was given stays given.
+    /// Returns a [`HandOffError`]. Links that were already sent stay with the successor.
     pub fn finish(mut self) -> Result<(), HandOffError> {
-        self.tell(Kind::End, None, &[])
+        self.request(Kind::End, None, &[])
     }
 
-    /// Whether an error has ended the transfer; other errors concern one link only.
+    /// Returns whether an error has ended the whole transfer, rather than that of one link.
     pub fn is_over(&self) -> bool {
         self.over
     }
 
-    fn tell(
+    fn request(
         &mut self,
         kind: Kind,
         descriptor: Option<BorrowedFd<'_>>,
         parts: &[&[u8]],
     ) -> Result<(), HandOffError> {
-        tell(&self.channel, &mut self.over, kind, descriptor, parts)
+        request(&self.channel, &mut self.over, kind, descriptor, parts)
     }
 }
 
-/// Sends one message, and waits for the answer. Whether the transfer is `over` then.
-fn tell(
+/// Sends one message and waits for the answer. Any error except a refusal sets `over`.
+fn request(
     channel: &Channel<'_>,
     over: &mut bool,
     kind: Kind,
@@ -152,15 +157,15 @@ fn exchange(
     message::read_answer(answer)
 }
 
-/// A link that is shut down when it is dropped, unless the successor has it.
-struct Given {
+/// Shuts a link down on drop, unless the successor has accepted it.
+struct ShutdownGuard {
     link: Link,
-    is_taken: bool,
+    is_accepted: bool,
 }
 
-impl Drop for Given {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
-        if !self.is_taken {
+        if !self.is_accepted {
             self.link.shutdown();
         }
     }

@@ -1,3 +1,5 @@
+//! The receiving side of a hand-off.
+
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
@@ -11,7 +13,7 @@ use super::message::{self, HEAD_LEN, Kind, NODE_LEN};
 use super::{HandOffError, NodeState, RefusalCode, RefusedLink};
 use crate::{Endpoint, Inbound, Link, Outbound, fresh};
 
-/// The end that takes the links.
+/// The side of a hand-off that receives links, in the new process.
 pub struct Successor<'a> {
     channel: Channel<'a>,
     redeemer: TicketRedeemer,
@@ -21,44 +23,45 @@ pub struct Successor<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// The predecessor waits for the answer to its node.
+    /// The node message has arrived, and the predecessor is waiting for the answer.
     Greeted,
-    Going,
+    Receiving,
     Complete,
     Failed,
 }
 
-/// What this process has now.
+/// One item received from the predecessor.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly all of them are links, and none is kept")]
+#[expect(clippy::large_enum_variant, reason = "most values are links, and they are short-lived")]
 #[non_exhaustive]
 pub enum Taken {
-    /// A listener; the predecessor stops accepting on it.
+    /// A listener. The predecessor stops accepting on it.
     Listener(TcpListener),
-    /// A link that is up, and its proof: nothing is lost on it, in either direction. Ask the inbound for
-    /// frames before anything is read, and flush the outbound. The socket has the options that it had,
-    /// timeouts and blocking mode among them.
+    /// An established, verified link. No data is lost in either direction.
+    ///
+    /// Take the buffered frames from `inbound` before reading from the socket, and flush `outbound`. The
+    /// socket keeps its options, including timeouts and blocking mode.
     Link {
         /// The connection.
         link: Link,
-        /// Who is at the other end, and what has come from there.
+        /// The receiving codec, with the peer's identity and the unread input.
         inbound: Inbound,
-        /// What waits to be sent, and the limits of this process's configuration for more.
+        /// The sending codec, with the unsent output and this process's queue limits.
         outbound: Outbound,
     },
-    /// A link or listener that this process did not take. The predecessor was told so, and closes a link;
-    /// the others still come.
+    /// A link or listener that this process refused. The predecessor was notified and closes a refused link.
+    /// The transfer continues.
     Refused(RefusedLink),
 }
 
 impl<'a> Successor<'a> {
-    /// Greets the predecessor, and learns what it is known by. The configuration may then be made an
-    /// [`Endpoint`] with the incarnation of [`Successor::node`].
+    /// Greets the predecessor and receives its identity. Next, build an [`Endpoint`] with the incarnation
+    /// from [`Successor::node`].
     ///
     /// # Errors
     ///
-    /// [`HandOffError`]: [`User`](HandOffError::User) if the process at the other end of `stream` is not
-    /// of the same effective user.
+    /// Returns a [`HandOffError`], in particular [`User`](HandOffError::User) if the other process runs as a
+    /// different effective user.
     pub fn begin(stream: &'a UnixStream, deadline: Instant) -> Result<Self, HandOffError> {
         let channel = Channel::new(stream, deadline)?;
         let redeemer = TicketRedeemer::new(fresh()?.nonce);
@@ -66,7 +69,7 @@ impl<'a> Successor<'a> {
         let mut head = [0; HEAD_LEN];
         channel.receive(&mut head)?;
         let (Kind::Node, _) = message::read_head(head)? else {
-            return Err(HandOffError::Format { what: "something before the node" });
+            return Err(HandOffError::Format { what: "the first message is not the node message" });
         };
         let mut node = [0; NODE_LEN];
         channel.receive(&mut node)?;
@@ -74,23 +77,25 @@ impl<'a> Successor<'a> {
         Ok(Self { channel, redeemer, node, state: State::Greeted })
     }
 
-    /// What the predecessor is known by.
+    /// Returns the predecessor's identity.
     pub fn node(&self) -> NodeState {
         self.node
     }
 
-    /// What comes next; `None` when the predecessor has said that this was all. `endpoint` is this
-    /// process's own configuration, with the incarnation of [`Successor::node`]. Its keys prove the
-    /// tickets, its limits bound what a link may bring along.
+    /// Receives the next item, or returns `None` when the transfer is complete.
+    ///
+    /// `endpoint` is this process's configuration, with the incarnation from [`Successor::node`]. Its keys
+    /// verify the tickets, and its limits bound the data that a link may carry over.
     ///
     /// # Errors
     ///
-    /// [`HandOffError`]. It ends the transfer; what was taken before stays. The first call fails with
-    /// [`Another`](HandOffError::Another) where the predecessor is another replica, which then goes on as before.
+    /// Any [`HandOffError`] ends the transfer. Items received earlier remain valid. The first call returns
+    /// [`Another`](HandOffError::Another) if the predecessor is a different replica, which then keeps
+    /// running.
     pub fn next(&mut self, endpoint: &Endpoint) -> Result<Option<Taken>, HandOffError> {
         match mem::replace(&mut self.state, State::Failed) {
-            State::Greeted => self.take_node(endpoint)?,
-            State::Going => {}
+            State::Greeted => self.answer_node(endpoint)?,
+            State::Receiving => {}
             State::Complete => {
                 self.state = State::Complete;
                 return Ok(None);
@@ -98,12 +103,13 @@ impl<'a> Successor<'a> {
             State::Failed => return Err(HandOffError::Over),
         }
         let taken = self.take(endpoint)?;
-        self.state = if taken.is_some() { State::Going } else { State::Complete };
+        self.state = if taken.is_some() { State::Receiving } else { State::Complete };
         Ok(taken)
     }
 
-    /// Before anything is given: a predecessor that is refused here keeps all that it has.
-    fn take_node(&self, endpoint: &Endpoint) -> Result<(), HandOffError> {
+    /// Answers the node message. This precedes all links, so a predecessor that is refused here loses
+    /// nothing.
+    fn answer_node(&self, endpoint: &Endpoint) -> Result<(), HandOffError> {
         let (NodeState { cluster, replica, .. }, local) = (self.node, endpoint.local());
         if (cluster, replica) == (local.cluster, local.replica) {
             return self.channel.send(&message::answer(None), None);
@@ -123,8 +129,8 @@ impl<'a> Successor<'a> {
                 self.channel.send(&message::answer(None), None)?;
                 Ok(None)
             }
-            Kind::End => Err(HandOffError::Format { what: "a descriptor at the end" }),
-            Kind::Node => Err(HandOffError::Format { what: "the node twice" }),
+            Kind::End => Err(HandOffError::Format { what: "the end message carries a descriptor" }),
+            Kind::Node => Err(HandOffError::Format { what: "a second node message" }),
         }
     }
 
@@ -154,7 +160,8 @@ impl<'a> Successor<'a> {
         match read_link(descriptors, &mut body, redemption, endpoint) {
             Ok((link, inbound, outbound)) => {
                 let taken = self.channel.send(&message::answer(None), None);
-                // The predecessor may not have learned that it is ours: then it shuts it down as well.
+                // If the answer was not sent, the predecessor shuts the link down too, so neither side keeps
+                // it.
                 taken.inspect_err(|_| link.shutdown())?;
                 Ok(Taken::Link { link, inbound, outbound })
             }
@@ -174,9 +181,9 @@ fn read_link(
     endpoint: &Endpoint,
 ) -> Result<(Link, Inbound, Outbound), Failure> {
     let link = channel::link(descriptors.single()?)?;
-    // The name comes from the socket that is here, not from what was said about it.
-    let name = channel::name(&link).map_err(super::DescriptorError::Io)?;
-    let (inbound, outbound) = link_state::unpack(body, &name, redemption, endpoint)?;
+    // Compute the ID from the received descriptor. Never trust an ID that the other process supplies.
+    let socket_id = channel::socket_id(&link).map_err(super::DescriptorError::Io)?;
+    let (inbound, outbound) = link_state::unpack(body, &socket_id, redemption, endpoint)?;
     Ok((link, inbound, outbound))
 }
 

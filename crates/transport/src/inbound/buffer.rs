@@ -1,5 +1,4 @@
-//! From what has come on a sealed link to the stream of frames (section 5).
-//! Memory of a large body that nobody took, for the one that comes next.
+//! The buffers of the receiving codec: read-ahead, undecrypted records, and a spare body buffer.
 
 use std::mem;
 
@@ -9,20 +8,20 @@ use replink_handshake::{
 };
 
 use super::DIRECT_BODY_MIN;
-use crate::memory::{BLOCK_SIZE, Block, BodyMemory, Piece};
+use crate::memory::{BLOCK_SIZE, Block, BodyMemory, Window};
 
-/// Room that a receive finds at least behind what is unread, in bytes. A frame that waits here
-/// for its rest always fits: it is smaller than a direct body.
-const ROOM_MIN: usize = BLOCK_SIZE / 4;
-const _: () = assert!(HEADER_SIZE + DIRECT_BODY_MIN <= ROOM_MIN);
+/// The free space below which unread bytes are moved to the front of the buffer. An incomplete frame that
+/// waits here always fits, because a larger one would be a direct body.
+const FREE_MIN: usize = BLOCK_SIZE / 4;
+const _: () = assert!(HEADER_SIZE + DIRECT_BODY_MIN <= FREE_MIN);
 
-/// Bytes that have come and are not yet handed up: `bytes[start..end]`.
+/// A buffer whose received but unconsumed bytes are `bytes[start..end]`.
 ///
-/// Frames are lent in place. As long as nothing lies here there is no memory here either, unless whoever
-/// moves the bytes leaves it.
+/// Frames are borrowed from it in place. It is allocated on demand, and the driver can take the allocation
+/// away while it is empty.
 #[derive(Default)]
 pub(super) struct ReadAhead {
-    /// All of it is initialized.
+    /// Fully initialized, or empty if there is no allocation.
     bytes: Vec<u8>,
     start: usize,
     end: usize,
@@ -30,7 +29,7 @@ pub(super) struct ReadAhead {
 
 impl ReadAhead {
     #[cfg(all(feature = "hand-off", target_os = "linux"))]
-    /// One that has `unread` already, whose length the caller has bounded.
+    /// Creates a buffer that contains `unread`. The caller must have bounded its length.
     pub(super) fn holding(unread: &[u8]) -> Self {
         if unread.is_empty() {
             return Self::default();
@@ -55,50 +54,49 @@ impl ReadAhead {
         self.start += len;
         debug_assert!(self.start <= self.end);
         if self.is_empty() {
-            // Back to the front: a link of small frames stays within a few cache lines.
+            // Restart at the front, so that a link with small frames keeps using the same few cache lines.
             (self.start, self.end) = (0, 0);
         }
     }
 
-    /// Where at most `at_most` bytes may be received to.
+    /// Returns up to `at_most` bytes of free space to receive into.
     #[inline]
     pub(super) fn room(&mut self, at_most: usize) -> &mut [u8] {
         if at_most > 0 {
-            self.make_room();
+            self.reserve();
         }
         let limit = self.bytes.len().min(self.end.saturating_add(at_most));
         &mut self.bytes[self.end..limit]
     }
 
-    /// So many bytes were put there.
+    /// Appends the `len` bytes that were written to the free space.
     pub(super) fn received(&mut self, len: usize) {
-        assert!(len <= self.bytes.len() - self.end, "more was received than there was room for");
+        assert!(len <= self.bytes.len() - self.end, "received more bytes than the buffer holds");
         self.end += len;
     }
 
-    /// Where the next bytes go.
+    /// Returns the offset at which the next bytes are written.
     pub(super) fn end(&self) -> usize {
         self.end
     }
 
-    /// Gives its memory away, to be taken back with more bytes behind what it has. What is unread can't be
-    /// looked at meanwhile.
-    pub(super) fn lend(&mut self, at_most: usize) -> Piece {
+    /// Moves the allocation out for a receive. The unread bytes are inaccessible until `take_back`.
+    pub(super) fn lend(&mut self, at_most: usize) -> Window {
         let room = self.room(at_most).len();
-        Piece { bytes: std::mem::take(&mut self.bytes), filled: self.end, limit: self.end + room }
+        Window { bytes: std::mem::take(&mut self.bytes), filled: self.end, limit: self.end + room }
     }
 
-    /// Whether there is no memory here.
+    /// Returns whether there is no allocation.
     pub(super) fn is_absent(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// Takes memory that was lent, or that is somebody else's and empty.
+    /// Installs the allocation from `lend`, or a driver's block if there are no unread bytes.
     pub(super) fn take_back(&mut self, bytes: Vec<u8>) {
         self.bytes = bytes;
     }
 
-    /// The memory, where nothing lies in it and it is a block.
+    /// Removes the allocation if it has the size of a block and no unread bytes.
     pub(super) fn give_up(&mut self) -> Option<Block> {
         if self.bytes.len() != BLOCK_SIZE || !self.is_empty() {
             return None;
@@ -106,15 +104,15 @@ impl ReadAhead {
         Block::from_bytes(std::mem::take(&mut self.bytes))
     }
 
-    /// Lets the memory go, if nothing lies in it.
+    /// Frees the allocation if there are no unread bytes.
     pub(super) fn relax(&mut self) {
         if self.is_empty() {
             self.bytes = Vec::new();
         }
     }
 
-    /// Where exactly `len` bytes go, at most as many as a record has (S-3). It takes no more memory than what
-    /// comes makes necessary: a link on which little comes has little.
+    /// Returns exactly `len` bytes of free space, where `len` is at most one record (S-3). The buffer grows
+    /// only as needed, so a link with little traffic uses little memory.
     pub(super) fn room_for(&mut self, len: usize) -> &mut [u8] {
         let unread = self.end - self.start;
         if self.bytes.len() - self.end < len {
@@ -131,62 +129,63 @@ impl ReadAhead {
     }
 
     #[inline]
-    fn make_room(&mut self) {
+    fn reserve(&mut self) {
         if self.bytes.is_empty() {
             self.bytes = vec![0; BLOCK_SIZE];
         }
         let unread = self.end - self.start;
         let room = self.bytes.len() - self.end;
-        if room >= ROOM_MIN || unread + ROOM_MIN > self.bytes.len() {
-            return; // there is room, or the caller has yet to take what is here
+        if room >= FREE_MIN || unread + FREE_MIN > self.bytes.len() {
+            return; // there is enough space, or the caller must consume frames first
         }
         self.move_to_front();
     }
 
-    /// Has what is unread begin where the memory does, so that as much as possible has room behind it.
-    #[inline(never)] // seldom
+    /// Moves the unread bytes to the front, to maximize the free space.
+    #[inline(never)] // rarely called
     pub(super) fn move_to_front(&mut self) {
         self.bytes.copy_within(self.start..self.end, 0);
         (self.start, self.end) = (0, self.end - self.start);
     }
 }
 
-/// Where a record of this many bytes has come, the next one is expected to be large as well, and little is received
-/// behind it: what is there of the next but one would have to be moved before its rest can be received.
+/// After a record of at least this size, the next is expected to be large too, and read-ahead is limited. Any
+/// part of a following large record would have to be moved before the rest of it could be received.
 const LARGE_RECORD_MIN: usize = 16 * 1024;
 
-/// What is received behind a large record: control frames and other small ones that come between two.
-const BEHIND_LARGE_RECORD: usize = 4 * 1024;
+/// The read-ahead after a large record. It covers control frames and other small records between two large
+/// ones.
+const AFTER_LARGE_RECORD: usize = 4 * 1024;
 
-// A record that has come in part always has room for its rest.
-const _: () = assert!(RECORD_CIPHERTEXT_MAX + RECORD_OVERHEAD + BEHIND_LARGE_RECORD <= BLOCK_SIZE);
+// The rest of a partly received record must always fit.
+const _: () = assert!(RECORD_CIPHERTEXT_MAX + RECORD_OVERHEAD + AFTER_LARGE_RECORD <= BLOCK_SIZE);
 
-/// Records that have come, and what opens them: one after the other, when nothing of those before is left to
-/// be looked at.
-pub(super) struct ArrivedRecords {
+/// The received records of a sealed link. Each is decrypted only when the earlier plaintext holds no complete
+/// frame.
+pub(super) struct RecordReader {
     opener: RecordOpener,
-    /// From the first byte on that is not opened.
+    /// The bytes that have not been decrypted yet.
     pub(super) ciphertext: ReadAhead,
-    /// The ciphertext of the record that was opened last, in bytes.
+    /// The ciphertext length of the last decrypted record.
     last_len: usize,
 }
 
-/// What the next bytes are.
+/// The outcome of [`RecordReader::open_next`].
 pub(super) enum Next {
-    /// A record that was opened.
+    /// A record was decrypted.
     Opened,
-    /// Not here as a whole.
+    /// More bytes are needed.
     Incomplete,
-    /// What no record begins with, in the place of the first one: 256 bytes or more, of a late reject (H-9).
+    /// The stream starts with at least 256 bytes that cannot be a record. They may be a late reject (H-9).
     Clear,
 }
 
-impl ArrivedRecords {
+impl RecordReader {
     pub(super) fn new(opener: RecordOpener) -> Self {
         Self { opener, ciphertext: ReadAhead::default(), last_len: 0 }
     }
 
-    /// Most bytes that the next receive should take.
+    /// Returns the most bytes that the next receive should read.
     pub(super) fn wanted(&self) -> usize {
         let unread = self.ciphertext.unread();
         let len = match unread.first_chunk() {
@@ -196,7 +195,7 @@ impl ArrivedRecords {
         if len < LARGE_RECORD_MIN {
             return usize::MAX;
         }
-        (len + RECORD_OVERHEAD).saturating_sub(unread.len()) + BEHIND_LARGE_RECORD
+        (len + RECORD_OVERHEAD).saturating_sub(unread.len()) + AFTER_LARGE_RECORD
     }
 
     #[cfg(all(feature = "hand-off", target_os = "linux"))]
@@ -204,17 +203,19 @@ impl ArrivedRecords {
         (self.opener, self.ciphertext.unread().to_vec())
     }
 
-    /// What has come of the next record, where that is little, goes to the front: there is room for all of it then.
+    /// Moves a short partial record to the front, so that the rest of it fits, and returns `Incomplete`.
     fn incomplete(&mut self) -> Next {
-        if self.ciphertext.unread().len() <= BEHIND_LARGE_RECORD {
+        if self.ciphertext.unread().len() <= AFTER_LARGE_RECORD {
             self.ciphertext.move_to_front();
         }
         Next::Incomplete
     }
 
-    /// Opens the next record, if it is here as a whole (S-2): into the body under way where that has room for it, else
-    /// into `plaintext`, from which the body gets its part. `may_be_clear` says whether a late
-    /// reject may come in the place of the first record.
+    /// Decrypts the next record if it is complete (S-2).
+    ///
+    /// The output goes straight to the direct body if it fits there. Otherwise it goes to `plaintext`, and
+    /// the body's share is copied from there. `may_be_clear` says whether a late reject may arrive in place
+    /// of the first record.
     pub(super) fn open_next(
         &mut self,
         direct: &mut Option<BodyMemory>,
@@ -222,22 +223,22 @@ impl ArrivedRecords {
         may_be_clear: bool,
     ) -> Result<Next, RecordError> {
         let unread = self.ciphertext.unread();
-        let Some((head, behind)) = unread.split_first_chunk::<RECORD_HEAD_LEN>() else {
+        let Some((head, tail)) = unread.split_first_chunk::<RECORD_HEAD_LEN>() else {
             return Ok(self.incomplete());
         };
         if *head == [0; RECORD_HEAD_LEN] && may_be_clear && self.opener.number() == 0 {
             return Ok(if unread.len() < HEADER_SIZE { Next::Incomplete } else { Next::Clear });
         }
         let len = self.opener.ciphertext_len(*head)?; // S-3
-        let Some((ciphertext, behind)) = behind.split_at_checked(len) else { return Ok(self.incomplete()) };
-        let Some(tag) = behind.first_chunk::<RECORD_TAG_LEN>() else { return Ok(self.incomplete()) };
+        let Some((ciphertext, tail)) = tail.split_at_checked(len) else { return Ok(self.incomplete()) };
+        let Some(tag) = tail.first_chunk::<RECORD_TAG_LEN>() else { return Ok(self.incomplete()) };
         match direct {
             Some(direct) if direct.room() >= len => {
                 self.opener.open(ciphertext, tag, &mut direct.memory[direct.filled..][..len])?;
-                let behind = direct.fill_over(len);
-                if !behind.is_empty() {
-                    plaintext.room_for(behind.len()).copy_from_slice(behind);
-                    plaintext.received(behind.len());
+                let tail = direct.advance(len);
+                if !tail.is_empty() {
+                    plaintext.room_for(tail.len()).copy_from_slice(tail);
+                    plaintext.received(tail.len());
                 }
             }
             _ => {
@@ -245,7 +246,7 @@ impl ArrivedRecords {
                 plaintext.received(len);
                 if let Some(direct) = direct {
                     let rest = direct.missing();
-                    direct.arrived(&plaintext.unread()[..rest]);
+                    direct.append(&plaintext.unread()[..rest]);
                     plaintext.consume(rest);
                 }
             }
@@ -256,17 +257,17 @@ impl ArrivedRecords {
     }
 }
 
-/// Most bytes that are kept.
+/// The largest buffer that is kept for reuse.
 const SPARE_MAX: usize = 1024 * 1024;
 
-/// Memory that waits for a body: that of one, and none while another one is under way. So nothing is added to
-/// what a link may hold.
+/// The buffer of a large body that the caller did not keep, saved for the next one. It is empty while a body
+/// is being received, so it does not raise a link's peak memory.
 #[derive(Default)]
 pub(super) struct Spare(Vec<u8>);
 
 impl Spare {
-    /// Memory for a body of `len` bytes, a length that was checked; all of it is initialized. It is never
-    /// more than twice as large: a body that somebody keeps does not keep much else.
+    /// Returns an initialized buffer for a body of `len` bytes. The caller must have validated `len`. The
+    /// capacity is at most twice `len`, so a body that the application keeps retains little extra memory.
     pub(super) fn room_for(&mut self, len: usize) -> Vec<u8> {
         let mut room = mem::take(&mut self.0);
         if !(len..=len.saturating_mul(2)).contains(&room.capacity()) {
@@ -276,7 +277,7 @@ impl Spare {
         room
     }
 
-    /// Nobody needs `buffer` any more.
+    /// Saves `buffer` for reuse, unless it is empty or too large.
     pub(super) fn keep(&mut self, buffer: Vec<u8>) {
         if (1..=SPARE_MAX).contains(&buffer.capacity()) {
             self.0 = buffer;
@@ -294,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_fits_is_used_again_and_what_does_not_goes() {
+    fn spare_buffer_is_reused_only_if_it_fits() {
         let mut spare = Spare::default();
         let kept = vec![1; 100_000];
         let address = kept.as_ptr();
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn no_body_gets_memory_that_is_much_too_large() {
+    fn oversized_spare_buffer_is_not_reused() {
         let mut spare = Spare::default();
         spare.keep(vec![0; SPARE_MAX]);
         assert_eq!(spare.room_for(16 * 1024).capacity(), 16 * 1024);

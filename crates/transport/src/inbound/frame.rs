@@ -1,3 +1,5 @@
+//! Received frames, borrowed from the codec or owned.
+
 use std::fmt;
 
 use bytes::Bytes;
@@ -5,20 +7,20 @@ use replink_frame::GenericHeader;
 
 use crate::memory::{BodyMemory, FrameBuffer, FrameMemory, copied};
 
-/// A frame from an authenticated peer, lent by [`Inbound`](super::Inbound) until the next call.
+/// A frame from an authenticated peer, borrowed from an [`Inbound`](super::Inbound) until its next call.
 ///
-/// Header and body are views of the bytes where they were received. Nothing happens when this is dropped, or
-/// is not: the codec goes on behind the frame either way.
+/// The header and body refer to the receive buffer. The codec advances past the frame whether this value is
+/// used, dropped or leaked.
 pub struct Admitted<'a> {
     header: &'a GenericHeader,
-    body: LentBody<'a>,
+    body: BorrowedBody<'a>,
     memory: Option<&'a dyn FrameMemory>,
 }
 
-enum LentBody<'a> {
-    /// Among other frames.
+enum BorrowedBody<'a> {
+    /// In the read-ahead buffer, next to other frames.
     Ahead(&'a [u8]),
-    /// In memory of its own.
+    /// In a buffer of its own.
     Direct(&'a mut BodyMemory),
 }
 
@@ -29,7 +31,7 @@ impl<'a> Admitted<'a> {
         body: &'a [u8],
         memory: Option<&'a dyn FrameMemory>,
     ) -> Self {
-        Self { header, body: LentBody::Ahead(body), memory }
+        Self { header, body: BorrowedBody::Ahead(body), memory }
     }
 
     pub(super) fn direct(
@@ -37,47 +39,50 @@ impl<'a> Admitted<'a> {
         body: &'a mut BodyMemory,
         memory: Option<&'a dyn FrameMemory>,
     ) -> Self {
-        Self { header, body: LentBody::Direct(body), memory }
+        Self { header, body: BorrowedBody::Direct(body), memory }
     }
 
-    /// The header, as the embedder at the other end sent it.
+    /// Returns the header as the peer sent it.
     #[inline]
     pub fn header(&self) -> &GenericHeader {
         self.header
     }
 
-    /// The body, in place.
+    /// Returns the body without copying it.
     #[inline]
     pub fn body(&self) -> &[u8] {
         match &self.body {
-            LentBody::Ahead(body) => body,
-            LentBody::Direct(body) => body.body(),
+            BorrowedBody::Ahead(body) => body,
+            BorrowedBody::Direct(body) => body.body(),
         }
     }
 
-    /// The body, to keep: what is kept takes no more memory than twice the body. A small one is copied out of
-    /// the memory that it shares with others; a large one has memory of its own, and is not.
+    /// Returns the body as owned bytes. A small body is copied out of the shared receive buffer, and a large
+    /// body keeps its own buffer without a copy. The result retains at most twice the body's size.
     pub fn into_body(self) -> Bytes {
         match self.body {
-            LentBody::Ahead(body) => Bytes::copy_from_slice(body),
-            LentBody::Direct(body) if body.is_oversized() => Bytes::copy_from_slice(body.body()),
-            LentBody::Direct(body) => std::mem::take(body).into_shared(),
+            BorrowedBody::Ahead(body) => Bytes::copy_from_slice(body),
+            BorrowedBody::Direct(body) if body.is_oversized() => Bytes::copy_from_slice(body.body()),
+            BorrowedBody::Direct(body) => std::mem::take(body).into_shared(),
         }
     }
 
-    /// The whole frame in one piece, to keep: in the embedder's memory, if it gave any
-    /// ([`NodeOptions::memory`](crate::node::NodeOptions::memory), [`Inbound::with_memory`](super::Inbound::with_memory)).
-    /// A large one was received there and is not copied.
+    /// Returns the header and body in one contiguous buffer.
+    ///
+    /// The buffer comes from the application's allocator if one was set with
+    /// [`NodeOptions::memory`](crate::node::NodeOptions::memory) or
+    /// [`Inbound::with_memory`](super::Inbound::with_memory). A large frame was then received directly into
+    /// it and is not copied.
     pub fn into_buffer(self) -> FrameBuffer {
         match self.body {
-            LentBody::Ahead(body) => copied(self.header, body, self.memory),
-            LentBody::Direct(body) => std::mem::take(body)
+            BorrowedBody::Ahead(body) => copied(self.header, body, self.memory),
+            BorrowedBody::Direct(body) => std::mem::take(body)
                 .into_buffer(self.header)
                 .unwrap_or_else(|body| copied(self.header, body.body(), self.memory)),
         }
     }
 
-    /// The whole frame, to keep, as [`Admitted::into_body`].
+    /// Returns an owned frame. The body is handled as in [`Admitted::into_body`].
     pub fn into_owned(self) -> OwnedFrame {
         OwnedFrame { header: *self.header, body: self.into_body() }
     }
@@ -89,18 +94,18 @@ impl fmt::Debug for Admitted<'_> {
     }
 }
 
-/// A frame from an authenticated peer, owned.
+/// An owned frame from an authenticated peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct OwnedFrame {
-    /// As the embedder at the other end sent it.
+    /// The header as the peer sent it.
     pub header: GenericHeader,
-    /// `header.size - 256` bytes.
+    /// The body, which is `header.size - 256` bytes long.
     pub body: Bytes,
 }
 
 impl OwnedFrame {
-    /// These two.
+    /// Creates a frame from its parts.
     pub fn new(header: GenericHeader, body: Bytes) -> Self {
         Self { header, body }
     }

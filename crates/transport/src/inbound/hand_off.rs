@@ -1,4 +1,4 @@
-//! An `Inbound` taken apart, to be put together in another process.
+//! Exports and restores the state of an [`Inbound`] for a hand-off.
 
 use replink_frame::{FrameError, GenericHeader, HEADER_SIZE, ReplicatedHeader};
 use replink_handshake::{ControlMessage, Receiving};
@@ -7,44 +7,44 @@ use super::buffer::ReadAhead;
 use super::{Inbound, InboundError, Ready};
 use crate::memory::BodyMemory;
 
-/// What an [`Inbound`] holds.
-pub(crate) struct CarriedInbound {
+/// The exported state of an [`Inbound`].
+pub(crate) struct InboundState {
     pub(crate) receiving: Receiving,
-    /// Whether a frame has come.
+    /// Whether any frame has been received.
     pub(crate) begun: bool,
-    /// A control frame that was proved, and not yet given to the embedder.
+    /// A verified control frame that the caller has not taken yet.
     pub(crate) control: Option<ControlMessage>,
-    /// A large body under way, or whole: its header, and what has arrived of it.
+    /// The header of a large frame, and the part of its body received so far (possibly all of it).
     pub(crate) direct: Option<(GenericHeader, Vec<u8>)>,
-    /// What came behind that, of the stream of frames.
+    /// The plaintext that follows.
     pub(crate) unread: Vec<u8>,
-    /// On a sealed link: what came behind that, as records, whole or in part (S-2).
+    /// On a sealed link, the complete or partial records that follow the plaintext (S-2).
     pub(crate) ciphertext: Vec<u8>,
 }
 
 impl Inbound {
-    /// Everything that is needed to go on elsewhere.
+    /// Exports everything that another process needs to resume the link.
     ///
     /// # Panics
     ///
-    /// If its memory is lent: what has come may lie there.
-    pub(crate) fn carry(mut self) -> Result<CarriedInbound, InboundError> {
-        assert!(self.lent.is_none(), "the memory is lent");
+    /// Panics if the receive buffer is lent out, because it may hold received data.
+    pub(crate) fn export(mut self) -> Result<InboundState, InboundError> {
+        assert!(self.lent.is_none(), "the receive buffer is lent out");
         self.settle();
         if let Some(error) = self.failed {
             return Err(error);
         }
-        let mut direct = self.direct.map(BodyMemory::into_arrived);
+        let mut direct = self.direct.map(BodyMemory::into_received);
         let control = match self.ready {
             Some(Ready::Control(control)) => Some(control),
             Some(Ready::Direct) => {
-                direct = Some(self.direct_body.into_arrived());
+                direct = Some(self.direct_body.into_received());
                 None
             }
-            Some(Ready::Ahead { .. }) | None => None, // still unread
+            Some(Ready::Ahead { .. }) | None => None, // a read-ahead frame is exported as unread bytes
         };
         let (opener, ciphertext) = self.records.map(|records| records.into_parts()).unzip();
-        Ok(CarriedInbound {
+        Ok(InboundState {
             receiving: self.receiving.with_opener(opener),
             begun: self.begun,
             control,
@@ -54,11 +54,11 @@ impl Inbound {
         })
     }
 
-    /// Goes on with what another [`Inbound`] of this link held. The body's header is checked against
-    /// `frame_limit`, as if it had come just now, and what has arrived against the header. Only where the link
-    /// is sealed there is ciphertext: the caller has checked that.
-    pub(crate) fn resume(carried: CarriedInbound, frame_limit: u32) -> Result<Self, FrameError> {
-        let CarriedInbound { receiving, begun, control, direct, unread, ciphertext } = carried;
+    /// Restores an exported codec. The partial frame is validated as if it had just arrived: its header
+    /// against `frame_limit`, and its body against the header. The caller has checked that only a sealed link
+    /// has ciphertext.
+    pub(crate) fn resume(exported: InboundState, frame_limit: u32) -> Result<Self, FrameError> {
+        let InboundState { receiving, begun, control, direct, unread, ciphertext } = exported;
         let mut inbound = Self::new(receiving, frame_limit);
         inbound.begun = begun;
         inbound.ready = control.map(Ready::Control);
@@ -71,7 +71,7 @@ impl Inbound {
                 return Err(FrameError::Size { found: header.size.get(), limit });
             }
             let mut direct = BodyMemory::plain(vec![0; checked.body_len()], checked.body_len());
-            direct.arrived(&body);
+            direct.append(&body);
             inbound.direct = Some(direct);
             inbound.direct_header = header;
         }

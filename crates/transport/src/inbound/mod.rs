@@ -1,5 +1,8 @@
-//! Bytes in, frames out: the receiving codec of an established link.
-//! Memory to receive into: lent, and taken back with what has come.
+//! The receiving codec of an established link, which decodes bytes into frames.
+//!
+//! Small frames are decoded in place in a read-ahead buffer. A large body that has not fully arrived gets its
+//! own buffer, called a *direct body*, and the rest is received straight into it. On a sealed link, bytes
+//! first go to a ciphertext buffer and are decrypted from there into one of those two.
 
 mod buffer;
 mod frame;
@@ -15,35 +18,35 @@ use replink_handshake::{
 };
 use thiserror::Error;
 
-use crate::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, Piece, ReceiveMemory};
-use buffer::{ArrivedRecords, Next, ReadAhead, Spare};
+use crate::memory::{BLOCK_SIZE, Block, BodyMemory, FrameMemory, ReceiveMemory, Window};
+use buffer::{Next, ReadAhead, RecordReader, Spare};
 
 pub use frame::{Admitted, OwnedFrame};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub(crate) use hand_off::CarriedInbound;
+pub(crate) use hand_off::InboundState;
 
-/// Bodies from this size on, in bytes, that have not wholly arrived get memory of their own,
-/// which the rest is received into without a copy. Smaller ones wait in the read-ahead.
+/// The size from which an incomplete body gets its own buffer, so that the rest is received without a copy.
+/// Smaller bodies wait in the read-ahead buffer.
 const DIRECT_BODY_MIN: usize = 16 * 1024;
 
-/// Where a body of this size has come, in bytes, the next one is expected to be large as well, and no more
-/// than its header is received ahead of it.
+/// After a body of at least this size, the next is expected to be large too, and read-ahead is limited to
+/// `BETWEEN_LARGE_BODIES`.
 const LARGE_BODY_MIN: usize = 48 * 1024;
 
-/// The receiving codec: it takes bytes in chunks of any size and yields frames.
+/// The receiving codec, which accepts bytes in chunks of any size and yields frames.
 ///
-/// It moves no byte itself. Bytes are received into memory that it lends, at once
-/// ([`Inbound::room`], [`Inbound::received`]) or by operations that end later ([`Inbound::lend`],
-/// [`Inbound::take_back`]); then [`Inbound::next`] gives one frame after the other, until there is no whole
-/// one any more.
+/// The codec does no I/O. For a synchronous read, fill the buffers from [`Inbound::room`] and call
+/// [`Inbound::received`]. For completion-based I/O, use [`Inbound::lend`] and [`Inbound::take_back`]. Then
+/// call [`Inbound::next`] until it returns `None`.
 ///
-/// Making one takes the [`Receiving`] half of a session, so there is none for a link that has not finished
-/// the handshake. On a sealed link the bytes are records, which are opened on the way (section 5). What it
-/// holds is bounded by one [block](crate::memory::BLOCK_SIZE), on a sealed link by two, one frame of at most the
-/// frame limit, and the memory of one body of at most 1 MiB that nobody took. Once nothing lies in it, it holds
-/// nothing after [`Inbound::relax`].
+/// Creating a codec requires the [`Receiving`] half of a session, so it cannot exist before the handshake has
+/// finished. On a sealed link it also decrypts the records (protocol section 5).
 ///
-/// Here what [`Outbound`](crate::Outbound) gives goes straight into it, a few bytes at a time:
+/// Its memory is bounded by one [block](crate::memory::BLOCK_SIZE) (two on a sealed link), one frame within
+/// the frame limit, and one spare body buffer of at most 1 MiB. [`Inbound::relax`] frees the buffers that are
+/// empty.
+///
+/// This example feeds it the output of an [`Outbound`](crate::codec::Outbound), 100 bytes at a time:
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -73,9 +76,9 @@ const LARGE_BODY_MIN: usize = 48 * 1024;
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::io::IoSlice;
 ///
-/// use replink_transport::{Inbound, Outbound, OutboundLimits, Received};
+/// use replink_transport::codec::{Inbound, Outbound, OutboundLimits, Received};
 ///
-/// let (sending, receiving) = one_direction(); // halves of two sessions, of a handshake
+/// let (sending, receiving) = one_direction(); // the two ends of a completed handshake
 /// let limits = OutboundLimits::default();
 /// let mut outbound = Outbound::new(sending, limits);
 /// let mut inbound = Inbound::new(receiving, limits.frame_size);
@@ -91,7 +94,7 @@ const LARGE_BODY_MIN: usize = 48 * 1024;
 ///     first[..in_first].copy_from_slice(&wire[..in_first]);
 ///     second[..wire.len() - in_first].copy_from_slice(&wire[in_first..]);
 ///     inbound.received(wire.len());
-///     outbound.advance(wire.len()); // a socket takes as much as it likes
+///     outbound.advance(wire.len()); // a socket may accept any prefix
 /// }
 /// let Some(Received::Frame(frame)) = inbound.next()? else { panic!("no frame") };
 /// assert_eq!((frame.header().command, frame.body()), (Command::PREPARE, &b"hello"[..]));
@@ -102,73 +105,74 @@ const LARGE_BODY_MIN: usize = 48 * 1024;
 pub struct Inbound {
     receiving: ReceivingControl,
     frame_limit: u32,
-    /// On a sealed link: what has come, and is not opened.
-    records: Option<Box<ArrivedRecords>>,
-    /// Bytes of frames.
+    /// On a sealed link, the records that are received but not yet decrypted.
+    records: Option<Box<RecordReader>>,
+    /// Plaintext that has not been consumed.
     ahead: ReadAhead,
+    /// The direct body that is being received.
     direct: Option<BodyMemory>,
     spare: Spare,
-    /// The header that goes with the direct body under way, or found last.
+    /// The header of `direct` or `direct_body`.
     direct_header: GenericHeader,
-    /// A direct body that has come as a whole, until it is settled.
+    /// A complete direct body. It stays here until the call after the one that returned it.
     direct_body: BodyMemory,
-    /// The embedder's memory for frames, if it has any.
+    /// The application's allocator for frames, if any.
     memory: Option<Arc<dyn FrameMemory>>,
-    /// Whether a frame has come: from then on there is no late reject (H-9).
+    /// Whether any frame has been received. A late reject can only be the first frame (H-9).
     begun: bool,
     expects_large: bool,
-    /// What comes next, found and not taken.
+    /// The frame that `find` has decoded and `take` has not returned yet.
     ready: Option<Ready>,
-    /// What was taken last, and may still be looked at. The next call leaves it behind, whatever became of
-    /// the frame that was lent.
+    /// The frame that `take` returned last, which the caller may still borrow. The next call releases it.
     taken: Taken,
     failed: Option<InboundError>,
-    /// Whether something has come that counts as life.
+    /// Whether the peer has shown liveness since the last `take_life`.
     alive: bool,
-    /// Whether somebody has the memory ([`Inbound::lend`]).
+    /// Set between [`Inbound::lend`] and [`Inbound::take_back`].
     lent: Option<Lent>,
 }
 
-/// Set aside while somebody has the memory.
+/// The state that is saved while the receive buffers are lent out.
 struct Lent {
-    /// What was found in it and not taken.
+    /// The value of `ready`, which may refer to the lent buffers.
     found: Option<Ready>,
-    /// How long it is, in each of its places.
+    /// The lengths of the two buffers, used to check that the same ones are returned.
     lens: [usize; 2],
 }
 
-/// What has come from the peer.
+/// A frame received from the peer.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Received<'a> {
-    /// One of the embedder's frames.
+    /// An application frame.
     Frame(Admitted<'a>),
-    /// A proved control frame. A [`ControlMessage::Ping`] wants a pong; after a [`ControlMessage::Goodbye`]
-    /// nothing more comes.
+    /// A verified control frame. Answer a [`ControlMessage::Ping`] with a pong. A [`ControlMessage::Goodbye`]
+    /// is the peer's last frame.
     Control(ControlMessage),
 }
 
-/// What [`Inbound::take`] is about to give.
+/// The kind of frame that [`Inbound::take`] will return next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Found {
-    /// One of the embedder's frames, with this command.
+    /// An application frame with this command.
     Frame(Command),
     /// A control frame.
     Control,
 }
 
-/// What was found.
+/// A decoded frame, and where it is stored.
 #[derive(Clone, Copy)]
 enum Ready {
     Control(ControlMessage),
-    /// A frame of this size, in bytes, lies whole in the read-ahead.
+    /// A complete frame of `size` bytes at the front of the read-ahead buffer.
     Ahead {
         size: usize,
     },
     Direct,
 }
 
+/// The storage of the frame that was returned last.
 enum Taken {
     Nothing,
     Ahead { size: usize },
@@ -176,14 +180,14 @@ enum Taken {
 }
 
 impl Inbound {
-    /// A codec for the link that `receiving` is proof of. `frame_limit` is the largest frame to
-    /// take, header included, in bytes ([F-1](crate::protocol#f-1)).
+    /// Creates a codec from the receiving half of a session. `frame_limit` is the largest frame to accept in
+    /// bytes, including the header ([F-1](crate::protocol#f-1)).
     pub fn new(receiving: Receiving, frame_limit: u32) -> Self {
         let (receiving, opener) = receiving.into_parts();
         Self {
             receiving,
             frame_limit,
-            records: opener.map(ArrivedRecords::new).map(Box::new),
+            records: opener.map(RecordReader::new).map(Box::new),
             ahead: ReadAhead::default(),
             direct: None,
             spare: Spare::default(),
@@ -200,44 +204,49 @@ impl Inbound {
         }
     }
 
-    /// The same with frames in memory of the embedder's.
+    /// Makes the codec allocate frame buffers from `memory`.
     pub fn with_memory(mut self, memory: Arc<dyn FrameMemory>) -> Self {
         self.memory = Some(memory);
         self
     }
 
-    /// The other end.
+    /// Returns the peer's identity.
     pub fn peer(&self) -> &Peer {
         self.receiving.peer()
     }
 
-    /// The next frame, or `None` until more bytes come: [`Inbound::find`], then [`Inbound::take`].
+    /// Returns the next frame, or `None` if more bytes are needed. This is [`Inbound::find`] followed by
+    /// [`Inbound::take`].
     ///
     /// # Errors
     ///
-    /// As [`Inbound::find`].
-    #[expect(clippy::should_implement_trait, reason = "frames are lent, which an iterator can't")]
+    /// See [`Inbound::find`].
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "frames borrow from the codec, which Iterator does not allow"
+    )]
     #[inline]
     pub fn next(&mut self) -> Result<Option<Received<'_>>, InboundError> {
         self.find()?;
         Ok(self.take())
     }
 
-    /// Looks for the next frame, and stays there until [`Inbound::take`]; `None` until more bytes come. What
-    /// was taken before can't be looked at any more.
+    /// Decodes the next frame without consuming it, or returns `None` if more bytes are needed. Repeated
+    /// calls find the same frame until [`Inbound::take`] returns it. This releases the previously returned
+    /// frame.
     ///
     /// # Errors
     ///
-    /// [`InboundError`]; it ends the link, and every further call repeats it.
+    /// An [`InboundError`] ends the link. Every later call returns the same error.
     #[inline]
     pub fn find(&mut self) -> Result<Option<Found>, InboundError> {
         self.settle();
         if self.ready.is_none() {
-            if let Some(size) = self.at_hand() {
+            if let Some(size) = self.decode_fast() {
                 self.ready = Some(Ready::Ahead { size });
                 return Ok(Some(Found::Frame(self.first_command())));
             }
-            self.ready = self.look()?;
+            self.ready = self.decode_slow()?;
         }
         Ok(self.ready.map(|ready| match ready {
             Ready::Control(_) => Found::Control,
@@ -246,16 +255,16 @@ impl Inbound {
         }))
     }
 
-    /// What [`Inbound::find`] has found; `None` if it has not.
+    /// Returns the frame that [`Inbound::find`] decoded, or `None` if it found none.
     #[inline]
     pub fn take(&mut self) -> Option<Received<'_>> {
-        // Looked at in place: to copy out as a whole what was written in parts just before has the processor wait.
+        // Match in place. Copying the whole enum just after its fields were written stalls store forwarding.
         match *self.ready.as_ref()? {
             Ready::Ahead { size } => {
                 self.ready = None;
                 self.taken = Taken::Ahead { size };
-                let (header, behind) = split(self.ahead.unread());
-                let body = &behind[..size - HEADER_SIZE];
+                let (header, rest) = split(self.ahead.unread());
+                let body = &rest[..size - HEADER_SIZE];
                 Some(Received::Frame(Admitted::ahead(header, body, self.memory.as_deref())))
             }
             Ready::Direct => {
@@ -271,14 +280,14 @@ impl Inbound {
         }
     }
 
-    /// A control frame that was taken is found again, by whoever goes on with the link.
+    /// Puts back a control frame that was taken, so that the link's next owner receives it.
     #[cfg(feature = "node")]
     pub(crate) fn find_again(&mut self, control: ControlMessage) {
         self.settle();
         self.ready = Some(Ready::Control(control));
     }
 
-    /// Whether no part of a frame is held: the stream may end here without having lost one.
+    /// Returns whether no frame or part of one is buffered, so that an end of stream here would lose nothing.
     pub fn is_at_frame_boundary(&mut self) -> bool {
         self.settle();
         let holds = self.records.as_ref().is_some_and(|records| !records.ciphertext.is_empty());
@@ -286,19 +295,19 @@ impl Inbound {
         self.direct.is_none() && !found && self.ahead.is_empty() && !holds
     }
 
-    /// Whether, since this was asked last, something has come that counts as life ([C-1](crate::protocol#c-1)): on a
-    /// sealed link a record that was opened, on any other link bytes.
+    /// Returns whether the peer has shown liveness since the last call ([C-1](crate::protocol#c-1)). On a
+    /// sealed link that takes an authenticated record. On other links any byte counts.
     pub fn take_life(&mut self) -> bool {
         mem::take(&mut self.alive)
     }
 
-    /// Leaves behind what was taken.
+    /// Releases the storage of the frame that was returned last.
     #[inline]
     fn settle(&mut self) {
         match mem::replace(&mut self.taken, Taken::Nothing) {
             Taken::Nothing => {}
             Taken::Ahead { size } => self.ahead.consume(size),
-            // What nobody kept is used for the next one.
+            // If the caller did not keep the buffer, reuse it for the next body.
             Taken::Direct => self.reuse_direct(),
         }
     }
@@ -311,27 +320,26 @@ impl Inbound {
         }
     }
 
-    /// The size of the frame that comes first, where that is the usual case: one of the embedder's, whole in
-    /// the read-ahead, and nothing else to be looked at before. Whatever else there is, and every error, is
-    /// [`Inbound::step`]'s.
+    /// The fast path: returns the size of the next frame if it is a valid application frame that is complete
+    /// in the read-ahead buffer. [`Inbound::step`] handles every other case, including all errors.
     #[inline]
-    fn at_hand(&mut self) -> Option<usize> {
+    fn decode_fast(&mut self) -> Option<usize> {
         if self.lent.is_some() || self.failed.is_some() {
             return None;
         }
         if !self.begun || self.direct.is_some() {
             return None;
         }
-        let (header, behind) = self.ahead.unread().split_first_chunk::<HEADER_SIZE>()?;
+        let (header, rest) = self.ahead.unread().split_first_chunk::<HEADER_SIZE>()?;
         let header = GenericHeader::view(header);
         let (cluster, version) = (self.receiving.cluster(), self.receiving.peer().version);
         let header = ReplicatedHeader::check(header, cluster, self.frame_limit, version).ok()?;
         let body_len = header.body_len();
         self.expects_large = body_len >= LARGE_BODY_MIN;
-        (behind.len() >= body_len).then_some(HEADER_SIZE + body_len)
+        (rest.len() >= body_len).then_some(HEADER_SIZE + body_len)
     }
 
-    fn look(&mut self) -> Result<Option<Ready>, InboundError> {
+    fn decode_slow(&mut self) -> Result<Option<Ready>, InboundError> {
         if let Some(error) = self.failed {
             return Err(error);
         }
@@ -341,7 +349,7 @@ impl Inbound {
         self.step().inspect_err(|error| self.failed = Some(*error))
     }
 
-    /// Opens one record after the other until there is a frame.
+    /// Decrypts records until a frame is complete or more bytes are needed.
     fn step(&mut self) -> Result<Option<Ready>, InboundError> {
         loop {
             if let Some(ready) = self.step_frames()? {
@@ -354,7 +362,7 @@ impl Inbound {
                 Next::Incomplete => return Ok(None),
                 Next::Clear => {
                     let header = *split(records.ciphertext.unread()).0;
-                    return Err(self.refused_in_clear(&header));
+                    return Err(self.cleartext_error(&header));
                 }
             }
         }
@@ -368,60 +376,61 @@ impl Inbound {
         if self.direct.is_some() {
             return Ok(None);
         }
-        let Some((header, behind)) = self.ahead.unread().split_first_chunk::<HEADER_SIZE>() else {
+        let Some((header, rest)) = self.ahead.unread().split_first_chunk::<HEADER_SIZE>() else {
             return Ok(None);
         };
         let header = GenericHeader::view(header);
-        // In records there is no late reject (H-9).
+        // H-9: a late reject is never inside a record.
         let first = !mem::replace(&mut self.begun, true) && self.records.is_none();
         match header.command.class() {
             CommandClass::Handshake => {
-                return Err(self.handshake_frame(header, first));
+                return Err(self.handshake_frame_error(header, first));
             }
             CommandClass::Control => {
                 let control = self.receiving.open_control(header)?;
                 self.ahead.consume(HEADER_SIZE);
                 return Ok(Some(Ready::Control(control)));
             }
-            // The check below refuses the two that no frame may have.
+            // The check below rejects the two reserved classes.
             CommandClass::Embedder | CommandClass::Reserved | CommandClass::TransportReserved => {}
         }
-        // F-1, F-3, F-4, before a byte of body gets memory.
+        // F-1, F-3, F-4: validate the header before allocating anything for the body.
         let (cluster, version) = (self.receiving.cluster(), self.receiving.peer().version);
         let header = ReplicatedHeader::check(header, cluster, self.frame_limit, version)?;
         let body_len = header.body_len();
         self.expects_large = body_len >= LARGE_BODY_MIN;
-        if behind.len() >= body_len {
+        if rest.len() >= body_len {
             return Ok(Some(Ready::Ahead { size: HEADER_SIZE + body_len }));
         }
         if body_len >= DIRECT_BODY_MIN {
-            let arrived = behind.len();
+            let arrived = rest.len();
             self.direct_header = *header;
-            // A record may have the next header behind the body, and is opened to where that is.
+            // The body's last record may also hold the next header, which is decrypted into the same buffer.
             let more = if self.records.is_some() { HEADER_SIZE } else { 0 };
             let mut direct = match &self.memory {
-                Some(memory) => BodyMemory::given(&**memory, body_len),
+                Some(memory) => BodyMemory::from_allocator(&**memory, body_len),
                 None => BodyMemory::plain(self.spare.room_for(body_len + more), body_len),
             };
-            direct.arrived(behind);
+            direct.append(rest);
             self.direct = Some(direct);
             self.ahead.consume(HEADER_SIZE + arrived);
         }
         Ok(None)
     }
 
-    /// H-9: what a handshake frame on the link is.
-    fn handshake_frame(&self, header: &GenericHeader, first: bool) -> InboundError {
+    /// H-9: returns the error for a handshake frame on an established link. As the first frame, it may be a
+    /// late reject.
+    fn handshake_frame_error(&self, header: &GenericHeader, first: bool) -> InboundError {
         match self.receiving.late_reject(header.bytes()).filter(|_| first) {
             Some(reject) => InboundError::LateReject(reject),
             None => InboundError::HandshakeFrame { command: header.command },
         }
     }
 
-    /// H-9: what comes in the place of the first record and can't be one.
-    fn refused_in_clear(&self, header: &GenericHeader) -> InboundError {
+    /// H-9: returns the error for cleartext in place of the first record.
+    fn cleartext_error(&self, header: &GenericHeader) -> InboundError {
         match header.command.class() {
-            CommandClass::Handshake => self.handshake_frame(header, true),
+            CommandClass::Handshake => self.handshake_frame_error(header, true),
             _ => RecordError::Length { found: 0 }.into(), // S-3
         }
     }
@@ -431,9 +440,11 @@ impl Inbound {
         split(self.ahead.unread()).0.command
     }
 
-    /// Where bytes are to be received now, for whoever has some, or asks a stream that has: two places, to be
-    /// filled in order. Both are empty where frames that have come wait to be taken first, and while the memory
-    /// is [lent](Inbound::lend). [`Inbound::received`] then says how many there are.
+    /// Returns two buffers to receive into, to be filled in order. Report the byte count with
+    /// [`Inbound::received`].
+    ///
+    /// Both are empty if buffered frames must be taken first, or while the buffers are [lent
+    /// out](Inbound::lend).
     pub fn room(&mut self) -> [&mut [u8]; 2] {
         self.settle();
         if self.lent.is_some() {
@@ -451,95 +462,99 @@ impl Inbound {
         [body, ahead.room(ahead_max)]
     }
 
-    /// So many bytes were put where [`Inbound::room`] says, the first place first.
+    /// Records that `len` bytes were written to the buffers from [`Inbound::room`].
     ///
     /// # Panics
     ///
-    /// If there are more than there was room for.
+    /// Panics if `len` exceeds the total length of those buffers.
     pub fn received(&mut self, len: usize) {
         if len == 0 {
-            return; // there is no place to count it in while the memory is lent
+            return; // zero is valid even while the buffers are lent out
         }
-        assert!(self.lent.is_none(), "the memory is lent");
+        assert!(self.lent.is_none(), "the receive buffer is lent out");
         let (body_max, ahead_max) = self.wanted();
         let in_body = len.min(body_max);
-        assert!(len - in_body <= ahead_max, "more was received than there was room for");
+        assert!(len - in_body <= ahead_max, "received more bytes than the buffer holds");
         if let Some(direct) = &mut self.direct {
             direct.filled += in_body;
         }
-        self.behind().received(len - in_body);
-        self.count_life(len);
+        self.input_buffer().received(len - in_body);
+        self.note_liveness(len);
     }
 
-    /// The same memory, given away: for operations that end later. Until [`Inbound::take_back`] there is
-    /// nothing to be found here, not even what was found before, and nothing else can be received. It has no
-    /// room where frames that have come wait to be taken first.
+    /// Like [`Inbound::room`], but transfers ownership of the buffers, for completion-based I/O.
     ///
-    /// Where [`Inbound::holds_nothing`], any other memory will do as well.
+    /// Until [`Inbound::take_back`], the codec accepts no other input and yields no frames, not even one that
+    /// it has already found. The result has no capacity if buffered frames must be taken first.
+    ///
+    /// If [`Inbound::holds_nothing`] is true, the caller may skip this call and use a buffer of its own.
     ///
     /// # Panics
     ///
-    /// If it is lent already.
+    /// Panics if the buffers are already lent out.
     pub fn lend(&mut self) -> ReceiveMemory {
         self.settle();
-        assert!(self.lent.is_none(), "the memory is lent already");
+        assert!(self.lent.is_none(), "the receive buffer is already lent out");
         let (body_max, ahead_max) = self.wanted();
-        let body = match self.received_body() {
+        let body = match self.direct_target() {
             Some(BodyMemory { memory, filled, .. }) => {
-                Piece { bytes: mem::take(memory), filled: *filled, limit: *filled + body_max }
+                Window { bytes: mem::take(memory), filled: *filled, limit: *filled + body_max }
             }
-            None => Piece::default(),
+            None => Window::default(),
         };
-        let memory = ReceiveMemory { body, ahead: self.behind().lend(ahead_max) };
+        let memory = ReceiveMemory { body, ahead: self.input_buffer().lend(ahead_max) };
         self.lent = Some(Lent { found: self.ready.take(), lens: memory.lens() });
         memory
     }
 
-    /// Whether memory of it is lent.
+    /// Returns whether the receive buffers are lent out.
     #[cfg(any(feature = "node", all(feature = "hand-off", target_os = "linux")))]
     pub(crate) fn is_lent(&self) -> bool {
         self.lent.is_some()
     }
 
-    /// Takes memory back, with `received` more bytes in it: what was lent, or memory of the caller's if
-    /// nothing was and this [holds nothing](Inbound::holds_nothing). A block of the caller's stays here; other
-    /// memory is copied from.
+    /// Accepts `memory` with `received` new bytes in it.
+    ///
+    /// `memory` is the result of [`Inbound::lend`], or the caller's own buffer if the codec [holds
+    /// nothing](Inbound::holds_nothing). The codec keeps a [`Block`], and copies out of any other buffer.
     ///
     /// # Panics
     ///
-    /// If there are more bytes than there was room for, or it is other memory than what was lent.
+    /// Panics if `received` exceeds the capacity, or if buffers were lent out and `memory` is not those
+    /// buffers.
     pub fn take_back(&mut self, memory: ReceiveMemory, received: usize) {
-        assert!(received <= memory.room(), "more was received than there was room for");
+        assert!(received <= memory.room(), "received more bytes than the buffer holds");
         self.settle();
         if let Some(lent) = self.lent.take() {
-            let filled = self.received_body().map_or(0, |direct| direct.filled);
-            let lies_here = (filled, self.behind().end()) == (memory.body.filled, memory.ahead.filled);
-            assert!(lies_here && lent.lens == memory.lens(), "another memory was lent");
+            let filled = self.direct_target().map_or(0, |direct| direct.filled);
+            let offsets_match =
+                (filled, self.input_buffer().end()) == (memory.body.filled, memory.ahead.filled);
+            assert!(offsets_match && lent.lens == memory.lens(), "this is not the buffer that was lent out");
             self.ready = lent.found;
             let in_body = received.min(memory.body.room());
-            if let Some(direct) = self.received_body() {
+            if let Some(direct) = self.direct_target() {
                 direct.memory = memory.body.bytes;
                 direct.filled += in_body;
             }
-            self.behind().take_back(memory.ahead.bytes);
-            self.behind().received(received - in_body);
-            self.count_life(received);
+            self.input_buffer().take_back(memory.ahead.bytes);
+            self.input_buffer().received(received - in_body);
+            self.note_liveness(received);
         } else if self.holds_nothing() && memory.is_block() {
-            self.behind().take_back(memory.ahead.bytes);
-            self.behind().received(received);
-            self.count_life(received);
+            self.input_buffer().take_back(memory.ahead.bytes);
+            self.input_buffer().received(received);
+            self.note_liveness(received);
         } else {
-            // Where something is held the bytes have to be behind it, and what is no block has too little room
-            // for what follows, or takes more than is to be kept.
+            // The buffer cannot be adopted, so copy. Either the new bytes must follow buffered ones, or the
+            // buffer is not a block, and so is too small for later reads or too large to keep.
             for bytes in memory.received(received) {
                 let taken = self.push(bytes);
-                assert_eq!(taken, bytes.len(), "more was received than there was room for");
+                assert_eq!(taken, bytes.len(), "received more bytes than the buffer holds");
             }
         }
     }
 
-    /// Whether nothing lies, and nothing is lent, where the next bytes go: whoever receives next may do so into
-    /// memory of its own, at most [`Inbound::receive_max`] bytes.
+    /// Returns whether the codec has no receive buffer, lent out or not. The next receive may then use the
+    /// caller's own buffer, for up to [`Inbound::receive_max`] bytes.
     pub fn holds_nothing(&self) -> bool {
         let absent = match &self.records {
             Some(records) => records.ciphertext.is_absent(),
@@ -548,43 +563,44 @@ impl Inbound {
         self.lent.is_none() && absent
     }
 
-    /// Most bytes that the next receive should take, whatever memory it has: between large bodies few, so
-    /// that the next one is received where it stays.
+    /// Returns the most bytes that the next receive should read. The limit is small between large bodies, so
+    /// that the next body can be received directly into its own buffer.
     pub fn receive_max(&self) -> usize {
         let (body, ahead) = self.wanted();
         let ahead = if self.holds_nothing() { ahead.min(BLOCK_SIZE) } else { ahead };
         body.saturating_add(ahead)
     }
 
-    /// The memory of this codec, for others to be received into, if nothing lies in it and no large body is
-    /// under way, behind which it is needed. It makes itself a new one when it needs one.
+    /// Removes and returns the codec's block, so that other links can use it. The codec allocates a new one
+    /// on demand.
+    ///
+    /// Returns `None` if the block holds data, or is needed for the bytes after a large body in progress.
     pub fn give_up_block(&mut self) -> Option<Block> {
         self.settle();
-        if self.received_body().is_some() { None } else { self.behind().give_up() }
+        if self.direct_target().is_some() { None } else { self.input_buffer().give_up() }
     }
 
-    /// Lets all memory go that nothing lies in: for links that are quiet.
+    /// Frees all empty buffers. Call this on idle links.
     pub fn relax(&mut self) {
         self.settle();
         if self.lent.is_none() {
-            self.behind().relax();
+            self.input_buffer().relax();
             self.ahead.relax();
         }
         self.spare.clear();
     }
 
-    /// Takes bytes in the order in which they came, as many as there is room for, and returns
-    /// how many it took. The rest is to be given again once [`Inbound::next`] has nothing more. This copies
-    /// them; [`Inbound::room`] and [`Inbound::lend`] do not.
+    /// Copies as much of `chunk` as fits and returns the number of bytes copied. Push the rest after
+    /// [`Inbound::next`] has returned `None`. To avoid the copy, use [`Inbound::room`] or [`Inbound::lend`].
     pub fn push(&mut self, chunk: &[u8]) -> usize {
         self.settle();
         if self.lent.is_some() {
             return 0;
         }
-        let in_body = match self.received_body() {
+        let in_body = match self.direct_target() {
             Some(direct) => {
                 let len = direct.missing().min(chunk.len());
-                direct.arrived(&chunk[..len]);
+                direct.append(&chunk[..len]);
                 len
             }
             None => 0,
@@ -592,34 +608,34 @@ impl Inbound {
         let rest = &chunk[in_body..];
         let mut in_ahead = 0;
         if !rest.is_empty() {
-            let room = self.behind().room(usize::MAX);
+            let room = self.input_buffer().room(usize::MAX);
             in_ahead = room.len().min(rest.len());
             room[..in_ahead].copy_from_slice(&rest[..in_ahead]);
-            self.behind().received(in_ahead);
+            self.input_buffer().received(in_ahead);
         }
-        self.count_life(in_body + in_ahead);
+        self.note_liveness(in_body + in_ahead);
         in_body + in_ahead
     }
 
-    /// The body under way, where bytes are received into it: records are opened first.
-    fn received_body(&mut self) -> Option<&mut BodyMemory> {
+    /// Returns the direct body if the socket reads straight into it. That is never the case on a sealed link.
+    fn direct_target(&mut self) -> Option<&mut BodyMemory> {
         if self.records.is_some() { None } else { self.direct.as_mut() }
     }
 
-    /// Where bytes are received that are not of that body.
-    fn behind(&mut self) -> &mut ReadAhead {
+    /// Returns the buffer for received bytes that do not go to the direct body.
+    fn input_buffer(&mut self) -> &mut ReadAhead {
         match &mut self.records {
             Some(records) => &mut records.ciphertext,
             None => &mut self.ahead,
         }
     }
 
-    /// C-1: so many bytes have come.
-    fn count_life(&mut self, received: usize) {
+    /// C-1: on an unsealed link, any received byte shows liveness.
+    fn note_liveness(&mut self, received: usize) {
         self.alive |= received > 0 && self.records.is_none();
     }
 
-    /// How much to receive next: of the body under way, and behind it.
+    /// Returns the limits for the next receive: bytes for the direct body, and bytes after it.
     fn wanted(&self) -> (usize, usize) {
         if self.lent.is_some() {
             return (0, 0);
@@ -629,7 +645,7 @@ impl Inbound {
         }
         let missing = self.direct.as_ref().map_or(0, BodyMemory::missing);
         if missing > DIRECT_RECEIVE_MAX {
-            (DIRECT_RECEIVE_MAX, 0) // what comes behind is of the same body
+            (DIRECT_RECEIVE_MAX, 0) // the following bytes belong to the same body
         } else if self.expects_large {
             (missing, BETWEEN_LARGE_BODIES)
         } else {
@@ -638,11 +654,11 @@ impl Inbound {
     }
 }
 
-/// The header that comes first, and what is behind it.
+/// Splits `unread` into its first header and the remaining bytes.
 #[inline]
 fn split(unread: &[u8]) -> (&GenericHeader, &[u8]) {
-    let (header, behind) = unread.split_first_chunk().expect("a whole header was found here");
-    (GenericHeader::view(header), behind)
+    let (header, rest) = unread.split_first_chunk().expect("a complete header is buffered");
+    (GenericHeader::view(header), rest)
 }
 
 impl fmt::Debug for Inbound {
@@ -651,35 +667,37 @@ impl fmt::Debug for Inbound {
     }
 }
 
-/// Most bytes of a large body that one receive takes: received in pieces, a body still is in the cache when
-/// it is looked at, and the sender goes on meanwhile.
+/// The most bytes of a large body to read at once. Reading in chunks keeps the data in the CPU cache until it
+/// is used, and lets the sender continue meanwhile.
 const DIRECT_RECEIVE_MAX: usize = 128 * 1024;
 
-/// What is received behind a large body, or between two: enough for the header of the next one and little of
-/// its body, which would have to be moved to memory of its own.
+/// The read-ahead after a large body. It covers the next header but little of the next body, which would have
+/// to be copied to its own buffer.
 const BETWEEN_LARGE_BODIES: usize = 4 * 1024;
 
-/// Why an established link must end: what the peer sent breaks the protocol, or it refused us.
+/// An error that ends an established link: a protocol violation or a late reject.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum InboundError {
-    /// [F-1](crate::protocol#f-1), [F-3](crate::protocol#f-3), section 1.1. The peer is at fault, or whoever writes
-    /// into its connection.
+    /// An invalid frame header ([F-1](crate::protocol#f-1), [F-3](crate::protocol#f-3), protocol section
+    /// 1.1), from the peer or from someone injecting into the connection.
     #[error("peer broke the protocol: {0}")]
     Frame(#[from] FrameError),
-    /// Section 4. The peer is at fault, or whoever writes into its connection.
+    /// An invalid control frame (protocol section 4), from the peer or from someone injecting into the
+    /// connection.
     #[error("peer broke the protocol: {0}")]
     Control(#[from] ControlError),
-    /// [S-3](crate::protocol#s-3). The peer is at fault, or whoever writes into its connection.
+    /// An invalid record ([S-3](crate::protocol#s-3)), from the peer or from someone injecting into the
+    /// connection.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// [H-9](crate::protocol#h-9): a handshake frame after the handshake.
+    /// A handshake frame arrived after the handshake ([H-9](crate::protocol#h-9)).
     #[error("peer broke the protocol: {command} after the handshake")]
     HandshakeFrame {
-        /// Which.
+        /// The frame's command.
         command: Command,
     },
-    /// [H-9](crate::protocol#h-9): the acceptor refused our Finish after all.
+    /// The acceptor rejected this side's Finish ([H-9](crate::protocol#h-9)).
     #[error("{0}")]
     LateReject(PeerReject),
 }

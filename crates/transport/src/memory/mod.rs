@@ -1,8 +1,10 @@
-//! Memory that goes between codecs and whatever moves the bytes: codecs lend it, drivers fill it or send
-//! from it, and neither needs to know the other.
+//! The buffers that pass between codecs and drivers.
 //!
-//! Both kinds are values with one owner. So they can stay with an operation for as long as it takes, and a
-//! connection can't be received into, or sent from, twice at once.
+//! A codec lends out a [`ReceiveMemory`] or a [`SendBatch`], and a driver fills it or sends from it. Both are
+//! owned values, so an asynchronous operation can hold one for as long as it needs, and a connection cannot
+//! have two receives or two sends in flight.
+//!
+//! [`FrameMemory`] lets the application supply the buffers in which received frames are stored.
 
 mod frame;
 mod receive;
@@ -10,9 +12,9 @@ mod send;
 
 pub(crate) use frame::{BodyMemory, copied};
 pub use frame::{FrameBuffer, FrameMemory};
-pub(crate) use receive::Piece;
 #[cfg(feature = "node")]
 pub(crate) use receive::SpareBlocks;
+pub(crate) use receive::Window;
 pub use receive::{BLOCK_SIZE, Block, Place, ReceiveMemory};
 pub(crate) use send::Records;
 pub use send::{SEND_MAX, SLICES_MAX, SendBatch};

@@ -1,21 +1,23 @@
+//! Buffers to receive into, and a pool of spare blocks.
+
 use std::ops::Range;
 use std::{fmt, mem};
 
-/// Bytes of a [`Block`]: what one receive takes of small frames. It fits into the processor's second-level
-/// cache beside the memory that its frames go to.
+/// The size of a [`Block`], and so the most that one receive reads of small frames. A block fits in the L2
+/// cache together with the memory that its frames are copied to.
 pub const BLOCK_SIZE: usize = 128 * 1024;
 
-/// A piece of memory to receive into, always [`BLOCK_SIZE`] bytes long. It is no link's for longer than
-/// something lies in it, so a few of them serve many links.
+/// A receive buffer of [`BLOCK_SIZE`] bytes. A link needs a block only while it holds unread data, so a few
+/// blocks can serve many links.
 pub struct Block(Box<[u8]>);
 
 impl Block {
-    /// A new one, of zeros.
+    /// Allocates a zeroed block.
     pub fn new() -> Self {
         Self(vec![0; BLOCK_SIZE].into())
     }
 
-    /// `None` where it is not as long as a block.
+    /// Returns `None` unless `bytes` is exactly [`BLOCK_SIZE`] long.
     pub(crate) fn from_bytes(bytes: Vec<u8>) -> Option<Self> {
         (bytes.len() == BLOCK_SIZE).then(|| Self(bytes.into()))
     }
@@ -46,37 +48,37 @@ impl fmt::Debug for Block {
     }
 }
 
-/// Where received bytes go: up to two places, the first one first. All of it is initialized, so any code may
-/// fill it, safe or not.
+/// Up to two buffers to receive into, which are filled in order. They are fully initialized, so safe code can
+/// fill them.
 ///
-/// A codec lends it ([`Inbound::lend`](crate::Inbound::lend)) and takes it back together with how many bytes
-/// were put in. What was in it before stays as it is.
+/// A codec lends them out with [`Inbound::lend`](crate::codec::Inbound::lend), and takes them back with the
+/// number of bytes received. Data that they already contain is preserved.
 pub struct ReceiveMemory {
-    /// The rest of a large body, or nothing.
-    pub(crate) body: Piece,
-    /// Whatever comes behind that.
-    pub(crate) ahead: Piece,
+    /// The rest of a large body. Empty if no such body is being received.
+    pub(crate) body: Window,
+    /// The buffer for all following bytes.
+    pub(crate) ahead: Window,
 }
 
-/// One of the two places of [`ReceiveMemory`], for operations that own what they fill.
+/// One of the two buffers of a [`ReceiveMemory`], for I/O operations that take ownership of their buffer.
 #[derive(Default)]
-#[expect(clippy::exhaustive_structs, reason = "is taken apart, and put together again by whoever fills it")]
+#[expect(clippy::exhaustive_structs, reason = "drivers destructure and rebuild it")]
 pub struct Place {
-    /// What the place lies in; all of it is initialized. It stays as long as it is.
+    /// The fully initialized allocation. Do not change its length.
     pub bytes: Vec<u8>,
-    /// Which of these bytes are to be filled, from the first one on. What lies around them stays as it is.
+    /// The part of `bytes` to fill, from its start. Do not modify bytes outside this range.
     pub range: Range<usize>,
 }
 
-/// One place: the bytes from `filled` up to `limit` may be written to.
+/// One receive buffer, of which `bytes[filled..limit]` may be written.
 #[derive(Default)]
-pub(crate) struct Piece {
+pub(crate) struct Window {
     pub(crate) bytes: Vec<u8>,
     pub(crate) filled: usize,
     pub(crate) limit: usize,
 }
 
-impl Piece {
+impl Window {
     pub(crate) fn room(&self) -> usize {
         self.limit - self.filled
     }
@@ -87,30 +89,30 @@ impl Piece {
 }
 
 impl ReceiveMemory {
-    /// Memory for so many bytes, in one place.
+    /// Allocates a single buffer of `len` bytes.
     pub fn with_len(len: usize) -> Self {
-        let ahead = Piece { bytes: vec![0; len], filled: 0, limit: len };
-        Self { body: Piece::default(), ahead }
+        let ahead = Window { bytes: vec![0; len], filled: 0, limit: len };
+        Self { body: Window::default(), ahead }
     }
 
-    /// Memory for so many bytes in each of two places.
+    /// Allocates two buffers with the given lengths.
     #[cfg(test)]
-    pub(crate) fn in_two_places(first: usize, second: usize) -> Self {
-        let body = Piece { bytes: vec![0; first], filled: 0, limit: first };
+    pub(crate) fn with_two_buffers(first: usize, second: usize) -> Self {
+        let body = Window { bytes: vec![0; first], filled: 0, limit: first };
         Self { body, ..Self::with_len(second) }
     }
 
-    /// As many bytes as there is room for.
+    /// Returns the number of bytes that can be received.
     pub fn room(&self) -> usize {
         self.body.room() + self.ahead.room()
     }
 
-    /// The places to fill, in order. Either may be empty, and both are where all room is.
+    /// Returns the two buffers to fill, in order. Either may be empty.
     pub fn slices(&mut self) -> [&mut [u8]; 2] {
         [self.body.rest(), self.ahead.rest()]
     }
 
-    /// The places to fill, in order, given away: for operations that own their memory until they are complete.
+    /// Returns the two buffers by value, in order, for operations that own their buffer until they complete.
     ///
     /// ```
     /// use replink_transport::memory::ReceiveMemory;
@@ -125,20 +127,21 @@ impl ReceiveMemory {
         [self.body, self.ahead].map(|piece| Place { bytes: piece.bytes, range: piece.filled..piece.limit })
     }
 
-    /// The memory that [`ReceiveMemory::into_places`] took apart. Whoever lent it takes no other than that.
+    /// Reassembles the result of [`ReceiveMemory::into_places`]. A codec takes back only the buffers that it
+    /// lent out.
     ///
     /// # Panics
     ///
-    /// If a range leads out of its bytes.
+    /// Panics if a range is out of bounds.
     pub fn from_places(places: [Place; 2]) -> Self {
         let [body, ahead] = places.map(|Place { bytes, range }| {
-            assert!(range.start <= range.end && range.end <= bytes.len(), "a place lies in its bytes");
-            Piece { bytes, filled: range.start, limit: range.end }
+            assert!(range.start <= range.end && range.end <= bytes.len(), "the range is out of bounds");
+            Window { bytes, filled: range.start, limit: range.end }
         });
         Self { body, ahead }
     }
 
-    /// The bytes that a receive of `received` bytes has put in, as they came.
+    /// Returns the data of a receive that read `received` bytes, in order.
     pub fn received(&self, received: usize) -> impl Iterator<Item = &[u8]> {
         let in_body = received.min(self.body.room());
         let in_ahead = (received - in_body).min(self.ahead.room());
@@ -147,7 +150,7 @@ impl ReceiveMemory {
         [body, ahead].into_iter()
     }
 
-    /// How long the memory of each place is, whatever of it is to be filled.
+    /// Returns the total length of each allocation, including the parts that may not be written.
     pub(crate) fn lens(&self) -> [usize; 2] {
         [self.body.bytes.len(), self.ahead.bytes.len()]
     }
@@ -156,7 +159,7 @@ impl ReceiveMemory {
         self.body.bytes.is_empty() && self.ahead.filled == 0 && self.ahead.bytes.len() == BLOCK_SIZE
     }
 
-    /// The block that this is made of, where it is one and nothing else.
+    /// Converts the memory to a block if it consists of exactly one.
     pub fn into_block(self) -> Option<Block> {
         if self.body.bytes.is_empty() { Block::from_bytes(self.ahead.bytes) } else { None }
     }
@@ -164,8 +167,8 @@ impl ReceiveMemory {
 
 impl From<Block> for ReceiveMemory {
     fn from(mut block: Block) -> Self {
-        let ahead = Piece { bytes: mem::take(&mut block.0).into_vec(), filled: 0, limit: BLOCK_SIZE };
-        Self { body: Piece::default(), ahead }
+        let ahead = Window { bytes: mem::take(&mut block.0).into_vec(), filled: 0, limit: BLOCK_SIZE };
+        Self { body: Window::default(), ahead }
     }
 }
 
@@ -181,29 +184,29 @@ impl fmt::Debug for ReceiveMemory {
     }
 }
 
-/// Blocks that are kept for the next receive. All further ones are freed: a burst of many connections leaves
-/// no more behind than this.
+/// The most blocks that the pool keeps. This bounds the memory that remains after a burst of traffic.
 #[cfg(feature = "node")]
 const SPARE_MAX: usize = 8;
 
-/// Blocks that are nobody's at the moment. The one that was used last is given out first: most of it is still
-/// in the processor's cache.
+/// A pool of unused blocks. It is last in, first out, because the most recently used block is likely still
+/// cached.
 #[derive(Debug, Default)]
 #[cfg(feature = "node")]
 pub(crate) struct SpareBlocks {
     blocks: Vec<Block>,
-    /// Those that are in use, and will be wanted again as soon as they are back: there is room for them beside the others.
+    /// The number of blocks in use that will be needed again as soon as they return. The pool may hold this
+    /// many beyond `SPARE_MAX`.
     lent: usize,
 }
 
 #[cfg(feature = "node")]
 impl SpareBlocks {
-    /// A block as memory to receive into.
+    /// Takes a block from the pool, or allocates one.
     pub(crate) fn take(&mut self) -> ReceiveMemory {
         self.blocks.pop().unwrap_or_default().into()
     }
 
-    /// A block that is not needed any more.
+    /// Returns a block to the pool, or frees it if the pool is full.
     pub(crate) fn put(&mut self, block: Block) {
         if self.blocks.len() < SPARE_MAX + self.lent {
             self.blocks.push(block);
@@ -215,7 +218,7 @@ impl SpareBlocks {
         self.blocks.len()
     }
 
-    /// Memory that is not needed any more; kept if it is a block.
+    /// Returns `memory` to the pool if it is a block, and frees it otherwise.
     pub(crate) fn put_memory(&mut self, memory: ReceiveMemory) {
         if let Some(block) = memory.into_block() {
             self.put(block);
@@ -223,15 +226,16 @@ impl SpareBlocks {
     }
 }
 
-#[allow(dead_code, reason = "only io_uring has blocks in use that are wanted again at once")]
+#[allow(dead_code, reason = "only the io_uring driver uses these methods")]
 #[cfg(feature = "node")]
 impl SpareBlocks {
-    /// So many are in use that will be wanted again.
+    /// Raises the pool's limit for `blocks` blocks that are in use and will be needed again.
     pub(crate) fn lend(&mut self, blocks: usize) {
         self.lent += blocks;
     }
 
-    /// So many were wanted again, and no more than `at_most` will be.
+    /// Lowers the limit again after `blocks` blocks were reused, leaving an allowance of no more than
+    /// `at_most`.
     pub(crate) fn take_back(&mut self, blocks: usize, at_most: usize) {
         self.lent = self.lent.saturating_sub(blocks).min(at_most);
         self.blocks.truncate(SPARE_MAX + self.lent);
@@ -243,13 +247,13 @@ mod tests {
 
     use super::*;
 
-    /// Whoever lends blocks to many links keeps what is one, and nothing else.
+    /// A codec adopts only real blocks, so the check must be exact.
     #[test]
-    fn a_block_is_told_from_other_memory() {
+    fn is_block_rejects_other_buffers() {
         assert_eq!(Block::new().len(), BLOCK_SIZE);
         assert!(ReceiveMemory::from(Block::new()).is_block());
         assert!(!ReceiveMemory::with_len(BLOCK_SIZE - 1).is_block());
-        assert!(!ReceiveMemory::in_two_places(1, BLOCK_SIZE).is_block());
+        assert!(!ReceiveMemory::with_two_buffers(1, BLOCK_SIZE).is_block());
         let mut begun = ReceiveMemory::from(Block::new());
         begun.ahead.filled = 1;
         assert!(!begun.is_block());
@@ -257,7 +261,7 @@ mod tests {
 
     #[cfg(feature = "node")]
     #[test]
-    fn gives_out_what_came_last_and_keeps_a_handful() {
+    fn pool_is_last_in_first_out_and_bounded() {
         let mut spare = SpareBlocks::default();
         for mark in 0..=SPARE_MAX {
             let mut block = Block::new();

@@ -1,3 +1,5 @@
+//! [`SendBatch`], the bytes that a codec lends to a driver for sending.
+
 use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::{fmt, mem};
@@ -6,34 +8,34 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::BLOCK_SIZE;
 
-/// Most bytes that one write should take: the receiver goes on while the next ones are written. A quarter of it
-/// costs an `io_uring` more rounds than it wins.
+/// The most bytes that one write should send, so that the receiver can work while the next write is prepared.
+/// With a quarter of this, the additional `io_uring` round trips cost more than the overlap gains.
 pub const SEND_MAX: usize = 1024 * 1024;
 
-/// Most slices that go into one gathered write: 128 frames with bodies of their own, so that also those of a few
-/// KiB fill a write.
+/// The most slices in one vectored write. This is 128 frames with separate bodies, so frames of a few KiB can
+/// still fill a write.
 pub const SLICES_MAX: usize = 256;
 
-/// Bytes to send, in order: small ones lie together in a staging chunk, large ones are where they were. On a
-/// sealed link they are records, in memory of the link's own.
+/// An ordered sequence of bytes to send. Small frames are copied into a staging chunk, and large bodies are
+/// held by reference. On a sealed link, the batch holds records in a buffer that belongs to the link.
 ///
-/// A codec lends it ([`Outbound::lend`](crate::Outbound::lend)) and takes it back together with how many
-/// bytes were sent. It stays as it is until then: nothing is added and nothing moves.
+/// A codec lends it out with [`Outbound::lend`](crate::codec::Outbound::lend), and takes it back with the
+/// number of bytes sent. In between, nothing is appended and no data moves.
 #[derive(Default)]
 pub struct SendBatch {
-    /// What comes first; none is empty.
+    /// The segments to send first. None of them is empty.
     pub(crate) ready: VecDeque<Bytes>,
-    /// What comes behind that, from `staged_from` on.
+    /// The chunk that is being filled. `staging[staged_from..]` is sent after `ready`.
     pub(crate) staging: BytesMut,
     pub(crate) staged_from: usize,
-    /// On a sealed link all that there is. On others, which are many and moved often, it takes no room.
+    /// The only content on a sealed link. It is boxed to keep batches small, because they are moved often.
     pub(crate) records: Option<Box<Records>>,
 }
 
-/// Records one behind the other, in memory that the next ones are sealed into: `bytes[from..to]`.
+/// A reusable buffer of consecutive records, of which `bytes[from..to]` is unsent.
 #[derive(Default)]
 pub(crate) struct Records {
-    /// All of it is initialized.
+    /// Fully initialized.
     pub(crate) bytes: Vec<u8>,
     pub(crate) from: usize,
     pub(crate) to: usize,
@@ -48,22 +50,22 @@ impl Records {
         self.from == self.to
     }
 
-    /// The first `len` bytes of what waits are sent.
+    /// Marks the next `len` bytes as sent.
     pub(crate) fn advance(&mut self, len: usize) {
-        assert!(len <= self.waiting().len(), "more was sent than there was");
+        assert!(len <= self.waiting().len(), "sent more bytes than the batch holds");
         self.from += len;
     }
 
-    /// Nothing waits any more, and the next ones go to where these were.
+    /// Empties the buffer and keeps its allocation.
     pub(crate) fn clear(&mut self) {
         (self.from, self.to) = (0, 0);
     }
 
-    /// Where the next `len` bytes go. What is there already may be moved.
+    /// Appends `len` bytes and returns them to be filled. This may reallocate.
     pub(crate) fn add(&mut self, len: usize) -> &mut [u8] {
         let needed = self.to + len;
         if needed > self.bytes.len() {
-            // No more than is needed, but for small records, which grow.
+            // Grow small buffers geometrically and large ones exactly.
             let len = if needed < BLOCK_SIZE { needed.next_power_of_two() } else { needed };
             self.bytes.reserve_exact(len - self.bytes.len());
             self.bytes.resize(len, 0);
@@ -75,50 +77,50 @@ impl Records {
 }
 
 impl SendBatch {
-    /// How many bytes there are.
+    /// Returns the number of bytes.
     pub fn len(&self) -> usize {
         self.iter().map(<[u8]>::len).sum()
     }
 
-    /// Whether there are none.
+    /// Returns whether there is nothing to send.
     pub fn is_empty(&self) -> bool {
         let has_records = self.records.as_ref().is_some_and(|records| !records.is_empty());
         self.ready.is_empty() && self.staged_from == self.staging.len() && !has_records
     }
 
-    /// The bytes, piece by piece; no piece is empty.
+    /// Iterates over the bytes as non-empty slices.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let staged = &self.staging[self.staged_from..];
         let last = [staged, self.records.as_ref().map_or(&[], |records| records.waiting())];
-        self.ready.iter().map(|piece| &piece[..]).chain(last).filter(|piece| !piece.is_empty())
+        self.ready.iter().map(|segment| &segment[..]).chain(last).filter(|segment| !segment.is_empty())
     }
 
-    /// The first `len` bytes, piece by piece.
+    /// Iterates over the first `len` bytes as non-empty slices.
     pub(crate) fn first(&self, len: usize) -> impl Iterator<Item = &[u8]> {
         let mut left = len;
-        self.iter().map_while(move |piece| {
-            let first = &piece[..piece.len().min(left)];
+        self.iter().map_while(move |segment| {
+            let first = &segment[..segment.len().min(left)];
             left -= first.len();
             (!first.is_empty()).then_some(first)
         })
     }
 
-    /// Fills `slices` with what comes first, at most `at_most` bytes of it, and returns how many there are.
+    /// Fills `slices` with up to `at_most` bytes from the front, and returns the number of slices used.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>], at_most: usize) -> usize {
         let (mut count, mut left) = (0, at_most);
-        for (slot, piece) in slices.iter_mut().zip(self.iter()) {
+        for (slot, segment) in slices.iter_mut().zip(self.iter()) {
             if left == 0 {
                 break;
             }
-            let piece = &piece[..piece.len().min(left)];
-            left -= piece.len();
-            *slot = IoSlice::new(piece);
+            let segment = &segment[..segment.len().min(left)];
+            left -= segment.len();
+            *slot = IoSlice::new(segment);
             count += 1;
         }
         count
     }
 
-    /// All that there is, where it lies together: small frames only, as most often, or records.
+    /// Returns the whole batch if it is contiguous, which is the case for small frames and for records.
     pub fn only(&self) -> Option<&[u8]> {
         if !self.ready.is_empty() {
             return None;
@@ -130,42 +132,42 @@ impl SendBatch {
         }
     }
 
-    /// Whether its bytes may be held for longer than it is lent ([`SendBatch::share`]). Records may not: the
-    /// next ones are sealed into their memory ([S-4](crate::protocol#s-4)).
+    /// Returns whether [`SendBatch::share`] may be called. Records cannot be shared, because later records
+    /// are sealed into the same buffer ([S-4](crate::protocol#s-4)).
     pub fn can_be_shared(&self) -> bool {
         self.records.is_none()
     }
 
-    /// The first `count` pieces, to be held for longer than this batch is lent: what a system sends without
-    /// copying it has to stay as it is.
+    /// Returns references to the first `count` segments that outlive the batch. A zero-copy send needs them,
+    /// because its data must stay unchanged until the kernel releases it.
     ///
     /// # Panics
     ///
-    /// If it [can't be shared](SendBatch::can_be_shared).
+    /// Panics if the batch [cannot be shared](SendBatch::can_be_shared).
     pub fn share(&mut self, count: usize) -> Vec<Bytes> {
-        assert!(self.can_be_shared(), "the memory of records is used again");
-        self.set_staging_aside();
+        assert!(self.can_be_shared(), "records cannot be shared because their buffer is reused");
+        self.flush_staging();
         self.ready.iter().take(count).cloned().collect()
     }
 
-    /// The first `len` bytes are sent.
+    /// Removes the first `len` bytes, which have been sent.
     ///
     /// # Panics
     ///
-    /// If there are fewer.
+    /// Panics if the batch holds fewer bytes.
     pub fn advance(&mut self, mut len: usize) {
-        while let Some(piece) = self.ready.front_mut() {
-            if len < piece.len() {
-                piece.advance(len);
+        while let Some(segment) = self.ready.front_mut() {
+            if len < segment.len() {
+                segment.advance(len);
                 return;
             }
-            len -= piece.len();
+            len -= segment.len();
             self.ready.pop_front();
         }
         let staged = self.staging.len() - self.staged_from;
         if len > staged {
-            // Where there are records there is nothing else.
-            return self.records.as_mut().expect("more was sent than there was").advance(len);
+            // A batch with records holds nothing else.
+            return self.records.as_mut().expect("sent more bytes than the batch holds").advance(len);
         }
         self.staged_from += len;
         if self.staged_from == self.staging.len() {
@@ -174,22 +176,22 @@ impl SendBatch {
         }
     }
 
-    /// Takes out `len` bytes from `begin` on, which are there. Nothing else is moved or copied.
+    /// Removes `len` bytes at offset `begin` without copying any data. The range must be in bounds.
     pub(crate) fn take_out(&mut self, begin: usize, len: usize) {
-        self.set_staging_aside();
+        self.flush_staging();
         let (mut at, end) = (0, begin + len);
         let mut left = VecDeque::with_capacity(self.ready.len() + 1);
-        for piece in self.ready.drain(..) {
-            let here = |offset: usize| offset.clamp(at, at + piece.len()) - at;
-            let (before, behind) = (piece.slice(..here(begin)), piece.slice(here(end)..));
-            at += piece.len();
-            left.extend([before, behind].into_iter().filter(|rest| !rest.is_empty()));
+        for segment in self.ready.drain(..) {
+            let here = |offset: usize| offset.clamp(at, at + segment.len()) - at;
+            let (before, after) = (segment.slice(..here(begin)), segment.slice(here(end)..));
+            at += segment.len();
+            left.extend([before, after].into_iter().filter(|rest| !rest.is_empty()));
         }
         self.ready = left;
     }
 
-    /// Has what is staged be pieces like the others, and the chunk take what comes next.
-    pub(crate) fn set_staging_aside(&mut self) {
+    /// Moves the staged bytes to `ready`. The rest of the chunk remains available for staging.
+    pub(crate) fn flush_staging(&mut self) {
         let sent = mem::take(&mut self.staged_from);
         let mut bytes = self.staging.split();
         bytes.advance(sent);

@@ -1,10 +1,12 @@
+//! The errors for frames that cannot be queued.
+
 use std::{fmt, io};
 
 use bytes::Bytes;
 use replink_frame::{Command, FrameError, GenericHeader};
 use thiserror::Error;
 
-/// A frame that was not queued, given back.
+/// An error that returns a frame that was not queued, together with the cause.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SendError(Box<Refused>);
 
@@ -15,64 +17,63 @@ struct Refused {
     cause: SendCause,
 }
 
-/// Why a frame was not queued: each cause is exactly one of [backpressure](SendCause::is_backpressure),
-/// [a link that is gone](SendCause::is_gone) and [misuse](SendCause::is_misuse).
+/// The reason why a frame was not queued. Each cause belongs to exactly one class:
+/// [backpressure](SendCause::is_backpressure), [no link](SendCause::is_gone) or
+/// [misuse](SendCause::is_misuse).
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum SendCause {
-    /// The link's queue is full: the peer reads more slowly than we send. Try again later, or
-    /// drop the frame.
-    #[error("backpressure: {frames} frames and {bytes} bytes wait to be written on this link")]
+    /// The send queue is full because the peer is not reading fast enough. Retry later or drop the frame.
+    #[error("backpressure: {frames} frames and {bytes} bytes are already queued on this link")]
     Backpressure {
-        /// Frames in the queue.
+        /// The number of queued frames.
         frames: usize,
-        /// Bytes in the queue.
+        /// The number of queued bytes.
         bytes: u64,
     },
-    /// No link may carry such a header. The caller is at fault.
+    /// The header is invalid. This is a bug in the caller.
     #[error("the frame's header is not valid: {0}")]
     Frame(#[from] FrameError),
-    /// The header announces another body than is there. The caller is at fault.
-    #[error("the header announces a body of {announced} bytes, {given} were given")]
+    /// The header's size does not match the body. This is a bug in the caller.
+    #[error("the header announces a body of {announced} bytes, but {given} were given")]
     BodyLength {
-        /// `size - 256`.
+        /// The body length according to the header, `size - 256`.
         announced: usize,
-        /// The body's length.
+        /// The actual body length.
         given: usize,
     },
-    /// The role of this replica may not send such a frame; its peers would end the link.
+    /// This replica's role may not send the command. The peer would close the link.
     #[error("this replica's role may not send {0}; check its role in cluster.nodes")]
     Denied(Command),
-    /// No link to this replica is up on this lane.
+    /// No link to the replica is up on this lane.
     #[error("no link to this replica is up on this lane")]
     NotConnected,
-    /// There never is such a link: to this replica itself, or on a lane that the configuration has not. The caller is at
-    /// fault.
-    #[error("a replica has no link to itself, nor on a lane that is not below cluster.link.lanes")]
+    /// The destination is the local replica, or a lane that is not configured. This is a bug in the caller.
+    #[error("no such link: the destination must be another replica, on a lane below cluster.link.lanes")]
     NoSuchLink,
-    /// A goodbye is queued on this link, or written: nothing goes out behind it.
-    #[error("the link is being left: nothing goes out behind the goodbye")]
+    /// The link is closing gracefully. No frame may follow its goodbye.
+    #[error("the link is closing, and no frame may follow its goodbye")]
     Leaving,
-    /// We have closed the link.
+    /// This side has closed the link.
     #[error("the link is closed")]
     Closed,
-    /// [`SharedOutbound::take_for_hand_off`](super::SharedOutbound::take_for_hand_off) has taken the
-    /// queue: who has it now sends on this link.
+    /// [`SharedOutbound::take_for_hand_off`](super::SharedOutbound::take_for_hand_off) has moved the queue to
+    /// a new owner.
     #[error("the link was handed off")]
     HandedOff,
-    /// The connection failed while it was written to.
+    /// A write to the connection failed.
     #[error("the connection failed while sending: {0}")]
     Failed(io::ErrorKind),
 }
 
 impl SendCause {
-    /// Whether the same frame may be sent on the same link later: [`SendCause::Backpressure`].
+    /// Returns whether the frame may be retried later on the same link: [`SendCause::Backpressure`].
     pub fn is_backpressure(&self) -> bool {
         matches!(self, Self::Backpressure { .. })
     }
 
-    /// Whether there is no link that could take it, or none any more: what was sent on it before may be lost, and
-    /// the next link to the peer is a new beginning.
+    /// Returns whether the link is not up or has ended. Frames sent earlier may have been lost, and the next
+    /// link to the peer does not resend them.
     pub fn is_gone(&self) -> bool {
         match self {
             Self::NotConnected | Self::Leaving | Self::Closed | Self::HandedOff | Self::Failed(_) => true,
@@ -84,39 +85,39 @@ impl SendCause {
         }
     }
 
-    /// Whether the caller is at fault: no link takes such a frame from this replica, however often it is tried.
+    /// Returns whether the caller made a mistake, so that a retry can never succeed.
     pub fn is_misuse(&self) -> bool {
         !self.is_backpressure() && !self.is_gone()
     }
 }
 
 impl SendError {
-    /// A frame that was not sent for this reason.
+    /// Creates an error that returns the given frame.
     pub fn new(header: GenericHeader, body: Bytes, cause: SendCause) -> Self {
         Self(Box::new(Refused { header, body, cause }))
     }
 
-    /// Why.
+    /// Returns the reason why the frame was not queued.
     pub fn cause(&self) -> SendCause {
         self.0.cause
     }
 
-    /// Whether the same frame may be sent on the same link later.
+    /// Returns whether the frame may be retried later on the same link.
     pub fn is_backpressure(&self) -> bool {
         self.cause().is_backpressure()
     }
 
-    /// Whether there is no link that could take it, or none any more.
+    /// Returns whether the link is not up or has ended.
     pub fn is_gone(&self) -> bool {
         self.cause().is_gone()
     }
 
-    /// Whether the caller is at fault.
+    /// Returns whether the caller made a mistake, so that a retry can never succeed.
     pub fn is_misuse(&self) -> bool {
         self.cause().is_misuse()
     }
 
-    /// The frame, as it was given.
+    /// Returns the unchanged frame.
     pub fn into_frame(self) -> (GenericHeader, Bytes) {
         (self.0.header, self.0.body)
     }
@@ -144,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cause_is_of_one_kind() {
+    fn every_cause_belongs_to_exactly_one_class() {
         let backpressure = SendCause::Backpressure { frames: 1, bytes: 256 };
         let gone = [
             SendCause::NotConnected,

@@ -1,4 +1,4 @@
-//! An `Outbound` taken apart, to be put together in another process.
+//! Exports and restores the state of an [`Outbound`] for a hand-off.
 
 use bytes::Bytes;
 use replink_handshake::Sending;
@@ -6,69 +6,66 @@ use replink_handshake::Sending;
 use super::segments::Segments;
 use super::{CONTROL_FRAMES_MAX, Outbound, OutboundLimits};
 
-/// What an [`Outbound`] holds besides its half of the session.
-pub(crate) struct CarriedOutbound {
-    /// On a sealed link: records that are not written, the first one perhaps in part. They go out first, as
-    /// they are (S-4).
+/// The exported queue of an [`Outbound`].
+pub(crate) struct OutboundState {
+    /// On a sealed link, the unwritten records. The first may be partly written. They are sent first and
+    /// never sealed again (S-4).
     pub(crate) ciphertext: Vec<u8>,
-    /// The sizes of the waiting frames, in bytes; of the first one what is not written, or not sealed.
+    /// The size of each queued frame. For the first, only the part that is not yet written or sealed counts.
     pub(crate) frame_sizes: Vec<u32>,
     segments: Segments,
 }
 
-impl CarriedOutbound {
-    /// The bytes of the waiting frames, in order.
+impl OutboundState {
+    /// Returns the bytes of the queued frames, in order.
     pub(crate) fn unwritten(&self) -> impl Iterator<Item = &[u8]> {
         self.segments.batch().iter()
     }
 }
 
 impl OutboundLimits {
-    /// Most frames that a queue of these limits ever holds: those of the embedder, and control frames;
-    /// a goodbye has room at any time.
+    /// Returns the most frames that a queue can hold: application frames, control frames, and one goodbye,
+    /// which is always accepted.
     pub(crate) fn held_frames_max(&self) -> u64 {
         u64::from(self.queue_frames.max(1)) + CONTROL_FRAMES_MAX as u64 + 1
     }
 
-    /// Most bytes that it ever holds.
+    /// Returns the most bytes that a queue can hold.
     pub(crate) fn held_bytes_max(&self) -> u64 {
-        let embedders = self.queue_bytes.max(u64::from(self.frame_size));
-        embedders.saturating_add(self.held_frames_max() * 256)
+        let application_bytes = self.queue_bytes.max(u64::from(self.frame_size));
+        application_bytes.saturating_add(self.held_frames_max() * 256)
     }
 }
 
 impl Outbound {
-    /// Whether an operation has what waits.
+    /// Returns whether an in-flight operation holds a batch.
     pub(crate) fn is_lent(&self) -> bool {
         self.lent
     }
 
-    /// Everything that is needed to go on elsewhere.
+    /// Exports everything that another process needs to resume the link.
     ///
     /// # Panics
     ///
-    /// If what waits is lent.
-    pub(crate) fn carry(mut self) -> (Sending, CarriedOutbound) {
-        assert!(!self.lent, "what waits is lent");
+    /// Panics if a batch is lent out.
+    pub(crate) fn export(mut self) -> (Sending, OutboundState) {
+        assert!(!self.lent, "a batch is lent out");
         let sealed = self.sealing.as_ref().map_or(0, |sealing| sealing.plaintext_len());
         let mut begin = self.written + sealed as u64;
         let mut waiting = self.ends.iter().skip_while(|&&end| end <= begin).copied().collect::<Vec<_>>();
-        waiting.dedup(); // what was withdrawn ends where the one before it does
+        waiting.dedup(); // a withdrawn frame has the same end offset as the previous frame
         let frame_sizes = waiting.into_iter().map(|end| {
             let size = end - std::mem::replace(&mut begin, end);
-            u32::try_from(size).expect("no frame has more bytes than its size says")
+            u32::try_from(size).expect("a frame size fits in u32")
         });
         let frame_sizes = frame_sizes.collect();
         let (seals, ciphertext) = self.sealing.take().map(|sealing| sealing.into_parts()).unzip();
         let ciphertext = ciphertext.unwrap_or_default();
-        (
-            self.sending.with_sealer(seals),
-            CarriedOutbound { ciphertext, frame_sizes, segments: self.segments },
-        )
+        (self.sending.with_sealer(seals), OutboundState { ciphertext, frame_sizes, segments: self.segments })
     }
 
-    /// Goes on with what another [`Outbound`] of this link held. The caller has checked that the sizes
-    /// add up to the bytes, and that there is ciphertext on sealed links only, and no more than is sealed at once.
+    /// Restores an exported codec. The caller has checked that `frame_sizes` add up to the length of
+    /// `unwritten`, that only a sealed link has ciphertext, and that the ciphertext is within `SEALED_MAX`.
     pub(crate) fn resume(
         sending: Sending,
         limits: OutboundLimits,
@@ -80,8 +77,9 @@ impl Outbound {
         let sealed = ciphertext.len() as u64;
         if let Some(sealing) = outbound.sealing.as_mut().filter(|_| sealed > 0) {
             sealing.resume_with(ciphertext);
-            // Nobody here knows how many frames are in it. It counts as one: if it is lost, that is told.
-            outbound.count(u32::try_from(sealed).expect("no more than is sealed at once"));
+            // The number of frames in the ciphertext is unknown. Count it as one, so that its loss is
+            // reported.
+            outbound.count(u32::try_from(sealed).expect("the ciphertext is within SEALED_MAX"));
         }
         frame_sizes.for_each(|size| outbound.count(size));
         assert_eq!(outbound.queued, sealed + unwritten.len() as u64, "the sizes of the frames add up");
@@ -99,9 +97,9 @@ mod tests {
     use super::*;
     use crate::exchange::tests::session;
 
-    /// A successor takes no more than that, and has to take all that there can be.
+    /// The successor refuses state beyond these bounds, so they must cover the fullest possible queue.
     #[test]
-    fn the_fullest_queue_there_is_goes_on_elsewhere() {
+    fn fullest_possible_queue_can_be_resumed() {
         let limits = OutboundLimits { frame_size: 1024, queue_frames: 4, queue_bytes: 1024 };
         let mut outbound = Outbound::new(session().split().1, limits);
         let header = GenericHeader::new(cluster_id("orders"), Command::PREPARE, 0);
@@ -115,35 +113,35 @@ mod tests {
         let waiting = |outbound: &Outbound| outbound.segments.batch().iter().collect::<Vec<_>>().concat();
         let unwritten = waiting(&outbound);
         assert_eq!(unwritten.len() as u64, bytes);
-        let resumed = elsewhere(outbound);
+        let resumed = export_and_resume(outbound);
         assert_eq!(resumed.queued_frames(), frames);
         assert!(waiting(&resumed) == unwritten);
     }
 
-    /// Whoever asks how many frames did not go out must not hear that all did.
+    /// Otherwise a link that lost these records would report no undelivered frames.
     #[test]
-    fn records_of_the_process_before_wait_as_a_frame() {
+    fn inherited_records_count_as_one_queued_frame() {
         let mut outbound = Outbound::new(session().split().1, OutboundLimits::default());
         (0..3).for_each(|_| assert!(outbound.ping().is_some()));
         let batch = outbound.lend().unwrap();
         let len = batch.len();
         outbound.take_back(batch, 1);
-        let mut outbound = elsewhere(elsewhere(outbound));
+        let mut outbound = export_and_resume(export_and_resume(outbound));
         outbound.advance(len - 2);
         assert_eq!(outbound.queued_frames(), 1);
         outbound.advance(1);
         assert!(outbound.is_empty() && outbound.queued_frames() == 0);
     }
 
-    fn elsewhere(outbound: Outbound) -> Outbound {
+    fn export_and_resume(outbound: Outbound) -> Outbound {
         let limits = outbound.limits;
-        let (sending, carried) = outbound.carry();
-        let unwritten = carried.unwritten().collect::<Vec<_>>().concat();
+        let (sending, exported) = outbound.export();
+        let unwritten = exported.unwritten().collect::<Vec<_>>().concat();
         Outbound::resume(
             sending,
             limits,
-            carried.ciphertext,
-            carried.frame_sizes.into_iter(),
+            exported.ciphertext,
+            exported.frame_sizes.into_iter(),
             unwritten.into(),
         )
     }

@@ -1,5 +1,4 @@
-//! Frames in, bytes out: the sending codec of an established link.
-//! Frames that are taken back before they are on their way.
+//! The sending codec of an established link, which queues frames and yields the bytes to write.
 
 mod error;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
@@ -18,52 +17,53 @@ use replink_frame::{ControlFrame, GenericHeader, GoodbyeReason, HEADER_SIZE, Rep
 use replink_handshake::{Peer, Sending, SendingControl};
 
 use crate::memory::{SEND_MAX, SLICES_MAX, SendBatch};
-use sealer::Sealing;
+use sealer::RecordWriter;
 use segments::Segments;
 
 pub use error::{SendCause, SendError};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub(crate) use hand_off::CarriedOutbound;
+pub(crate) use hand_off::OutboundState;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub(crate) use sealer::SEALED_MAX;
 pub use shared::{
     Attention, Flushed, Loan, OutboundStats, QueuedFrame, Sent, SharedOutbound, TakeOutboundError,
 };
 
-/// Control frames that may wait beyond the queue's limits. They are small and answer for the
-/// link's life, so the embedder's backpressure must not hold them up; but a peer that pings
-/// without reading must not make the queue grow either.
+/// The number of control frames that may be queued beyond the limit. They keep the link alive, so
+/// backpressure must not block them. They are still bounded, because a peer could send pings without reading
+/// the pongs.
 const CONTROL_FRAMES_MAX: usize = 64;
 
-/// How much may wait to be written on one link.
+/// The limits on frame size and on the send queue of one link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "whoever sets limits sets each of them")]
+#[expect(clippy::exhaustive_structs, reason = "callers construct it with a struct literal")]
 pub struct OutboundLimits {
-    /// The largest frame, header included, in bytes ([F-1](crate::protocol#f-1)).
+    /// The largest frame in bytes, including the header ([F-1](crate::protocol#f-1)).
     pub frame_size: u32,
-    /// Frames in the queue.
+    /// The most frames in the queue.
     pub queue_frames: u32,
-    /// Bytes in the queue. An empty queue takes a frame of any allowed size. It is never more than `isize::MAX`:
-    /// 2 GiB where `usize` has 32 bits.
+    /// The most bytes in the queue. An empty queue accepts any frame within `frame_size`. The value is capped
+    /// at `isize::MAX`, which is 2 GiB on 32-bit targets.
     pub queue_bytes: u64,
 }
 
 impl Default for OutboundLimits {
-    /// What an empty `[cluster.link]` means.
+    /// Returns the defaults of an empty `[cluster.link]` table.
     fn default() -> Self {
         Self { frame_size: 64 << 20, queue_frames: 1024, queue_bytes: 128 << 20 }
     }
 }
 
-/// The sending codec: a bounded queue of frames that is written with gathered writes. On a sealed link what is
-/// written at once is sealed before, in records (section 5): so what is lent and written is counted in bytes of
-/// records, and what waits in bytes of frames.
+/// The sending codec: a bounded queue of frames, drained with vectored writes.
 ///
-/// It moves no byte itself: it lends what is to be written, to be written at once ([`Outbound::slices`],
-/// [`Outbound::advance`]) or by operations that end later ([`Outbound::lend`], [`Outbound::take_back`]).
+/// The codec does no I/O. For a synchronous write, use [`Outbound::slices`] and [`Outbound::advance`]. For
+/// completion-based I/O, use [`Outbound::lend`] and [`Outbound::take_back`].
 ///
-/// Making one takes the [`Sending`] half of a session, so there is none for a link that has not finished the
-/// handshake.
+/// On a sealed link, frames are encrypted into records just before they are written (protocol section 5).
+/// Those four methods then count record bytes, while the queue's size and limits count frame bytes.
+///
+/// Creating a codec requires the [`Sending`] half of a session, so it cannot exist before the handshake has
+/// finished.
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -91,59 +91,59 @@ impl Default for OutboundLimits {
 /// #     (dialed.into_parts().1.split().1, accepted.into_parts().1.split().0)
 /// # }
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use replink_transport::{Outbound, OutboundLimits};
+/// use replink_transport::codec::{Outbound, OutboundLimits};
 ///
-/// let (sending, _) = one_direction(); // halves of two sessions, of a handshake
+/// let (sending, _) = one_direction(); // from a completed handshake
 /// let limits = OutboundLimits { queue_frames: 2, ..OutboundLimits::default() };
 /// let mut outbound = Outbound::new(sending, limits);
 ///
 /// let header = GenericHeader::new(h::cluster_id("orders"), Command::PREPARE, 5);
 /// outbound.push(&header, "first")?;
 /// outbound.push(&header, "other")?;
-/// // It is full: the frame comes back, to be pushed once some of this is written.
-/// let refused = outbound.push(&header, "third").expect_err("two are waiting");
+/// // The queue is full. The error returns the frame, so it can be pushed again after a write.
+/// let refused = outbound.push(&header, "third").expect_err("the queue is full");
 /// assert!(refused.is_backpressure());
 /// assert_eq!((outbound.queued_frames(), outbound.queued_bytes()), (2, 2 * (256 + 5)));
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// [`Inbound`](crate::Inbound) has an example with both.
+/// See [`Inbound`](crate::codec::Inbound) for an example that uses both codecs.
 pub struct Outbound {
     sending: SendingControl,
-    /// On a sealed link: what seals the records, and those that are not written.
-    sealing: Option<Box<Sealing>>,
+    /// On a sealed link, the sealer and the unwritten records.
+    sealing: Option<Box<RecordWriter>>,
     limits: OutboundLimits,
     segments: Segments,
-    /// Bytes of frames ever queued and ever written; their difference waits.
+    /// The total frame bytes queued and written so far. The difference is the size of the queue.
     queued: u64,
     written: u64,
-    /// For each waiting frame, `queued` as it was right after it: when `written` gets there, the
-    /// frame is out.
+    /// The end offset of each queued frame in the stream. A frame is complete when `written` reaches its end.
     ends: VecDeque<u64>,
-    /// Frames ever queued.
+    /// The total number of frames queued so far.
     ever_queued: u64,
-    /// `queued` as it was right after the last frame that is out.
+    /// The end offset of the last frame that was fully written.
     last_end: u64,
-    /// How many of `ends` are of frames that were withdrawn: each has the end of the one before it.
+    /// The number of entries in `ends` for withdrawn frames. Each equals the entry before it.
     withdrawn: usize,
-    /// Whether somebody has what is to be written ([`Outbound::lend`]).
+    /// Set between [`Outbound::lend`] and [`Outbound::take_back`].
     lent: bool,
 }
 
-/// Frames that were withdrawn while one before them waits, until no other is taken. A small one may keep its bytes for as
-/// long as one beside it waits: 5 MiB in all.
+/// The number of withdrawn frames that may remain in `ends` before the queue counts as full. A small
+/// withdrawn frame also occupies its staging chunk until its neighbours are sent, so this bounds that memory
+/// to 5 MiB.
 const WITHDRAWN_MAX: usize = 4096;
 
 impl Outbound {
-    /// A codec for the link that `sending` is proof of.
+    /// Creates a codec from the sending half of a session.
     pub fn new(sending: Sending, mut limits: OutboundLimits) -> Self {
-        // One body that is queued many times takes no more memory, and is counted each time.
+        // A shared body counts each time it is queued, so without this cap the total could overflow `usize`.
         limits.queue_bytes = limits.queue_bytes.min(isize::MAX as u64);
         let (sending, sealer) = sending.into_parts();
         Self {
             sending,
-            sealing: sealer.map(Sealing::new).map(Box::new),
+            sealing: sealer.map(RecordWriter::new).map(Box::new),
             limits,
             segments: Segments::default(),
             queued: 0,
@@ -156,25 +156,25 @@ impl Outbound {
         }
     }
 
-    /// The other end.
+    /// Returns the peer's identity.
     pub fn peer(&self) -> &Peer {
         self.sending.peer()
     }
 
-    /// Queues a frame. The header goes out as it is: the embedder has set its `size`, `cluster`
-    /// and checksums, and left `reserved_frame` zero.
+    /// Queues a frame. The header is sent unchanged, so the caller must set `size`, `cluster` and any
+    /// checksums, and leave `reserved_frame` zero.
     ///
     /// # Errors
     ///
-    /// [`SendError`] gives the frame back: with [`SendCause::Backpressure`] when the queue is full,
-    /// with another cause when no link could carry the frame.
+    /// Returns the frame in a [`SendError`]. The cause is [`SendCause::Backpressure`] if the queue is full.
+    /// Any other cause means that the frame is invalid.
     pub fn push(&mut self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
         let mut body = body.into();
         self.enqueue(header, &mut body).map_err(|cause| SendError::new(*header, body, cause))
     }
 
-    /// Queues a frame. A body that was copied is left, to be dropped where that may take its time, and so is that of a
-    /// frame that is refused.
+    /// Queues a frame. A body that is copied or refused stays in `body`, so that the caller can drop it
+    /// outside a lock.
     fn enqueue(&mut self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         self.check(header, body.len())?;
         self.segments.push(header.bytes(), body);
@@ -182,12 +182,11 @@ impl Outbound {
         Ok(())
     }
 
-    /// Queues a frame whose body lies in several pieces, which make one on the wire: large ones go out from where
-    /// they are.
+    /// Queues a frame whose body is the concatenation of `body`. Large fragments are not copied.
     ///
     /// # Errors
     ///
-    /// As [`Outbound::push`]; nothing is given back, since only what is queued is cloned.
+    /// Returns the same causes as [`Outbound::push`]. The caller keeps the fragments.
     pub fn push_fragments(&mut self, header: &GenericHeader, body: &[Bytes]) -> Result<(), SendCause> {
         let len = body.iter().fold(0usize, |len, fragment| len.saturating_add(fragment.len()));
         self.check(header, len)?;
@@ -205,17 +204,17 @@ impl Outbound {
             return Err(SendCause::BodyLength { announced: size - HEADER_SIZE, given: body_len });
         }
         let (frames, bytes) = (self.queued_frames(), self.queued_bytes());
-        // Withdrawn frames keep their places until the ones before them are out.
+        // A withdrawn frame keeps its entry until the frames before it are written.
         let full = frames >= self.limits.queue_frames as usize
             || self.withdrawn >= WITHDRAWN_MAX
             || bytes.saturating_add(u64::from(header.size.get())) > self.limits.queue_bytes;
         if frames > 0 && full { Err(SendCause::Backpressure { frames, bytes }) } else { Ok(()) }
     }
 
-    /// Queues a `LinkPing`; the counter that its pong will echo, or `None` where the link has no
-    /// control frames ([H-13](crate::protocol#h-13)) or too many wait already.
+    /// Queues a `LinkPing` and returns the counter that the pong will echo. Returns `None` if the link has no
+    /// control frames ([H-13](crate::protocol#h-13)) or too many are queued.
     pub fn ping(&mut self) -> Option<u64> {
-        if self.has_room_for_control() {
+        if self.can_queue_control() {
             let (counter, frame) = self.sending.ping()?;
             self.push_control(&frame);
             Some(counter)
@@ -224,24 +223,25 @@ impl Outbound {
         }
     }
 
-    /// Queues the `LinkPong` for the peer's ping with counter `echo`. Dropped where the link has
-    /// no control frames, or too many wait already: then the peer does not read.
+    /// Queues a `LinkPong` for the ping whose counter was `echo`. Does nothing if the link has no control
+    /// frames, or if too many are queued because the peer is not reading.
     pub fn pong(&mut self, echo: u64) {
-        if self.has_room_for_control()
+        if self.can_queue_control()
             && let Some(frame) = self.sending.pong(echo)
         {
             self.push_control(&frame);
         }
     }
 
-    /// Queues a `LinkGoodbye`, behind all that waits. On a version 1 link there is none ([H-13](crate::protocol#h-13)).
+    /// Queues a `LinkGoodbye` after all other frames. Does nothing on a version 1 link
+    /// ([H-13](crate::protocol#h-13)).
     pub fn goodbye(&mut self, reason: GoodbyeReason) {
         if let Some(frame) = self.sending.goodbye(reason) {
             self.push_control(&frame);
         }
     }
 
-    fn has_room_for_control(&self) -> bool {
+    fn can_queue_control(&self) -> bool {
         self.queued_frames() < (self.limits.queue_frames as usize).saturating_add(CONTROL_FRAMES_MAX)
     }
 
@@ -256,24 +256,27 @@ impl Outbound {
         self.ends.push_back(self.queued);
     }
 
-    /// Frames that are not wholly written; a record is written when all of it is.
+    /// Returns the number of frames that are not fully written. On a sealed link, bytes count as written once
+    /// their whole record is.
     pub fn queued_frames(&self) -> usize {
         self.ends.len() - self.withdrawn
     }
 
-    /// Bytes of frames that are not written.
+    /// Returns the number of unwritten frame bytes.
     pub fn queued_bytes(&self) -> u64 {
         self.queued - self.written
     }
 
-    /// Whether all that was queued is written.
+    /// Returns whether everything has been written.
     pub fn is_empty(&self) -> bool {
         self.queued == self.written
     }
 
-    /// Fills `slices` with what to write next, in order, and returns how many there are: no more than one
-    /// write should take, and nothing while it is [lent](Outbound::lend). On a sealed link it is the records that
-    /// were not written before, or else new ones ([S-1](crate::protocol#s-1)).
+    /// Fills `slices` with the data for the next write, and returns the number of slices used. Returns 0
+    /// while a batch is [lent out](Outbound::lend).
+    ///
+    /// On a sealed link, this yields the unwritten records, or seals new ones if there are none
+    /// ([S-1](crate::protocol#s-1)).
     pub fn slices<'a>(&'a mut self, slices: &mut [IoSlice<'a>]) -> usize {
         if self.lent {
             return 0;
@@ -292,9 +295,11 @@ impl Outbound {
         }
     }
 
-    /// Gives away what is to be written next, by an operation that ends later: `None` if nothing waits, or something is given
-    /// away already. [`Outbound::take_back`] has to follow; what is queued meanwhile waits for that, and on a sealed link
-    /// so does what was more than one operation should take. So lend again until there is nothing.
+    /// Lends out the data for the next write, for completion-based I/O. Returns `None` if the queue is empty
+    /// or a batch is already lent out.
+    ///
+    /// Return the batch with [`Outbound::take_back`], then call this again until it returns `None`. A batch
+    /// excludes frames queued later, and on a sealed link it may cover only part of the queue.
     pub fn lend(&mut self) -> Option<SendBatch> {
         if self.lent || self.is_empty() {
             return None;
@@ -309,13 +314,13 @@ impl Outbound {
         })
     }
 
-    /// Takes back what was lent, of which the first `written` bytes are written.
+    /// Takes back a lent batch, of which the first `written` bytes were written.
     ///
     /// # Panics
     ///
-    /// If it had fewer.
+    /// Panics if no batch is lent out, or if it holds fewer than `written` bytes.
     pub fn take_back(&mut self, mut batch: SendBatch, written: usize) {
-        assert!(self.lent, "nothing was lent");
+        assert!(self.lent, "no batch is lent out");
         batch.advance(written);
         self.lent = false;
         let completed = if let Some(sealing) = &mut self.sealing {
@@ -328,7 +333,7 @@ impl Outbound {
         self.count_written(completed);
     }
 
-    /// Lets all memory go that nothing lies in: for links that are quiet.
+    /// Frees the buffers if the queue is empty. Call this on idle links.
     pub fn relax(&mut self) {
         if self.is_empty() {
             self.segments.relax();
@@ -339,7 +344,7 @@ impl Outbound {
         }
     }
 
-    /// Whether there can be something to write: not where no record can be sealed any more (S-4).
+    /// Seals the next records if the link is sealed. Returns `false` if sealing is no longer possible (S-4).
     fn seal_next(&mut self) -> bool {
         match &mut self.sealing {
             Some(sealing) => sealing.seal_next(self.segments.batch_mut()).is_ok(),
@@ -347,14 +352,14 @@ impl Outbound {
         }
     }
 
-    /// Says that the first `len` bytes of [`Outbound::slices`] are written: as few or as many as
-    /// the socket took, across frames or within one.
+    /// Marks the first `len` bytes from [`Outbound::slices`] as written. `len` need not end on a frame
+    /// boundary.
     ///
     /// # Panics
     ///
-    /// If `len` is more than what waits: the caller claims to have written what it was not given.
+    /// Panics if `len` exceeds the available bytes, or if a batch is lent out.
     pub fn advance(&mut self, len: usize) {
-        assert!(!self.lent, "what is written is lent");
+        assert!(!self.lent, "a batch is lent out");
         let completed = if let Some(sealing) = &mut self.sealing {
             sealing.advance(len)
         } else {
@@ -364,7 +369,7 @@ impl Outbound {
         self.count_written(completed);
     }
 
-    /// `len` bytes more of frames are written; the number of frames that were completed by that.
+    /// Accounts for `len` written frame bytes, and returns the number of frames that this completes.
     fn count_written(&mut self, len: usize) -> usize {
         self.written += len as u64;
         let mut completed = 0;
@@ -379,7 +384,7 @@ impl Outbound {
         completed
     }
 
-    /// Forgets all that waits, and returns its bytes.
+    /// Empties the queue and returns its storage.
     fn clear(&mut self) -> Segments {
         (self.written, self.last_end) = (self.queued, self.queued);
         self.ends.clear();
@@ -387,13 +392,15 @@ impl Outbound {
         std::mem::take(&mut self.segments)
     }
 
-    /// The number of the frame that was queued last.
+    /// Returns the number of the most recently queued frame.
     fn last_number(&self) -> FrameNumber {
         FrameNumber(self.ever_queued - 1)
     }
 
-    /// Takes a frame out again, if nobody has begun to write it, or on a sealed link to seal it. `front` goes out
-    /// ahead of what is here; `None` where somebody has it. Whether it was taken out.
+    /// Removes a frame unless writing or sealing it has begun, and returns whether it was removed.
+    ///
+    /// `front` holds queued bytes that precede `self.segments`. It is `None` while another thread is writing
+    /// them.
     fn withdraw(&mut self, frame: FrameNumber, front: Option<&mut Segments>) -> bool {
         let first = self.ever_queued - self.ends.len() as u64;
         let Some(index) = frame.0.checked_sub(first).and_then(|index| usize::try_from(index).ok()) else {
@@ -401,11 +408,10 @@ impl Outbound {
         };
         let Some(&end) = self.ends.get(index) else { return false };
         let begin = index.checked_sub(1).map_or(self.last_end, |before| self.ends[before]);
-        let (Ok(size), Ok(behind)) = (usize::try_from(end - begin), usize::try_from(self.queued - end))
-        else {
+        let (Ok(size), Ok(after)) = (usize::try_from(end - begin), usize::try_from(self.queued - end)) else {
             return false;
         };
-        if size == 0 || !take_out(&mut self.segments, front, size, behind) {
+        if size == 0 || !take_out(&mut self.segments, front, size, after) {
             return false;
         }
         self.queued -= end - begin;
@@ -417,7 +423,8 @@ impl Outbound {
         true
     }
 
-    /// A withdrawn frame keeps its place among the numbers, with a size of 0, for as long as one before it waits.
+    /// Drops withdrawn entries from the front of `ends`. Those further back must stay, because a frame's
+    /// number is derived from its index.
     fn forget_withdrawn(&mut self) {
         while self.ends.front() == Some(&self.last_end) {
             self.ends.pop_front();
@@ -426,7 +433,7 @@ impl Outbound {
     }
 }
 
-/// One gathered write of what comes first, as much as goes into one.
+/// Performs one vectored write from the front of `batch`.
 fn write_once(batch: &SendBatch, writer: &impl GatherWrite) -> io::Result<usize> {
     if let Some(only) = batch.only() {
         return writer.write_gathered(&[IoSlice::new(&only[..only.len().min(SEND_MAX)])]);
@@ -446,32 +453,32 @@ impl fmt::Debug for Outbound {
     }
 }
 
-/// Which of the frames that were ever queued on a link, counted from 0.
+/// The position of a frame among all frames ever queued on a link, starting at 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct FrameNumber(u64);
 
-/// Takes out the `size` bytes of a frame that `behind` bytes are behind of, if they are all here.
-fn take_out(segments: &mut Segments, front: Option<&mut Segments>, size: usize, behind: usize) -> bool {
+/// Removes a frame of `size` bytes that is followed by `after` bytes. Fails unless the whole frame is still
+/// in `segments` or in `front`.
+fn take_out(segments: &mut Segments, front: Option<&mut Segments>, size: usize, after: usize) -> bool {
     let here = segments.batch().len();
-    if let Some(begin) = here.checked_sub(behind + size) {
+    if let Some(begin) = here.checked_sub(after + size) {
         segments.batch_mut().take_out(begin, size);
         return true;
     }
-    let (Some(front), Some(behind)) = (front, behind.checked_sub(here)) else { return false };
-    let Some(begin) = front.batch().len().checked_sub(behind + size) else { return false };
+    let (Some(front), Some(after)) = (front, after.checked_sub(here)) else { return false };
+    let Some(begin) = front.batch().len().checked_sub(after + size) else { return false };
     front.batch_mut().take_out(begin, size);
     true
 }
 
-/// What bytes are written to: a `Link`, or whatever an embedder or a test puts in its place.
+/// A destination for vectored writes, such as a `Link`, an application's own stream or a test double.
 pub trait GatherWrite {
-    /// Writes the slices' bytes in order, as many as are taken at once, and returns how many.
+    /// Writes a prefix of the bytes in `slices` and returns its length.
     ///
     /// # Errors
     ///
-    /// [`WouldBlock`](io::ErrorKind::WouldBlock) when nothing is taken now,
-    /// [`Interrupted`](io::ErrorKind::Interrupted) when the call is to be made again; any other
-    /// error is the end of the link.
+    /// Return [`WouldBlock`](io::ErrorKind::WouldBlock) if nothing can be written now, or
+    /// [`Interrupted`](io::ErrorKind::Interrupted) to have the call retried. Any other error ends the link.
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize>;
 }
 

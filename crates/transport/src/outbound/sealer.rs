@@ -1,4 +1,4 @@
-//! Sealing what goes out (section 5).
+//! Encrypts outgoing frames into records (protocol section 5).
 
 use std::collections::VecDeque;
 
@@ -7,49 +7,50 @@ use replink_handshake::{RECORD_CIPHERTEXT_MAX, RECORD_OVERHEAD, RecordError, Rec
 
 use crate::memory::{Records, SendBatch};
 
-/// Most bytes of records that are sealed before they are written, and that wait where the socket does not take them:
-/// eight of the largest. With fewer the receiver is done before the next ones are sealed, sleeps, and has to be woken
-/// for each write; more leave the processor's second-level cache before the system copies them.
+/// The most record bytes that are sealed ahead of the socket: eight full-size records. With fewer, the
+/// receiver runs dry and must be woken for every write. With more, the data leaves the L2 cache before the
+/// kernel copies it.
 pub(crate) const SEALED_MAX: usize = 8 * (RECORD_CIPHERTEXT_MAX + RECORD_OVERHEAD);
 
-/// Pieces from this size on, in bytes, are bodies that the receiver opens into the memory where they stay: their
-/// records have nothing in front of them, and behind them no more than the header of the next one.
+/// The size from which a segment starts a new record, so that the receiver can decrypt it directly into the
+/// body's buffer. Only the next header may follow it in the same record.
 const OWN_RECORD_MIN: usize = 16 * 1024;
 
-/// What seals the records of a link, and those that are not written yet. They are sent as they are, and never
-/// sealed again (S-4).
-pub(super) struct Sealing {
+/// A link's record sealer and its unwritten records. A record is sealed exactly once and then sent unchanged
+/// (S-4).
+pub(super) struct RecordWriter {
     sealer: RecordSealer,
-    /// None while it is lent.
+    /// `None` while the buffer is lent out or not allocated.
     records: Option<Box<Records>>,
-    /// Of each record that is not wholly written.
+    /// One entry for each record that is not fully written.
     lens: VecDeque<RecordLens>,
 }
 
-/// Bytes of a record.
+/// The byte counts of one record.
 struct RecordLens {
-    /// That are not written.
+    /// The record bytes that remain to be written.
     unwritten: usize,
-    /// Of frames.
+    /// The frame bytes that the record contains.
     plaintext: usize,
 }
 
-impl Sealing {
+impl RecordWriter {
     pub(super) fn new(sealer: RecordSealer) -> Self {
         Self { sealer, records: None, lens: VecDeque::new() }
     }
 
-    /// Whether all that was sealed is written.
+    /// Returns whether all sealed records have been written.
     pub(super) fn is_empty(&self) -> bool {
         self.lens.is_empty()
     }
 
-    /// What is to be written.
+    /// Returns the unwritten record bytes.
     pub(super) fn waiting(&self) -> &[u8] {
         self.records.as_ref().map_or(&[], |records| records.waiting())
     }
 
-    /// If all that was sealed before is written, seals what comes first of `frames`, and takes it from there.
+    /// Seals bytes from the front of `frames` and removes them. Does nothing while earlier records are
+    /// unwritten.
     pub(super) fn seal_next(&mut self, frames: &mut SendBatch) -> Result<(), RecordError> {
         if !self.lens.is_empty() {
             return Ok(());
@@ -60,11 +61,11 @@ impl Sealing {
             let len = next_record_len(frames);
             let unwritten = len + RECORD_OVERHEAD;
             if len == 0 || records.to + unwritten > SEALED_MAX {
-                break; // S-1: no record waits for more
+                break; // S-1: a record never waits for more data
             }
             let sealed = records.to;
             if let Err(error) = self.sealer.seal(frames.first(len), records.add(unwritten)) {
-                records.to = sealed; // what is behind that never goes out
+                records.to = sealed; // discard the failed record, which must not be sent
                 return Err(error);
             }
             frames.advance(len);
@@ -73,25 +74,27 @@ impl Sealing {
         Ok(())
     }
 
-    /// Gives what is to be written away; [`Sealing::take_back`] brings it back.
+    /// Lends out the unwritten records until [`RecordWriter::take_back`].
     pub(super) fn lend(&mut self) -> SendBatch {
         SendBatch { records: self.records.take(), ..SendBatch::default() }
     }
 
-    /// Takes back what was lent. What is written of it is counted by [`Sealing::count_written`].
+    /// Takes back the lent buffer. Report the bytes written separately, with [`RecordWriter::count_written`].
     pub(super) fn take_back(&mut self, batch: SendBatch) {
         self.records = batch.records;
     }
 
-    /// The first `len` bytes of [`Sealing::waiting`] are written; how many bytes of frames were completed by that.
+    /// Marks `len` bytes of [`RecordWriter::waiting`] as written. Returns the frame bytes in the records that this
+    /// completes.
     pub(super) fn advance(&mut self, len: usize) -> usize {
         if len > 0 {
-            self.records.as_mut().expect("more was sent than there was").advance(len);
+            self.records.as_mut().expect("sent more bytes than the batch holds").advance(len);
         }
         self.count_written(len)
     }
 
-    /// So many bytes are written; how many bytes of frames were completed by that.
+    /// Accounts for `len` written bytes without advancing the buffer. Returns the frame bytes in the
+    /// completed records.
     pub(super) fn count_written(&mut self, len: usize) -> usize {
         let (mut left, mut completed) = (len, 0);
         while let Some(first) = self.lens.front_mut() {
@@ -106,7 +109,7 @@ impl Sealing {
         completed
     }
 
-    /// Lets the memory go, if nothing lies in it.
+    /// Frees the buffer if it is empty.
     pub(super) fn relax(&mut self) {
         if self.lens.is_empty() {
             self.records = None;
@@ -114,23 +117,25 @@ impl Sealing {
     }
 }
 
-/// How many bytes of `frames` the next record seals: all, up to its limit, but what comes before a large body has
-/// records of its own. So the receiver knows its header before, and opens it to where it stays; the header of the next
-/// one, which it then needs, goes along.
+/// Returns how many bytes of `frames` go into the next record.
+///
+/// A record takes as much as fits, but ends before a large body. The receiver then has the header first, and
+/// can decrypt the body directly into its final buffer. The following header joins the body's last record if
+/// it fits.
 fn next_record_len(frames: &SendBatch) -> usize {
     let mut len = 0;
-    let mut pieces = frames.iter().peekable();
-    while let Some(piece) = pieces.next() {
-        if piece.len() >= OWN_RECORD_MIN {
+    let mut segments = frames.iter().peekable();
+    while let Some(segment) = segments.next() {
+        if segment.len() >= OWN_RECORD_MIN {
             let is_header = |next: &&[u8]| next.len() == HEADER_SIZE;
-            let with_next = piece.len() + pieces.next_if(is_header).map_or(0, <[u8]>::len);
+            let with_next = segment.len() + segments.next_if(is_header).map_or(0, <[u8]>::len);
             return match len {
                 0 if with_next <= RECORD_CIPHERTEXT_MAX => with_next,
-                0 => piece.len().min(RECORD_CIPHERTEXT_MAX),
+                0 => segment.len().min(RECORD_CIPHERTEXT_MAX),
                 before => before,
             };
         }
-        len += piece.len();
+        len += segment.len();
         if len >= RECORD_CIPHERTEXT_MAX {
             return RECORD_CIPHERTEXT_MAX;
         }
@@ -139,23 +144,23 @@ fn next_record_len(frames: &SendBatch) -> usize {
 }
 
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
-mod carried {
-    use super::{RecordLens, RecordSealer, Records, Sealing};
+mod hand_off {
+    use super::{RecordLens, RecordSealer, RecordWriter, Records};
 
-    impl Sealing {
-        /// Bytes of frames in records that are not wholly written.
+    impl RecordWriter {
+        /// Returns the frame bytes in records that are not fully written.
         pub(in crate::outbound) fn plaintext_len(&self) -> usize {
             self.lens.iter().map(|record| record.plaintext).sum()
         }
 
-        /// What goes on elsewhere: ciphertext as it is.
+        /// Returns the sealer and the unwritten ciphertext.
         pub(in crate::outbound) fn into_parts(self) -> (RecordSealer, Vec<u8>) {
             let ciphertext = self.waiting().to_vec();
             (self.sealer, ciphertext)
         }
 
-        /// Has `ciphertext` be written first. Which frames are in it was known elsewhere: here it counts as it
-        /// is.
+        /// Queues `ciphertext` from another process to be written first. Its frame boundaries are unknown, so
+        /// it is accounted for by its own length.
         pub(in crate::outbound) fn resume_with(&mut self, ciphertext: Vec<u8>) {
             let unwritten = ciphertext.len();
             self.records = Some(Box::new(Records { bytes: ciphertext, from: 0, to: unwritten }));

@@ -1,3 +1,5 @@
+//! The storage of queued frames.
+
 use std::collections::VecDeque;
 use std::mem;
 
@@ -6,23 +8,24 @@ use replink_frame::HEADER_SIZE;
 
 use crate::memory::SendBatch;
 
-/// Bodies up to this size, in bytes, are copied behind their header: a copy costs less than a
-/// slice of a gathered write. Larger ones go out from where they are.
+/// Bodies up to this size are copied next to their header, which costs less than another slice in a vectored
+/// write. Larger bodies are held by reference.
 const COPY_MAX: usize = 1024;
 
-/// Size of a staging chunk, in bytes.
+/// The size of a staging chunk in bytes.
 const CHUNK_SIZE: usize = 64 * 1024;
 
-/// Chunks that are kept to be used again, beside the one that is filled: half of what one write takes. Memory that is given back
-/// and taken anew with each write costs more than what is copied into it, for the system clears it each time.
+/// The number of old chunks kept for reuse, which is half of a maximal write. Allocating new chunks for every
+/// write costs more than filling them, because the kernel zeroes fresh pages.
 const CHUNKS_KEPT: usize = 8;
 
-/// Frames that wait to be written: small ones copied one behind the other into a staging
-/// chunk, large bodies by reference between the chunks.
+/// The bytes of queued frames. Headers and small bodies are copied into staging chunks, and large bodies are
+/// held by reference between them.
 #[derive(Default)]
 pub(super) struct Segments {
     batch: SendBatch,
-    /// The ends of the chunks before, empty, the oldest first: by them these are used again.
+    /// Empty handles to earlier chunks, oldest first. A chunk is reclaimed through its handle once it has
+    /// been sent.
     chunks: VecDeque<BytesMut>,
 }
 
@@ -36,32 +39,34 @@ impl Segments {
         self.batch.is_empty()
     }
 
-    /// Leaves a body that was copied.
+    /// Appends a frame. A large body is moved out of `body`. A small one is copied, and left for the caller
+    /// to drop.
     pub(super) fn push(&mut self, header: &[u8; HEADER_SIZE], body: &mut Bytes) {
         if body.len() <= COPY_MAX {
             self.stage(header, body);
         } else {
             self.stage(header, &[]);
-            self.set_behind(mem::take(body));
+            self.push_shared(mem::take(body));
         }
     }
 
-    /// The same with a body in several pieces.
+    /// Appends a frame whose body consists of several fragments.
     pub(super) fn push_fragments(&mut self, header: &[u8; HEADER_SIZE], body: &[Bytes]) {
         self.stage(header, &[]);
         for fragment in body {
             if fragment.len() <= COPY_MAX {
-                self.room_for(fragment.len()).extend_from_slice(fragment);
+                self.reserve(fragment.len()).extend_from_slice(fragment);
             } else {
-                self.set_behind(fragment.clone());
+                self.push_shared(fragment.clone());
             }
         }
     }
 
     #[inline]
     fn stage(&mut self, header: &[u8; HEADER_SIZE], body: &[u8]) {
-        let staging = self.room_for(HEADER_SIZE + body.len());
-        // In halves, which need no call: a header that was just made is so read as it was written.
+        let staging = self.reserve(HEADER_SIZE + body.len());
+        // Copy in two halves, each small enough to be inlined instead of calling `memcpy`. The loads then
+        // match the stores that have just built the header.
         let (first, second) = header.split_at(HEADER_SIZE / 2);
         staging.extend_from_slice(first);
         staging.extend_from_slice(second);
@@ -71,62 +76,62 @@ impl Segments {
     }
 
     #[inline]
-    fn room_for(&mut self, len: usize) -> &mut BytesMut {
+    fn reserve(&mut self, len: usize) -> &mut BytesMut {
         let staging = &self.batch.staging;
         if staging.capacity() - staging.len() < len {
-            self.batch.set_staging_aside();
-            self.find_chunk();
+            self.batch.flush_staging();
+            self.next_chunk();
         }
         &mut self.batch.staging
     }
 
-    /// Large bytes go out from where they are.
-    fn set_behind(&mut self, bytes: Bytes) {
-        self.batch.set_staging_aside();
+    /// Appends `bytes` by reference.
+    fn push_shared(&mut self, bytes: Bytes) {
+        self.batch.flush_staging();
         self.batch.ready.push_back(bytes);
     }
 
-    /// What waits.
+    /// Returns the queued bytes.
     pub(super) fn batch(&self) -> &SendBatch {
         &self.batch
     }
 
-    /// The same, for whoever takes its first bytes.
+    /// Returns the queued bytes, so that the caller can consume them.
     pub(super) fn batch_mut(&mut self) -> &mut SendBatch {
         &mut self.batch
     }
 
-    /// The same, given away; [`Segments::put_first`] brings back what is left of it.
+    /// Moves the queued bytes out. Return any unsent rest with [`Segments::put_first`].
     pub(super) fn take_batch(&mut self) -> SendBatch {
         mem::take(&mut self.batch)
     }
 
-    /// Puts `front` ahead of what waits here.
+    /// Inserts `front` before the queued bytes.
     pub(super) fn put_first(&mut self, mut front: SendBatch) {
         if self.is_empty() && self.batch.staging.capacity() == 0 {
-            self.batch = front; // with its memory
+            self.batch = front; // reuses its allocation
             return;
         }
         if front.is_empty() {
             self.keep(front.staging);
             return;
         }
-        front.set_staging_aside();
-        while let Some(piece) = front.ready.pop_back() {
-            self.batch.ready.push_front(piece);
+        front.flush_staging();
+        while let Some(segment) = front.ready.pop_back() {
+            self.batch.ready.push_front(segment);
         }
     }
 
-    /// Lets its memory go, if nothing lies in it.
+    /// Frees the memory if nothing is queued.
     pub(super) fn relax(&mut self) {
         if self.is_empty() {
             *self = Self::default();
         }
     }
 
-    /// Has the next frame go to the memory of this chunk or of one before, if nothing of it waits any
-    /// more: a queue that is never empty allocates nothing either.
-    fn find_chunk(&mut self) {
+    /// Provides an empty staging chunk, reusing one that has been fully sent if possible. This avoids
+    /// allocation even if the queue never drains.
+    fn next_chunk(&mut self) {
         if self.batch.staging.try_reclaim(CHUNK_SIZE) {
             return;
         }

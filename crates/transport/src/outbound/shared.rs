@@ -1,10 +1,8 @@
-//! An [`Outbound`] that every thread may send on.
-//! Frames that wait for others to go out with.
-//! Writes that take their time: whoever makes them has the bytes until they have ended.
-//! What a node has to know of a queue whose link ends, or goes elsewhere.
-//! Taking the queue out of a `SharedOutbound`, to give it to another process.
-//! What comes of sending.
-//! Why nothing more can be sent.
+//! [`SharedOutbound`], a send queue that any thread can use.
+//!
+//! The queue uses write combining. A sender that finds no write in progress becomes the *writer*: it swaps
+//! the queued bytes out, releases the lock, and writes them. Other senders append their frames and return.
+//! The loom models cover this file, so run them after changing it.
 
 use std::borrow::Borrow;
 use std::io::{self, IoSlice};
@@ -18,29 +16,27 @@ use replink_frame::{GenericHeader, GoodbyeReason, Version};
 use replink_handshake::Peer;
 use thiserror::Error;
 
-use super::sealer::Sealing;
+use super::sealer::RecordWriter;
 use super::segments::Segments;
 use super::{FrameNumber, GatherWrite, Outbound, SendCause, SendError, write_once};
 use crate::memory::SendBatch;
 use crate::sync::{Mutex, MutexGuard};
 
-/// Most writes that one call makes before it leaves the rest to others: no sender is kept writing
-/// for the others without end. The model checker can follow only a few.
+/// The most writes in one call, after which the owner takes over. This keeps one sender from writing the
+/// frames of others indefinitely. The limit is lower under loom, to keep the state space small.
 const TURN_WRITES_MAX: u32 = if cfg!(loom) { 2 } else { 8 };
 
-/// The sending side of a link that every thread may send on: a bounded queue, and whoever finds
-/// nobody writing writes out all that is queued, the others' frames too. The others return at once.
+/// A bounded send queue for one link, shared by any number of threads.
 ///
-/// Frames never interleave, and those of one thread keep their order. No lock is held while the
-/// link's bytes are being written, so queueing a frame never waits for a system call.
+/// A sender that finds no write in progress writes the whole queue, including the frames of other threads.
+/// Those threads return immediately. Frames never interleave, and those of one thread keep their order. No
+/// lock is held during a write, so queueing a frame never needs_flush for a system call.
 ///
-/// One thread, the *owner*, polls the link, which is to be non-blocking. When the link takes no
-/// more, or a sender has written for the others long enough, the owner is asked by way of
-/// [`Attention`] to go on with [`SharedOutbound::flush`]. On a blocking link all of this works too,
-/// but whoever writes waits for the peer.
+/// One thread, the *owner*, polls the link, which should be non-blocking. If the link would block, or a
+/// sender reaches its limit of writes, an [`Attention`] asks the owner to continue with
+/// [`SharedOutbound::flush`]. A blocking link also works, but the writing thread then needs_flush for the peer.
 ///
-/// To send one frame on many links, give each the same header and a clone of the same body: large
-/// bodies go out from where they are.
+/// To broadcast a frame, pass each link the same header and a clone of the body. Large bodies are not copied.
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -72,9 +68,9 @@ const TURN_WRITES_MAX: u32 = if cfg!(loom) { 2 } else { 8 };
 /// use std::sync::Mutex;
 /// use std::thread;
 ///
-/// use replink_transport::{GatherWrite, Outbound, OutboundLimits, Sent, SharedOutbound};
+/// use replink_transport::codec::{GatherWrite, Outbound, OutboundLimits, Sent, SharedOutbound};
 ///
-/// /// In the place of a `Link`.
+/// /// Stands in for a `Link`.
 /// #[derive(Default)]
 /// struct Wire(Mutex<Vec<u8>>);
 ///
@@ -87,16 +83,16 @@ const TURN_WRITES_MAX: u32 = if cfg!(loom) { 2 } else { 8 };
 ///     }
 /// }
 ///
-/// let (sending, _) = one_direction(); // halves of two sessions, of a handshake
+/// let (sending, _) = one_direction(); // from a completed handshake
 /// let outbound = Outbound::new(sending, OutboundLimits::default());
-/// let shared = SharedOutbound::new(outbound, Wire::default(), |attention| println!("{attention:?}"));
+/// let shared = SharedOutbound::new(outbound, Wire::default(), |request| println!("{request:?}"));
 /// let header = GenericHeader::new(h::cluster_id("orders"), Command::PREPARE, 5);
 /// thread::scope(|threads| {
 ///     for _ in 0..2 {
-///         threads.spawn(|| shared.send(&header, "hello").expect("there is room"));
+///         threads.spawn(|| shared.send(&header, "hello").expect("the queue is not full"));
 ///     }
 /// });
-/// assert_eq!(shared.send(&header, "hello")?, Sent::Written); // nobody else writes
+/// assert_eq!(shared.send(&header, "hello")?, Sent::Written); // no other thread is writing
 /// assert!(shared.writer().0.lock().is_ok_and(|wire| wire.len() > 3 * (256 + 5)));
 /// assert_eq!(shared.stats().written_frames, 3);
 /// # Ok(())
@@ -105,24 +101,26 @@ const TURN_WRITES_MAX: u32 = if cfg!(loom) { 2 } else { 8 };
 pub struct SharedOutbound<W> {
     peer: Peer,
     writer: W,
-    attention: Box<dyn Fn(Attention) + Send + Sync>,
+    notify_owner: Box<dyn Fn(Attention) + Send + Sync>,
     queue: Mutex<Queue>,
     id: QueueId,
 }
 
-/// What the lock guards; it is held for copies of a few small frames at most, unless an embedder queues many small
-/// fragments at once.
+/// The state behind the lock. The lock is held only to copy a few small frames, unless the caller queues many
+/// small fragments at once.
 struct Queue {
-    /// What nobody has begun to write. It also counts what was taken out to be written.
-    outbound: Slot,
-    /// What goes out ahead of it, while nobody writes: left over from a write that took only part.
+    /// The bytes that no writer has taken yet. Its counters also include the bytes that a writer has taken.
+    outbound: OutboundSlot,
+    /// The bytes left over from a partial write, which precede `outbound`. The writer holds them while it
+    /// writes.
     front: Segments,
-    role: Writer,
-    /// Whether the role is that of who has a [`Loan`].
+    writer_state: WriterState,
+    /// Whether the current writer is the holder of a batch from `lend`.
     lent: bool,
+    /// Why the queue accepts no more frames, or `None` while it is open.
     end: Option<End>,
-    /// Whether a goodbye was queued: none is in version 1, nor where the link had ended before.
-    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes tell what did not go out"))]
+    /// Whether a goodbye was queued. There is none on a version 1 link, or if the link had already ended.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes report undelivered frames"))]
     has_goodbye: bool,
     written_frames: u64,
     written_bytes: u64,
@@ -130,62 +128,68 @@ struct Queue {
     dropped_frames: u64,
 }
 
+/// Whether a thread is writing to the link.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Writer {
-    /// Nobody writes: the next that comes does.
+enum WriterState {
+    /// No thread is writing. The next sender becomes the writer.
     Idle,
-    /// One thread writes. `flush_again` when the owner has wanted to meanwhile: the link may take
-    /// bytes although it did not when the writer tried.
+    /// A thread is writing. `flush_again` is set if the owner tried to flush meanwhile, because the link may
+    /// have become writable after the writer's attempt.
     Writing { flush_again: bool },
-    /// The link takes no more; the owner goes on.
+    /// The link would block. The owner continues when it is writable.
     Blocked,
 }
 
-/// Why a turn of writing ended.
+/// The reason why a writer stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
     Empty,
     Blocked,
     More,
     /// The link was closed or failed.
-    Over,
+    Ended,
 }
 
-/// What a write means for the queue.
-enum Counted {
+/// The effect of one write on the queue.
+enum WriteEffect {
     Written,
     Blocked,
-    /// The link was closed meanwhile.
-    Over,
+    /// The link was closed during the write.
+    Ended,
     Failed(io::ErrorKind),
 }
 
-/// What one write did.
+/// The byte counts of one write.
 #[derive(Clone, Copy)]
 struct Written {
-    /// Bytes that the link took.
+    /// The bytes that the link accepted.
     taken: usize,
-    /// Bytes of frames that are out by that. On a sealed link a record is out as a whole.
+    /// The frame bytes that this completes. On a sealed link, only fully written records count.
     of_frames: usize,
 }
 
-/// How a turn of writing ended.
+/// The outcome of one thread's run as the writer.
 struct Turn {
     stop: Stop,
-    /// As [`Outbound::written`].
+    /// The value of [`Outbound::written`] at the end.
     written: u64,
 }
 
 impl<W: GatherWrite> SharedOutbound<W> {
-    /// Shares `outbound`, whose bytes go to `writer`. `attention` is how the owner is asked for
-    /// something; it is called by any thread that sends, with no lock held, and should do no more
-    /// than wake the owner up. It may be called when there is nothing left to do.
-    pub fn new(outbound: Outbound, writer: W, attention: impl Fn(Attention) + Send + Sync + 'static) -> Self {
+    /// Wraps `outbound`, whose bytes are written to `writer`.
+    ///
+    /// `notify_owner` passes requests to the owner. Any sending thread may call it, with no lock held, so it
+    /// should only wake the owner. It may be called spuriously.
+    pub fn new(
+        outbound: Outbound,
+        writer: W,
+        notify_owner: impl Fn(Attention) + Send + Sync + 'static,
+    ) -> Self {
         let peer = *outbound.peer();
         let queue = Queue {
-            outbound: Slot::new(outbound),
+            outbound: OutboundSlot::new(outbound),
             front: Segments::default(),
-            role: Writer::Idle,
+            writer_state: WriterState::Idle,
             lent: false,
             end: None,
             has_goodbye: false,
@@ -194,44 +198,50 @@ impl<W: GatherWrite> SharedOutbound<W> {
             writes: 0,
             dropped_frames: 0,
         };
-        Self { peer, writer, attention: Box::new(attention), queue: Mutex::new(queue), id: QueueId::next() }
+        Self {
+            peer,
+            writer,
+            notify_owner: Box::new(notify_owner),
+            queue: Mutex::new(queue),
+            id: QueueId::next(),
+        }
     }
 
-    /// The other end.
+    /// Returns the peer's identity.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// What the bytes are written to.
+    /// Returns the destination of the writes.
     pub fn writer(&self) -> &W {
         &self.writer
     }
 
-    /// Queues a frame, as [`Outbound::push`] does, and writes all that is queued unless another
-    /// thread is at it or the link takes no more.
+    /// Queues a frame like [`Outbound::push`], then writes the queue unless another thread is writing or the
+    /// link is blocked.
     ///
-    /// That the link fails while this call writes is told by [`Attention::Close`]; the frame is
-    /// lost like all that waited.
+    /// If the link fails during that write, the owner receives [`Attention::Close`], and the frame is lost
+    /// with the rest of the queue.
     ///
     /// # Errors
     ///
-    /// [`SendError`] gives the frame back: with [`SendCause::Backpressure`] when this link's queue
-    /// is full, with [`SendCause::Leaving`], [`SendCause::Closed`], [`SendCause::HandedOff`] or
-    /// [`SendCause::Failed`] when the link takes no more frames ever, with another cause when no link could carry the frame.
+    /// Returns the frame in a [`SendError`]. [`SendCause::Backpressure`] means that the queue is full.
+    /// [`SendCause::Leaving`], [`SendCause::Closed`], [`SendCause::HandedOff`] and [`SendCause::Failed`] mean
+    /// that the link accepts no more frames. Any other cause means that the frame is invalid.
     ///
     /// # Panics
     ///
-    /// If the writer claims to have taken more than it was given, or panics; the link has failed
-    /// then.
+    /// Panics if the writer panics or reports more bytes than it was given. The link is then marked as
+    /// failed.
     pub fn send(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<Sent, SendError> {
-        let mut body = body.into(); // dropped when the lock is not held: that may free memory
+        let mut body = body.into(); // declared first, so that it is freed after the lock is released
         let mut queue = self.lock();
         let queued = match queue.end {
             Some(end) => Err(end.into()),
             None => queue.outbound.enqueue(header, &mut body),
         };
         match queued {
-            Ok(()) => Ok(self.write_or_leave(queue)),
+            Ok(()) => Ok(self.write_if_idle(queue)),
             Err(cause) => {
                 drop(queue);
                 Err(SendError::new(*header, body, cause))
@@ -239,94 +249,97 @@ impl<W: GatherWrite> SharedOutbound<W> {
         }
     }
 
-    /// Sends a `LinkPing`; the counter that its pong will echo, or `None` where the link has no
-    /// control frames ([H-13](crate::protocol#h-13)), too many wait already, or nothing goes out any more. It is tried also
-    /// where the link took no more the last time, and what waits before it goes out with it.
+    /// Sends a `LinkPing` and returns the counter that the pong will echo. Returns `None` if the link has no
+    /// control frames ([H-13](crate::protocol#h-13)), too many are queued, or the link has ended.
+    ///
+    /// Unlike `send`, this tries to write the queue even if the link was blocked.
     ///
     /// # Panics
     ///
-    /// As [`SharedOutbound::send`].
+    /// See [`SharedOutbound::send`].
     pub fn ping(&self) -> Option<u64> {
         let mut queue = self.lock();
         let counter = if queue.end.is_none() { queue.outbound.ping() } else { None };
         if counter.is_some() {
-            // The owner may be at work, and the link long since take bytes again (C-1).
-            if queue.role == Writer::Blocked {
-                queue.role = Writer::Idle;
+            // C-1: the link may have been writable for a long time while its owner was too busy to notice.
+            if queue.writer_state == WriterState::Blocked {
+                queue.writer_state = WriterState::Idle;
             }
-            self.write_or_leave(queue);
+            self.write_if_idle(queue);
         }
         counter
     }
 
-    /// Answers the peer's ping with counter `echo`. Dropped where the link has no control frames,
-    /// too many wait already, or nothing goes out any more.
+    /// Answers the ping whose counter was `echo`. Does nothing if the link has no control frames, too many
+    /// are queued, or the link has ended.
     ///
     /// # Panics
     ///
-    /// As [`SharedOutbound::send`].
+    /// See [`SharedOutbound::send`].
     pub fn pong(&self, echo: u64) {
         let mut queue = self.lock();
         if queue.end.is_none() {
             queue.outbound.pong(echo);
-            self.write_or_leave(queue);
+            self.write_if_idle(queue);
         }
     }
 
-    /// Leaves: sends a `LinkGoodbye` behind all that waits, and nothing behind it. On a version 1
-    /// link there is no such frame ([H-13](crate::protocol#h-13)), and what waits is the last. When that is written the
-    /// owner is asked to [close](Attention::Close). Does nothing if the link has ended, or is
-    /// leaving already.
+    /// Starts a graceful close: sends a `LinkGoodbye` after the queued frames, and refuses further frames. A
+    /// version 1 link has no goodbye frame ([H-13](crate::protocol#h-13)) and only drains its queue.
+    ///
+    /// When everything is written, the owner is asked to [close](Attention::Close) the link. Does nothing if
+    /// the link is already closing or has ended.
     ///
     /// # Panics
     ///
-    /// As [`SharedOutbound::send`].
+    /// See [`SharedOutbound::send`].
     pub fn goodbye(&self, reason: GoodbyeReason) {
         let mut queue = self.lock();
         if queue.end.is_none() {
             queue.outbound.goodbye(reason);
             queue.has_goodbye = self.peer.version == Version::V2; // H-13
             queue.end = Some(End::Leaving);
-            self.write_or_leave(queue);
+            self.write_if_idle(queue);
         }
     }
 
-    /// Writes what waits: for the owner, when it was asked to, and when the link is writable again.
+    /// Writes queued frames. The owner calls this on request, and when the link becomes writable.
     ///
     /// # Errors
     ///
-    /// The kind of error that ended the link, and `NotConnected` when it was closed or handed off.
+    /// Returns the kind of error that ended the link, or `NotConnected` if it was closed or handed off.
     ///
     /// # Panics
     ///
-    /// As [`SharedOutbound::send`].
+    /// See [`SharedOutbound::send`].
     pub fn flush(&self) -> io::Result<Flushed> {
         let Some(queue) = self.lock_to_write()? else { return Ok(Flushed::Elsewhere) };
         match self.write(queue).stop {
             Stop::Empty => Ok(Flushed::Empty),
             Stop::Blocked => Ok(Flushed::Blocked),
             Stop::More => Ok(Flushed::More),
-            Stop::Over => {
+            Stop::Ended => {
                 let end = self.lock().end;
                 Err(end.and_then(End::error).unwrap_or_else(|| io::ErrorKind::NotConnected.into()))
             }
         }
     }
 
-    /// Ends it at once: what waits is dropped, and later sends give their frame back. A write that
-    /// another thread is in the middle of is not waited for; to end that too, shut the link down.
-    /// Does nothing if the link has ended already.
+    /// Closes the queue immediately. Queued frames are dropped and later sends fail. Does nothing if the link
+    /// has already ended.
+    ///
+    /// This does not wait for another thread's write. Shut the socket down to abort that too.
     pub fn close(&self) {
         let mut queue = self.lock();
         if queue.end.and_then(End::error).is_none() {
             let dropped = queue.end_with(End::Closed);
             drop(queue);
-            drop(dropped); // may free much memory: not while the lock is held
+            drop(dropped); // outside the lock, because it may free a lot of memory
         }
     }
 
-    /// Why nothing more can be sent, once that is so: [`SendCause::Leaving`],
-    /// [`SendCause::Closed`], [`SendCause::HandedOff`] or [`SendCause::Failed`].
+    /// Returns why the queue accepts no more frames, or `None` while it is open. The cause is
+    /// [`SendCause::Leaving`], [`SendCause::Closed`], [`SendCause::HandedOff`] or [`SendCause::Failed`].
     pub fn ended(&self) -> Option<SendCause> {
         self.lock().end.map(SendCause::from)
     }
@@ -346,12 +359,12 @@ impl<W: GatherWrite> SharedOutbound<W> {
         }
     }
 
-    /// Whether all that was queued is written.
+    /// Returns whether everything has been written.
     pub fn is_empty(&self) -> bool {
         self.lock().outbound.held().is_none_or(Outbound::is_empty)
     }
 
-    /// What waits, and what was done so far.
+    /// Returns the queue's current size and its counters.
     pub fn stats(&self) -> OutboundStats {
         let queue = self.lock();
         OutboundStats {
@@ -364,68 +377,69 @@ impl<W: GatherWrite> SharedOutbound<W> {
         }
     }
 
-    /// The queue, for an owner who wants to write. `None` where somebody else is at it, who then knows that the owner was here.
+    /// Locks the queue so that the owner can write. If another thread is writing, sets its `flush_again` and
+    /// returns `None`.
     #[inline]
     fn lock_to_write(&self) -> io::Result<Option<MutexGuard<'_, Queue>>> {
         let mut queue = self.lock();
         if let Some(error) = queue.end.and_then(End::error) {
             return Err(error);
         }
-        if let Writer::Writing { flush_again } = &mut queue.role {
+        if let WriterState::Writing { flush_again } = &mut queue.writer_state {
             *flush_again = true;
             return Ok(None);
         }
         Ok(Some(queue))
     }
 
-    /// After something was queued: writes it, unless that is another's to do.
-    fn write_or_leave<'a>(&'a self, queue: MutexGuard<'a, Queue>) -> Sent {
-        if queue.role != Writer::Idle {
+    /// Writes the queue after a frame was added, unless another thread is writing or the link is blocked.
+    fn write_if_idle<'a>(&'a self, queue: MutexGuard<'a, Queue>) -> Sent {
+        if queue.writer_state != WriterState::Idle {
             return Sent::Queued;
         }
         let end = queue.outbound.queued;
         let turn = self.write(queue);
         match turn.stop {
-            Stop::Blocked => (self.attention)(Attention::Writable),
-            Stop::More => (self.attention)(Attention::Flush),
-            Stop::Empty | Stop::Over => {}
+            Stop::Blocked => (self.notify_owner)(Attention::Writable),
+            Stop::More => (self.notify_owner)(Attention::Flush),
+            Stop::Empty | Stop::Ended => {}
         }
-        if turn.stop != Stop::Over && turn.written >= end { Sent::Written } else { Sent::Queued }
+        if turn.stop != Stop::Ended && turn.written >= end { Sent::Written } else { Sent::Queued }
     }
 
-    /// One turn as the writer, which nobody else may be.
+    /// Acts as the writer for up to `TURN_WRITES_MAX` writes. No other thread may be writing.
     fn write<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> Turn {
         let mut batch = mem::take(&mut queue.front);
         let mut sealing = queue.outbound.sealing.take();
         let mut writes = 0;
         let stop = loop {
             if !queue.fill(&mut batch, sealing.as_deref()) {
-                queue.role = Writer::Idle;
+                queue.writer_state = WriterState::Idle;
                 break Stop::Empty;
             }
             if writes == TURN_WRITES_MAX {
-                queue.role = Writer::Idle;
+                queue.writer_state = WriterState::Idle;
                 break Stop::More;
             }
-            queue.role = Writer::Writing { flush_again: false };
+            queue.writer_state = WriterState::Writing { flush_again: false };
             drop(queue);
             let result = self.write_batch(&mut batch, sealing.as_deref_mut());
             writes += 1;
             queue = self.lock();
             match queue.count_write(result) {
-                Counted::Written => {}
-                Counted::Blocked => {
-                    // The owner may have come between the socket's answer and here, with news
-                    // that are younger than the answer.
-                    if queue.role == (Writer::Writing { flush_again: false }) {
-                        queue.role = Writer::Blocked;
+                WriteEffect::Written => {}
+                WriteEffect::Blocked => {
+                    // If the owner tried to flush after the write returned `WouldBlock`, the link may be
+                    // writable again and no further readiness event will come. Retry in that case.
+                    if queue.writer_state == (WriterState::Writing { flush_again: false }) {
+                        queue.writer_state = WriterState::Blocked;
                         break Stop::Blocked;
                     }
                 }
-                Counted::Over => break Stop::Over,
-                Counted::Failed(kind) => {
+                WriteEffect::Ended => break Stop::Ended,
+                WriteEffect::Failed(kind) => {
                     self.fail(queue, kind);
-                    return Turn { stop: Stop::Over, written: 0 };
+                    return Turn { stop: Stop::Ended, written: 0 };
                 }
             }
         };
@@ -434,36 +448,36 @@ impl<W: GatherWrite> SharedOutbound<W> {
         Turn { stop, written }
     }
 
-    /// Puts back what a turn has left.
+    /// Returns the writer's unwritten bytes and its sealer to the queue.
     fn end_turn(
         &self,
         mut queue: MutexGuard<'_, Queue>,
         batch: Segments,
-        sealing: Option<Box<Sealing>>,
+        sealing: Option<Box<RecordWriter>>,
         stop: Stop,
     ) {
-        if stop == Stop::Over {
+        if stop == Stop::Ended {
             drop(queue);
-            drop(batch); // may free much memory: not while the lock is held
+            drop(batch); // outside the lock, because it may free a lot of memory
             return;
         }
         queue.front = batch;
         queue.outbound.sealing = sealing;
         if stop == Stop::Empty {
-            self.leave(queue);
+            self.finish_close(queue);
         }
     }
 
-    /// All is written: what a goodbye waits for.
+    /// Called when the queue has drained. Completes a graceful close if one is in progress.
     #[inline]
-    fn leave(&self, mut queue: MutexGuard<'_, Queue>) {
+    fn finish_close(&self, mut queue: MutexGuard<'_, Queue>) {
         let left = queue.end == Some(End::Leaving);
         if left {
             queue.end = Some(End::Left);
         }
         drop(queue);
         if left {
-            (self.attention)(Attention::Close);
+            (self.notify_owner)(Attention::Close);
         }
     }
 
@@ -471,14 +485,14 @@ impl<W: GatherWrite> SharedOutbound<W> {
         let dropped = queue.end_with(End::Failed(kind));
         drop(queue);
         drop(dropped);
-        (self.attention)(Attention::Close);
+        (self.notify_owner)(Attention::Close);
     }
 
-    fn write_batch(&self, batch: &mut Segments, sealing: Option<&mut Sealing>) -> io::Result<Written> {
+    fn write_batch(&self, batch: &mut Segments, sealing: Option<&mut RecordWriter>) -> io::Result<Written> {
         let fail = FailOnPanic(self);
         let result = match sealing {
             Some(sealing) => self.write_records(batch, sealing),
-            None => write_once(batch.batch(), &self.writer).and_then(some_bytes).map(|taken| {
+            None => write_once(batch.batch(), &self.writer).and_then(reject_zero).map(|taken| {
                 batch.batch_mut().advance(taken);
                 Written { taken, of_frames: taken }
             }),
@@ -487,50 +501,50 @@ impl<W: GatherWrite> SharedOutbound<W> {
         result
     }
 
-    fn write_records(&self, batch: &mut Segments, sealing: &mut Sealing) -> io::Result<Written> {
+    fn write_records(&self, batch: &mut Segments, sealing: &mut RecordWriter) -> io::Result<Written> {
         sealing.seal_next(batch.batch_mut()).map_err(io::Error::other)?;
-        let taken = self.writer.write_gathered(&[IoSlice::new(sealing.waiting())]).and_then(some_bytes)?;
+        let taken = self.writer.write_gathered(&[IoSlice::new(sealing.waiting())]).and_then(reject_zero)?;
         Ok(Written { taken, of_frames: sealing.advance(taken) })
     }
 
-    /// Queues a frame without writing it, so that many go out together: with the next that is sent, or when
-    /// the owner, who is asked to, flushes.
+    /// Queues a frame without writing it, so that several frames can share one write. The owner is asked to
+    /// flush, and an earlier `send` also writes the frame.
     ///
     /// # Errors
     ///
-    /// As [`SharedOutbound::send`].
+    /// See [`SharedOutbound::send`].
     pub fn queue(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
         self.queue_and(header, body.into(), |_| ())
     }
 
-    /// Queues a frame, and looks at the queue with it.
+    /// Queues a frame, and calls `inspect` on the queue before releasing the lock.
     #[inline]
     fn queue_and<T>(
         &self,
         header: &GenericHeader,
         mut body: Bytes,
-        look: impl FnOnce(&Outbound) -> T,
+        inspect: impl FnOnce(&Outbound) -> T,
     ) -> Result<T, SendError> {
         let mut queue = self.lock();
         if let Some(end) = queue.end {
             drop(queue);
             return Err(SendError::new(*header, body, end.into()));
         }
-        let queued = queue.outbound.enqueue(header, &mut body).map(|()| look(&queue.outbound));
-        let idle = queue.role == Writer::Idle;
+        let queued = queue.outbound.enqueue(header, &mut body).map(|()| inspect(&queue.outbound));
+        let idle = queue.writer_state == WriterState::Idle;
         drop(queue);
         if queued.is_ok() && idle {
-            (self.attention)(Attention::Flush);
+            (self.notify_owner)(Attention::Flush);
         }
         queued.map_err(|cause| SendError::new(*header, body, cause))
     }
 
-    /// Queues a frame, as [`SharedOutbound::queue`] does, that can be [withdrawn](SharedOutbound::withdraw) while
-    /// it waits.
+    /// Like [`SharedOutbound::queue`], but returns a handle with which the frame can be
+    /// [withdrawn](SharedOutbound::withdraw).
     ///
     /// # Errors
     ///
-    /// As [`SharedOutbound::send`].
+    /// See [`SharedOutbound::send`].
     pub fn queue_withdrawable(
         &self,
         header: &GenericHeader,
@@ -540,51 +554,51 @@ impl<W: GatherWrite> SharedOutbound<W> {
         Ok(QueuedFrame { queue: self.id, number })
     }
 
-    /// Queues a frame whose body lies in several pieces, which make one on the wire: large ones go out from where they
-    /// are. Those of up to 1 KiB are copied while the queue is locked: put thousands of them together before.
+    /// Queues a frame whose body is the concatenation of `body`. Large fragments are not copied. Fragments of
+    /// up to 1 KiB are copied under the lock, so merge them first if there are thousands.
     ///
     /// # Errors
     ///
-    /// The causes of [`SharedOutbound::send`]; nothing is given back, since only what is queued is cloned.
+    /// Returns the same causes as [`SharedOutbound::send`]. The caller keeps the fragments.
     pub fn queue_fragments(&self, header: &GenericHeader, body: &[Bytes]) -> Result<(), SendCause> {
         let mut queue = self.lock();
         if let Some(end) = queue.end {
             return Err(end.into());
         }
         queue.outbound.push_fragments(header, body)?;
-        let idle = queue.role == Writer::Idle;
+        let idle = queue.writer_state == WriterState::Idle;
         drop(queue);
         if idle {
-            (self.attention)(Attention::Flush);
+            (self.notify_owner)(Attention::Flush);
         }
         Ok(())
     }
 
-    /// Takes a queued frame back, unless somebody has begun to write it. On a sealed link it can't be taken back once
-    /// it is sealed, for no number of a record is used twice ([S-4](crate::protocol#s-4)). Whether it was taken back:
-    /// it never arrives then, and counts for nothing. A frame of another link is not taken back here.
+    /// Removes a queued frame and returns whether that succeeded. A removed frame is never sent or counted.
     ///
-    /// This looks through all that waits.
+    /// This fails if the frame belongs to another link, or if writing it has begun. It also fails once the
+    /// frame is sealed, because record numbers are never reused ([S-4](crate::protocol#s-4)).
+    ///
+    /// It takes time linear in the length of the queue.
     pub fn withdraw(&self, frame: QueuedFrame) -> bool {
         let mut queue = self.lock();
         if frame.queue != self.id || queue.end.and_then(End::error).is_some() {
             return false;
         }
-        let Queue { outbound, front, role, .. } = &mut *queue;
-        let front = (!matches!(role, Writer::Writing { .. })).then_some(front);
+        let Queue { outbound, front, writer_state, .. } = &mut *queue;
+        let front = (!matches!(writer_state, WriterState::Writing { .. })).then_some(front);
         outbound.withdraw(frame.number, front)
     }
 
-    /// Queues frames, as [`SharedOutbound::queue`] does, until there are no more or one is refused. The lock is
-    /// taken once for up to 32 of them, which for small frames saves a third of the time.
+    /// Queues `frames` like [`SharedOutbound::queue`], stopping at the first that is refused. It locks once
+    /// per 32 frames, which saves a third of the time for small frames.
     ///
-    /// What comes behind a refused frame is not taken out of `frames`, so pass it by reference to go on with
-    /// it later. While the lock is held, the iterator is asked for its next frame: it must neither send on this link nor
-    /// wait for anything, for everybody who needs the queue waits for it.
+    /// Frames after a refused one stay in the iterator, so pass it by reference to resume later. The iterator
+    /// runs under the queue's lock, so it must not block or send on this link.
     ///
     /// # Errors
     ///
-    /// As [`SharedOutbound::send`]; the frames before the one that is given back are queued.
+    /// See [`SharedOutbound::send`]. The frames before the refused one remain queued.
     pub fn queue_all<H: Borrow<GenericHeader>, B: Into<Bytes>>(
         &self,
         frames: impl IntoIterator<Item = (H, B)>,
@@ -594,16 +608,16 @@ impl<W: GatherWrite> SharedOutbound<W> {
         Ok(())
     }
 
-    /// As many as are queued with the lock taken once. Whether there may be more.
+    /// Queues up to `FRAMES_PER_LOCK` frames under one lock. Returns whether the iterator may have more.
     fn queue_some<H: Borrow<GenericHeader>, B: Into<Bytes>>(
         &self,
         frames: &mut impl Iterator<Item = (H, B)>,
     ) -> Result<bool, SendError> {
-        let mut bodies = [const { None }; QUEUED_AT_ONCE]; // to be dropped when the lock is not held
+        let mut bodies = [const { None }; FRAMES_PER_LOCK]; // dropped after the lock is released
         let mut refused = None;
         let mut queue = self.lock();
         let end = queue.end.map(SendCause::from);
-        // Where it went to another process there is no queue any more.
+        // After a hand-off there is no `Outbound`.
         let queued = |queue: &Queue| queue.outbound.held().map(|outbound| outbound.queued);
         let before = queued(&queue);
         let mut more = true;
@@ -620,21 +634,22 @@ impl<W: GatherWrite> SharedOutbound<W> {
             }
             *slot = Some(body);
         }
-        let waits = queue.role == Writer::Idle && queued(&queue) != before;
+        let needs_flush = queue.writer_state == WriterState::Idle && queued(&queue) != before;
         drop(queue);
-        if waits {
-            (self.attention)(Attention::Flush);
+        if needs_flush {
+            (self.notify_owner)(Attention::Flush);
         }
         refused.map_or(Ok(more), Err)
     }
 
-    /// As [`SharedOutbound::flush`], for an owner whose writes are operations that end later: gives out
-    /// what is to be written next. [`SharedOutbound::take_back`] has to follow, and then another call, until there is
-    /// nothing: of what is queued while a batch is out the owner is not told.
+    /// The completion-based form of [`SharedOutbound::flush`]: lends out the data for the next write.
+    ///
+    /// Return the batch with [`SharedOutbound::take_back`], then call this again until there is no batch. The
+    /// owner is not notified of frames that are queued while a batch is lent out.
     ///
     /// # Errors
     ///
-    /// As [`SharedOutbound::flush`].
+    /// See [`SharedOutbound::flush`].
     pub fn lend(&self) -> io::Result<Loan> {
         let Some(mut queue) = self.lock_to_write()? else { return Ok(Loan::Nothing(Flushed::Elsewhere)) };
         let mut segments = mem::take(&mut queue.front);
@@ -642,14 +657,14 @@ impl<W: GatherWrite> SharedOutbound<W> {
         if !queue.fill(&mut segments, sealing.as_deref()) {
             queue.front = segments;
             queue.outbound.sealing = sealing;
-            queue.role = Writer::Idle;
-            self.leave(queue);
+            queue.writer_state = WriterState::Idle;
+            self.finish_close(queue);
             return Ok(Loan::Nothing(Flushed::Empty));
         }
-        queue.role = Writer::Writing { flush_again: false };
+        queue.writer_state = WriterState::Writing { flush_again: false };
         let batch = match &mut sealing {
             Some(sealing) => {
-                drop(queue); // sealing takes its time
+                drop(queue); // sealing is too slow to do under the lock
                 let fail = FailOnPanic(self);
                 let sealed = sealing.seal_next(segments.batch_mut());
                 mem::forget(fail);
@@ -665,32 +680,33 @@ impl<W: GatherWrite> SharedOutbound<W> {
         queue.lent = true;
         if queue.end.and_then(End::error).is_none() {
             queue.outbound.sealing = sealing;
-            queue.front = segments; // with the memory that it keeps
+            queue.front = segments; // keeps its chunks for reuse
         } else {
-            drop(queue); // what lies there may be the embedder's, whose `Drop` may do anything
+            drop(queue); // unlock before `segments` is dropped: a body's `Drop` may run application code
         }
         Ok(Loan::Batch(batch))
     }
 
-    /// As [`SharedOutbound::lend`], for an owner that has no time for it now: what waits stays where others can write it, and
-    /// is [`Flushed::More`].
+    /// Replaces [`SharedOutbound::lend`] when the owner cannot write now. Queued frames stay available to
+    /// other writers, and are reported as [`Flushed::More`].
     #[cfg(feature = "node")]
     pub(crate) fn lend_nothing(&self) -> io::Result<Loan> {
         let Some(mut queue) = self.lock_to_write()? else { return Ok(Loan::Nothing(Flushed::Elsewhere)) };
-        queue.role = Writer::Idle;
+        queue.writer_state = WriterState::Idle;
         if !queue.outbound.held().is_none_or(crate::Outbound::is_empty) {
             return Ok(Loan::Nothing(Flushed::More));
         }
-        self.leave(queue);
+        self.finish_close(queue);
         Ok(Loan::Nothing(Flushed::Empty))
     }
 
-    /// Takes back what was lent: so many bytes of it are written, or none and why. What is left goes out
-    /// first the next time, and what was queued meanwhile behind it: that is the caller's to [lend](SharedOutbound::lend) again.
+    /// Takes back a lent batch with the result of its write. Call [`lend`](SharedOutbound::lend) again
+    /// afterwards, to send the unwritten rest and then any newer frames.
     ///
     /// # Panics
     ///
-    /// If it had fewer bytes, which fails the link, or if nothing was lent.
+    /// Panics if no batch is lent out, or if `result` exceeds the batch's length. The latter also fails the
+    /// link.
     pub fn take_back(&self, mut batch: SendBatch, result: io::Result<usize>) {
         if let Ok(len) = result {
             let fail = FailOnPanic(self);
@@ -698,32 +714,32 @@ impl<W: GatherWrite> SharedOutbound<W> {
             mem::forget(fail);
         }
         let mut queue = self.lock();
-        assert!(mem::take(&mut queue.lent), "nothing was lent");
+        assert!(mem::take(&mut queue.lent), "no batch is lent out");
         let written = result.map(|taken| {
             let sealing = queue.outbound.sealing.as_mut();
             Written { taken, of_frames: sealing.map_or(taken, |sealing| sealing.count_written(taken)) }
         });
         match queue.count_write(written) {
-            // The caller goes on, or is told when it is time to.
-            Counted::Written | Counted::Blocked => {
-                queue.role = Writer::Idle;
+            // The caller either lends again now or needs_flush until the link is writable.
+            WriteEffect::Written | WriteEffect::Blocked => {
+                queue.writer_state = WriterState::Idle;
                 match &mut queue.outbound.sealing {
                     Some(sealing) => sealing.take_back(batch),
                     None => queue.front.put_first(batch),
                 }
             }
-            Counted::Over => {
+            WriteEffect::Ended => {
                 drop(queue);
-                drop(batch); // may free much memory: not while the lock is held
+                drop(batch); // outside the lock, because it may free a lot of memory
             }
-            Counted::Failed(kind) => self.fail(queue, kind),
+            WriteEffect::Failed(kind) => self.fail(queue, kind),
         }
     }
 
-    /// Lets all memory go that nothing lies in: for links that are quiet.
+    /// Frees the buffers if they are empty. Call this on idle links.
     pub fn relax(&self) {
         let mut queue = self.lock();
-        if queue.role == Writer::Idle && queue.end.is_none() {
+        if queue.writer_state == WriterState::Idle && queue.end.is_none() {
             queue.front.relax();
             queue.outbound.relax();
         }
@@ -735,19 +751,19 @@ impl<W> SharedOutbound<W> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether somebody has a [`Loan`](super::Loan).
+    /// Returns whether a batch is lent out.
     #[cfg(feature = "node")]
     pub(crate) fn is_lent(&self) -> bool {
         self.lock().lent
     }
 
-    /// Whether the goodbye is out, and all that was queued before it.
+    /// Returns whether a graceful close has written everything, including the goodbye.
     #[cfg(feature = "node")]
     pub(crate) fn has_left(&self) -> bool {
         self.lock().end == Some(End::Left)
     }
 
-    /// How many frames are not written, or were dropped. A goodbye is the last of them, and does not count.
+    /// Returns the number of unwritten or dropped frames, not counting the goodbye.
     #[cfg(feature = "node")]
     pub(crate) fn undelivered(&self) -> u64 {
         let queue = self.lock();
@@ -755,37 +771,37 @@ impl<W> SharedOutbound<W> {
         (queue.dropped_frames + queued).saturating_sub(queue.has_goodbye.into())
     }
 
-    /// What was taken goes to nobody after all: its frames count as dropped here.
+    /// Drops a queue from `take_for_hand_off` whose hand-off failed, and counts its frames as dropped.
     #[cfg(feature = "node")]
     pub(crate) fn drop_taken(&self, outbound: Outbound) {
         self.lock().dropped_frames += outbound.queued_frames() as u64;
-        drop(outbound); // may free much memory: not while the lock is held
+        drop(outbound); // outside the lock, because it may free a lot of memory
     }
 
-    /// Takes all that waits, and the right to send, out of here, so that another may send on the link.
-    /// Later sends give their frame back with [`SendCause::HandedOff`].
+    /// Moves the queue out, so that a new owner can send on the link. Later sends fail with
+    /// [`SendCause::HandedOff`].
     ///
-    /// What was written to the link is not in the result, and all else that was queued is, in order;
-    /// its first frame, or on a sealed link its first record, may be written in part.
+    /// The result holds exactly the unwritten bytes, in order. Its first frame or record may be partly
+    /// written.
     ///
     /// # Errors
     ///
-    /// [`TakeOutboundError::Busy`] while a thread writes. On a non-blocking link that is over soon; on a
-    /// blocking one it may take until the peer reads. [`TakeOutboundError::Ended`] when the link is being
-    /// left, is closed, has failed, or was taken before.
+    /// Returns [`TakeOutboundError::Busy`] while a thread is writing. That is brief on a non-blocking link,
+    /// but on a blocking link it can last until the peer reads. Returns [`TakeOutboundError::Ended`] if the
+    /// link is closing, closed, failed or already handed off.
     pub fn take_for_hand_off(&self) -> Result<Outbound, TakeOutboundError> {
         let mut queue = self.lock();
         if let Some(end) = queue.end {
             return Err(TakeOutboundError::Ended(end.into()));
         }
-        if matches!(queue.role, Writer::Writing { .. }) {
+        if matches!(queue.writer_state, WriterState::Writing { .. }) {
             return Err(TakeOutboundError::Busy);
         }
         let Some(mut outbound) = queue.outbound.0.take() else {
-            return Err(TakeOutboundError::Ended(SendCause::HandedOff)); // not without an end
+            return Err(TakeOutboundError::Ended(SendCause::HandedOff)); // unreachable: `end` would be set
         };
         queue.end = Some(End::HandedOff);
-        queue.role = Writer::Idle;
+        queue.writer_state = WriterState::Idle;
         let mut front = mem::take(&mut queue.front);
         drop(queue);
         outbound.segments.put_first(front.take_batch());
@@ -793,8 +809,8 @@ impl<W> SharedOutbound<W> {
     }
 }
 
-/// Dropped when the writer panics: whether bytes of the batch went out is not known then, so
-/// nothing may follow them.
+/// A guard that fails the link if a write panics. It is then unknown which bytes were sent, so nothing may
+/// follow them. The normal path forgets the guard.
 struct FailOnPanic<'a, W>(&'a SharedOutbound<W>);
 
 impl<W> Drop for FailOnPanic<'_, W> {
@@ -803,45 +819,45 @@ impl<W> Drop for FailOnPanic<'_, W> {
         let dropped = queue.end_with(End::Failed(io::ErrorKind::Other));
         drop(queue);
         drop(dropped);
-        (self.0.attention)(Attention::Close);
+        (self.0.notify_owner)(Attention::Close);
     }
 }
 
-/// A link that takes nothing of something takes no more ever.
-fn some_bytes(taken: usize) -> io::Result<usize> {
+/// Turns a zero-length write into an error, because the link will never accept more.
+fn reject_zero(taken: usize) -> io::Result<usize> {
     if taken == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(taken) }
 }
 
 impl Queue {
-    /// Puts what was queued into `batch`, if that is empty. Whether there is anything to write.
-    fn fill(&mut self, batch: &mut Segments, sealing: Option<&Sealing>) -> bool {
+    /// Moves the queued bytes into `batch` if it is empty. Returns whether there is anything to write.
+    fn fill(&mut self, batch: &mut Segments, sealing: Option<&RecordWriter>) -> bool {
         if batch.is_empty() {
-            // The emptied one takes what comes next: both keep their memory.
+            // Swapping lets both sides keep their allocations.
             mem::swap(batch, &mut self.outbound.segments);
         }
         !batch.is_empty() || sealing.is_some_and(|sealing| !sealing.is_empty())
     }
 
-    fn count_write(&mut self, result: io::Result<Written>) -> Counted {
+    fn count_write(&mut self, result: io::Result<Written>) -> WriteEffect {
         self.writes += 1;
         if let Ok(Written { taken, .. }) = result {
             self.written_bytes += taken as u64;
         }
         if self.end.and_then(End::error).is_some() {
-            return Counted::Over;
+            return WriteEffect::Ended;
         }
         match result.map_err(|error| error.kind()) {
             Ok(Written { of_frames, .. }) => {
                 self.written_frames += self.outbound.count_written(of_frames) as u64;
-                Counted::Written
+                WriteEffect::Written
             }
-            Err(io::ErrorKind::Interrupted) => Counted::Written,
-            Err(io::ErrorKind::WouldBlock) => Counted::Blocked,
-            Err(kind) => Counted::Failed(kind),
+            Err(io::ErrorKind::Interrupted) => WriteEffect::Written,
+            Err(io::ErrorKind::WouldBlock) => WriteEffect::Blocked,
+            Err(kind) => WriteEffect::Failed(kind),
         }
     }
 
-    /// What waits is returned, to be dropped without the lock.
+    /// Ends the queue and returns its contents, for the caller to drop after releasing the lock.
     fn end_with(&mut self, end: End) -> [Segments; 2] {
         self.end = Some(end);
         self.dropped_frames += self.outbound.held().map_or(0, Outbound::queued_frames) as u64;
@@ -858,14 +874,14 @@ impl<W: GatherWrite> fmt::Debug for SharedOutbound<W> {
     }
 }
 
-/// A frame that was queued, and may be [withdrawn](SharedOutbound::withdraw) from the same queue while it waits.
+/// A handle with which a queued frame can be [withdrawn](SharedOutbound::withdraw).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueuedFrame {
     queue: QueueId,
     number: FrameNumber,
 }
 
-/// Tells the queues of a process apart: a frame of another link has the same number as one here.
+/// Identifies a queue within the process. Frame numbers alone repeat across links.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct QueueId(usize);
 
@@ -876,36 +892,37 @@ impl QueueId {
     }
 }
 
-/// Most frames that are queued while the lock is held once: others that send wait no longer than a microsecond.
-const QUEUED_AT_ONCE: usize = 32;
+/// The most frames that `queue_all` adds under one lock, so that other senders wait about a microsecond at
+/// most.
+const FRAMES_PER_LOCK: usize = 32;
 
-/// What there is to write.
+/// The result of [`SharedOutbound::lend`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Loan {
-    /// This. Nobody else writes on the link until it is given back by [`SharedOutbound::take_back`].
+    /// The data to write. No other thread writes until it is returned with [`SharedOutbound::take_back`].
     Batch(SendBatch),
-    /// Nothing that is the caller's to write.
+    /// The caller has nothing to write, for the given reason.
     Nothing(Flushed),
 }
 
-/// Why a queue was not taken.
+/// The reason why [`SharedOutbound::take_for_hand_off`] failed.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum TakeOutboundError {
-    /// A thread is in the middle of a write. Nothing has changed: try again.
+    /// A thread is writing. Nothing has changed, so try again.
     #[error("a thread is writing to the link; try again")]
     Busy,
-    /// Nothing more can be sent on this link.
-    #[error("nothing can be taken over: {0}")]
+    /// The link accepts no more frames.
+    #[error("the send queue cannot be handed off: {0}")]
     Ended(SendCause),
 }
 
-/// Where the queue is until it is taken. From then on the end is [`End::HandedOff`], and whoever sees an
-/// end does not look here.
-struct Slot(Option<Outbound>);
+/// Holds the [`Outbound`] until a hand-off takes it. After that `Queue::end` is [`End::HandedOff`], so
+/// callers must check `end` before dereferencing.
+struct OutboundSlot(Option<Outbound>);
 
-impl Slot {
+impl OutboundSlot {
     fn new(outbound: Outbound) -> Self {
         Self(Some(outbound))
     }
@@ -915,89 +932,89 @@ impl Slot {
     }
 }
 
-impl Deref for Slot {
+impl Deref for OutboundSlot {
     type Target = Outbound;
     fn deref(&self) -> &Outbound {
-        self.0.as_ref().expect("the queue is taken only once the end says so")
+        self.0.as_ref().expect("callers check for a hand-off first")
     }
 }
 
-impl DerefMut for Slot {
+impl DerefMut for OutboundSlot {
     fn deref_mut(&mut self) -> &mut Outbound {
-        self.0.as_mut().expect("the queue is taken only once the end says so")
+        self.0.as_mut().expect("callers check for a hand-off first")
     }
 }
 
-/// What became of a frame that was queued.
+/// The state of a frame when [`SharedOutbound::send`] returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Sent {
-    /// The link has taken all of it, and all that was queued before it.
+    /// The frame and all earlier frames have been written to the link.
     Written,
-    /// It waits, and goes out without the sender doing anything more. If the link ends before
-    /// that, it is lost.
+    /// The frame will be written without further action by the sender. It is lost if the link ends first.
     Queued,
 }
 
-/// What [`flush`](super::SharedOutbound::flush) left.
+/// The state of the queue after [`SharedOutbound::flush`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Flushed {
-    /// Nothing waits.
+    /// The queue is empty.
     Empty,
-    /// The link takes no more: flush again once it is writable.
+    /// The link would block. Flush again when it is writable.
     Blocked,
-    /// Some of it: enough for one call. Flush again, after whatever else there is to do.
+    /// The call reached its limit of writes. Flush again after handling other work.
     More,
-    /// Another thread is writing, and will see to what waits. Nothing is to be done.
+    /// Another thread is writing and will handle the queue. No action is needed.
     Elsewhere,
 }
 
-/// What a link's owner is asked to do.
+/// A request from a [`SharedOutbound`] to the thread that owns the link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
 pub enum Attention {
-    /// Call [`flush`](super::SharedOutbound::flush) soon.
+    /// Call [`flush`](SharedOutbound::flush) soon.
     Flush,
-    /// Call [`flush`](super::SharedOutbound::flush) when the link is writable: it took no more just now.
+    /// The link would block. Call [`flush`](SharedOutbound::flush) when it is writable.
     Writable,
-    /// Close the link: it has failed, or the goodbye is written, the last that goes out.
-    /// Asked for once. [`ended`](super::SharedOutbound::ended) has the cause.
+    /// Close the link, because it has failed or its goodbye has been written. This is requested once.
+    /// [`ended`](SharedOutbound::ended) returns the cause.
     Close,
 }
 
-/// What a [`SharedOutbound`](super::SharedOutbound) holds and has done.
+/// The queue size and counters of a [`SharedOutbound`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct OutboundStats {
-    /// Frames that are not wholly written.
+    /// The frames that are not fully written.
     pub queued_frames: usize,
-    /// Bytes that are not written.
+    /// The unwritten bytes.
     pub queued_bytes: u64,
-    /// Frames wholly written, control frames included.
+    /// The total frames written, including control frames.
     pub written_frames: u64,
-    /// Bytes written.
+    /// The total bytes written.
     pub written_bytes: u64,
-    /// Calls of [`write_gathered`](crate::GatherWrite::write_gathered), also those that took nothing.
+    /// The total calls of [`GatherWrite::write_gathered`], including those that wrote nothing.
     pub writes: u64,
-    /// Frames that were queued when the link ended, and not wholly written; control frames included.
+    /// The frames that were not fully written when the link ended, including control frames.
     pub dropped_frames: u64,
 }
 
+/// The reason why the queue accepts no more frames.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// A goodbye is queued.
+    /// A graceful close has started, and the queue is draining.
     Leaving,
-    /// It is written.
+    /// The graceful close has written everything.
     Left,
     Closed,
-    /// The queue is another's: the slot is empty.
+    /// A hand-off has taken the `Outbound`.
     HandedOff,
     Failed(io::ErrorKind),
 }
 
 impl End {
-    /// What there is to say where the link is over.
+    /// Returns the error for write attempts, or `None` during and after a graceful close.
     fn error(self) -> Option<io::Error> {
         match self {
             Self::Leaving | Self::Left => None,

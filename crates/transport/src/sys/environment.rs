@@ -1,4 +1,4 @@
-//! The memory that the environment of a process starts in.
+//! Removes a secret from the process's environment.
 
 use std::ffi::{CStr, c_char};
 use std::io;
@@ -6,16 +6,19 @@ use std::io;
 use zeroize::{Zeroize, Zeroizing};
 
 unsafe extern "C" {
-    /// The variables, each a string `NAME=value`, and a null pointer behind the last.
+    /// A null-terminated array of `NAME=value` C strings.
     static environ: *mut *mut c_char;
 }
 
-/// Takes the variable `name` out of the environment: what comes back is the only copy. Where it stood there are
-/// zeros, so that neither `/proc/PID/environ` shows it nor a child inherits it.
+/// Removes the variable `name` from the environment and returns its value.
+///
+/// The original bytes are zeroed, so the value is neither visible in `/proc/PID/environ` nor inherited by
+/// children.
 ///
 /// # Errors
 ///
-/// When this is not the only thread of the process, or that can't be known: others may be reading the environment.
+/// Fails if the process has other threads, which might be reading the environment, or if `/proc` cannot be
+/// read to find out.
 pub(crate) fn take_variable(name: &CStr) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
     let threads = std::fs::read_dir("/proc/self/task")?.count();
     if threads != 1 {
@@ -24,12 +27,14 @@ pub(crate) fn take_variable(name: &CStr) -> io::Result<Option<Zeroizing<Vec<u8>>
         return Err(io::Error::new(io::ErrorKind::ResourceBusy, problem));
     }
     let mut taken = None;
-    // SAFETY: this is the only thread, so nobody else reads or changes the list, or has a reference into it.
+    // SAFETY: the check above showed that this is the only thread, and it starts no other. So nothing
+    // accesses `environ` concurrently.
     let mut entry = unsafe { environ };
-    // SAFETY: `environ` is null or a list that ends with a null pointer, and `entry` goes no further.
+    // SAFETY: `entry` is null or points into the null-terminated array, and the loop stops at the terminator.
     while let Some(variable) = unsafe { entry.as_ref() }.copied().filter(|variable| !variable.is_null()) {
-        // SAFETY: every entry of the list is a string that ends with a zero, in memory that the process may write
-        // to; nobody else has a reference to it.
+        // SAFETY: `variable` is a NUL-terminated string, and the slice ends before the NUL. The kernel and
+        // `setenv` put these strings in writable memory, and `putenv` takes a mutable string. No other thread
+        // exists, and `std` keeps no references to them.
         let bytes = unsafe {
             std::slice::from_raw_parts_mut(variable.cast::<u8>(), CStr::from_ptr(variable).count_bytes())
         };
@@ -39,10 +44,11 @@ pub(crate) fn take_variable(name: &CStr) -> io::Result<Option<Zeroizing<Vec<u8>>
             taken.get_or_insert_with(|| Zeroizing::new(value.to_vec()));
             value.zeroize();
         }
-        // SAFETY: this entry was not the null pointer, so there is another one behind it.
+        // SAFETY: this entry was not the terminator, so the array has another element.
         entry = unsafe { entry.add(1) };
     }
-    // SAFETY: this is the only thread, and `name` ends with a zero. (It removes every variable of that name.)
+    // SAFETY: this is the only thread, and `name` is NUL-terminated. The call removes every variable of that
+    // name.
     unsafe { libc::unsetenv(name.as_ptr()) };
     Ok(taken)
 }

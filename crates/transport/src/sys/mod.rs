@@ -1,5 +1,5 @@
-//! The only place with unsafe code: what the safe interfaces of the system can't express.
-#![allow(unsafe_code, reason = "the one place for it; each block says why it is sound")]
+//! System interfaces that have no safe wrapper. This is the only module of the crate with unsafe code.
+#![allow(unsafe_code, reason = "unsafe code is confined to this module")]
 
 #[cfg(all(feature = "config", target_os = "linux"))]
 mod environment;
@@ -22,9 +22,10 @@ pub(crate) use socket::unacknowledged_for;
 #[cfg(feature = "node")]
 pub(crate) use thread::start_thread;
 
-/// The descriptor of a `Poll`, which mio gives as a number only.
+/// Borrows the descriptor of a `Poll`, which mio exposes only as a raw number.
 #[cfg(feature = "node")]
 pub(crate) fn poll_descriptor(poll: &mio::Poll) -> BorrowedFd<'_> {
-    // SAFETY: a `Poll` owns its descriptor and closes it when it is dropped, which it is not while it is borrowed.
+    // SAFETY: `poll` owns the descriptor and closes it only on drop. The result borrows `poll`, so it cannot
+    // outlive the descriptor.
     unsafe { BorrowedFd::borrow_raw(poll.as_raw_fd()) }
 }

@@ -1,3 +1,5 @@
+//! Socket options that have no safe wrapper: `TCP_INFO` and `SO_PEERNAME`.
+
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 use std::io;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
@@ -10,19 +12,18 @@ use std::time::Duration;
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 use socket2::{SockAddr, SockAddrStorage};
 
-/// For how long the peer's machine has owed an answer: to bytes that were sent, or to the question whether its
-/// window is open again. `None` where it owes none, or the system can't say.
+/// Returns how long the peer's host has been silent while data or zero-window probes are unacknowledged.
+/// Returns `None` if nothing is outstanding or the system cannot tell.
 ///
-/// A window that stays shut is no silence: the peer's machine answers each question about it, as long as it is
-/// there.
+/// A zero window alone is not silence, because a live host answers every probe.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub(crate) fn unacknowledged_for(stream: &TcpStream) -> Option<Duration> {
     let info = tcp_info(stream)?;
-    // What is in flight is sent again and again: only what came after the last time is an answer to it. (With
-    // the window shut that may be two minutes apart, and the answer as old.)
-    let owed = info.tcpi_unacked > 0 && info.tcpi_last_ack_recv > info.tcpi_last_data_sent;
-    // One lost question about the window is no silence either: the next may come two minutes later.
-    if !owed && info.tcpi_probes < 2 {
+    // Data in flight is retransmitted, so only an ACK after the last transmission answers it. With a zero
+    // window, retransmissions can be two minutes apart, and a valid ACK can be that old.
+    let outstanding = info.tcpi_unacked > 0 && info.tcpi_last_ack_recv > info.tcpi_last_data_sent;
+    // One lost probe is not silence either, because the next may not be sent for two minutes.
+    if !outstanding && info.tcpi_probes < 2 {
         return None;
     }
     let silent = info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv);
@@ -36,40 +37,40 @@ pub(crate) fn unacknowledged_for(_: &TcpStream) -> Option<Duration> {
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn tcp_info(stream: &TcpStream) -> Option<libc::tcp_info> {
-    // SAFETY: it consists of numbers, for which zeros are fine.
+    // SAFETY: `tcp_info` contains only integers, for which all zeros is a valid value.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut len = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
-    let place = (&raw mut info).cast();
-    // SAFETY: the kernel fills at most `len` bytes of `info`. Both are ours, and outlive the call.
+    let pointer = (&raw mut info).cast();
+    // SAFETY: `pointer` is valid for `len` bytes, and the kernel writes no more than that. `info` and `len`
+    // outlive the call.
     let got = unsafe {
-        libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, place, &raw mut len)
+        libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, pointer, &raw mut len)
     };
     (got == 0).then_some(info)
 }
 
-/// Where the peer of a connection is, or was: unlike `getpeername` this knows it also of a connection that
-/// was reset, as `accept` does.
+/// Returns the peer's address. Unlike `getpeername`, this also works after the connection has been reset.
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 pub(crate) fn peer_name(stream: &TcpStream) -> io::Result<SocketAddr> {
-    // The kernel wants no more room than it fills.
+    // `SO_PEERNAME` rejects a buffer that is larger than the address, so try both sizes.
     let name = name_of::<libc::sockaddr_in6>(stream).or_else(|_| name_of::<libc::sockaddr_in>(stream))?;
     name.as_socket().ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
 }
 
-/// The peer's address, if it has the size of a `T`.
+/// Returns the peer's address, using a buffer of the size of `T`.
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 fn name_of<T>(stream: &TcpStream) -> io::Result<SockAddr> {
     let get = |storage: *mut SockAddrStorage, len: *mut libc::socklen_t| {
         let size = libc::socklen_t::try_from(size_of::<T>()).expect("addresses are small");
-        // SAFETY: `len` is ours to write. `storage` has room for every kind of address, and the kernel fills
-        // at most `size` bytes of it. Both outlive the call.
+        // SAFETY: `try_init` passes pointers that are valid for writes during this call. `storage` can hold
+        // any socket address, so it has at least the `size` bytes that the kernel may write.
         let got = unsafe {
             *len = size;
             libc::getsockopt(stream.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERNAME, storage.cast(), len)
         };
         if got == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     };
-    // SAFETY: a successful call has made an address of the length that it says.
+    // SAFETY: if `get` succeeds, the kernel has initialized the address and set `len` to its length.
     let ((), address) = unsafe { SockAddr::try_init(get) }?;
     Ok(address)
 }
@@ -85,10 +86,10 @@ mod tests {
 
     use super::*;
 
-    /// The peer's machine is there, although nobody there reads. (One that is gone takes a network of its own:
-    /// `tests/tests/vanished.rs`.)
+    /// The peer's host is alive but its application does not read. A vanished host needs a network namespace,
+    /// and is covered by the workspace's `namespaces` tests.
     #[test]
-    fn a_window_that_is_shut_is_no_silence() {
+    fn zero_window_does_not_count_as_silence() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         SockRef::from(&listener).set_recv_buffer_size(4096).unwrap();
         let mut ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -96,21 +97,21 @@ mod tests {
         assert_eq!(unacknowledged_for(&ours), None, "nothing was sent");
         ours.set_nonblocking(true).unwrap();
         while ours.write(&[0; 4096]).is_ok() {}
-        // The receiver answers no more than two probes a second, and the first come faster.
+        // The receiver answers at most two probes per second, and the first probes are sent faster than that.
         sleep(Duration::from_secs(2));
         let (mut longest, began) = (Duration::ZERO, Instant::now());
         while began.elapsed() < Duration::from_secs(2) {
             longest = longest.max(unacknowledged_for(&ours).unwrap_or_default());
             sleep(Duration::from_millis(20));
         }
-        assert!(tcp_info(&ours).unwrap().tcpi_backoff > 1, "it is asked");
-        assert!(longest < Duration::from_secs(1), "an answer was owed for {longest:?}");
+        assert!(tcp_info(&ours).unwrap().tcpi_backoff > 1, "zero-window probes were sent");
+        assert!(longest < Duration::from_secs(1), "the peer appeared silent for {longest:?}");
         assert!(theirs.read(&mut [0; 100]).unwrap() > 0);
     }
 
     #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
     #[test]
-    fn a_connection_that_was_reset_still_has_a_peer() {
+    fn peer_name_works_after_a_reset() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let address = peer.local_addr().unwrap();

@@ -1,12 +1,17 @@
+//! Spawns background threads that receive no signals.
+
 use std::mem::MaybeUninit;
 use std::{io, thread};
 
-/// Starts a thread that takes no signal of the process: those are for the program's own threads, which may have them blocked
-/// to read them from a descriptor.
+/// Spawns a detached thread with all signals blocked.
+///
+/// The application may block signals in its own threads in order to read them from a `signalfd`. A library
+/// thread that left them unblocked would receive them instead.
 pub(crate) fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let mut all = MaybeUninit::uninit();
     let mut before = MaybeUninit::uninit();
-    // SAFETY: both are memory for a set of signals; the first one is filled before it is read, and the second one is written.
+    // SAFETY: both pointers refer to storage for a `sigset_t`. `sigfillset` initializes `all` before
+    // `pthread_sigmask` reads it, and `before` is only written.
     let failed = unsafe {
         libc::sigfillset(all.as_mut_ptr());
         libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr())
@@ -14,9 +19,9 @@ pub(crate) fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> 
     if failed != 0 {
         return Err(io::Error::from_raw_os_error(failed));
     }
-    // It begins with the signals that this thread has blocked.
+    // The new thread inherits this thread's signal mask.
     let started = thread::Builder::new().name(name.to_owned()).spawn(work);
-    // SAFETY: the call above has written it.
+    // SAFETY: the successful `pthread_sigmask` call above initialized `before`.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, before.as_ptr(), std::ptr::null_mut()) };
     started.map(drop)
 }
@@ -27,15 +32,15 @@ mod tests {
 
     use super::*;
 
-    /// The signals that the thread which calls this has blocked.
+    /// Returns the signal mask of the calling thread.
     fn blocked() -> u64 {
-        let status = std::fs::read_to_string("/proc/thread-self/status").expect("Linux has it");
-        let line = status.lines().find_map(|line| line.strip_prefix("SigBlk:")).expect("in each status");
-        u64::from_str_radix(line.trim(), 16).expect("a set of signals")
+        let status = std::fs::read_to_string("/proc/thread-self/status").expect("/proc is mounted");
+        let line = status.lines().find_map(|line| line.strip_prefix("SigBlk:")).expect("a SigBlk line");
+        u64::from_str_radix(line.trim(), 16).expect("a hexadecimal mask")
     }
 
     #[test]
-    fn a_thread_of_ours_takes_no_signal_and_the_others_go_on_as_they_were() {
+    fn spawned_thread_blocks_signals_and_the_callers_mask_is_restored() {
         let before = blocked();
         let (sender, receiver) = mpsc::channel();
         start_thread("test", move || sender.send(blocked()).unwrap()).unwrap();

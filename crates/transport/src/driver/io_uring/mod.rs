@@ -1,12 +1,14 @@
-//! The driver of Linux's `io_uring`: operations that the kernel carries out, and whose ends it reports.
+//! The driver for Linux's `io_uring`.
 //!
-//! What an operation under way reads or writes belongs to it: a receive has the memory that it was given
-//! until it has ended, a send has its batch. A receive without memory has none while it waits: the kernel
-//! picks a block when there is something to put into it.
+//! An in-flight operation owns its buffer. A receive that was started without one holds no memory while it
+//! waits, because the kernel picks a block from a buffer ring when data arrives.
 //!
-//! What was begun goes into the kernel with the next wait. Sends of other threads are system calls of their
-//! own, as with any driver: a ring is one thread's.
-//! What the kernel says of operations, and what that means for a shard.
+//! New operations are submitted by the next wait. A ring belongs to one thread, so sends from other threads
+//! use ordinary system calls, as with any driver.
+//!
+//! The driver bypasses the ring where a direct system call is faster. It *polls* a connection, that is, calls
+//! `recv` itself, while it is spinning, when a receive has left data in the socket, and under an outer event
+//! loop.
 
 mod socket;
 mod wakeup;
@@ -20,44 +22,45 @@ use std::{fmt, io};
 
 use replink_handshake::Fresh;
 
-use super::busy_poll::{Active, BusyPoll};
-use super::completions::{Completed, LeftBehind, TOLD_AFTER};
+use super::busy_poll::{ActiveSet, BusyPoll};
+use super::completions::{CompletionQueues, UNREAD_CHECK_INTERVAL, UnreadCheck};
 use super::{Completion, Departures, Driver, Registration, Released, Table, Token, system_calls};
 use crate::entropy::RandomNumbers;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
 use crate::sys::ring::{self, Faults, Features, OperationId, Ring, Wait, Work};
 use crate::{EntropyError, Link, connecting, fresh};
-use socket::{Connection, Failures, FoundBy, Listening};
+use socket::{Connection, DataSource, Failures, Listening};
 use wakeup::{OuterLoop, Waker};
 
-/// Bytes from which on a batch is sent by a system call of its own, which costs less than fetching it once more.
-const AT_ONCE_MIN: usize = 32 * 1024;
+/// Batches of at least this size are sent immediately with a system call. That costs less than loading them
+/// into the cache again at submission.
+const DIRECT_SEND_MIN: usize = 32 * 1024;
 
-/// Receives, sends, accepts and connects by operations of a ring.
+/// A [`Driver`] that receives, sends, accepts and connects through an `io_uring`.
 ///
-/// It belongs to the thread that waits first: from then on no other may.
+/// The first thread that waits on it becomes its owner, and no other thread may wait afterwards.
 pub struct IoUringDriver {
-    /// Goes before the ring, which it has a descriptor of.
+    /// Declared before `ring`, so that its duplicate of the ring's descriptor is closed first.
     waker: Waker,
     ring: Ring,
     departures: Arc<Departures>,
     registered: Table<Registered>,
-    /// What of that are listeners; most often one.
+    /// The tokens of the listeners. There is usually one.
     listeners: Vec<Token>,
-    completed: Completed<Link>,
-    /// Whether it is the listeners' turn, if they have something.
+    completed: CompletionQueues<Link>,
+    /// Alternates, so that accepts and other completions take turns.
     accepts_next: bool,
-    /// Whether it is the turn of a remainder, if there is one.
+    /// Alternates, so that `remainders` and completed receives take turns.
     remainder_next: bool,
     outer_loop: OuterLoop,
     busy_poll: BusyPoll,
-    active: Active,
-    /// What is received from by looking, and not by an operation.
-    looked_at: Vec<Token>,
-    /// Whose last receive has left something behind. It is received when a shard is about to look at it, into the block
-    /// that was used last.
+    active: ActiveSet,
+    /// Connections whose pending receive is done by polling instead of by an operation.
+    polled: Vec<Token>,
+    /// Connections whose last receive left data in the socket. The rest is read only when the shard asks for
+    /// it, into the most recently used block.
     remainders: VecDeque<Token>,
-    left_behind: LeftBehind,
+    unread_check: UnreadCheck,
     random: RandomNumbers,
 }
 
@@ -74,42 +77,42 @@ struct Connecting {
 }
 
 impl IoUringDriver {
-    /// A driver that has nothing registered yet. It looks for `busy_poll` before it sleeps.
+    /// Creates a driver that spins for up to `busy_poll` before it sleeps.
     ///
     /// # Errors
     ///
-    /// Why this process can't have one: the kernel is older than Linux 5.19, or something forbids it (a
-    /// container's seccomp profile, `kernel.io_uring_disabled`), or the process is out of descriptors.
+    /// Fails if the kernel is older than Linux 5.19, if `io_uring` is forbidden (by a seccomp profile or
+    /// `kernel.io_uring_disabled`), or if the process is out of descriptors.
     pub fn new(busy_poll: Duration) -> io::Result<Self> {
         Self::with_features(Features::find()?, busy_poll, None)
     }
 
-    /// One that uses nothing of `io_uring` that Linux 5.19 does not have.
+    /// Creates a driver that uses only the features of Linux 5.19, for tests.
     ///
     /// # Errors
     ///
-    /// As [`IoUringDriver::new`].
+    /// See [`IoUringDriver::new`].
     #[doc(hidden)]
     pub fn as_on_the_oldest_kernel() -> io::Result<Self> {
         Self::with_features(Features::OLDEST, Duration::ZERO, None)
     }
 
-    /// One that has no block picked by the kernel, as where it is not allowed to.
+    /// Creates a driver without a buffer ring, as in sandboxes that forbid one, for tests.
     ///
     /// # Errors
     ///
-    /// As [`IoUringDriver::new`].
+    /// See [`IoUringDriver::new`].
     #[doc(hidden)]
     pub fn without_provided_blocks() -> io::Result<Self> {
         let features = Features { provided_blocks: false, ..Features::find()? };
         Self::with_features(features, Duration::ZERO, None)
     }
 
-    /// One whose operations fail, or do less than they could, as `seed` says: for tests.
+    /// Creates a driver that injects failures and short transfers according to `seed`, for tests.
     ///
     /// # Errors
     ///
-    /// As [`IoUringDriver::new`].
+    /// See [`IoUringDriver::new`].
     #[doc(hidden)]
     pub fn with_faults(seed: u64) -> io::Result<Self> {
         let features = Features { zero_copy_to_itself: true, ..Features::find()? };
@@ -125,22 +128,22 @@ impl IoUringDriver {
             departures: Arc::default(),
             registered: Table::default(),
             listeners: Vec::new(),
-            completed: Completed::default(),
+            completed: CompletionQueues::default(),
             accepts_next: false,
             remainder_next: false,
             outer_loop: OuterLoop::new()?,
             busy_poll: BusyPoll::new(busy_poll),
-            active: Active::default(),
-            looked_at: Vec::new(),
+            active: ActiveSet::default(),
+            polled: Vec::new(),
             remainders: VecDeque::new(),
-            left_behind: LeftBehind::new(TOLD_AFTER),
+            unread_check: UnreadCheck::new(UNREAD_CHECK_INTERVAL),
             random: RandomNumbers::new(),
         })
     }
 
     fn insert(&mut self, token: Token, registered: Registered) -> Registration {
         let before = self.registered.insert(token, registered);
-        debug_assert!(before.is_none(), "a token names two things at once");
+        debug_assert!(before.is_none(), "the token is already registered");
         Registration::new(token, &self.departures)
     }
 
@@ -160,10 +163,10 @@ impl IoUringDriver {
                 None => {}
             }
         }
-        let is_there = |token: &Token| !departed.contains(token);
-        self.listeners.retain(is_there);
-        self.looked_at.retain(is_there);
-        self.remainders.retain(is_there);
+        let is_registered = |token: &Token| !departed.contains(token);
+        self.listeners.retain(is_registered);
+        self.polled.retain(is_registered);
+        self.remainders.retain(is_registered);
         self.completed.forget(&departed);
     }
 
@@ -194,7 +197,7 @@ impl IoUringDriver {
 
     fn has_accepted(&self) -> bool {
         self.listeners.iter().any(|token| match self.registered.get(token) {
-            Some(Registered::Listening(listening)) => listening.has_some(),
+            Some(Registered::Listening(listening)) => listening.has_pending(),
             _ => false,
         })
     }
@@ -209,128 +212,124 @@ impl IoUringDriver {
     }
 
     #[cfg(test)]
-    pub(super) fn accepted_and_not_taken(&self) -> usize {
-        let not_taken = |registered: &Registered| match registered {
-            Registered::Listening(listening) => listening.not_taken(),
+    pub(super) fn pending_accepts(&self) -> usize {
+        let pending_accepts = |registered: &Registered| match registered {
+            Registered::Listening(listening) => listening.pending_accepts(),
             _ => 0,
         };
-        self.registered.values().map(not_taken).sum()
+        self.registered.values().map(pending_accepts).sum()
     }
 
-    /// Whether an answer is expected from it, which is worth looking for.
+    /// Returns whether a reply is likely on this connection, so that it is worth busy-polling.
     ///
-    /// Then no operation is begun: that the kernel is told to poll the socket, finds it readable, tells us, and
-    /// receives once we have asked it to, takes longer than asking for the bytes themselves. Nor does a send
-    /// wait for the others of its turn.
+    /// Such a connection bypasses the ring. Calling `recv` directly is faster than having the kernel arm a
+    /// poll, signal it and run the receive on the next `enter`. Its sends also go out immediately instead of
+    /// being batched.
     fn is_active(&self, token: Token) -> bool {
         !self.busy_poll.is_off() && self.active.contains(token)
     }
 
-    /// Waits at most for `timeout`, and looks for a while before that.
-    fn look_before_sleeping(
-        &mut self,
-        timeout: Option<Duration>,
-        arrived: &mut Vec<Token>,
-    ) -> io::Result<()> {
+    /// Spins for new work, then sleeps for up to `timeout` if there was none.
+    fn spin_then_wait(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
         let began = Instant::now();
-        // What was started is under way while we look.
-        if self.ring.has_something() {
+        // Submit new operations first, so that they progress while this thread spins.
+        if self.ring.has_work() {
             self.ring.enter(Wait::No)?;
         }
         let busy_poll = self.busy_poll;
-        let found = busy_poll.look(began, timeout, || self.try_active(arrived) || self.ring.has_something());
+        let found = busy_poll.spin(began, timeout, || self.try_active(arrived) || self.ring.has_work());
         if !found {
-            self.stop_looking();
+            self.stop_polling();
             self.ring.enter(timeout.map_or(Wait::Forever, Wait::For))?;
-        } else if self.ring.has_something() {
+        } else if self.ring.has_work() {
             self.ring.enter(Wait::No)?;
         }
-        self.take_note(arrived);
+        self.handle_completions(arrived);
         let after = (found || self.has_completed()).then(|| began.elapsed());
-        self.busy_poll.learn(after);
+        self.busy_poll.adapt(after);
         Ok(())
     }
 
-    /// Receives from the first connection that is looked at and has something.
+    /// Receives from the first polled connection that has data, and returns whether there was one.
     fn try_active(&mut self, arrived: &mut Vec<Token>) -> bool {
-        // In order: when it receives again, it comes behind the others.
-        let found = (0..self.looked_at.len()).find(|&index| self.look_at(self.looked_at[index], arrived));
-        found.map(|index| self.looked_at.remove(index)).is_some()
+        // Its next receive appends it to the list again, which gives round-robin order.
+        let found = (0..self.polled.len()).find(|&index| self.poll_connection(self.polled[index], arrived));
+        found.map(|index| self.polled.remove(index)).is_some()
     }
 
-    /// Receives from all connections that an outer event loop was told of.
-    fn look_at_told(&mut self, arrived: &mut Vec<Token>) {
-        let (registered, looked_at) = (&mut self.registered, &mut self.looked_at);
-        self.outer_loop.take_told(|token, ended| {
+    /// Receives from all connections that the outer event loop's `epoll` reports as readable.
+    fn poll_reported(&mut self, arrived: &mut Vec<Token>) {
+        let (registered, polled) = (&mut self.registered, &mut self.polled);
+        self.outer_loop.take_events(|token, ended| {
             if let Some(Registered::Connected(connection)) = registered.get_mut(&token)
-                && connection.told(ended)
+                && connection.mark_readable(ended)
             {
-                looked_at.push(token);
+                polled.push(token);
             }
         });
-        for index in 0..self.looked_at.len() {
-            self.look_at(self.looked_at[index], arrived);
+        for index in 0..self.polled.len() {
+            self.poll_connection(self.polled[index], arrived);
         }
-        // Those with nothing tell when there is something.
-        self.looked_at.clear();
+        // The connections without data will be reported again when some arrives.
+        self.polled.clear();
     }
 
-    /// Whether something has come.
-    fn look_at(&mut self, token: Token, arrived: &mut Vec<Token>) -> bool {
-        let Some(received) = self.look(token) else { return false };
+    /// Polls one connection and queues the completion. Returns whether there was one.
+    fn poll_connection(&mut self, token: Token, arrived: &mut Vec<Token>) -> bool {
+        let Some(received) = self.try_receive(token) else { return false };
         arrived.push(token);
         self.completed.push(received);
         true
     }
 
-    fn look(&mut self, token: Token) -> Option<Completion<Link>> {
+    fn try_receive(&mut self, token: Token) -> Option<Completion<Link>> {
         let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) else { return None };
-        let (memory, result) = connection.look(&mut self.ring)?;
+        let (memory, result) = connection.try_receive(&mut self.ring)?;
         self.active.note(token);
         Some(Completion::Received { token, memory, result })
     }
 
-    /// Tells of connections that have something, and that no operation tells of.
-    fn tell_of_what_is_left(&mut self, arrived: &mut Vec<Token>) {
-        // Of those that are looked at, a wait finds one at a time.
-        let waiting = self.remainders.iter().chain(&self.looked_at).filter_map(|&token| {
+    /// Reports readable connections that have no operation in flight, and so produce no completion.
+    fn report_unread(&mut self, arrived: &mut Vec<Token>) {
+        // Include the polled connections, because a wait receives from only one of them.
+        let waiting = self.remainders.iter().chain(&self.polled).filter_map(|&token| {
             match self.registered.get(&token)? {
                 Registered::Connected(connection) => Some((token, connection.socket())),
                 Registered::Listening(_) | Registered::Connecting(_) => None,
             }
         });
-        self.left_behind.tell(waiting, arrived);
+        self.unread_check.report(waiting, arrived);
     }
 
-    /// What a receive has left behind.
+    /// Receives from the next connection in `remainders` that has data.
     fn next_remainder(&mut self) -> Option<Completion<Link>> {
         while let Some(token) = self.remainders.pop_front() {
-            if let Some(received) = self.look(token) {
+            if let Some(received) = self.try_receive(token) {
                 return Some(received);
             }
-            // There was nothing after all.
+            // The socket was empty after all, so let the kernel wait for data.
             if let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) {
-                connection.stop_looking(&mut self.ring);
+                connection.stop_polling(&mut self.ring);
             }
         }
         None
     }
 
-    /// From here on the kernel looks.
-    fn stop_looking(&mut self) {
-        self.looked_at.clear();
+    /// Converts all polled receives into ring operations.
+    fn stop_polling(&mut self) {
+        self.polled.clear();
         self.remainders.clear();
         for registered in self.registered.values_mut() {
             if let Registered::Connected(connection) = registered {
-                connection.stop_looking(&mut self.ring);
+                connection.stop_polling(&mut self.ring);
             }
         }
     }
 
-    /// Somebody waits for this driver's descriptor from here on.
+    /// Switches to serving an outer event loop that waits on this driver's descriptor.
     fn serve_outer_loop(&mut self) -> io::Result<()> {
-        self.outer_loop.set_up(&mut self.ring, self.waker.raised_for_outer_loop())?;
-        self.stop_looking();
+        self.outer_loop.set_up(&mut self.ring, self.waker.switch_to_eventfd())?;
+        self.stop_polling();
         for registered in self.registered.values_mut() {
             if let Registered::Connected(connection) = registered {
                 connection.watch(&self.outer_loop);
@@ -339,25 +338,26 @@ impl IoUringDriver {
         Ok(())
     }
 
-    /// Takes note of all that has come to an end, without waiting.
-    fn look_around(&mut self, arrived: &mut Vec<Token>) -> io::Result<()> {
-        while self.ring.has_something() {
+    /// Submits new operations and handles all available completions, without blocking.
+    fn drain_ring(&mut self, arrived: &mut Vec<Token>) -> io::Result<()> {
+        while self.ring.has_work() {
             self.ring.enter(Wait::No)?;
-            // What has ended may have begun something else: on older kernels, to receive what is there.
-            if self.take_note(arrived) < ring::WORKED_THROUGH_MIN && !self.ring.has_unsubmitted() {
+            // Repeat if the kernel may have deferred work, or if a completion started a new operation.
+            // Without a buffer ring, for example, a readiness poll starts the receive.
+            if self.handle_completions(arrived) < ring::TASK_WORK_BATCH_MIN && !self.ring.has_unsubmitted() {
                 break;
             }
         }
         Ok(())
     }
 
-    /// What has come to an end since the last time; how much that was.
-    fn take_note(&mut self, arrived: &mut Vec<Token>) -> usize {
+    /// Handles the completions in the ring and returns their number.
+    fn handle_completions(&mut self, arrived: &mut Vec<Token>) -> usize {
         let mut count = 0;
         while let Some(completion) = self.ring.next() {
             count += 1;
             match completion {
-                ring::Completion::Woken => self.waker.take_note(),
+                ring::Completion::Woken => self.waker.acknowledge(),
                 ring::Completion::Accepted { owner, id, connection } => {
                     if let Some((listening, ring)) = self.listening(Token(owner)) {
                         listening.ended(ring, id, connection);
@@ -419,7 +419,8 @@ impl IoUringDriver {
         match self.registered.get_mut(&token)? {
             Registered::Connecting(connecting) if connecting.id == id => {
                 if let Err(error) = result {
-                    // Some kernels say `ECONNRESET` of any failure, and leave the true one with the socket.
+                    // Some kernels report every failure as `ECONNRESET`, and leave the real error on the
+                    // socket.
                     let error = connecting.link.stream().take_error().ok().flatten().unwrap_or(error);
                     if let Err(error) = connecting.failures.failed(error) {
                         self.registered.remove(&token);
@@ -471,7 +472,7 @@ impl Driver for IoUringDriver {
     fn listen(&mut self, token: Token, listener: &TcpListener) -> io::Result<Registration> {
         self.unregister_departed();
         system_calls::prepare_listener(listener)?;
-        // As with a connection.
+        // The socket must be blocking; see `register`.
         listener.set_nonblocking(false)?;
         let listening = Listening::new(token, listener.try_clone()?);
         self.listeners.push(token);
@@ -492,7 +493,7 @@ impl Driver for IoUringDriver {
     ) -> io::Result<Registration> {
         self.unregister_departed();
         let link = Link::unconnected(address, source)?;
-        system_calls::take_urgent_bytes_as_others(link.stream())?;
+        system_calls::set_oob_inline(link.stream())?;
         let id = start_connecting(&mut self.ring, token, &link);
         let connecting = Connecting { link, id, failures: Failures::default() };
         Ok(self.insert(token, Registered::Connecting(connecting)))
@@ -500,32 +501,34 @@ impl Driver for IoUringDriver {
 
     fn register(&mut self, token: Token, link: &Link) -> io::Result<Registration> {
         self.unregister_departed();
-        // An operation on a socket that does not block is not waited for by the kernel either. One that
-        // another driver had may be such.
+        // On a non-blocking socket, `io_uring` fails with `EAGAIN` instead of waiting. A socket from another
+        // driver may be non-blocking.
         link.stream().set_nonblocking(false)?;
-        system_calls::take_urgent_bytes_as_others(link.stream())?;
+        system_calls::set_oob_inline(link.stream())?;
         let connection = Connection::new(token, link, self.ring.features(), &self.outer_loop);
         Ok(self.insert(token, Registered::Connected(connection)))
     }
 
     fn receive(&mut self, token: Token, memory: Option<ReceiveMemory>, at_most: usize) {
-        let by_looking = !self.outer_loop.is_wanted() && self.is_active(token);
+        let by_polling = !self.outer_loop.is_wanted() && self.is_active(token);
         let Some((connection, ring)) = self.connection(token) else { return };
-        match connection.receive(ring, memory, at_most, by_looking) {
-            FoundBy::System => {}
-            FoundBy::Looking => self.looked_at.push(token),
-            FoundBy::Remainder => self.remainders.push_back(token),
+        match connection.receive(ring, memory, at_most, by_polling) {
+            DataSource::System => {}
+            DataSource::Polling => self.polled.push(token),
+            DataSource::Remainder => self.remainders.push_back(token),
         }
     }
 
     fn send(&mut self, token: Token, batch: SendBatch) {
-        // The end of an operation would have an outer loop wake up, and find nothing to do. A large batch is copied while
-        // it is in the processor's cache: with many links, the batches of a turn don't fit there together.
-        let at_once =
-            self.outer_loop.is_wanted() || self.is_active(token) || socket::has_bytes(&batch, AT_ONCE_MIN);
+        // Bypass the ring under an outer loop, which the completion would wake for nothing. Also bypass it
+        // for a large batch, so that it is copied while still cached: the batches of many links do not fit in
+        // the cache together.
+        let is_direct = self.outer_loop.is_wanted()
+            || self.is_active(token)
+            || socket::has_bytes(&batch, DIRECT_SEND_MIN);
         let Some((connection, ring)) = self.connection(token) else { return };
-        if at_once {
-            if let Some((batch, result)) = connection.send_at_once(ring, batch) {
+        if is_direct {
+            if let Some((batch, result)) = connection.send_direct(ring, batch) {
                 self.completed.push(Completion::Sent { token, batch, result });
             }
         } else {
@@ -539,30 +542,30 @@ impl Driver for IoUringDriver {
 
     fn wait(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
         self.unregister_departed();
-        self.tell_of_what_is_left(arrived);
+        self.report_unread(arrived);
         if self.outer_loop.is_due() {
             self.serve_outer_loop()?;
         }
         if self.outer_loop.is_wanted() {
-            self.look_at_told(arrived);
+            self.poll_reported(arrived);
         }
         if timeout == Some(Duration::ZERO) || self.has_completed() {
             self.try_active(arrived);
-            return self.look_around(arrived);
+            return self.drain_ring(arrived);
         }
         if self.outer_loop.is_wanted() {
-            self.stop_looking();
+            self.stop_polling();
         } else if !self.busy_poll.is_off() {
-            return self.look_before_sleeping(timeout, arrived);
+            return self.spin_then_wait(timeout, arrived);
         }
         self.ring.enter(timeout.map_or(Wait::Forever, Wait::For))?;
-        self.take_note(arrived);
+        self.handle_completions(arrived);
         Ok(())
     }
 
     fn next(&mut self) -> Option<Completion<Link>> {
         self.unregister_departed();
-        // In turn, so that neither strangers nor links keep the others from being looked at.
+        // Alternate, so that neither a connection flood nor link traffic can starve the other.
         self.accepts_next = !self.accepts_next;
         if (self.accepts_next || !self.completed.has_next())
             && let Some(accepted) = self.next_accepted()
@@ -574,7 +577,7 @@ impl Driver for IoUringDriver {
 
     fn next_received(&mut self) -> Option<Completion<Link>> {
         self.unregister_departed();
-        // In turn, as above.
+        // Alternate, as in `next`.
         self.remainder_next = !self.remainder_next;
         let remainder = if self.remainder_next { self.next_remainder() } else { None };
         remainder.or_else(|| self.completed.next_received()).or_else(|| self.next_remainder())
@@ -583,7 +586,7 @@ impl Driver for IoUringDriver {
     fn release(&mut self, registration: Registration) -> Released {
         self.unregister_departed();
         let token = registration.into_token();
-        self.looked_at.retain(|&looked_at| looked_at != token);
+        self.polled.retain(|&polled| polled != token);
         self.remainders.retain(|&left| left != token);
         let mut released = match self.registered.remove(&token) {
             Some(Registered::Connected(connection)) => {
@@ -609,19 +612,20 @@ impl Driver for IoUringDriver {
         self.ring.has_unsubmitted()
             || self.outer_loop.is_due()
             || self.has_completed()
-            || !self.looked_at.is_empty()
+            || !self.polled.is_empty()
             || self.departures.any()
     }
 }
 
-/// Readable when something has come to an end. It is from the first wait on after this was asked for.
+/// The descriptor becomes readable when the driver has work. This takes effect at the first wait after the
+/// descriptor is requested.
 impl AsFd for IoUringDriver {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.outer_loop.descriptor()
     }
 }
 
-/// As [`AsFd`].
+/// See [`AsFd`].
 impl AsRawFd for IoUringDriver {
     fn as_raw_fd(&self) -> RawFd {
         self.as_fd().as_raw_fd()

@@ -1,3 +1,5 @@
+//! The `io_uring` driver's state for each connection and listener, and its retry policy.
+
 use std::collections::VecDeque;
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -10,71 +12,71 @@ use crate::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
 use crate::sys::ring::{Features, OperationId, Ring, Work};
 use crate::{Link, sys};
 
-/// Bytes from which on a send is made without a copy, where the network does that: below it, keeping track
-/// of the pages costs more than the copy.
+/// The smallest batch that is sent with zero copy. Below this size, tracking the pages costs more than
+/// copying.
 const ZERO_COPY_MIN: usize = 128 * 1024;
 
-/// Where a receive needs memory of its own, it gets no block for fewer bytes than this: whoever asks for so
-/// few may be a stranger, and there may be many of them.
+/// Receives up to this size get a buffer of exactly their size instead of a block. They may come from
+/// handshakes with unauthenticated clients, of which there can be many.
 const SMALL_RECEIVE_MAX: usize = 4096;
 
-/// A connection, and what is under way on it.
+/// A connection and its pending operations.
 pub(super) struct Connection {
     token: Token,
     socket: Arc<TcpStream>,
     receiving: Option<Receiving>,
     sending: Option<OperationId>,
-    /// Whether the last receive has left something in the socket.
+    /// Whether the last receive left data in the socket.
     more_to_receive: bool,
-    /// Where the socket tells an outer event loop of itself.
-    told: Option<Told>,
-    /// Whether the network copies what is sent without a copy: then it is better sent as usual.
+    /// Set if the socket is registered with the outer event loop's `epoll`.
+    epoll: Option<EpollState>,
+    /// Whether the kernel copies zero-copy sends anyway, as on loopback. An ordinary send is then cheaper.
     pub(super) copies: bool,
     receive_failures: Failures,
     send_failures: Failures,
 }
 
-/// What a socket has told an outer event loop.
+/// The readiness that the outer event loop's `epoll` has reported for a socket.
 #[derive(Default)]
-struct Told {
-    /// Whether there may be something to receive.
+struct EpollState {
+    /// Whether the socket may have data.
     readable: bool,
-    /// The peer has ended its direction, or the connection has failed. Behind the last byte that comes the end, which
-    /// is not told once more.
+    /// Whether the peer has shut down or the connection has failed. `epoll` reports this only once, possibly
+    /// before the last bytes are read.
     ended: bool,
 }
 
+/// A pending receive.
 struct Receiving {
-    by: By,
+    mode: ReceiveMode,
     at_most: usize,
-    /// Whether its memory was given to us.
+    /// Whether the buffer came from the shard, and must be returned to it.
     is_lent: bool,
 }
 
-/// Who finds out that there is something to receive.
+/// How the driver learns that a new receive has data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum FoundBy {
-    /// The system, when something comes.
+pub(super) enum DataSource {
+    /// The kernel reports it, through the ring or through `epoll`.
     System,
-    /// The driver, which [looks](Connection::look) as long as it does not sleep.
-    Looking,
-    /// It is known already: the last receive has left something behind.
+    /// The driver [polls](Connection::try_receive) the socket until it goes to sleep.
+    Polling,
+    /// Data is already waiting, because the last receive did not drain the socket.
     Remainder,
 }
 
-/// How something is received.
-enum By {
+/// How a pending receive is performed.
+enum ReceiveMode {
     Operation(OperationId),
-    /// Nothing is under way yet: the driver looks for itself as long as it does not sleep, or when the socket has told
-    /// of something.
-    Looking(Option<ReceiveMemory>),
+    /// No operation is in flight. The driver calls `recv` itself, while spinning or after an `epoll` event.
+    Polling(Option<ReceiveMemory>),
 }
 
 impl Receiving {
     fn id(&self) -> Option<OperationId> {
-        match self.by {
-            By::Operation(id) => Some(id),
-            By::Looking(_) => None,
+        match self.mode {
+            ReceiveMode::Operation(id) => Some(id),
+            ReceiveMode::Polling(_) => None,
         }
     }
 }
@@ -87,7 +89,7 @@ impl Connection {
             receiving: None,
             sending: None,
             more_to_receive: false,
-            told: None,
+            epoll: None,
             copies: !features.zero_copy_to_itself && link.peer_address().ip().to_canonical().is_loopback(),
             receive_failures: Failures::default(),
             send_failures: Failures::default(),
@@ -100,82 +102,85 @@ impl Connection {
         &self.socket
     }
 
-    /// From here on the socket tells `outer_loop` of itself, if somebody waits there.
+    /// Registers the socket with `outer_loop`, if that is in use.
     pub(super) fn watch(&mut self, outer_loop: &OuterLoop) {
-        self.told = outer_loop.watch(self.token, &self.socket).then(Told::default);
+        self.epoll = outer_loop.watch(self.token, &self.socket).then(EpollState::default);
     }
 
-    /// The socket has told that there is something, or that it has `ended`. Whether it is to be
-    /// [looked at](Connection::look) for that.
-    pub(super) fn told(&mut self, ended: bool) -> bool {
-        let Some(told) = &mut self.told else { return false };
-        told.ended |= ended;
-        let is_new = !std::mem::replace(&mut told.readable, true);
-        is_new && matches!(self.receiving, Some(Receiving { by: By::Looking(_), .. }))
+    /// Records an `epoll` event. Returns whether the driver must now [poll](Connection::try_receive) the
+    /// socket.
+    pub(super) fn mark_readable(&mut self, ended: bool) -> bool {
+        let Some(epoll) = &mut self.epoll else { return false };
+        epoll.ended |= ended;
+        let is_new = !std::mem::replace(&mut epoll.readable, true);
+        is_new && matches!(self.receiving, Some(Receiving { mode: ReceiveMode::Polling(_), .. }))
     }
 
-    /// Begins to receive: by looking as long as the driver does not sleep, if `by_looking`.
+    /// Starts a receive. With `by_polling`, no operation is submitted until the driver goes to sleep.
     pub(super) fn receive(
         &mut self,
         ring: &mut Ring,
         memory: Option<ReceiveMemory>,
         at_most: usize,
-        by_looking: bool,
-    ) -> FoundBy {
-        debug_assert!(self.receiving.is_none(), "one receive at a time");
+        by_polling: bool,
+    ) -> DataSource {
+        debug_assert!(self.receiving.is_none(), "a receive is already in flight");
         let is_lent = memory.is_some();
-        let found_by = match &self.told {
-            Some(told) if !told.readable => FoundBy::System,
-            Some(_) => FoundBy::Looking,
-            None if by_looking => FoundBy::Looking,
-            None if self.more_to_receive && at_most > SHORT_RECEIVE_MAX => FoundBy::Remainder,
-            None => FoundBy::System,
+        let source = match &self.epoll {
+            Some(epoll) if !epoll.readable => DataSource::System,
+            Some(_) => DataSource::Polling,
+            None if by_polling => DataSource::Polling,
+            None if self.more_to_receive && at_most > SHORT_RECEIVE_MAX => DataSource::Remainder,
+            None => DataSource::System,
         };
-        if found_by == FoundBy::System && self.told.is_none() {
+        if source == DataSource::System && self.epoll.is_none() {
             self.start_receive(ring, memory, at_most, is_lent);
         } else {
-            self.receiving = Some(Receiving { by: By::Looking(memory), at_most, is_lent });
+            self.receiving = Some(Receiving { mode: ReceiveMode::Polling(memory), at_most, is_lent });
         }
-        found_by
+        source
     }
 
-    /// What has come, if it is looked for.
-    pub(super) fn look(&mut self, ring: &mut Ring) -> Option<(ReceiveMemory, io::Result<usize>)> {
-        let Receiving { by: By::Looking(memory), at_most, is_lent } = self.receiving.as_mut()? else {
+    /// Attempts a polled receive. Returns `None` if there is none, or if it would block and stays pending.
+    pub(super) fn try_receive(&mut self, ring: &mut Ring) -> Option<(ReceiveMemory, io::Result<usize>)> {
+        let Receiving { mode: ReceiveMode::Polling(memory), at_most, is_lent } = self.receiving.as_mut()?
+        else {
             return None;
         };
-        let mut looking = memory.take().unwrap_or_else(|| own_memory(ring, *at_most));
-        match system_calls::receive(&self.socket, &mut looking, *at_most) {
+        let mut buffer = memory.take().unwrap_or_else(|| allocate_buffer(ring, *at_most));
+        match system_calls::receive(&self.socket, &mut buffer, *at_most) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 if *is_lent {
-                    *memory = Some(looking);
+                    *memory = Some(buffer);
                 } else {
-                    ring.blocks().put_memory(looking);
+                    ring.blocks().put_memory(buffer);
                 }
                 self.more_to_receive = false;
-                if let Some(told) = &mut self.told {
-                    told.readable = false;
+                if let Some(epoll) = &mut self.epoll {
+                    epoll.readable = false;
                 }
                 None
             }
             result => {
-                let asked_for = (*at_most).min(looking.room());
-                let is_all = result.as_ref().is_ok_and(|&received| received < asked_for);
-                self.more_to_receive = !is_all;
-                if let Some(told) = &mut self.told {
-                    // What comes from here on is told. The end is not, where it was before.
-                    told.readable = told.ended || !is_all;
+                let asked_for = (*at_most).min(buffer.room());
+                let is_drained = result.as_ref().is_ok_and(|&received| received < asked_for);
+                self.more_to_receive = !is_drained;
+                if let Some(epoll) = &mut self.epoll {
+                    // New data will raise a new event, but an end of stream that was already reported will
+                    // not.
+                    epoll.readable = epoll.ended || !is_drained;
                 }
                 self.receiving = None;
-                Some((looking, result))
+                Some((buffer, result))
             }
         }
     }
 
-    /// What is looked for is received by an operation from here on.
-    pub(super) fn stop_looking(&mut self, ring: &mut Ring) {
-        if let Some(Receiving { by: By::Looking(_), .. }) = self.receiving
-            && let Some(Receiving { by: By::Looking(memory), at_most, is_lent }) = self.receiving.take()
+    /// Converts a polled receive into a ring operation.
+    pub(super) fn stop_polling(&mut self, ring: &mut Ring) {
+        if let Some(Receiving { mode: ReceiveMode::Polling(_), .. }) = self.receiving
+            && let Some(Receiving { mode: ReceiveMode::Polling(memory), at_most, is_lent }) =
+                self.receiving.take()
         {
             self.start_receive(ring, memory, at_most, is_lent);
         }
@@ -196,10 +201,10 @@ impl Connection {
             None => Work::AwaitReadable { socket },
         };
         let id = ring.start(self.token.0, work);
-        self.receiving = Some(Receiving { by: By::Operation(id), at_most, is_lent });
+        self.receiving = Some(Receiving { mode: ReceiveMode::Operation(id), at_most, is_lent });
     }
 
-    /// A receive has ended. What has come of it, unless it is made again or is not this one's.
+    /// Handles the completion of a receive. Returns `None` if it is stale or the receive was restarted.
     pub(super) fn received(
         &mut self,
         ring: &mut Ring,
@@ -224,7 +229,7 @@ impl Connection {
             }
             Ok(_) => {
                 self.more_to_receive = true;
-                let memory = own_memory(ring, at_most);
+                let memory = allocate_buffer(ring, at_most);
                 self.start_receive(ring, Some(memory), at_most, is_lent);
                 return None;
             }
@@ -232,9 +237,9 @@ impl Connection {
                 let no_block = memory.is_none() && error.raw_os_error() == Some(libc::ENOBUFS);
                 match self.receive_failures.failed(error) {
                     Ok(()) => {
-                        // Something has come, and all blocks are picked: it gets one by itself.
+                        // Data has arrived but the buffer ring is empty, so retry with a dedicated buffer.
                         self.more_to_receive |= no_block;
-                        let memory = memory.or_else(|| no_block.then(|| own_memory(ring, at_most)));
+                        let memory = memory.or_else(|| no_block.then(|| allocate_buffer(ring, at_most)));
                         self.start_receive(ring, memory, at_most, is_lent);
                         return None;
                     }
@@ -245,13 +250,14 @@ impl Connection {
         Some((memory.unwrap_or_else(|| ring.blocks().take()), result))
     }
 
-    /// Sends at once, with a system call; what finds no room becomes an operation.
-    pub(super) fn send_at_once(
+    /// Sends with a direct system call. Falls back to a ring operation if that would block or zero copy is
+    /// better.
+    pub(super) fn send_direct(
         &mut self,
         ring: &mut Ring,
         batch: SendBatch,
     ) -> Option<(SendBatch, io::Result<usize>)> {
-        if !self.is_better_not_copied(ring, &batch) {
+        if !self.prefers_zero_copy(ring, &batch) {
             match system_calls::send(&self.socket, &batch) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => return Some((batch, result)),
@@ -261,19 +267,19 @@ impl Connection {
         None
     }
 
-    fn is_better_not_copied(&self, ring: &Ring, batch: &SendBatch) -> bool {
+    fn prefers_zero_copy(&self, ring: &Ring, batch: &SendBatch) -> bool {
         ring.features().zero_copy && !self.copies && batch.can_be_shared() && has_bytes(batch, ZERO_COPY_MIN)
     }
 
-    /// Begins to send.
+    /// Starts a send operation.
     pub(super) fn send(&mut self, ring: &mut Ring, batch: SendBatch) {
-        debug_assert!(self.sending.is_none(), "one send at a time");
-        let zero_copy = self.is_better_not_copied(ring, &batch);
+        debug_assert!(self.sending.is_none(), "a send is already in flight");
+        let zero_copy = self.prefers_zero_copy(ring, &batch);
         let socket = Arc::clone(&self.socket);
         self.sending = Some(ring.start(self.token.0, Work::Send { socket, batch, zero_copy }));
     }
 
-    /// A send has ended. What has come of it, unless it is made again or is not this one's.
+    /// Handles the completion of a send. Returns `None` if it is stale or the send was restarted.
     pub(super) fn sent(
         &mut self,
         ring: &mut Ring,
@@ -299,23 +305,23 @@ impl Connection {
         Some((batch, result))
     }
 
-    /// What is under way is to end, and nobody wants to know how.
+    /// Cancels the pending operations without waiting for their results.
     pub(super) fn abandon(self, ring: &mut Ring) {
         let receiving = self.receiving.as_ref().and_then(Receiving::id);
         receiving.into_iter().chain(self.sending).for_each(|id| ring.cancel(id));
-        if let Some(Receiving { by: By::Looking(Some(memory)), .. }) = self.receiving {
+        if let Some(Receiving { mode: ReceiveMode::Polling(Some(memory)), .. }) = self.receiving {
             ring.blocks().put_memory(memory);
         }
     }
 
-    /// Ends what is under way, and waits for that.
+    /// Cancels the pending operations, waits for them, and returns their buffers.
     pub(super) fn release(mut self, ring: &mut Ring) -> Released {
         let mut released = Released::default();
         match self.receiving.take() {
-            Some(Receiving { by: By::Operation(id), is_lent, .. }) => {
+            Some(Receiving { mode: ReceiveMode::Operation(id), is_lent, .. }) => {
                 released.received = self.stop(ring, id).and_then(|ended| after_receive(ring, ended, is_lent));
             }
-            Some(Receiving { by: By::Looking(memory), .. }) => {
+            Some(Receiving { mode: ReceiveMode::Polling(memory), .. }) => {
                 released.received = memory.map(|memory| (memory, 0));
             }
             None => {}
@@ -325,8 +331,8 @@ impl Connection {
         {
             let result = match result {
                 Ok(sent) => Ok(sent as usize),
-                // One that failed without fault of its connection has sent nothing.
-                Err(error) if is_passing(&error) => Ok(0),
+                // A send that was cancelled or failed transiently has sent nothing.
+                Err(error) if is_transient(&error) => Ok(0),
                 Err(error) => Err(error),
             };
             released.sent = work.into_batch().map(|batch| (batch, result));
@@ -334,13 +340,14 @@ impl Connection {
         released
     }
 
-    /// As [`stop`]. A connection whose memory does not come back is of no use to whoever has it next.
+    /// Calls [`stop`], and shuts the socket down if that fails. The operation may then still transfer bytes,
+    /// so the next owner could not use the stream.
     fn stop(&self, ring: &mut Ring, id: OperationId) -> Option<(Work, io::Result<u32>)> {
         stop(ring, id).inspect_err(|_| drop(self.socket.shutdown(Shutdown::Both))).ok().flatten()
     }
 }
 
-/// A receive was ended. What has come of it is to be given back, and so is memory that is not ours.
+/// Returns the buffer of a stopped receive if it holds data or belongs to the shard. Otherwise recycles it.
 fn after_receive(
     ring: &mut Ring,
     (work, result): (Work, io::Result<u32>),
@@ -355,18 +362,18 @@ fn after_receive(
     None
 }
 
-/// Waits for the end of what is under way.
+/// Cancels an operation and waits for its completion.
 pub(super) fn stop(ring: &mut Ring, id: OperationId) -> io::Result<Option<(Work, io::Result<u32>)>> {
-    // By a fault of ours, where the ring is another thread's, or by a kernel without memory.
-    ring.stop(id).inspect_err(|error| tracing::error!("an operation could not be ended: {error}"))
+    // This fails if it is called on the wrong thread, which is a bug, or if the kernel is out of memory.
+    ring.stop(id).inspect_err(|error| tracing::error!("cannot cancel an io_uring operation: {error}"))
 }
 
-/// Memory for a receive that has something to receive, and no memory.
-fn own_memory(ring: &mut Ring, at_most: usize) -> ReceiveMemory {
+/// Returns a buffer for a receive that was started without one.
+fn allocate_buffer(ring: &mut Ring, at_most: usize) -> ReceiveMemory {
     if at_most <= SMALL_RECEIVE_MAX { ReceiveMemory::with_len(at_most) } else { ring.blocks().take() }
 }
 
-/// Whether `batch` has so many bytes or more.
+/// Returns whether `batch` holds at least `at_least` bytes.
 pub(super) fn has_bytes(batch: &SendBatch, at_least: usize) -> bool {
     let mut len = 0;
     batch.iter().any(|bytes| {
@@ -377,22 +384,21 @@ pub(super) fn has_bytes(batch: &SendBatch, at_least: usize) -> bool {
 
 const _: () = assert!(SMALL_RECEIVE_MAX < BLOCK_SIZE);
 
-/// Operations under way that accept one connection each. One operation that accepts all that come would know
-/// no bound: while the shard is kept from running, strangers could have it hold as many descriptors as
-/// they like.
-const UNDER_WAY_MAX: usize = 32;
+/// The most accept operations in flight. Multishot accept is not used because it has no bound: while the
+/// shard is stalled, unauthenticated clients could make the process hold any number of descriptors.
+const ACCEPTS_MAX: usize = 32;
 
-/// A listener, and what is under way on it.
+/// A listener and its accept operations.
 pub(super) struct Listening {
     token: Token,
-    /// The same listener as the node's, by a descriptor of its own.
+    /// A duplicate of the node's listener.
     listener: Arc<TcpListener>,
-    /// How many connections the shard takes.
-    room: usize,
-    under_way: Vec<OperationId>,
-    /// Whether all that is under way was told to end.
-    ending: bool,
-    /// What the shard has not taken yet: at most what was under way.
+    /// How many more connections the shard will take.
+    quota: usize,
+    in_flight: Vec<OperationId>,
+    /// Whether all in-flight operations have been cancelled. None is started until they have completed.
+    cancelling: bool,
+    /// The results that the shard has not taken yet.
     accepted: VecDeque<io::Result<OwnedFd>>,
     failures: Failures,
 }
@@ -402,57 +408,58 @@ impl Listening {
         Self {
             token,
             listener: Arc::new(listener),
-            room: 0,
-            under_way: Vec::new(),
-            ending: false,
+            quota: 0,
+            in_flight: Vec::new(),
+            cancelling: false,
             accepted: VecDeque::new(),
             failures: Failures::default(),
         }
     }
 
     pub(super) fn accept(&mut self, ring: &mut Ring, at_most: usize) {
-        self.room = at_most;
+        self.quota = at_most;
         self.balance(ring);
     }
 
-    /// Has as much under way as there is room for, but for what waits to be taken.
+    /// Adjusts the number of in-flight accepts to the quota, minus the results that are already waiting.
     fn balance(&mut self, ring: &mut Ring) {
-        let wanted = self.room.saturating_sub(self.accepted.len()).min(UNDER_WAY_MAX);
-        if self.under_way.is_empty() {
-            self.ending = false;
+        let wanted = self.quota.saturating_sub(self.accepted.len()).min(ACCEPTS_MAX);
+        if self.in_flight.is_empty() {
+            self.cancelling = false;
         }
-        if self.ending {
+        if self.cancelling {
             return;
         }
-        if self.under_way.len() > wanted {
-            // All of them, and as many as are wanted begin anew then. The kernel tells of a connection to one
-            // operation alone: if it is that which was ended, the others do not know that there is one.
-            self.ending = true;
-            self.under_way.iter().for_each(|&id| ring.cancel(id));
+        if self.in_flight.len() > wanted {
+            // Cancel all of them, and start the right number afterwards. The kernel wakes only one operation
+            // per connection. If that one were cancelled, the others would miss the connection.
+            self.cancelling = true;
+            self.in_flight.iter().for_each(|&id| ring.cancel(id));
             return;
         }
-        // What fails (for want of descriptors, say) fails again at once. So that has to be taken first.
+        // A failure such as `EMFILE` would repeat immediately, so wait until the shard has taken it.
         if self.accepted.back().is_some_and(Result::is_err) {
             return;
         }
-        while self.under_way.len() < wanted {
+        while self.in_flight.len() < wanted {
             let listener = Arc::clone(&self.listener);
-            self.under_way.push(ring.start(self.token.0, Work::Accept { listener }));
+            self.in_flight.push(ring.start(self.token.0, Work::Accept { listener }));
         }
     }
 
-    /// An operation has ended.
+    /// Handles the completion of an accept.
     pub(super) fn ended(&mut self, ring: &mut Ring, id: OperationId, connection: io::Result<OwnedFd>) {
-        let Some(index) = self.under_way.iter().position(|&under_way| under_way == id) else { return };
-        self.under_way.swap_remove(index);
+        // The operation may belong to an earlier listener that had the same token.
+        let Some(index) = self.in_flight.iter().position(|&pending| pending == id) else { return };
+        self.in_flight.swap_remove(index);
         match connection {
             Ok(connection) => {
                 self.failures.succeeded();
                 self.accepted.push_back(Ok(connection));
             }
-            Err(error) if self.ending && error.raw_os_error() == Some(libc::ECANCELED) => {}
+            Err(error) if self.cancelling && error.raw_os_error() == Some(libc::ECANCELED) => {}
             Err(error) => {
-                // One failure is as good as many of the same.
+                // Report only the first of consecutive failures.
                 let is_first = self.accepted.back().is_none_or(Result::is_ok);
                 if let Some(error) = self.failures.failed(error).err().filter(|_| is_first) {
                     self.accepted.push_back(Err(error));
@@ -462,18 +469,18 @@ impl Listening {
         self.balance(ring);
     }
 
-    /// Whether [`Listening::take`] gives something.
-    pub(super) fn has_some(&self) -> bool {
-        self.room > 0 && !self.accepted.is_empty()
+    /// Returns whether [`Listening::take`] would return a result.
+    pub(super) fn has_pending(&self) -> bool {
+        self.quota > 0 && !self.accepted.is_empty()
     }
 
-    /// The next connection, if there is room for one.
+    /// Returns the next accepted connection, if the quota allows.
     pub(super) fn take(&mut self, ring: &mut Ring) -> Option<io::Result<(Link, SocketAddr)>> {
-        if self.room == 0 {
+        if self.quota == 0 {
             return None;
         }
         let connection = self.accepted.pop_front()?;
-        self.room -= 1;
+        self.quota -= 1;
         self.balance(ring);
         Some(connection.and_then(|descriptor| {
             let stream = TcpStream::from(descriptor);
@@ -482,48 +489,49 @@ impl Listening {
         }))
     }
 
-    /// What is under way is to end. What comes of it all the same is closed.
+    /// Cancels the operations without waiting. Connections that they still accept are closed.
     pub(super) fn abandon(self, ring: &mut Ring) {
-        self.under_way.iter().for_each(|&id| ring.cancel(id));
+        self.in_flight.iter().for_each(|&id| ring.cancel(id));
     }
 
-    /// Ends what is under way, and waits for that: whoever listens next is to get what comes from here on.
+    /// Cancels the operations and waits for them, so that all later connections go to the listener's next
+    /// owner.
     pub(super) fn release(self, ring: &mut Ring) {
-        self.under_way.iter().for_each(|&id| ring.cancel(id));
-        for id in self.under_way {
+        self.in_flight.iter().for_each(|&id| ring.cancel(id));
+        for id in self.in_flight {
             let _ = stop(ring, id);
         }
     }
 
     #[cfg(test)]
-    pub(super) fn not_taken(&self) -> usize {
+    pub(super) fn pending_accepts(&self) -> usize {
         self.accepted.len()
     }
 }
 
-/// How often an operation is made again that failed through no fault of its connection.
+/// The number of consecutive transient failures after which an operation is no longer retried.
 const FAILURES_MAX: u32 = 1000;
 
-/// Failures in a row.
+/// Counts consecutive failures.
 #[derive(Default)]
 pub(super) struct Failures(u32);
 
 impl Failures {
-    /// An operation has failed. `Ok` where it is to be made again: its connection is not to blame.
+    /// Records a failure. Returns `Ok` if the operation should be retried.
     pub(super) fn failed(&mut self, error: io::Error) -> io::Result<()> {
         self.0 += 1;
-        if is_passing(&error) && self.0 < FAILURES_MAX { Ok(()) } else { Err(error) }
+        if is_transient(&error) && self.0 < FAILURES_MAX { Ok(()) } else { Err(error) }
     }
 
-    /// An operation has succeeded.
+    /// Resets the count.
     pub(super) fn succeeded(&mut self) {
         self.0 = 0;
     }
 }
 
-/// Whether an operation failed because it was ended or interrupted, for want of memory, or because this socket can't send
-/// without a copy: the next send is made with one.
-pub(super) fn is_passing(error: &io::Error) -> bool {
+/// Returns whether an error says nothing about the connection: the operation was cancelled or interrupted,
+/// memory ran out, or the socket does not support zero copy, in which case the retry copies.
+pub(super) fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
         Some(libc::ECANCELED | libc::EINTR | libc::EAGAIN | libc::ENOBUFS | libc::ENOMEM | libc::EOPNOTSUPP)
@@ -536,7 +544,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_passes_is_tried_again_but_not_for_ever() {
+    fn transient_failures_are_retried_up_to_a_limit() {
         let interrupted = || io::Error::from_raw_os_error(libc::EINTR);
         let mut failures = Failures::default();
         assert!(failures.failed(io::Error::from_raw_os_error(libc::ECONNRESET)).is_err());

@@ -1,3 +1,5 @@
+//! Wake-ups for the `io_uring` driver: from other threads, and towards an outer event loop.
+
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::TcpStream;
@@ -11,22 +13,23 @@ use rustix::io::Errno;
 use crate::driver::{self, Token};
 use crate::sys::ring::{Ring, RingAddress, Work};
 
-/// The owner of what is no registered thing's: its completions name nobody.
-const NOBODY: u64 = u64::MAX;
+/// The owner value of operations that belong to no registered socket.
+const NO_OWNER: u64 = u64::MAX;
 
-/// By which other threads end the wait of a ring.
+/// Lets other threads end a wait on the ring.
 pub(super) struct Waker {
     shared: Arc<Shared>,
-    /// Where the kernel lets any thread send a message to a ring. It is the driver's alone: whoever keeps a handle to this
-    /// keeps no ring open, and with it all that is under way there.
+    /// The ring's address, if the kernel supports messages to a ring. Only the driver holds it strongly, so
+    /// that a leftover waker cannot keep the ring and its operations alive.
     _ring: Option<Arc<RingAddress>>,
 }
 
 struct Shared {
-    /// Whether it was woken and has not taken note of that.
+    /// Set by a wake-up, and cleared when the driver sees it.
     woken: AtomicBool,
     ring: Option<Weak<RingAddress>>,
-    /// Everywhere else, and where an outer loop waits: it would be told late of a message.
+    /// The eventfd that is used if messages are unsupported. It is also used under an outer loop, which would
+    /// learn of a message late.
     event: Arc<OwnedFd>,
     for_outer_loop: AtomicBool,
 }
@@ -34,7 +37,7 @@ struct Shared {
 impl Waker {
     pub(super) fn new(ring: &mut Ring) -> io::Result<Self> {
         let event = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
-        ring.start(NOBODY, Work::Wakeable { event: Arc::clone(&event) });
+        ring.start(NO_OWNER, Work::Wakeable { event: Arc::clone(&event) });
         let ring = ring.address()?.map(Arc::new);
         let shared = Shared {
             woken: AtomicBool::new(false),
@@ -50,14 +53,14 @@ impl Waker {
         Arc::new(move || shared.wake())
     }
 
-    /// The event by which the ring is woken from here on.
-    pub(super) fn raised_for_outer_loop(&self) -> BorrowedFd<'_> {
+    /// Makes all later wake-ups use the eventfd, and returns it.
+    pub(super) fn switch_to_eventfd(&self) -> BorrowedFd<'_> {
         self.shared.for_outer_loop.store(true, Ordering::SeqCst);
         self.shared.event.as_fd()
     }
 
-    /// The ring has noticed.
-    pub(super) fn take_note(&self) {
+    /// Records that the driver has seen the wake-up.
+    pub(super) fn acknowledge(&self) {
         self.shared.woken.store(false, Ordering::SeqCst);
     }
 }
@@ -65,44 +68,43 @@ impl Waker {
 impl Shared {
     fn wake(&self) {
         if self.woken.swap(true, Ordering::SeqCst) {
-            return; // it has not noticed the last time yet
+            return; // an earlier wake-up is still pending
         }
         let ring = self.ring.as_ref().filter(|_| !self.for_outer_loop.load(Ordering::SeqCst));
         let by_message = ring.is_some_and(|ring| match ring.upgrade().map(|ring| ring.wake()) {
-            // Gone: there is nobody to wake.
+            // `None` means that the driver is gone, so there is nothing to wake.
             None | Some(Ok(())) => true,
-            // Not in use yet; it looks around when it is.
+            // The ring is not enabled yet. It reports a wake-up as soon as it is.
             Some(Err(error)) => error.raw_os_error() == Some(libc::EBADFD),
         });
         if !by_message {
-            // Fails only where the counter of wake-ups is full, and then one is under way.
+            // This fails only if the counter is full, and then a wake-up is already pending.
             let _ = rustix::io::write(&self.event, &1u64.to_ne_bytes());
         }
     }
 }
 
-/// Events that are taken at a time.
+/// The most events that one `epoll_wait` returns.
 const EVENTS_AT_A_TIME: usize = 64;
 
-/// What tells that the ring has something: its own event, and whoever wakes it.
+/// The `epoll` data of the ring's eventfd and of the waker's eventfd.
 const RING: u64 = u64::MAX;
 
-/// By which a socket says that nothing comes any more.
+/// The flags that mean that no more data will arrive.
 const ENDED: epoll::EventFlags =
     epoll::EventFlags::RDHUP.union(epoll::EventFlags::HUP).union(epoll::EventFlags::ERR);
 
-/// What an event loop of the embedder's waits for: an `epoll` that has an event when the ring has something to
-/// do.
+/// An `epoll` instance on which the application's own event loop can wait for the driver.
 ///
-/// The ring's own descriptor would not do: it does not become readable by work that is left for the thread
-/// that asks for it. An event that the kernel raises for the ring tells of that, but on new kernels (Linux 6.18)
-/// up to 20 ms late: it is raised only when no processor can be in the middle of the same any more. So the
-/// sockets tell of themselves, and are received from when they do; the ring's event tells of all else. Both cost
-/// something for each completion, so nothing is set up before somebody wants it.
+/// The ring's descriptor is not enough, because deferred task work does not make it readable. A registered
+/// eventfd does signal such work, but on recent kernels (Linux 6.18) only after a grace period of up to 20
+/// ms. So the sockets are added to the `epoll` too, and are read directly when it reports them. The eventfd
+/// covers everything else. Both add a cost to every completion, so they are set up only once the descriptor
+/// has been requested.
 pub(super) struct OuterLoop {
     epoll: OwnedFd,
     wanted: AtomicBool,
-    /// Raised for the ring, once it is set up.
+    /// The eventfd that is registered with the ring, once set up.
     event: Option<OwnedFd>,
 }
 
@@ -112,49 +114,49 @@ impl OuterLoop {
         Ok(Self { epoll, wanted: AtomicBool::new(false), event: None })
     }
 
-    /// The descriptor to wait for.
+    /// Returns the descriptor to wait on, and requests the setup.
     pub(super) fn descriptor(&self) -> BorrowedFd<'_> {
         self.wanted.store(true, Ordering::Relaxed);
         self.epoll.as_fd()
     }
 
-    /// Whether somebody may wait for it.
+    /// Returns whether the descriptor has been requested.
     pub(super) fn is_wanted(&self) -> bool {
         self.wanted.load(Ordering::Relaxed)
     }
 
-    /// Whether it is wanted and not set up yet.
+    /// Returns whether the descriptor has been requested but `set_up` has not run yet.
     pub(super) fn is_due(&self) -> bool {
         self.event.is_none() && self.is_wanted()
     }
 
-    /// From here on the ring tells of itself, and whoever raises `wakes`. The sockets are [watched](Self::watch) by
-    /// the caller.
+    /// Adds an eventfd for the ring, and the waker's eventfd `wakes`. The caller must [watch](Self::watch)
+    /// the sockets.
     pub(super) fn set_up(&mut self, ring: &mut Ring, wakes: BorrowedFd<'_>) -> io::Result<()> {
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         self.add(event.as_fd(), RING, epoll::EventFlags::IN)?;
         self.add(wakes, RING, epoll::EventFlags::IN)?;
-        ring.raise(event.as_fd())?;
+        ring.register_eventfd(event.as_fd())?;
         self.event = Some(event);
         Ok(())
     }
 
-    /// What sockets have told since the last time, and whether they have ended. To be called before the ring is looked
-    /// at: what comes from here on is told again.
-    pub(super) fn take_told(&self, mut told: impl FnMut(Token, bool)) {
+    /// Calls `report` for each socket that has become readable, with whether it has ended. Call this before
+    /// checking the ring, so that anything later raises a new event.
+    pub(super) fn take_events(&self, mut report: impl FnMut(Token, bool)) {
         if self.event.is_none() {
             return;
         }
         let mut events = [MaybeUninit::uninit(); EVENTS_AT_A_TIME];
         loop {
-            let at_once = rustix::event::Timespec::default();
-            // Nothing can be wrong with it but an interruption, and then the next wait finds them.
-            let Ok((events, _)) = epoll::wait(&self.epoll, &mut events, Some(&at_once)) else { return };
+            let no_wait = rustix::event::Timespec::default();
+            // Only an interruption can fail this, and the next wait then finds the events.
+            let Ok((events, _)) = epoll::wait(&self.epoll, &mut events, Some(&no_wait)) else { return };
             for event in events.iter().filter(|event| event.data.u64() != RING) {
                 let (flags, token) = (event.flags, Token(event.data.u64()));
                 let ended = flags.intersects(ENDED);
                 if ended || flags.contains(epoll::EventFlags::IN) {
-                    told(token, ended);
+                    report(token, ended);
                 }
             }
             if events.len() < EVENTS_AT_A_TIME {
@@ -163,12 +165,12 @@ impl OuterLoop {
         }
     }
 
-    /// Has `socket` tell whenever something comes, or goes again. Whether it does: otherwise the ring's event tells of
-    /// it, if late.
+    /// Adds `socket` to the `epoll` and returns whether that succeeded. If not, the ring's eventfd still
+    /// reports the socket's completions, although late.
     pub(super) fn watch(&self, token: Token, socket: &TcpStream) -> bool {
-        let told = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::RDHUP;
+        let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::RDHUP;
         self.event.is_some()
-            && match self.add(socket.as_fd(), token.0, told) {
+            && match self.add(socket.as_fd(), token.0, flags) {
                 Ok(()) => true,
                 Err(error) => {
                     tracing::debug!(%error, "a socket can't be watched for an outer event loop");
@@ -177,17 +179,18 @@ impl OuterLoop {
             }
     }
 
-    /// `socket` is no longer this ring's, though it may stay open elsewhere.
+    /// Removes `socket`, which may stay open elsewhere.
     pub(super) fn forget(&self, socket: &TcpStream) {
         if self.event.is_some() {
-            // Fails only where it was not watched.
+            // This fails only if the socket was not watched.
             let _ = epoll::delete(&self.epoll, socket);
         }
     }
 
-    fn add(&self, source: BorrowedFd<'_>, data: u64, told: epoll::EventFlags) -> io::Result<()> {
-        match epoll::add(&self.epoll, source, epoll::EventData::new_u64(data), told | epoll::EventFlags::ET) {
-            // A try before this one has come that far.
+    fn add(&self, source: BorrowedFd<'_>, data: u64, flags: epoll::EventFlags) -> io::Result<()> {
+        match epoll::add(&self.epoll, source, epoll::EventData::new_u64(data), flags | epoll::EventFlags::ET)
+        {
+            // `EEXIST` means that an earlier attempt at the setup got this far.
             Ok(()) | Err(Errno::EXIST) => Ok(()),
             Err(error) => Err(error.into()),
         }

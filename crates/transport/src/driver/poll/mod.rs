@@ -1,10 +1,8 @@
-//! The portable driver: readiness from the operating system (`epoll`, `kqueue`), and plain system calls
-//! that carry out what is ready.
+//! The portable driver, which waits for readiness (`epoll`, `kqueue`) and then makes ordinary system calls.
 //!
-//! Readiness is edge-triggered, so what is ready is kept in mind until a system call finds that it is not.
-//! Receives are carried out one at a time, when the shard asks for the next completion. So it works on what
-//! has come before the next receive is made, and one block of memory, hot in the processor's cache, serves
-//! all connections.
+//! Readiness is edge-triggered, so a socket counts as ready until a system call shows otherwise. Receives are
+//! performed one at a time, when the shard asks for the next completion. The shard thus handles each result
+//! before the next receive, and one cached block can serve all connections.
 
 mod poller;
 mod socket;
@@ -18,8 +16,8 @@ use std::{fmt, io};
 
 use replink_handshake::Fresh;
 
-use super::busy_poll::{Active, BusyPoll};
-use super::completions::{Completed, LeftBehind, TOLD_AFTER};
+use super::busy_poll::{ActiveSet, BusyPoll};
+use super::completions::{CompletionQueues, UNREAD_CHECK_INTERVAL, UnreadCheck};
 use super::{Completion, Departures, Driver, Registration, Released, Table, Token, system_calls};
 use crate::driver;
 use crate::entropy::RandomNumbers;
@@ -29,74 +27,75 @@ use socket::{Connection, Listening, Ready, Receive, Registered};
 
 pub use poller::{Poller, Readiness, SystemPoller, Watched};
 
-/// For how long nobody may have looked at the sockets where it is not this driver that waits.
-const LATE_AFTER: Duration = Duration::from_millis(10);
+/// The interval of the check for unread data when a runtime does the waiting. A busy runtime may not report
+/// readiness at all, so the check runs more often.
+const RUNTIME_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Is told by a poller what is ready, the operating system's unless it is given another one, and moves bytes with plain
-/// system calls.
+/// A [`Driver`] built on a [`Poller`], by default that of the operating system.
 pub struct PollDriver<P = SystemPoller> {
     poller: P,
-    /// What the poller has told.
-    told: Vec<Readiness>,
+    /// Scratch space for the poller's events.
+    events: Vec<Readiness>,
     waker: Waker,
     departures: Arc<Departures>,
     registered: Table<Registered>,
     ready: Ready,
-    completed: Completed<Link>,
+    completed: CompletionQueues<Link>,
     blocks: SpareBlocks,
-    active: Active,
-    /// Rounds of looking, of all waits.
-    looks: u32,
-    /// Connections that the poller does not know at the moment.
+    active: ActiveSet,
+    /// The number of spin iterations, across all waits.
+    spins: u32,
+    /// Busy-polled connections that are temporarily removed from the poller.
     unwatched: Vec<Token>,
-    /// Those that it has told of, and that had nothing.
-    in_vain: Vec<Token>,
-    /// Whether the last wait asked the system what is ready.
-    asked: bool,
-    /// Whether the system may have more than was taken at once, of which it does not tell an outer event loop again.
+    /// Connections that were reported as readable but had no data.
+    spurious: Vec<Token>,
+    /// Whether the last wait called the poller.
+    polled: bool,
+    /// Whether the last poll filled its event buffer. An outer event loop is not notified of the remaining
+    /// events.
     has_more: bool,
-    left_behind: LeftBehind,
+    unread_check: UnreadCheck,
     busy_poll: BusyPoll,
     random: RandomNumbers,
 }
 
 impl PollDriver {
-    /// A driver that has nothing registered yet. It looks for `busy_poll` before it sleeps.
+    /// Creates a driver that spins for up to `busy_poll` before it sleeps.
     ///
     /// # Errors
     ///
-    /// When the process is out of file descriptors.
+    /// Fails if the process is out of file descriptors.
     pub fn new(busy_poll: Duration) -> io::Result<Self> {
-        Ok(Self::by(SystemPoller::new()?, busy_poll))
+        Ok(Self::with_poller(SystemPoller::new()?, busy_poll))
     }
 }
 
 impl<P: Poller> PollDriver<P> {
-    /// The same by a poller that belongs to somebody else, such as a runtime.
+    /// Creates a driver on a custom poller, such as that of an async runtime. It does not spin.
     pub fn on(poller: P) -> Self {
-        Self::by(poller, Duration::ZERO)
+        Self::with_poller(poller, Duration::ZERO)
     }
 
-    fn by(poller: P, busy_poll: Duration) -> Self {
+    fn with_poller(poller: P, busy_poll: Duration) -> Self {
         let outer_loop = poller.is_waited_for_elsewhere();
         let waker = Waker::new(poller.waker(), outer_loop);
-        let told_after = if outer_loop { LATE_AFTER } else { TOLD_AFTER };
+        let check_interval = if outer_loop { RUNTIME_CHECK_INTERVAL } else { UNREAD_CHECK_INTERVAL };
         Self {
             poller,
-            told: Vec::new(),
+            events: Vec::new(),
             waker,
             departures: Arc::default(),
             registered: Table::default(),
             ready: Ready::default(),
-            completed: Completed::default(),
+            completed: CompletionQueues::default(),
             blocks: SpareBlocks::default(),
-            active: Active::default(),
-            looks: 0,
+            active: ActiveSet::default(),
+            spins: 0,
             unwatched: Vec::new(),
-            in_vain: Vec::new(),
-            asked: false,
+            spurious: Vec::new(),
+            polled: false,
             has_more: false,
-            left_behind: LeftBehind::new(told_after),
+            unread_check: UnreadCheck::new(check_interval),
             busy_poll: BusyPoll::new(busy_poll),
             random: RandomNumbers::new(),
         }
@@ -106,7 +105,7 @@ impl<P: Poller> PollDriver<P> {
         self.unregister_departed();
         self.poller.register(token, &registered.watched())?;
         let before = self.registered.insert(token, registered);
-        debug_assert!(before.is_none(), "a token names two things at once");
+        debug_assert!(before.is_none(), "the token is already registered");
         Ok(Registration::new(token, &self.departures))
     }
 
@@ -133,20 +132,21 @@ impl<P: Poller> PollDriver<P> {
         self.completed.forget(&departed);
     }
 
-    /// Asks the poller what is ready, and waits at most for `timeout`.
-    fn ask(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
-        let mut told = std::mem::take(&mut self.told);
-        let waited = self.poller.wait(timeout, &mut told);
-        for readiness in told.drain(..) {
-            self.take_note(readiness, arrived);
+    /// Waits up to `timeout` for readiness events and handles them.
+    fn poll_events(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
+        let mut events = std::mem::take(&mut self.events);
+        let waited = self.poller.wait(timeout, &mut events);
+        for readiness in events.drain(..) {
+            self.handle_readiness(readiness, arrived);
         }
-        self.told = told;
+        self.events = events;
         self.has_more = waited?;
         Ok(())
     }
 
-    fn take_note(&mut self, readiness: Readiness, arrived: &mut Vec<Token>) {
+    fn handle_readiness(&mut self, readiness: Readiness, arrived: &mut Vec<Token>) {
         let Readiness { token, readable, writable, ended } = readiness;
+        // The socket may have been unregistered after the poller queued this event.
         let Some(registered) = self.registered.get_mut(&token) else { return };
         if writable && matches!(registered, Registered::Connecting(_)) {
             self.finish_connecting(token);
@@ -195,11 +195,11 @@ impl<P: Poller> PollDriver<P> {
         self.completed.push(Completion::Connected { token, result });
     }
 
-    /// Has what is first in turn do what it waits for; `None` where that comes to nothing.
+    /// Performs the pending accept or receive of a ready socket. Returns `None` if that yields nothing.
     fn try_ready(&mut self, token: Token) -> Option<Completion<Link>> {
         match self.registered.get_mut(&token)? {
             Registered::Listening(listening) => {
-                if !std::mem::take(&mut listening.queued) || listening.room == 0 {
+                if !std::mem::take(&mut listening.queued) || listening.quota == 0 {
                     return None;
                 }
                 let result = listening.accept();
@@ -211,7 +211,7 @@ impl<P: Poller> PollDriver<P> {
                     return None;
                 }
                 let Some((memory, result)) = connection.receive(&mut self.blocks) else {
-                    self.in_vain.push(token);
+                    self.spurious.push(token);
                     return None;
                 };
                 self.active.note(token);
@@ -221,17 +221,18 @@ impl<P: Poller> PollDriver<P> {
         }
     }
 
-    /// Tells of connections that have something, and that the poller does not tell of: those on which something was left,
-    /// and those that it does not know. Who waits elsewhere may have been kept from it, and then knows of none.
-    fn tell_of_what_is_left(&mut self, arrived: &mut Vec<Token>) {
+    /// Reports readable connections for which the poller sends no event: those with data left over, and those
+    /// that are unwatched. Under a runtime all connections are checked, because the runtime may have been too
+    /// busy to poll.
+    fn report_unread(&mut self, arrived: &mut Vec<Token>) {
         if self.poller.is_waited_for_elsewhere() {
             let all = self.registered.iter();
-            self.left_behind
-                .tell(all.filter_map(|(&token, registered)| Some((token, registered.stream()?))), arrived);
+            self.unread_check
+                .report(all.filter_map(|(&token, registered)| Some((token, registered.stream()?))), arrived);
         } else {
             let left = self.ready.long.iter().chain(&self.unwatched);
             let left = left.filter_map(|&token| Some((token, self.registered.get(&token)?.stream()?)));
-            self.left_behind.tell(left, arrived);
+            self.unread_check.report(left, arrived);
         }
     }
 
@@ -241,7 +242,7 @@ impl<P: Poller> PollDriver<P> {
     }
 
     #[cfg(test)]
-    pub(super) fn accepted_and_not_taken(&self) -> usize {
+    pub(super) fn pending_accepts(&self) -> usize {
         let accepted = |completion: &&Completion<_>| matches!(completion, Completion::Accepted { .. });
         self.completed.iter().filter(accepted).count()
     }
@@ -250,61 +251,58 @@ impl<P: Poller> PollDriver<P> {
         !self.completed.is_empty() || !self.ready.is_empty()
     }
 
-    /// Waits at most for `timeout`, and looks for a while before that.
-    fn look_before_sleeping(
-        &mut self,
-        timeout: Option<Duration>,
-        arrived: &mut Vec<Token>,
-    ) -> io::Result<()> {
+    /// Spins for new work, then sleeps for up to `timeout` if there was none.
+    fn spin_then_wait(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
         let began = Instant::now();
         let (busy_poll, before) = (self.busy_poll, arrived.len());
-        self.watch_what_is_not_looked_at();
-        let mut looked = Ok(());
-        let mut found = busy_poll.look(began, timeout, || {
-            // Counted from one wait to the next: an active connection may have something each time.
-            self.looks = self.looks.wrapping_add(1);
-            if self.looks.is_multiple_of(GLANCE_EVERY) {
-                looked = self.ask(Some(Duration::ZERO), arrived);
+        self.rewatch_inactive();
+        let mut poll_result = Ok(());
+        let mut found = busy_poll.spin(began, timeout, || {
+            // The counter persists across waits. Otherwise an active connection that always has data would
+            // keep the poller from ever being called.
+            self.spins = self.spins.wrapping_add(1);
+            if self.spins.is_multiple_of(POLL_EVERY) {
+                poll_result = self.poll_events(Some(Duration::ZERO), arrived);
             }
             self.waker.was_woken()
                 || self.try_active(arrived)
-                || looked.is_err()
+                || poll_result.is_err()
                 || self.has_work()
                 || arrived.len() > before
         });
-        looked?;
+        poll_result?;
         if !found {
-            self.ask_all(timeout, arrived)?;
+            self.poll_all(timeout, arrived)?;
             found = self.has_work() || arrived.len() > before || self.waker.was_woken();
         }
-        self.busy_poll.learn(found.then(|| began.elapsed()));
+        self.busy_poll.adapt(found.then(|| began.elapsed()));
         Ok(())
     }
 
-    /// As [`PollDriver::ask`], also about what the poller does not know; with a `timeout` it knows all of them
-    /// from here on.
-    fn ask_all(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
-        if timeout != Some(Duration::ZERO) || self.waker.may_be_waited_for_elsewhere() {
+    /// Like `poll_events`, but also covers unwatched connections. If anyone may sleep, they are all
+    /// registered again first.
+    fn poll_all(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
+        if timeout != Some(Duration::ZERO) || self.waker.has_outer_loop() {
             while let Some(&token) = self.unwatched.last() {
                 self.watch_again(token);
             }
         } else if !self.unwatched.is_empty() {
-            // Others may have taken its place among the active ones.
-            self.watch_what_is_not_looked_at();
+            // Newer connections may have displaced an unwatched one from the active set.
+            self.rewatch_inactive();
             self.try_active(arrived);
         }
-        let timeout = self.waker.fall_asleep(timeout);
-        self.ask(timeout, arrived)
+        let timeout = self.waker.prepare_sleep(timeout);
+        self.poll_events(timeout, arrived)
     }
 
-    /// Receives from the first active connection that something has come on.
+    /// Receives from the first active connection that has data, and returns whether there was one.
     fn try_active(&mut self, arrived: &mut Vec<Token>) -> bool {
-        for token in self.active.in_turn() {
+        for token in self.active.round_robin() {
             let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) else { continue };
             if let Some((memory, result)) = connection.receive(&mut self.blocks) {
-                self.active.had_its_turn(token);
-                connection.found = connection.found.saturating_add(1); // where an outer loop wants it watched
-                if connection.found >= UNWATCH_AFTER {
+                self.active.mark_served(token);
+                connection.spin_hits = connection.spin_hits.saturating_add(1); // grows without limit if `unwatch` declines
+                if connection.spin_hits >= UNWATCH_AFTER {
                     self.unwatch(token);
                 }
                 arrived.push(token);
@@ -315,11 +313,11 @@ impl<P: Poller> PollDriver<P> {
         false
     }
 
-    /// Takes a connection that is looked at all the time out of the poller: otherwise each arrival of something
-    /// has the system note in the poller what nobody asks it for, while the peer waits.
+    /// Removes a busy-polled connection from the poller. Otherwise the kernel queues an event for every
+    /// arrival, which nobody needs and which adds to the latency.
     fn unwatch(&mut self, token: Token) {
         let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) else { return };
-        let is_needed = connection.sending.is_some() || self.waker.may_be_waited_for_elsewhere();
+        let is_needed = connection.sending.is_some() || self.waker.has_outer_loop();
         if !connection.is_unwatched && !is_needed {
             self.poller.deregister(token, connection.socket.as_fd());
             connection.is_unwatched = true;
@@ -327,37 +325,38 @@ impl<P: Poller> PollDriver<P> {
         }
     }
 
-    /// Has the poller know a connection again: it reports what there is already.
+    /// Registers an unwatched connection with the poller again, which then reports its current readiness.
     fn watch_again(&mut self, token: Token) {
         self.unwatched.retain(|&unwatched| unwatched != token);
         let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) else { return };
         if !std::mem::take(&mut connection.is_unwatched) {
             return;
         }
-        connection.found = 0;
+        connection.spin_hits = 0;
         if let Err(error) = self.poller.register(token, &connection.watched()) {
-            // It was known before, so only for want of memory. Its next receive and send find that out.
-            tracing::error!("a connection can't be waited for any more: {error}");
+            // It was registered before, so the kernel must be out of memory. Fail the connection, which its
+            // next receive or send reports.
+            tracing::error!("closing a connection that cannot be registered with the poller: {error}");
             self.fail(token);
         }
     }
 
-    /// What nobody looks at is the poller's to look at.
-    fn watch_what_is_not_looked_at(&mut self) {
+    /// Registers the unwatched connections that are no longer busy-polled.
+    fn rewatch_inactive(&mut self) {
         for index in (0..self.unwatched.len()).rev() {
             let token = self.unwatched[index];
-            let is_looked_at = self.active.contains(token)
+            let is_busy_polled = self.active.contains(token)
                 && match self.registered.get(&token) {
                     Some(Registered::Connected(connection)) => connection.receiving.is_some(),
                     _ => false,
                 };
-            if !is_looked_at {
+            if !is_busy_polled {
                 self.watch_again(token);
             }
         }
     }
 
-    /// Ends a connection, so that its operations come to an end.
+    /// Shuts a connection down, so that its pending operations complete.
     fn fail(&mut self, token: Token) {
         if let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) {
             let _ = connection.socket.shutdown(std::net::Shutdown::Both);
@@ -397,7 +396,7 @@ impl<P: Poller> Driver for PollDriver<P> {
 
     fn accept(&mut self, token: Token, at_most: usize) {
         if let Some(Registered::Listening(listening)) = self.registered.get_mut(&token) {
-            listening.room = at_most;
+            listening.quota = at_most;
             listening.queue(token, &mut self.ready);
         }
     }
@@ -421,7 +420,7 @@ impl<P: Poller> Driver for PollDriver<P> {
         let Some(connection) = self.registered.get_mut(&token).and_then(Registered::connection) else {
             return;
         };
-        debug_assert!(connection.receiving.is_none(), "one receive at a time");
+        debug_assert!(connection.receiving.is_none(), "a receive is already in flight");
         connection.receiving = Some(Receive { memory, at_most });
         connection.queue(token, &mut self.ready);
     }
@@ -430,11 +429,11 @@ impl<P: Poller> Driver for PollDriver<P> {
         let Some(connection) = self.registered.get_mut(&token).and_then(Registered::connection) else {
             return;
         };
-        debug_assert!(connection.sending.is_none(), "one send at a time");
+        debug_assert!(connection.sending.is_none(), "a send is already in flight");
         if let Some((batch, result)) = connection.send(batch) {
             self.completed.push(Completion::Sent { token, batch, result });
         } else {
-            // Room to write is reported by the poller alone.
+            // Only the poller can report that the socket is writable again.
             self.watch_again(token);
             self.poller.want_room(token);
         }
@@ -446,23 +445,24 @@ impl<P: Poller> Driver for PollDriver<P> {
 
     fn wait(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
         self.unregister_departed();
-        self.tell_of_what_is_left(arrived);
-        // A shard that has sent waits next, and takes what has come of that before it really waits. To ask the
-        // system both times would be once in vain; never to ask it would leave it with what has come.
-        // An outer event loop may have been told that the system has something, and is not told again.
-        let outer_loop = self.waker.may_be_waited_for_elsewhere();
-        if self.completed.has_next() && !outer_loop && std::mem::take(&mut self.asked) {
-            self.waker.wake_up();
+        self.report_unread(arrived);
+        // After sending, a shard calls `wait` once to collect the completions and again to sleep. Polling
+        // both times wastes a system call, but never polling while completions are queued would starve new
+        // input. So skip at most every second poll. Never skip under an outer event loop, which is notified
+        // of each event only once.
+        let outer_loop = self.waker.has_outer_loop();
+        if self.completed.has_next() && !outer_loop && std::mem::take(&mut self.polled) {
+            self.waker.finish_wait();
             return Ok(());
         }
-        self.asked = true;
+        self.polled = true;
         let timeout = if self.has_work() { Some(Duration::ZERO) } else { timeout };
         let waited = if self.busy_poll.is_off() || timeout == Some(Duration::ZERO) {
-            self.ask_all(timeout, arrived)
+            self.poll_all(timeout, arrived)
         } else {
-            self.look_before_sleeping(timeout, arrived)
+            self.spin_then_wait(timeout, arrived)
         };
-        self.waker.wake_up();
+        self.waker.finish_wait();
         waited
     }
 
@@ -493,7 +493,7 @@ impl<P: Poller> Driver for PollDriver<P> {
     }
 
     fn next_in_vain(&mut self) -> Option<Token> {
-        self.in_vain.pop()
+        self.spurious.pop()
     }
 
     fn release(&mut self, registration: Registration) -> Released {
@@ -508,21 +508,21 @@ impl<P: Poller> Driver for PollDriver<P> {
     }
 
     fn is_busy(&self) -> bool {
-        let is_looking = !self.unwatched.is_empty() && self.waker.may_be_waited_for_elsewhere();
+        let is_busy_polling = !self.unwatched.is_empty() && self.waker.has_outer_loop();
         let has_news = self.has_more || self.poller.has_news();
-        self.has_work() || has_news || self.waker.was_woken() || self.departures.any() || is_looking
+        self.has_work() || has_news || self.waker.was_woken() || self.departures.any() || is_busy_polling
     }
 }
 
-/// Readable when there is something to do.
+/// The descriptor becomes readable when the driver has work.
 impl AsFd for PollDriver {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.waker.is_waited_for_elsewhere();
+        self.waker.set_outer_loop();
         self.poller.as_fd()
     }
 }
 
-/// As [`AsFd`].
+/// See [`AsFd`].
 impl AsRawFd for PollDriver {
     fn as_raw_fd(&self) -> RawFd {
         self.as_fd().as_raw_fd()
@@ -535,30 +535,29 @@ impl<P> fmt::Debug for PollDriver<P> {
     }
 }
 
-/// Rounds of looking between two glances at the poller: at what is not looked at by itself.
-const GLANCE_EVERY: u32 = 8;
+/// While spinning, the poller is called once in this many iterations, to serve the inactive sockets.
+const POLL_EVERY: u32 = 8;
 
-/// How often in a row a connection has something while it is looked at, until the poller need not know it.
+/// The number of times that spinning must find data on a connection before it is removed from the poller.
 const UNWATCH_AFTER: u32 = 32;
 
-/// By which other threads end the wait of a driver.
+/// Lets other threads end a driver's wait.
 ///
-/// A thread that does not sleep need not be woken: it looks at a flag before it goes to sleep. So most wakes
-/// of a busy shard cost no system call.
+/// The driver checks the `woken` flag before it sleeps, so waking a busy shard needs no system call.
 struct Waker(Arc<Shared>);
 
 struct Shared {
-    /// Whether it was woken and has not taken note of that.
+    /// Set by a wake-up, and cleared when the wait ends.
     woken: AtomicBool,
-    /// Whether it sleeps, or is about to.
+    /// Whether the driver is sleeping or about to sleep.
     asleep: AtomicBool,
-    /// Whether somebody else sleeps for it: an outer event loop, for as long as it likes.
+    /// Whether an outer event loop waits on the driver's behalf. It may be asleep at any time.
     outer_loop: AtomicBool,
     poller: driver::Waker,
 }
 
 impl Waker {
-    /// Wakes by `poller`. Somebody else sleeps where that is so from the beginning.
+    /// Wraps the poller's waker. `outer_loop` says whether a runtime does the waiting.
     fn new(poller: driver::Waker, outer_loop: bool) -> Self {
         Self(Arc::new(Shared {
             woken: AtomicBool::new(false),
@@ -573,12 +572,12 @@ impl Waker {
         Arc::new(move || shared.wake())
     }
 
-    /// From here on the descriptor may be waited for.
-    fn is_waited_for_elsewhere(&self) {
+    /// Records that an outer event loop may wait on the driver's descriptor from now on.
+    fn set_outer_loop(&self) {
         self.0.outer_loop.store(true, Ordering::SeqCst);
     }
 
-    fn may_be_waited_for_elsewhere(&self) -> bool {
+    fn has_outer_loop(&self) -> bool {
         self.0.outer_loop.load(Ordering::SeqCst)
     }
 
@@ -586,17 +585,17 @@ impl Waker {
         self.0.woken.load(Ordering::SeqCst)
     }
 
-    /// For how long to sleep instead of for `timeout`. From here on a wake comes as an event.
-    fn fall_asleep(&self, timeout: Option<Duration>) -> Option<Duration> {
+    /// Announces that the driver is about to sleep. Returns `timeout`, or zero if a wake-up is pending.
+    fn prepare_sleep(&self, timeout: Option<Duration>) -> Option<Duration> {
         if timeout != Some(Duration::ZERO) {
             self.0.asleep.store(true, Ordering::SeqCst);
         }
-        // Behind that: a wake either is seen here or sees that we sleep.
+        // Check `woken` after setting `asleep`. Either this sees the wake-up, or the waker sees `asleep`.
         if self.was_woken() { Some(Duration::ZERO) } else { timeout }
     }
 
-    /// The wait is over, and with it all wakes until now.
-    fn wake_up(&self) {
+    /// Ends the wait and consumes all wake-ups so far.
+    fn finish_wait(&self) {
         self.0.asleep.store(false, Ordering::SeqCst);
         if self.was_woken() {
             self.0.woken.swap(false, Ordering::SeqCst);
@@ -607,7 +606,7 @@ impl Waker {
 impl Shared {
     fn wake(&self) {
         if self.woken.swap(true, Ordering::SeqCst) {
-            return; // it has not noticed the last time yet
+            return; // an earlier wake-up is still pending
         }
         if self.asleep.load(Ordering::SeqCst) || self.outer_loop.load(Ordering::SeqCst) {
             (self.poller)();

@@ -1,4 +1,4 @@
-//! What tells which sockets are ready.
+//! The source of readiness events for the poll driver.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::Arc;
@@ -11,66 +11,73 @@ use mio::{Events, Interest, Poll};
 use crate::driver::{Token, Waker};
 use crate::sys::poll_descriptor;
 
-/// What is taken from the system at once.
+/// The most events that one poll returns.
 const EVENTS_MAX: usize = 1024;
 
-/// A socket that is watched, open for as long as somebody has it.
+/// A shared handle that keeps a watched socket open.
 pub type Watched = Arc<dyn AsFd + Send + Sync>;
 
-/// Tells a [`PollDriver`](super::PollDriver) which sockets are ready: [`SystemPoller`], or the poller of a runtime, which
-/// waits for everything on its thread at once. `replink-tokio` has the one of tokio.
+/// Reports socket readiness to a [`PollDriver`](super::PollDriver).
 ///
-/// It tells of changes (edge-triggered): of what a socket is ready for when it is registered, and again each time that
-/// more comes or there is room again. To tell too often does no harm.
+/// [`SystemPoller`] uses the operating system directly. An async runtime can implement this trait to wait for
+/// the driver's sockets along with its own, as `replink-tokio` does.
+///
+/// Reports are edge-triggered: a poller reports a socket's readiness on registration, and again whenever more
+/// data arrives or it becomes writable. Spurious reports are harmless.
 pub trait Poller: Send + 'static {
-    /// From here on tells of `socket`, under `token`, which names nothing else until it is deregistered.
+    /// Starts watching `socket`. `token` is unique until it is deregistered.
     ///
     /// # Errors
     ///
-    /// What the system says, for instance that too many are registered.
+    /// Returns the operating system's error, for example if too many sockets are registered.
     fn register(&mut self, token: Token, socket: &Watched) -> io::Result<()>;
 
-    /// Something waits for room on a socket, or for its connection. One that tells of room only where that is asked for does so
-    /// once, and once without being asked when a socket was registered.
+    /// Signals that a send or connect is waiting for the socket to become writable.
+    ///
+    /// A poller that reports writability only on request must do so once per call, and once after
+    /// registration.
     fn want_room(&mut self, _: Token) {}
 
-    /// Tells no more of what was registered under `token`, and lets go of it.
+    /// Stops watching the socket and drops the poller's handle to it.
     fn deregister(&mut self, token: Token, socket: BorrowedFd<'_>);
 
-    /// Adds what has become ready to `ready`. Where there is nothing yet it waits until there is, [`Poller::waker`] is called
-    /// or `timeout` is over, unless it [is waited for elsewhere](Poller::is_waited_for_elsewhere). Whether there may be more
-    /// at once.
+    /// Appends readiness events to `ready`, and returns whether more may be available immediately.
+    ///
+    /// If there are none, it blocks until an event, a wake-up or the timeout. A poller that [is waited for
+    /// elsewhere](Poller::is_waited_for_elsewhere) never blocks.
     ///
     /// # Errors
     ///
-    /// What the system says; being interrupted is none.
+    /// Returns the operating system's error. An interruption is not an error.
     fn wait(&mut self, timeout: Option<Duration>, ready: &mut Vec<Readiness>) -> io::Result<bool>;
 
-    /// Ends a [`Poller::wait`] that is under way or comes next, or has whoever waits elsewhere poll the shard.
+    /// Returns a waker that ends the current or the next [`Poller::wait`], or makes the runtime poll the
+    /// shard.
     fn waker(&self) -> Waker;
 
-    /// Whether it never waits, since something else does that for it and learns only then what is ready.
+    /// Returns whether a runtime does the waiting. Such a poller never blocks, and learns of readiness only
+    /// when the runtime polls.
     fn is_waited_for_elsewhere(&self) -> bool {
         false
     }
 
-    /// Whether it knows of something that [`Poller::wait`] would tell at once.
+    /// Returns whether [`Poller::wait`] would return events immediately.
     fn has_news(&self) -> bool {
         false
     }
 }
 
-/// What a socket has become ready for.
+/// A readiness event for one socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "pollers make it")]
+#[expect(clippy::exhaustive_structs, reason = "pollers construct it")]
 pub struct Readiness {
-    /// Whose it is.
+    /// The socket's token.
     pub token: Token,
-    /// There is something to receive or to accept, or no more will come.
+    /// A receive or accept would not block.
     pub readable: bool,
-    /// There is room to send, or nobody takes anything any more; a connection that was to be made is made, or failed.
+    /// A send would not block, or a connect has succeeded or failed.
     pub writable: bool,
-    /// The peer has ended its direction, or the connection has failed.
+    /// The peer has shut down its write side, or the connection has failed.
     pub ended: bool,
 }
 
@@ -81,15 +88,15 @@ pub struct SystemPoller {
     waker: Arc<mio::Waker>,
 }
 
-/// The waker's own token; no other is so high.
+/// The token reserved for the waker.
 const WOKEN: mio::Token = mio::Token(usize::MAX);
 
 impl SystemPoller {
-    /// A poller that has nothing registered yet.
+    /// Creates an empty poller.
     ///
     /// # Errors
     ///
-    /// When the process is out of file descriptors.
+    /// Fails if the process is out of file descriptors.
     pub fn new() -> io::Result<Self> {
         let poll = Poll::new()?;
         let waker = Arc::new(mio::Waker::new(poll.registry(), WOKEN)?);
@@ -106,7 +113,7 @@ impl Poller for SystemPoller {
     }
 
     fn deregister(&mut self, _: Token, socket: BorrowedFd<'_>) {
-        // Fails only where it is not registered, which is what is wanted.
+        // This fails only if the socket is not registered, which is the goal anyway.
         let _ = self.poll.registry().deregister(&mut SourceFd(&socket.as_raw_fd()));
     }
 
@@ -134,7 +141,7 @@ impl Poller for SystemPoller {
 
     fn waker(&self) -> Waker {
         let waker = Arc::clone(&self.waker);
-        // Fails only where the counter of wake-ups is full, and then one is under way.
+        // This fails only if the wake-up counter is full, and then a wake-up is already pending.
         Arc::new(move || drop(waker.wake()))
     }
 }

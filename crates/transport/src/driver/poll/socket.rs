@@ -1,3 +1,5 @@
+//! The poll driver's state for each registered socket.
+
 use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -9,18 +11,19 @@ use crate::Link;
 use crate::driver::{Released, SHORT_RECEIVE_MAX, Token, system_calls};
 use crate::memory::{ReceiveMemory, SendBatch, SpareBlocks};
 
-/// What is registered with a driver.
+/// A registered socket.
 pub(super) enum Registered {
     Listening(Listening),
     Connecting(Link),
     Connected(Connection),
 }
 
-/// What may be received from or accepted on, one after the other. May name what is registered no more.
+/// The queues of sockets that are ready for their pending receive or accept. They may contain stale tokens.
 #[derive(Default)]
 pub(super) struct Ready {
-    /// Listeners, and connections with a short receive under way.
+    /// Listeners, and connections with a short receive pending.
     pub(super) short: VecDeque<Token>,
+    /// Connections with a larger receive pending.
     pub(super) long: VecDeque<Token>,
 }
 
@@ -30,36 +33,36 @@ impl Ready {
     }
 }
 
-/// A listener, by a descriptor of its own.
+/// A listener. The driver has its own duplicate of the descriptor.
 pub(super) struct Listening {
     pub(super) listener: Arc<TcpListener>,
-    /// How many connections may be accepted.
-    pub(super) room: usize,
+    /// How many more connections may be accepted.
+    pub(super) quota: usize,
     pub(super) readable: bool,
     pub(super) queued: bool,
 }
 
-/// A connection, and what is under way on it.
-#[expect(clippy::struct_excessive_bools, reason = "each is known and changes by itself")]
+/// A connection and its pending operations.
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Connection {
     pub(super) socket: Arc<TcpStream>,
     pub(super) receiving: Option<Receive>,
-    /// Waits for room to write.
+    /// A batch that is waiting for the socket to become writable.
     pub(super) sending: Option<SendBatch>,
-    /// Whether there may be something to receive.
+    /// Whether the socket may have data.
     pub(super) readable: bool,
-    /// The peer has ended its direction, or the connection has failed. Behind the last byte that comes the
-    /// end, which is not reported once more.
+    /// Whether the peer has shut down or the connection has failed. The poller reports this only once,
+    /// possibly before the last bytes are read.
     pub(super) ended: bool,
-    /// How often in a row something came while it was looked at.
-    pub(super) found: u32,
-    /// Whether the system's poller does not know it at the moment.
+    /// How many times spinning has found data here since the socket was last registered.
+    pub(super) spin_hits: u32,
+    /// Whether the socket is temporarily removed from the poller.
     pub(super) is_unwatched: bool,
-    /// Whether it has its turn to be received from.
+    /// Whether the token is in a [`Ready`] queue.
     pub(super) queued: bool,
 }
 
-/// What [`Driver::receive`](crate::driver::Driver::receive) was called with.
+/// The arguments of a pending [`Driver::receive`](crate::driver::Driver::receive).
 pub(super) struct Receive {
     pub(super) memory: Option<ReceiveMemory>,
     pub(super) at_most: usize,
@@ -74,7 +77,7 @@ impl Registered {
         }
     }
 
-    /// What a poller has of it.
+    /// Returns the handle to give to a poller.
     pub(super) fn watched(&self) -> Watched {
         match self {
             Self::Listening(listening) => Arc::<TcpListener>::clone(&listening.listener),
@@ -83,7 +86,7 @@ impl Registered {
         }
     }
 
-    /// The connection, where it is made.
+    /// Returns the stream if the socket is connected.
     pub(super) fn stream(&self) -> Option<&TcpStream> {
         match self {
             Self::Connected(connection) => Some(&connection.socket),
@@ -101,18 +104,18 @@ impl Registered {
 
 impl Listening {
     pub(super) fn new(listener: TcpListener) -> Self {
-        Self { listener: Arc::new(listener), room: 0, readable: false, queued: false }
+        Self { listener: Arc::new(listener), quota: 0, readable: false, queued: false }
     }
 
-    /// Has it wait for its turn, if it has anything to do then.
+    /// Adds the listener to `ready` if it can accept a connection.
     pub(super) fn queue(&mut self, token: Token, ready: &mut Ready) {
-        if self.readable && self.room > 0 && !self.queued {
+        if self.readable && self.quota > 0 && !self.queued {
             self.queued = true;
             ready.short.push_back(token);
         }
     }
 
-    /// Accepts the next connection; `None` when there is none.
+    /// Accepts a connection, or returns `None` if none is waiting.
     pub(super) fn accept(&mut self) -> Option<io::Result<(Link, SocketAddr)>> {
         match system_calls::accept(&self.listener) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -121,7 +124,7 @@ impl Listening {
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => None,
             accepted => {
-                self.room -= 1;
+                self.quota -= 1;
                 Some(accepted.map(|(stream, address)| (Link::accepted(stream, address), address)))
             }
         }
@@ -136,18 +139,18 @@ impl Connection {
             sending: None,
             readable: false,
             ended: false,
-            found: 0,
+            spin_hits: 0,
             is_unwatched: false,
             queued: false,
         }
     }
 
-    /// What a poller has of it.
+    /// Returns the handle to give to a poller.
     pub(super) fn watched(&self) -> Watched {
         Arc::<TcpStream>::clone(&self.socket)
     }
 
-    /// Has it wait for its turn, if it has anything to do then.
+    /// Adds the connection to `ready` if it is readable and has a receive pending.
     pub(super) fn queue(&mut self, token: Token, ready: &mut Ready) {
         let Some(receive) = self.receiving.as_ref().filter(|_| self.readable && !self.queued) else { return };
         self.queued = true;
@@ -158,7 +161,7 @@ impl Connection {
         }
     }
 
-    /// Carries out the receive that is under way; `None` where it goes on waiting.
+    /// Attempts the pending receive. Returns `None` if there is none, or if it would block and stays pending.
     pub(super) fn receive(&mut self, blocks: &mut SpareBlocks) -> Option<(ReceiveMemory, io::Result<usize>)> {
         let Receive { memory, at_most } = self.receiving.take()?;
         let is_own = memory.is_none();
@@ -177,9 +180,10 @@ impl Connection {
             }
             result => {
                 let asked_for = at_most.min(memory.room());
-                let is_all = result.as_ref().is_ok_and(|&received| received < asked_for);
-                // What comes from here on is reported. The end is not, where it was before.
-                if is_all && !self.ended {
+                let is_drained = result.as_ref().is_ok_and(|&received| received < asked_for);
+                // A short read drained the socket, and new data will raise a new event. An end of stream that
+                // was already reported will not, so stay readable in that case.
+                if is_drained && !self.ended {
                     self.readable = false;
                 }
                 Some((memory, result))
@@ -187,7 +191,7 @@ impl Connection {
         }
     }
 
-    /// Sends; `None` where there is no room to write, and it goes on waiting for that.
+    /// Attempts a send. Returns `None` if it would block, and keeps the batch until the socket is writable.
     pub(super) fn send(&mut self, batch: SendBatch) -> Option<(SendBatch, io::Result<usize>)> {
         match system_calls::send(&self.socket, &batch) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -198,7 +202,7 @@ impl Connection {
         }
     }
 
-    /// What was under way, which has moved no byte.
+    /// Returns the buffers of the pending operations, none of which has transferred any bytes.
     pub(super) fn release(self) -> Released {
         let received = self.receiving.and_then(|receive| receive.memory).map(|memory| (memory, 0));
         Released { received, sent: self.sending.map(|batch| (batch, Ok(0))) }

@@ -1,3 +1,5 @@
+//! The ring of provided buffers, from which the kernel picks a block for a receive.
+
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::io;
 use std::ptr::NonNull;
@@ -8,34 +10,34 @@ use io_uring::types::BufRingEntry;
 
 use crate::memory::{BLOCK_SIZE, ReceiveMemory, SpareBlocks};
 
-/// Names the blocks to the kernel; there is one group of them.
+/// The ID of the only buffer group.
 pub(super) const GROUP: u16 = 0;
 
-/// Blocks that wait for the kernel at least. It takes them in turn, so few of them stay in the processor's
-/// cache.
+/// The lowest target for the number of provided blocks. The kernel uses them round-robin, so a small number
+/// keeps them in the CPU cache.
 const WAITING_MIN: usize = 2;
 
-/// Blocks that wait for the kernel at most: 8 MiB. As a count of entries this has to be a power of two.
+/// The most provided blocks, 8 MiB in total. This is also the ring's size, so it must be a power of two.
 const WAITING_MAX: u16 = 64;
 
-/// Blocks picked in a row without a shortage, after which fewer are kept waiting.
+/// The number of picks without a shortage after which the target is lowered.
 const SHRINK_AFTER: u32 = 1024;
 
-/// The kernel wants the entries on a page of their own; no kind of page is larger.
+/// The kernel requires page alignment for the entries. 64 KiB covers every supported page size.
 const ALIGNMENT: usize = 64 * 1024;
 
-/// Blocks that lie ready for whichever connection something comes on (`IORING_REGISTER_PBUF_RING`).
+/// Blocks that are shared by all connections (`IORING_REGISTER_PBUF_RING`).
 ///
-/// The kernel picks one when it has bytes to put into it, so a connection that waits has none.
+/// The kernel picks a block only when data arrives, so an idle connection holds none.
 pub(super) struct ProvidedBlocks {
-    /// Shared with the kernel, which reads them and nothing else.
+    /// The ring's entries. They are shared with the kernel, which only reads them.
     entries: NonNull<BufRingEntry>,
     tail: u16,
-    /// The blocks that wait, by the number that the kernel knows them by. As memory to receive into: its bytes
-    /// stay where they are when it moves.
+    /// The provided blocks, indexed by buffer ID. Moving a `ReceiveMemory` does not move its bytes.
     waiting: Vec<Option<ReceiveMemory>>,
-    /// Numbers that name no block at the moment.
+    /// The buffer IDs that are free.
     unused: Vec<u16>,
+    /// The target number of provided blocks. It grows after a shortage and decays otherwise.
     wanted: usize,
     without_shortage: u32,
 }
@@ -45,12 +47,14 @@ fn layout() -> Layout {
 }
 
 impl ProvidedBlocks {
+    /// Registers an empty buffer ring with `ring`.
+    ///
     /// # Errors
     ///
-    /// Where the kernel can't do that, or forbids it.
+    /// Fails if the kernel does not support or allow buffer rings.
     pub(super) fn register(ring: &IoUring) -> io::Result<Self> {
-        #[expect(clippy::cast_ptr_alignment, reason = "the layout asks for more than that")]
-        // SAFETY: the layout has a size.
+        #[expect(clippy::cast_ptr_alignment, reason = "the layout is page-aligned")]
+        // SAFETY: the layout's size is not zero.
         let entries = unsafe { alloc_zeroed(layout()) }.cast::<BufRingEntry>();
         let Some(entries) = NonNull::new(entries) else { handle_alloc_error(layout()) };
         let provided = Self {
@@ -62,13 +66,13 @@ impl ProvidedBlocks {
             without_shortage: 0,
         };
         let address = entries.as_ptr() as u64;
-        // SAFETY: so many entries are at this address, zeroed, until `provided` is dropped; whoever has the
-        // ring closes that first (`Ring::drop`).
+        // SAFETY: `address` points to `WAITING_MAX` zeroed entries, which stay allocated until `provided` is
+        // dropped. Callers close the ring before that (see `Ring::drop`).
         unsafe { ring.submitter().register_buf_ring_with_flags(address, WAITING_MAX, GROUP, 0) }?;
         Ok(provided)
     }
 
-    /// Has a block wait for each of so many `receives`, as far as so many are wanted.
+    /// Provides blocks until there is one for each of `receives`, up to the current target.
     pub(super) fn fill(&mut self, spare: &mut SpareBlocks, receives: usize) {
         let waiting = WAITING_MAX as usize - self.unused.len();
         let wanted = self.wanted.min(receives);
@@ -76,14 +80,14 @@ impl ProvidedBlocks {
             return;
         }
         for _ in waiting..wanted {
-            let number = self.unused.pop().expect("no more are wanted than there are numbers");
+            let number = self.unused.pop().expect("the target is at most WAITING_MAX");
             self.offer(number, spare.take());
         }
         spare.take_back(wanted - waiting, self.wanted);
-        // SAFETY: the tail is in what is unused of the first entry, aligned as a `u16`, and the kernel reads it
-        // as an atomic. Nobody else writes to it.
+        // SAFETY: the tail is an aligned `u16` in the reserved field of the first entry, which lives as long
+        // as `self`. Only this code writes it, and the kernel reads it atomically.
         let tail = unsafe { AtomicU16::from_ptr(BufRingEntry::tail(self.entries.as_ptr()).cast_mut()) };
-        // Behind the entries: a kernel that sees the tail sees them.
+        // The release store publishes the new entries to the kernel.
         tail.store(self.tail, Ordering::Release);
     }
 
@@ -91,12 +95,13 @@ impl ProvidedBlocks {
         let memory = self.waiting[usize::from(number)].insert(memory);
         let [_, bytes] = memory.slices();
         debug_assert_eq!(bytes.len(), BLOCK_SIZE);
-        let place = usize::from(self.tail % WAITING_MAX);
-        // SAFETY: the place is within the entries. The kernel does not read there yet: no more blocks wait than
-        // there are places, so what was here before is picked. The tail, which is part of the first entry, is
-        // not touched. The block stays in `waiting`, untouched, until the kernel has picked it.
+        let index = usize::from(self.tail % WAITING_MAX);
+        // SAFETY: `index` is less than `WAITING_MAX`. The kernel is not reading this entry: there are never
+        // more provided blocks than entries, so its previous block has been picked, and the new tail is not
+        // published yet. The setters do not touch the tail field in the first entry. The block stays in
+        // `waiting`, untouched, until the kernel has picked it.
         unsafe {
-            let entry = &mut *self.entries.as_ptr().add(place);
+            let entry = &mut *self.entries.as_ptr().add(index);
             entry.set_addr(bytes.as_mut_ptr() as u64);
             entry.set_len(u32::try_from(bytes.len()).expect("a block is small"));
             entry.set_bid(number);
@@ -104,7 +109,7 @@ impl ProvidedBlocks {
         self.tail = self.tail.wrapping_add(1);
     }
 
-    /// The block that the kernel has picked and is done with.
+    /// Removes and returns the block that a completion says the kernel has filled.
     pub(super) fn picked(&mut self, number: u16) -> Option<ReceiveMemory> {
         let memory = self.waiting.get_mut(usize::from(number))?.take()?;
         self.unused.push(number);
@@ -116,8 +121,8 @@ impl ProvidedBlocks {
         Some(memory)
     }
 
-    /// The kernel has found none for a receive. It takes them in turn, so one too many is one more that has left the
-    /// processor's cache.
+    /// Raises the target after `ENOBUFS`. It grows by only one, because every extra block in the rotation
+    /// makes cache misses more likely.
     pub(super) fn ran_out(&mut self) {
         self.without_shortage = 0;
         self.wanted = (self.wanted + 1).min(WAITING_MAX.into());
@@ -131,7 +136,8 @@ impl ProvidedBlocks {
 
 impl Drop for ProvidedBlocks {
     fn drop(&mut self) {
-        // SAFETY: allocated with this layout, and the kernel does not know it any more.
+        // SAFETY: `entries` was allocated with this layout. The ring is closed or the registration failed, so
+        // the kernel no longer reads it.
         unsafe { dealloc(self.entries.as_ptr().cast(), layout()) };
     }
 }
@@ -142,17 +148,17 @@ mod tests {
     use super::*;
 
     fn provided() -> Option<(IoUring, ProvidedBlocks)> {
-        // Where there is none, there is nothing to test.
+        // Skip the test if buffer rings are unavailable.
         let ring = IoUring::new(8).ok()?;
         let provided = ProvidedBlocks::register(&ring).ok()?;
         Some((ring, provided))
     }
 
     #[test]
-    fn as_many_wait_as_are_wanted_and_no_more_than_fit() {
+    fn provided_blocks_grow_to_the_limit_and_shrink_again() {
         let Some((ring, mut provided)) = provided() else { return };
         let mut spare = SpareBlocks::default();
-        assert_eq!(provided.waiting(), 0, "nobody has received yet");
+        assert_eq!(provided.waiting(), 0, "no receive has started");
         provided.fill(&mut spare, 1);
         assert_eq!(provided.waiting(), 1, "no more than there are receives");
         provided.fill(&mut spare, usize::MAX);

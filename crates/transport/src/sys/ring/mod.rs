@@ -1,8 +1,8 @@
-//! An `io_uring`, and the operations under way on it.
+//! A safe wrapper around one `io_uring` and its in-flight operations.
 //!
-//! What the kernel reads or writes while an operation is under way belongs to that operation: [`Work`]
-//! goes in as a whole, and comes out with the last [`Completion`]. So nothing outside of here can free,
-//! move or look at such memory, whatever it does. Everything that is unsafe rests on that.
+//! All of the unsafe code relies on one invariant: an operation owns every buffer that the kernel may access
+//! for it. The caller moves a [`Work`] in, and gets it back in a [`Completion`] only when the kernel no
+//! longer needs it. Code outside this module therefore cannot free, move or read such memory.
 
 mod buffer_ring;
 mod operation;
@@ -25,40 +25,41 @@ use operation::InFlight;
 pub(crate) use operation::{Fault, Faults, Work};
 pub(crate) use setup::Features;
 
-/// So many operations at least the kernel works through each time that it is asked to. Since Linux 6.13 it may leave the
-/// others for the next time.
-pub(crate) const WORKED_THROUGH_MIN: usize = 16;
+/// The number of deferred operations that one `enter` is sure to process. Since Linux 6.13, the kernel may
+/// leave the others for the next call.
+pub(crate) const TASK_WORK_BATCH_MIN: usize = 16;
 
-/// User data of completions that belong to no operation: a wake-up, and the answer to a cancellation.
+/// The `user_data` values of completions that belong to no operation: a wake-up, and the result of a
+/// cancellation.
 const WOKEN: u64 = u64::MAX;
 const CANCELLED: u64 = u64::MAX - 1;
 
-/// After so long an operation is cancelled once more.
+/// How long `stop` waits before it repeats the cancellation.
 const CANCEL_AGAIN: Duration = Duration::from_millis(5);
 
-/// For how long the end of one operation is waited for. A kernel that is out of memory may lose it.
+/// How long `stop` waits in total. A kernel that is out of memory may drop the completion.
 const STOP_MAX: Duration = Duration::from_secs(1);
 
-/// Names an operation that is under way. Never used twice within four billion operations in one place.
+/// Identifies an in-flight operation. An ID repeats only after 2³² operations in the same slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct OperationId {
     index: u32,
     generation: u32,
 }
 
-/// What has become of an operation.
+/// An event from the ring.
 pub(crate) enum Completion {
-    /// It has come to an end. Here is what it was given, and what the kernel says.
+    /// An operation finished. `work` returns its resources.
     Ended { owner: u64, id: OperationId, work: Work, result: io::Result<u32>, more_to_receive: bool },
-    /// A connection was accepted, or not.
+    /// An accept finished.
     Accepted { owner: u64, id: OperationId, connection: io::Result<OwnedFd> },
-    /// What was sent without being copied is needed no longer; or it was copied after all.
+    /// The kernel released the buffers of a zero-copy send. `copied` says whether it copied them after all.
     Released { owner: u64, copied: bool },
     /// [`RingAddress::wake`] was called.
     Woken,
 }
 
-/// How long to wait for something to happen.
+/// How long [`Ring::enter`] waits for a completion.
 #[derive(Clone, Copy)]
 pub(crate) enum Wait {
     No,
@@ -66,47 +67,54 @@ pub(crate) enum Wait {
     Forever,
 }
 
+/// An `io_uring` together with the memory of its in-flight operations.
 pub(crate) struct Ring {
     io_uring: ManuallyDrop<IoUring>,
     features: Features,
-    /// The one thread that may submit, once it has.
+    /// With `single_issuer`, the only thread that may submit. It is set by the first submission.
     issuer: Option<ThreadId>,
     slots: Vec<Slot>,
     free: Vec<u32>,
-    under_way: usize,
-    /// What was started and is not in the submission queue yet.
+    in_flight: usize,
+    /// Entries that have not been pushed to the submission queue yet.
     unsubmitted: VecDeque<squeue::Entry>,
-    /// What came while something else was waited for.
+    /// Completions that the caller has not taken yet.
     completed: VecDeque<Completion>,
-    /// Memory of operations that are over, to be used again.
-    #[expect(clippy::vec_box, reason = "the kernel knows them by their address")]
+    /// Allocations of finished operations, kept for reuse.
+    #[expect(clippy::vec_box, reason = "the kernel needs stable addresses")]
     spare: Vec<Box<InFlight>>,
-    /// Dropped only when the ring is closed.
+    /// Must not be dropped before the ring is closed.
     provided: ManuallyDrop<Option<ProvidedBlocks>>,
     blocks: SpareBlocks,
-    /// How many receives are under way that have the kernel pick a block.
+    /// The number of in-flight receives for which the kernel picks a block.
     want_blocks: usize,
+    /// Scratch space for raw completion entries.
     taken: Vec<(u64, i32, u32)>,
     closing: bool,
     faults: Option<Faults>,
 }
 
+/// An entry in the table of operations. `operation` is a leaked box, which `Ring::finish` reclaims.
 struct Slot {
     generation: u32,
-    place: Option<NonNull<InFlight>>,
+    operation: Option<NonNull<InFlight>>,
 }
 
-// SAFETY: the pointers are to memory that this ring alone owns, and that is as `Send` as what is in it:
-// sockets, byte buffers, and raw pointers into those. The ring itself checks which thread submits.
+// SAFETY: the raw pointers refer to allocations that only this `Ring` owns. They contain sockets and byte
+// buffers, which are `Send`, and pointers into those buffers. `claim` enforces the kernel's rule on which
+// thread may submit.
 unsafe impl Send for Ring {}
 
-/// Longer than any process lives. The kernel adds it to its own time, and does not wait where that is too much.
+/// The longest timeout, about 34 years. The kernel adds it to the current time, and does not wait at all if
+/// that overflows.
 const WAIT_MAX: Duration = Duration::from_secs(1 << 30);
 
 impl Ring {
+    /// Creates a ring that uses `features`.
+    ///
     /// # Errors
     ///
-    /// What is missing of `io_uring` here.
+    /// Fails if the kernel cannot provide them.
     pub(crate) fn new(features: Features, faults: Option<Faults>) -> io::Result<Self> {
         let ring = setup::build(features)?;
         let provided = if features.provided_blocks { Some(ProvidedBlocks::register(&ring)?) } else { None };
@@ -116,7 +124,7 @@ impl Ring {
             issuer: None,
             slots: Vec::new(),
             free: Vec::new(),
-            under_way: 0,
+            in_flight: 0,
             unsubmitted: VecDeque::new(),
             completed: VecDeque::new(),
             spare: Vec::new(),
@@ -133,12 +141,12 @@ impl Ring {
         self.features
     }
 
-    /// How others wake this ring up, where the kernel lets any thread do that.
+    /// Returns the address with which other threads wake this ring, if the kernel supports that.
     pub(crate) fn address(&self) -> io::Result<Option<RingAddress>> {
         if self.features.messages { RingAddress::of(&self.io_uring).map(Some) } else { Ok(None) }
     }
 
-    /// Blocks that nobody uses at the moment.
+    /// Returns the pool of unused blocks.
     pub(crate) fn blocks(&mut self) -> &mut SpareBlocks {
         &mut self.blocks
     }
@@ -148,23 +156,23 @@ impl Ring {
         self.blocks.len() + self.provided.as_ref().map_or(0, ProvidedBlocks::waiting)
     }
 
-    /// Begins an operation of `owner`. It is submitted with the next [`Ring::enter`].
+    /// Starts an operation for `owner`. The next [`Ring::enter`] submits it.
     pub(crate) fn start(&mut self, owner: u64, work: Work) -> OperationId {
         self.want_blocks += usize::from(matches!(work, Work::ReceiveProvided { .. }));
-        let mut place = self.spare.pop().unwrap_or_default();
-        place.work = work;
-        place.owner = owner;
-        let fault = self.faults.as_mut().and_then(|faults| faults.next(&place.work));
-        let place = NonNull::from(Box::leak(place));
+        let mut operation = self.spare.pop().unwrap_or_default();
+        operation.work = work;
+        operation.owner = owner;
+        let fault = self.faults.as_mut().and_then(|faults| faults.next(&operation.work));
+        let operation = NonNull::from(Box::leak(operation));
         let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(Slot { generation: 0, place: None });
+            self.slots.push(Slot { generation: 0, operation: None });
             u32::try_from(self.slots.len() - 1).expect("there are fewer operations than descriptors")
         });
         let slot = &mut self.slots[index as usize];
         slot.generation = slot.generation.wrapping_add(1);
-        slot.place = Some(place);
+        slot.operation = Some(operation);
         let id = OperationId { index, generation: slot.generation };
-        self.under_way += 1;
+        self.in_flight += 1;
         if let Some(Fault::Fail(error)) = fault {
             let work = self.finish(id);
             let result = Err(io::Error::from_raw_os_error(error));
@@ -176,50 +184,52 @@ impl Ring {
             Some(Fault::Short(at_most)) => at_most,
             _ => usize::MAX,
         };
-        // SAFETY: it was made above, and the kernel does not know of it yet: nobody else has access.
-        let entry = unsafe { (*place.as_ptr()).prepare(at_most) };
+        // SAFETY: `operation` is the box that was leaked above. No entry refers to it yet, so this is the
+        // only access.
+        let entry = unsafe { (*operation.as_ptr()).prepare(at_most) };
         self.unsubmitted.push_back(entry.user_data(id.user_data()));
         id
     }
 
-    /// Has an operation end, unless it does anyway. Its completion comes either way.
+    /// Requests that an operation be cancelled. It still produces a completion.
     pub(crate) fn cancel(&mut self, id: OperationId) {
         let entry = opcode::AsyncCancel::new(id.user_data()).build();
         self.unsubmitted.push_back(entry.user_data(CANCELLED));
     }
 
-    /// Whether something waits to be submitted, or to be taken, that the kernel says nothing of.
+    /// Returns whether entries or completions are queued in user space, where the kernel cannot signal them.
     pub(crate) fn has_unsubmitted(&self) -> bool {
         !self.unsubmitted.is_empty() || !self.completed.is_empty()
     }
 
-    /// Whether [`Ring::enter`] has anything to do or to find, as far as can be seen without a system call.
-    pub(crate) fn has_something(&mut self) -> bool {
+    /// Returns whether [`Ring::enter`] has work to submit or collect. This makes no system call.
+    pub(crate) fn has_work(&mut self) -> bool {
         let flagged = {
             let queue = self.io_uring.submission();
-            // One that was interrupted may have left entries there.
+            // An interrupted `enter` may have left entries in the submission queue.
             queue.taskrun() || queue.cq_overflow() || !queue.is_empty()
         };
         flagged || self.has_unsubmitted() || !self.io_uring.completion().is_empty()
     }
 
-    /// Submits what was started, and waits for a completion.
+    /// Submits the started operations and waits for a completion as `wait` specifies.
     ///
     /// # Errors
     ///
-    /// What the system says; being interrupted and having waited in vain are none.
+    /// Returns the operating system's error. Interruptions and timeouts are not errors.
     pub(crate) fn enter(&mut self, wait: Wait) -> io::Result<()> {
         self.claim()?;
-        // What was found before is no reason to wait.
+        // Do not block if completions are already queued.
         let wait = if self.completed.is_empty() { wait } else { Wait::No };
-        // Now, and not when one is picked: what was given back meanwhile is used again.
+        // Refill here rather than after each pick, so that blocks recycled in the meantime are reused.
         if let Some(provided) = &mut *self.provided {
             provided.fill(&mut self.blocks, self.want_blocks);
         }
         loop {
             while let Some(entry) = self.unsubmitted.pop_front() {
-                // SAFETY: what the entry points to is in an `InFlight` that stays where it is until the
-                // kernel has said that the operation is over, or for ever ([`Ring::finish`], `drop`).
+                // SAFETY: the entry points only into its `InFlight` and the buffers that this owns. They stay
+                // allocated and in operation until the operation's last completion (`finish`), or are leaked
+                // (`drop`).
                 let pushed = unsafe { self.io_uring.submission().push(&entry) };
                 if pushed.is_err() {
                     self.unsubmitted.push_front(entry);
@@ -227,7 +237,7 @@ impl Ring {
                 }
             }
             let full = !self.unsubmitted.is_empty();
-            let entered = match wait {
+            let is_done = match wait {
                 Wait::For(time) if !full => {
                     let time = types::Timespec::from(time.min(WAIT_MAX));
                     self.io_uring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&time))
@@ -235,12 +245,12 @@ impl Ring {
                 Wait::Forever if !full => self.io_uring.submitter().submit_and_wait(1),
                 _ => self.io_uring.submitter().submit(),
             };
-            match entered {
+            match is_done {
                 Ok(_) if full => {}
                 Ok(_) => return Ok(()),
                 Err(error) => {
                     return match error.raw_os_error() {
-                        // Too much has completed that nobody has taken: that comes first.
+                        // `EBUSY` and `EAGAIN` mean that the caller must take completions first.
                         Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => Ok(()),
                         _ => Err(error),
                     };
@@ -249,17 +259,17 @@ impl Ring {
         }
     }
 
-    /// Has the kernel raise `event` whenever the ring has something to do.
+    /// Registers an eventfd that the kernel signals whenever the ring has work.
     ///
     /// # Errors
     ///
-    /// As [`Ring::enter`].
-    pub(crate) fn raise(&mut self, event: BorrowedFd<'_>) -> io::Result<()> {
+    /// See [`Ring::enter`].
+    pub(crate) fn register_eventfd(&mut self, event: BorrowedFd<'_>) -> io::Result<()> {
         self.claim()?;
         self.io_uring.submitter().register_eventfd(event.as_raw_fd())
     }
 
-    /// The next thing that has come to an end.
+    /// Returns the next completion, without a system call.
     pub(crate) fn next(&mut self) -> Option<Completion> {
         if self.completed.is_empty() {
             self.take_completions();
@@ -267,11 +277,13 @@ impl Ring {
         self.completed.pop_front()
     }
 
-    /// Ends an operation and waits for that. What else comes meanwhile is there afterwards.
+    /// Cancels an operation, waits for it, and returns its resources and result. Other completions stay
+    /// queued.
     ///
     /// # Errors
     ///
-    /// As [`Ring::enter`], and `TimedOut`; the operation goes on then, and keeps its memory.
+    /// Returns the errors of [`Ring::enter`], or `TimedOut`. The operation then stays in flight and keeps its
+    /// memory.
     pub(crate) fn stop(&mut self, id: OperationId) -> io::Result<Option<(Work, io::Result<u32>)>> {
         let until = Instant::now() + STOP_MAX;
         let mut cancelled = None;
@@ -285,27 +297,27 @@ impl Ring {
             {
                 return Ok(Some((work, result)));
             }
-            if self.place(id).is_none() {
+            if self.operation(id).is_none() {
                 return Ok(None);
             }
             if Instant::now() >= until {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            // The kernel finds no operation that it is just trying once more, and then it goes on: not once is enough.
+            // A cancellation misses an operation that the kernel is retrying at that moment, so repeat it.
             if cancelled.is_none_or(|then: Instant| then.elapsed() >= CANCEL_AGAIN) {
                 self.cancel(id);
                 cancelled = Some(Instant::now());
             }
-            // What else has come is no reason not to wait.
+            // Set the other completions aside, because `enter` would not wait while they are queued.
             let mut others = std::mem::take(&mut self.completed);
-            let entered = self.enter(Wait::For(CANCEL_AGAIN));
+            let is_done = self.enter(Wait::For(CANCEL_AGAIN));
             others.append(&mut self.completed);
             self.completed = others;
-            entered?;
+            is_done?;
         }
     }
 
-    /// Only one thread submits: the first that does.
+    /// Binds the ring to the first thread that calls this, and fails on any other thread.
     fn claim(&mut self) -> io::Result<()> {
         if !self.features.single_issuer {
             return Ok(());
@@ -319,34 +331,35 @@ impl Ring {
             None => {
                 self.io_uring.submitter().register_enable_rings()?;
                 self.issuer = Some(current);
-                // A ring that is not enabled takes no message: perhaps there was one.
+                // A disabled ring rejects messages, so report a wake-up in case one was missed.
                 self.completed.push_back(Completion::Woken);
                 Ok(())
             }
         }
     }
 
-    fn place(&self, id: OperationId) -> Option<NonNull<InFlight>> {
+    fn operation(&self, id: OperationId) -> Option<NonNull<InFlight>> {
         let slot = self.slots.get(id.index as usize)?;
-        slot.place.filter(|_| slot.generation == id.generation)
+        slot.operation.filter(|_| slot.generation == id.generation)
     }
 
-    /// The kernel is done with an operation: its memory is ours again.
+    /// Frees an operation's slot and returns its resources. The kernel must no longer access its memory.
     fn finish(&mut self, id: OperationId) -> Work {
         let slot = &mut self.slots[id.index as usize];
-        let place = slot.place.take().expect("only an operation that is under way is finished");
+        let operation = slot.operation.take().expect("the operation is in flight");
         self.free.push(id.index);
-        self.under_way -= 1;
-        // SAFETY: it comes from a box, left it in `start`, and is out of its slot now. The kernel has no
-        // further use for it.
-        let mut place = unsafe { Box::from_raw(place.as_ptr()) };
-        let work = place.clear();
+        self.in_flight -= 1;
+        // SAFETY: `start` leaked this box, and the pointer was just taken from its slot, so it is reclaimed
+        // only once. Callers ensure that the kernel is done with its memory: the operation has completed, was
+        // never submitted, or has no buffers.
+        let mut operation = unsafe { Box::from_raw(operation.as_ptr()) };
+        let work = operation.clear();
         self.want_blocks -= usize::from(matches!(work, Work::ReceiveProvided { .. }));
-        self.spare.push(place);
+        self.spare.push(operation);
         work
     }
 
-    /// Takes what the kernel has put into the completion queue.
+    /// Moves the entries of the kernel's completion queue to `completed`.
     fn take_completions(&mut self) {
         let mut taken = std::mem::take(&mut self.taken);
         taken.extend(
@@ -364,12 +377,12 @@ impl Ring {
     }
 
     fn complete(&mut self, id: OperationId, result: i32, flags: u32) -> Option<Completion> {
-        let place = self.place(id)?;
+        let operation = self.operation(id)?;
         let more = cqueue::more(flags);
-        // SAFETY: the place is this ring's, and what is looked at and taken out below is not what the
-        // kernel still uses: of an operation that goes on (`more`) that is nothing but, for a send, the
-        // bytes that `held` keeps.
-        let in_flight = unsafe { &mut *place.as_ptr() };
+        // SAFETY: the slot holds a live allocation to which no other reference exists. If the operation
+        // continues (`more`), it is a multishot poll, which uses no memory, or a zero-copy send. For that,
+        // the kernel reads only the bytes that `held` keeps alive, and the code below does not touch them.
+        let in_flight = unsafe { &mut *operation.as_ptr() };
         let owner = in_flight.owner;
         if cqueue::notif(flags) {
             self.finish(id);
@@ -381,8 +394,8 @@ impl Ring {
             Work::Accept { .. } => {
                 self.finish(id);
                 let connection = result.map(|descriptor| {
-                    let descriptor = RawFd::try_from(descriptor).expect("the kernel gives descriptors");
-                    // SAFETY: the kernel has just made this descriptor for us; nobody else knows it.
+                    let descriptor = RawFd::try_from(descriptor).expect("a descriptor fits in RawFd");
+                    // SAFETY: a successful accept returns a new descriptor, which nothing else owns.
                     unsafe { OwnedFd::from_raw_fd(descriptor) }
                 });
                 return Some(Completion::Accepted { owner, id, connection });
@@ -404,7 +417,7 @@ impl Ring {
         Some(Completion::Ended { owner, id, work, result, more_to_receive })
     }
 
-    /// As [`Ring::finish`]. Where the kernel has picked a block, the work is that of a receive into this.
+    /// Like [`Ring::finish`]. If the kernel picked a block, returns a `Work::Receive` that owns the block.
     fn finish_provided(&mut self, id: OperationId, result: &io::Result<u32>, flags: u32) -> Work {
         let mut work = self.finish(id);
         let Some(provided) = &mut *self.provided else { return work };
@@ -423,10 +436,10 @@ impl Ring {
         work
     }
 
-    /// Has all that is under way end. An operation that the kernel is just trying once more it does not find.
+    /// Requests that all operations be cancelled. This misses any that the kernel is retrying at that moment.
     fn cancel_all(&mut self) {
         for (index, slot) in (0..).zip(&self.slots) {
-            if slot.place.is_some() {
+            if slot.operation.is_some() {
                 let id = OperationId { index, generation: slot.generation };
                 let entry = opcode::AsyncCancel::new(id.user_data()).build();
                 self.unsubmitted.push_back(entry.user_data(CANCELLED));
@@ -434,17 +447,20 @@ impl Ring {
         }
     }
 
-    /// Another thread than the one that submits drops the ring, so what is under way can't be waited for. Its sockets are
-    /// let go. But memory that is received into or sent from is never freed: while the ring is closed, kernels before
-    /// the autumn of 2025 still carry out what has just become possible, on the thread that submitted it.
-    fn let_go_of_sockets(&mut self) {
+    /// Releases the sockets of the in-flight operations and leaks their buffers.
+    ///
+    /// This is for a ring that is dropped on a thread that may not submit, and so cannot wait for
+    /// cancellations. The buffers must never be freed: while the ring closes, kernels before late 2025 can
+    /// still run a newly ready operation on the thread that submitted it.
+    fn release_sockets(&mut self) {
         for index in 0..self.slots.len() {
             let slot = &self.slots[index];
-            let Some(place) = slot.place else { continue };
-            let index = u32::try_from(index).expect("as when it was made");
+            let Some(operation) = slot.operation else { continue };
+            let index = u32::try_from(index).expect("slot indices fit in u32");
             let id = OperationId { index, generation: slot.generation };
-            // SAFETY: the place is this ring's, and the kernel has no part in what is looked at and changed.
-            let has_memory = unsafe { (*place.as_ptr()).let_go_of_socket() };
+            // SAFETY: the slot holds a live allocation to which no other reference exists. The call changes
+            // only `work`, which the kernel does not read, and it leaks the buffers instead of freeing them.
+            let has_memory = unsafe { (*operation.as_ptr()).release_socket() };
             if !has_memory {
                 self.finish(id);
             }
@@ -458,28 +474,28 @@ impl OperationId {
     }
 
     fn from_user_data(user_data: u64) -> Self {
-        #[expect(clippy::cast_possible_truncation, reason = "it is put together of these halves")]
+        #[expect(clippy::cast_possible_truncation, reason = "splits the value into its two halves")]
         Self { index: user_data as u32, generation: (user_data >> 32) as u32 }
     }
 }
 
-/// For how long what is under way is waited for when the ring goes, and how long at once.
+/// How long `drop` waits for in-flight operations: in total, per `enter`, and between cancellations.
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 const DRAIN_ROUND: Duration = Duration::from_millis(20);
 const CANCEL_ALL_AGAIN: Duration = Duration::from_millis(200);
 
 impl Drop for Ring {
-    /// Ends all that is under way and waits for it, for it uses memory of ours.
+    /// Cancels all operations and waits for them, because the kernel may be using their buffers.
     fn drop(&mut self) {
         self.closing = true;
-        // What was not submitted is not under way: the kernel has not seen it.
+        // The kernel has not seen the unsubmitted operations, so they can be freed immediately.
         for entry in mem::take(&mut self.unsubmitted) {
             let id = OperationId::from_user_data(entry.get_user_data());
-            if self.place(id).is_some() {
+            if self.operation(id).is_some() {
                 self.finish(id);
             }
         }
-        // The kernel may end only a few of them at a time.
+        // The kernel may complete only a few cancellations per call.
         let (until, mut cancel_at) = (Instant::now() + DRAIN_MAX, Instant::now());
         while Instant::now() < until {
             self.completed.clear();
@@ -487,55 +503,56 @@ impl Drop for Ring {
                 self.cancel_all();
                 cancel_at += CANCEL_ALL_AGAIN;
             }
-            // An error: this is not the thread that may submit.
-            let entered = self.under_way == 0 || self.enter(Wait::For(DRAIN_ROUND)).is_err();
+            // An error means that this thread may not submit.
+            let is_done = self.in_flight == 0 || self.enter(Wait::For(DRAIN_ROUND)).is_err();
             self.take_completions();
-            if entered {
+            if is_done {
                 break;
             }
         }
-        if self.under_way > 0 && self.features.single_issuer {
-            self.let_go_of_sockets();
+        if self.in_flight > 0 && self.features.single_issuer {
+            self.release_sockets();
         }
-        if self.under_way > 0 {
-            // The kernel may still use their memory, so it is never freed. Closing the ring cancels them,
-            // at some later time.
-            tracing::debug!(operations = self.under_way, "operations outlive their ring");
+        if self.in_flight > 0 {
+            // The kernel may still use their memory, so it is leaked. Closing the ring cancels them
+            // asynchronously.
+            tracing::debug!(operations = self.in_flight, "operations outlive their ring");
         }
-        // SAFETY: dropped here and nowhere else, and not used again.
+        // SAFETY: this is the only operation that drops `io_uring`, and the field is not used afterwards.
         unsafe { ManuallyDrop::drop(&mut self.io_uring) };
         if self.want_blocks == 0 {
-            // SAFETY: as above. The ring is closed, and no operation is left that could pick a block.
+            // SAFETY: this is the only operation that drops `provided`. The ring's descriptor is closed, and no
+            // remaining operation can pick a block.
             unsafe { ManuallyDrop::drop(&mut self.provided) };
         }
     }
 }
 
-/// `IORING_REGISTER_SEND_MSG_RING`: a message to a ring, from a thread that has none. Linux 6.13.
+/// `IORING_REGISTER_SEND_MSG_RING` (Linux 6.13), which sends a message to a ring from a thread without one.
 const SEND_MESSAGE: libc::c_uint = 31;
 
-/// By which any thread wakes a ring up.
+/// A handle with which any thread can wake a ring.
 pub(crate) struct RingAddress {
-    /// A descriptor of its own: it stays the ring's when that is gone.
+    /// A duplicate of the ring's descriptor, so it stays valid after the `Ring` is dropped.
     ring: OwnedFd,
 }
 
 impl RingAddress {
     fn of(ring: &IoUring) -> io::Result<Self> {
-        // SAFETY: the ring is open for as long as it is borrowed.
+        // SAFETY: `ring` owns the descriptor and is borrowed for longer than this `BorrowedFd` is used.
         let ring = unsafe { BorrowedFd::borrow_raw(ring.as_raw_fd()) };
         Ok(Self { ring: ring.as_fd().try_clone_to_owned()? })
     }
 
-    /// Puts a completion into the ring.
+    /// Posts a wake-up completion to the ring.
     ///
     /// # Errors
     ///
-    /// `EINVAL` where the kernel can't do that, `EBADFD` where the ring is not in use yet.
+    /// Returns `EINVAL` if the kernel does not support this, or `EBADFD` if the ring is not enabled yet.
     pub(crate) fn wake(&self) -> io::Result<()> {
         let message = opcode::MsgRingData::new(types::Fd(self.ring.as_raw_fd()), 0, WOKEN, None).build();
-        // SAFETY: the kernel reads one submission queue entry of 64 bytes, which is what `Entry` is, and
-        // keeps nothing of it.
+        // SAFETY: the kernel reads one 64-byte submission queue entry, which is the layout of `message`, and
+        // does not keep the pointer after the call.
         let sent =
             unsafe { libc::syscall(libc::SYS_io_uring_register, -1, SEND_MESSAGE, &raw const message, 1) };
         if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
@@ -550,9 +567,9 @@ mod tests {
     use super::*;
     use crate::memory::ReceiveMemory;
 
-    /// A ring, and a connection on which nothing comes.
+    /// Returns a ring and an idle connection.
     fn ring() -> Option<(Ring, Arc<TcpStream>, TcpStream)> {
-        // Where there is none, there is nothing to test.
+        // Skip the test if `io_uring` is unavailable.
         let ring = Ring::new(Features::find().ok()?, None).ok()?;
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -564,9 +581,10 @@ mod tests {
         Work::Receive { socket, memory, at_most: 100, poll_first: true }
     }
 
-    /// While it closes the ring, the kernel may still receive on the thread that submitted (Linux 6.1 to 6.17).
+    /// On Linux 6.1 to 6.17, the kernel may still run a receive on the submitting thread while the ring
+    /// closes.
     #[test]
-    fn a_ring_that_another_thread_drops_keeps_what_is_received_into() {
+    fn ring_dropped_on_another_thread_leaks_its_receive_buffers() {
         let Some((mut ring, socket, _peer)) = ring() else { return };
         let ids = [
             ring.start(1, receive(&socket)),
@@ -576,19 +594,19 @@ mod tests {
             ),
         ];
         ring.enter(Wait::No).unwrap();
-        ring.let_go_of_sockets();
-        assert_eq!(Arc::strong_count(&socket), 1, "the sockets are let go");
-        assert!(ids.iter().all(|&id| ring.place(id).is_some()), "and the memory is kept");
-        assert_eq!(ring.want_blocks, 1, "that of the blocks too");
+        ring.release_sockets();
+        assert_eq!(Arc::strong_count(&socket), 1, "the sockets are released");
+        assert!(ids.iter().all(|&id| ring.operation(id).is_some()), "the buffers are kept");
+        assert_eq!(ring.want_blocks, 1, "the provided blocks are kept");
     }
 
-    /// Without memory for it the kernel drops a completion, and says so once.
+    /// A kernel that is out of memory drops completions, and reports that only once.
     #[test]
-    fn an_operation_whose_end_was_lost_is_not_waited_for_without_end() {
+    fn stop_times_out_if_the_completion_is_lost() {
         let Some((mut ring, socket, _peer)) = ring() else { return };
         let id = ring.start(1, receive(&socket));
-        ring.unsubmitted.clear(); // so there will be none
-        let error = ring.stop(id).err().expect("it can't have ended");
+        ring.unsubmitted.clear(); // it is never submitted, so it never completes
+        let error = ring.stop(id).err().expect("the operation cannot complete");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 }

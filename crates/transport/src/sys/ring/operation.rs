@@ -1,4 +1,4 @@
-//! Operations that fail, or do less than they were asked to: for tests.
+//! The operations of a ring: their resources, their submission entries, and fault injection for tests.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -13,16 +13,17 @@ use super::buffer_ring;
 use super::setup::{POLL_FIRST, REPORT_USAGE};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory, SEND_MAX, SLICES_MAX, SendBatch};
 
-/// The memory of one operation under way. Its address does not change, and nothing in it is touched
-/// until the kernel is done with it.
+/// The heap-allocated state of one in-flight operation. The memory that its submission entry points to is
+/// neither moved nor modified until the kernel is done with it.
 pub(super) struct InFlight {
     pub(super) work: Work,
-    /// Whose it is; told with its end.
+    /// The caller's tag, returned with the completion.
     pub(super) owner: u64,
     header: libc::msghdr,
     slices: Vec<libc::iovec>,
     address: Option<SockAddr>,
-    /// Bytes that are sent without being copied: needed for longer than the send takes.
+    /// Keeps the data of a zero-copy send alive. The kernel needs it until its notification, after the send
+    /// completes.
     held: Vec<Bytes>,
 }
 
@@ -31,7 +32,7 @@ impl Default for Box<InFlight> {
         Box::new(InFlight {
             work: Work::None,
             owner: 0,
-            // SAFETY: a header of null pointers and zero lengths is a valid one.
+            // SAFETY: `msghdr` contains only pointers and integers, for which all zeros is a valid value.
             header: unsafe { std::mem::zeroed() },
             slices: Vec::new(),
             address: None,
@@ -40,19 +41,19 @@ impl Default for Box<InFlight> {
     }
 }
 
-/// Flags of the C library, as those of an entry.
+/// Converts libc flags to the type that submission entries use.
 fn bits(flags: libc::c_int) -> u32 {
     u32::try_from(flags).expect("flags are small numbers")
 }
 
 impl InFlight {
-    /// The entry that has the kernel do the work, with `at_most` bytes to receive or to send. It points
-    /// to memory of this operation and of nothing else.
+    /// Builds the submission entry, limited to `at_most` bytes. The entry points only to memory that `self`
+    /// owns.
     pub(super) fn prepare(&mut self, at_most: usize) -> squeue::Entry {
         match &mut self.work {
             Work::None => opcode::Nop::new().build(),
             Work::Accept { listener } => {
-                // Where it comes from is asked for when it is here.
+                // The peer's address is queried later, with `peer_name`.
                 let listener = types::Fd(listener.as_raw_fd());
                 opcode::Accept::new(listener, ptr::null_mut(), ptr::null_mut())
                     .flags(libc::SOCK_CLOEXEC)
@@ -73,8 +74,8 @@ impl InFlight {
                         self.slices.push(libc::iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: len });
                     }
                 }
-                // To receive nothing would look like the end of the stream.
-                assert!(!self.slices.is_empty(), "a receive has room for a byte at least");
+                // A zero-length receive would look like end of stream.
+                assert!(!self.slices.is_empty(), "the receive buffer is empty");
                 let socket = types::Fd(socket.as_raw_fd());
                 if let [only] = self.slices[..] {
                     let len = u32::try_from(only.iov_len).unwrap_or(u32::MAX);
@@ -86,8 +87,8 @@ impl InFlight {
             Work::ReceiveProvided { socket, at_most: asked_for, poll_first } => {
                 let flags = if *poll_first { POLL_FIRST } else { 0 };
                 let len = at_most.min(*asked_for).min(BLOCK_SIZE);
-                // With zero as the length a whole block would be filled.
-                assert!(len > 0, "a receive has room for a byte at least");
+                // A length of zero would let the kernel fill the whole block.
+                assert!(len > 0, "the receive length is zero");
                 let len = u32::try_from(len).expect("a block is small");
                 opcode::Recv::new(types::Fd(socket.as_raw_fd()), ptr::null_mut(), len)
                     .buf_group(buffer_ring::GROUP)
@@ -137,21 +138,21 @@ impl InFlight {
         }
     }
 
-    /// What woke us is to wake us again.
+    /// Resets the eventfd, so that the next wake-up triggers the poll again.
     pub(super) fn reset_event(&self) {
         if let Work::Wakeable { event } = &self.work {
-            // Fails only where it is reset already.
+            // This fails only if the counter is already zero.
             let _ = rustix::io::read(event, &mut [0; 8]);
         }
     }
 
-    /// Lets go of the socket of what receives or sends, and never frees its memory: somebody may still use that. Whether
-    /// there is any.
-    pub(super) fn let_go_of_socket(&mut self) -> bool {
+    /// Drops the socket of a receive or send, and leaks its buffer because the kernel may still use it.
+    /// Returns whether the operation has such memory, in which case it must never be finished.
+    pub(super) fn release_socket(&mut self) -> bool {
         match std::mem::take(&mut self.work) {
             Work::Send { batch, .. } => std::mem::forget(batch),
             Work::Receive { memory, .. } => std::mem::forget(memory),
-            // The ring keeps its blocks as long as this counts as under way.
+            // The ring keeps its provided blocks as long as this operation counts as in flight.
             Work::ReceiveProvided { .. } => {}
             other => {
                 self.work = other;
@@ -161,7 +162,7 @@ impl InFlight {
         true
     }
 
-    /// It is over: the next one has nothing of it.
+    /// Resets the state for reuse and returns the work.
     pub(super) fn clear(&mut self) -> Work {
         self.header.msg_iov = ptr::null_mut();
         self.slices.clear();
@@ -171,11 +172,11 @@ impl InFlight {
     }
 }
 
-/// What an operation does, and all that it needs for that until it is over. It holds its socket open:
-/// the descriptor is this socket's as long as an operation names it.
+/// An operation and the resources that it needs until it completes. It holds its socket open, so that the
+/// descriptor cannot be reused while the kernel refers to it.
 #[derive(Default)]
 pub(crate) enum Work {
-    /// Nothing.
+    /// No operation.
     #[default]
     None,
     /// Accepts one connection.
@@ -186,38 +187,38 @@ pub(crate) enum Work {
         socket: Arc<TcpStream>,
         address: SocketAddr,
     },
-    /// Receives at most `at_most` bytes. `poll_first`: there is most likely nothing yet.
+    /// Receives up to `at_most` bytes. `poll_first` tells the kernel that the socket is probably empty.
     Receive {
         socket: Arc<TcpStream>,
         memory: ReceiveMemory,
         at_most: usize,
         poll_first: bool,
     },
-    /// As [`Work::Receive`], into a block that the kernel picks once there is something; it comes back as that
-    /// then.
+    /// Receives into a block that the kernel picks when data arrives. It then completes as a
+    /// [`Work::Receive`].
     ReceiveProvided {
         socket: Arc<TcpStream>,
         at_most: usize,
         poll_first: bool,
     },
-    /// Waits until there is something to receive.
+    /// Waits until the socket is readable.
     AwaitReadable {
         socket: Arc<TcpStream>,
     },
-    /// Sends what comes first. `zero_copy`: from where it is, if the network can.
+    /// Sends from the front of `batch`. `zero_copy` asks the kernel not to copy the data.
     Send {
         socket: Arc<TcpStream>,
         batch: SendBatch,
         zero_copy: bool,
     },
-    /// Waits until others wake the ring by this event.
+    /// A multishot poll on the eventfd with which other threads wake the ring.
     Wakeable {
         event: Arc<OwnedFd>,
     },
 }
 
 impl Work {
-    /// The memory of a receive.
+    /// Returns the buffer of a receive.
     pub(crate) fn into_memory(self) -> Option<ReceiveMemory> {
         match self {
             Self::Receive { memory, .. } => Some(memory),
@@ -225,7 +226,7 @@ impl Work {
         }
     }
 
-    /// The batch of a send.
+    /// Returns the batch of a send.
     pub(crate) fn into_batch(self) -> Option<SendBatch> {
         match self {
             Self::Send { batch, .. } => Some(batch),
@@ -234,17 +235,16 @@ impl Work {
     }
 }
 
-/// What happens to an operation instead of what it was started for.
+/// A fault that is injected into an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
-    /// It is never submitted, and ends with this error.
+    /// The operation is not submitted, and completes with this `errno`.
     Fail(i32),
-    /// It is asked for so many bytes at most.
+    /// The operation transfers at most this many bytes.
     Short(usize),
 }
 
-/// Decides by a seed which operations fail. Nothing is lost by any of it: a failed operation has not
-/// begun.
+/// Chooses faults from a seed. No fault loses data, because a failed operation never starts.
 pub(crate) struct Faults {
     state: u64,
 }
@@ -269,7 +269,7 @@ impl Faults {
         }
     }
 
-    /// `xorshift64*`: faults have to be repeatable, not unpredictable.
+    /// Returns the next `xorshift64*` number. Faults must be reproducible, not unpredictable.
     fn number(&mut self) -> u64 {
         self.state ^= self.state >> 12;
         self.state ^= self.state << 25;

@@ -1,13 +1,15 @@
+//! Detects the kernel's `io_uring` features and creates rings.
+
 use std::io;
 
 use io_uring::{IoUring, Probe, opcode};
 
 use super::ProvidedBlocks;
 
-/// Entries of the submission queue: what one system call takes. More is submitted in several.
+/// The size of the submission queue. More entries are submitted in several system calls.
 const SUBMISSIONS: u32 = 256;
 
-/// Entries of the completion queue. What does not fit is kept by the kernel.
+/// The size of the completion queue. The kernel buffers any overflow.
 const COMPLETIONS: u32 = 4096;
 
 /// `IORING_RECVSEND_POLL_FIRST`. Linux 5.19.
@@ -16,30 +18,30 @@ pub(super) const POLL_FIRST: u16 = 1;
 /// `IORING_SEND_ZC_REPORT_USAGE`. Linux 6.2.
 pub(super) const REPORT_USAGE: u16 = 8;
 
-/// `IORING_NOTIF_USAGE_ZC_COPIED`, in the result of the notification.
+/// Returns whether a notification's result has `IORING_NOTIF_USAGE_ZC_COPIED`, which is the sign bit.
 pub(super) fn was_copied(result: i32) -> bool {
     result < 0
 }
 
-/// What of `io_uring` is used.
-#[expect(clippy::struct_excessive_bools, reason = "a kernel has each of them or has it not")]
+/// The optional `io_uring` features that a ring uses.
+#[expect(clippy::struct_excessive_bools, reason = "the features are independent")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Features {
-    /// One thread submits, and completions are worked on when it asks for them. Linux 6.1.
+    /// Only one thread submits, and completion work is deferred until it enters the kernel. Linux 6.1.
     pub(crate) single_issuer: bool,
-    /// Any thread may put a message into a ring. Linux 6.13.
+    /// Any thread can post a message to the ring. Linux 6.13.
     pub(crate) messages: bool,
-    /// Sending without a copy, and learning whether that was so. Linux 6.2.
+    /// Zero-copy sends that report whether the data was copied. Linux 6.2.
     pub(crate) zero_copy: bool,
-    /// Also to this machine itself, where the kernel makes the copy after all: for tests.
+    /// Use zero-copy sends on loopback too, where the kernel copies anyway. For tests.
     pub(crate) zero_copy_to_itself: bool,
-    /// Blocks of memory are provided, out of which the kernel picks one when there is something to receive.
-    /// Linux 5.19, but not everything that confines a process lets it have them.
+    /// A buffer ring from which the kernel picks a block when data arrives. Linux 5.19, but some sandboxes
+    /// forbid it.
     pub(crate) provided_blocks: bool,
 }
 
 impl Features {
-    /// What Linux 5.19 has, the oldest that is supported.
+    /// The features of Linux 5.19, the oldest supported kernel.
     pub(crate) const OLDEST: Self = Self {
         single_issuer: false,
         messages: false,
@@ -48,11 +50,11 @@ impl Features {
         provided_blocks: true,
     };
 
-    /// What this kernel has.
+    /// Detects the features of the running kernel.
     ///
     /// # Errors
     ///
-    /// Why there is no `io_uring`: the kernel is too old, or does not let this process use it.
+    /// Fails if the kernel is too old or does not allow this process to use `io_uring`.
     pub(crate) fn find() -> io::Result<Self> {
         let newest = Self { single_issuer: true, ..Self::OLDEST };
         let (ring, single_issuer) = match build(newest) {
@@ -64,7 +66,7 @@ impl Features {
         };
         let mut probe = Probe::new();
         ring.submitter().register_probe(&mut probe)?;
-        // To poll before receiving is as old as this one, and can't be asked for.
+        // `POLL_FIRST` cannot be probed, so probe an opcode from the same release.
         let poll_first = opcode::Socket::CODE;
         let needed = [
             poll_first,
@@ -86,12 +88,13 @@ impl Features {
         if !needed.iter().all(|&code| probe.is_supported(code)) || features.contains(&false) {
             return Err(too_old(io::Error::from_raw_os_error(libc::EINVAL)));
         }
-        // Reporting the usage came one release after sending without copies; `ReadMulti` later still.
+        // Usage reporting came one release after zero-copy sends and cannot be probed. `ReadMulti` is newer
+        // still, so its presence implies it.
         let zero_copy =
             probe.is_supported(opcode::SendMsgZc::CODE) && probe.is_supported(opcode::ReadMulti::CODE);
         let messages = single_issuer && has_messages(&ring);
         let provided_blocks = ProvidedBlocks::register(&ring).is_ok_and(|provided| {
-            // The kernel is to forget of them before they are gone.
+            // Close the ring before freeing the memory that is registered with it.
             drop(ring);
             drop(provided);
             true
@@ -100,16 +103,16 @@ impl Features {
     }
 }
 
-/// What an older kernel says that knows less than the oldest that is supported.
+/// Translates the `EINVAL` of an unsupported kernel into a readable error.
 fn too_old(error: io::Error) -> io::Error {
     if error.raw_os_error() != Some(libc::EINVAL) {
         return error;
     }
-    let old = "the kernel's io_uring lacks what is needed: Linux 5.19 has it";
+    let old = "the kernel's io_uring is too old; Linux 5.19 or later is required";
     io::Error::new(io::ErrorKind::Unsupported, old)
 }
 
-/// A ring that was not enabled takes no message, and a kernel that knows such messages says so.
+/// Probes for ring messages. A kernel that supports them rejects a message to a disabled ring with `EBADFD`.
 fn has_messages(ring: &IoUring) -> bool {
     let woken = super::RingAddress::of(ring).and_then(|address| address.wake());
     woken.is_err_and(|error| error.raw_os_error() == Some(libc::EBADFD))
@@ -119,7 +122,7 @@ pub(super) fn build(features: Features) -> io::Result<IoUring> {
     let mut builder = IoUring::builder();
     builder.dontfork().setup_submit_all().setup_cqsize(COMPLETIONS).setup_taskrun_flag();
     if features.single_issuer {
-        // Disabled until the thread is known that submits.
+        // The ring stays disabled until `Ring::claim` knows the submitting thread.
         builder.setup_single_issuer().setup_defer_taskrun().setup_r_disabled();
     } else {
         builder.setup_coop_taskrun();

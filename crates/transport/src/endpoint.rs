@@ -218,10 +218,16 @@ impl Endpoint {
     ///
     /// Set `inside_tls` if the handshake was bound to a TLS session. Sealing is then expected only if it is
     /// required ([S-6](crate::protocol#s-6)).
-    pub fn lack(&self, peer: &Peer, inside_tls: bool) -> Option<Lack> {
+    pub fn missing_protection(&self, peer: &Peer, inside_tls: bool) -> Option<MissingProtection> {
         let FlagPolicy { supported, required, .. } = self.keyed.as_ref()?.acceptor.config().flags;
         let supported = if inside_tls { supported.without(Flags::SEALED) } else { supported };
-        Lack::of(supported | required, peer)
+        MissingProtection::of(supported | required, peer)
+    }
+
+    /// The former name of [`Endpoint::missing_protection`].
+    #[doc(hidden)]
+    pub fn lack(&self, peer: &Peer, inside_tls: bool) -> Option<MissingProtection> {
+        self.missing_protection(peer, inside_tls)
     }
 
     /// Returns whether the link with `peer` is unauthenticated and this side must warn about it (H-12). A
@@ -232,18 +238,19 @@ impl Endpoint {
     }
 
     /// Returns the warnings to log when a link with `peer` comes up: that [protection is
-    /// missing](Endpoint::lack), and that the peer is not authenticated.
+    /// missing](Endpoint::missing_protection), and that the peer is not authenticated.
     ///
     /// Every driver should log them, so that a link is never silently weaker than the configuration suggests.
     /// Nodes and the blocking driver do.
     pub fn warnings(&self, peer: &Peer, inside_tls: bool) -> impl Iterator<Item = String> + use<> {
         let replica = peer.replica;
-        let lack =
-            self.lack(peer, inside_tls).map(|lack| format!("the link with replica {replica} is {lack}"));
+        let missing = self
+            .missing_protection(peer, inside_tls)
+            .map(|missing| format!("the link with replica {replica} is {missing}"));
         let unauthenticated = self.tells_of_no_proof(peer);
         let unauthenticated = unauthenticated
             .then(|| format!("accepted the peer as replica {replica} without authentication: {SET_A_KEY}"));
-        lack.into_iter().chain(unauthenticated)
+        missing.into_iter().chain(unauthenticated)
     }
 
     pub(crate) fn roster(&self) -> Roster {
@@ -272,9 +279,9 @@ pub(crate) const SET_A_KEY: &str =
 /// ([H-13](crate::protocol#h-13)). A required feature is never missing, because the handshake would have
 /// failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Lack(Flags);
+pub struct MissingProtection(Flags);
 
-impl Lack {
+impl MissingProtection {
     /// Returns the `offered` flags that the peer declined. A peer declines nothing if this side dialed with
     /// version 1 or the link is unauthenticated (H-12), because no flags were offered then.
     pub(crate) fn of(offered: Flags, peer: &Peer) -> Option<Self> {
@@ -295,13 +302,13 @@ impl Lack {
     }
 }
 
-impl fmt::Display for Lack {
+impl fmt::Display for MissingProtection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let consequences = [(Flags::SEALED, NOT_SEALED), (Flags::EPHEMERAL, NOT_FORWARD_SECRET)];
         let consequences = consequences.into_iter().filter(|&(flag, _)| self.0.contains(flag));
         f.write_str("weaker than configured: ")?;
-        for (index, (_, lack)) in consequences.enumerate() {
-            write!(f, "{}{lack}", if index == 0 { "" } else { ", and " })?;
+        for (index, (_, consequence)) in consequences.enumerate() {
+            write!(f, "{}{consequence}", if index == 0 { "" } else { ", and " })?;
         }
         write!(f, "; compare {} and cluster.auth.version on both ends", settings_of(self.0))
     }

@@ -1,54 +1,65 @@
-//! Authenticated replica links over plain, dup-able TCP sockets.
+//! Authenticated, encrypted TCP links between the replicas of a cluster.
 //!
-//! Most programs take a [`node`]: it keeps a link to every other replica, and each thread of the program polls a shard
-//! of it. What comes are events; any thread sends through a handle.
+//! A [`Node`] keeps a link to every other replica in its [`Config`], and reconnects when one fails. The node
+//! is split into [`Shard`]s, one for each of your event loop threads. Polling a shard yields [`Event`]s, and a
+//! [`Handle`] sends frames from any thread.
 //!
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use replink_transport::config::Config;
-//! use replink_transport::frame::{Command, GenericHeader, ReplicaId};
-//! use replink_transport::node::{Event, Node, NodeOptions};
+//! use replink_transport::{Command, Config, Event, GenericHeader, Node, NodeOptions, ReplicaId};
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let node = Node::bind(Config::load("cluster.toml")?, NodeOptions::new(ReplicaId(0)))?;
-//! let mut shards = node.into_shards(1)?; // one for each thread
-//! let shard = &mut shards[0];
-//! let handle = shard.handle(); // for any thread
-//! while !shard.is_stopped() {
-//!     let mut events = shard.poll(Some(Duration::from_secs(1)))?;
-//!     while let Some(event) = events.next() {
-//!         match event {
-//!             Event::Up(up) => {
-//!                 let header = GenericHeader::new(handle.cluster(), Command::PREPARE, 5);
-//!                 match handle.queue((up.peer.replica, up.peer.lane), &header, "hello") {
-//!                     Err(error) if !error.is_gone() => return Err(error.into()),
-//!                     _ => {} // where the link is gone there will be another one
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let node = Node::bind(Config::load("cluster.toml")?, NodeOptions::new(ReplicaId(0)))?;
+//!     let mut shards = node.into_shards(1)?; // one shard per event loop thread
+//!     let shard = &mut shards[0];
+//!     let handle = shard.handle(); // sends from any thread
+//!
+//!     while !shard.is_stopped() {
+//!         let mut events = shard.poll(Some(Duration::from_secs(1)))?;
+//!         while let Some(event) = events.next() {
+//!             match event {
+//!                 Event::Up(up) => {
+//!                     let header = GenericHeader::new(handle.cluster(), Command::PREPARE, 5);
+//!                     match handle.queue((up.peer.replica, up.peer.lane), &header, "hello") {
+//!                         Err(error) if !error.is_gone() => return Err(error.into()),
+//!                         _ => {} // if the link has already failed, the node reconnects
+//!                     }
 //!                 }
+//!                 Event::Frame { peer, frame, .. } => {
+//!                     println!("replica {peer} sent {} bytes", frame.body().len());
+//!                 }
+//!                 _ => {}
 //!             }
-//!             Event::Frame { peer, frame, .. } => println!("replica {peer}: {:?}", frame.header()),
-//!             _ => {}
 //!         }
 //!     }
+//!     Ok(())
 //! }
-//! # Ok(())
-//! # }
 //! ```
 //!
-//! Below that, a [`Link`] goes through the handshake ([`blocking::dial`], [`blocking::accept`], or an
-//! [`exchange`] over a stream of your own) and comes out as an
-//! [`Authenticated<Link>`](handshake::Authenticated). That is the only way to an [`Inbound`],
-//! which turns bytes into frames, and an [`Outbound`], which turns frames into bytes. A
-//! [`SharedOutbound`] lets every thread send on one link.
+//! # Terms
 //!
-//! On Linux, `hand_off` gives links to the next process of the same replica, and the peers notice
-//! nothing.
+//! - A *link* is a TCP connection whose peer has completed the handshake.
+//! - A *lane* is one of several parallel links to the same peer.
+//! - A *frame* is one message: a 256-byte [`GenericHeader`] followed by a body.
+//! - A *sealed* link encrypts and authenticates its frames, in units called *records*.
 //!
-//! A [`gate::Gate`] decides which connections may try, and bounds what the others cost. Which links
-//! there should be, a [`mesh::Mesh`] decides.
+//! Labels such as [H-2](protocol#h-2) refer to the rules of the [`protocol`] specification.
 //!
-//! `exchange`, `Inbound`, `Outbound`, `Gate`, `Mesh` and [`Backoff`] are pure: they can be driven by any runtime.
-//! [`blocking`] drives them with threads.
+//! # Modules
+//!
+//! | Module | Use it to |
+//! |---|---|
+//! | [`node`] | Run all links of a replica. Most applications need only this and `config`. |
+//! | [`config`], [`security`] | Load `cluster.toml` and assess how secure it is. |
+//! | [`blocking`] | Drive a single [`Link`] with blocking calls. |
+//! | [`exchange`], [`codec`] | Run the handshake and the framing over your own stream or runtime. |
+//! | [`gate`], [`mesh`] | Limit unauthenticated connections, and decide which links to dial and keep. |
+//! | [`driver`], [`memory`], [`connecting`] | Customize a node's I/O and buffers, or create sockets for your own runtime. |
+//! | `hand_off` | Transfer live links to a new process during an upgrade (Linux only). |
+//!
+//! `exchange`, `codec`, `gate` and `mesh` are sans-I/O: they use no sockets, threads or clock, and need no
+//! Cargo features. The README lists the features that the other modules need. All are enabled by default.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(any(feature = "sockets", feature = "config")), forbid(unsafe_code))]
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
@@ -88,33 +99,63 @@ mod sync;
 mod sys;
 
 #[cfg(feature = "node")]
-use ack_timeout as unanswered;
-#[cfg(feature = "node")]
-use endpoint as lack;
+use {ack_timeout as unanswered, endpoint as lack};
 
+/// The sans-I/O codecs of an established link.
+///
+/// A handshake yields an [`Authenticated`](handshake::Authenticated) session, whose two halves are the only
+/// way to create the codecs. [`Inbound`] decodes bytes into frames, and [`Outbound`] queues frames and yields
+/// the bytes to write. [`SharedOutbound`] lets several threads send on one link.
+pub mod codec {
+    pub use crate::inbound::{Admitted, Found, Inbound, InboundError, OwnedFrame, Received};
+    pub use crate::outbound::{
+        Flushed, GatherWrite, NextWrite, Outbound, OutboundLimits, OutboundStats, OwnerRequest, QueuedFrame,
+        SendCause, SendError, Sent, SharedOutbound, TakeOutboundError,
+    };
+}
+
+// The types that most applications need.
+#[doc(no_inline)]
+pub use bytes::Bytes;
+pub use codec::{Admitted, OwnedFrame, SendCause, SendError};
+#[cfg(feature = "config")]
+pub use config::{Config, ConfigBuilder, ConfigErrors};
+pub use mesh::{DownReason, LinkId};
+#[cfg(feature = "node")]
+pub use node::{
+    BindError, Event, Events, Handle, LinkDown, LinkSender, LinkUp, Node, NodeOptions, NodeStats, Shard, To,
+};
+#[doc(no_inline)]
+pub use replink_frame::{Command, GenericHeader, ReplicaId};
+
+// Building blocks for applications that drive links themselves.
 pub use backoff::Backoff;
 pub use cipher_speed::{CIPHER_SLOW_MEGABYTES, CipherSpeed, SlowCipher};
-pub use endpoint::{Endpoint, EndpointError, EndpointSettings, Lack};
+pub use endpoint::{Endpoint, EndpointError, EndpointSettings, MissingProtection};
 #[cfg(feature = "entropy")]
 pub use entropy::{fresh, incarnation, secret_bytes};
 pub use exchange::EntropyError;
-pub use inbound::{Admitted, Found, Inbound, InboundError, OwnedFrame, Received};
-
 #[cfg(feature = "sockets")]
 pub use link::Link;
-pub use outbound::{
-    Attention, Flushed, GatherWrite, Loan, Outbound, OutboundLimits, OutboundStats, QueuedFrame, SendCause,
-    SendError, Sent, SharedOutbound, TakeOutboundError,
-};
 
 pub use replink_frame as frame;
 pub use replink_frame::protocol;
 pub use replink_handshake as handshake;
 
-/// Longest duration that any setting may have. Whatever is added to it, no clock overflows.
+// Paths from earlier releases. The old names are re-exports rather than type aliases, so that imports of
+// their variants keep compiling.
+#[doc(hidden)]
+pub use codec::{
+    Flushed, Found, GatherWrite, Inbound, InboundError, NextWrite as Loan, Outbound, OutboundLimits,
+    OutboundStats, OwnerRequest as Attention, QueuedFrame, Received, Sent, SharedOutbound, TakeOutboundError,
+};
+#[doc(hidden)]
+pub use endpoint::MissingProtection as Lack;
+
+/// The longest duration that any setting may have. Adding it to the current time cannot overflow.
 pub const DURATION_MAX: std::time::Duration = std::time::Duration::from_secs(24 * 60 * 60);
 
-/// The program of the README.
+/// Compiles the README's example as a doctest.
 #[cfg(all(doctest, feature = "node"))]
 #[doc = include_str!("../README.md")]
 struct Readme;

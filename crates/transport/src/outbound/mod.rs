@@ -26,7 +26,7 @@ pub(crate) use hand_off::OutboundState;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub(crate) use sealer::SEALED_MAX;
 pub use shared::{
-    Attention, Flushed, Loan, OutboundStats, QueuedFrame, Sent, SharedOutbound, TakeOutboundError,
+    Flushed, NextWrite, OutboundStats, OwnerRequest, QueuedFrame, Sent, SharedOutbound, TakeOutboundError,
 };
 
 /// The number of control frames that may be queued beyond the limit. They keep the link alive, so

@@ -33,7 +33,7 @@ const TURN_WRITES_MAX: u32 = if cfg!(loom) { 2 } else { 8 };
 /// lock is held during a write, so queueing a frame never needs_flush for a system call.
 ///
 /// One thread, the *owner*, polls the link, which should be non-blocking. If the link would block, or a
-/// sender reaches its limit of writes, an [`Attention`] asks the owner to continue with
+/// sender reaches its limit of writes, an [`OwnerRequest`] asks the owner to continue with
 /// [`SharedOutbound::flush`]. A blocking link also works, but the writing thread then needs_flush for the peer.
 ///
 /// To broadcast a frame, pass each link the same header and a clone of the body. Large bodies are not copied.
@@ -101,7 +101,7 @@ const TURN_WRITES_MAX: u32 = if cfg!(loom) { 2 } else { 8 };
 pub struct SharedOutbound<W> {
     peer: Peer,
     writer: W,
-    notify_owner: Box<dyn Fn(Attention) + Send + Sync>,
+    notify_owner: Box<dyn Fn(OwnerRequest) + Send + Sync>,
     queue: Mutex<Queue>,
     id: QueueId,
 }
@@ -183,7 +183,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     pub fn new(
         outbound: Outbound,
         writer: W,
-        notify_owner: impl Fn(Attention) + Send + Sync + 'static,
+        notify_owner: impl Fn(OwnerRequest) + Send + Sync + 'static,
     ) -> Self {
         let peer = *outbound.peer();
         let queue = Queue {
@@ -220,7 +220,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     /// Queues a frame like [`Outbound::push`], then writes the queue unless another thread is writing or the
     /// link is blocked.
     ///
-    /// If the link fails during that write, the owner receives [`Attention::Close`], and the frame is lost
+    /// If the link fails during that write, the owner receives [`OwnerRequest::Close`], and the frame is lost
     /// with the rest of the queue.
     ///
     /// # Errors
@@ -287,7 +287,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     /// Starts a graceful close: sends a `LinkGoodbye` after the queued frames, and refuses further frames. A
     /// version 1 link has no goodbye frame ([H-13](crate::protocol#h-13)) and only drains its queue.
     ///
-    /// When everything is written, the owner is asked to [close](Attention::Close) the link. Does nothing if
+    /// When everything is written, the owner is asked to [close](OwnerRequest::Close) the link. Does nothing if
     /// the link is already closing or has ended.
     ///
     /// # Panics
@@ -400,8 +400,8 @@ impl<W: GatherWrite> SharedOutbound<W> {
         let end = queue.outbound.queued;
         let turn = self.write(queue);
         match turn.stop {
-            Stop::Blocked => (self.notify_owner)(Attention::Writable),
-            Stop::More => (self.notify_owner)(Attention::Flush),
+            Stop::Blocked => (self.notify_owner)(OwnerRequest::Writable),
+            Stop::More => (self.notify_owner)(OwnerRequest::Flush),
             Stop::Empty | Stop::Ended => {}
         }
         if turn.stop != Stop::Ended && turn.written >= end { Sent::Written } else { Sent::Queued }
@@ -477,7 +477,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
         }
         drop(queue);
         if left {
-            (self.notify_owner)(Attention::Close);
+            (self.notify_owner)(OwnerRequest::Close);
         }
     }
 
@@ -485,7 +485,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
         let dropped = queue.end_with(End::Failed(kind));
         drop(queue);
         drop(dropped);
-        (self.notify_owner)(Attention::Close);
+        (self.notify_owner)(OwnerRequest::Close);
     }
 
     fn write_batch(&self, batch: &mut Segments, sealing: Option<&mut RecordWriter>) -> io::Result<Written> {
@@ -534,7 +534,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
         let idle = queue.writer_state == WriterState::Idle;
         drop(queue);
         if queued.is_ok() && idle {
-            (self.notify_owner)(Attention::Flush);
+            (self.notify_owner)(OwnerRequest::Flush);
         }
         queued.map_err(|cause| SendError::new(*header, body, cause))
     }
@@ -569,7 +569,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
         let idle = queue.writer_state == WriterState::Idle;
         drop(queue);
         if idle {
-            (self.notify_owner)(Attention::Flush);
+            (self.notify_owner)(OwnerRequest::Flush);
         }
         Ok(())
     }
@@ -637,7 +637,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
         let needs_flush = queue.writer_state == WriterState::Idle && queued(&queue) != before;
         drop(queue);
         if needs_flush {
-            (self.notify_owner)(Attention::Flush);
+            (self.notify_owner)(OwnerRequest::Flush);
         }
         refused.map_or(Ok(more), Err)
     }
@@ -650,8 +650,10 @@ impl<W: GatherWrite> SharedOutbound<W> {
     /// # Errors
     ///
     /// See [`SharedOutbound::flush`].
-    pub fn lend(&self) -> io::Result<Loan> {
-        let Some(mut queue) = self.lock_to_write()? else { return Ok(Loan::Nothing(Flushed::Elsewhere)) };
+    pub fn lend(&self) -> io::Result<NextWrite> {
+        let Some(mut queue) = self.lock_to_write()? else {
+            return Ok(NextWrite::Nothing(Flushed::Elsewhere));
+        };
         let mut segments = mem::take(&mut queue.front);
         let mut sealing = queue.outbound.sealing.take();
         if !queue.fill(&mut segments, sealing.as_deref()) {
@@ -659,7 +661,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             queue.outbound.sealing = sealing;
             queue.writer_state = WriterState::Idle;
             self.finish_close(queue);
-            return Ok(Loan::Nothing(Flushed::Empty));
+            return Ok(NextWrite::Nothing(Flushed::Empty));
         }
         queue.writer_state = WriterState::Writing { flush_again: false };
         let batch = match &mut sealing {
@@ -684,20 +686,22 @@ impl<W: GatherWrite> SharedOutbound<W> {
         } else {
             drop(queue); // unlock before `segments` is dropped: a body's `Drop` may run application code
         }
-        Ok(Loan::Batch(batch))
+        Ok(NextWrite::Batch(batch))
     }
 
     /// Replaces [`SharedOutbound::lend`] when the owner cannot write now. Queued frames stay available to
     /// other writers, and are reported as [`Flushed::More`].
     #[cfg(feature = "node")]
-    pub(crate) fn lend_nothing(&self) -> io::Result<Loan> {
-        let Some(mut queue) = self.lock_to_write()? else { return Ok(Loan::Nothing(Flushed::Elsewhere)) };
+    pub(crate) fn lend_nothing(&self) -> io::Result<NextWrite> {
+        let Some(mut queue) = self.lock_to_write()? else {
+            return Ok(NextWrite::Nothing(Flushed::Elsewhere));
+        };
         queue.writer_state = WriterState::Idle;
         if !queue.outbound.held().is_none_or(crate::Outbound::is_empty) {
-            return Ok(Loan::Nothing(Flushed::More));
+            return Ok(NextWrite::Nothing(Flushed::More));
         }
         self.finish_close(queue);
-        Ok(Loan::Nothing(Flushed::Empty))
+        Ok(NextWrite::Nothing(Flushed::Empty))
     }
 
     /// Takes back a lent batch with the result of its write. Call [`lend`](SharedOutbound::lend) again
@@ -819,7 +823,7 @@ impl<W> Drop for FailOnPanic<'_, W> {
         let dropped = queue.end_with(End::Failed(io::ErrorKind::Other));
         drop(queue);
         drop(dropped);
-        (self.0.notify_owner)(Attention::Close);
+        (self.0.notify_owner)(OwnerRequest::Close);
     }
 }
 
@@ -899,7 +903,7 @@ const FRAMES_PER_LOCK: usize = 32;
 /// The result of [`SharedOutbound::lend`].
 #[derive(Debug)]
 #[non_exhaustive]
-pub enum Loan {
+pub enum NextWrite {
     /// The data to write. No other thread writes until it is returned with [`SharedOutbound::take_back`].
     Batch(SendBatch),
     /// The caller has nothing to write, for the given reason.
@@ -972,7 +976,7 @@ pub enum Flushed {
 /// A request from a [`SharedOutbound`] to the thread that owns the link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(clippy::exhaustive_enums, reason = "callers must handle every variant")]
-pub enum Attention {
+pub enum OwnerRequest {
     /// Call [`flush`](SharedOutbound::flush) soon.
     Flush,
     /// The link would block. Call [`flush`](SharedOutbound::flush) when it is writable.

@@ -649,7 +649,7 @@ fn memory_of_any_size_will_do_where_nothing_is_held() {
 }
 
 #[test]
-#[should_panic(expected = "another memory was lent")]
+#[should_panic(expected = "not the buffer that was lent out")]
 fn memory_of_another_link_is_the_callers_bug() {
     let [mut one, mut other] =
         [(); 2].map(|()| Inbound::new(Ends::new(LinkKind::V2).direction(true).1, LIMIT));
@@ -659,7 +659,7 @@ fn memory_of_another_link_is_the_callers_bug() {
 }
 
 #[test]
-#[should_panic(expected = "another memory was lent")]
+#[should_panic(expected = "not the buffer that was lent out")]
 fn memory_that_comes_back_shorter_is_the_callers_bug() {
     let mut inbound = Inbound::new(Ends::new(LinkKind::V2).direction(true).1, LIMIT);
     let [body, mut ahead] = inbound.lend().into_places();
@@ -669,7 +669,7 @@ fn memory_that_comes_back_shorter_is_the_callers_bug() {
 }
 
 #[test]
-#[should_panic(expected = "a place lies in its bytes")]
+#[should_panic(expected = "the range is out of bounds")]
 fn a_place_beyond_its_bytes_is_the_callers_bug() {
     let [body, mut ahead] = ReceiveMemory::with_len(4).into_places();
     ahead.range.end = 5;
@@ -677,7 +677,7 @@ fn a_place_beyond_its_bytes_is_the_callers_bug() {
 }
 
 #[test]
-#[should_panic(expected = "lent already")]
+#[should_panic(expected = "already lent out")]
 fn lending_twice_is_the_callers_bug() {
     let mut inbound = Inbound::new(Ends::new(LinkKind::V2).direction(true).1, LIMIT);
     let _memory = inbound.lend();

@@ -382,7 +382,7 @@ fn version_1_has_no_control_frames() {
 }
 
 #[test]
-#[should_panic(expected = "more was sent than there was")]
+#[should_panic(expected = "sent more bytes than the batch holds")]
 fn writing_what_was_never_queued_is_the_callers_bug() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, ROOMY);
@@ -391,7 +391,7 @@ fn writing_what_was_never_queued_is_the_callers_bug() {
 }
 
 #[test]
-#[should_panic(expected = "more was sent than there was")]
+#[should_panic(expected = "sent more bytes than the batch holds")]
 fn so_is_writing_more_than_is_left_of_a_batch() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, ROOMY);

@@ -604,7 +604,7 @@ fn what_a_turn_has_taken_out_and_left_goes_along_to_the_next_owner() {
 }
 
 #[test]
-#[should_panic(expected = "nothing was lent")]
+#[should_panic(expected = "no batch is lent out")]
 fn a_loan_that_was_not_given_out_is_the_callers_bug() {
     let writer = Fickle { state: Mutex::new((Random::new(1), Vec::new())), writable: mpsc::channel().0 };
     let (shared, _, _) = share(LinkKind::V2, ROOMY, writer);

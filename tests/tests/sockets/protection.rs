@@ -42,7 +42,7 @@ fn the_blocking_driver_says_what_a_link_lacks() {
             (expected.is_some(), usize::from(expected.is_some_and(|[near, _]| near))),
             "{told:?}"
         );
-        assert!(told.iter().all(|text| text.contains("weaker than this end would have it")), "{told:?}");
+        assert!(told.iter().all(|text| text.contains("weaker than configured")), "{told:?}");
     }
     // With authentication off on both ends there is no key, no seal, and a warning of who lets in.
     let (open, open_too) =

@@ -243,7 +243,7 @@ fn no_link_is_weaker_than_configured_without_a_word() {
             drop(guard);
             let told = told.all();
             assert_eq!(told.len(), warnings, "{ours:?} with {theirs:?}: {told:?}");
-            assert!(told.iter().all(|text| text.contains("weaker than this end would have it")), "{told:?}");
+            assert!(told.iter().all(|text| text.contains("weaker than configured")), "{told:?}");
             let Some(sealed) = sealed else {
                 let refused = matches!(
                     (&dialed, &accepted),

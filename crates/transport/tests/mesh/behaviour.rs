@@ -775,8 +775,10 @@ fn what_nobody_could_have_had_is_not_lacking() {
 #[test]
 fn a_weaker_link_is_told_of_with_what_that_means() {
     let text = |missing| MeshWarning::Weaker { peer: ReplicaId(2), address: address(9), missing }.to_string();
-    let (sealed, secret) =
-        ("not sealed, so whoever is on the path can read and change", "not forward-secret, so every holder");
+    let (sealed, secret) = (
+        "not sealed, so anyone on the network path can read and modify",
+        "not forward-secret, so anyone who has the secret",
+    );
     let [neither, unsealed, recorded] =
         [Flags::SEALED | Flags::EPHEMERAL, Flags::SEALED, Flags::EPHEMERAL].map(text);
     assert!(neither.contains(sealed) && neither.contains(secret), "{neither}");

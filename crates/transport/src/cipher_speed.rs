@@ -93,9 +93,10 @@ impl fmt::Display for SlowCipher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "sealed links are slow here: their cipher, {}, was measured at {}, where processors with AES do 10 GB/s \
-             and more; either this processor or its virtual machine has no AES instructions, or another crate turns on \
-             the feature pure-rust of the crate aegis (`cargo tree -e features -i aegis` says which)",
+            "sealed links are slow here: their cipher, {}, was measured at {}, while CPUs with AES and AVX reach 10 GB/s \
+             or more; either this CPU or virtual machine has no AES instructions or no AVX instructions (the fast code \
+             needs both on x86), or another crate enables the pure-rust feature of the aegis crate (`cargo tree -e \
+             features -i aegis` shows which)",
             CipherSpeed::CIPHER,
             self.0
         )
@@ -164,5 +165,13 @@ mod tests {
             assert_eq!((speed.to_string().as_str(), speed.warning().is_some()), (shown, slow));
         }
         assert_eq!(CipherSpeed::of(u64::MAX, Duration::ZERO).megabytes_per_second(), u64::MAX);
+    }
+
+    #[test]
+    fn warning_names_every_known_cause() {
+        let warning = CipherSpeed::of(300, Duration::from_micros(1)).warning().unwrap().to_string();
+        for cause in ["no AES instructions", "no AVX instructions", "pure-rust"] {
+            assert!(warning.contains(cause), "{cause} is missing from: {warning}");
+        }
     }
 }

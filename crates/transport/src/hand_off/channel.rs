@@ -8,6 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use rustix::cmsg_space;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
@@ -22,9 +23,9 @@ use crate::Link;
 /// closes any others and sets `MSG_CTRUNC`.
 const DESCRIPTORS_MAX: usize = 2;
 
-/// The maximum size of one send. The kernel splits a larger send into several buffers and applies the full
-/// timeout to each, so a slow reader could hold it past the deadline.
-const CHUNK_MAX: usize = 32 * 1024;
+/// Sends never block, because `SO_SNDTIMEO` cannot enforce a deadline on a Unix socket: the kernel splits a
+/// send into several buffers and applies the full timeout to each. [`Channel::wait_writable`] waits instead.
+const SEND_FLAGS: SendFlags = SendFlags::NOSIGNAL.union(SendFlags::DONTWAIT);
 
 /// Sends and receives bytes and descriptors, with one deadline for the whole transfer.
 pub(super) struct Channel<'a> {
@@ -80,17 +81,17 @@ impl<'a> Channel<'a> {
         mut descriptor: Option<BorrowedFd<'_>>,
     ) -> Result<(), HandOffError> {
         while !bytes.is_empty() {
-            self.stream.set_write_timeout(Some(self.remaining()?)).map_err(HandOffError::Channel)?;
-            let chunk = bytes.get(..CHUNK_MAX).unwrap_or(bytes);
+            let remaining = self.remaining()?;
             let sent = match descriptor {
-                Some(descriptor) => self.send_with(chunk, descriptor),
-                None => send(self.stream, chunk, SendFlags::NOSIGNAL),
+                Some(descriptor) => self.send_with(bytes, descriptor),
+                None => send(self.stream, bytes, SEND_FLAGS),
             };
             match sent {
                 Ok(sent) => {
                     descriptor = None;
                     bytes = bytes.get(sent..).unwrap_or_default();
                 }
+                Err(Errno::AGAIN) => self.wait_writable(remaining)?,
                 Err(error) => Self::retry_or_fail(error)?,
             }
         }
@@ -103,7 +104,17 @@ impl<'a> Channel<'a> {
         let descriptors = [descriptor];
         let fits = control.push(SendAncillaryMessage::ScmRights(&descriptors));
         assert!(fits, "the control buffer holds one descriptor");
-        sendmsg(self.stream, &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL)
+        sendmsg(self.stream, &[IoSlice::new(bytes)], &mut control, SEND_FLAGS)
+    }
+
+    /// Waits until the socket is writable, for at most `timeout`. It may return early.
+    fn wait_writable(&self, timeout: Duration) -> Result<(), HandOffError> {
+        // A timeout that does not fit in a `Timespec` never expires anyway.
+        let timeout = Timespec::try_from(timeout).ok();
+        match poll(&mut [PollFd::new(self.stream, PollFlags::OUT)], timeout.as_ref()) {
+            Ok(_) => Ok(()),
+            Err(error) => Self::retry_or_fail(error),
+        }
     }
 
     /// Fills `buffer`. The kernel closes any attached descriptors.
@@ -244,8 +255,9 @@ fn is_listening(descriptor: &OwnedFd) -> Result<bool, DescriptorError> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
     use std::net::Ipv4Addr;
-    use std::time::Duration;
+    use std::thread;
 
     use socket2::{Domain, Socket, Type};
 
@@ -270,5 +282,38 @@ mod tests {
         });
         assert_eq!(ids[0][..2 * ADDRESS_LEN], ids[1][..2 * ADDRESS_LEN]);
         assert_ne!(ids[0], ids[1]);
+    }
+
+    const TIMEOUT: Duration = Duration::from_millis(500);
+
+    /// With a small send buffer, one send consists of many kernel buffers. The reader frees each of them
+    /// just before a per-buffer timeout would expire.
+    #[test]
+    fn send_deadline_holds_against_a_trickling_reader() {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        sockopt::set_socket_send_buffer_size(&ours, 1).unwrap();
+        thread::spawn(move || {
+            while theirs.read(&mut [0; 8192]).is_ok_and(|len| len > 0) {
+                thread::sleep(TIMEOUT * 4 / 5);
+            }
+        });
+        let started = Instant::now();
+        let result = Channel::new(&ours, started + TIMEOUT).unwrap().send(&vec![0; 1 << 20], None);
+        assert!(matches!(result, Err(HandOffError::TimedOut)), "{result:?}");
+        assert!(started.elapsed() < TIMEOUT * 3, "took {:?}", started.elapsed());
+    }
+
+    #[test]
+    fn receive_deadline_holds_against_a_trickling_writer() {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        thread::spawn(move || {
+            while theirs.write_all(&[0]).is_ok() {
+                thread::sleep(TIMEOUT / 10);
+            }
+        });
+        let started = Instant::now();
+        let result = Channel::new(&ours, started + TIMEOUT).unwrap().receive(&mut [0; 1000]);
+        assert!(matches!(result, Err(HandOffError::TimedOut)), "{result:?}");
+        assert!(started.elapsed() < TIMEOUT * 3, "took {:?}", started.elapsed());
     }
 }

@@ -191,4 +191,10 @@ pub enum StateError {
     /// The header of the partly received frame is invalid for this node.
     #[error("the partly received frame is invalid: {0}")]
     Frame(#[from] FrameError),
+    /// The state is within the limits, but this process cannot allocate memory for it.
+    #[error("cannot allocate {bytes} bytes for the link's state")]
+    OutOfMemory {
+        /// The size of the failed allocation.
+        bytes: u64,
+    },
 }

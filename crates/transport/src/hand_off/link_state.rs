@@ -4,7 +4,6 @@
 //! gives: the partial body, unread plaintext, unopened records, unwritten records, the sizes of the queued
 //! frames, and those frames. The ticket authenticates all of these and the socket.
 
-use bytes::BytesMut;
 use replink_frame::{Flags, GenericHeader, GoodbyeReason, HEADER_SIZE, ReplicatedHeader, Version};
 use replink_handshake::{
     Authentication, ControlMessage, IssueError, Receiving, Redemption, Sending, TICKET_LEN, Ticket,
@@ -77,26 +76,16 @@ pub(crate) fn unpack<S: Source>(
     state.check(endpoint, body.remaining)?;
 
     let direct = match &state.direct {
-        Some((header, len)) => {
-            let size = (header.size.get() as usize).saturating_sub(HEADER_SIZE); // bounded by `check` above
-            let mut bytes = BytesMut::with_capacity(size);
-            body.read_into(&mut bytes, *len as usize)?;
-            Some((*header, bytes))
-        }
+        Some((header, len)) => Some((*header, body.read_vec((*len).into())?)),
         None => None,
     };
-    let mut unread = BytesMut::new();
-    body.read_into(&mut unread, state.unread_len as usize)?;
+    let unread = body.read_vec(state.unread_len.into())?;
     let ciphertext = state.ciphertext_lens();
-    let mut unopened = BytesMut::new();
-    body.read_into(&mut unopened, ciphertext.unopened as usize)?;
-    let mut sealed = BytesMut::new();
-    body.read_into(&mut sealed, ciphertext.unwritten as usize)?;
-    let mut sizes = BytesMut::new();
-    body.read_into(&mut sizes, to_usize(u64::from(state.frame_count) * FRAME_SIZE_LEN as u64)?)?;
+    let unopened = body.read_vec(ciphertext.unopened.into())?;
+    let sealed = body.read_vec(ciphertext.unwritten.into())?;
+    let sizes = body.read_vec(u64::from(state.frame_count) * FRAME_SIZE_LEN as u64)?;
     let frame_sizes = state.frame_sizes(&sizes)?;
-    let mut unwritten = BytesMut::new();
-    body.read_into(&mut unwritten, to_usize(state.unwritten_len)?)?;
+    let unwritten = body.read_vec(state.unwritten_len)?;
 
     let direct_bytes = direct.as_ref().map_or(&[][..], |(_, bytes)| &bytes[..]);
     let payload: [&[u8]; 7] = [&head, direct_bytes, &unread, &unopened, &sealed, &sizes, &unwritten];
@@ -107,17 +96,10 @@ pub(crate) fn unpack<S: Source>(
     if state.ciphertext.is_some() != receiving.peer().flags.contains(Flags::SEALED) {
         return Err(malformed("the state and the ticket disagree on whether the link is sealed").into());
     }
-    let (direct, unread) = (direct.map(|(header, bytes)| (header, bytes.into())), unread.into());
-    let exported = InboundState { receiving, begun, control, direct, unread, ciphertext: unopened.into() };
+    let exported = InboundState { receiving, begun, control, direct, unread, ciphertext: unopened };
     let inbound = Inbound::resume(exported, limits.frame_size).map_err(StateError::Frame)?;
-    let outbound =
-        Outbound::resume(sending, limits, sealed.into(), frame_sizes.into_iter(), unwritten.freeze());
+    let outbound = Outbound::resume(sending, limits, sealed, frame_sizes.into_iter(), unwritten.into());
     Ok((inbound, outbound))
-}
-
-/// Converts a length to `usize`, which can fail on 32-bit targets.
-fn to_usize(len: u64) -> Result<usize, StateError> {
-    usize::try_from(len).map_err(|_| malformed("a length exceeds the address space"))
 }
 
 /// A source of message bytes: the Unix socket, or a buffer.
@@ -147,6 +129,9 @@ pub(crate) struct Body<S> {
     remaining: u64,
 }
 
+/// The chunk size for reading a buffer.
+const READ_SIZE: usize = 256 * 1024;
+
 /// The chunk size for discarding a body.
 const SKIP_SIZE: usize = 16 * 1024;
 
@@ -163,13 +148,24 @@ impl<S: Source> Body<S> {
         self.source.receive(buffer).map_err(Failure::Transfer)
     }
 
-    /// Resizes `buffer` to `len` and fills it. The caller must have checked `len` against a limit.
-    fn read_into(&mut self, buffer: &mut BytesMut, len: usize) -> Result<(), Failure> {
-        if len as u64 > self.remaining {
+    /// Reads the next `len` bytes. The caller must have checked `len` against a limit.
+    ///
+    /// The length is not authenticated yet, and the limits may exceed the available memory. So a failed
+    /// allocation refuses the link, and pages are touched only as the bytes arrive.
+    fn read_vec(&mut self, len: u64) -> Result<Vec<u8>, Failure> {
+        if len > self.remaining {
             return Err(malformed("the message is shorter than its parts").into());
         }
-        buffer.resize(len, 0);
-        self.read(buffer)
+        let out_of_memory = StateError::OutOfMemory { bytes: len };
+        let len = usize::try_from(len).map_err(|_| out_of_memory)?;
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(len).map_err(|_| out_of_memory)?;
+        while bytes.len() < len {
+            let filled = bytes.len();
+            bytes.resize(filled + READ_SIZE.min(len - filled), 0);
+            self.read(&mut bytes[filled..])?;
+        }
+        Ok(bytes)
     }
 
     /// Discards the rest of the body. The predecessor does not read the answer until it has sent everything.
@@ -395,5 +391,44 @@ pub(super) fn redeem(
         }
         // H-12
         _ => disabled::redeem(redemption, ticket, endpoint.local(), &endpoint.roster(), binding),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn length_that_cannot_be_allocated_refuses_the_link() {
+        let len = 1 << 62;
+        let result = Body::new(&[0; 16][..], len).read_vec(len);
+        assert!(matches!(
+            result,
+            Err(Failure::Link(RefusedLink::State(StateError::OutOfMemory { bytes }))) if bytes == len
+        ));
+    }
+
+    /// A source that has no data, and records the size of the largest read.
+    struct Truncated(usize);
+
+    impl Source for Truncated {
+        fn receive(&mut self, buffer: &mut [u8]) -> Result<(), HandOffError> {
+            self.0 = self.0.max(buffer.len());
+            Err(HandOffError::Closed)
+        }
+    }
+
+    #[test]
+    fn announced_length_is_not_initialized_before_the_data_arrives() {
+        let mut body = Body::new(Truncated(0), 64 << 20);
+        assert!(matches!(body.read_vec(64 << 20), Err(Failure::Transfer(HandOffError::Closed))));
+        assert_eq!(body.source.0, READ_SIZE);
+    }
+
+    #[test]
+    fn buffer_of_several_chunks_is_read_intact() {
+        let data: Vec<u8> = (0..=250).cycle().take(2 * READ_SIZE + 7).collect();
+        let len = data.len() as u64;
+        assert!(Body::new(&data[..], len).read_vec(len).is_ok_and(|read| read == data));
     }
 }

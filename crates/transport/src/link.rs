@@ -78,6 +78,21 @@ impl Link {
         crate::sys::unacknowledged_for(&self.stream)
     }
 
+    /// Sets `TCP_USER_TIMEOUT`, the time after which the kernel aborts a connection whose data is not
+    /// acknowledged. Does nothing on systems without that option.
+    ///
+    /// # Errors
+    ///
+    /// Returns the socket's error.
+    #[deprecated(note = "this also aborts connections to slow readers; use `Link::unacknowledged_for`")]
+    pub fn set_user_timeout(&self, timeout: Duration) -> io::Result<()> {
+        #[cfg(any(target_os = "linux", target_os = "android"))]
+        SockRef::from(&*self.stream).set_tcp_user_timeout(Some(timeout))?;
+        #[cfg(not(any(target_os = "linux", target_os = "android")))]
+        let _ = timeout;
+        Ok(())
+    }
+
     /// Returns the peer's address.
     pub fn peer_address(&self) -> SocketAddr {
         self.peer_address

@@ -660,3 +660,26 @@ fn no_room_beside_a_whole_large_body_is_not_the_end_of_the_stream_either() {
         writing.join().unwrap();
     });
 }
+
+#[test]
+#[expect(deprecated, reason = "tests the deprecated methods")]
+fn deprecated_io_methods_still_transfer_frames() {
+    watched(|| {
+        let [(mut sender, _), (_, receiver)] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
+        let (header, body) = plain(100, 1);
+        sender.queue_or_flush(&header, body.clone()).unwrap();
+        let (near, mut outbound) = sender.into_parts();
+        near.set_user_timeout(TEST_TIME_MAX).unwrap();
+        while outbound.write_to(&near).unwrap() > 0 {}
+        assert!(outbound.is_empty());
+
+        let (far, mut inbound) = receiver.into_parts();
+        while !inbound.is_ready().unwrap() {
+            assert!(inbound.read_from(&far).unwrap() > 0);
+        }
+        let Some(replink_transport::Received::Frame(frame)) = inbound.next().unwrap() else {
+            panic!("expected a frame")
+        };
+        assert_eq!(frame.into_body(), body);
+    });
+}

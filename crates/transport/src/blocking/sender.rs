@@ -62,15 +62,33 @@ impl Sender {
     /// [`SendFailure::Refused`] returns an invalid frame and leaves the link usable. [`SendFailure::Io`] ends
     /// the link.
     pub fn send(&mut self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendFailure> {
+        self.push_or_flush(header, body.into())?;
+        Ok(self.flush()?)
+    }
+
+    /// Queues a frame without writing it. If the queue is full, it is flushed first.
+    ///
+    /// # Errors
+    ///
+    /// See [`Sender::send`].
+    #[deprecated(note = "use `Sender::queue`, and `Sender::flush` on backpressure")]
+    pub fn queue_or_flush(
+        &mut self,
+        header: &GenericHeader,
+        body: impl Into<Bytes>,
+    ) -> Result<(), SendFailure> {
+        self.push_or_flush(header, body.into())
+    }
+
+    fn push_or_flush(&mut self, header: &GenericHeader, body: Bytes) -> Result<(), SendFailure> {
         match self.outbound.push(header, body) {
             Err(refused) if matches!(refused.cause(), SendCause::Backpressure { .. }) => {
                 self.flush()?;
                 let (header, body) = refused.into_frame();
-                self.outbound.push(&header, body)?; // an empty queue accepts any valid frame
+                Ok(self.outbound.push(&header, body)?) // an empty queue accepts any valid frame
             }
-            result => result?,
+            result => Ok(result?),
         }
-        Ok(self.flush()?)
     }
 
     /// Queues a frame without writing it, so that several frames can share one write.

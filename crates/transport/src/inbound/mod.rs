@@ -617,6 +617,33 @@ impl Inbound {
         in_body + in_ahead
     }
 
+    /// Reads once from `link` into the codec, retrying after a signal. Returns the number of bytes read. Zero
+    /// means end of stream.
+    ///
+    /// # Errors
+    ///
+    /// See [`Link::receive`](crate::Link::receive).
+    #[cfg(feature = "sockets")]
+    #[deprecated(note = "use `Link::receive` with `Inbound::room` and `Inbound::received`")]
+    pub fn read_from(&mut self, link: &crate::Link) -> std::io::Result<usize> {
+        loop {
+            match link.receive(self.room()) {
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                result => return result.inspect(|&len| self.received(len)),
+            }
+        }
+    }
+
+    /// Returns whether [`Inbound::next`] has a frame to return.
+    ///
+    /// # Errors
+    ///
+    /// See [`Inbound::find`].
+    #[deprecated(note = "use `Inbound::find`")]
+    pub fn is_ready(&mut self) -> Result<bool, InboundError> {
+        Ok(self.find()?.is_some())
+    }
+
     /// Returns the direct body if the socket reads straight into it. That is never the case on a sealed link.
     fn direct_target(&mut self) -> Option<&mut BodyMemory> {
         if self.records.is_some() { None } else { self.direct.as_mut() }

@@ -621,7 +621,7 @@ fn idle_connections_hold_no_blocks() {
 }
 
 /// Returns a batch of `count` segments of varying size plus staged bytes, and its contents.
-fn pieces(count: usize) -> (SendBatch, Vec<u8>) {
+fn segmented_batch(count: usize) -> (SendBatch, Vec<u8>) {
     let mut batch = SendBatch::default();
     let mut all = Vec::new();
     for index in 0..count {
@@ -667,7 +667,7 @@ fn small_and_large_segments_arrive_in_order() {
     on_every_driver(|mut rig| {
         for count in [0, 1, 3, 300, 1000] {
             let (end, peer) = rig.connection();
-            let (batch, all) = pieces(count);
+            let (batch, all) = segmented_batch(count);
             assert_eq!(batch.len(), all.len());
             let peer = read_in_the_background(peer, all.len());
             send_all(&mut rig, &end, batch);
@@ -1243,7 +1243,7 @@ fn ring_belongs_to_the_first_thread_that_waits() {
     .unwrap();
 }
 
-/// Acts like an application's event loop, which waits on the descriptor message the driver is busy.
+/// Acts like an application's event loop, which waits on the descriptor unless the driver is busy.
 #[test]
 fn an_outer_event_loop_waits_for_the_descriptor() {
     on_every_driver(|mut rig| {
@@ -1333,7 +1333,7 @@ fn outer_event_loop_is_notified_immediately() {
                 rig.driver.wait(Some(Duration::ZERO), &mut rig.arrived).unwrap();
             }
             peer.write_all(&[1]).unwrap();
-            // Loopback delivers the data during the write, message the machine is overloaded.
+            // Loopback delivers the data during the write, unless the machine is overloaded.
             let mut polled = [PollFd::new(&descriptor, PollFlags::IN)];
             immediate += rustix::event::poll(&mut polled, Some(&Timespec::default())).unwrap();
             let completion = loop {

@@ -30,7 +30,7 @@ impl Inbound {
     /// Panics if the receive buffer is lent out, because it may hold received data.
     pub(crate) fn export(mut self) -> Result<InboundState, InboundError> {
         assert!(self.lent.is_none(), "the receive buffer is lent out");
-        self.settle();
+        self.release_taken();
         if let Some(error) = self.failed {
             return Err(error);
         }

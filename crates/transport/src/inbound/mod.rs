@@ -240,7 +240,7 @@ impl Inbound {
     /// An [`InboundError`] ends the link. Every later call returns the same error.
     #[inline]
     pub fn find(&mut self) -> Result<Option<Found>, InboundError> {
-        self.settle();
+        self.release_taken();
         if self.ready.is_none() {
             if let Some(size) = self.decode_fast() {
                 self.ready = Some(Ready::Ahead { size });
@@ -283,13 +283,13 @@ impl Inbound {
     /// Puts back a control frame that was taken, so that the link's next owner receives it.
     #[cfg(feature = "node")]
     pub(crate) fn find_again(&mut self, control: ControlMessage) {
-        self.settle();
+        self.release_taken();
         self.ready = Some(Ready::Control(control));
     }
 
     /// Returns whether no frame or part of one is buffered, so that an end of stream here would lose nothing.
     pub fn is_at_frame_boundary(&mut self) -> bool {
-        self.settle();
+        self.release_taken();
         let holds = self.records.as_ref().is_some_and(|records| !records.ciphertext.is_empty());
         let found = self.ready.is_some() || self.lent.as_ref().is_some_and(|lent| lent.found.is_some());
         self.direct.is_none() && !found && self.ahead.is_empty() && !holds
@@ -303,7 +303,7 @@ impl Inbound {
 
     /// Releases the storage of the frame that was returned last.
     #[inline]
-    fn settle(&mut self) {
+    fn release_taken(&mut self) {
         match mem::replace(&mut self.taken, Taken::Nothing) {
             Taken::Nothing => {}
             Taken::Ahead { size } => self.ahead.consume(size),
@@ -446,7 +446,7 @@ impl Inbound {
     /// Both are empty if buffered frames must be taken first, or while the buffers are [lent
     /// out](Inbound::lend).
     pub fn room(&mut self) -> [&mut [u8]; 2] {
-        self.settle();
+        self.release_taken();
         if self.lent.is_some() {
             return [&mut [], &mut []];
         }
@@ -493,7 +493,7 @@ impl Inbound {
     ///
     /// Panics if the buffers are already lent out.
     pub fn lend(&mut self) -> ReceiveMemory {
-        self.settle();
+        self.release_taken();
         assert!(self.lent.is_none(), "the receive buffer is already lent out");
         let (body_max, ahead_max) = self.wanted();
         let body = match self.direct_target() {
@@ -524,7 +524,7 @@ impl Inbound {
     /// buffers.
     pub fn take_back(&mut self, memory: ReceiveMemory, received: usize) {
         assert!(received <= memory.room(), "received more bytes than the buffer holds");
-        self.settle();
+        self.release_taken();
         if let Some(lent) = self.lent.take() {
             let filled = self.direct_target().map_or(0, |direct| direct.filled);
             let offsets_match =
@@ -576,13 +576,13 @@ impl Inbound {
     ///
     /// Returns `None` if the block holds data, or is needed for the bytes after a large body in progress.
     pub fn give_up_block(&mut self) -> Option<Block> {
-        self.settle();
+        self.release_taken();
         if self.direct_target().is_some() { None } else { self.input_buffer().give_up() }
     }
 
     /// Frees all empty buffers. Call this on idle links.
     pub fn relax(&mut self) {
-        self.settle();
+        self.release_taken();
         if self.lent.is_none() {
             self.input_buffer().relax();
             self.ahead.relax();
@@ -593,7 +593,7 @@ impl Inbound {
     /// Copies as much of `chunk` as fits and returns the number of bytes copied. Push the rest after
     /// [`Inbound::next`] has returned `None`. To avoid the copy, use [`Inbound::room`] or [`Inbound::lend`].
     pub fn push(&mut self, chunk: &[u8]) -> usize {
-        self.settle();
+        self.release_taken();
         if self.lent.is_some() {
             return 0;
         }

@@ -24,17 +24,17 @@ use crate::sync::{Mutex, MutexGuard};
 
 /// The most writes in one call, after which the owner takes over. This keeps one sender from writing the
 /// frames of others indefinitely. The limit is lower under loom, to keep the state space small.
-const TURN_WRITES_MAX: u32 = if cfg!(loom) { 2 } else { 8 };
+const WRITES_PER_CALL_MAX: u32 = if cfg!(loom) { 2 } else { 8 };
 
 /// A bounded send queue for one link, shared by any number of threads.
 ///
 /// A sender that finds no write in progress writes the whole queue, including the frames of other threads.
 /// Those threads return immediately. Frames never interleave, and those of one thread keep their order. No
-/// lock is held during a write, so queueing a frame never needs_flush for a system call.
+/// lock is held during a write, so queueing a frame never waits for a system call.
 ///
 /// One thread, the *owner*, polls the link, which should be non-blocking. If the link would block, or a
 /// sender reaches its limit of writes, an [`OwnerRequest`] asks the owner to continue with
-/// [`SharedOutbound::flush`]. A blocking link also works, but the writing thread then needs_flush for the peer.
+/// [`SharedOutbound::flush`]. A blocking link also works, but the writing thread then waits for the peer.
 ///
 /// To broadcast a frame, pass each link the same header and a clone of the body. Large bodies are not copied.
 ///
@@ -169,7 +169,7 @@ struct Written {
 }
 
 /// The outcome of one thread's run as the writer.
-struct Turn {
+struct WriteOutcome {
     stop: Stop,
     /// The value of [`Outbound::written`] at the end.
     written: u64,
@@ -398,17 +398,17 @@ impl<W: GatherWrite> SharedOutbound<W> {
             return Sent::Queued;
         }
         let end = queue.outbound.queued;
-        let turn = self.write(queue);
-        match turn.stop {
+        let outcome = self.write(queue);
+        match outcome.stop {
             Stop::Blocked => (self.notify_owner)(OwnerRequest::Writable),
             Stop::More => (self.notify_owner)(OwnerRequest::Flush),
             Stop::Empty | Stop::Ended => {}
         }
-        if turn.stop != Stop::Ended && turn.written >= end { Sent::Written } else { Sent::Queued }
+        if outcome.stop != Stop::Ended && outcome.written >= end { Sent::Written } else { Sent::Queued }
     }
 
-    /// Acts as the writer for up to `TURN_WRITES_MAX` writes. No other thread may be writing.
-    fn write<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> Turn {
+    /// Acts as the writer for up to `WRITES_PER_CALL_MAX` writes. No other thread may be writing.
+    fn write<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> WriteOutcome {
         let mut batch = mem::take(&mut queue.front);
         let mut sealing = queue.outbound.sealing.take();
         let mut writes = 0;
@@ -417,7 +417,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
                 queue.writer_state = WriterState::Idle;
                 break Stop::Empty;
             }
-            if writes == TURN_WRITES_MAX {
+            if writes == WRITES_PER_CALL_MAX {
                 queue.writer_state = WriterState::Idle;
                 break Stop::More;
             }
@@ -439,17 +439,17 @@ impl<W: GatherWrite> SharedOutbound<W> {
                 WriteEffect::Ended => break Stop::Ended,
                 WriteEffect::Failed(kind) => {
                     self.fail(queue, kind);
-                    return Turn { stop: Stop::Ended, written: 0 };
+                    return WriteOutcome { stop: Stop::Ended, written: 0 };
                 }
             }
         };
         let written = queue.outbound.written;
-        self.end_turn(queue, batch, sealing, stop);
-        Turn { stop, written }
+        self.finish_writing(queue, batch, sealing, stop);
+        WriteOutcome { stop, written }
     }
 
     /// Returns the writer's unwritten bytes and its sealer to the queue.
-    fn end_turn(
+    fn finish_writing(
         &self,
         mut queue: MutexGuard<'_, Queue>,
         batch: Segments,
@@ -724,7 +724,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             Written { taken, of_frames: sealing.map_or(taken, |sealing| sealing.count_written(taken)) }
         });
         match queue.count_write(written) {
-            // The caller either lends again now or needs_flush until the link is writable.
+            // The caller either lends again now or waits until the link is writable.
             WriteEffect::Written | WriteEffect::Blocked => {
                 queue.writer_state = WriterState::Idle;
                 match &mut queue.outbound.sealing {

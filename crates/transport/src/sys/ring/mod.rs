@@ -228,7 +228,7 @@ impl Ring {
         loop {
             while let Some(entry) = self.unsubmitted.pop_front() {
                 // SAFETY: the entry points only into its `InFlight` and the buffers that this owns. They stay
-                // allocated and in operation until the operation's last completion (`finish`), or are leaked
+                // allocated and in place until the operation's last completion (`finish`), or are leaked
                 // (`drop`).
                 let pushed = unsafe { self.io_uring.submission().push(&entry) };
                 if pushed.is_err() {

@@ -1,4 +1,4 @@
-//! The acceptor's side of an exchange.
+//! The accepting side of a handshake.
 
 use std::fmt;
 use std::io;
@@ -17,66 +17,65 @@ use super::frames::{Cause, Incoming, Outgoing, write_then_read};
 use super::{AcceptFailure, Declined, Exchange, Leaving, Step, StreamError, Want};
 use crate::Endpoint;
 
-/// The answer to one connection that came in, before one deadline. Until the peer is proved it costs 256
-/// bytes each way, and nothing is allocated but an ephemeral secret.
-#[must_use = "an exchange does nothing by itself"]
+/// The handshake on one accepted connection, under a single deadline. An unauthenticated peer costs one
+/// 256-byte buffer in each direction, and no allocation other than an ephemeral secret.
+#[must_use = "an exchange does nothing unless it is driven"]
 pub struct Accepting<L> {
     state: State<L>,
     deadline: Instant,
-    /// With which keys version 1 dialers are answered, and which one this one is (K-2).
+    /// The shared key choice for version 1 dialers (K-2). `key_index` is the key used in this handshake.
     keys: Option<Arc<VersionOneKeys>>,
     key_index: usize,
-    /// Where this node migrates (H-12): as whom it takes a Hello without a key.
+    /// Set while this node is migrating (H-12): the identity and roster with which it accepts a Hello without
+    /// a key.
     migrating: Option<(Local, Roster)>,
 }
 
-#[expect(
-    clippy::large_enum_variant,
-    reason = "a handshake lives in one place; boxing its states would allocate for an unauthenticated peer"
-)]
+#[expect(clippy::large_enum_variant, reason = "boxing a state would allocate for an unauthenticated peer")]
 enum State<L> {
     Hello {
         waiting: Hello<L>,
         incoming: Incoming,
     },
-    /// The Hello is there.
-    Answering {
+    /// The Hello is complete; waiting for [`Accepting::answer`].
+    AwaitingAnswer {
         waiting: Hello<L>,
         incoming: Incoming,
     },
-    /// The challenge goes out, and the Finish comes.
+    /// Writing the challenge, then reading the Finish.
     Finish {
         waiting: AwaitFinish<L>,
         outgoing: Outgoing,
         incoming: Incoming,
     },
-    Over(Accepted<L>),
+    Done(Accepted<L>),
 }
 
 enum Hello<L> {
     Authenticated(AwaitHello<L>),
-    /// [H-12](crate::protocol#h-12).
+    /// Without authentication (H-12).
     Disabled(disabled::AwaitHello<L>),
 }
 
-/// What has come of a connection that came in.
-#[must_use = "a peer that is turned away is still owed the reject"]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+/// The outcome of an accepted connection.
+#[must_use = "a rejected peer must still be sent its reject"]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every outcome")]
 pub enum Accepted<L> {
-    /// The peer has proved itself. [`Verified::admit`] takes it; who refuses it goes on with [`Leaving`].
+    /// The peer is authenticated. Accept it with [`Verified::admit`], or refuse it and drive a [`Leaving`].
     Proved(Verified<L>),
-    /// The peer says who it is, and nobody asks for a proof ([H-12](crate::protocol#h-12)).
+    /// The peer claimed an identity without authenticating, which this endpoint allows
+    /// ([H-12](crate::protocol#h-12)).
     Unproved(Authenticated<L>),
-    /// The peer is turned away, and is owed the reject.
+    /// The peer is rejected. Drive the [`Leaving`] to send the reject.
     Rejected(Leaving<L>),
-    /// There is no link, and the peer is owed nothing. Never [`AcceptFailure::Rejected`].
+    /// The handshake failed and nothing needs to be sent. Never holds [`AcceptFailure::Rejected`].
     Failed(AcceptFailure),
 }
 
 impl<L> Accepting<L> {
-    /// Waits for a Hello on `link`. Everything ends at `deadline`.
+    /// Starts waiting for a Hello on `link`. The whole handshake must finish by `deadline`.
     ///
-    /// An endpoint without authentication ([H-12](crate::protocol#h-12)) binds to nothing.
+    /// An endpoint without authentication ([H-12](crate::protocol#h-12)) ignores `binding`.
     pub fn new(link: L, endpoint: &Endpoint, binding: ChannelBinding, deadline: Instant) -> Self {
         let waiting = match endpoint.keyed() {
             Some(keyed) => Hello::Authenticated(keyed.acceptor.begin(link, binding)),
@@ -87,22 +86,23 @@ impl<L> Accepting<L> {
         Self { state, deadline, keys: None, key_index: 0, migrating }
     }
 
-    /// Answers a dialer of version 1, which names no key, with the one whose turn it is ([K-2](crate::protocol#k-2)).
-    /// For peers from an address of the roster; any other is answered with the first key.
+    /// Lets `keys` choose the key for a version 1 dialer, whose Hello names none
+    /// ([K-2](crate::protocol#k-2)). Use this only for connections from roster addresses. Without it, the
+    /// first key is used.
     pub fn trying_keys(self, keys: &Arc<VersionOneKeys>) -> Self {
         Self { keys: Some(Arc::clone(keys)), ..self }
     }
 
-    /// Answers the Hello, where that is [wanted](Want::Answer).
+    /// Answers the Hello. Has no effect unless [`Want::Answer`] is pending.
     pub fn answer(&mut self, availability: Availability, fresh: Fresh, now: Instant) {
-        self.state = match self.take() {
-            State::Answering { waiting: Hello::Disabled(waiting), incoming: hello } => {
+        self.state = match self.take_state() {
+            State::AwaitingAnswer { waiting: Hello::Disabled(waiting), incoming: hello } => {
                 match waiting.receive(hello.bytes(), availability) {
-                    Ok(unproved) => State::Over(Accepted::Unproved(unproved)),
-                    Err(rejected) => self.turn_away(rejected, now),
+                    Ok(unauthenticated) => State::Done(Accepted::Unproved(unauthenticated)),
+                    Err(rejected) => self.reject(rejected, now),
                 }
             }
-            State::Answering { waiting: Hello::Authenticated(waiting), incoming: hello } => {
+            State::AwaitingAnswer { waiting: Hello::Authenticated(waiting), incoming: hello } => {
                 let claimed = GenericHeader::view(hello.bytes()).replica;
                 self.key_index = self.keys.as_ref().map_or(0, |keys| keys.index(claimed));
                 match waiting.trying_key(self.key_index).receive(hello.bytes(), availability, fresh) {
@@ -111,52 +111,54 @@ impl<L> Accepting<L> {
                         outgoing: Outgoing::new(Step::Challenge, challenge.bytes()),
                         incoming: Incoming::new(Step::Finish),
                     },
-                    Err(rejected) => self.turn_away(rejected, now),
+                    Err(rejected) => self.reject(rejected, now),
                 }
             }
             state => state,
         };
     }
 
-    /// Whether the peer may take this for a link already: it has our challenge, or waits for none ([H-12](crate::protocol#h-12)).
+    /// Whether the peer may already consider the link established: it may have received the challenge, or it
+    /// expects none (H-12).
     #[cfg(feature = "node")]
     pub(crate) fn may_be_taken_for_made(&self) -> bool {
         match &self.state {
             State::Finish { .. } => true,
             State::Hello { waiting, .. } => matches!(waiting, Hello::Disabled(_)) || self.migrating.is_some(),
-            State::Answering { .. } | State::Over(_) => false,
+            State::AwaitingAnswer { .. } | State::Done(_) => false,
         }
     }
 
-    /// What has come of it. An exchange that is not done is given up as if its time were over.
+    /// Returns the outcome. An unfinished exchange is treated as timed out.
     pub fn finish(mut self) -> Accepted<L> {
-        self.take().lose(Cause::TimedOut)
+        self.take_state().abort(Cause::TimedOut)
     }
 
-    /// The state, to make the next one of it.
-    fn take(&mut self) -> State<L> {
-        let nothing = StreamError::TimedOut { step: Step::Hello, received: 0 };
-        mem::replace(&mut self.state, State::Over(Accepted::Failed(nothing.into())))
+    /// Moves the state out for a transition, leaving a placeholder.
+    fn take_state(&mut self) -> State<L> {
+        let placeholder = StreamError::TimedOut { step: Step::Hello, received: 0 };
+        mem::replace(&mut self.state, State::Done(Accepted::Failed(placeholder.into())))
     }
 
-    /// The connection is of no use any more.
-    fn lose(&mut self, cause: Cause) {
-        let state = self.take();
+    /// Ends the exchange because the connection failed.
+    fn abort(&mut self, cause: Cause) {
+        let state = self.take_state();
         if let State::Finish { waiting, incoming, .. } = &state {
-            // A dialer that does not hold the key says nothing in version 1: it leaves.
+            // A version 1 dialer that lacks the key closes the connection without a reject.
             if !matches!(cause, Cause::TimedOut) && incoming.received == 0 {
                 self.try_next_key(waiting.claimed(), waiting.version());
             }
         }
-        self.state = State::Over(state.lose(cause));
+        self.state = State::Done(state.abort(cause));
     }
 
-    fn turn_away(&self, rejected: Rejected<L>, now: Instant) -> State<L> {
-        State::Over(Accepted::Rejected(Leaving::new(rejected, self.deadline, now)))
+    fn reject(&self, rejected: Rejected<L>, now: Instant) -> State<L> {
+        State::Done(Accepted::Rejected(Leaving::new(rejected, self.deadline, now)))
     }
 
-    /// The Hello is whole.
-    fn heard(&self, waiting: Hello<L>, incoming: Incoming) -> State<L> {
+    /// Handles a complete Hello. A migrating node switches to the unauthenticated handshake if the Hello has
+    /// no key (H-12).
+    fn handle_hello(&self, waiting: Hello<L>, incoming: Incoming) -> State<L> {
         let waiting = match (waiting, &self.migrating) {
             (Hello::Authenticated(waiting), Some((local, roster)))
                 if disabled::is_hello(incoming.bytes()) =>
@@ -165,51 +167,53 @@ impl<L> Accepting<L> {
             }
             (waiting, _) => waiting,
         };
-        State::Answering { waiting, incoming }
+        State::AwaitingAnswer { waiting, incoming }
     }
 
-    /// The key that had its turn did not fit, it seems.
+    /// Makes the next version 1 handshake with `claimed` try the next key.
     fn try_next_key(&self, claimed: ReplicaId, version: Version) {
         if let Some(keys) = self.keys.as_ref().filter(|_| version == Version::V1) {
             keys.failed(claimed, self.key_index);
         }
     }
 
-    /// The Finish is whole.
-    fn judge(&self, waiting: AwaitFinish<L>, finish: &Incoming, now: Instant) -> State<L> {
+    /// Verifies a complete Finish.
+    fn handle_finish(&self, waiting: AwaitFinish<L>, finish: &Incoming, now: Instant) -> State<L> {
         let (claimed, version) = (waiting.claimed(), waiting.version());
         match waiting.receive(finish.bytes()) {
-            Ok(verified) => State::Over(Accepted::Proved(verified)),
+            Ok(verified) => State::Done(Accepted::Proved(verified)),
             Err(AcceptFailed::Rejected(rejected)) => {
                 if rejected.rejection().status == Status::MAC_MISMATCH {
                     self.try_next_key(claimed, version);
                 }
-                self.turn_away(rejected, now) // H-9
+                self.reject(rejected, now) // H-9
             }
-            // D-12: it is owed nothing.
+            // D-12: a dialer's reject gets no reply.
             Err(AcceptFailed::RejectedByPeer { reject, .. }) => {
-                State::Over(Accepted::Failed(AcceptFailure::RejectedByPeer(reject)))
+                State::Done(Accepted::Failed(AcceptFailure::RejectedByPeer(reject)))
             }
         }
     }
 }
 
 impl<L> State<L> {
-    /// What is left of it when the connection breaks.
-    fn lose(self, cause: Cause) -> Accepted<L> {
+    /// Returns the outcome if the connection fails in this state.
+    fn abort(self, cause: Cause) -> Accepted<L> {
         Accepted::Failed(match self {
-            Self::Hello { incoming, .. } | Self::Answering { incoming, .. } => incoming.broken(cause).into(),
-            Self::Finish { outgoing, .. } if !outgoing.is_out() => outgoing.broken(cause).into(),
+            Self::Hello { incoming, .. } | Self::AwaitingAnswer { incoming, .. } => {
+                incoming.error(cause).into()
+            }
+            Self::Finish { outgoing, .. } if !outgoing.is_written() => outgoing.error(cause).into(),
             Self::Finish { waiting, incoming, .. } => {
                 let flags = waiting.declined();
                 let left = matches!(cause, Cause::Closed) && incoming.received == 0 && flags != Flags::NONE;
                 if left {
                     AcceptFailure::Left(Declined { claimed: waiting.claimed(), flags })
                 } else {
-                    incoming.broken(cause).into()
+                    incoming.error(cause).into()
                 }
             }
-            Self::Over(accepted) => return accepted,
+            Self::Done(accepted) => return accepted,
         })
     }
 }
@@ -231,11 +235,11 @@ impl<L> Exchange for Accepting<L> {
             State::Hello { waiting, incoming } => {
                 Want::Read { link: waiting.link_mut(), at_most: incoming.missing() }
             }
-            State::Answering { .. } => Want::Answer,
+            State::AwaitingAnswer { .. } => Want::Answer,
             State::Finish { waiting, outgoing, incoming } => {
                 write_then_read(waiting.link_mut(), outgoing, incoming)
             }
-            State::Over(_) => Want::Done,
+            State::Done(_) => Want::Done,
         }
     }
 
@@ -245,13 +249,13 @@ impl<L> Exchange for Accepting<L> {
 
     fn written(&mut self, count: usize, now: Instant) {
         let State::Finish { outgoing, .. } = &mut self.state else { return };
-        if outgoing.is_out() {
+        if outgoing.is_written() {
             return;
         }
         outgoing.advance(count);
         if count == 0 {
-            self.lose(Cause::Closed);
-        } else if !outgoing.is_out() {
+            self.abort(Cause::Closed);
+        } else if !outgoing.is_written() {
             self.timed_out(now);
         }
     }
@@ -259,18 +263,18 @@ impl<L> Exchange for Accepting<L> {
     fn received(&mut self, bytes: &[u8], now: Instant) {
         let incoming = match &mut self.state {
             State::Hello { incoming, .. } => incoming,
-            State::Finish { outgoing, incoming, .. } if outgoing.is_out() => incoming,
+            State::Finish { outgoing, incoming, .. } if outgoing.is_written() => incoming,
             _ => return,
         };
         if bytes.is_empty() {
-            return self.lose(Cause::Closed);
+            return self.abort(Cause::Closed);
         }
-        if !incoming.take(bytes) {
+        if !incoming.append(bytes) {
             return self.timed_out(now);
         }
-        self.state = match self.take() {
-            State::Hello { waiting, incoming } => self.heard(waiting, incoming),
-            State::Finish { waiting, incoming, .. } => self.judge(waiting, &incoming, now),
+        self.state = match self.take_state() {
+            State::Hello { waiting, incoming } => self.handle_hello(waiting, incoming),
+            State::Finish { waiting, incoming, .. } => self.handle_finish(waiting, &incoming, now),
             state => state,
         };
     }
@@ -278,12 +282,12 @@ impl<L> Exchange for Accepting<L> {
     fn sending_ended(&mut self) {}
 
     fn failed(&mut self, error: io::Error, _: Instant) {
-        self.lose(Cause::Failed(error));
+        self.abort(Cause::Failed(error));
     }
 
     fn timed_out(&mut self, now: Instant) {
         if now >= self.deadline {
-            self.lose(Cause::TimedOut);
+            self.abort(Cause::TimedOut);
         }
     }
 }
@@ -292,9 +296,9 @@ impl<L> fmt::Debug for Accepting<L> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match &self.state {
             State::Hello { .. } => "awaits the Hello",
-            State::Answering { .. } => "has the Hello",
+            State::AwaitingAnswer { .. } => "has the Hello",
             State::Finish { .. } => "awaits the Finish",
-            State::Over(_) => "is done",
+            State::Done(_) => "is done",
         };
         f.debug_tuple("Accepting").field(&state).finish()
     }
@@ -304,20 +308,20 @@ impl<L> fmt::Debug for Accepted<L> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Proved(verified) => verified.fmt(f),
-            Self::Unproved(unproved) => unproved.fmt(f),
+            Self::Unproved(unauthenticated) => unauthenticated.fmt(f),
             Self::Rejected(leaving) => leaving.fmt(f),
             Self::Failed(failure) => failure.fmt(f),
         }
     }
 }
 
-/// With which key of the ring each replica is answered that dials in version 1, where a Hello names none
-/// ([K-2](crate::protocol#k-2)). After a handshake that came to nothing because the other end does not hold the key,
-/// the next one has its turn.
+/// Chooses the key with which to answer each replica that dials in version 1, whose Hello names no key
+/// ([K-2](crate::protocol#k-2)). When a handshake fails because the dialer lacks the key, the next handshake
+/// uses the next key of the ring.
 ///
-/// To be shared by all that accept for one node, and given to [`Accepting::trying_keys`]
-/// where the peer comes from an address of the roster: strangers have no say in this. It has a place for every replica
-/// id there can be and never grows.
+/// Share one value among all acceptors of a node. Pass it to [`Accepting::trying_keys`] only for connections
+/// from roster addresses, so that unknown sources cannot influence the choice. Its size is fixed: one byte
+/// per possible replica id.
 pub struct VersionOneKeys([AtomicU8; 256]);
 
 impl Default for VersionOneKeys {
@@ -327,17 +331,17 @@ impl Default for VersionOneKeys {
 }
 
 impl VersionOneKeys {
-    /// The turn of which key it is; those who know how many there are count on from the first.
+    /// Returns the index of the key to try, which the key ring reduces modulo its length.
     pub(super) fn index(&self, peer: ReplicaId) -> usize {
         self.0[usize::from(peer.0)].load(Ordering::Relaxed).into()
     }
 
-    /// The key that had its turn did not fit. Of handshakes side by side with the same key only one counts.
+    /// Advances past the key at `index`. Concurrent failures with the same key advance only once.
     fn failed(&self, peer: ReplicaId, index: usize) {
         let Ok(index) = u8::try_from(index) else { return };
         let next = index.wrapping_add(1);
-        let place = &self.0[usize::from(peer.0)];
-        let _counted = place.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+        let choice = &self.0[usize::from(peer.0)];
+        let _advanced = choice.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 }
 

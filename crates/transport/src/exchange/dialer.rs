@@ -1,4 +1,4 @@
-//! The dialer's side of an exchange.
+//! The dialing side of a handshake, including fallback to further addresses and keys.
 
 use std::fmt;
 use std::io;
@@ -16,62 +16,61 @@ use super::frames::{Cause, Incoming, Outgoing, write_then_read};
 use super::{DialFailure, Exchange, Step, Want};
 use crate::Endpoint;
 
-/// One attempt at a link, before one deadline: one address of the peer after the other, and at each one key
-/// after the other ([K-2](crate::protocol#k-2)).
+/// One attempt to establish a link, under a single deadline. It tries the peer's addresses in order, and at
+/// each address the keys in order ([K-2](crate::protocol#k-2)).
 ///
-/// **An address that is of no use gives way to the next**, whatever it did before a proof: refuse, swallow
-/// everything, close, answer something that is no challenge or that does not verify, or say nothing. Each
-/// gets its equal share of the time that is left. An answer with a MAC that verifies is a proof, a reject as
-/// well as a challenge: then the peer is found, and what it says counts.
-#[must_use = "an attempt does nothing by itself"]
+/// **Any unauthenticated failure moves on to the next address**: a refused, dropped, closed or silent
+/// connection, or an answer that is malformed or does not verify. Each address gets an equal share of the
+/// remaining time. A challenge or reject with a valid MAC identifies the peer, so its answer is final.
+#[must_use = "an exchange does nothing unless it is driven"]
 pub struct Dialing<L> {
     local: Local,
-    /// `None` where authentication is disabled (H-12).
+    /// `None` if authentication is disabled (H-12).
     dialer: Option<Dialer>,
-    /// With the first key to try at each address.
+    /// The peer and lane, and the first key to try at each address.
     target: DialTarget,
     key_index: usize,
     key_count: usize,
-    /// Whether this node may dial without its key, because it migrates (H-12), and whether it is time to.
+    /// Whether this node may fall back to dialing without a key (H-12). `without_key` is set for the one
+    /// connection that does.
     migrating: bool,
     without_key: bool,
-    route: Route,
+    addresses: AddressList,
     state: State<L>,
     failure: DialFailure,
-    /// The address that `failure` is about.
+    /// The address at which `failure` occurred.
     failed_at: Option<SocketAddr>,
 }
 
-#[expect(
-    clippy::large_enum_variant,
-    reason = "a handshake lives in one place; boxing its states would allocate for an unauthenticated peer"
-)]
+#[expect(clippy::large_enum_variant, reason = "boxing a state would allocate for an unauthenticated peer")]
 enum State<L> {
-    /// A connection is to be made.
+    /// Waiting for the caller to connect.
     Connecting,
-    /// The Hello goes out, and the answer comes.
-    Asking {
+    /// Writing the Hello, then reading the challenge.
+    AwaitingChallenge {
         waiting: AwaitChallenge<L>,
         outgoing: Outgoing,
         incoming: Incoming,
     },
-    /// The peer is proved, or nobody asks for a proof (H-12). Our last frame has to go out before anything else.
-    Finishing {
+    /// Writing the last handshake frame, which must precede all other data: the Finish, or the Hello if there
+    /// is no authentication (H-12).
+    SendingFinish {
         authenticated: Authenticated<L>,
         outgoing: Outgoing,
     },
-    /// The peer is proved and does not suit us. It is told why (D-12).
-    Refusing {
+    /// Writing a reject to an authenticated peer whose challenge is unacceptable (D-12).
+    SendingReject {
         link: L,
         outgoing: Outgoing,
         error: DialError,
     },
     Up(Authenticated<L>),
-    Over,
+    Done,
 }
 
 impl<L> Dialing<L> {
-    /// Begins with the first of these addresses, which are the same peer's. Everything ends at `deadline`.
+    /// Starts an attempt at the first of `addresses`, which all belong to the target. The whole attempt must
+    /// finish by `deadline`.
     pub fn new(
         endpoint: &Endpoint,
         target: DialTarget,
@@ -85,19 +84,20 @@ impl<L> Dialing<L> {
             target,
             key_index: target.key_index,
             key_count: endpoint.key_count(target.peer),
-            // Lanes take a key: there is one link without (H-13).
+            // Without a key there is only lane 0 (H-13).
             migrating: endpoint.is_migrating() && target.lane == 0,
             without_key: false,
-            route: Route::new(addresses, deadline),
-            state: State::Over,
+            addresses: AddressList::new(addresses, deadline),
+            state: State::Done,
             failure: DialFailure::NoAddress,
             failed_at: None,
         };
-        dialing.go_on(now);
+        dialing.next_address(now);
         dialing
     }
 
-    /// Begins on a connection that is there. There is no other one: the first failure ends it.
+    /// Starts a handshake on an existing connection. The first failure ends the attempt, since it cannot
+    /// reconnect.
     pub fn on(
         link: L,
         endpoint: &Endpoint,
@@ -112,162 +112,170 @@ impl<L> Dialing<L> {
         dialing
     }
 
-    /// The connection of a [`Want::Connect`] is made; what the handshake on it is bound to is its own.
+    /// Reports that a [`Want::Connect`] succeeded. `binding` is the channel binding of this connection.
     ///
-    /// An endpoint without authentication ([H-12](crate::protocol#h-12)) binds to nothing.
+    /// An endpoint without authentication ([H-12](crate::protocol#h-12)) ignores `binding`.
     pub fn connected(&mut self, link: L, binding: ChannelBinding, fresh: Fresh, now: Instant) {
         let State::Connecting = self.state else { return };
         let target = self.target.key_index(self.key_index);
-        let begun = match &self.dialer {
+        let started = match &self.dialer {
             Some(dialer) if !self.without_key => {
                 dialer.begin(link, target, binding, fresh).map(|(waiting, hello)| {
                     let outgoing = Outgoing::new(Step::Hello, hello.bytes());
-                    State::Asking { waiting, outgoing, incoming: Incoming::new(Step::Challenge) }
+                    State::AwaitingChallenge { waiting, outgoing, incoming: Incoming::new(Step::Challenge) }
                 })
             }
-            _ => disabled::dial(link, &self.local, target.peer).map(|(unproved, hello)| {
+            _ => disabled::dial(link, &self.local, target.peer).map(|(unauthenticated, hello)| {
                 let outgoing = Outgoing::new(Step::Hello, hello.bytes());
-                State::Finishing { authenticated: unproved, outgoing }
+                State::SendingFinish { authenticated: unauthenticated, outgoing }
             }),
         };
-        match begun {
+        match started {
             Ok(state) => self.state = state,
-            // Nothing was sent: it is our own mistake.
-            Err(failed) => self.judge(failed, now),
+            // A local error: nothing has been sent.
+            Err(failed) => self.handle_failure(failed, now),
         }
     }
 
-    /// The address that is tried; once it is over, the one that came of it.
+    /// Returns the current address or, after a failed attempt, the address of the reported failure.
     pub fn address(&self) -> Option<SocketAddr> {
         match self.state {
-            State::Over => self.failed_at,
-            _ => self.route.address(),
+            State::Done => self.failed_at,
+            _ => self.addresses.address(),
         }
     }
 
-    /// Whom it is for.
+    /// Returns the peer and lane being dialed.
     pub fn target(&self) -> DialTarget {
         self.target
     }
 
-    /// Whether the peer may take this for a link already: our last frame is on its way.
+    /// Whether the peer may already consider the link established, because this end's last frame is being
+    /// written.
     #[cfg(feature = "node")]
     pub(crate) fn may_be_taken_for_made(&self) -> bool {
-        matches!(self.state, State::Finishing { .. })
+        matches!(self.state, State::SendingFinish { .. })
     }
 
-    /// What has come of it: the link, or the failure that tells the most. An attempt that is not done is given
-    /// up as if its time were over.
+    /// Returns the link, or the most informative failure. An unfinished attempt is treated as timed out.
     ///
     /// # Errors
     ///
-    /// [`DialFailure`]. Among those of several addresses an answer tells more than a broken connection, and that
-    /// more than none; among equals it is the last.
+    /// Returns a [`DialFailure`]. If several addresses failed, an answer takes precedence over a broken
+    /// connection, and that over a failure to connect. Among equals, the last one is returned.
     pub fn finish(mut self) -> Result<Authenticated<L>, DialFailure> {
-        match mem::replace(&mut self.state, State::Over) {
+        match mem::replace(&mut self.state, State::Done) {
             State::Up(authenticated) => Ok(authenticated),
             state => {
-                if let Some(lost) = state.lose(Cause::TimedOut, self.route.address()) {
-                    self.settle(lost);
+                if let Some(outcome) = state.abort(Cause::TimedOut, self.addresses.address()) {
+                    self.record_connection_failure(outcome);
                 }
                 Err(self.failure)
             }
         }
     }
 
-    /// An answer that is no link.
-    fn judge(&mut self, failed: DialFailed<L>, now: Instant) {
+    /// Handles a failed handshake: sends a reject, retries with another key or none, moves to the next
+    /// address, or gives up.
+    fn handle_failure(&mut self, failed: DialFailed<L>, now: Instant) {
         let DialFailed { link, reply, error } = failed;
         if let Some(reply) = reply {
-            let outgoing = Outgoing::new(Step::Finish, &reply); // D-12: in the place of the Finish
-            self.state = State::Refusing { link, outgoing, error };
+            let outgoing = Outgoing::new(Step::Finish, &reply); // D-12: sent instead of the Finish
+            self.state = State::SendingReject { link, outgoing, error };
             return;
         }
         let unknown_key =
             matches!(&error, DialError::Rejected(reject) if reject.status == Status::UNKNOWN_KEY);
-        let next_key = unknown_key && self.key_index + 1 < self.key_count && self.route.address().is_some();
-        if next_key || self.goes_without_key(&error) {
-            // K-2, H-12: over a new connection to the same address. If that breaks, this answer still tells more.
+        let next_key =
+            unknown_key && self.key_index + 1 < self.key_count && self.addresses.address().is_some();
+        if next_key || self.should_retry_without_key(&error) {
+            // K-2, H-12: reconnect to the same address. Keep this error, which says more than a failure of
+            // that connection would.
             self.key_index += usize::from(next_key);
             self.without_key = !next_key;
-            self.note(error.into());
+            self.record_failure(error.into());
             self.state = State::Connecting;
             return;
         }
-        let ours = error.status().is_none();
-        let proved = matches!(&error, DialError::Rejected(reject) if is_proved_by(*reject, self.target.peer));
-        if ours || proved {
-            self.end(error.into());
+        let is_local = error.status().is_none();
+        let verified =
+            matches!(&error, DialError::Rejected(reject) if is_proved_by(*reject, self.target.peer));
+        if is_local || verified {
+            self.give_up(error.into());
         } else {
-            self.note(error.into());
-            self.go_on(now);
+            self.record_failure(error.into());
+            self.next_address(now);
         }
     }
 
-    /// Whether the next connection, to the same address, is made without a key: this node migrates, and there is one
-    /// that authenticates nobody (H-12). Who has proved that it holds the key is none.
-    fn goes_without_key(&self, error: &DialError) -> bool {
+    /// Whether to reconnect without a key: this node is migrating and the dialed replica appears not to
+    /// authenticate (H-12). An authenticated reject shows that the peer does have a key.
+    fn should_retry_without_key(&self, error: &DialError) -> bool {
         let DialError::Rejected(reject) = error else { return false };
-        let has_none = matches!(reject.status, Status::POLICY_MISMATCH | Status::AUTH_REQUIRED);
+        let peer_has_no_key = matches!(reject.status, Status::POLICY_MISMATCH | Status::AUTH_REQUIRED);
         let migrates = self.migrating && !self.without_key;
         let is_dialed = reject.from == self.target.peer;
-        migrates && has_none && is_dialed && !reject.authenticated && self.route.address().is_some()
+        migrates
+            && peer_has_no_key
+            && is_dialed
+            && !reject.authenticated
+            && self.addresses.address().is_some()
     }
 
-    /// The connection is of no use any more, or there is none.
-    fn lose(&mut self, cause: Cause, now: Instant) {
-        if matches!(self.state, State::Up(_) | State::Over) {
-            return; // a link that is up is its owner's
+    /// Handles a failed connection or connection attempt.
+    fn abort(&mut self, cause: Cause, now: Instant) {
+        if matches!(self.state, State::Up(_) | State::Done) {
+            return; // errors on an established link are the caller's to handle
         }
-        let state = mem::replace(&mut self.state, State::Over);
-        let Some(lost) = state.lose(cause, self.route.address()) else { return };
-        if !self.settle(lost) {
-            self.go_on(now);
+        let state = mem::replace(&mut self.state, State::Done);
+        let Some(outcome) = state.abort(cause, self.addresses.address()) else { return };
+        if !self.record_connection_failure(outcome) {
+            self.next_address(now);
         }
     }
 
-    /// Keeps what came of a connection. Whether that is final: there was a proof.
-    fn settle(&mut self, lost: Lost) -> bool {
-        let Lost { failure, proved } = lost;
-        if proved {
-            self.end(failure);
+    /// Records a failed connection. Returns true if the peer was authenticated, which ends the attempt.
+    fn record_connection_failure(&mut self, outcome: ConnectionFailure) -> bool {
+        let ConnectionFailure { failure, verified } = outcome;
+        if verified {
+            self.give_up(failure);
         } else {
-            self.note(failure);
+            self.record_failure(failure);
         }
-        proved
+        verified
     }
 
-    /// The next address has its turn.
-    fn go_on(&mut self, now: Instant) {
+    /// Moves on to the next address, or ends the attempt if addresses or time have run out.
+    fn next_address(&mut self, now: Instant) {
         self.key_index = self.target.key_index;
         self.without_key = false;
-        let Some(address) = self.route.go_on(now) else {
-            self.state = State::Over;
+        let Some(address) = self.addresses.next_address(now) else {
+            self.state = State::Done;
             return;
         };
         self.state = State::Connecting;
-        if now >= self.route.deadline() {
-            self.note(DialFailure::Connect { address, source: io::ErrorKind::TimedOut.into() });
-            self.state = State::Over;
+        if now >= self.addresses.deadline() {
+            self.record_failure(DialFailure::Connect { address, source: io::ErrorKind::TimedOut.into() });
+            self.state = State::Done;
         }
     }
 
-    /// There was a proof, or it is our own mistake: nobody else is asked.
-    fn end(&mut self, failure: DialFailure) {
-        (self.failure, self.failed_at) = (failure, self.route.address());
-        self.state = State::Over;
+    /// Ends the attempt without trying further addresses, after an authenticated answer or a local error.
+    fn give_up(&mut self, failure: DialFailure) {
+        (self.failure, self.failed_at) = (failure, self.addresses.address());
+        self.state = State::Done;
     }
 
-    /// Keeps what tells the most.
-    fn note(&mut self, failure: DialFailure) {
-        if telling(&failure) >= telling(&self.failure) {
-            (self.failure, self.failed_at) = (failure, self.route.address());
+    /// Keeps `failure` unless an earlier one is more informative.
+    fn record_failure(&mut self, failure: DialFailure) {
+        if detail_rank(&failure) >= detail_rank(&self.failure) {
+            (self.failure, self.failed_at) = (failure, self.addresses.address());
         }
     }
 }
 
-/// How much a failure says of the peer that was looked for.
-fn telling(failure: &DialFailure) -> u8 {
+/// Ranks a failure by how much it reveals about the peer.
+fn detail_rank(failure: &DialFailure) -> u8 {
     match failure {
         DialFailure::NoAddress => 0,
         DialFailure::Connect { .. } => 1,
@@ -277,16 +285,17 @@ fn telling(failure: &DialFailure) -> u8 {
     }
 }
 
-/// A connection that made no link.
-struct Lost {
+/// A connection that failed before the link was established.
+struct ConnectionFailure {
     failure: DialFailure,
-    /// Whether the peer is proved.
-    proved: bool,
+    /// Whether the peer had authenticated.
+    verified: bool,
 }
 
 impl<L> State<L> {
-    /// What is left of it when the connection breaks; nothing once it is done.
-    fn lose(self, cause: Cause, address: Option<SocketAddr>) -> Option<Lost> {
+    /// Returns the failure to record if the connection fails in this state, or `None` if the attempt is
+    /// complete.
+    fn abort(self, cause: Cause, address: Option<SocketAddr>) -> Option<ConnectionFailure> {
         Some(match self {
             Self::Connecting => {
                 let source = match cause {
@@ -295,25 +304,24 @@ impl<L> State<L> {
                     Cause::Failed(source) => source,
                 };
                 let failure = DialFailure::Connect { address: address?, source };
-                Lost { failure, proved: false }
+                ConnectionFailure { failure, verified: false }
             }
-            Self::Asking { outgoing, incoming, .. } => {
-                let broken = if outgoing.is_out() { incoming.broken(cause) } else { outgoing.broken(cause) };
-                Lost { failure: broken.into(), proved: false }
+            Self::AwaitingChallenge { outgoing, incoming, .. } => {
+                let error = if outgoing.is_written() { incoming.error(cause) } else { outgoing.error(cause) };
+                ConnectionFailure { failure: error.into(), verified: false }
             }
-            Self::Finishing { authenticated, outgoing } => {
-                Lost { failure: outgoing.broken(cause).into(), proved: is_proved(&authenticated) }
+            Self::SendingFinish { authenticated, outgoing } => {
+                ConnectionFailure { failure: outgoing.error(cause).into(), verified: has_key(&authenticated) }
             }
-            // Whether the peer takes the reject is its own affair.
-            Self::Refusing { error, .. } => Lost { failure: error.into(), proved: true },
-            // A link that is up is nobody's here any more.
-            Self::Up(_) | Self::Over => return None,
+            // Report why the peer was refused, not that the reject could not be sent.
+            Self::SendingReject { error, .. } => ConnectionFailure { failure: error.into(), verified: true },
+            Self::Up(_) | Self::Done => return None,
         })
     }
 }
 
-/// Where nobody asks for a proof there is none (H-12).
-fn is_proved<L>(authenticated: &Authenticated<L>) -> bool {
+/// Whether the peer proved that it holds a key, which an `Authenticated` does not imply (H-12).
+fn has_key<L>(authenticated: &Authenticated<L>) -> bool {
     authenticated.peer().authentication != Authentication::Disabled
 }
 
@@ -322,82 +330,85 @@ impl<L> Exchange for Dialing<L> {
 
     fn want(&mut self) -> Want<'_, L> {
         match &mut self.state {
-            State::Connecting => match self.route.address() {
+            State::Connecting => match self.addresses.address() {
                 Some(address) => Want::Connect { address },
                 None => Want::Done,
             },
-            State::Asking { waiting, outgoing, incoming } => {
+            State::AwaitingChallenge { waiting, outgoing, incoming } => {
                 write_then_read(waiting.link_mut(), outgoing, incoming)
             }
-            State::Finishing { authenticated, outgoing } => {
-                Want::Write { link: authenticated.link_mut(), bytes: outgoing.rest() }
+            State::SendingFinish { authenticated, outgoing } => {
+                Want::Write { link: authenticated.link_mut(), bytes: outgoing.remaining() }
             }
-            State::Refusing { link, outgoing, .. } => Want::Write { link, bytes: outgoing.rest() },
-            State::Up(_) | State::Over => Want::Done,
+            State::SendingReject { link, outgoing, .. } => Want::Write { link, bytes: outgoing.remaining() },
+            State::Up(_) | State::Done => Want::Done,
         }
     }
 
     fn until(&self) -> Instant {
         match &self.state {
-            State::Finishing { authenticated, .. } if is_proved(authenticated) => self.route.deadline(),
-            State::Refusing { .. } | State::Up(_) | State::Over => self.route.deadline(),
-            State::Connecting | State::Asking { .. } | State::Finishing { .. } => self.route.until(),
+            State::SendingFinish { authenticated, .. } if has_key(authenticated) => self.addresses.deadline(),
+            State::SendingReject { .. } | State::Up(_) | State::Done => self.addresses.deadline(),
+            State::Connecting | State::AwaitingChallenge { .. } | State::SendingFinish { .. } => {
+                self.addresses.until()
+            }
         }
     }
 
     fn written(&mut self, count: usize, now: Instant) {
-        let (State::Asking { outgoing, .. }
-        | State::Finishing { outgoing, .. }
-        | State::Refusing { outgoing, .. }) = &mut self.state
+        let (State::AwaitingChallenge { outgoing, .. }
+        | State::SendingFinish { outgoing, .. }
+        | State::SendingReject { outgoing, .. }) = &mut self.state
         else {
             return;
         };
-        if outgoing.is_out() {
+        if outgoing.is_written() {
             return;
         }
         outgoing.advance(count);
-        if !outgoing.is_out() {
-            return if count == 0 { self.lose(Cause::Closed, now) } else { self.timed_out(now) };
+        if !outgoing.is_written() {
+            return if count == 0 { self.abort(Cause::Closed, now) } else { self.timed_out(now) };
         }
-        match mem::replace(&mut self.state, State::Over) {
-            State::Finishing { authenticated, .. } => self.state = State::Up(authenticated),
-            State::Refusing { error, .. } => self.end(error.into()),
+        match mem::replace(&mut self.state, State::Done) {
+            State::SendingFinish { authenticated, .. } => self.state = State::Up(authenticated),
+            State::SendingReject { error, .. } => self.give_up(error.into()),
             asking => self.state = asking,
         }
     }
 
     fn received(&mut self, bytes: &[u8], now: Instant) {
-        let State::Asking { outgoing, incoming, .. } = &mut self.state else { return };
-        if !outgoing.is_out() {
+        let State::AwaitingChallenge { outgoing, incoming, .. } = &mut self.state else { return };
+        if !outgoing.is_written() {
             return;
         }
         if bytes.is_empty() {
-            return self.lose(Cause::Closed, now);
+            return self.abort(Cause::Closed, now);
         }
-        if !incoming.take(bytes) {
+        if !incoming.append(bytes) {
             return self.timed_out(now);
         }
-        let State::Asking { waiting, incoming, .. } = mem::replace(&mut self.state, State::Over) else {
+        let State::AwaitingChallenge { waiting, incoming, .. } = mem::replace(&mut self.state, State::Done)
+        else {
             return;
         };
         match waiting.receive(incoming.bytes()) {
             Ok((authenticated, finish)) => {
                 let outgoing = Outgoing::new(Step::Finish, finish.bytes());
-                self.state = State::Finishing { authenticated, outgoing };
+                self.state = State::SendingFinish { authenticated, outgoing };
             }
-            Err(failed) => self.judge(failed, now),
+            Err(failed) => self.handle_failure(failed, now),
         }
     }
 
     fn sending_ended(&mut self) {}
 
     fn failed(&mut self, error: io::Error, now: Instant) {
-        self.lose(Cause::Failed(error), now);
+        self.abort(Cause::Failed(error), now);
     }
 
     fn timed_out(&mut self, now: Instant) {
         if now >= self.until() {
-            self.lose(Cause::TimedOut, now);
+            self.abort(Cause::TimedOut, now);
         }
     }
 }
@@ -411,29 +422,29 @@ impl<L> fmt::Debug for Dialing<L> {
     }
 }
 
-/// Whether the replica that was dialed has proved that it refuses us. A reject of another one says nothing about it, and nor does
-/// one of another cluster that has the same secret: the address is of old, or wrong.
+/// Whether `reject` provably comes from the replica that was dialed. A reject from another replica, or from
+/// another cluster with the same secret, only shows that the address is stale or wrong.
 pub(crate) fn is_proved_by(reject: PeerReject, dialed: ReplicaId) -> bool {
     reject.authenticated && reject.from == dialed && reject.status != Status::CLUSTER_MISMATCH
 }
 
-/// The addresses of one peer, each with its share of the time.
-struct Route {
+/// The addresses of one peer, and the time budget of each.
+struct AddressList {
     addresses: Vec<SocketAddr>,
     next: usize,
     until: Instant,
     deadline: Instant,
 }
 
-impl Route {
-    /// Before the first address.
+impl AddressList {
+    /// Creates a list positioned before the first address.
     fn new(addresses: Vec<SocketAddr>, deadline: Instant) -> Self {
         Self { addresses, next: 0, until: deadline, deadline }
     }
 
-    /// Goes on to the next address, if there is one. One that swallows everything, or says nothing, leaves
-    /// the others their equal share of the time that is left.
-    fn go_on(&mut self, now: Instant) -> Option<SocketAddr> {
+    /// Advances to the next address and gives it an equal share of the remaining time, so that an
+    /// unresponsive address cannot starve the others.
+    fn next_address(&mut self, now: Instant) -> Option<SocketAddr> {
         let address = *self.addresses.get(self.next)?;
         let untried = u32::try_from(self.addresses.len() - self.next).unwrap_or(u32::MAX);
         self.next += 1;
@@ -441,17 +452,18 @@ impl Route {
         Some(address)
     }
 
-    /// The address that is being tried, or was the last.
+    /// Returns the current address, which stays the last one once the list is exhausted.
     fn address(&self) -> Option<SocketAddr> {
         self.next.checked_sub(1).and_then(|index| self.addresses.get(index)).copied()
     }
 
-    /// Until when the address may take: connection, handshake and further keys together.
+    /// Returns the deadline of the current address, which covers connecting, the handshake and retries with
+    /// other keys.
     fn until(&self) -> Instant {
         self.until
     }
 
-    /// When the time of all addresses is over.
+    /// Returns the deadline of the whole attempt.
     fn deadline(&self) -> Instant {
         self.deadline
     }

@@ -1,4 +1,4 @@
-//! Why a handshake made no link.
+//! The errors of a failed handshake, and their classification for events and metrics.
 
 use std::fmt;
 use std::io;
@@ -8,9 +8,9 @@ use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{DialError, PeerReject, Rejection, settings_of};
 use thiserror::Error;
 
-/// The frame that a handshake was about.
+/// The handshake frame that was being sent or received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "a handshake has exactly these frames")]
 pub enum Step {
     /// `ReplicaHello`.
     Hello,
@@ -30,52 +30,52 @@ impl fmt::Display for Step {
     }
 }
 
-/// The stream failed within a handshake.
+/// The connection failed during a handshake.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// The deadline passed. The peer is slow, silent, or the network is.
+    /// The deadline passed while waiting for the peer's frame.
     #[error("timed out after {received} of 256 bytes of the peer's {step}; is it a replica at all?")]
     TimedOut {
-        /// The frame under way.
+        /// The frame being received.
         step: Step,
-        /// Its bytes that came.
+        /// The number of its bytes that arrived.
         received: usize,
     },
     /// The peer closed the connection.
     #[error("peer closed the connection after {received} of 256 bytes of its {step}; its log says why")]
     Closed {
-        /// The frame under way.
+        /// The frame being received.
         step: Step,
-        /// Its bytes that came.
+        /// The number of its bytes that arrived.
         received: usize,
     },
-    /// The peer did not take our frame before the deadline.
-    #[error("timed out sending our {step}; the peer does not read")]
+    /// The deadline passed while writing a frame to the peer.
+    #[error("timed out sending our {step}; the peer is not reading")]
     NotTaken {
-        /// The frame under way.
+        /// The frame being sent.
         step: Step,
     },
-    /// The socket failed, for instance with a reset.
+    /// A socket operation failed, for example with a reset.
     #[error("connection failed at the {step}: {source}")]
     Io {
-        /// The frame under way.
+        /// The frame being sent or received.
         step: Step,
-        /// What the socket says.
+        /// The socket error.
         source: io::Error,
     },
 }
 
-/// Why dialing did not make a link. The connection, if there was one, is closed.
+/// Why a dial produced no link. Any connection has been closed.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum DialFailure {
-    /// Nobody answers there.
+    /// No connection could be established.
     #[error("can't connect to {address}: {source}")]
     Connect {
         /// The last address tried.
         address: SocketAddr,
-        /// What the system says.
+        /// The error from `connect`.
         source: io::Error,
     },
     /// The peer has no address.
@@ -84,43 +84,43 @@ pub enum DialFailure {
     /// The handshake failed.
     #[error(transparent)]
     Handshake(#[from] DialError),
-    /// The connection ended or stalled.
+    /// The connection ended or stalled during the handshake.
     #[error(transparent)]
     Stream(#[from] StreamError),
-    /// The operating system failed us.
+    /// The operating system provided no random bytes.
     #[error(transparent)]
     Entropy(#[from] EntropyError),
 }
 
-/// Why a connection did not become a link, on the accepting side. The connection is closed.
+/// Why an accepted connection did not become a link. The connection has been closed.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum AcceptFailure {
-    /// We turned the peer away, and told it.
+    /// This end rejected the peer.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// The peer turned us away when it had read our challenge ([D-12](crate::protocol#d-12)).
+    /// The peer answered the challenge with a reject ([D-12](crate::protocol#d-12)).
     #[error("{0}")]
     RejectedByPeer(PeerReject),
-    /// The peer left without a word when it had read our challenge, which declines something it offered. Most
-    /// likely it requires that, and is of a release that does not say so ([D-12](crate::protocol#d-12)).
+    /// The peer closed the connection after a challenge that declined flags it had offered. Most likely it
+    /// requires those flags, and its release does not send a reject ([D-12](crate::protocol#d-12)).
     #[error("{0}")]
     Left(Declined),
-    /// The connection ended or stalled.
+    /// The connection ended or stalled during the handshake.
     #[error(transparent)]
     Stream(#[from] StreamError),
-    /// The operating system failed us.
+    /// The operating system provided no random bytes.
     #[error(transparent)]
     Entropy(#[from] EntropyError),
 }
 
-/// What we declined of a peer that left then. Nothing of it is proved.
+/// The flags that this end declined before the peer disconnected. None of this is authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Declined {
-    /// Whom the peer claims to be.
+    /// The replica that the peer claimed to be.
     pub claimed: ReplicaId,
-    /// What it offered, and we did not select.
+    /// The flags that the peer offered and this end did not select.
     pub flags: Flags,
 }
 
@@ -130,21 +130,21 @@ impl fmt::Display for Declined {
         write!(
             f,
             "most likely policy_mismatch: a peer that claims to be replica {claimed} offered {flags}, which is not \
-             supported here, and left without a word after our challenge; compare {} on both ends",
+             supported here, and disconnected after our challenge; compare {} on both ends",
             settings_of(*flags)
         )
     }
 }
 
-/// The operating system gave no randomness; without it there is no handshake ([H-2](crate::protocol#h-2)).
+/// The operating system provided no random bytes, which every handshake needs ([H-2](crate::protocol#h-2)).
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
-#[error("the operating system gives no randomness ({})", self.cause())]
+#[error("the operating system provided no randomness ({})", self.cause())]
 pub struct EntropyError {
     code: Option<i32>,
 }
 
 impl EntropyError {
-    /// `code` is the system's number for the error, where it has one.
+    /// Creates the error from the operating system's error number, if there is one.
     pub fn new(code: Option<i32>) -> Self {
         Self { code }
     }
@@ -154,35 +154,35 @@ impl EntropyError {
     }
 }
 
-/// Why a peer can't be reached: one word of a closed list, for events and the label `reason` of metrics. What
-/// exactly it was, the [`DialFailure`] says.
+/// Why a peer is unreachable, as a fixed set of values for events and the `reason` label of metrics. The
+/// [`DialFailure`] has the details.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
 pub enum UnreachableReason {
-    /// Nobody listens there.
+    /// Nothing listens at the address.
     Refused,
-    /// Nobody answers: the network or a firewall swallows the connection, or the machine is gone.
+    /// The connection attempt timed out: the network or a firewall drops it, or the machine is down.
     TimedOut,
-    /// The network has no way there, or a firewall says no.
+    /// There is no route to the address, or a firewall rejects the connection.
     NoRoute,
     /// The connection was reset.
     Reset,
-    /// The other end closed the connection without an answer.
+    /// The other end closed the connection without answering.
     Ended,
-    /// The connection is there, and nobody answers on it.
+    /// The connection was established, but no answer arrived.
     Silent,
-    /// What answers is no replica.
+    /// The answer is not a handshake frame.
     NotAReplica,
-    /// The peer's name stands for no address just now.
+    /// The peer's name currently resolves to no address.
     Name,
-    /// The system gives this process no more of something: open files, most likely.
+    /// This process has run out of a system resource, most likely file descriptors.
     Descriptors,
-    /// The handshake was refused, by one end or the other; the status says why.
+    /// One of the two ends rejected the handshake. The status says why.
     Rejected,
 }
 
 impl UnreachableReason {
-    /// All of them.
+    /// Every reason.
     pub const ALL: [Self; 10] = [
         Self::Refused,
         Self::TimedOut,
@@ -196,7 +196,7 @@ impl UnreachableReason {
         Self::Rejected,
     ];
 
-    /// The word for it in events and metrics.
+    /// Returns the reason's stable name, as used in events and metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Refused => "refused",
@@ -212,20 +212,20 @@ impl UnreachableReason {
         }
     }
 
-    /// What to look at.
+    /// Returns a hint for the operator on what to check.
     pub const fn advice(self) -> &'static str {
         match self {
             Self::Refused => "is the peer started, and is its address in cluster.nodes right?",
             Self::TimedOut => "is the peer's machine up, and does a firewall drop the connection?",
             Self::NoRoute => "check the route to the peer's address, and firewalls on the way",
-            Self::Reset => "a firewall, or whatever listens there, throws the connection out",
+            Self::Reset => "a firewall or the listener at that address resets the connection",
             Self::Ended => {
-                "whatever listens there closes without an answer: a proxy without a backend, or a replica \
-                            that has too many connections or does not allow this address; its log says which"
+                "the listener closes the connection without answering: it may be a proxy without a backend, or a \
+                 replica that has too many connections or does not allow this address; see its log"
             }
             Self::Silent => "the peer's process hangs, or something else listens there",
             Self::NotAReplica => "something else listens there; check the address in cluster.nodes",
-            Self::Name => "the peer's name can't be looked up; check cluster.nodes and the name server",
+            Self::Name => "the peer's name does not resolve; check cluster.nodes and DNS",
             Self::Descriptors => "raise this process's limit of open files",
             Self::Rejected => "see the status",
         }
@@ -233,7 +233,7 @@ impl UnreachableReason {
 
     fn of(error: &io::Error) -> Self {
         use io::ErrorKind as Kind;
-        const FILES: [i32; 2] = [23, 24]; // ENFILE, EMFILE: no kind has them
+        const FILES: [i32; 2] = [23, 24]; // ENFILE and EMFILE have no `ErrorKind`
         match error.kind() {
             Kind::ConnectionRefused => Self::Refused,
             Kind::TimedOut | Kind::WouldBlock => Self::TimedOut,
@@ -247,7 +247,7 @@ impl UnreachableReason {
 }
 
 impl DialFailure {
-    /// Why the peer can't be reached, in one word.
+    /// Classifies the failure.
     pub fn reason(&self) -> UnreachableReason {
         match self {
             Self::Connect { source, .. } | Self::Stream(StreamError::Io { source, .. }) => {
@@ -255,8 +255,8 @@ impl DialFailure {
             }
             Self::NoAddress => UnreachableReason::Name,
             Self::Entropy(_) => UnreachableReason::Descriptors,
-            // Not even a frame of the handshake, or of no version of it; or a piece of one, which a replica writes at
-            // once.
+            // The answer is not a handshake frame, or only part of one. A replica writes each frame in one
+            // piece.
             Self::Handshake(DialError::Frame(_))
             | Self::Stream(
                 StreamError::Closed { received: 1.., .. } | StreamError::TimedOut { received: 1.., .. },
@@ -269,7 +269,7 @@ impl DialFailure {
         }
     }
 
-    /// The status of a handshake that was refused, by one end or the other.
+    /// Returns the status, if either end rejected the handshake.
     pub fn status(&self) -> Option<Status> {
         match self {
             Self::Handshake(error) => error.status(),
@@ -287,14 +287,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_failure_has_its_word() {
+    fn dial_failures_map_to_stable_reason_names() {
         let address = SocketAddr::from(([192, 0, 2, 1], 7400));
         let connect = |source| DialFailure::Connect { address, source };
         let frame = HandshakeFrameError::UnexpectedCommand {
             expected: Command::REPLICA_CHALLENGE,
             found: Command::PREPARE,
         };
-        for (failure, word) in [
+        for (failure, name) in [
             (connect(io::ErrorKind::ConnectionRefused.into()), "refused"),
             (connect(io::ErrorKind::TimedOut.into()), "timed_out"),
             (connect(io::ErrorKind::HostUnreachable.into()), "no_route"),
@@ -312,7 +312,7 @@ mod tests {
             (DialError::Frame(frame).into(), "not_a_replica"),
             (DialError::Mac.into(), "rejected"),
         ] {
-            assert_eq!(failure.reason().name(), word, "{failure}");
+            assert_eq!(failure.reason().name(), name, "{failure}");
         }
         let reject = PeerReject::new(ReplicaId(1), Status::BUSY, 0, true);
         assert_eq!(DialFailure::from(DialError::Rejected(reject)).status(), Some(Status::BUSY));

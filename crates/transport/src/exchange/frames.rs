@@ -1,4 +1,4 @@
-//! The frames of a handshake on their way: bytes that came so far, and bytes that are still to go.
+//! Buffers for handshake frames that are partly received or partly written.
 
 use std::io;
 
@@ -6,21 +6,22 @@ use replink_frame::HEADER_SIZE;
 
 use super::{Step, StreamError, Want};
 
-/// Why a connection is of no use any more.
+/// Why a connection failed.
 pub(super) enum Cause {
     TimedOut,
     Closed,
     Failed(io::Error),
 }
 
-/// One frame on its way in. No byte behind it is asked for: that is the codec's (section 6).
+/// A frame being received. Bytes after the frame are never requested, because they belong to the link's codec
+/// (protocol section 6).
 pub(super) struct Incoming {
     pub(super) step: Step,
     bytes: [u8; HEADER_SIZE],
     pub(super) received: usize,
 }
 
-/// One frame on its way out.
+/// A frame being written.
 pub(super) struct Outgoing {
     pub(super) step: Step,
     bytes: [u8; HEADER_SIZE],
@@ -32,30 +33,30 @@ impl Incoming {
         Self { step, bytes: [0; HEADER_SIZE], received: 0 }
     }
 
-    /// How many bytes are missing.
+    /// Returns the number of bytes still needed.
     pub(super) fn missing(&self) -> usize {
         HEADER_SIZE - self.received
     }
 
-    /// Takes what came. Whether the frame is whole then.
+    /// Appends received bytes and returns whether the frame is now complete.
     ///
     /// # Panics
     ///
-    /// If there is more than was missing: what is behind the frame would be lost.
-    pub(super) fn take(&mut self, bytes: &[u8]) -> bool {
-        assert!(bytes.len() <= self.missing(), "more was read than was wanted");
+    /// Panics if `bytes` extends past the frame, since the excess would be lost.
+    pub(super) fn append(&mut self, bytes: &[u8]) -> bool {
+        assert!(bytes.len() <= self.missing(), "the driver read more bytes than were requested");
         self.bytes[self.received..][..bytes.len()].copy_from_slice(bytes);
         self.received += bytes.len();
         self.missing() == 0
     }
 
-    /// What came so far; behind that are zeros.
+    /// Returns the frame, padded with zeros if it is incomplete.
     pub(super) fn bytes(&self) -> &[u8; HEADER_SIZE] {
         &self.bytes
     }
 
-    /// The connection broke while this was awaited.
-    pub(super) fn broken(&self, cause: Cause) -> StreamError {
+    /// Returns the error for a connection that failed while this frame was being received.
+    pub(super) fn error(&self, cause: Cause) -> StreamError {
         let Self { step, received, .. } = *self;
         match cause {
             Cause::TimedOut => StreamError::TimedOut { step, received },
@@ -70,27 +71,27 @@ impl Outgoing {
         Self { step, bytes: *bytes, written: 0 }
     }
 
-    /// What is still to be written.
-    pub(super) fn rest(&self) -> &[u8] {
+    /// Returns the bytes not yet written.
+    pub(super) fn remaining(&self) -> &[u8] {
         &self.bytes[self.written..]
     }
 
-    pub(super) fn is_out(&self) -> bool {
+    pub(super) fn is_written(&self) -> bool {
         self.written == HEADER_SIZE
     }
 
-    /// So much more of it was written.
+    /// Marks `count` more bytes as written.
     ///
     /// # Panics
     ///
-    /// If that is more than there was.
+    /// Panics if fewer than `count` bytes remain.
     pub(super) fn advance(&mut self, count: usize) {
-        assert!(count <= self.rest().len(), "more was written than there is");
+        assert!(count <= self.remaining().len(), "the driver wrote more bytes than were offered");
         self.written += count;
     }
 
-    /// The connection broke while this was under way.
-    pub(super) fn broken(&self, cause: Cause) -> StreamError {
+    /// Returns the error for a connection that failed while this frame was being written.
+    pub(super) fn error(&self, cause: Cause) -> StreamError {
         let step = self.step;
         match cause {
             Cause::TimedOut => StreamError::NotTaken { step },
@@ -100,15 +101,15 @@ impl Outgoing {
     }
 }
 
-/// Our frame goes out, and then the peer's comes.
+/// Requests a write until `outgoing` is complete, and then a read for `incoming`.
 pub(super) fn write_then_read<'a, L>(
     link: &'a mut L,
     outgoing: &'a Outgoing,
     incoming: &Incoming,
 ) -> Want<'a, L> {
-    if outgoing.is_out() {
+    if outgoing.is_written() {
         Want::Read { link, at_most: incoming.missing() }
     } else {
-        Want::Write { link, bytes: outgoing.rest() }
+        Want::Write { link, bytes: outgoing.remaining() }
     }
 }

@@ -1,4 +1,4 @@
-//! Turning a peer away, so that it gets to know why.
+//! Sending a reject, then lingering so that the peer can read it before the connection closes.
 
 use std::fmt;
 use std::io;
@@ -10,19 +10,21 @@ use replink_handshake::{Rejected, Rejection};
 use super::frames::Outgoing;
 use super::{Exchange, Step, Want};
 
-/// What a refused peer may still send us, in bytes. It is more than a connection has on its way in the time that the
-/// reject takes: a first flight of TCP, or what the socket's buffer holds. A replica that speaks our protocol has
-/// nothing on its way at all, because it waits for our answer. Only one that takes us for an end without authentication
-/// ([H-12](crate::protocol#h-12)) has, and whoever is no replica; the latter must not have us read for nothing.
+/// The maximum number of bytes read and discarded from a rejected peer.
+///
+/// It exceeds what can be in flight while the reject travels: TCP's initial window, or a socket buffer. An
+/// authenticating replica has nothing in flight, because it waits for the answer. Only a dialer without
+/// authentication ([H-12](crate::protocol#h-12)) or an unrelated client does, and the latter must not keep
+/// this end reading.
 pub const LINGER_BYTES_MAX: usize = 256 * 1024;
 
-/// How long a refused peer is listened to.
+/// The maximum time spent on a rejected peer.
 pub const LINGER_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The end of a connection whose peer is turned away: the reject that it is owed ([H-7](crate::protocol#h-7),
-/// [H-9](crate::protocol#h-9)), then the end of our direction, and then, for a while, what it has still under way is
-/// read and dropped. Closing with unread bytes would reset the connection, and the reset may overtake the reject.
-#[must_use = "the peer is still owed the reject"]
+/// Closes the connection of a rejected peer: writes the reject ([H-7](crate::protocol#h-7),
+/// [H-9](crate::protocol#h-9)), shuts down the write side, and briefly discards incoming bytes. Closing with
+/// unread bytes would reset the connection, and the reset could destroy the reject before the peer reads it.
+#[must_use = "the reject is not sent unless this exchange is driven"]
 pub struct Leaving<L> {
     state: State<L>,
     rejection: Rejection,
@@ -31,34 +33,35 @@ pub struct Leaving<L> {
 
 #[expect(clippy::large_enum_variant, reason = "boxing the frame would allocate for an unauthenticated peer")]
 enum State<L> {
-    Telling { link: L, outgoing: Outgoing },
-    Ending { link: L },
+    SendingReject { link: L, outgoing: Outgoing },
+    ShuttingDown { link: L },
     Discarding { link: L, discarded: usize },
-    Over,
+    Done,
 }
 
 impl<L> Leaving<L> {
-    /// Turns a peer away, until `deadline` at the latest.
+    /// Starts sending the reject. The exchange ends after [`LINGER_TIME_MAX`] or at `deadline`, whichever is
+    /// first.
     pub fn new(rejected: Rejected<L>, deadline: Instant, now: Instant) -> Self {
         let (link, reply, rejection) = rejected.into_parts();
-        let outgoing = Outgoing::new(Step::Challenge, &reply); // H-7: a reject is a challenge
-        let state = State::Telling { link, outgoing };
+        let outgoing = Outgoing::new(Step::Challenge, &reply); // H-7: a reject is a challenge frame
+        let state = State::SendingReject { link, outgoing };
         Self { state, rejection, until: deadline.min(now + LINGER_TIME_MAX) }
     }
 
-    /// Why it is turned away.
+    /// Returns why the peer is rejected.
     pub fn rejection(&self) -> &Rejection {
         &self.rejection
     }
 
-    /// Why it is turned away. What is not done yet, is not done.
+    /// Drops the connection, even if the reject is not yet written, and returns why the peer was rejected.
     pub fn finish(self) -> Rejection {
         self.rejection
     }
 
-    /// Whether the peer takes it is its own affair: however it goes, this is over.
+    /// Drops the connection. Delivering the reject is best effort, so no outcome is an error.
     fn end(&mut self) {
-        self.state = State::Over;
+        self.state = State::Done;
     }
 }
 
@@ -67,12 +70,12 @@ impl<L> Exchange for Leaving<L> {
 
     fn want(&mut self) -> Want<'_, L> {
         match &mut self.state {
-            State::Telling { link, outgoing } => Want::Write { link, bytes: outgoing.rest() },
-            State::Ending { link } => Want::EndSending { link },
+            State::SendingReject { link, outgoing } => Want::Write { link, bytes: outgoing.remaining() },
+            State::ShuttingDown { link } => Want::EndSending { link },
             State::Discarding { link, discarded } => {
                 Want::Discard { link, at_most: LINGER_BYTES_MAX - *discarded }
             }
-            State::Over => Want::Done,
+            State::Done => Want::Done,
         }
     }
 
@@ -81,11 +84,11 @@ impl<L> Exchange for Leaving<L> {
     }
 
     fn written(&mut self, count: usize, now: Instant) {
-        let State::Telling { outgoing, .. } = &mut self.state else { return };
+        let State::SendingReject { outgoing, .. } = &mut self.state else { return };
         outgoing.advance(count);
-        if outgoing.is_out() {
-            self.state = match mem::replace(&mut self.state, State::Over) {
-                State::Telling { link, .. } => State::Ending { link },
+        if outgoing.is_written() {
+            self.state = match mem::replace(&mut self.state, State::Done) {
+                State::SendingReject { link, .. } => State::ShuttingDown { link },
                 other => other,
             };
         } else if count == 0 {
@@ -106,8 +109,8 @@ impl<L> Exchange for Leaving<L> {
     }
 
     fn sending_ended(&mut self) {
-        self.state = match mem::replace(&mut self.state, State::Over) {
-            State::Ending { link } => State::Discarding { link, discarded: 0 },
+        self.state = match mem::replace(&mut self.state, State::Done) {
+            State::ShuttingDown { link } => State::Discarding { link, discarded: 0 },
             other => other,
         };
     }

@@ -1,8 +1,8 @@
-//! Handshakes over any stream, whatever drives them: readiness, completions, blocking calls, async code.
+//! Sans-I/O handshake drivers, usable with readiness polling, completions, blocking calls or async code.
 //!
-//! A [`Dialing`] or an [`Accepting`] owns its connection, runs the handshake states over it and says what it
-//! [wants](Exchange::want): connect, write these bytes, read so many. Whoever drives it does that, at once
-//! or later, and tells what has come of it. Here both ends are driven over a pipe in memory:
+//! A [`Dialing`] or an [`Accepting`] owns a connection and runs the handshake over it. [`Exchange::want`]
+//! returns the next operation: connect, write these bytes, or read up to so many. The caller performs it,
+//! immediately or later, and reports the result. This example drives both ends over an in-memory pipe:
 //!
 //! ```
 //! # use std::{cell::RefCell, collections::VecDeque, error::Error, rc::Rc, sync::Arc};
@@ -36,13 +36,13 @@
 //! #     let ephemeral = EphemeralSecret::new([byte; 32]);
 //! #     Fresh::new(Nonce::new([byte; 32]).expect("not zero"), ephemeral)
 //! # }
-//! /// Moves bytes until there is nothing to read, or something else is wanted.
+//! /// Moves bytes until the pipe is empty or the exchange wants something other than I/O.
 //! fn drive(exchange: &mut impl Exchange<Link = Pipe>, now: Instant) {
 //!     loop {
 //!         match exchange.want() {
 //!             Want::Write { link, bytes } => { let count = link.write(bytes); exchange.written(count, now); }
 //!             Want::Read { link, at_most } => match link.read(at_most) {
-//!                 bytes if bytes.is_empty() => return, // later
+//!                 bytes if bytes.is_empty() => return, // nothing has arrived yet
 //!                 bytes => exchange.received(&bytes, now),
 //!             },
 //!             _ => return,
@@ -60,25 +60,25 @@
 //! let mut accepting = Accepting::new(far, &acceptor, ChannelBinding::None, deadline);
 //! assert!(matches!(dialing.want(), Want::Connect { .. }));
 //! dialing.connected(near, ChannelBinding::None, fresh(1), now);
-//! drive(&mut dialing, now); // the Hello goes out
-//! drive(&mut accepting, now); // and is there
+//! drive(&mut dialing, now); // writes the Hello
+//! drive(&mut accepting, now); // reads the Hello
 //! assert!(matches!(accepting.want(), Want::Answer));
 //! accepting.answer(Availability::Open, fresh(2), now);
-//! drive(&mut accepting, now); // the challenge
-//! drive(&mut dialing, now); // the Finish: the dialer is done
+//! drive(&mut accepting, now); // writes the challenge
+//! drive(&mut dialing, now); // reads the challenge and writes the Finish
 //! drive(&mut accepting, now);
-//! let Accepted::Proved(verified) = accepting.finish() else { panic!("no proof") };
-//! let accepted = verified.admit(); // or `refuse`, and then `Leaving`
+//! let Accepted::Proved(verified) = accepting.finish() else { panic!("not authenticated") };
+//! let accepted = verified.admit(); // or call `refuse` and drive a `Leaving`
 //! assert_eq!(dialing.finish()?.peer().replica, ReplicaId(2));
 //! assert_eq!(accepted.peer().replica, ReplicaId(0));
-//! // Whoever drives an exchange by itself tells its operators what a link has not, of all that it was to have.
+//! // Without a node, the caller must warn its operator about protection that a link lacks.
 //! assert_eq!(acceptor.warnings(accepted.peer(), false).count(), 0);
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! An exchange is pure: it knows no socket, no clock and no randomness. Time and [`Fresh`] are arguments, and
-//! so is what the handshake is bound to ([`ChannelBinding`]).
+//! An exchange uses no socket, clock or random source. The caller passes in the time, the random values
+//! ([`Fresh`]) and the [`ChannelBinding`].
 //!
 //! [`Fresh`]: replink_handshake::Fresh
 //! [`ChannelBinding`]: replink_handshake::ChannelBinding
@@ -102,93 +102,94 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-/// What an exchange wants done. One thing at a time; what it is does not change until the exchange is told
-/// something.
-#[must_use = "the exchange waits until this is done"]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+/// The operation that an exchange needs next. It stays the same until the caller reports something.
+#[must_use = "the exchange makes no progress until this operation is performed"]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every operation")]
 pub enum Want<'a, L> {
-    /// A connection to this address. Tell [`Dialing::connected`]; or [`Exchange::failed`], also where it turns
-    /// out that it leads to ourselves.
+    /// Connect to `address`. Report success with [`Dialing::connected`]. Report failure, including a socket
+    /// that connected to itself, with [`Exchange::failed`].
     Connect {
-        /// Where to.
+        /// The address to connect to.
         address: SocketAddr,
     },
-    /// These bytes written, or the first of them. Tell [`Exchange::written`].
+    /// Write `bytes`, or a prefix of them. Report the count with [`Exchange::written`].
     Write {
-        /// Where to.
+        /// The connection to write to.
         link: &'a mut L,
-        /// Never empty.
+        /// The bytes to write; never empty.
         bytes: &'a [u8],
     },
-    /// Bytes read, and none behind them. Tell [`Exchange::received`].
+    /// Read no more than `at_most` bytes. Report them with [`Exchange::received`].
     Read {
-        /// Where from.
+        /// The connection to read from.
         link: &'a mut L,
-        /// What is missing of one frame: 1 to 256.
+        /// The number of bytes missing from the current frame, from 1 to 256.
         at_most: usize,
     },
-    /// Our direction ended (`shutdown` of a socket for writing). Tell [`Exchange::sending_ended`].
+    /// Shut down the connection for writing. Report it with [`Exchange::sending_ended`].
     EndSending {
-        /// Whose.
+        /// The connection to shut down.
         link: &'a mut L,
     },
-    /// Bytes read and thrown away. Tell [`Exchange::received`].
+    /// Read bytes that will be discarded. Report them with [`Exchange::received`].
     Discard {
-        /// Where from.
+        /// The connection to read from.
         link: &'a mut L,
-        /// Never 0.
+        /// The maximum number of bytes to read; never 0.
         at_most: usize,
     },
-    /// Whether there is room for a link, and randomness for our side: the Hello is there. Tell
-    /// [`Accepting::answer`].
+    /// The Hello has arrived. Call [`Accepting::answer`] with this node's availability and fresh random
+    /// values.
     Answer,
-    /// Nothing more: `finish` says what has come of it.
+    /// The exchange is complete. Call `finish` for the outcome.
     Done,
 }
 
-/// What [`Dialing`], [`Accepting`] and [`Leaving`] have in common, so that one loop drives all of them.
+/// The interface shared by [`Dialing`], [`Accepting`] and [`Leaving`], so that one loop can drive all three.
 ///
-/// What has ended is told with the time at which that was seen. Where nothing has ended at the time
-/// [`until`](Exchange::until), that is told with [`timed_out`](Exchange::timed_out). What is told and does not
-/// fit what is wanted changes nothing: an operation may end after the exchange has lost interest in it. Only what a
-/// connection that was dropped still comes to must not be told: it would be taken for the next one's. A driver whose
-/// operations end later gives each connection a number of its own.
+/// Report each completed operation with the time at which its completion was seen. If none has completed by
+/// [`until`](Exchange::until), call [`timed_out`](Exchange::timed_out).
 ///
-/// A connection that is of no use any more is dropped at once: whoever has turned us away waits for its end, and may
-/// serve one at a time.
+/// A report that does not match the wanted operation is ignored, because an operation may complete after the
+/// exchange has moved on. But never report a completion from a connection that the exchange has dropped: it
+/// would be attributed to the next connection. A completion-based driver should give each connection its own
+/// token.
+///
+/// An exchange drops a connection as soon as it is useless, because a peer that has sent a reject waits for
+/// the close and may serve only one connection at a time.
 pub trait Exchange {
-    /// The connection.
+    /// The connection type.
     type Link;
 
-    /// What to do next.
+    /// Returns the next operation to perform.
     fn want(&mut self) -> Want<'_, Self::Link>;
 
-    /// Until when what is wanted may take.
+    /// Returns the deadline of the wanted operation.
     fn until(&self) -> Instant;
 
-    /// So many bytes of a [`Want::Write`] were written; 0 is a failure.
+    /// Reports that `count` bytes of a [`Want::Write`] were written. Zero counts as a failure.
     ///
     /// # Panics
     ///
-    /// If there are fewer: that is the driver's mistake.
+    /// Panics if `count` exceeds the number of bytes offered.
     fn written(&mut self, count: usize, now: Instant);
 
-    /// These bytes were read for a [`Want::Read`] or [`Want::Discard`]. None are the end of the stream.
+    /// Reports the bytes read for a [`Want::Read`] or [`Want::Discard`]. An empty slice means end of stream.
     ///
     /// # Panics
     ///
-    /// If they are more than a [`Want::Read`] asked for: that is the driver's mistake, and the bytes behind the
-    /// frame would be lost.
+    /// Panics if there are more bytes than a [`Want::Read`] asked for, since the bytes after the frame would
+    /// be lost.
     fn received(&mut self, bytes: &[u8], now: Instant);
 
-    /// The direction of a [`Want::EndSending`] is ended, or can't be any more.
+    /// Reports that the shutdown for a [`Want::EndSending`] was attempted, successfully or not.
     fn sending_ended(&mut self);
 
-    /// What is wanted has failed. Not for [`WouldBlock`](io::ErrorKind::WouldBlock) and
-    /// [`Interrupted`](io::ErrorKind::Interrupted), after which it can be tried again.
+    /// Reports that the wanted operation failed. After [`WouldBlock`](io::ErrorKind::WouldBlock) or
+    /// [`Interrupted`](io::ErrorKind::Interrupted), retry the operation instead.
     fn failed(&mut self, error: io::Error, now: Instant);
 
-    /// The time is over; changes nothing before [`until`](Exchange::until).
+    /// Reports that the deadline has passed. Has no effect before [`until`](Exchange::until).
     fn timed_out(&mut self, now: Instant);
 }
 

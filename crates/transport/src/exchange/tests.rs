@@ -1,4 +1,5 @@
-//! Exchanges on virtual time and without sockets: a connection is a number, and a test moves the bytes.
+//! Tests of the exchanges in virtual time and without sockets. A connection is a number, and each test moves
+//! the bytes itself.
 
 use std::cell::RefCell;
 use std::io;
@@ -15,12 +16,12 @@ use replink_handshake::{
 use super::{Accepted, Accepting, DialFailure, Dialing, Exchange, Want};
 use crate::{Endpoint, EndpointSettings};
 
-/// A connection by its number, which is open until it is dropped.
+/// A numbered connection that counts as open until it is dropped.
 #[derive(PartialEq, Eq, Debug)]
 struct Link(u32);
 
 thread_local! {
-    /// The numbers of those that this thread has open.
+    /// The numbers of this thread's open connections.
     static OPEN: RefCell<Vec<u32>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -36,7 +37,8 @@ fn is_open(number: u32) -> bool {
 impl Drop for Link {
     fn drop(&mut self) {
         OPEN.with_borrow_mut(|open| {
-            let index = open.iter().position(|&number| number == self.0).expect("it was made by `link`");
+            let index =
+                open.iter().position(|&number| number == self.0).expect("every Link is created by `link`");
             open.swap_remove(index);
         });
     }
@@ -45,10 +47,10 @@ impl Drop for Link {
 const DIALER: u8 = 0;
 const ACCEPTOR: u8 = 2;
 
-/// How long a handshake of these tests may take.
-const TIME: Duration = Duration::from_secs(6);
+/// The handshake timeout in these tests.
+const TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Keys are told apart by one byte of their secret.
+/// The default key. A test key's secret is one byte repeated.
 const KEY: u8 = 7;
 
 fn settings(replica: u8, keys: &[u8]) -> EndpointSettings {
@@ -57,7 +59,7 @@ fn settings(replica: u8, keys: &[u8]) -> EndpointSettings {
     let ring = keys.next().map(|offered| Arc::new(KeyRing::new(offered, keys)));
     let replica = ReplicaId(replica);
     let local = Local::new(app, cluster_id("orders"), replica).release(1).incarnation(9);
-    // What links have besides is what some tests are about.
+    // No flags by default; tests that need them use `with_flags`.
     let flags = FlagPolicy::default();
     EndpointSettings { flags, ..EndpointSettings::new(local, ring, (0..5).map(ReplicaId).collect()) }
 }
@@ -66,12 +68,12 @@ fn endpoint(replica: u8) -> Endpoint {
     Endpoint::new(settings(replica, &[KEY])).unwrap()
 }
 
-/// [H-12](crate::protocol#h-12).
+/// Returns an endpoint without authentication (H-12).
 fn disabled(replica: u8) -> Endpoint {
     Endpoint::new(settings(replica, &[])).unwrap()
 }
 
-/// One that has sealed links as `flags` says.
+/// Returns an endpoint with the given flag policy.
 fn with_flags(replica: u8, flags: FlagPolicy) -> Endpoint {
     Endpoint::new(EndpointSettings { flags, ..settings(replica, &[KEY]) }).unwrap()
 }
@@ -97,10 +99,10 @@ fn target() -> DialTarget {
 }
 
 fn dial(endpoint: &Endpoint, count: u8, now: Instant) -> Dialing<Link> {
-    Dialing::new(endpoint, target(), addresses(count), now + TIME, now)
+    Dialing::new(endpoint, target(), addresses(count), now + TIMEOUT, now)
 }
 
-/// Where a connection is wanted to.
+/// Returns the address that the dialer wants to connect to, if any.
 fn connects_to(dialing: &mut Dialing<Link>) -> Option<SocketAddr> {
     match dialing.want() {
         Want::Connect { address } => Some(address),
@@ -108,7 +110,7 @@ fn connects_to(dialing: &mut Dialing<Link>) -> Option<SocketAddr> {
     }
 }
 
-/// Takes all that is to be written.
+/// Completes all pending writes and returns their bytes.
 fn written(exchange: &mut impl Exchange<Link = Link>, now: Instant) -> Vec<u8> {
     let mut all = Vec::new();
     while let Want::Write { bytes, .. } = exchange.want() {
@@ -120,7 +122,8 @@ fn written(exchange: &mut impl Exchange<Link = Link>, now: Instant) -> Vec<u8> {
     all
 }
 
-/// Gives what is to be read, in pieces of at most `piece` bytes. What nobody asked for.
+/// Feeds `bytes` to the exchange in pieces of at most `piece` bytes. Returns the bytes that it did not
+/// request.
 fn feed<'a>(
     exchange: &mut impl Exchange<Link = Link>,
     bytes: &'a [u8],
@@ -130,23 +133,23 @@ fn feed<'a>(
     let mut rest = bytes;
     while let (Want::Read { at_most, .. }, false) = (exchange.want(), rest.is_empty()) {
         assert!((1..=256).contains(&at_most));
-        let (head, behind) = rest.split_at(at_most.min(piece).min(rest.len()));
+        let (head, tail) = rest.split_at(at_most.min(piece).min(rest.len()));
         exchange.received(head, now);
-        rest = behind;
+        rest = tail;
     }
     rest
 }
 
-/// Connects, and the Hello that goes out then.
+/// Completes the connect and returns the dialer's Hello.
 fn hello(dialing: &mut Dialing<Link>, now: Instant) -> Vec<u8> {
     assert!(connects_to(dialing).is_some(), "{dialing:?}");
     dialing.connected(link(1), ChannelBinding::None, fresh(1), now);
     written(dialing, now)
 }
 
-/// What `acceptor` answers to a Hello.
+/// Returns the challenge or reject with which `acceptor` answers `hello`.
 fn answer(acceptor: &Endpoint, availability: Availability, hello: &[u8], now: Instant) -> Vec<u8> {
-    let mut accepting = Accepting::new(link(2), acceptor, ChannelBinding::None, now + TIME);
+    let mut accepting = Accepting::new(link(2), acceptor, ChannelBinding::None, now + TIMEOUT);
     assert!(feed(&mut accepting, hello, 256, now).is_empty());
     if let Want::Answer = accepting.want() {
         accepting.answer(availability, fresh(2), now);
@@ -160,24 +163,24 @@ fn answer(acceptor: &Endpoint, availability: Availability, hello: &[u8], now: In
     }
 }
 
-/// The dialer's end of a link that is up.
+/// Returns the dialer's session of an established link.
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub(crate) fn session() -> replink_handshake::Session {
     let now = Instant::now();
     let mut dialing = dial(&endpoint(DIALER), 1, now);
-    comes_up(&mut dialing, &endpoint(ACCEPTOR), now);
+    complete_handshake(&mut dialing, &endpoint(ACCEPTOR), now);
     dialing.finish().unwrap().into_parts().1
 }
 
-/// A reject without a MAC: anybody can make it.
-fn hint(status: Status) -> Vec<u8> {
+/// Returns a reject without a MAC, which an attacker could forge.
+fn forged_reject(status: Status) -> Vec<u8> {
     let mut reject = Challenge::new(cluster_id("orders"), ReplicaId(ACCEPTOR), Version::V2);
     reject.fields_mut().status = status;
     reject.bytes().to_vec()
 }
 
-/// The Finish goes out: the dialer is done.
-fn comes_up(dialing: &mut Dialing<Link>, acceptor: &Endpoint, now: Instant) {
+/// Drives the dialer through a successful handshake with `acceptor`.
+fn complete_handshake(dialing: &mut Dialing<Link>, acceptor: &Endpoint, now: Instant) {
     let hello = hello(dialing, now);
     let challenge = answer(acceptor, Availability::Open, &hello, now);
     feed(dialing, &challenge, 256, now);
@@ -199,13 +202,13 @@ fn reset() -> io::Error {
 }
 
 mod pair {
-    //! Two honest ends.
+    //! A well-behaved dialer and acceptor, driven against each other.
 
     use super::*;
     use replink_handshake::{Authentication, Side};
 
-    /// Both ends, until neither goes on.
-    pub(super) fn shake_hands(
+    /// Drives both ends until neither makes progress.
+    pub(super) fn run_handshake(
         dialer: &Endpoint,
         acceptor: &Endpoint,
         bindings: [ChannelBinding; 2],
@@ -214,7 +217,7 @@ mod pair {
         let now = Instant::now();
         let mut dialing = dial(dialer, 1, now);
         dialing.connected(link(1), bindings[0], fresh(1), now);
-        let mut accepting = Accepting::new(link(2), acceptor, bindings[1], now + TIME);
+        let mut accepting = Accepting::new(link(2), acceptor, bindings[1], now + TIMEOUT);
         for _ in 0..3 {
             let bytes = written(&mut dialing, now);
             assert!(feed(&mut accepting, &bytes, piece, now).is_empty());
@@ -230,12 +233,14 @@ mod pair {
     pub(super) const UNBOUND: [ChannelBinding; 2] = [ChannelBinding::None; 2];
 
     #[test]
-    fn an_honest_pair_comes_up_whatever_the_pieces() {
+    fn a_handshake_succeeds_for_any_read_size() {
         for piece in [1, 2, 3, 100, 128, 255, 256] {
-            let (dialing, accepting) = shake_hands(&endpoint(DIALER), &endpoint(ACCEPTOR), UNBOUND, piece);
-            let Accepted::Proved(verified) = accepting.finish() else { panic!("no proof") };
+            let (dialing, accepting) = run_handshake(&endpoint(DIALER), &endpoint(ACCEPTOR), UNBOUND, piece);
+            let Accepted::Proved(verified) = accepting.finish() else {
+                panic!("the dialer was not authenticated")
+            };
             let (dialed, accepted) = (dialing.finish().unwrap(), verified.admit());
-            assert_eq!((dialed.link().0, accepted.link().0), (1, 2), "each has its own connection back");
+            assert_eq!((dialed.link().0, accepted.link().0), (1, 2), "each end returns its own connection");
             assert_eq!((dialed.peer().replica.0, dialed.peer().side), (ACCEPTOR, Side::Dialer));
             assert_eq!((accepted.peer().replica.0, accepted.peer().side), (DIALER, Side::Acceptor));
             let key = |end: Authenticated<Link>| *end.into_parts().1.export("test").unwrap().bytes();
@@ -244,8 +249,8 @@ mod pair {
     }
 
     #[test]
-    fn without_authentication_the_hello_is_all() {
-        let (dialing, accepting) = shake_hands(&disabled(DIALER), &disabled(ACCEPTOR), UNBOUND, 256);
+    fn without_authentication_the_hello_completes_the_handshake() {
+        let (dialing, accepting) = run_handshake(&disabled(DIALER), &disabled(ACCEPTOR), UNBOUND, 256);
         let Accepted::Unproved(accepted) = accepting.finish() else { panic!("no link") };
         for peer in [*accepted.peer(), *dialing.finish().unwrap().peer()] {
             assert_eq!(peer.authentication, Authentication::Disabled); // H-12
@@ -253,22 +258,22 @@ mod pair {
     }
 
     #[test]
-    fn what_it_is_bound_to_has_to_be_the_same() {
+    fn channel_bindings_must_match() {
         let [one, other] = [[1; 32], [2; 32]].map(ChannelBinding::TlsExporter);
-        let comes_up = |bindings| {
-            let (dialing, _) = shake_hands(&endpoint(DIALER), &endpoint(ACCEPTOR), bindings, 256);
+        let complete_handshake = |bindings| {
+            let (dialing, _) = run_handshake(&endpoint(DIALER), &endpoint(ACCEPTOR), bindings, 256);
             dialing.finish().is_ok()
         };
-        assert!(comes_up([one, one]));
-        assert!(!comes_up([one, other]) && !comes_up([one, ChannelBinding::None]));
+        assert!(complete_handshake([one, one]));
+        assert!(!complete_handshake([one, other]) && !complete_handshake([one, ChannelBinding::None]));
     }
 
     #[test]
-    fn nothing_behind_a_frame_is_read() {
+    fn bytes_after_a_frame_are_not_read() {
         let now = Instant::now();
         let mut dialing = dial(&endpoint(DIALER), 1, now);
         let hello = [hello(&mut dialing, now), b"behind the Hello".to_vec()].concat();
-        let mut accepting = Accepting::new(link(2), &endpoint(ACCEPTOR), ChannelBinding::None, now + TIME);
+        let mut accepting = Accepting::new(link(2), &endpoint(ACCEPTOR), ChannelBinding::None, now + TIMEOUT);
         assert_eq!(feed(&mut accepting, &hello, 1000, now), b"behind the Hello");
         accepting.answer(Availability::Open, fresh(2), now);
         let challenge = [written(&mut accepting, now), b"behind the challenge".to_vec()].concat();
@@ -279,7 +284,7 @@ mod pair {
     }
 
     #[test]
-    fn what_does_not_fit_changes_nothing() {
+    fn reports_that_do_not_match_the_wanted_operation_are_ignored() {
         let now = Instant::now();
         let mut dialing = dial(&endpoint(DIALER), 1, now);
         dialing.written(0, now);
@@ -288,13 +293,13 @@ mod pair {
         dialing.timed_out(now);
         assert_eq!(connects_to(&mut dialing), Some(address(1)));
         dialing.connected(link(1), ChannelBinding::None, fresh(1), now);
-        dialing.received(&[0; 300], now); // our Hello is not out
+        dialing.received(&[0; 300], now); // the Hello has not been written yet
         dialing.connected(link(5), ChannelBinding::None, fresh(5), now);
         assert_eq!((is_open(5), is_open(1)), (false, true));
         assert_eq!(written(&mut dialing, now).len(), 256);
         dialing.written(9, now);
 
-        let mut accepting = Accepting::new(link(2), &endpoint(ACCEPTOR), ChannelBinding::None, now + TIME);
+        let mut accepting = Accepting::new(link(2), &endpoint(ACCEPTOR), ChannelBinding::None, now + TIMEOUT);
         accepting.answer(Availability::Open, fresh(2), now);
         accepting.written(9, now);
         accepting.timed_out(now);
@@ -302,10 +307,11 @@ mod pair {
     }
 
     #[test]
-    fn a_link_that_is_up_is_not_lost_to_what_comes_late() {
+    fn late_reports_do_not_affect_an_established_link() {
         let now = Instant::now();
-        let (mut dialing, mut accepting) = shake_hands(&endpoint(DIALER), &endpoint(ACCEPTOR), UNBOUND, 256);
-        for late in [now, now + 2 * TIME] {
+        let (mut dialing, mut accepting) =
+            run_handshake(&endpoint(DIALER), &endpoint(ACCEPTOR), UNBOUND, 256);
+        for late in [now, now + 2 * TIMEOUT] {
             dialing.failed(reset(), late);
             dialing.received(&[], late);
             dialing.written(0, late);
@@ -321,16 +327,16 @@ mod pair {
     }
 
     #[test]
-    #[should_panic(expected = "more was read than was wanted")]
-    fn a_driver_that_reads_too_much_is_broken() {
+    #[should_panic(expected = "the driver read more bytes than were requested")]
+    fn reading_more_than_requested_panics() {
         let now = Instant::now();
-        let mut accepting = Accepting::new(link(2), &endpoint(ACCEPTOR), ChannelBinding::None, now + TIME);
+        let mut accepting = Accepting::new(link(2), &endpoint(ACCEPTOR), ChannelBinding::None, now + TIMEOUT);
         accepting.received(&[0; 257], now);
     }
 }
 
 mod dialer {
-    //! The dialer, once somebody answers.
+    //! How the dialer handles answers.
 
     use super::*;
     use crate::exchange::{Step, StreamError};
@@ -346,19 +352,19 @@ mod dialer {
     }
 
     #[test]
-    fn a_proved_peer_that_does_not_suit_is_told_and_nobody_else_is_asked() {
+    fn an_unacceptable_authenticated_peer_gets_a_reject_and_ends_the_attempt() {
         // D-12
         let now = Instant::now();
         let (dialer, acceptor) = (with_flags(DIALER, REQUIRED), with_flags(ACCEPTOR, OFF));
         let refuse = || {
             let mut dialing = dial(&dialer, 2, now);
             let hello = hello(&mut dialing, now);
-            let mut accepting = Accepting::new(link(2), &acceptor, ChannelBinding::None, now + TIME);
+            let mut accepting = Accepting::new(link(2), &acceptor, ChannelBinding::None, now + TIMEOUT);
             feed(&mut accepting, &hello, 256, now);
             accepting.answer(Availability::Open, fresh(2), now);
             let challenge = written(&mut accepting, now);
             feed(&mut dialing, &challenge, 256, now);
-            assert_eq!(dialing.until(), now + TIME, "a proved peer has all of the time");
+            assert_eq!(dialing.until(), now + TIMEOUT, "an authenticated peer gets the whole deadline");
             (dialing, accepting)
         };
         let (mut dialing, mut accepting) = refuse();
@@ -373,12 +379,12 @@ mod dialer {
         if reject.status == Status::POLICY_MISMATCH && reject.authenticated)
         );
 
-        // Whether the peer takes it is its own affair.
+        // A failure to send the reject does not change the reported error.
         for broken in 0..3 {
             let (mut dialing, _) = refuse();
             match broken {
                 0 => dialing.failed(reset(), now),
-                1 => dialing.timed_out(now + TIME),
+                1 => dialing.timed_out(now + TIMEOUT),
                 _ => dialing.written(0, now),
             }
             assert!(matches!(dialing.want(), Want::Done));
@@ -388,7 +394,7 @@ mod dialer {
     }
 
     #[test]
-    fn a_proved_reject_ends_it_whatever_its_status() {
+    fn an_authenticated_reject_of_any_status_ends_the_attempt() {
         let now = Instant::now();
         let acceptors: [(Status, EndpointSettings, Availability); 5] = [
             (Status::BUSY, settings(ACCEPTOR, &[KEY]), Availability::Busy { retry_after_ms: 250 }),
@@ -425,14 +431,14 @@ mod dialer {
     }
 
     #[test]
-    fn a_finish_that_does_not_go_out_is_not_tried_elsewhere() {
+    fn a_failure_to_write_the_finish_ends_the_attempt() {
         let now = Instant::now();
         let finishing = || {
             let mut dialing = dial(&endpoint(DIALER), 2, now);
             let hello = hello(&mut dialing, now);
             let challenge = answer(&endpoint(ACCEPTOR), Availability::Open, &hello, now);
             feed(&mut dialing, &challenge, 256, now);
-            dialing.timed_out(now + TIME / 2); // the share of an address without a proof
+            dialing.timed_out(now + TIMEOUT / 2); // this would be the address's deadline before authentication
             assert!(matches!(dialing.want(), Want::Write { link: Link(1), .. }));
             dialing.written(100, now);
             dialing
@@ -442,7 +448,7 @@ mod dialer {
         assert!(matches!(dialing.want(), Want::Done));
         assert!(matches!(failure(dialing), DialFailure::Stream(StreamError::Io { step: Step::Finish, .. })));
         let mut dialing = finishing();
-        dialing.timed_out(now + TIME);
+        dialing.timed_out(now + TIMEOUT);
         assert!(!is_open(1));
         assert!(matches!(
             failure(dialing),
@@ -463,16 +469,16 @@ mod dialer {
             let reject = answer(&endpoint(ACCEPTOR), Availability::Open, &hello, now);
             feed(&mut dialing, &reject, 256, now);
             assert!(!is_open(connection));
-            assert_eq!(dialing.until(), now + TIME / 2, "the keys share the time of their address");
+            assert_eq!(dialing.until(), now + TIMEOUT / 2, "all keys share the address's time budget");
         }
         assert_eq!(connects_to(&mut dialing), Some(address(1)));
-        comes_up(&mut dialing, &endpoint(ACCEPTOR), now);
+        complete_handshake(&mut dialing, &endpoint(ACCEPTOR), now);
         assert_eq!(dialing.address(), Some(address(1)));
         assert!(dialing.finish().is_ok());
     }
 
     #[test]
-    fn where_no_key_is_known_the_next_address_begins_with_the_first() {
+    fn the_next_address_starts_again_with_the_first_key() {
         let now = Instant::now();
         let dialer = Endpoint::new(settings(DIALER, &[KEY, 1])).unwrap();
         let stranger = Endpoint::new(settings(ACCEPTOR, &[99])).unwrap();
@@ -484,9 +490,9 @@ mod dialer {
             feed(&mut dialing, &reject, 256, now);
         }
         assert_eq!(connects_to(&mut dialing), Some(address(2)));
-        comes_up(&mut dialing, &endpoint(ACCEPTOR), now);
+        complete_handshake(&mut dialing, &endpoint(ACCEPTOR), now);
 
-        // With none that fits anywhere, that is the answer.
+        // If no address accepts any key, the attempt fails with that reject.
         let mut dialing = dial(&dialer, 1, now);
         for _ in 0..2 {
             let hello = hello(&mut dialing, now);
@@ -498,7 +504,7 @@ mod dialer {
     }
 
     #[test]
-    fn an_answer_is_told_where_the_connection_for_the_next_key_breaks() {
+    fn unknown_key_is_reported_if_the_retry_connection_fails() {
         let now = Instant::now();
         let dialer = Endpoint::new(settings(DIALER, &[1, KEY])).unwrap();
         let mut dialing = dial(&dialer, 1, now);
@@ -510,7 +516,7 @@ mod dialer {
     }
 
     #[test]
-    fn our_own_mistakes_are_made_once() {
+    fn a_local_error_is_not_retried_at_other_addresses() {
         let now = Instant::now();
         for dialer in [endpoint(ACCEPTOR), disabled(ACCEPTOR)] {
             let mut dialing = dial(&dialer, 3, now);
@@ -520,24 +526,24 @@ mod dialer {
             assert!(matches!(failure(dialing), DialFailure::Handshake(DialError::Direction { .. }))); // H-1
         }
         let first = target().key_index(1);
-        let mut dialing = Dialing::new(&endpoint(DIALER), first, addresses(2), now + TIME, now);
+        let mut dialing = Dialing::new(&endpoint(DIALER), first, addresses(2), now + TIMEOUT, now);
         dialing.connected(link(1), ChannelBinding::None, fresh(1), now);
         assert!(matches!(failure(dialing), DialFailure::Handshake(DialError::NoSuchKey { keys: 1 })));
     }
 
     #[test]
-    fn a_connection_that_is_there_is_the_only_one() {
+    fn an_attempt_on_an_existing_connection_never_reconnects() {
         let now = Instant::now();
         let dialer = Endpoint::new(settings(DIALER, &[1, KEY])).unwrap();
         let on = |dialer: &Endpoint| {
-            Dialing::on(link(1), dialer, target(), ChannelBinding::None, now + TIME, fresh(1))
+            Dialing::on(link(1), dialer, target(), ChannelBinding::None, now + TIMEOUT, fresh(1))
         };
         let mut dialing = on(&dialer);
-        assert_eq!((dialing.until(), dialing.address()), (now + TIME, None));
+        assert_eq!((dialing.until(), dialing.address()), (now + TIMEOUT, None));
         let hello = written(&mut dialing, now);
         let reject = answer(&endpoint(ACCEPTOR), Availability::Open, &hello, now);
         feed(&mut dialing, &reject, 256, now);
-        assert!(matches!(dialing.want(), Want::Done), "there is no way to try the next key");
+        assert!(matches!(dialing.want(), Want::Done), "the next key would need a new connection");
         assert_eq!(rejected(&failure(dialing)), Some((Status::UNKNOWN_KEY, false)));
 
         let mut dialing = on(&endpoint(DIALER));
@@ -549,7 +555,7 @@ mod dialer {
     }
 
     #[test]
-    fn an_attempt_that_is_given_up_says_what_is_missing() {
+    fn an_abandoned_attempt_reports_the_pending_step() {
         let now = Instant::now();
         assert!(
             matches!(failure(dial(&endpoint(DIALER), 2, now)), DialFailure::Connect { address: first, source }
@@ -567,16 +573,16 @@ mod dialer {
 }
 
 mod fallback {
-    //! One address after the other.
+    //! Falling back from one address to the next.
 
     use super::*;
     use crate::exchange::{Step, StreamError};
     use replink_handshake::{Availability, DialError};
 
-    /// What goes wrong at an address before there is a proof, and when.
+    /// Makes the current address fail in some way before the peer is authenticated.
     type Fault = fn(&mut Dialing<Link>, Instant);
 
-    /// An address that answers something.
+    /// Makes the current address answer the Hello with `bytes`.
     fn answers(dialing: &mut Dialing<Link>, now: Instant, bytes: impl FnOnce(&[u8]) -> Vec<u8>) {
         let hello = hello(dialing, now);
         feed(dialing, &bytes(&hello), 100, now);
@@ -584,19 +590,19 @@ mod fallback {
 
     const FAULTS: [(&str, Fault); 19] = [
         ("refused", |dialing, now| dialing.failed(io::ErrorKind::ConnectionRefused.into(), now)),
-        ("leads to ourselves", |dialing, now| dialing.failed(io::ErrorKind::ConnectionRefused.into(), now)),
-        ("connects to nobody", |dialing, _| dialing.timed_out(dialing.until())),
+        ("connects to itself", |dialing, now| dialing.failed(io::ErrorKind::ConnectionRefused.into(), now)),
+        ("connect times out", |dialing, _| dialing.timed_out(dialing.until())),
         ("reset at the Hello", |dialing, now| {
             dialing.connected(link(1), ChannelBinding::None, fresh(1), now);
             dialing.written(99, now);
             dialing.failed(reset(), now);
         }),
-        ("does not take the Hello", |dialing, now| {
+        ("does not read the Hello", |dialing, now| {
             dialing.connected(link(1), ChannelBinding::None, fresh(1), now);
             dialing.written(99, now);
             dialing.timed_out(dialing.until());
         }),
-        ("takes nothing of it", |dialing, now| {
+        ("write returns zero", |dialing, now| {
             dialing.connected(link(1), ChannelBinding::None, fresh(1), now);
             dialing.written(0, now);
         }),
@@ -617,14 +623,14 @@ mod fallback {
             hello(dialing, now);
             dialing.timed_out(dialing.until());
         }),
-        ("drips", |dialing, now| {
+        ("sends too slowly", |dialing, now| {
             hello(dialing, now);
             dialing.received(&[0], now);
             dialing.received(&[0], dialing.until());
         }),
         ("HTTP", |dialing, now| answers(dialing, now, |_| b"HTTP/1.1 400 Bad Request\r\n\r\n".repeat(10))),
         ("reflects", |dialing, now| answers(dialing, now, <[u8]>::to_vec)),
-        ("spoils the MAC", |dialing, now| {
+        ("corrupts the MAC", |dialing, now| {
             answers(dialing, now, |hello| {
                 let mut challenge = answer(&endpoint(ACCEPTOR), Availability::Open, hello, Instant::now());
                 challenge[160] ^= 1;
@@ -634,7 +640,7 @@ mod fallback {
         ("is another replica", |dialing, now| {
             answers(dialing, now, |hello| answer(&endpoint(4), Availability::Open, hello, Instant::now()));
         }),
-        ("is another replica that turns us away", |dialing, now| {
+        ("is another replica that rejects the Hello", |dialing, now| {
             answers(dialing, now, |hello| {
                 answer(&endpoint(4), Availability::Busy { retry_after_ms: 9 }, hello, Instant::now())
             });
@@ -657,38 +663,38 @@ mod fallback {
     ];
 
     #[test]
-    fn after_any_failure_before_a_proof_the_next_address_has_its_turn() {
-        for (what, fault) in FAULTS {
+    fn any_unauthenticated_failure_moves_to_the_next_address() {
+        for (case, fault) in FAULTS {
             let now = Instant::now();
             let mut dialing = dial(&endpoint(DIALER), 2, now);
-            assert_eq!(connects_to(&mut dialing), Some(address(1)), "{what}");
+            assert_eq!(connects_to(&mut dialing), Some(address(1)), "{case}");
             fault(&mut dialing, now);
-            assert_eq!(connects_to(&mut dialing), Some(address(2)), "{what}");
-            assert_eq!(dialing.until(), now + TIME, "{what}: all the rest is the last one's");
-            comes_up(&mut dialing, &endpoint(ACCEPTOR), now);
+            assert_eq!(connects_to(&mut dialing), Some(address(2)), "{case}");
+            assert_eq!(dialing.until(), now + TIMEOUT, "{case}: the last address gets the remaining time");
+            complete_handshake(&mut dialing, &endpoint(ACCEPTOR), now);
             assert_eq!(dialing.address(), Some(address(2)));
-            assert!(dialing.finish().is_ok(), "{what}");
+            assert!(dialing.finish().is_ok(), "{case}");
 
-            // The same at the last address ends it.
+            // At the last address, the same failure ends the attempt.
             let mut dialing = dial(&endpoint(DIALER), 1, now);
             fault(&mut dialing, now);
-            assert!(matches!(dialing.want(), Want::Done), "{what}");
-            assert_eq!((dialing.address(), is_open(1)), (Some(address(1)), false), "{what}");
+            assert!(matches!(dialing.want(), Want::Done), "{case}");
+            assert_eq!((dialing.address(), is_open(1)), (Some(address(1)), false), "{case}");
             failure(dialing);
         }
     }
 
     #[test]
-    fn a_hint_of_any_status_is_no_proof() {
+    fn an_unauthenticated_reject_of_any_status_moves_to_the_next_address() {
         let now = Instant::now();
         for status in (1..=20).chain([77, 255]).map(Status) {
             let mut dialing = dial(&endpoint(DIALER), 2, now);
-            answers(&mut dialing, now, |_| hint(status));
+            answers(&mut dialing, now, |_| forged_reject(status));
             assert_eq!(connects_to(&mut dialing), Some(address(2)), "{status}");
-            comes_up(&mut dialing, &endpoint(ACCEPTOR), now);
+            complete_handshake(&mut dialing, &endpoint(ACCEPTOR), now);
 
             let mut dialing = dial(&endpoint(DIALER), 1, now);
-            answers(&mut dialing, now, |_| hint(status));
+            answers(&mut dialing, now, |_| forged_reject(status));
             assert!(
                 matches!(failure(dialing), DialFailure::Handshake(DialError::Rejected(reject))
                 if reject.status == status && !reject.authenticated),
@@ -698,7 +704,7 @@ mod fallback {
     }
 
     #[test]
-    fn without_authentication_what_does_not_take_the_hello_gives_way_too() {
+    fn without_authentication_a_failed_hello_moves_to_the_next_address() {
         // H-12
         let now = Instant::now();
         let faults: [Fault; 3] = [
@@ -718,18 +724,18 @@ mod fallback {
     }
 
     #[test]
-    fn each_address_has_its_equal_share_of_the_time_that_is_left() {
+    fn each_address_gets_an_equal_share_of_the_remaining_time() {
         let (start, second) = (Instant::now(), Duration::from_secs(1));
         let mut dialing = dial(&endpoint(DIALER), 3, start);
-        // Connecting and shaking hands take from the same share.
+        // Connecting and the handshake use the same share.
         assert_eq!(dialing.until(), start + 2 * second);
         hello(&mut dialing, start + second);
         assert_eq!(dialing.until(), start + 2 * second);
         dialing.timed_out(just_before(start + 2 * second));
-        assert!(connects_to(&mut dialing).is_none(), "not before");
+        assert!(connects_to(&mut dialing).is_none(), "the address's time is not over yet");
         dialing.timed_out(start + 2 * second);
         assert_eq!((connects_to(&mut dialing), dialing.until()), (Some(address(2)), start + 4 * second));
-        // What one does not use is the others'.
+        // Time that one address leaves unused goes to the others.
         dialing.failed(io::ErrorKind::ConnectionRefused.into(), start + 2 * second);
         assert_eq!((connects_to(&mut dialing), dialing.until()), (Some(address(3)), start + 6 * second));
         dialing.timed_out(start + 6 * second);
@@ -737,25 +743,25 @@ mod fallback {
     }
 
     #[test]
-    fn behind_the_deadline_nobody_is_asked() {
+    fn no_address_is_tried_after_the_deadline() {
         let now = Instant::now();
         let mut dialing = Dialing::<Link>::new(&endpoint(DIALER), target(), addresses(2), now, now);
         assert!(matches!(dialing.want(), Want::Done));
         assert!(matches!(failure(dialing), DialFailure::Connect { address: first, source }
         if first == address(1) && source.kind() == io::ErrorKind::TimedOut));
 
-        // Neither where the first one failed that late.
+        // The same holds if the first address fails at the deadline.
         let mut dialing = dial(&endpoint(DIALER), 2, now);
         hello(&mut dialing, now);
-        dialing.received(&[], now + TIME);
+        dialing.received(&[], now + TIMEOUT);
         assert!(matches!(dialing.want(), Want::Done));
 
-        let dialing = Dialing::<Link>::new(&endpoint(DIALER), target(), Vec::new(), now + TIME, now);
+        let dialing = Dialing::<Link>::new(&endpoint(DIALER), target(), Vec::new(), now + TIMEOUT, now);
         assert!(matches!(failure(dialing), DialFailure::NoAddress));
     }
 
     #[test]
-    fn the_failure_that_tells_the_most_is_kept() {
+    fn the_most_informative_failure_is_reported() {
         let now = Instant::now();
         let refuse: Fault = |dialing, now| dialing.failed(io::ErrorKind::ConnectionRefused.into(), now);
         let close: Fault = |dialing, now| {
@@ -763,7 +769,7 @@ mod fallback {
             dialing.received(&[], now);
         };
         let http: Fault = |dialing, now| answers(dialing, now, |_| vec![b'H'; 256]);
-        let hinting: Fault = |dialing, now| answers(dialing, now, |_| hint(Status::BUSY));
+        let hinting: Fault = |dialing, now| answers(dialing, now, |_| forged_reject(Status::BUSY));
         let of = |faults: [Fault; 2]| {
             let mut dialing = dial(&endpoint(DIALER), 2, now);
             for fault in faults {
@@ -784,7 +790,7 @@ mod fallback {
         }
         let (failure, at) = of([hinting, http]);
         assert!(matches!(failure, DialFailure::Handshake(DialError::Rejected(_))));
-        assert_eq!(at, address(1), "the address that it is about");
+        assert_eq!(at, address(1), "the address of the reported failure");
         let (failure, at) = of([refuse, refuse]);
         assert!(matches!(failure, DialFailure::Connect { address: last, .. } if last == address(2)));
         assert_eq!(at, address(2), "the last among equals");
@@ -792,7 +798,7 @@ mod fallback {
 }
 
 mod acceptor {
-    //! The acceptor.
+    //! How the acceptor handles Hellos, Finishes and broken connections.
 
     use super::migration::migrating;
     use super::*;
@@ -800,10 +806,10 @@ mod acceptor {
     use replink_handshake::{Availability, Rejection};
 
     fn accept(acceptor: &Endpoint, now: Instant) -> Accepting<Link> {
-        Accepting::new(link(2), acceptor, ChannelBinding::None, now + TIME)
+        Accepting::new(link(2), acceptor, ChannelBinding::None, now + TIMEOUT)
     }
 
-    /// An acceptor whose challenge is out, and its dialer.
+    /// Returns a dialer and an acceptor that has written its challenge.
     fn challenged(dialer: &Endpoint, acceptor: &Endpoint, now: Instant) -> (Dialing<Link>, Accepting<Link>) {
         let mut dialing = dial(dialer, 1, now);
         let hello = hello(&mut dialing, now);
@@ -832,11 +838,11 @@ mod acceptor {
     }
 
     #[test]
-    fn whether_there_is_room_is_asked_when_the_hello_is_there() {
+    fn availability_is_requested_once_the_hello_is_complete() {
         let now = Instant::now();
         let (busy, draining) =
             (Availability::Busy { retry_after_ms: 250 }, Availability::Draining { retry_after_ms: 250 });
-        // H-12: who has no key is turned away just the same.
+        // H-12: a dialer without a key is rejected in the same way.
         let ends = [
             (endpoint(DIALER), endpoint(ACCEPTOR), true),
             (disabled(DIALER), disabled(ACCEPTOR), false),
@@ -859,7 +865,7 @@ mod acceptor {
     }
 
     #[test]
-    fn each_fault_of_a_hello_is_answered() {
+    fn every_invalid_hello_gets_a_reject() {
         let now = Instant::now();
         let hello = hello(&mut dial(&endpoint(DIALER), 1, now), now);
         let changed = |offset: usize, byte: u8| {
@@ -881,7 +887,7 @@ mod acceptor {
             accepting.answer(Availability::Open, fresh(2), now);
             assert_eq!(rejection(accepting).status, status);
         }
-        // H-12: both learn of a mismatch.
+        // H-12: both ends learn of a mismatch.
         let mut accepting = accept(&disabled(ACCEPTOR), now);
         feed(&mut accepting, &hello, 256, now);
         accepting.answer(Availability::Open, fresh(2), now);
@@ -894,30 +900,32 @@ mod acceptor {
     }
 
     #[test]
-    fn a_proved_peer_is_admitted_or_refused() {
+    fn an_authenticated_peer_can_be_admitted_or_refused() {
         let now = Instant::now();
         let (mut dialing, mut accepting) = challenged(&endpoint(DIALER), &endpoint(ACCEPTOR), now);
         let finish = written(&mut dialing, now);
         feed(&mut accepting, &finish, 256, now);
         assert!(matches!(accepting.want(), Want::Done));
-        let Accepted::Proved(verified) = accepting.finish() else { panic!("no proof") };
+        let Accepted::Proved(verified) = accepting.finish() else {
+            panic!("the dialer was not authenticated")
+        };
         assert_eq!(verified.peer().replica, ReplicaId(DIALER));
         let refused = verified.refuse(Status::DUPLICATE_REPLICA, 0);
-        let mut leaving = super::super::Leaving::new(refused, now + TIME, now);
+        let mut leaving = super::super::Leaving::new(refused, now + TIMEOUT, now);
         assert_eq!(leaving.rejection().status, Status::DUPLICATE_REPLICA);
         let reject = written(&mut leaving, now);
-        // H-9: the dialer, which is up, reads it first.
+        // H-9: the dialer is already up and receives the reject as its first frame.
         let (_, session) = dialing.finish().unwrap().into_parts();
         let reject = session.split().0.control().late_reject(&reject.try_into().unwrap()).unwrap();
         assert_eq!((reject.status, reject.authenticated), (Status::DUPLICATE_REPLICA, true));
     }
 
-    /// Also of a peer that never stops to take a byte.
+    /// The deadline holds even if the peer keeps accepting one byte at a time.
     #[test]
-    fn the_deadline_holds_while_the_challenge_goes_out() {
+    fn the_deadline_holds_while_the_challenge_is_written() {
         let now = Instant::now();
         let hello = hello(&mut dial(&endpoint(DIALER), 1, now), now);
-        for (at, over) in [(just_before(now + TIME), false), (now + TIME, true)] {
+        for (at, over) in [(just_before(now + TIMEOUT), false), (now + TIMEOUT, true)] {
             let mut accepting = accept(&endpoint(ACCEPTOR), now);
             assert!(is_open(2));
             feed(&mut accepting, &hello, 256, now);
@@ -931,7 +939,7 @@ mod acceptor {
     }
 
     #[test]
-    fn a_finish_that_proves_nothing_is_rejected() {
+    fn a_finish_with_a_bad_mac_is_rejected() {
         let now = Instant::now();
         let (mut dialing, mut accepting) = challenged(&endpoint(DIALER), &endpoint(ACCEPTOR), now);
         let mut finish = written(&mut dialing, now);
@@ -942,15 +950,15 @@ mod acceptor {
     }
 
     #[test]
-    fn a_peer_that_leaves_without_a_word_is_told_of_where_something_was_declined() {
+    fn a_disconnect_after_declined_flags_is_reported_as_a_likely_mismatch() {
         let now = Instant::now();
         let ends = || challenged(&with_flags(DIALER, OPTIONAL), &with_flags(ACCEPTOR, OFF), now).1;
         let mut accepting = ends();
         accepting.received(&[], now);
-        let AcceptFailure::Left(left) = failed(accepting) else { panic!("it left") };
+        let AcceptFailure::Left(left) = failed(accepting) else { panic!("expected AcceptFailure::Left") };
         assert_eq!(left, Declined { claimed: ReplicaId(DIALER), flags: Flags::SEALED });
         assert!(left.to_string().contains("most likely policy_mismatch"), "{left}");
-        // Otherwise it is a broken stream: in the middle of a frame, by a reset, or with nothing declined.
+        // It is a plain stream error in the middle of a frame, after a reset, or if nothing was declined.
         let mut accepting = ends();
         accepting.received(&[0], now);
         accepting.received(&[], now);
@@ -967,7 +975,7 @@ mod acceptor {
     }
 
     #[test]
-    fn a_broken_stream_is_told_of_with_its_step_and_bytes() {
+    fn a_stream_error_reports_the_step_and_byte_count() {
         let now = Instant::now();
         for received in [0, 1, 255] {
             let begun = || {
@@ -984,7 +992,7 @@ mod acceptor {
             if found == received)
             );
             let mut accepting = begun();
-            accepting.timed_out(now + TIME);
+            accepting.timed_out(now + TIMEOUT);
             assert!(
                 matches!(failed(accepting), AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received: found })
             if found == received)
@@ -1001,7 +1009,7 @@ mod acceptor {
             accepting
         };
         let mut accepting = begun();
-        accepting.timed_out(now + TIME); // nobody answered in time
+        accepting.timed_out(now + TIMEOUT); // `answer` was not called in time
         assert!(matches!(
             failed(accepting),
             AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received: 256 })
@@ -1011,7 +1019,7 @@ mod acceptor {
             accepting.answer(Availability::Open, fresh(2), now);
             accepting.written(100, now);
             match broken {
-                0 => accepting.timed_out(now + TIME),
+                0 => accepting.timed_out(now + TIMEOUT),
                 1 => accepting.failed(reset(), now),
                 _ => accepting.written(0, now),
             }
@@ -1025,32 +1033,33 @@ mod acceptor {
     }
 
     #[test]
-    fn a_peer_that_drips_is_cut_by_the_one_deadline() {
+    fn a_slow_peer_is_cut_off_by_the_overall_deadline() {
         let now = Instant::now();
         let mut accepting = accept(&endpoint(ACCEPTOR), now);
-        accepting.received(&[0], just_before(now + TIME));
+        accepting.received(&[0], just_before(now + TIMEOUT));
         assert!(matches!(accepting.want(), Want::Read { .. }));
-        accepting.received(&[0], now + TIME);
+        accepting.received(&[0], now + TIMEOUT);
         assert!(matches!(
             failed(accepting),
             AcceptFailure::Stream(StreamError::TimedOut { received: 2, .. })
         ));
-        // The time that the Hello took is not given back to the Finish.
+        // The Finish gets only the time that the Hello left over.
         let mut accepting = accept(&endpoint(ACCEPTOR), now);
-        let (hello, later) = (hello(&mut dial(&endpoint(DIALER), 1, now), now), now + TIME / 2);
+        let (hello, later) = (hello(&mut dial(&endpoint(DIALER), 1, now), now), now + TIMEOUT / 2);
         feed(&mut accepting, &hello, 256, later);
         accepting.answer(Availability::Open, fresh(2), later);
         written(&mut accepting, later);
-        assert_eq!(accepting.until(), now + TIME);
+        assert_eq!(accepting.until(), now + TIMEOUT);
     }
 
-    /// A hand-over waits for the handshakes of which the peer may think that they are over, and for no others: anybody can begin one.
+    /// A hand-off waits only for handshakes that the peer may consider complete, because anyone can start a
+    /// handshake.
     #[cfg(feature = "node")]
     #[test]
-    fn each_end_knows_when_the_other_may_take_the_link_for_made() {
+    fn each_end_knows_when_the_peer_may_consider_the_link_established() {
         let now = Instant::now();
         assert!(!accept(&endpoint(ACCEPTOR), now).may_be_taken_for_made());
-        // H-12: a dialer without a key waits for no answer.
+        // H-12: a dialer without a key does not wait for an answer.
         assert!(accept(&disabled(ACCEPTOR), now).may_be_taken_for_made());
         assert!(accept(&migrating(ACCEPTOR), now).may_be_taken_for_made());
 
@@ -1063,7 +1072,7 @@ mod acceptor {
 }
 
 mod linger {
-    //! What a peer that is turned away gets, and what it can cost.
+    //! What a rejected peer receives, and the limits on what it can cost.
 
     use super::*;
     use crate::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX, Leaving};
@@ -1081,17 +1090,20 @@ mod linger {
         }
     }
 
-    /// The reject is out, and our direction is ended.
+    /// Returns an exchange that has written the reject and shut down its write side.
     fn lingering(now: Instant) -> Leaving<Link> {
-        let mut leaving = leaving(TIME, now);
+        let mut leaving = leaving(TIMEOUT, now);
         assert_eq!(written(&mut leaving, now).len(), 256);
-        assert!(matches!(leaving.want(), Want::EndSending { link: Link(2) }), "and nothing behind it");
+        assert!(
+            matches!(leaving.want(), Want::EndSending { link: Link(2) }),
+            "nothing is written after the reject"
+        );
         leaving.sending_ended();
         leaving
     }
 
     #[test]
-    fn the_reject_goes_out_and_what_still_comes_is_dropped() {
+    fn the_reject_is_written_and_further_input_is_discarded() {
         let now = Instant::now();
         let mut leaving = lingering(now);
         assert!(matches!(leaving.want(), Want::Discard { link: Link(2), at_most: LINGER_BYTES_MAX }));
@@ -1104,17 +1116,17 @@ mod linger {
     }
 
     #[test]
-    fn what_is_dropped_is_bounded() {
+    fn discarded_bytes_are_bounded() {
         let now = Instant::now();
         const { assert!(LINGER_BYTES_MAX <= 256 * 1024) };
         for piece in [1000, 4096, LINGER_BYTES_MAX, LINGER_BYTES_MAX + 1] {
             let mut leaving = lingering(now);
             let mut dropped = 0;
             while let Want::Discard { at_most, .. } = leaving.want() {
-                assert!(dropped + at_most <= LINGER_BYTES_MAX, "no more than the bound is wanted");
+                assert!(dropped + at_most <= LINGER_BYTES_MAX, "a read would exceed the limit");
                 leaving.received(&vec![0; piece], now);
                 dropped += piece;
-                assert!(dropped < LINGER_BYTES_MAX + 2 * piece, "without end");
+                assert!(dropped < LINGER_BYTES_MAX + 2 * piece, "discarding does not stop");
             }
             assert!(matches!(leaving.want(), Want::Done));
             assert!(dropped >= LINGER_BYTES_MAX);
@@ -1127,7 +1139,7 @@ mod linger {
         assert!(LINGER_TIME_MAX <= Duration::from_millis(500));
         let end = now + LINGER_TIME_MAX;
         for step in 0..3 {
-            let mut leaving = if step == 2 { lingering(now) } else { leaving(TIME, now) };
+            let mut leaving = if step == 2 { lingering(now) } else { leaving(TIMEOUT, now) };
             if step == 1 {
                 written(&mut leaving, now);
             }
@@ -1138,27 +1150,27 @@ mod linger {
             assert!(matches!(leaving.want(), Want::Done));
             assert!(!is_open(2));
         }
-        // Also of a peer that never stops to drip, or to take a byte.
+        // The limit holds even if the peer keeps sending or accepting one byte at a time.
         let mut leaving = lingering(now);
         leaving.received(&[0], end);
         assert!(matches!(leaving.want(), Want::Done));
-        let mut leaving = super::linger::leaving(TIME, now);
+        let mut leaving = super::linger::leaving(TIMEOUT, now);
         leaving.written(1, end);
         assert!(matches!(leaving.want(), Want::Done));
     }
 
     #[test]
-    fn the_deadline_of_the_handshake_is_its_deadline_too() {
+    fn lingering_ends_at_the_handshake_deadline() {
         let now = Instant::now();
         let deadline = Duration::from_millis(100);
         assert_eq!(leaving(deadline, now).until(), now + deadline);
     }
 
     #[test]
-    fn whether_the_peer_takes_it_is_its_own_affair() {
+    fn a_failure_to_send_the_reject_ends_the_exchange() {
         let now = Instant::now();
         for broken in 0..3 {
-            let mut leaving = if broken == 2 { lingering(now) } else { leaving(TIME, now) };
+            let mut leaving = if broken == 2 { lingering(now) } else { leaving(TIMEOUT, now) };
             match broken {
                 0 => leaving.written(0, now),
                 _ => leaving.failed(reset(), now),
@@ -1175,7 +1187,7 @@ mod linger {
 }
 
 mod migration {
-    //! Nodes that have a key, and peers that have none yet (H-12).
+    //! Migrating nodes, which have a key but accept peers that have none yet (H-12).
 
     use super::*;
     use replink_handshake::{Authentication, DialError};
@@ -1184,11 +1196,12 @@ mod migration {
         Endpoint::new(EndpointSettings { migrating: true, ..settings(replica, &[KEY]) }).unwrap()
     }
 
-    /// One attempt, over as many connections as it takes: how many, and how the link is authenticated at both ends.
+    /// Runs one attempt. Returns the number of connections it used and the authentication that both ends
+    /// agree on.
     fn attempt(dialer: &Endpoint, acceptor: &Endpoint, lane: u16) -> (u32, Option<Authentication>) {
         let now = Instant::now();
         let target = target().lane(lane);
-        let mut dialing = Dialing::new(dialer, target, addresses(1), now + TIME, now);
+        let mut dialing = Dialing::new(dialer, target, addresses(1), now + TIMEOUT, now);
         let mut connections = 0;
         loop {
             if connects_to(&mut dialing).is_none() {
@@ -1197,7 +1210,7 @@ mod migration {
             }
             connections += 1;
             let hello = hello(&mut dialing, now);
-            let mut accepting = Accepting::new(link(2), acceptor, ChannelBinding::None, now + TIME);
+            let mut accepting = Accepting::new(link(2), acceptor, ChannelBinding::None, now + TIMEOUT);
             feed(&mut accepting, &hello, 256, now);
             if let Want::Answer = accepting.want() {
                 accepting.answer(Availability::Open, fresh(2), now);
@@ -1229,7 +1242,7 @@ mod migration {
     }
 
     #[test]
-    fn whoever_has_a_key_uses_it_and_whoever_has_none_gets_in() {
+    fn a_key_is_used_if_both_ends_have_one_and_migrating_nodes_accept_none() {
         let key = Key::derive(&App::default(), &Secret::new(vec![KEY; 32]).unwrap()).id();
         let (keyed, unkeyed) = (Some(Authentication::PreSharedKey(key)), Some(Authentication::Disabled));
         for (name, dialer, acceptor, expected) in [
@@ -1243,20 +1256,24 @@ mod migration {
         ] {
             assert_eq!(attempt(&dialer, &acceptor, 0), expected, "{name}");
         }
-        // Lanes take a key.
+        // Lanes other than 0 require a key.
         assert_eq!(attempt(&migrating(DIALER), &disabled(ACCEPTOR), 1), (1, None));
     }
 
     #[test]
-    fn each_attempt_and_each_address_begins_with_the_key() {
+    fn each_attempt_and_each_address_starts_with_the_key() {
         let now = Instant::now();
         let mut dialing = dial(&migrating(DIALER), 2, now);
         let with_key = |hello: &[u8]| hello[128..160] != [0; 32];
         for number in [1, 2] {
             assert_eq!(connects_to(&mut dialing), Some(address(number)));
             assert!(with_key(&hello(&mut dialing, now)));
-            feed(&mut dialing, &hint(Status::AUTH_REQUIRED), 256, now);
-            assert_eq!(connects_to(&mut dialing), Some(address(number)), "once more");
+            feed(&mut dialing, &forged_reject(Status::AUTH_REQUIRED), 256, now);
+            assert_eq!(
+                connects_to(&mut dialing),
+                Some(address(number)),
+                "the dialer reconnects to the same address"
+            );
             dialing.connected(link(2), ChannelBinding::None, fresh(2), now);
             let Want::Write { bytes, .. } = dialing.want() else { panic!("{dialing:?}") };
             assert!(!with_key(bytes));
@@ -1265,7 +1282,7 @@ mod migration {
         assert!(matches!(dialing.want(), Want::Done));
     }
 
-    /// Its address may be another replica's by now.
+    /// The peer's address may now belong to another replica.
     #[test]
     fn no_other_replica_is_dialed_without_a_key() {
         let now = Instant::now();
@@ -1275,14 +1292,15 @@ mod migration {
         assert_eq!(connects_to(&mut dialing), Some(address(2)));
     }
 
-    /// Who refuses and proves it has a key; and not every hint says that there is none.
+    /// An authenticated reject shows that the peer has a key, and most statuses do not suggest that it lacks
+    /// one.
     #[test]
-    fn only_where_there_is_no_key_it_goes_without() {
+    fn the_dialer_drops_its_key_only_for_a_peer_that_appears_to_have_none() {
         let now = Instant::now();
         for status in [Status::UNKNOWN_KEY, Status::MAC_MISMATCH, Status::BUSY, Status::NOT_ALLOWED] {
             let mut dialing = dial(&migrating(DIALER), 1, now);
             hello(&mut dialing, now);
-            feed(&mut dialing, &hint(status), 256, now);
+            feed(&mut dialing, &forged_reject(status), 256, now);
             assert!(matches!(dialing.want(), Want::Done), "{status}");
         }
         let strict = with_flags(ACCEPTOR, REQUIRED);
@@ -1300,7 +1318,7 @@ mod migration {
 }
 
 mod version_one {
-    //! Rings of keys in version 1, where a Hello names none (K-2, D-6).
+    //! Key rings in version 1, whose Hello names no key (K-2, D-6).
 
     use super::*;
     use crate::exchange::{AcceptFailure, VersionOneKeys};
@@ -1312,26 +1330,28 @@ mod version_one {
             .unwrap()
     }
 
-    /// One attempt: the secret of the key that the link has at both ends, if one comes up.
+    /// Runs one attempt. If a link comes up, returns the secret byte of the key that both ends used.
     fn attempt(dialer: &Endpoint, acceptor: &Endpoint, keys: &Arc<VersionOneKeys>) -> Option<u8> {
         let now = Instant::now();
         let mut dialing = dial(dialer, 1, now);
         let hello = hello(&mut dialing, now);
         let mut accepting =
-            Accepting::new(link(2), acceptor, ChannelBinding::None, now + TIME).trying_keys(keys);
+            Accepting::new(link(2), acceptor, ChannelBinding::None, now + TIMEOUT).trying_keys(keys);
         feed(&mut accepting, &hello, 256, now);
         accepting.answer(Availability::Open, fresh(2), now);
         let challenge = written(&mut accepting, now);
         feed(&mut dialing, &challenge, 256, now);
         let finish = written(&mut dialing, now);
         if finish.is_empty() {
-            assert!(!is_open(1), "it leaves");
+            assert!(!is_open(1), "the dialer disconnects");
             accepting.received(&[], now);
             assert!(matches!(accepting.finish(), Accepted::Failed(AcceptFailure::Stream(_))));
             return None;
         }
         feed(&mut accepting, &finish, 256, now);
-        let Accepted::Proved(verified) = accepting.finish() else { panic!("no proof") };
+        let Accepted::Proved(verified) = accepting.finish() else {
+            panic!("the dialer was not authenticated")
+        };
         let key = verified.peer().authentication;
         assert_eq!(dialing.finish().unwrap().peer().authentication, key);
         (0..9).find(|&byte| {
@@ -1340,9 +1360,10 @@ mod version_one {
         })
     }
 
-    /// Whichever end is ahead: within as many attempts as the acceptor has keys, and from then on at once.
+    /// Whichever end rotated first, a link comes up within as many attempts as the acceptor has keys, and at
+    /// the first attempt after that.
     #[test]
-    fn rings_with_a_key_in_common_come_together() {
+    fn rings_with_a_common_key_converge() {
         let rings: [&[u8]; 7] = [&[1], &[2], &[1, 2], &[2, 1], &[3, 1, 2], &[3, 4, 2], &[4, 3]];
         for dials in rings {
             for accepts in rings {
@@ -1366,20 +1387,21 @@ mod version_one {
         }
     }
 
-    /// The acceptor knows more than the one key that it answered with.
+    /// The acceptor checks the Finish against its whole ring, not only the key of its challenge.
     #[test]
-    fn any_key_of_the_ring_proves_a_finish_and_no_other() {
+    fn a_finish_verifies_with_any_key_of_the_ring_and_no_other() {
         for (dials, fits) in [(&[1][..], true), (&[2], true), (&[3], false)] {
             let now = Instant::now();
             let (dialer, acceptor) = (version_one(DIALER, dials), version_one(ACCEPTOR, &[1, 2]));
             let hello = hello(&mut dial(&dialer, 1, now), now);
-            let mut accepting = Accepting::new(link(2), &acceptor, ChannelBinding::None, now + TIME);
+            let mut accepting = Accepting::new(link(2), &acceptor, ChannelBinding::None, now + TIMEOUT);
             feed(&mut accepting, &hello, 256, now);
             accepting.answer(Availability::Open, fresh(2), now);
             written(&mut accepting, now);
-            // One that answers whatever it was asked: the same Hello and nonces, its own key.
+            // Build a Finish that ignores the challenge's MAC: the same Hello and nonces, but the dialer's
+            // own key.
             let mut other =
-                Accepting::new(link(2), &version_one(ACCEPTOR, dials), ChannelBinding::None, now + TIME);
+                Accepting::new(link(2), &version_one(ACCEPTOR, dials), ChannelBinding::None, now + TIMEOUT);
             feed(&mut other, &hello, 256, now);
             other.answer(Availability::Open, fresh(2), now);
             let challenge = written(&mut other, now);
@@ -1392,15 +1414,15 @@ mod version_one {
         }
     }
 
-    /// A stranger, who is no reason to answer with another key, and one who only stays silent.
+    /// Neither an unknown source nor a silent peer makes the acceptor change keys.
     #[test]
-    fn only_a_mac_that_does_not_fit_has_the_next_key_tried() {
+    fn only_a_key_mismatch_advances_to_the_next_key() {
         let now = Instant::now();
         let (dialer, acceptor) = (version_one(DIALER, &[2]), version_one(ACCEPTOR, &[1, 2]));
         let keys = Arc::default();
         let answering = |keys: Option<&Arc<VersionOneKeys>>| {
             let hello = hello(&mut dial(&dialer, 1, now), now);
-            let mut accepting = Accepting::new(link(2), &acceptor, ChannelBinding::None, now + TIME);
+            let mut accepting = Accepting::new(link(2), &acceptor, ChannelBinding::None, now + TIMEOUT);
             if let Some(keys) = keys {
                 accepting = accepting.trying_keys(keys);
             }
@@ -1410,10 +1432,10 @@ mod version_one {
             accepting
         };
         answering(None).received(&[], now);
-        answering(Some(&keys)).timed_out(now + TIME);
-        assert_eq!(attempt(&dialer, &acceptor, &keys), None, "the first key is tried still");
+        answering(Some(&keys)).timed_out(now + TIMEOUT);
+        assert_eq!(attempt(&dialer, &acceptor, &keys), None, "the first key is still in use");
         assert_eq!(attempt(&dialer, &acceptor, &keys), Some(2));
-        // Side by side: both were answered with the same key, and that one is passed over once.
+        // Two concurrent handshakes fail with the same key, which advances the choice only once.
         let keys = Arc::default();
         let [mut one, mut other] = [answering(Some(&keys)), answering(Some(&keys))];
         one.failed(reset(), now);
@@ -1421,9 +1443,9 @@ mod version_one {
         assert_eq!(attempt(&dialer, &acceptor, &keys), Some(2));
     }
 
-    /// A Finish that has another fault says nothing of the key.
+    /// A Finish with any other defect reveals nothing about the key.
     #[test]
-    fn a_finish_has_the_next_key_tried_only_by_its_mac() {
+    fn a_bad_finish_advances_the_key_only_on_a_mac_mismatch() {
         let now = Instant::now();
         let (dialer, acceptor) = (version_one(DIALER, &[1]), version_one(ACCEPTOR, &[1, 2]));
         for (changed, next) in [(160, 1), (255, 0)] {
@@ -1431,7 +1453,7 @@ mod version_one {
             let mut dialing = dial(&dialer, 1, now);
             let hello = hello(&mut dialing, now);
             let mut accepting =
-                Accepting::new(link(2), &acceptor, ChannelBinding::None, now + TIME).trying_keys(&keys);
+                Accepting::new(link(2), &acceptor, ChannelBinding::None, now + TIMEOUT).trying_keys(&keys);
             feed(&mut accepting, &hello, 256, now);
             accepting.answer(Availability::Open, fresh(2), now);
             feed(&mut dialing, &written(&mut accepting, now), 256, now);
@@ -1445,24 +1467,27 @@ mod version_one {
 }
 
 mod frames {
-    //! What goes over a link that has just come up, through the memory that its codecs lend.
+    //! Frames on a newly established link, sent and received through the codecs' own buffers.
 
     use std::io::IoSlice;
 
     use replink_frame::{Command, GenericHeader};
 
-    use super::pair::{UNBOUND, shake_hands};
+    use super::pair::{UNBOUND, run_handshake};
     use super::*;
     use crate::{Inbound, Outbound, OutboundLimits, Received};
 
-    /// Each is a record at least. Miri takes a second for a few, and the others go past a step to the next secret (S-4).
+    /// The number of frames, each at least one record. Miri is slow, so it gets few; other runs cross a key
+    /// update (S-4).
     const FRAMES: usize = if cfg!(miri) { 30 } else { 1100 };
 
     #[test]
-    fn sealed_frames_go_through_memory_that_is_lent() {
+    fn sealed_frames_pass_through_the_codec_buffers() {
         let [dialer, acceptor] = [DIALER, ACCEPTOR].map(|replica| with_flags(replica, REQUIRED));
-        let (dialing, accepting) = shake_hands(&dialer, &acceptor, UNBOUND, 256);
-        let Accepted::Proved(verified) = accepting.finish() else { panic!("no proof") };
+        let (dialing, accepting) = run_handshake(&dialer, &acceptor, UNBOUND, 256);
+        let Accepted::Proved(verified) = accepting.finish() else {
+            panic!("the dialer was not authenticated")
+        };
         let (_, sending) = dialing.finish().unwrap().into_parts().1.split();
         let (receiving, _) = verified.admit().into_parts().1.split();
         let limits = OutboundLimits { frame_size: 1 << 20, ..OutboundLimits::default() };
@@ -1478,7 +1503,7 @@ mod frames {
             while !bytes.is_empty() {
                 let mut memory = inbound.lend();
                 let mut taken = 0;
-                // Now and then there are only a few.
+                // Every third frame arrives in pieces of at most 100 bytes.
                 for place in memory.slices() {
                     let len =
                         place.len().min(bytes.len()).min(if number % 3 == 0 { 100 } else { usize::MAX });
@@ -1487,7 +1512,7 @@ mod frames {
                 }
                 inbound.take_back(memory, taken);
                 if let Some(Received::Frame(frame)) = inbound.next().unwrap() {
-                    assert!(bytes.is_empty(), "it is whole with its last byte");
+                    assert!(bytes.is_empty(), "the frame completes with its last byte");
                     assert_eq!((frame.header(), frame.body()), (&header, &body[..]));
                 }
             }

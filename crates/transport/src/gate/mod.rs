@@ -1,25 +1,23 @@
-//! What happens to a connection before it is authenticated.
+//! Admission control for connections that have not authenticated yet.
 //!
-//! A [`Gate`] knows no socket, no clock and no thread: addresses and times come in, decisions go
-//! out. An accepted connection asks it for a [`Slot`] before its first byte is read, and gives the
-//! slot back when its handshake is over, one way or the other.
+//! A [`Gate`] does no I/O: it takes addresses and times and returns decisions. The caller requests a [`Slot`]
+//! for each accepted connection before reading from it, and returns the slot when the handshake succeeds or
+//! fails.
 //!
-//! **Who gets a slot.** There are `max_pending` slots. Some of them are kept back for each address
-//! of the roster ([`KEPT_BACK_PER_ADDRESS`]); all connections share the others. A connection from
-//! a roster address takes one that is kept back for this very address while there is one. Besides,
-//! no address has more than `max_pending_per_address` slots for each replica that is there, unless a handshake from it
-//! has succeeded lately ([`PROVEN_FOR`]). So no flood takes the slots that are kept back for a replica,
-//! wherever it comes from: elsewhere, many places, or another replica's address.
+//! **Slots.** There are `max_pending` slots. A few are reserved for each roster address
+//! ([`KEPT_BACK_PER_ADDRESS`]) and the rest are shared. A connection from a roster address uses that
+//! address's reserved slots first. An address may hold at most `max_pending_per_address` slots per replica at
+//! that address, unless it completed a handshake recently ([`PROVEN_FOR`]). A flood therefore cannot take a
+//! replica's reserved slots, whether it comes from one address, from many, or from another replica's address.
 //!
-//! **Which address counts.** An IPv4 address that arrives as `::ffff:…` is the IPv4 address. An
-//! IPv6 address counts together with its /64, which one host may own, and with the /56 and the /48 around it, which one
-//! customer may own: all of these have at most 4 and 8 times as many slots ([`NETWORKS`]). An address that is on the
-//! roster, or that has proved itself, counts alone.
+//! **Addresses.** An IPv4-mapped address (`::ffff:…`) counts as its IPv4 address. An IPv6 address counts
+//! together with its /64, which a single host may own. The enclosing /56 and /48, which a single customer may
+//! own, get 4 and 8 times the per-address limit ([`NETWORKS`]). A roster address or a recently authenticated
+//! address counts on its own.
 //!
-//! **Who is told `busy`.** Only a peer that has a slot is read, and only a peer that was read can
-//! be told anything. Beyond the limits connections are closed unread. A stranger, with an address
-//! that is not on the roster and has not proved itself lately, is told `busy` while more than
-//! three quarters of the shared slots are taken.
+//! **Overload.** A connection beyond the limits is closed unread and gets no reject. While more than three
+//! quarters of the shared slots are in use, an unknown source (neither on the roster nor recently
+//! authenticated) that has a slot is rejected with `busy`.
 
 mod quota;
 #[cfg(test)]
@@ -36,23 +34,23 @@ use thiserror::Error;
 
 pub(crate) use self::quota::Source;
 pub use self::quota::{KEPT_BACK_PER_ADDRESS, NETWORKS, PROVEN_FOR, PROVEN_MAX};
-use self::quota::{Networks, Proven, Shares};
+use self::quota::{Networks, RecentPeers, Shares};
 use crate::DURATION_MAX;
 
-/// Roster addresses that are looked at. There are 256 replicas, and a name may stand for a few
-/// addresses; what is beyond, in the order of addresses, counts as any other address.
+/// The maximum number of roster addresses that get reserved slots. It allows for 256 replicas with several
+/// addresses each. Beyond it, the highest addresses are treated as unknown sources.
 pub const ROSTER_ADDRESSES_MAX: usize = 1024;
 
-/// The shortest time after which a peer is told to come back, in milliseconds.
+/// The shortest `retry_after_ms` that the gate sends.
 pub const RETRY_AFTER_MS_MIN: u32 = 250;
 
-/// The longest time after which a peer is told to come back, in milliseconds.
+/// The longest `retry_after_ms` that the gate sends.
 pub const RETRY_AFTER_MS_MAX: u32 = 5_000;
 
-/// Decides what happens to connections that are not authenticated, and counts them.
+/// Counts unauthenticated connections and decides which of them may be read.
 ///
-/// It remembers at most `max_pending` connections (the largest `max_pending` that it had, until
-/// those are over), [`PROVEN_MAX`] addresses and [`ROSTER_ADDRESSES_MAX`].
+/// Its memory is bounded by `max_pending` connections (after the limit is lowered, the old limit until those
+/// connections end), [`PROVEN_MAX`] authenticated addresses and [`ROSTER_ADDRESSES_MAX`] roster addresses.
 ///
 /// ```
 /// use std::net::IpAddr;
@@ -68,9 +66,9 @@ pub const RETRY_AFTER_MS_MAX: u32 = 5_000;
 /// let mut gate = Gate::new(terms, roster);
 ///
 /// let now = Instant::now();
-/// let slot = gate.admit(stranger, now).map_err(|_| "refused")?; // may be read, until its deadline
+/// let slot = gate.admit(stranger, now).map_err(|_| "refused")?; // may be read until its deadline
 /// assert_eq!(gate.availability(&slot, now), Availability::Open);
-/// assert!(matches!(gate.admit(stranger, now), Err(Refused::Address { pending: 1 }))); // is closed unread
+/// assert!(matches!(gate.admit(stranger, now), Err(Refused::Address { pending: 1 }))); // close it unread
 /// assert!(gate.admit(roster[0], now).is_ok());
 /// gate.release(slot); // its handshake failed
 /// assert!(gate.admit(stranger, now).is_ok());
@@ -79,16 +77,16 @@ pub const RETRY_AFTER_MS_MAX: u32 = 5_000;
 #[derive(Debug)]
 pub struct Gate {
     terms: Terms,
-    /// How many replicas are at each address.
+    /// The number of replicas at each address.
     roster: BTreeMap<IpAddr, u32>,
     shares: Shares,
-    /// By the id of the slot.
+    /// The connections that hold a slot, by slot id.
     pending: BTreeMap<u64, Pending>,
     counts: BTreeMap<Source, u32>,
     networks: Networks,
-    /// Taken slots out of those that are kept back.
-    kept_in_use: u32,
-    proven: Proven,
+    /// The number of reserved slots in use.
+    reserved_in_use: u32,
+    recent_peers: RecentPeers,
     next_id: u64,
     draining: bool,
 }
@@ -101,8 +99,8 @@ struct Pending {
 }
 
 impl Gate {
-    /// A gate without connections. `roster` has the addresses of the replicas, looked up: one that several share as
-    /// often as there are.
+    /// Creates a gate with no connections. `roster` yields the resolved addresses of the replicas; an address
+    /// that several replicas share appears once for each.
     pub fn new(terms: Terms, roster: impl IntoIterator<Item = IpAddr>) -> Self {
         let mut gate = Self {
             terms,
@@ -111,8 +109,8 @@ impl Gate {
             pending: BTreeMap::new(),
             counts: BTreeMap::new(),
             networks: Networks::default(),
-            kept_in_use: 0,
-            proven: Proven::default(),
+            reserved_in_use: 0,
+            recent_peers: RecentPeers::default(),
             next_id: 0,
             draining: false,
         };
@@ -120,11 +118,11 @@ impl Gate {
         gate
     }
 
-    /// Decides whether a connection from `address`, accepted at `now`, may be read.
+    /// Requests a slot for a connection from `address` that was accepted at `now`.
     ///
     /// # Errors
     ///
-    /// [`Refused`]: the connection is to be closed unread.
+    /// Returns [`Refused`] if the caller must close the connection unread.
     pub fn admit(&mut self, address: IpAddr, now: Instant) -> Result<Slot, Refused> {
         let address = address.to_canonical();
         if !self.terms.allows(address) {
@@ -136,15 +134,15 @@ impl Gate {
         }
         let source = self.source(address, now);
         let from_source = self.count(source);
-        let proven = self.proven.contains(address, now);
+        let exempt = self.recent_peers.contains(address, now);
         let replicas = self.roster.get(&address).copied().unwrap_or(1);
-        if !proven && from_source >= self.terms.max_pending_per_address.saturating_mul(replicas) {
+        if !exempt && from_source >= self.terms.max_pending_per_address.saturating_mul(replicas) {
             return Err(Refused::Address { pending: from_source });
         }
         if let Some(pending) = self.networks.full(source, self.terms.max_pending_per_address) {
             return Err(Refused::Address { pending });
         }
-        if !self.has_kept_back(source) && self.shared_in_use() >= self.shares.shared {
+        if !self.has_reserved_slot(source) && self.shared_in_use() >= self.shares.shared {
             return Err(Refused::Full { pending: total, kept_back: self.terms.max_pending - total });
         }
         let id = self.next_id;
@@ -155,43 +153,45 @@ impl Gate {
         Ok(Slot { id, address, deadline })
     }
 
-    /// What the Hello of the connection in `slot` is to be answered with, at `now`.
+    /// Returns whether the Hello of the connection in `slot` may proceed, or must be rejected as busy or
+    /// draining.
     pub fn availability(&self, slot: &Slot, now: Instant) -> Availability {
         if self.draining {
             return Availability::Draining { retry_after_ms: self.retry_after_ms() };
         }
-        let stranger = !self.roster.contains_key(&slot.address) && !self.proven.contains(slot.address, now);
-        if stranger && self.shared_in_use() > self.shares.high_water() {
+        let unknown =
+            !self.roster.contains_key(&slot.address) && !self.recent_peers.contains(slot.address, now);
+        if unknown && self.shared_in_use() > self.shares.high_water() {
             return Availability::Busy { retry_after_ms: self.retry_after_ms() };
         }
         Availability::Open
     }
 
-    /// The handshake in `slot` has succeeded at `now`. Its address is not throttled for some time,
-    /// unless authentication is disabled ([H-12](crate::protocol#h-12)): then nothing was proved.
+    /// Returns the slot of a successful handshake and exempts its address from the per-address limit for
+    /// [`PROVEN_FOR`]. An unauthenticated link earns no exemption ([H-12](crate::protocol#h-12)).
     pub fn authenticated<L>(&mut self, slot: Slot, link: &Authenticated<L>, now: Instant) {
-        let proved = link.peer().authentication != Authentication::Disabled;
-        if let Some(slot) = self.take_back(slot).filter(|_| proved) {
-            self.proven.insert(slot.address, now);
+        let has_key = link.peer().authentication != Authentication::Disabled;
+        if let Some(slot) = self.free_slot(slot).filter(|_| has_key) {
+            self.recent_peers.insert(slot.address, now);
         }
     }
 
-    /// The connection in `slot` is over without a proof.
+    /// Returns the slot of a connection that did not authenticate.
     pub fn release(&mut self, slot: Slot) {
-        let _taken_back = self.take_back(slot);
+        let _freed = self.free_slot(slot);
     }
 
-    /// Puts other limits and another allow list in force. Pending connections stay, with the
-    /// deadlines that they have; above a lowered limit no other one is admitted until they are
-    /// over. Addresses have to prove themselves anew: their key may be the one that was dropped.
+    /// Applies new limits and a new allow list. Pending connections keep their slots and deadlines; if they
+    /// exceed a lowered limit, no more are admitted until enough have ended. All exemptions are revoked,
+    /// since they may have been earned with a key that was just removed.
     pub fn replace_terms(&mut self, terms: Terms) {
         self.terms = terms;
-        self.proven = Proven::default();
+        self.recent_peers = RecentPeers::default();
         self.recount();
     }
 
-    /// Puts another roster in force. Pending connections stay. Where they hold slots that a new
-    /// address is to have, it has them when those are over.
+    /// Applies a new roster. Pending connections keep their slots, so a new address may have to wait for them
+    /// to end before its reserved slots are free.
     pub fn replace_roster(&mut self, roster: impl IntoIterator<Item = IpAddr>) {
         self.roster.clear();
         for address in roster {
@@ -203,23 +203,23 @@ impl Gate {
         self.recount();
     }
 
-    /// From here on every peer is told to come back later.
+    /// Makes [`Gate::availability`] return `Draining` for every connection from now on.
     pub fn drain(&mut self) {
         self.draining = true;
     }
 
-    /// Whether `address` is a replica's.
+    /// Returns whether `address` is on the roster.
     pub fn knows(&self, address: IpAddr) -> bool {
         self.roster.contains_key(&address.to_canonical())
     }
 
-    /// Connections that have not authenticated.
+    /// Returns the number of connections that hold a slot.
     pub fn pending(&self) -> u32 {
         u32::try_from(self.pending.len()).unwrap_or(u32::MAX)
     }
 
     fn source(&self, address: IpAddr, now: Instant) -> Source {
-        if self.roster.contains_key(&address) || self.proven.contains(address, now) {
+        if self.roster.contains_key(&address) || self.recent_peers.contains(address, now) {
             Source::Address(address)
         } else {
             Source::of_stranger(address)
@@ -234,25 +234,26 @@ impl Gate {
         matches!(source, Source::Address(address) if self.roster.contains_key(&address))
     }
 
-    /// Whether one more connection from `source` takes a slot that is kept back for it.
-    fn has_kept_back(&self, source: Source) -> bool {
-        self.is_on_roster(source) && self.count(source) < self.shares.kept_back
+    /// Whether the next connection from `source` would use a reserved slot.
+    fn has_reserved_slot(&self, source: Source) -> bool {
+        self.is_on_roster(source) && self.count(source) < self.shares.reserved
     }
 
     fn shared_in_use(&self) -> u32 {
-        self.pending() - self.kept_in_use
+        self.pending() - self.reserved_in_use
     }
 
     fn add(&mut self, source: Source) {
-        self.kept_in_use += u32::from(self.has_kept_back(source));
+        self.reserved_in_use += u32::from(self.has_reserved_slot(source));
         *self.counts.entry(source).or_default() += 1;
         self.networks.add(source);
     }
 
-    /// The slot, which is free now; `None` if it is another gate's.
-    fn take_back(&mut self, slot: Slot) -> Option<Slot> {
-        let ours = |pending: &&Pending| (pending.address, pending.deadline) == (slot.address, slot.deadline);
-        let source = self.pending.get(&slot.id).filter(ours)?.source;
+    /// Frees a slot and returns it, or returns `None` if it belongs to another gate.
+    fn free_slot(&mut self, slot: Slot) -> Option<Slot> {
+        let is_same_slot =
+            |pending: &&Pending| (pending.address, pending.deadline) == (slot.address, slot.deadline);
+        let source = self.pending.get(&slot.id).filter(is_same_slot)?.source;
         self.pending.remove(&slot.id);
         if let Some(count) = self.counts.get_mut(&source) {
             *count -= 1;
@@ -261,16 +262,16 @@ impl Gate {
             }
         }
         self.networks.remove(source);
-        self.kept_in_use -= u32::from(self.has_kept_back(source));
+        self.reserved_in_use -= u32::from(self.has_reserved_slot(source));
         Some(slot)
     }
 
-    /// Sorts the pending connections anew, under other terms or another roster.
+    /// Rebuilds the counters after the terms or the roster have changed.
     fn recount(&mut self) {
         self.shares = Shares::new(&self.terms, self.roster.len());
         self.counts.clear();
         self.networks = Networks::default();
-        self.kept_in_use = 0;
+        self.reserved_in_use = 0;
         let mut pending = std::mem::take(&mut self.pending);
         for connection in pending.values_mut() {
             let source = match connection.address {
@@ -283,52 +284,51 @@ impl Gate {
         self.pending = pending;
     }
 
-    /// Grows with the load on the shared slots above the high-water mark.
+    /// Returns a wait that grows linearly with the use of shared slots above the high-water mark.
     fn retry_after_ms(&self) -> u32 {
         let (mark, shared) = (self.shares.high_water(), self.shares.shared);
         let above = u64::from(self.shared_in_use().saturating_sub(mark));
-        let room = u64::from((shared - mark).max(1));
+        let headroom = u64::from((shared - mark).max(1));
         let spread = u64::from(RETRY_AFTER_MS_MAX - RETRY_AFTER_MS_MIN);
-        let extra = u32::try_from(spread * above.min(room) / room).unwrap_or(u32::MAX);
+        let extra = u32::try_from(spread * above.min(headroom) / headroom).unwrap_or(u32::MAX);
         RETRY_AFTER_MS_MIN.saturating_add(extra).min(RETRY_AFTER_MS_MAX)
     }
 }
 
-/// The right of one connection to be read. It has to be given back to the gate that it came from,
-/// with [`Gate::authenticated`] or
-/// [`Gate::release`]; one that is dropped stays taken.
+/// Permission to read one unauthenticated connection. Return it to its gate with [`Gate::authenticated`] or
+/// [`Gate::release`]; a dropped slot stays in use forever.
 #[derive(Debug)]
-#[must_use = "a slot that is not given back stays taken"]
+#[must_use = "a slot stays in use until it is returned to the gate"]
 pub struct Slot {
-    /// Names it in its gate; never used twice.
+    /// Unique within the gate, and never reused.
     id: u64,
     address: IpAddr,
     deadline: Instant,
 }
 
 impl Slot {
-    /// When the handshake must be over, all of it.
+    /// Returns the deadline of the whole handshake.
     pub fn deadline(&self) -> Instant {
         self.deadline
     }
 }
 
-/// What a gate goes by.
+/// The limits that a gate enforces.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Terms {
-    /// The networks that may connect; empty for any.
+    /// The networks that may connect. An empty list allows all.
     pub allow: Vec<IpNet>,
-    /// Most connections that have not authenticated, in all.
+    /// The maximum number of unauthenticated connections in total.
     pub max_pending: u32,
-    /// The same, from one address.
+    /// The maximum number of unauthenticated connections from one address.
     pub max_pending_per_address: u32,
-    /// The budget of one whole handshake; at most [`DURATION_MAX`](crate::DURATION_MAX).
+    /// The time limit of a whole handshake, capped at [`DURATION_MAX`].
     pub handshake_timeout: Duration,
 }
 
 impl Terms {
-    /// What an empty `[cluster.auth]` means.
+    /// Returns the defaults of an empty `[cluster.auth]`.
     pub fn new() -> Self {
         Self {
             allow: Vec::new(),
@@ -353,33 +353,33 @@ impl Default for Terms {
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Refused {
-    /// Its address is not in the allow list.
+    /// The source address is not in the allow list.
     #[error("its address is not in cluster.auth.allow; closed unread")]
     NotAllowed,
-    /// `max_pending` is reached, except for what is kept back for other addresses.
+    /// All slots are in use, except those reserved for other addresses.
     #[error(
-        "{pending} connections have not authenticated, which is max_pending less {kept_back} kept for others; \
+        "{pending} connections have not authenticated, which is max_pending minus {kept_back} reserved for replicas; \
          closed unread"
     )]
     Full {
-        /// Connections that have not authenticated, in all.
+        /// The total number of unauthenticated connections.
         pending: u32,
-        /// Slots that are left, for addresses of the roster.
+        /// The number of free slots, all reserved for roster addresses.
         kept_back: u32,
     },
-    /// `max_pending_per_address` is reached.
+    /// The source has reached `max_pending_per_address`.
     #[error(
-        "{pending} connections from this address, or from the IPv6 network around it, have not authenticated, which \
-         is what max_pending_per_address allows; closed unread"
+        "{pending} connections from this address or its IPv6 network have not authenticated, which is the limit \
+         set by max_pending_per_address; closed unread"
     )]
     Address {
-        /// Connections from this address, or from its /64, /56 or /48, that have not authenticated.
+        /// The number of unauthenticated connections from this address, or from its /64, /56 or /48.
         pending: u32,
     },
 }
 
 impl Refused {
-    /// What to report. The peer is told nothing.
+    /// Returns the status for events and metrics. Nothing is sent to the peer.
     pub fn status(&self) -> Status {
         match self {
             Self::NotAllowed => Status::NOT_ALLOWED,
@@ -388,7 +388,7 @@ impl Refused {
     }
 }
 
-/// Whether `address` is in one of `networks`, or there are none.
+/// Returns whether `address` is in one of `networks`. An empty list allows every address.
 pub fn allows(networks: &[IpNet], address: IpAddr) -> bool {
     let address = address.to_canonical();
     networks.is_empty() || networks.iter().any(|network| network.contains(&address))

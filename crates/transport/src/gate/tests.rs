@@ -1,3 +1,5 @@
+//! Unit tests of the gate, and a randomized comparison with a reference model.
+
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -18,19 +20,19 @@ fn ip(text: &str) -> IpAddr {
     text.parse().expect("an address")
 }
 
-/// A stranger's address, another one for each number.
-fn stranger(number: u32) -> IpAddr {
+/// Returns a distinct address outside the roster for each number.
+fn unknown(number: u32) -> IpAddr {
     IpAddr::from((0xcb00_0000 + number).to_be_bytes())
 }
 
-/// As after a valid handshake, without making one.
-fn prove(gate: &mut Gate, slot: Slot, now: Instant) {
-    let slot = gate.take_back(slot).unwrap();
-    gate.proven.insert(slot.address, now);
+/// Marks the slot's address as authenticated without running a handshake.
+fn mark_authenticated(gate: &mut Gate, slot: Slot, now: Instant) {
+    let slot = gate.free_slot(slot).unwrap();
+    gate.recent_peers.insert(slot.address, now);
 }
 
 fn fill(gate: &mut Gate, now: Instant) -> Vec<Slot> {
-    (0..).map_while(|number| gate.admit(stranger(number), now).ok()).collect()
+    (0..).map_while(|number| gate.admit(unknown(number), now).ok()).collect()
 }
 
 fn release_all(gate: &mut Gate, slots: impl IntoIterator<Item = Slot>) {
@@ -44,17 +46,17 @@ fn an_address_that_is_not_allowed_takes_no_slot() {
     let now = Instant::now();
     let allow = vec!["10.0.0.0/8".parse().expect("a network")];
     let mut gate = Gate::new(Terms { allow, ..terms(1, 1) }, [ip("192.0.2.1")]);
-    // The roster does not open what the allow list closes.
+    // Being on the roster does not override the allow list.
     let refused = gate.admit(ip("192.0.2.1"), now).unwrap_err();
     assert_eq!((refused, refused.status(), gate.pending()), (Refused::NotAllowed, Status::NOT_ALLOWED, 0));
     let slot = gate.admit(ip("::ffff:10.1.1.1"), now).unwrap();
-    // Full or not, a stranger learns nothing but that it is a stranger.
+    // The allow list is checked first, so the reason is the same when the gate is full.
     assert_eq!(gate.admit(ip("192.0.2.1"), now).unwrap_err(), Refused::NotAllowed);
     gate.release(slot);
 }
 
 #[test]
-fn both_limits_hold_and_slots_come_back() {
+fn both_limits_hold_and_released_slots_are_reusable() {
     let now = Instant::now();
     let mut gate = Gate::new(terms(3, 2), []);
     let first = gate.admit(ip("192.0.2.1"), now).unwrap();
@@ -70,7 +72,7 @@ fn both_limits_hold_and_slots_come_back() {
 }
 
 #[test]
-fn strangers_in_one_64_count_as_one() {
+fn unknown_addresses_in_one_ipv6_64_share_a_limit() {
     let now = Instant::now();
     let replica = ip("2001:db8::1");
     let mut gate = Gate::new(terms(64, 2), [replica]);
@@ -83,56 +85,56 @@ fn strangers_in_one_64_count_as_one() {
 }
 
 #[test]
-fn no_flood_takes_what_is_kept_back_for_a_replica() {
+fn a_flood_cannot_take_reserved_slots() {
     let now = Instant::now();
     let replicas = [ip("10.0.0.1"), ip("10.0.0.2"), ip("10.0.0.3")];
     let mut gate = Gate::new(terms(32, 16), replicas);
-    assert_eq!((gate.shares.kept_back, gate.shares.shared), (4, 20));
-    // One replica's address floods first, then many strangers.
+    assert_eq!((gate.shares.reserved, gate.shares.shared), (4, 20));
+    // One replica's address floods first, then many unknown addresses.
     let flood: Vec<_> = (0..16).map(|_| gate.admit(replicas[0], now).unwrap()).collect();
     assert_eq!(gate.admit(replicas[0], now).unwrap_err(), Refused::Address { pending: 16 });
-    let strangers = fill(&mut gate, now);
-    assert_eq!(strangers.len(), 8);
-    assert_eq!(gate.admit(stranger(99), now).unwrap_err(), Refused::Full { pending: 24, kept_back: 8 });
+    let unknown_sources = fill(&mut gate, now);
+    assert_eq!(unknown_sources.len(), 8);
+    assert_eq!(gate.admit(unknown(99), now).unwrap_err(), Refused::Full { pending: 24, kept_back: 8 });
     for replica in [replicas[1], replicas[2]] {
-        let kept: Vec<_> = (0..4).map(|_| gate.admit(replica, now).unwrap()).collect();
+        let reserved: Vec<_> = (0..4).map(|_| gate.admit(replica, now).unwrap()).collect();
         assert!(matches!(gate.admit(replica, now).unwrap_err(), Refused::Full { .. }));
-        release_all(&mut gate, kept);
+        release_all(&mut gate, reserved);
     }
-    release_all(&mut gate, flood.into_iter().chain(strangers));
-    assert_eq!((gate.pending(), gate.kept_in_use), (0, 0));
+    release_all(&mut gate, flood.into_iter().chain(unknown_sources));
+    assert_eq!((gate.pending(), gate.reserved_in_use), (0, 0));
 }
 
 #[test]
-fn small_gates_keep_back_what_they_can() {
+fn small_gates_reserve_fewer_slots() {
     for (max, per_address, roster, kept_back, shared) in [
         (256, 16, 2, 4, 248),
         (256, 16, 0, 0, 256),
         (256, 2, 3, 2, 250),
         (8, 8, 5, 1, 3),
         (6, 6, 5, 1, 1),
-        (5, 5, 5, 0, 5), // nobody else could ever connect
+        (5, 5, 5, 0, 5), // reserving would leave no slot for other sources
         (1, 1, 1, 0, 1),
         (2, 2, 1, 1, 1),
         (u32::MAX, u32::MAX, 1024, 4, u32::MAX - 4096),
     ] {
         let shares = Shares::new(&terms(max, per_address), roster);
-        assert_eq!((shares.kept_back, shares.shared), (kept_back, shared), "{max} {per_address} {roster}");
+        assert_eq!((shares.reserved, shares.shared), (kept_back, shared), "{max} {per_address} {roster}");
         assert!(shares.high_water() >= 1 && shares.high_water() <= shared);
     }
 }
 
 #[test]
-fn an_address_that_proved_itself_is_not_throttled_for_a_while() {
+fn an_authenticated_address_is_exempt_for_a_limited_time() {
     let start = Instant::now();
     let peer = ip("2001:db8::1");
     let mut gate = Gate::new(terms(64, 1), []);
     let slot = gate.admit(peer, start).unwrap();
-    prove(&mut gate, slot, start);
+    mark_authenticated(&mut gate, slot, start);
 
     let late = start + Duration::from_secs(60 * 60 - 1);
     let slots: Vec<_> = (0..10).map(|_| gate.admit(peer, late).unwrap()).collect();
-    // Its neighbours in the network have proved nothing.
+    // Other addresses in the same /64 are not exempt.
     let neighbour = gate.admit(ip("2001:db8::2"), late).unwrap();
     assert_eq!(gate.admit(ip("2001:db8::3"), late).unwrap_err(), Refused::Address { pending: 1 });
     gate.release(neighbour);
@@ -142,26 +144,26 @@ fn an_address_that_proved_itself_is_not_throttled_for_a_while() {
     let slot = gate.admit(peer, old).unwrap();
     assert_eq!(gate.admit(peer, old).unwrap_err(), Refused::Address { pending: 1 });
     gate.release(slot);
-    // A failed handshake, or other terms, prove nothing.
-    assert!(!gate.proven.contains(peer, old));
+    // A failed handshake earns no exemption, and new terms revoke an existing one.
+    assert!(!gate.recent_peers.contains(peer, old));
     let slot = gate.admit(peer, old).unwrap();
-    prove(&mut gate, slot, old);
+    mark_authenticated(&mut gate, slot, old);
     gate.replace_terms(terms(64, 1));
-    assert!(!gate.proven.contains(peer, old));
+    assert!(!gate.recent_peers.contains(peer, old));
 }
 
 #[test]
-fn proven_addresses_are_bounded_and_the_oldest_goes_first() {
+fn exempt_addresses_are_bounded_and_the_oldest_is_evicted() {
     let start = Instant::now();
     let mut gate = Gate::new(terms(1, 1), []);
     for number in 0..=u32::try_from(PROVEN_MAX).unwrap() {
         let now = start + Duration::from_millis(number.into());
-        let slot = gate.admit(stranger(number), now).unwrap();
-        prove(&mut gate, slot, now);
+        let slot = gate.admit(unknown(number), now).unwrap();
+        mark_authenticated(&mut gate, slot, now);
     }
     let now = start + Duration::from_secs(2);
-    assert_eq!(gate.proven.len(), PROVEN_MAX);
-    assert!(!gate.proven.contains(stranger(0), now) && gate.proven.contains(stranger(1), now));
+    assert_eq!(gate.recent_peers.len(), PROVEN_MAX);
+    assert!(!gate.recent_peers.contains(unknown(0), now) && gate.recent_peers.contains(unknown(1), now));
 }
 
 #[test]
@@ -174,39 +176,39 @@ fn each_connection_has_its_own_deadline() {
 }
 
 #[test]
-fn strangers_are_told_busy_above_the_mark_and_later_the_fuller_it_is() {
+fn unknown_sources_get_busy_above_the_high_water_mark_with_growing_waits() {
     let now = Instant::now();
     let (replica, known) = (ip("10.0.0.1"), ip("192.0.2.1"));
     let mut gate = Gate::new(terms(24, 24), [replica]);
     let slot = gate.admit(known, now).unwrap();
-    prove(&mut gate, slot, now);
+    mark_authenticated(&mut gate, slot, now);
     let (replica, known) = (gate.admit(replica, now).unwrap(), gate.admit(known, now).unwrap());
     let mut waits = Vec::new();
     let mut slots = Vec::new();
     for number in 0..19 {
-        slots.push(gate.admit(stranger(number), now).unwrap());
+        slots.push(gate.admit(unknown(number), now).unwrap());
         match gate.availability(&slots[0], now) {
             Availability::Open => assert!(waits.is_empty()),
             Availability::Busy { retry_after_ms } => waits.push(retry_after_ms),
-            _ => unreachable!("not asked to drain"),
+            _ => unreachable!("the gate is not draining"),
         }
         assert_eq!(gate.availability(&replica, now), Availability::Open);
         assert_eq!(gate.availability(&known, now), Availability::Open);
     }
-    // 20 are shared; the 16th is above three quarters of them.
+    // There are 20 shared slots, so the 16th exceeds the high-water mark.
     assert_eq!((slots.len(), waits.len()), (19, 5));
     assert!(waits.is_sorted_by(|a, b| a < b) && waits[0] > RETRY_AFTER_MS_MIN);
     assert_eq!(waits[4], RETRY_AFTER_MS_MAX);
-    // Less load, and it is open again.
+    // The gate opens again when the load drops.
     release_all(&mut gate, slots.drain(1..6));
     assert_eq!(gate.availability(&slots[0], now), Availability::Open);
-    // Once proofs are old, a stranger is a stranger.
+    // An address whose exemption has expired is an unknown source again.
     slots.extend(fill(&mut gate, now));
     assert!(matches!(gate.availability(&known, now + PROVEN_FOR), Availability::Busy { .. }));
 }
 
 #[test]
-fn draining_is_told_to_everyone_that_is_read() {
+fn draining_applies_to_every_admitted_connection() {
     let now = Instant::now();
     let replica = ip("10.0.0.1");
     let mut gate = Gate::new(terms(8, 8), [replica]);
@@ -217,8 +219,8 @@ fn draining_is_told_to_everyone_that_is_read() {
     let slots = fill(&mut gate, now);
     let draining = Availability::Draining { retry_after_ms: RETRY_AFTER_MS_MAX };
     assert_eq!(gate.availability(slots.first().unwrap(), now), draining);
-    // The limits hold all the same.
-    assert!(matches!(gate.admit(stranger(99), now), Err(Refused::Full { .. })));
+    // The limits still apply.
+    assert!(matches!(gate.admit(unknown(99), now), Err(Refused::Full { .. })));
 }
 
 #[test]
@@ -228,30 +230,30 @@ fn terms_and_roster_change_without_losing_count() {
     let mut gate = Gate::new(terms(16, 8), [replica]);
     let mut slots: Vec<_> = (0..8).map(|_| gate.admit(replica, now).unwrap()).collect();
     slots.extend(fill(&mut gate, now));
-    assert_eq!((gate.pending(), gate.kept_in_use), (16, 4));
+    assert_eq!((gate.pending(), gate.reserved_in_use), (16, 4));
 
     gate.replace_terms(Terms { handshake_timeout: TIMEOUT * 2, ..terms(4, 4) });
-    assert_eq!((gate.pending(), gate.kept_in_use, gate.shares.kept_back), (16, 2, 2));
+    assert_eq!((gate.pending(), gate.reserved_in_use, gate.shares.reserved), (16, 2, 2));
     assert_eq!(gate.admit(replica, now).unwrap_err(), Refused::Full { pending: 16, kept_back: 0 });
     assert!(matches!(
         gate.availability(&slots[8], now),
         Availability::Busy { retry_after_ms: RETRY_AFTER_MS_MAX }
     ));
 
-    // Who leaves the roster counts with its network from here on.
+    // An address removed from the roster now counts with its /64.
     gate.replace_terms(terms(32, 8));
     gate.replace_roster([other]);
     assert_eq!(gate.admit(replica, now).unwrap_err(), Refused::Address { pending: 8 });
     slots.push(gate.admit(other, now).unwrap());
-    // And whoever comes onto it, alone.
+    // An address added to the roster counts on its own.
     gate.replace_roster([ip("::ffff:10.0.0.1"), replica]);
     slots.push(gate.admit(ip("10.0.0.1"), now).unwrap());
     release_all(&mut gate, slots);
-    assert_eq!((gate.pending(), gate.kept_in_use, gate.counts.len()), (0, 0, 0));
+    assert_eq!((gate.pending(), gate.reserved_in_use, gate.counts.len()), (0, 0, 0));
 }
 
 #[test]
-fn a_slot_of_another_gate_changes_nothing() {
+fn releasing_another_gates_slot_has_no_effect() {
     let now = Instant::now();
     let (mut one, mut two) = (Gate::new(terms(8, 8), []), Gate::new(terms(8, 8), []));
     let foreign = one.admit(ip("192.0.2.1"), now).unwrap();
@@ -263,11 +265,11 @@ fn a_slot_of_another_gate_changes_nothing() {
 
 #[test]
 fn the_roster_is_bounded() {
-    let addresses = (0..5000).map(stranger);
+    let addresses = (0..5000).map(unknown);
     assert_eq!(Gate::new(terms(8, 8), addresses).roster.len(), ROSTER_ADDRESSES_MAX);
 }
 
-/// Replica 0's handshake with replica 1, at the acceptor's end.
+/// Runs a handshake from replica 0 to replica 1 and returns the acceptor's result.
 fn handshake() -> Authenticated<()> {
     let text = "[cluster]\nname = 'orders'\n[cluster.auth]\nshared_secret = 'this is a test and 32 bytes long'\n\
                 [[cluster.nodes]]\nid = 0\naddress = '127.0.0.1:1'\n[[cluster.nodes]]\nid = 1\naddress = '127.0.0.1:2'\n";
@@ -283,7 +285,7 @@ fn handshake() -> Authenticated<()> {
 }
 
 #[test]
-fn only_a_link_that_proved_itself_lifts_the_throttle() {
+fn only_a_successful_handshake_lifts_the_per_address_limit() {
     let now = Instant::now();
     let peer = ip("192.0.2.1");
     let mut gate = Gate::new(terms(8, 1), []);
@@ -296,7 +298,7 @@ fn only_a_link_that_proved_itself_lifts_the_throttle() {
     let _slots = [gate.admit(peer, now).unwrap(), gate.admit(peer, now).unwrap()];
 }
 
-/// Who owns a /56 or a /48 has no end of /64s, and does not take all slots with them.
+/// The owner of a /56 or a /48 has many /64s, but must not get all slots with them.
 #[test]
 fn ipv6_networks_are_bounded() {
     let now = Instant::now();
@@ -304,12 +306,12 @@ fn ipv6_networks_are_bounded() {
         let mut gate = Gate::new(terms(256, 4), [ip("2001:db8:0:ff::1")]);
         let address = |number: u128| {
             let network = 0x2001_0db8_u128 << 96;
-            // Another /56 each time where it is about the /48.
+            // When testing the /48, use a different /56 for each address.
             let subnet = if prefix == 56 { number } else { number << 8 };
             IpAddr::from(std::net::Ipv6Addr::from_bits(network | subnet << 64 | 7))
         };
         let admitted: Vec<_> = (0..200).map_while(|number| gate.admit(address(number), now).ok()).collect();
-        assert_eq!(admitted.len(), at_most, "of a /{prefix}");
+        assert_eq!(admitted.len(), at_most, "slots for one /{prefix}");
         let refused = Refused::Address { pending: u32::try_from(at_most).unwrap() };
         assert_eq!(gate.admit(address(201), now).unwrap_err(), refused);
         let _elsewhere = gate.admit(ip("2001:db8:7::1"), now).unwrap();
@@ -321,9 +323,9 @@ fn ipv6_networks_are_bounded() {
     }
 }
 
-/// Several replicas on one machine: each of them may dial as if it were alone.
+/// Each of several replicas on one machine gets the full per-address limit.
 #[test]
-fn replicas_that_share_an_address_have_room_each() {
+fn replicas_that_share_an_address_each_get_the_limit() {
     let now = Instant::now();
     let address = ip("10.0.0.1");
     let mut gate = Gate::new(terms(64, 4), [address, address, address]);
@@ -332,7 +334,7 @@ fn replicas_that_share_an_address_have_room_each() {
 }
 
 mod model {
-    //! A gate against a model that counts everything anew each time, from a seed.
+    //! Compares the gate, under seeded random operations, with a model that recomputes every count.
 
     use std::collections::BTreeSet;
 
@@ -351,7 +353,7 @@ mod model {
         }
     }
 
-    /// The connections that are pending, and nothing that could be derived from them.
+    /// The limits and the pending connections, with no derived counters.
     struct Model {
         max_pending: u32,
         per_address: u32,
@@ -380,7 +382,7 @@ mod model {
             u32::try_from(self.open.len()).unwrap()
         }
 
-        fn kept_back(&self) -> u32 {
+        fn reserved(&self) -> u32 {
             let addresses = u32::try_from(self.roster.len()).unwrap();
             if addresses == 0 || addresses >= self.max_pending {
                 return 0;
@@ -391,29 +393,30 @@ mod model {
                 .unwrap()
         }
 
-        /// Slots that are free, and not for others.
+        /// Whether `address` is within its limits and a slot is free that is not reserved for another
+        /// address.
         fn admits(&self, address: IpAddr) -> bool {
-            let kept = self.kept_back();
+            let reserved = self.reserved();
             let for_others: u32 = self
                 .roster
                 .iter()
                 .filter(|other| **other != address)
-                .map(|other| kept.saturating_sub(self.count(*other)))
+                .map(|other| reserved.saturating_sub(self.count(*other)))
                 .sum();
-            let own = self.roster.contains(&address) && self.count(address) < kept;
-            let stranger = !self.roster.contains(&address);
-            let has_room = |(prefix, times): (u8, u32)| {
+            let own = self.roster.contains(&address) && self.count(address) < reserved;
+            let unknown = !self.roster.contains(&address);
+            let within_limit = |(prefix, multiplier): (u8, u32)| {
                 let within = |other: IpAddr| match (address, other) {
-                    (IpAddr::V6(a), IpAddr::V6(b)) if stranger && !self.roster.contains(&other) => {
+                    (IpAddr::V6(a), IpAddr::V6(b)) if unknown && !self.roster.contains(&other) => {
                         a.octets()[..usize::from(prefix / 8)] == b.octets()[..usize::from(prefix / 8)]
                     }
                     _ => false,
                 };
                 let count = self.open.iter().filter(|(_, other)| within(*other)).count();
-                u32::try_from(count).unwrap() < times * self.per_address
+                u32::try_from(count).unwrap() < multiplier * self.per_address
             };
             self.total() < self.max_pending
-                && NETWORKS.into_iter().all(has_room)
+                && NETWORKS.into_iter().all(within_limit)
                 && self.count(address) < self.per_address
                 && (own || self.total() + for_others < self.max_pending)
         }
@@ -438,7 +441,7 @@ mod model {
             .collect();
         let mut model = Model { max_pending: 16, per_address: 6, roster: BTreeSet::new(), open: Vec::new() };
         let mut gate = Gate::new(terms(16, 6), []);
-        // Whether the kept-back slots may be taken by connections from before a reload.
+        // False while connections from before a reload may still occupy reserved slots.
         let mut settled = true;
         for step in 0..400 {
             let context = format!("seed {seed}, step {step}");
@@ -446,11 +449,11 @@ mod model {
             match random.below(100) {
                 0..60 => {
                     let address = pool[random.below(24) as usize];
-                    let own = model.roster.contains(&address) && model.count(address) < model.kept_back();
+                    let own = model.roster.contains(&address) && model.count(address) < model.reserved();
                     let expected = model.admits(address);
                     let admitted = gate.admit(address, now);
                     assert_eq!(admitted.is_ok(), expected, "{context}: {address} {admitted:?}");
-                    assert!(!settled || !own || expected, "{context}: {address} has a kept-back slot");
+                    assert!(!settled || !own || expected, "{context}: {address} has a reserved slot");
                     if let Ok(slot) = admitted {
                         model.open.push((slot, address));
                         assert!(model.total() <= model.max_pending, "{context}");
@@ -483,16 +486,19 @@ mod model {
             let unused: u32 = model
                 .roster
                 .iter()
-                .map(|address| model.kept_back().saturating_sub(model.count(*address)))
+                .map(|address| model.reserved().saturating_sub(model.count(*address)))
                 .sum();
-            let room = model.total() + unused <= model.max_pending;
-            assert!(!settled || room, "{context}");
-            settled = room;
+            let reserved_are_free = model.total() + unused <= model.max_pending;
+            assert!(!settled || reserved_are_free, "{context}");
+            settled = reserved_are_free;
             assert_eq!(gate.pending(), model.total(), "{context}");
         }
         for (slot, _) in model.open {
             gate.release(slot);
         }
-        assert_eq!((gate.pending(), gate.kept_in_use, gate.counts.len(), gate.networks.len()), (0, 0, 0, 0));
+        assert_eq!(
+            (gate.pending(), gate.reserved_in_use, gate.counts.len(), gate.networks.len()),
+            (0, 0, 0, 0)
+        );
     }
 }

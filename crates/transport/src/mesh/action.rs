@@ -1,4 +1,4 @@
-//! What a [`Mesh`](super::Mesh) wants done.
+//! The outputs of a [`Mesh`](super::Mesh): actions for the driver, admission verdicts and operator warnings.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,9 +9,9 @@ use replink_handshake::Peer;
 use super::DownReason;
 use crate::Lack;
 
-/// The driver's name for one link. It chooses them, and never gives one twice.
+/// Identifies one link. The driver assigns the ids and never reuses one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "a number that names a link")]
+#[expect(clippy::exhaustive_structs, reason = "a plain identifier")]
 pub struct LinkId(pub u64);
 
 impl fmt::Display for LinkId {
@@ -20,164 +20,170 @@ impl fmt::Display for LinkId {
     }
 }
 
-/// One thing for the driver to do, in the order in which they come.
+/// An instruction for the driver. Actions must be carried out in the order in which they are returned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Action {
-    /// Connect and shake hands. Answered exactly once, within the handshake's deadline: with
-    /// `established` or with `dial_failed`.
+    /// Connect to a peer and run the handshake. Report the outcome exactly once, within the handshake
+    /// deadline, with `established` or `dial_failed`.
     Dial {
-        /// Whom.
+        /// The replica to dial.
         peer: ReplicaId,
-        /// On which of the pair's lanes.
+        /// The lane to dial.
         lane: u16,
     },
-    /// Send a `LinkPing` and report its counter with `pinged`.
+    /// Send a `LinkPing`, then report its counter with `pinged`.
     Ping {
-        /// Where.
+        /// The link to ping.
         link: LinkId,
     },
-    /// Send what is queued, then a `LinkGoodbye`, then nothing ([C-3](crate::protocol#c-3)). What comes is delivered
-    /// until [`Action::Down`], which follows when the peer's goodbye or the end of the stream is reported, and comes
-    /// first where nothing more is to be delivered. Once both ends have said goodbye, or the stream has ended, report
-    /// `closed`. If that takes longer than [`leave_max`](super::MeshSettings::leave_max), a [`Action::Close`] follows.
+    /// Close a link gracefully: send the queued frames, then a `LinkGoodbye`, then nothing more
+    /// ([C-3](crate::protocol#c-3)).
+    ///
+    /// Keep delivering incoming frames until [`Action::Down`]. The mesh emits it when the driver reports the
+    /// peer's goodbye or the end of the stream, or right away if nothing more may be delivered. Report
+    /// `closed` once both ends have sent a goodbye or the stream has ended. If that takes longer than
+    /// [`leave_max`](super::MeshSettings::leave_max), an [`Action::Close`] follows.
     Goodbye {
-        /// Where.
+        /// The link to close.
         link: LinkId,
-        /// Why.
+        /// The reason to put in the `LinkGoodbye`.
         reason: GoodbyeReason,
     },
-    /// Take the link out, to be given to another process. Nothing about this link needs to be
-    /// reported any more.
+    /// Export the link to another process. The driver need not report anything more about it.
     HandOver {
-        /// Which.
+        /// The link to export.
         link: LinkId,
     },
-    /// End the connection at once. Nothing about this link needs to be reported any more.
+    /// Close the connection immediately. The driver need not report anything more about it.
     Close {
-        /// Which.
+        /// The link to close.
         link: LinkId,
     },
-    /// A link is up: for the embedder. Exactly one [`Action::Down`] or [`Action::Renewed`] follows. Another link of the
-    /// same peer and lane may still be leaving: what is delivered of that one comes first ([C-3](crate::protocol#c-3)).
+    /// Notify the embedder that a link is up. Exactly one [`Action::Down`] or [`Action::Renewed`] follows.
+    ///
+    /// An older link of the same peer and lane may still be closing. Deliver its frames first
+    /// ([C-3](crate::protocol#c-3)).
     Up {
-        /// Which.
+        /// The new link.
         link: LinkId,
-        /// Who is at the other end.
+        /// The peer's identity and the negotiated parameters.
         peer: Peer,
-        /// Where the other end is.
+        /// The peer's address.
         address: SocketAddr,
     },
-    /// A link is down: for the embedder. Frames that still come on it are not for it.
+    /// Notify the embedder that a link is down. Frames that still arrive on it must not be delivered.
     Down {
-        /// Which.
+        /// The link that went down.
         link: LinkId,
-        /// Who was at the other end.
+        /// The replica at the other end.
         peer: ReplicaId,
-        /// Which of the pair's lanes it was.
+        /// The link's lane.
         lane: u16,
-        /// Why.
+        /// Why the link went down.
         reason: DownReason,
     },
-    /// In the place of [`Action::Down`]: nothing more is to be delivered of a link, and nothing was lost of it, since
-    /// both ends have said what they had; another link of the same peer and lane has its place, and was up before.
+    /// Notify the embedder that a link was replaced without loss. Emitted instead of [`Action::Down`] when
+    /// both ends have sent all their frames and a successor on the same peer and lane is already up. Nothing
+    /// more is delivered from the old link.
     Renewed {
-        /// Which.
+        /// The old link.
         link: LinkId,
-        /// Who is at the other end.
+        /// The replica at the other end.
         peer: ReplicaId,
-        /// Which of the pair's lanes it was.
+        /// The lane of both links.
         lane: u16,
-        /// The link that has its place.
+        /// The successor.
         by: LinkId,
     },
-    /// For the operator.
+    /// Report a warning to the operator.
     Warn(MeshWarning),
 }
 
-/// What to do with a peer that has proved itself.
+/// The mesh's decision on a peer that has completed the handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[must_use = "a peer that is refused must be told, and one that is admitted reported"]
-#[expect(clippy::exhaustive_enums, reason = "a driver has to carry out each one, also if it is new")]
+#[must_use = "send a refused peer its reject, and report an admitted peer with `established`"]
+#[expect(clippy::exhaustive_enums, reason = "drivers must handle every verdict, including future ones")]
 pub enum Verdict {
-    /// Admit it, and report it with [`Mesh::established`].
+    /// Admit the peer and report the link with [`Mesh::established`](super::Mesh::established).
     Admit,
-    /// Admit it, and report it with [`Mesh::established`]: it takes over from this link, and
-    /// perhaps from links on other lanes.
+    /// Admit the peer and report the link with [`Mesh::established`](super::Mesh::established). The new link
+    /// replaces `old`, and possibly links on other lanes.
     Supersede {
-        /// The first link that it takes over from.
+        /// The first link that is replaced.
         old: LinkId,
     },
-    /// Admit it, without making it a link: it only wants to know whether it could be one. Its pings
-    /// are to be answered, and nothing that comes on it is for the embedder.
+    /// Admit the peer as a probe, which only tests whether a link is possible. Answer its pings, but do not
+    /// report it as a link or deliver its frames.
     Probe,
-    /// Refuse it with a late reject ([H-9](crate::protocol#h-9)).
+    /// Refuse the peer with a late reject ([H-9](crate::protocol#h-9)).
     Refuse {
-        /// Why.
+        /// The status to put in the reject.
         status: Status,
-        /// When to come back, in milliseconds; 0 where that is not said.
+        /// How long the peer should wait before it retries, in milliseconds; 0 if unspecified.
         retry_after_ms: u32,
     },
 }
 
-/// Something that an operator has to look at; its text says at what.
+/// A condition that needs an operator's attention. The `Display` text says what to check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum MeshWarning {
-    /// Two processes say that they are the same replica, and both hold its key: the one whose link stays has
-    /// answered a ping since the other one came.
+    /// Two processes claim the same replica id, and both hold its key. The process that keeps its link has
+    /// answered a ping since the other one connected.
     Duplicate {
-        /// The replica.
+        /// The replica id that both claim.
         peer: ReplicaId,
-        /// Where the one is whose link stays.
+        /// The address of the process that keeps its link.
         kept: SocketAddr,
-        /// Where the one is that was turned away.
+        /// The address of the process that was refused.
         refused: SocketAddr,
     },
-    /// Two processes with one incarnation take a link from each other, from two addresses in turn: a copy of a
-    /// process, or of its machine, runs beside the original.
+    /// Two processes with the same incarnation keep taking a link from each other, from two addresses. A copy
+    /// of a process or of its machine is running alongside the original.
     Cloned {
-        /// The replica.
+        /// The replica id that both claim.
         peer: ReplicaId,
-        /// Where the two are.
+        /// The addresses of the two processes.
         addresses: [SocketAddr; 2],
     },
-    /// A peer that is to dial us has no link with us, and has not come for a while: only it can say why, if it is there.
+    /// A peer that should dial this replica has had no link for some time. Only that peer's log can show why.
     Absent {
-        /// The peer.
+        /// The absent replica.
         peer: ReplicaId,
     },
-    /// A peer that dials us has made fewer links than we have lanes.
+    /// A peer that dials this replica has opened fewer links than there are lanes.
     LanesMissing {
-        /// The peer.
+        /// The dialing replica.
         peer: ReplicaId,
-        /// How many of its links are up.
+        /// The number of its links that are up.
         up: u16,
-        /// How many there should be.
+        /// The configured number of lanes.
         lanes: u16,
     },
-    /// A link is weaker than this end would have had it; said once of each peer, until one has it all.
+    /// A link lacks protection that this end offers. Emitted once per peer, and again only after that peer
+    /// has had a fully protected link.
     Weaker {
-        /// The peer.
+        /// The replica at the other end.
         peer: ReplicaId,
-        /// Where it is.
+        /// The peer's address.
         address: SocketAddr,
-        /// What the link does not have.
+        /// The protection that the link lacks.
         missing: Flags,
     },
-    /// A peer sent what its role may not.
+    /// A peer sent a command that its role does not permit.
     Denied {
-        /// The peer.
+        /// The sending replica.
         peer: ReplicaId,
-        /// Where it is.
+        /// The peer's address.
         address: SocketAddr,
-        /// What it sent.
+        /// The denied command.
         command: Command,
     },
 }
 
 impl MeshWarning {
-    /// Whom it is about.
+    /// Returns the replica that the warning is about.
     pub fn peer(&self) -> ReplicaId {
         match *self {
             Self::Duplicate { peer, .. }
@@ -189,7 +195,7 @@ impl MeshWarning {
         }
     }
 
-    /// One word for what it is about, for events.
+    /// Returns the warning's stable name, as used in events.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Duplicate { .. } => "duplicate_replica",
@@ -207,19 +213,19 @@ impl fmt::Display for MeshWarning {
         match *self {
             Self::Duplicate { peer, kept, refused } => write!(
                 f,
-                "two processes are replica {peer}: the one at {kept} keeps its link, the one at {refused} was \
-                 refused; stop one of them, or give it an id of its own"
+                "two processes claim to be replica {peer}: the one at {kept} keeps its link, the one at {refused} was \
+                 refused; stop one of them, or give it its own id"
             ),
             Self::Cloned { peer, addresses: [one, other] } => write!(
                 f,
-                "two copies of one process are replica {peer}, at {one} and at {other}, and take the link from each \
-                 other; a copy of a process or of its machine must not go on beside the original: stop one of them, \
-                 and restart it with an id of its own"
+                "two copies of one process are running as replica {peer}, at {one} and at {other}, and keep taking the \
+                 link from each other; a copy of a process or machine must not run alongside the original: stop one \
+                 of them and restart it with its own id"
             ),
             Self::Absent { peer } => write!(
                 f,
-                "replica {peer}, which is to dial this one, has not come: is it started, does its cluster.nodes have this \
-                 replica, and does anything between the two let it through? its log says more"
+                "replica {peer} should dial this replica but has not connected; check that it is running, that its \
+                 cluster.nodes lists this replica, and that no firewall blocks it; its log has the details"
             ),
             Self::LanesMissing { peer, up, lanes } => write!(
                 f,
@@ -231,7 +237,7 @@ impl fmt::Display for MeshWarning {
             }
             Self::Denied { peer, address, command } => write!(
                 f,
-                "replica {peer} at {address} sent {command}, which its role may not; the link was ended; check \
+                "replica {peer} at {address} sent {command}, which its role does not permit; the link was closed; check \
                  its role in cluster.nodes on both ends"
             ),
         }
@@ -243,9 +249,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_warning_has_its_word() {
+    fn warning_kinds_are_stable() {
         let (peer, address) = (ReplicaId(1), SocketAddr::from(([192, 0, 2, 1], 7400)));
-        for (warning, word) in [
+        for (warning, name) in [
             (MeshWarning::Duplicate { peer, kept: address, refused: address }, "duplicate_replica"),
             (MeshWarning::Cloned { peer, addresses: [address; 2] }, "cloned_replica"),
             (MeshWarning::Absent { peer }, "peer_absent"),
@@ -253,7 +259,7 @@ mod tests {
             (MeshWarning::Weaker { peer, address, missing: Flags::SEALED }, "weaker_link"),
             (MeshWarning::Denied { peer, address, command: Command::PREPARE }, "not_permitted"),
         ] {
-            assert_eq!((warning.kind(), warning.peer()), (word, peer));
+            assert_eq!((warning.kind(), warning.peer()), (name, peer));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Why a link is no longer up.
+//! The reasons why a link goes down, with their stable names and messages.
 
 use std::fmt;
 use std::io;
@@ -9,23 +9,24 @@ use replink_handshake::PeerReject;
 
 use crate::InboundError;
 
-/// Why a link is no longer up (section 4: a peer has *left*, or it was *lost*).
+/// Why a link went down. Section 4 of the protocol distinguishes a peer that *left* with a goodbye from one
+/// that was *lost*.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum DownReason {
-    /// The peer said goodbye.
+    /// The peer closed the link with a goodbye.
     Left(GoodbyeReason),
-    /// We said goodbye.
+    /// This end closed the link with a goodbye.
     Ended(GoodbyeReason),
-    /// Nobody said goodbye.
+    /// The link ended without a goodbye.
     Lost(Loss),
-    /// A newer link of the same peer took over.
+    /// A newer link of the same peer replaced this one.
     Superseded,
-    /// The acceptor refused our Finish after all ([H-9](crate::protocol#h-9)).
+    /// The acceptor answered this end's Finish with a late reject ([H-9](crate::protocol#h-9)).
     Rejected(PeerReject),
-    /// The peer sent what its role may not.
+    /// The peer sent a command that its role does not permit.
     Denied(Command),
-    /// Another process has the link now; the peer does not notice.
+    /// The link was handed off to another process. The peer does not notice.
     HandedOver,
 }
 
@@ -33,24 +34,24 @@ pub enum DownReason {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Loss {
-    /// The connection ended: the peer's process, or somebody on the way, closed it.
+    /// The peer's process or a middlebox closed the connection.
     Ended,
-    /// The connection was reset: the peer's process was killed, its machine has restarted, or somebody on the way
-    /// drops what it knows nothing of.
+    /// The connection was reset: the peer's process was killed, its machine restarted, or a middlebox no
+    /// longer knows the connection.
     Reset,
-    /// The system gave the connection up: nothing that was sent was acknowledged.
+    /// The operating system gave up on the connection because sent data was not acknowledged.
     TimedOut,
-    /// The peer broke the protocol.
+    /// The peer violated the protocol.
     Violation(InboundError),
-    /// Nothing was heard for this long, which is `heartbeat_timeout` or more.
+    /// Nothing was received for this long, which is at least `heartbeat_timeout`.
     Silent(Duration),
-    /// This end could not serve it: the system would not watch one more connection, the shard that had it is gone, or was
-    /// late to give it to another process. The log says which. The peer is not at fault.
+    /// This end could not serve the link: the socket could not be registered for polling, or the owning shard
+    /// is gone or missed the hand-off deadline. The log says which. The peer is not at fault.
     Unserved,
 }
 
 impl Loss {
-    /// What it means for a connection that a socket says this of it.
+    /// Classifies a socket error.
     pub fn of(error: io::ErrorKind) -> Self {
         match error {
             io::ErrorKind::ConnectionReset
@@ -66,8 +67,8 @@ impl Loss {
 }
 
 impl DownReason {
-    /// One word of a closed list: for events, and the label `reason` of metrics. What it does not say, the text
-    /// of this reason does.
+    /// Returns the reason's stable name, as used in events and in the `reason` label of metrics. The
+    /// `Display` text has the details.
     pub fn name(&self) -> &'static str {
         match *self {
             Self::Left(GoodbyeReason::SHUTDOWN) => "goodbye_shutdown",
@@ -94,7 +95,7 @@ impl DownReason {
         }
     }
 
-    /// Every word that [`DownReason::name`] has.
+    /// Every value that [`DownReason::name`] returns.
     pub const NAMES: [&'static str; 16] = [
         "goodbye_shutdown",
         "goodbye_superseded",
@@ -114,8 +115,8 @@ impl DownReason {
         "handed_over",
     ];
 
-    /// What the peer is told before the link ends, where it is at fault ([C-3](crate::protocol#c-3)); `None` where it
-    /// is not, or has refused us.
+    /// Returns the goodbye reason to send to a peer that is at fault ([C-3](crate::protocol#c-3)). Returns
+    /// `None` if the peer is not at fault or has rejected this end.
     pub fn owed(&self) -> Option<GoodbyeReason> {
         match self {
             Self::Lost(Loss::Violation(error)) => owed_for(error),
@@ -125,8 +126,8 @@ impl DownReason {
     }
 }
 
-/// What a peer is told that has sent such a thing (C-3); `None` if it was a refusal, after which it listens to
-/// nothing.
+/// Returns the goodbye reason for a peer that caused `error` (C-3). Returns `None` after a late reject,
+/// because the peer processes nothing after sending one.
 pub(crate) fn owed_for(error: &InboundError) -> Option<GoodbyeReason> {
     match *error {
         InboundError::LateReject(_) => None, // H-9
@@ -147,17 +148,17 @@ impl fmt::Display for DownReason {
                  cluster.link.max_frame_size; compare it on both ends",
             ),
             Self::Left(GoodbyeReason::NOT_PERMITTED) => f.write_str(
-                "the peer left: not_permitted: this replica sent a command that its role may not send by the peer's \
-                 cluster.nodes; compare role on both ends",
+                "the peer left: not_permitted: this replica sent a command that its role in the peer's cluster.nodes \
+                 does not permit; compare role on both ends",
             ),
             Self::Left(reason) => write!(f, "the peer left: {reason}"),
             Self::Ended(reason) => write!(f, "we left: {reason}"),
             Self::Lost(loss) => write!(f, "lost: {loss}"),
             Self::Superseded => f.write_str("a newer link took over"),
-            // The flags had been agreed on; what is left is the lane.
+            // The flags were already agreed in the handshake, so only the lane can be the mismatch.
             Self::Rejected(reject) if reject.authenticated && reject.status == Status::POLICY_MISMATCH => write!(
                 f,
-                "replica {} rejected us with {}, authenticated: it has no place for a link of this lane; compare \
+                "replica {} rejected us with {}, authenticated: it does not have this lane; compare \
                  cluster.link.lanes on both ends",
                 reject.from, reject.status
             ),
@@ -176,15 +177,15 @@ impl fmt::Display for Loss {
         match self {
             Self::Ended => f.write_str("the connection ended without a goodbye"),
             Self::Unserved => f.write_str(
-                "this replica could not serve the connection: its system would not watch one more, or one of its \
-                 shards is gone; its log says which",
+                "this replica could not serve the connection: the socket could not be registered for polling, or a \
+                 shard is gone; see this replica's log",
             ),
             Self::Reset => f.write_str(
-                "the connection was reset: the peer's process was killed, its machine restarted, or something on \
-                 the way dropped the connection",
+                "the connection was reset: the peer's process was killed, its machine restarted, or a middlebox \
+                 dropped the connection",
             ),
             Self::TimedOut => f.write_str(
-                "the connection timed out: the peer's machine acknowledged nothing of what was sent",
+                "the connection timed out: the peer's machine did not acknowledge the data sent",
             ),
             Self::Violation(error) if owed_for(error) == Some(GoodbyeReason::FRAME_TOO_LARGE) => {
                 write!(f, "{error}, which is cluster.link.max_frame_size here; compare it on both ends")
@@ -193,8 +194,8 @@ impl fmt::Display for Loss {
             Self::Silent(silence) => write!(
                 f,
                 "nothing was heard for {:.1} s (cluster.link.heartbeat_timeout): the peer's process hangs, its machine \
-                 is gone, or the network drops what it sends; if such links come up and fall silent again and again, \
-                 the network drops large packets only: see net.ipv4.tcp_mtu_probing",
+                 is down, or the network drops its packets; if links repeatedly come up and then fall silent, the \
+                 network may be dropping only large packets: see net.ipv4.tcp_mtu_probing",
                 silence.as_secs_f64()
             ),
         }
@@ -211,11 +212,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_end_has_its_word() {
+    fn down_reason_names_are_stable() {
         let size = |found, limit| InboundError::Frame(FrameError::Size { found, limit });
         let violation = |error| DownReason::Lost(Loss::Violation(error));
         let reject = PeerReject::new(ReplicaId(1), Status::DUPLICATE_REPLICA, 0, true);
-        let words = [
+        let cases = [
             (DownReason::Left(GoodbyeReason::SHUTDOWN), "goodbye_shutdown"),
             (DownReason::Left(GoodbyeReason::SUPERSEDED), "goodbye_superseded"),
             (DownReason::Left(GoodbyeReason::KEY_RETIRED), "goodbye_key_retired"),
@@ -240,15 +241,15 @@ mod tests {
             (DownReason::Denied(Command::PREPARE), "not_permitted"),
             (DownReason::HandedOver, "handed_over"),
         ];
-        for (reason, word) in words {
-            assert_eq!(reason.name(), word, "{reason}");
+        for (reason, name) in cases {
+            assert_eq!(reason.name(), name, "{reason}");
         }
-        let used: BTreeSet<_> = words.into_iter().map(|(_, word)| word).collect();
+        let used: BTreeSet<_> = cases.into_iter().map(|(_, name)| name).collect();
         assert_eq!(used, DownReason::NAMES.into_iter().collect());
     }
 
     #[test]
-    fn what_a_socket_says_is_told_as_what_it_means() {
+    fn socket_errors_map_to_losses() {
         use io::ErrorKind as Kind;
         for kind in [Kind::ConnectionReset, Kind::ConnectionAborted, Kind::BrokenPipe, Kind::NotConnected] {
             assert_eq!(Loss::of(kind), Loss::Reset);

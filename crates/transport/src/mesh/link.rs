@@ -1,4 +1,4 @@
-//! One established link, as the mesh knows it.
+//! The mesh's state for one link: liveness, pings, renewal timers and graceful close.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -12,52 +12,54 @@ use super::{
     ARRIVING_INTERVAL, DownReason, LANES_WAIT_MAX, MeshSettings, PINGS_UNDER_WAY_MAX, RETIRE_SPREAD,
 };
 
-/// One established link.
+/// The state of one established link. The link is *up* until `closing` is set.
 pub(super) struct LinkState {
     pub(super) peer: Peer,
     pub(super) address: SocketAddr,
     since: Instant,
-    /// Another process had it before, and did not say for how long: it may be as old as it can get.
-    pub(super) was_taken_over: bool,
+    /// Whether the link was imported from another process. Its true age is then unknown, so it counts as old.
+    pub(super) imported: bool,
     heard: Instant,
-    /// The last time at which the peer was demonstrably there: its handshake, or the taking over of the link
-    /// from another process, or when the last ping was sent that it has answered (C-1).
-    proved: Instant,
+    /// The latest time at which the peer was provably alive (C-1): the handshake, the import, or the time at
+    /// which the last answered ping was sent.
+    alive_at: Instant,
     pings: Pings,
-    /// Another process that was turned away for the sake of this one, and when: it is accused once this one has
-    /// answered a ping that was sent since.
+    /// The address of another process that was refused in favour of this link, and the time of the refusal.
+    /// It is reported as a duplicate once this link answers a ping sent after that time.
     rival: Option<(SocketAddr, Instant)>,
-    /// Whether a frame has come in part.
+    /// Whether a frame is partly received.
     arriving: bool,
-    /// When it leaves, because its key is retired; or when another one is to be made in its place, if this end dials.
+    /// When to act on a link whose key or terms are no longer accepted. The dialer renews the link; the
+    /// acceptor closes it.
     pub(super) retire_at: Option<Instant>,
-    /// Since when it is to leave.
+    /// When the link's key or terms stopped being accepted.
     pub(super) retired_since: Option<Instant>,
-    /// When another one is to be made in its place, because of its age.
+    /// When to renew the link because of `link_max_age`.
     pub(super) renew_at: Option<Instant>,
-    /// When another one is to be made in its place, since this end takes part in more than when it was made.
+    /// When to renew the link because this end now offers more protection, or because the peer's address
+    /// changed.
     pub(super) upgrade_at: Option<Instant>,
-    /// Whether another one is being made in its place.
+    /// Whether a successor is being established.
     pub(super) renewing: bool,
-    /// The peer has said its last, because of its key or since another link is on its way. This end may still send, until
-    /// that one has its place, or until then.
-    pub(super) last_said: Option<(GoodbyeReason, Instant)>,
-    /// Set once it takes its leave. It is no longer up then.
-    pub(super) leaving: Option<Leaving>,
+    /// The peer's goodbye, if it arrived before the successor did, and the deadline for that successor. The
+    /// link stays up for sending until then.
+    pub(super) peer_goodbye: Option<(GoodbyeReason, Instant)>,
+    /// Set when this end queues its goodbye.
+    pub(super) closing: Option<Closing>,
 }
 
-/// What a link's pings have shown.
+/// Round-trip times measured by a link's pings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct RoundTrip {
-    /// The last one.
+    /// The most recent sample.
     pub last: Duration,
-    /// The average of all, where each new one counts an eighth.
+    /// An exponential moving average in which each new sample has a weight of 1/8.
     pub smoothed: Duration,
 }
 
 impl RoundTrip {
-    /// What a first ping shows that took `last`.
+    /// Creates the estimate from a first sample.
     pub fn new(last: Duration) -> Self {
         Self { last, smoothed: last }
     }
@@ -67,11 +69,12 @@ fn can_be_renewed(peer: &Peer) -> bool {
     peer.side == Side::Dialer && peer.version == Version::V2
 }
 
-/// When a link that came up at `since` is made anew for its age: somewhat before its time, so that not all are at once.
+/// Returns when a link that came up at `since` is renewed for its age. Up to a tenth of the age is subtracted
+/// at random, so that links do not all renew at once.
 fn renew_at(peer: &Peer, settings: &MeshSettings, since: Instant, jitter: &mut Jitter) -> Option<Instant> {
     let age = settings.link_max_age;
     let spread = jitter.within(age / 10);
-    // No more often than a link that comes and goes is dialed.
+    // Renew no more often than a flapping link is redialed.
     let too_old = (can_be_renewed(peer) && !age.is_zero()).then(|| since + age.max(settings.stay_up_min()));
     too_old.map(|at| at.checked_sub(spread).unwrap_or(at))
 }
@@ -79,12 +82,13 @@ fn renew_at(peer: &Peer, settings: &MeshSettings, since: Instant, jitter: &mut J
 #[derive(Default)]
 struct Pings {
     next: Option<Instant>,
-    /// Whether there is one each interval; else it takes a frame that is arriving.
-    regular: bool,
-    /// Counters of the pings that wait for a pong, ascending, and when they were sent.
-    under_way: VecDeque<(u64, Instant)>,
+    /// Whether heartbeats are on. Otherwise pings are sent only while a frame is arriving.
+    heartbeats: bool,
+    /// The counters and send times of unanswered pings, oldest first.
+    in_flight: VecDeque<(u64, Instant)>,
     round_trip: Option<RoundTrip>,
-    /// The shortest one. Whoever holds pongs back makes others longer, and never this one.
+    /// The shortest round trip seen. An attacker who delays pongs can inflate the other values, but not this
+    /// one.
     shortest: Duration,
 }
 
@@ -101,10 +105,10 @@ impl LinkState {
             peer,
             address,
             since: now,
-            was_taken_over: false,
+            imported: false,
             heard: now,
-            proved: now,
-            pings: Pings { next, regular: settings.pings(&peer), ..Pings::default() },
+            alive_at: now,
+            pings: Pings { next, heartbeats: settings.pings(&peer), ..Pings::default() },
             rival: None,
             arriving: false,
             retire_at: None,
@@ -112,34 +116,34 @@ impl LinkState {
             renew_at: renew_at(&peer, settings, now, jitter),
             upgrade_at: None,
             renewing: false,
-            last_said: None,
-            leaving: None,
+            peer_goodbye: None,
+            closing: None,
         }
     }
 
-    /// Whether this end can make another link in its place: the lower id dials (H-1), and version 1 has no goodbye
-    /// that says what is the last of a link (H-13).
+    /// Whether this end can start a renewal now. Only the dialer can (H-1), and only in version 2, because
+    /// version 1 has no goodbye to mark the end of the old link (H-13).
     pub(super) fn may_be_renewed(&self) -> bool {
         can_be_renewed(&self.peer) && !self.renewing && self.is_up()
     }
 
-    /// When something is due, or the peer has been silent for too long. One that is leaving for another one is waited for no
-    /// longer than if it stayed: what comes on that one waits for its end (C-3).
+    /// Returns the link's earliest deadline. The silence timeout still applies to a closing link that has a
+    /// successor, because the successor's frames are held until this link ends (C-3).
     pub(super) fn due(&self, settings: &MeshSettings) -> Option<Instant> {
-        if let Some(leaving) = &self.leaving {
-            let silent_at = self.silent_at(settings).filter(|_| leaving.is_awaited());
-            return Some(silent_at.map_or(leaving.until, |silent| silent.min(leaving.until)));
+        if let Some(closing) = &self.closing {
+            let silent_at = self.silent_at(settings).filter(|_| closing.blocks_successor());
+            return Some(silent_at.map_or(closing.until, |silent| silent.min(closing.until)));
         }
-        let said = self.last_said.map(|(_, until)| until);
-        [self.ping_at(), self.silent_at(settings), self.retire_at, self.renew_at, self.upgrade_at, said]
+        let goodbye = self.peer_goodbye.map(|(_, until)| until);
+        [self.ping_at(), self.silent_at(settings), self.retire_at, self.renew_at, self.upgrade_at, goodbye]
             .into_iter()
             .flatten()
             .min()
     }
 
-    /// Up: established, and not on its way out.
+    /// Whether the link is not closing.
     pub(super) fn is_up(&self) -> bool {
-        self.leaving.is_none()
+        self.closing.is_none()
     }
 
     pub(super) fn heard(&mut self, now: Instant) {
@@ -150,23 +154,24 @@ impl LinkState {
         now.saturating_duration_since(self.heard)
     }
 
-    /// How long the link has demonstrably been up. One that is silent until it times out never
-    /// was.
+    /// Returns how long the link is known to have worked. With heartbeats, only the time until the peer was
+    /// last heard counts.
     pub(super) fn up_for(&self, settings: &MeshSettings, now: Instant) -> Duration {
         let until = if settings.pings(&self.peer) { self.heard } else { now };
         until.saturating_duration_since(self.since)
     }
 
-    /// Whether the link stays against a newcomer that has proved itself (C-1). What was heard does not speak
-    /// for it, sealed or not: someone may have held it back since the peer died.
+    /// Whether this link wins against another authenticated process with the same replica id (C-1). Only
+    /// answered pings count. Other traffic, sealed or not, may have been delayed by an attacker since the
+    /// peer died.
     pub(super) fn is_alive(&self, settings: &MeshSettings, now: Instant) -> bool {
         let window = settings.alive_window() + self.pings.shortest.min(settings.heartbeat_timeout);
-        self.is_up() && settings.pings(&self.peer) && now.saturating_duration_since(self.proved) <= window
+        self.is_up() && settings.pings(&self.peer) && now.saturating_duration_since(self.alive_at) <= window
     }
 
-    /// When the peer will have been silent for too long.
+    /// Returns when the link times out if nothing more is received.
     pub(super) fn silent_at(&self, settings: &MeshSettings) -> Option<Instant> {
-        (settings.pings(&self.peer) && self.last_said.is_none())
+        (settings.pings(&self.peer) && self.peer_goodbye.is_none())
             .then(|| self.heard + settings.heartbeat_timeout)
     }
 
@@ -174,11 +179,12 @@ impl LinkState {
         self.pings.next
     }
 
-    /// Whether it is time for a ping; the next one is an interval from now, however late this one
-    /// is. Where heartbeats are off it is only while a frame is arriving (C-2).
+    /// Returns whether a ping is due, and if so schedules the next one a full interval from `now`. With
+    /// heartbeats off, pings are due only while a frame is arriving (C-2).
     pub(super) fn take_ping(&mut self, settings: &MeshSettings, now: Instant) -> bool {
         let interval = self.ping_interval(settings);
-        // Those that would come soon go along, from then on: hundreds of links don't wake shard 0 hundreds of times.
+        // Ping slightly early to align the timers of many links, so that they wake shard 0 once instead of
+        // once each.
         let soon = now + interval.unwrap_or_default() / 16;
         let due = self.pings.next.is_some_and(|next| next <= soon);
         if due {
@@ -187,32 +193,37 @@ impl LinkState {
         due
     }
 
-    /// How long from one ping to the next, if there is to be one.
+    /// Returns the time between pings, or `None` if the link is not pinged at present.
     fn ping_interval(&self, settings: &MeshSettings) -> Option<Duration> {
         match self.peer.version {
-            Version::V2 if self.last_said.is_some() => None, // nobody would answer
+            Version::V2 if self.peer_goodbye.is_some() => None, // the peer sends nothing after its goodbye
             Version::V2 if settings.pings(&self.peer) => Some(settings.heartbeat_interval),
             Version::V2 if self.arriving => Some(ARRIVING_INTERVAL),
             _ => None,
         }
     }
 
-    /// Whether a frame has come in part.
+    /// Records whether a frame is partly received.
     pub(super) fn set_arriving(&mut self, arriving: bool, settings: &MeshSettings, now: Instant) {
         if std::mem::replace(&mut self.arriving, arriving) != arriving {
             self.schedule_ping(settings, now);
         }
     }
 
-    /// No later than in an interval, as it is now.
+    /// Makes the next ping due within one current interval, or cancels it if there is no interval.
     fn schedule_ping(&mut self, settings: &MeshSettings, now: Instant) {
         let latest = self.ping_interval(settings).map(|interval| now + interval);
         self.pings.next = latest.map(|latest| self.pings.next.map_or(latest, |next| next.min(latest)));
     }
 
-    /// Whoever may be silent for less time than `before` has the time that he had, or all of the new one from now on: what is
-    /// less.
-    pub(super) fn keep_patience(&mut self, before: &MeshSettings, settings: &MeshSettings, now: Instant) {
+    /// Applies a reduced `heartbeat_timeout` without timing out a quiet link on the spot. The link keeps its
+    /// old deadline or gets the full new timeout from `now`, whichever ends sooner.
+    pub(super) fn apply_shorter_timeout(
+        &mut self,
+        before: &MeshSettings,
+        settings: &MeshSettings,
+        now: Instant,
+    ) {
         let timeout = settings.heartbeat_timeout;
         if timeout < before.heartbeat_timeout {
             let silent_at = (self.heard + before.heartbeat_timeout).min(now + timeout);
@@ -220,82 +231,82 @@ impl LinkState {
         }
     }
 
-    /// Another process had it.
-    pub(super) fn taken_over(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
-        self.was_taken_over = true;
-        self.count_as_old(settings, now, jitter);
+    /// Marks the link as imported from another process.
+    pub(super) fn mark_imported(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
+        self.imported = true;
+        self.renew_soon(settings, now, jitter);
     }
 
-    fn count_as_old(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
+    fn renew_soon(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
         let soon = now + settings.stay_up_min() + jitter.within(settings.link_max_age / 10);
         self.renew_at = self.renew_at.map(|at| at.min(soon));
     }
 
-    /// The interval and the greatest age may be others than `before`.
-    pub(super) fn retune(
+    /// Adapts the ping and renewal timers to settings that have changed from `before`.
+    pub(super) fn reconfigure(
         &mut self,
         before: &MeshSettings,
         settings: &MeshSettings,
         now: Instant,
         jitter: &mut Jitter,
     ) {
-        let pinged = std::mem::replace(&mut self.pings.regular, settings.pings(&self.peer));
-        if !pinged && self.pings.regular {
-            self.heard = now; // Nobody was asked so far, so nobody had to answer.
+        let pinged = std::mem::replace(&mut self.pings.heartbeats, settings.pings(&self.peer));
+        if !pinged && self.pings.heartbeats {
+            self.heard = now; // heartbeats were off, so earlier silence means nothing
         }
         self.schedule_ping(settings, now);
         let age_max = |settings: &MeshSettings| (settings.link_max_age, settings.stay_up_min());
         if age_max(before) != age_max(settings) && !self.renewing {
             let due = renew_at(&self.peer, settings, self.since, jitter);
-            // Not all at once, also where all are too old by now.
+            // Spread the renewals of links that are already overdue.
             self.renew_at = due.map(|at| if at > now { at } else { now + jitter.within(RETIRE_SPREAD) });
-            if self.was_taken_over {
-                self.count_as_old(settings, now, jitter);
+            if self.imported {
+                self.renew_soon(settings, now, jitter);
             }
         }
     }
 
-    /// Another link of this peer has come up. Those of many lanes come one after the other, and whose turn has yet to come is
-    /// waited for.
-    pub(super) fn put_off_retiring(&mut self, settings: &MeshSettings, now: Instant) {
-        let patience = match self.peer.side {
+    /// Extends `retire_at` because another link of the same peer came up. Lanes are renewed a few at a time,
+    /// so the remaining lanes get more time while there is progress, up to [`LANES_WAIT_MAX`].
+    pub(super) fn extend_retire_deadline(&mut self, settings: &MeshSettings, now: Instant) {
+        let grace = match self.peer.side {
             Side::Acceptor => RETIRE_SPREAD,
             Side::Dialer if self.renewing => settings.renew_max(),
             Side::Dialer => return,
         };
-        let until = self.retired_since.map(|since| (now + patience).min(since + LANES_WAIT_MAX));
+        let until = self.retired_since.map(|since| (now + grace).min(since + LANES_WAIT_MAX));
         self.retire_at = self.retire_at.map(|at| until.map_or(at, |until| until.max(at)));
     }
 
-    /// The peer has said its last, and another link is being made.
-    pub(super) fn let_be_renewed(&mut self, reason: GoodbyeReason, settings: &MeshSettings, now: Instant) {
+    /// Records the peer's goodbye and keeps the link up for sending until its successor arrives.
+    pub(super) fn await_successor(&mut self, reason: GoodbyeReason, settings: &MeshSettings, now: Instant) {
         self.renewing = true;
-        // D-13: who dials gives up before the other end does.
-        let patience = match self.peer.side {
+        // D-13: the dialer must give up before the acceptor does.
+        let grace = match self.peer.side {
             Side::Dialer => settings.leave_max() * 3 / 4,
             Side::Acceptor => settings.leave_max(),
         };
-        self.last_said = Some((reason, now + patience));
+        self.peer_goodbye = Some((reason, now + grace));
         (self.retire_at, self.renew_at, self.upgrade_at) = (None, None, None);
         self.pings.next = None;
     }
 
     pub(super) fn pinged(&mut self, counter: u64, now: Instant) {
-        if self.pings.under_way.len() == PINGS_UNDER_WAY_MAX {
-            self.pings.under_way.pop_front();
+        if self.pings.in_flight.len() == PINGS_UNDER_WAY_MAX {
+            self.pings.in_flight.pop_front();
         }
-        self.pings.under_way.push_back((counter, now));
+        self.pings.in_flight.push_back((counter, now));
     }
 
     pub(super) fn pong(&mut self, echo: u64, now: Instant) {
-        let under_way = &mut self.pings.under_way;
-        // An echo that fits no ping is no answer.
-        let Some(index) = under_way.iter().position(|&(counter, _)| counter == echo) else { return };
-        let (_, sent) = under_way[index];
-        // It also answers for the pings before: their pongs were lost to a slow peer.
-        under_way.drain(..=index);
+        let in_flight = &mut self.pings.in_flight;
+        // Ignore an echo that matches no ping in flight.
+        let Some(index) = in_flight.iter().position(|&(counter, _)| counter == echo) else { return };
+        let (_, sent) = in_flight[index];
+        // A pong also settles earlier pings, whose pongs a slow peer may have dropped.
+        in_flight.drain(..=index);
         self.heard(now);
-        self.proved = self.proved.max(sent); // C-1: whatever has come since may have been held back
+        self.alive_at = self.alive_at.max(sent); // C-1: the pong itself may have been delayed
         let last = now.saturating_duration_since(sent);
         let (smoothed, shortest) = match self.pings.round_trip {
             Some(before) => {
@@ -307,19 +318,21 @@ impl LinkState {
         self.pings.round_trip = Some(RoundTrip { last, smoothed });
     }
 
-    /// Another process was turned away, since this one is alive as far as is known. It may have died just now. So may
-    /// the other one, if its handshake `began` before this link was there: its last frame took longer than all of this
-    /// link's.
+    /// Records a process that was refused in favour of this link. It is not reported yet, because this link's
+    /// process may have just died.
+    ///
+    /// A rival whose handshake `began` before this link came up is ignored. It may be the dead predecessor,
+    /// whose last handshake frame arrived late.
     pub(super) fn set_rival(&mut self, address: SocketAddr, began: Instant, now: Instant) {
         if began >= self.since {
             self.rival.get_or_insert((address, now));
         }
     }
 
-    /// The other process, once there are two without doubt.
-    pub(super) fn take_proved_rival(&mut self) -> Option<SocketAddr> {
-        let proved = self.proved;
-        self.rival.take_if(|&mut (_, since)| proved >= since).map(|(address, _)| address)
+    /// Returns the rival's address once a pong has confirmed that both processes were alive.
+    pub(super) fn take_confirmed_rival(&mut self) -> Option<SocketAddr> {
+        let alive_at = self.alive_at;
+        self.rival.take_if(|&mut (_, since)| alive_at >= since).map(|(address, _)| address)
     }
 
     pub(super) fn round_trip(&self) -> Option<RoundTrip> {
@@ -327,44 +340,47 @@ impl LinkState {
     }
 }
 
-/// How long a link may leave at the most that could not come up any more, whatever still moves on it.
-const RETIRED_LEAVE_MAX: Duration = Duration::from_secs(60);
+/// The longest that a link may spend closing once the settings no longer accept it, even if it still carries
+/// traffic.
+const RETIRED_CLOSE_MAX: Duration = Duration::from_secs(60);
 
-/// A link on its way out (C-3).
-pub(super) struct Leaving {
-    /// For how long it may take.
+/// The state of a graceful close (C-3), from this end's goodbye until the link is removed.
+pub(super) struct Closing {
+    /// When the connection is closed by force.
     pub(super) until: Instant,
-    /// Until when at the most, since there could be no such link any more (D-14).
-    pub(super) retired: Option<Instant>,
-    /// What we have said.
-    pub(super) said: GoodbyeReason,
-    /// Whether another one has had its place since.
-    pub(super) is_replaced: bool,
-    /// What is said of it once nothing more is delivered; `None` when it was.
+    /// The upper bound on `until`, set while the settings no longer accept this link (D-14).
+    pub(super) retired_until: Option<Instant>,
+    /// The reason in this end's goodbye.
+    pub(super) goodbye: GoodbyeReason,
+    /// Whether a successor has come up.
+    pub(super) has_successor: bool,
+    /// The reason that `Down` will carry. `None` once `Down` or `Renewed` has been emitted.
     pub(super) down: Option<DownReason>,
-    /// Whether the peer has said its last as well, and the link that it has made in the place of this one has yet to come.
-    pub(super) has_left: bool,
-    /// Whether its connection has ended meanwhile.
-    pub(super) is_over: bool,
+    /// Whether the peer's goodbye has arrived and announced a successor that is not up yet.
+    pub(super) peer_finished: bool,
+    /// Whether the connection ended while the successor was awaited.
+    pub(super) connection_ended: bool,
 }
 
-impl Leaving {
-    /// Whether another link, which has its place, waits for its end.
-    pub(super) fn is_awaited(&self) -> bool {
-        self.is_replaced && self.down.is_some()
+impl Closing {
+    /// Whether a successor's frames are held until this link ends.
+    pub(super) fn blocks_successor(&self) -> bool {
+        self.has_successor && self.down.is_some()
     }
 
-    /// Whether by new settings there could be no such link any more. Whoever has a key that leaked must not go on for ever.
+    /// Records whether the settings still accept this link. If they do not, the close is bounded, so that the
+    /// holder of a leaked key cannot keep the link open forever.
     pub(super) fn set_retired(&mut self, is_retired: bool, now: Instant) {
         if is_retired {
-            self.until = self.until.min(*self.retired.get_or_insert(now + RETIRED_LEAVE_MAX));
+            self.until = self.until.min(*self.retired_until.get_or_insert(now + RETIRED_CLOSE_MAX));
         } else {
-            self.retired = None;
+            self.retired_until = None;
         }
     }
 
-    /// Whether nothing of it is left but to say which link has its place.
-    pub(super) fn awaits_next(&self) -> bool {
-        self.has_left && self.down.is_some()
+    /// Whether all frames are delivered and only the `Renewed` action, which names the successor, is
+    /// outstanding.
+    pub(super) fn awaits_successor(&self) -> bool {
+        self.peer_finished && self.down.is_some()
     }
 }

@@ -1,4 +1,4 @@
-//! One link that is to be dialed: when, and after which wait.
+//! Dial scheduling: when to dial a peer's lane again, and how long to back off after a failure.
 
 use std::time::{Duration, Instant};
 
@@ -9,48 +9,48 @@ use super::{LinkId, MeshSettings, RETRY_AFTER_MAX};
 use crate::Backoff;
 use crate::exchange::is_proved_by;
 
-/// The dialer's side of one peer and lane.
-pub(super) struct Slot {
+/// The dial schedule of one peer and lane.
+pub(super) struct Redial {
     backoff: Backoff,
     phase: Phase,
     /// Whether a wait has been cut short since a link last stayed up.
-    hurried: bool,
+    expedited: bool,
 }
 
 #[derive(Clone, Copy)]
 enum Phase {
-    /// Until `due`. A `slow` wait is not cut short.
+    /// Backing off until `due`. A `slow` wait follows a verified refusal and cannot be expedited.
     Waiting {
         due: Instant,
         slow: bool,
     },
-    /// The driver is at it.
+    /// The driver is connecting or running the handshake.
     Dialing {
         since: Instant,
     },
     Up(LinkId),
 }
 
-impl Slot {
-    /// To be dialed at once.
+impl Redial {
+    /// Creates a schedule that is due immediately.
     pub(super) fn new(settings: &MeshSettings, now: Instant) -> Self {
         Self {
             backoff: Backoff::new(settings.reconnect_min, settings.reconnect_max),
             phase: Phase::Waiting { due: now, slow: false },
-            hurried: false,
+            expedited: false,
         }
     }
 
-    /// There are new settings. What kept the link from coming about may be mended by them: no wait is longer than the
-    /// shortest now, slow ones included.
-    pub(super) fn retune(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
+    /// Applies new settings. They may have fixed whatever prevented the link, so any wait, slow or not, now
+    /// ends within `reconnect_min`.
+    pub(super) fn reconfigure(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
         self.backoff.set_range(settings.reconnect_min, settings.reconnect_max);
         if let Phase::Waiting { due, .. } = &mut self.phase {
             *due = (*due).min(now + jitter.within(settings.reconnect_min));
         }
     }
 
-    /// When the wait is over.
+    /// Returns when the current wait ends.
     pub(super) fn due(&self) -> Option<Instant> {
         match self.phase {
             Phase::Waiting { due, .. } => Some(due),
@@ -62,7 +62,7 @@ impl Slot {
         self.dialing_since().is_some()
     }
 
-    /// Since when the driver has been at it, if it is.
+    /// Returns when the dial in flight started.
     pub(super) fn dialing_since(&self) -> Option<Instant> {
         match self.phase {
             Phase::Dialing { since } => Some(since),
@@ -82,7 +82,7 @@ impl Slot {
         matches!(self.phase, Phase::Up(current) if current == link)
     }
 
-    /// Has a link made beside the one that is up, to take its place. Whether one is up.
+    /// Schedules an immediate dial of a successor. Returns false, and does nothing, if no link is up.
     pub(super) fn renew(&mut self, now: Instant) -> bool {
         let up = matches!(self.phase, Phase::Up(_));
         if up {
@@ -91,21 +91,20 @@ impl Slot {
         up
     }
 
-    /// A link stayed up: what was before does not count any more.
-    pub(super) fn stayed_up(&mut self) {
+    /// Forgets earlier failures, after a link has stayed up.
+    pub(super) fn reset_backoff(&mut self) {
         self.backoff.reset();
-        self.hurried = false;
+        self.expedited = false;
     }
 
-    /// The usual wait: exponential, with full jitter.
+    /// Starts the normal wait: exponential backoff with full jitter.
     pub(super) fn back_off(&mut self, now: Instant, jitter: &mut Jitter) {
         let wait = self.backoff.next_wait(jitter.draw());
         self.phase = Phase::Waiting { due: now + wait, slow: false };
     }
 
-    /// The wait after an authenticated reject: `reconnect_max`, or what the peer asks for if that
-    /// is longer, up to [`RETRY_AFTER_MAX`]. A little jitter keeps those apart that were turned
-    /// away together.
+    /// Starts the wait after a verified refusal: `reconnect_max`, or the peer's `retry_after` if that is
+    /// longer, up to [`RETRY_AFTER_MAX`]. A little jitter separates dialers that were refused together.
     pub(super) fn slow_down(
         &mut self,
         settings: &MeshSettings,
@@ -118,48 +117,49 @@ impl Slot {
         self.phase = Phase::Waiting { due: now + wait, slow: true };
     }
 
-    /// Cuts the wait short, once until a link stays up; else it would be a way to make us dial as
-    /// often as someone likes.
-    pub(super) fn hurry(&mut self, now: Instant) {
-        if !self.hurried && matches!(self.phase, Phase::Waiting { slow: false, .. }) {
-            self.hurried = true;
+    /// Ends a normal wait now. This works only once until a link stays up; otherwise an attacker could
+    /// trigger dials at any rate.
+    pub(super) fn expedite(&mut self, now: Instant) {
+        if !self.expedited && matches!(self.phase, Phase::Waiting { slow: false, .. }) {
+            self.expedited = true;
             self.phase = Phase::Waiting { due: now, slow: false };
         }
     }
 }
 
-/// A refusal that is no forgery: the peer's, or this end's own.
+/// A refusal that cannot have been forged: the peer authenticated it, or this end made it.
 #[derive(Clone, Copy)]
-pub(super) struct ProvedRefusal {
-    /// How long the peer wants to be left alone; zero where it does not say.
+pub(super) struct VerifiedRefusal {
+    /// The wait that the peer requested, or zero.
     pub(super) retry_after: Duration,
 }
 
-impl ProvedRefusal {
-    /// What `error` proves about the replica that was dialed; `None` for a hint, which anyone on
-    /// the path could have caused.
-    pub(super) fn in_dial(dialed: ReplicaId, error: &DialError) -> Option<Self> {
+impl VerifiedRefusal {
+    /// Classifies a failed handshake with `dialed`. Returns `None` if an on-path attacker could have caused
+    /// the error.
+    pub(super) fn from_dial_error(dialed: ReplicaId, error: &DialError) -> Option<Self> {
         match error {
-            DialError::Rejected(reject) => Self::in_reject(dialed, *reject),
-            // Found before anything was sent.
+            DialError::Rejected(reject) => Self::from_reject(dialed, *reject),
+            // Detected locally, before anything was sent.
             DialError::Direction { .. } | DialError::NoSuchKey { .. } | DialError::NotInVersion1 => {
                 Some(Self { retry_after: Duration::ZERO })
             }
-            // Found behind the challenge's MAC (D-10).
+            // Detected after the challenge's MAC was verified (D-10).
             _ if error.is_proved() => Some(Self { retry_after: Duration::ZERO }),
             _ => None,
         }
     }
 
-    /// H-7. Whoever holds the cluster's key can prove a reject.
-    pub(super) fn in_reject(dialed: ReplicaId, reject: PeerReject) -> Option<Self> {
+    /// Classifies a reject (H-7). Any holder of the cluster key can authenticate one, so the sender is
+    /// checked too.
+    pub(super) fn from_reject(dialed: ReplicaId, reject: PeerReject) -> Option<Self> {
         is_proved_by(reject, dialed)
             .then(|| Self { retry_after: Duration::from_millis(reject.retry_after_ms.into()) })
     }
 }
 
-/// The driver's number first, then ones that are mixed from it (splitmix64). For spreading waits,
-/// not for secrets.
+/// Expands the driver's one random number into a sequence (splitmix64), starting with that number. Not
+/// suitable for secrets.
 pub(super) struct Jitter(u64);
 
 impl Jitter {
@@ -176,7 +176,7 @@ impl Jitter {
         drawn
     }
 
-    /// Less than `span`, each as likely.
+    /// Returns a uniformly distributed duration below `span`.
     pub(super) fn within(&mut self, span: Duration) -> Duration {
         crate::backoff::fraction(span, self.draw())
     }

@@ -1,4 +1,4 @@
-//! What a mesh is configured with.
+//! The settings of a mesh, including replica roles and the commands that each role may send.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -9,53 +9,53 @@ use replink_handshake::{Authentication, Peer};
 use super::LEAVE_MAX;
 use crate::Lack;
 
-/// How many heartbeat intervals ago a ping may have been sent, for its pong to say that the peer is
-/// demonstrably alive ([C-1](crate::protocol#c-1)).
+/// The age, in heartbeat intervals, up to which an answered ping proves that the peer is alive
+/// ([C-1](crate::protocol#c-1)).
 pub const ALIVE_INTERVALS: u32 = 2;
 
-/// What a [`Mesh`](super::Mesh) is configured with.
+/// The settings of a [`Mesh`](super::Mesh).
 ///
-/// No duration is longer than [`DURATION_MAX`](crate::DURATION_MAX), which those of a
-/// configuration never are.
+/// No duration may exceed [`DURATION_MAX`](crate::DURATION_MAX). A loaded configuration guarantees this.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct MeshSettings {
-    /// The cluster's replicas, this one among them, and what each of them does.
+    /// The replicas of the cluster, including this one, and their roles.
     pub members: BTreeMap<ReplicaId, Role>,
-    /// Links to each peer. Version 1 has one.
+    /// The number of links per peer. Version 1 peers have only one.
     pub lanes: u16,
-    /// The keys that a link may stay up with; `None` where authentication is disabled ([H-12](crate::protocol#h-12)).
+    /// The keys that links may use, or `None` if authentication is disabled ([H-12](crate::protocol#h-12)).
     pub keys: Option<Vec<KeyId>>,
-    /// Whether links without authentication may stay beside `keys` ([H-12](crate::protocol#h-12)).
+    /// Whether unauthenticated links are accepted although there are `keys` ([H-12](crate::protocol#h-12)).
     pub migrating: bool,
-    /// The one peer that a key of `keys` is for; none for those of a shared secret ([K-3](crate::protocol#k-3)).
+    /// The only peer that may use each pair key in `keys`. Keys from a shared secret have no entry
+    /// ([K-3](crate::protocol#k-3)).
     pub pairs: HashMap<KeyId, ReplicaId>,
-    /// What this end gives its links where the peer takes part: a link that comes up with less is told of.
+    /// The flags that this end offers. A link that comes up with fewer causes a warning.
     pub flags: Flags,
-    /// Without which no link with a key may stay.
+    /// The flags that every authenticated link must have.
     pub required: Flags,
-    /// The lowest version that a link with a key may stay in.
+    /// The lowest protocol version that an authenticated link may use.
     pub min_version: Version,
-    /// Lanes of one peer that are dialed at once. The others wait, so that a start is no flood for the peer.
+    /// The maximum number of concurrent dials to one peer, so that a start with many lanes does not flood it.
     pub dials_at_once: usize,
-    /// Time between two pings; zero for none but while a frame is arriving ([C-2](crate::protocol#c-2)), and then
-    /// silence ends no link.
+    /// The time between pings. Zero turns heartbeats off: silence then never ends a link, and pings are sent
+    /// only while a frame is arriving ([C-2](crate::protocol#c-2)).
     pub heartbeat_interval: Duration,
-    /// How long a silent link is kept.
+    /// How long a link may be silent before it is closed.
     pub heartbeat_timeout: Duration,
-    /// The longest first wait before a lost link is dialed anew.
+    /// The upper bound of the first backoff after a link is lost.
     pub reconnect_min: Duration,
-    /// The longest wait before it; after an authenticated reject the shortest.
+    /// The upper bound of any normal backoff, and the minimum wait after an authenticated reject.
     pub reconnect_max: Duration,
-    /// How old a link gets before it is made anew; zero for any age.
+    /// The age at which a link is renewed, or zero for no limit.
     pub link_max_age: Duration,
-    /// What each role may send.
+    /// The commands that each role may send.
     pub commands: CommandPolicy,
 }
 
 impl MeshSettings {
-    /// What an empty `[cluster.link]` means, for a cluster of `members` whose links stay up with `keys`; but
-    /// with no `flags`, so that no link is taken for a weaker one.
+    /// Creates settings for `members` and `keys` with the defaults of an empty `[cluster.link]`. `flags` is
+    /// empty, so no link is reported as weaker.
     pub fn new(members: BTreeMap<ReplicaId, Role>, keys: Option<Vec<KeyId>>) -> Self {
         Self {
             members,
@@ -76,52 +76,52 @@ impl MeshSettings {
         }
     }
 
-    /// How long a link must stay up for the next wait to start over at `reconnect_min`: as long
-    /// as the longest wait. So a link that comes and goes is dialed no more often than one that
-    /// never comes.
+    /// Returns how long a link must stay up before the backoff resets to `reconnect_min`. It equals the
+    /// longest backoff, so a flapping peer is dialed no more often than an unreachable one.
     pub fn stay_up_min(&self) -> Duration {
         self.reconnect_max
     }
 
-    /// How long a link may take to leave ([C-3](crate::protocol#c-3)): `heartbeat_timeout`, or [`LEAVE_MAX`] where
-    /// there is none.
+    /// Returns the time limit of a graceful close ([C-3](crate::protocol#c-3)): `heartbeat_timeout`, or
+    /// [`LEAVE_MAX`] if that is zero.
     pub fn leave_max(&self) -> Duration {
         if self.heartbeat_timeout.is_zero() { LEAVE_MAX } else { self.heartbeat_timeout }
     }
 
-    /// For how long a process may go on that gives its links to another one, on which nobody answers meanwhile. The peers may
-    /// have heard nothing for an interval by then. `None` where there are no heartbeats.
+    /// Returns how long a hand-off may leave links unserved before peers time them out, or `None` with
+    /// heartbeats off. It allows for a peer that has already heard nothing for one interval.
     pub(crate) fn hand_over_silence(&self) -> Option<Duration> {
         let silence = self.heartbeat_timeout.saturating_sub(self.heartbeat_interval) * 3 / 4;
         (!self.heartbeat_interval.is_zero()).then_some(silence)
     }
 
-    /// How long it may take to make another link beside one of a retired key. Heartbeats may be much faster than handshakes
-    /// are, which have to wait for each other besides.
+    /// Returns the time limit for renewing a link with a retired key. It is at least [`LEAVE_MAX`], because
+    /// the heartbeat timeout may be much shorter than a handshake, and handshakes queue behind each other.
     pub(super) fn renew_max(&self) -> Duration {
         self.leave_max().max(LEAVE_MAX)
     }
 
-    /// What a link with this peer could have by this end's settings, and has not: the peer has it off, or speaks
-    /// version 1, which has none of it ([H-13](crate::protocol#h-13)). Where this end itself dials with version 1, or
-    /// has authentication disabled ([H-12](crate::protocol#h-12)), nobody declined.
+    /// Returns the flags that this end offers and the link with `peer` lacks, because the peer has them off
+    /// or speaks version 1 ([H-13](crate::protocol#h-13)). The result is empty if this end itself dialed with
+    /// version 1 or the link is unauthenticated ([H-12](crate::protocol#h-12)), since the peer then declined
+    /// nothing.
     pub fn lacks(&self, peer: &Peer) -> Flags {
         Lack::of(self.flags, peer).map_or(Flags::NONE, Lack::flags)
     }
 
-    /// A peer that was sent a ping no longer ago than this and a round trip, and has answered it, is demonstrably alive
-    /// ([C-1](crate::protocol#c-1)): [`ALIVE_INTERVALS`] heartbeat intervals. Zero where there are none, and then no
-    /// peer is.
+    /// Returns [`ALIVE_INTERVALS`] heartbeat intervals. A peer is provably alive if it answered a ping sent
+    /// within this window plus one round trip ([C-1](crate::protocol#c-1)). With heartbeats off the window is
+    /// zero and no peer qualifies.
     pub fn alive_window(&self) -> Duration {
         self.heartbeat_interval.saturating_mul(ALIVE_INTERVALS)
     }
 
-    /// Whether links with this peer are pinged at regular intervals: version 1 has no pings (H-13).
+    /// Whether links with `peer` get regular heartbeats. Version 1 has no pings (H-13).
     pub(crate) fn pings(&self, peer: &Peer) -> bool {
         peer.version == Version::V2 && !self.heartbeat_interval.is_zero()
     }
 
-    /// Whether a link may stay that was made with such a proof by such a peer.
+    /// Whether the key that `peer` used, or its lack of one, is accepted.
     pub(super) fn accepts_key(&self, peer: &Peer) -> bool {
         match (peer.authentication, &self.keys) {
             (Authentication::PreSharedKey(id), Some(keys)) => {
@@ -132,24 +132,25 @@ impl MeshSettings {
         }
     }
 
-    /// Whether a link may stay that is what the handshake with `peer` made it. Without a key it has none of that (H-12).
+    /// Whether the link's version and flags meet the requirements. Unauthenticated links are exempt (H-12).
     fn accepts_terms(&self, peer: &Peer) -> bool {
         let is_enough = peer.version >= self.min_version && peer.flags.contains(self.required);
         is_enough || matches!(peer.authentication, Authentication::Disabled)
     }
 
-    /// Whether `replica` may send `command`, by its role. One that is not on the roster may send nothing.
+    /// Returns whether the role of `replica` permits `command`. A replica that is not on the roster may send
+    /// nothing.
     pub fn permits(&self, replica: ReplicaId, command: Command) -> bool {
         self.members.get(&replica).is_some_and(|&role| self.commands.permits(role, command))
     }
 
-    /// Whether the roster has a place for such a link.
+    /// Whether `peer` is on the roster and `lane` is in range.
     pub(crate) fn has_place(&self, peer: ReplicaId, lane: u16) -> bool {
         self.members.contains_key(&peer) && lane < self.lanes
     }
 
-    /// Why there can be no link like this; `None` when there can.
-    pub(super) fn retires(&self, peer: &Peer) -> Option<GoodbyeReason> {
+    /// Returns the reason to close a link with `peer`, or `None` if these settings accept it.
+    pub(super) fn close_reason(&self, peer: &Peer) -> Option<GoodbyeReason> {
         if !self.has_place(peer.replica, peer.lane) {
             Some(GoodbyeReason::OPERATOR)
         } else if !self.accepts_key(peer) || !self.accepts_terms(peer) {
@@ -160,19 +161,19 @@ impl MeshSettings {
     }
 }
 
-/// What a replica does in the cluster.
+/// The role of a replica in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 #[non_exhaustive]
 pub enum Role {
-    /// Takes part in decisions.
+    /// Votes in the cluster's decisions.
     #[default]
     Voter,
-    /// Follows, and takes no part.
+    /// Follows the cluster without voting.
     Standby,
 }
 
 impl Role {
-    /// The word for it in a `cluster.toml`.
+    /// Returns the role's name in `cluster.toml`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Voter => "voter",
@@ -181,10 +182,9 @@ impl Role {
     }
 }
 
-/// Which of the embedder's commands a role may not send. By default every role may send all.
+/// The embedder's commands that each role may not send. By default nothing is denied.
 ///
-/// Only the embedder's own commands can be denied: handshake and control frames belong to the
-/// link.
+/// Handshake and control frames belong to the link and cannot be denied.
 ///
 /// ```
 /// use replink_transport::frame::Command;
@@ -200,13 +200,12 @@ pub struct CommandPolicy {
     standby: Denied,
 }
 
-/// One bit per command.
+/// A bit set of commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Denied([u64; 4]);
 
 impl CommandPolicy {
-    /// The same policy, but `role` may not send `command`. Without effect on commands that are
-    /// not the embedder's.
+    /// Denies `command` to `role`. Has no effect unless `command` is one of the embedder's.
     pub fn deny(mut self, role: Role, command: Command) -> Self {
         if command.class() == CommandClass::Embedder {
             let denied = match role {
@@ -218,12 +217,12 @@ impl CommandPolicy {
         self
     }
 
-    /// Whether there is anything that some role may not send.
+    /// Returns whether any command is denied to any role.
     pub fn is_restricted(&self) -> bool {
         *self != Self::default()
     }
 
-    /// Whether `role` may send `command`.
+    /// Returns whether `role` may send `command`.
     pub fn permits(&self, role: Role, command: Command) -> bool {
         let denied = match role {
             Role::Voter => &self.voter,

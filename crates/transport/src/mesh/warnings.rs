@@ -1,4 +1,5 @@
-//! What goes on until somebody does something about it is told of once, and then now and then.
+//! The state behind operator warnings: rate limiting, detection of cloned processes, and detection of missing
+//! lanes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +9,7 @@ use replink_frame::ReplicaId;
 
 use super::{LANES_WAIT_MAX, MeshSettings, WARN_AGAIN};
 
-/// What was told of, and when last.
+/// Limits warnings to one per key and [`WARN_AGAIN`]. Holds the time of each key's last warning.
 #[derive(Debug)]
 pub(crate) struct Warned<T>(BTreeMap<T, Instant>);
 
@@ -19,41 +20,42 @@ impl<T> Default for Warned<T> {
 }
 
 impl<T: Ord> Warned<T> {
-    /// Whether to tell of `what`: the first time, and then once in each [`WARN_AGAIN`].
-    pub(crate) fn is_due(&mut self, what: T, now: Instant) -> bool {
-        let is_due = self.0.get(&what).is_none_or(|&warned| warned + WARN_AGAIN <= now);
+    /// Returns whether to warn about `key` now, and if so records the warning.
+    pub(crate) fn is_due(&mut self, key: T, now: Instant) -> bool {
+        let is_due = self.0.get(&key).is_none_or(|&warned| warned + WARN_AGAIN <= now);
         if is_due {
-            self.0.insert(what, now);
+            self.0.insert(key, now);
         }
         is_due
     }
 
-    /// Forgets all else.
-    pub(crate) fn retain(&mut self, stays: impl Fn(&T) -> bool) {
-        self.0.retain(|what, _| stays(what));
+    /// Forgets the keys for which `keep` returns false.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&T) -> bool) {
+        self.0.retain(|key, _| keep(key));
     }
 }
 
-/// Within what time a link that goes there and back again makes two processes of one: whoever has come to another
-/// address does not come back from the old one.
-const THERE_AND_BACK: Duration = Duration::from_secs(60);
+/// A link that moves to another address and back within this time suggests two processes. A process that has
+/// really moved does not reconnect from its old address.
+const CLONE_WINDOW: Duration = Duration::from_secs(60);
 
-/// Who took the link of which replica and lane over last. Lanes of one process may come from several addresses.
+/// Detects copies of one process, which share an incarnation, from the last takeover on each peer and lane.
+/// Lanes are tracked separately because one process may use a different address for each.
 #[derive(Default)]
-pub(super) struct Clones(BTreeMap<(ReplicaId, u16), TakenOver>);
+pub(super) struct CloneDetector(BTreeMap<(ReplicaId, u16), Takeover>);
 
-struct TakenOver {
+struct Takeover {
     from: IpAddr,
     by: IpAddr,
     at: Instant,
 }
 
-impl Clones {
-    /// The link `of` a peer and lane at the address `by` takes over from one at `from`, of the same process as far as is known.
-    /// Whether it does so in turn.
-    pub(super) fn taken_over(
+impl CloneDetector {
+    /// Records that a link from address `by` replaced one from `from` with the same incarnation. Returns
+    /// whether this reverses the previous takeover on that lane.
+    pub(super) fn record_takeover(
         &mut self,
-        of: (ReplicaId, u16),
+        lane: (ReplicaId, u16),
         from: SocketAddr,
         by: SocketAddr,
         now: Instant,
@@ -62,46 +64,46 @@ impl Clones {
         if from == by {
             return false;
         }
-        let before = self.0.insert(of, TakenOver { from, by, at: now });
-        before
-            .is_some_and(|before| (before.from, before.by) == (by, from) && now <= before.at + THERE_AND_BACK)
+        let before = self.0.insert(lane, Takeover { from, by, at: now });
+        before.is_some_and(|before| (before.from, before.by) == (by, from) && now <= before.at + CLONE_WINDOW)
     }
 
-    /// The link `of` a peer and lane is to go elsewhere. If that is where it was before, it says nothing of who is there.
-    pub(super) fn forget(&mut self, of: (ReplicaId, u16)) {
-        self.0.remove(&of);
+    /// Forgets the last takeover on a lane that this end is about to move, so that a move back to an earlier
+    /// address is not taken for a clone.
+    pub(super) fn forget(&mut self, lane: (ReplicaId, u16)) {
+        self.0.remove(&lane);
     }
 
-    pub(super) fn retain(&mut self, stays: impl Fn(ReplicaId) -> bool) {
-        self.0.retain(|&(peer, _), _| stays(peer));
+    pub(super) fn retain(&mut self, keep: impl Fn(ReplicaId) -> bool) {
+        self.0.retain(|&(peer, _), _| keep(peer));
     }
 }
 
-/// How long a peer may take from one to the next, a few at once, and to try again what comes to nothing.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// How long to wait for a peer's next lane. Peers dial a few lanes at a time and may have to retry.
+const NEXT_LANE_WAIT: Duration = Duration::from_secs(2);
 
-/// How long a peer may stay away before that is told, and told again.
+/// How long a peer may have no link before the first warning.
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Those peers, until they have all their links.
+/// Tracks the peers that dial this replica and have fewer links than there are lanes.
 #[derive(Default)]
-pub(super) struct Lanes(BTreeMap<ReplicaId, Missing>);
+pub(super) struct LaneMonitor(BTreeMap<ReplicaId, Shortfall>);
 
-struct Missing {
+struct Shortfall {
     up: u16,
     since: Instant,
-    /// When it is said; `None` once it was, unless there is no link at all.
+    /// When to warn. `None` after the warning, except for a peer with no link at all, whose warning repeats.
     due: Option<Instant>,
 }
 
-impl Lanes {
-    /// So many links of `peer` are up now.
+impl LaneMonitor {
+    /// Records that `peer` now has `up` links.
     pub(super) fn changed(&mut self, peer: ReplicaId, up: u16, settings: &MeshSettings, now: Instant) {
         if up >= settings.lanes {
             return self.forget(peer);
         }
-        let due = now + if up == 0 { ABSENCE_MAX } else { PATIENCE.min(settings.leave_max()) };
-        let new = Missing { up, since: now, due: Some(due) };
+        let due = now + if up == 0 { ABSENCE_MAX } else { NEXT_LANE_WAIT.min(settings.leave_max()) };
+        let new = Shortfall { up, since: now, due: Some(due) };
         match self.0.get_mut(&peer) {
             Some(missing) if (missing.up == 0) == (up == 0) => {
                 if up > missing.up {
@@ -113,13 +115,13 @@ impl Lanes {
         }
     }
 
-    /// There are other `settings`, and perhaps other lanes: who has some of his links has time for the rest once more. Who has
-    /// none has been away for as long as he has, however often the settings change.
-    pub(super) fn begin_anew(&mut self, settings: &MeshSettings) {
+    /// Applies new settings, which may change the number of lanes. A partly connected peer gets a fresh wait.
+    /// An absent peer keeps its timer, so that frequent reloads cannot hide it.
+    pub(super) fn reconfigure(&mut self, settings: &MeshSettings) {
         self.0.retain(|peer, missing| missing.up == 0 && settings.members.contains_key(peer));
     }
 
-    /// No links of `peer` are to come.
+    /// Stops expecting links from `peer`.
     pub(super) fn forget(&mut self, peer: ReplicaId) {
         self.0.remove(&peer);
     }
@@ -128,14 +130,14 @@ impl Lanes {
         self.0.values().filter_map(|missing| missing.due).min()
     }
 
-    /// The peers of which it is to be said now, and how many links they have.
+    /// Returns the peers to warn about now, each with its number of links.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<(ReplicaId, u16)> {
         let due = self.0.iter_mut().filter(|(_, missing)| missing.due.is_some_and(|due| due <= now));
-        let told = due.map(|(&peer, missing)| {
+        let reported = due.map(|(&peer, missing)| {
             missing.due = (missing.up == 0).then(|| now + WARN_AGAIN);
             (peer, missing.up)
         });
-        told.collect()
+        reported.collect()
     }
 }
 
@@ -144,19 +146,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_told_of_once_a_minute() {
+    fn each_key_warns_once_per_minute() {
         let (mut warned, start) = (Warned::default(), Instant::now());
-        // Two in turn, a hundred times a second, for two minutes.
+        // Two keys alternate, 100 times per second, for two minutes.
         let at = |attempt| start + Duration::from_millis(10) * attempt;
         let lines = (0..12_000).filter(|&attempt| warned.is_due(attempt % 2, at(attempt))).count();
         assert_eq!(lines, 4);
     }
 
     #[test]
-    fn what_is_forgotten_is_news_again() {
+    fn a_forgotten_key_warns_again() {
         let (mut warned, now) = (Warned::default(), Instant::now());
         assert!(warned.is_due(1, now) && warned.is_due(2, now));
-        warned.retain(|what| *what == 2);
+        warned.retain(|key| *key == 2);
         assert!(warned.is_due(1, now) && !warned.is_due(2, now));
     }
 }

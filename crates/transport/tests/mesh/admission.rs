@@ -1,15 +1,14 @@
-//! What the settings have a place for: other links end with a goodbye, and other commands are looked for only where
-//! there are any.
+//! Which links the settings admit, and the command policy.
 
 use replink_transport::frame::{Command, ReplicaId, Status};
 use replink_transport::handshake::{Authentication, Side};
 use replink_transport::mesh::{Action, CommandPolicy, Role, Verdict};
 
-use crate::one::{KEY, OTHER_KEY, One, address, changed, peer, settings};
+use crate::harness::{Harness, KEY, OTHER_KEY, address, changed, peer, settings};
 
-/// K-3: the key of a pair is no proof of anybody else, and there is no lane behind the last one.
+/// K-3: a pair key authenticates only that pair, and the lane must be in range.
 #[test]
-fn a_link_needs_the_key_of_its_pair_and_a_lane_that_there_is() {
+fn a_link_needs_its_pair_key_and_a_valid_lane() {
     let settings = changed(settings(3), |settings| {
         settings.keys = Some(vec![KEY, OTHER_KEY]);
         settings.pairs = [(KEY, ReplicaId(1)), (OTHER_KEY, ReplicaId(2))].into();
@@ -26,14 +25,14 @@ fn a_link_needs_the_key_of_its_pair_and_a_lane_that_there_is() {
             peer.authentication = Authentication::PreSharedKey(key);
             peer.lane = lane;
         });
-        let (link, actions) = One::new(0, settings.clone()).establish(&peer, replica);
+        let (link, actions) = Harness::new(0, settings.clone()).establish(&peer, replica);
         let left =
             actions.iter().any(|action| matches!(action, Action::Goodbye { link: of, .. } if *of == link));
         assert_eq!(left, !stays, "{replica} {key:?} {lane}: {actions:?}");
     }
 }
 
-/// What a role may not send is looked for on each frame, but only where there is such a thing.
+/// Frames are checked against the policy only if it is restricted.
 #[test]
 fn a_policy_that_denies_anything_is_restricted() {
     assert!(!CommandPolicy::default().is_restricted());
@@ -41,23 +40,23 @@ fn a_policy_that_denies_anything_is_restricted() {
     assert!(policy.is_restricted() && !policy.permits(Role::Voter, Command::PREPARE));
 }
 
-/// Each old link has its connection and its queue for as long as it may leave.
+/// Each closing link holds a connection and a send queue, so their number is limited.
 #[test]
-fn whoever_comes_again_and_again_has_to_wait() {
-    let mut one = One::new(2, changed(settings(3), |settings| settings.lanes = 2));
+fn a_peer_with_too_many_closing_links_is_refused_as_busy() {
+    let mut harness = Harness::new(2, changed(settings(3), |settings| settings.lanes = 2));
     for (replica, lane) in [(0, 1), (1, 0)] {
         let other = changed(peer(replica, Side::Acceptor), |peer| peer.lane = lane);
-        (0..9).for_each(|_| drop(one.establish(&other, 9))); // which is no reason to keep this one waiting
+        (0..9).for_each(|_| drop(harness.establish(&other, 9))); // other peers and lanes do not count
     }
     let peer = peer(0, Side::Acceptor);
-    let judge = |one: &mut One| one.mesh.judge(&peer, address(9), one.now, one.now);
-    let mut made = 0;
-    while !matches!(judge(&mut one), Verdict::Refuse { status: Status::BUSY, .. }) {
-        one.establish(&peer, 9);
-        made += 1;
-        assert!(made < 20);
+    let judge = |harness: &mut Harness| harness.mesh.judge(&peer, address(9), harness.now, harness.now);
+    let mut admitted = 0;
+    while !matches!(judge(&mut harness), Verdict::Refuse { status: Status::BUSY, .. }) {
+        harness.establish(&peer, 9);
+        admitted += 1;
+        assert!(admitted < 20);
     }
-    assert!(made > 4, "who reconnects now and then is let in");
-    one.wait(one.mesh.settings().leave_max());
-    assert!(!matches!(judge(&mut one), Verdict::Refuse { .. }));
+    assert!(admitted > 4, "a few reconnects are admitted");
+    harness.wait(harness.mesh.settings().leave_max());
+    assert!(!matches!(judge(&mut harness), Verdict::Refuse { .. }));
 }

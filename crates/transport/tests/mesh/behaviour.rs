@@ -1,4 +1,4 @@
-//! What the mesh does, one rule at a time.
+//! The mesh's rules for dialing, admission, heartbeats, renewal and shutdown, with one test per rule.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use replink_transport::mesh::{
     Verdict, WARN_AGAIN,
 };
 
+use crate::harness::{Harness, KEY, OTHER_KEY, address, changed, peer, reject, settings};
 use crate::network::Random;
-use crate::one::{KEY, OTHER_KEY, One, address, changed, peer, reject, settings};
 
 fn dial(peer: u8, lane: u16) -> Action {
     Action::Dial { peer: ReplicaId(peer), lane }
@@ -31,88 +31,87 @@ fn close_to(wait: Duration, millis: u64) -> bool {
     wait <= Duration::from_millis(millis) && wait + Duration::from_millis(1) >= Duration::from_millis(millis)
 }
 
-/// H-1.
+/// H-1: the replica with the lower id dials.
 #[test]
 fn dials_the_higher_ids_on_every_lane() {
-    let mut one = One::new(1, changed(settings(4), |settings| settings.lanes = 2));
-    assert_eq!(one.actions(), [dial(2, 0), dial(2, 1), dial(3, 0), dial(3, 1)]);
-    assert_eq!(one.actions(), [], "each once");
-    assert_eq!(one.until_next(), Duration::from_secs(30), "replica 0 is to come");
-    assert_eq!(One::new(3, settings(4)).actions(), []);
+    let mut harness = Harness::new(1, changed(settings(4), |settings| settings.lanes = 2));
+    assert_eq!(harness.actions(), [dial(2, 0), dial(2, 1), dial(3, 0), dial(3, 1)]);
+    assert_eq!(harness.actions(), [], "each lane is dialed once");
+    assert_eq!(harness.until_next(), Duration::from_secs(30), "only the absence timer for replica 0 runs");
+    assert_eq!(Harness::new(3, settings(4)).actions(), []);
 }
 
 #[test]
 fn backs_off_until_a_link_stays_up() {
-    let mut one = One::new(0, settings(2));
-    one.actions();
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
     for millis in [50, 100, 200] {
-        assert_eq!(one.fail(1, None), []);
-        assert!(close_to(one.until_next(), millis), "{:?}", one.until_next());
-        assert_eq!(one.wait_ms(millis).len(), 1);
+        assert_eq!(harness.fail(1, None), []);
+        assert!(close_to(harness.until_next(), millis), "{:?}", harness.until_next());
+        assert_eq!(harness.wait_ms(millis).len(), 1);
     }
-    // A connection that ends again is no success.
-    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-    one.wait_ms(900);
-    one.mesh.closed(link, DownReason::Lost(Loss::Ended), one.now, one.random);
-    assert_eq!(one.actions(), [down(link, 1, DownReason::Lost(Loss::Ended))]);
-    assert!(close_to(one.until_next(), 400), "{:?}", one.until_next());
-    one.wait_ms(400);
-    // One that stays up is.
-    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
+    // A short-lived link does not reset the backoff.
+    let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+    harness.wait_ms(900);
+    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    assert_eq!(harness.actions(), [down(link, 1, DownReason::Lost(Loss::Ended))]);
+    assert!(close_to(harness.until_next(), 400), "{:?}", harness.until_next());
+    harness.wait_ms(400);
+    // A link that stays up does.
+    let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     for _ in 0..4 {
-        one.wait_ms(500);
-        one.mesh.heard(link, one.now);
+        harness.wait_ms(500);
+        harness.mesh.heard(link, harness.now);
     }
-    one.mesh.closed(link, DownReason::Lost(Loss::Ended), one.now, one.random);
-    assert_eq!(one.actions().len(), 1);
-    assert!(close_to(one.until_next(), 50), "{:?}", one.until_next());
+    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    assert_eq!(harness.actions().len(), 1);
+    assert!(close_to(harness.until_next(), 50), "{:?}", harness.until_next());
 }
 
-/// A peer that takes every connection and ends it again is dialed no more often than one that is
-/// gone.
+/// A peer that accepts and immediately closes every link is dialed no more often than an unreachable one.
 #[test]
-fn links_that_come_and_go_make_no_storm() {
-    let mut one = One::new(0, settings(2));
+fn flapping_links_cause_no_dial_storm() {
+    let mut harness = Harness::new(0, settings(2));
     let mut random = Random(1);
     let mut dials = 0;
-    let end = one.now + Duration::from_secs(60);
-    while one.now < end {
-        one.random = random.next();
-        if one.actions().contains(&dial(1, 0)) {
+    let end = harness.now + Duration::from_secs(60);
+    while harness.now < end {
+        harness.random = random.next();
+        if harness.actions().contains(&dial(1, 0)) {
             dials += 1;
-            let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-            one.mesh.peer_is_back(ReplicaId(1), one.now);
-            one.mesh.goodbye(link, GoodbyeReason::KEY_RETIRED, one.now, one.random);
+            let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+            harness.mesh.peer_is_back(ReplicaId(1), harness.now);
+            harness.mesh.goodbye(link, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
         }
-        one.now += Duration::from_millis(1);
+        harness.now += Duration::from_millis(1);
     }
     assert!((40..90).contains(&dials), "{dials} dials in a minute");
 }
 
 #[test]
-fn a_peer_that_is_back_is_dialed_at_once_and_once() {
-    let mut one = One::new(0, changed(settings(2), |settings| settings.lanes = 2));
-    assert_eq!(one.actions().len(), 2);
+fn peer_is_back_skips_the_backoff_only_once() {
+    let mut harness = Harness::new(0, changed(settings(2), |settings| settings.lanes = 2));
+    assert_eq!(harness.actions().len(), 2);
     for _ in 0..10 {
-        one.fail(1, None);
-        one.wait_ms(2000);
+        harness.fail(1, None);
+        harness.wait_ms(2000);
     }
-    one.fail(1, None);
+    harness.fail(1, None);
     // Lane 1 comes up, so lane 0 need not wait.
-    let (_, actions) = one.establish(&changed(peer(1, Side::Dialer), |peer| peer.lane = 1), 1);
+    let (_, actions) = harness.establish(&changed(peer(1, Side::Dialer), |peer| peer.lane = 1), 1);
     assert_eq!(actions.len(), 2);
     assert_eq!(actions[1], dial(1, 0));
-    one.fail(1, None);
+    harness.fail(1, None);
     for _ in 0..100 {
-        one.mesh.peer_is_back(ReplicaId(1), one.now);
-        assert_eq!(one.actions(), []);
+        harness.mesh.peer_is_back(ReplicaId(1), harness.now);
+        assert_eq!(harness.actions(), []);
     }
 }
 
 #[test]
-fn an_authenticated_reject_is_slow_and_not_for_good() {
-    let mut one = One::new(0, settings(2));
-    one.actions();
+fn an_authenticated_reject_slows_dialing_but_does_not_stop_it() {
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
     let max_ms = |millis: u64| Duration::from_millis(millis)..=Duration::from_millis(millis + 50);
     for (retry_after_ms, expected_ms) in [
         (0, 2000),
@@ -121,172 +120,177 @@ fn an_authenticated_reject_is_slow_and_not_for_good() {
         (u32::MAX, u64::try_from(RETRY_AFTER_MAX.as_millis()).unwrap()),
     ] {
         let error = DialError::Rejected(reject(1, Status::BUSY, true, retry_after_ms));
-        assert_eq!(one.fail(1, Some(&error)), []);
-        one.mesh.peer_is_back(ReplicaId(1), one.now);
-        assert!(max_ms(expected_ms).contains(&one.until_next()), "{:?}", one.until_next());
-        let again = one.wait_ms(expected_ms + 50);
+        assert_eq!(harness.fail(1, Some(&error)), []);
+        harness.mesh.peer_is_back(ReplicaId(1), harness.now);
+        assert!(max_ms(expected_ms).contains(&harness.until_next()), "{:?}", harness.until_next());
+        let again = harness.wait_ms(expected_ms + 50);
         assert_eq!(again.last().map(|(_, action)| action), Some(&dial(1, 0)));
     }
-    // What a proved peer said otherwise, and mistakes of our own.
+    // The same for other errors from an authenticated peer, and for local errors.
     let policy = DialError::Policy { required: Flags::EPHEMERAL, selected: Flags::NONE };
     for error in [policy, DialError::NoSuchKey { keys: 1 }] {
-        assert_eq!(one.fail(1, Some(&error)), []);
-        assert!(max_ms(2000).contains(&one.until_next()));
-        one.wait_ms(2050);
+        assert_eq!(harness.fail(1, Some(&error)), []);
+        assert!(max_ms(2000).contains(&harness.until_next()));
+        harness.wait_ms(2050);
     }
-    // H-9: just as slow when it comes late.
-    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
+    // H-9: the same for a late reject.
+    let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     let late = reject(1, Status::DUPLICATE_REPLICA, true, 0);
-    one.mesh.closed(link, DownReason::Rejected(late), one.now, one.random);
-    assert_eq!(one.actions(), [down(link, 1, DownReason::Rejected(late))]);
-    assert!(max_ms(2000).contains(&one.until_next()));
+    harness.mesh.closed(link, DownReason::Rejected(late), harness.now, harness.random);
+    assert_eq!(harness.actions(), [down(link, 1, DownReason::Rejected(late))]);
+    assert!(max_ms(2000).contains(&harness.until_next()));
 }
 
 #[test]
-fn a_hint_is_retried_as_usual() {
-    let hint = DialError::Rejected(reject(1, Status::BUSY, false, 60_000));
-    let of_another = DialError::Rejected(reject(2, Status::BUSY, true, 60_000));
-    for error in [hint, of_another, DialError::Mac] {
-        let mut one = One::new(0, settings(2));
-        one.actions();
-        assert_eq!(one.fail(1, Some(&error)), []);
-        assert!(close_to(one.until_next(), 50), "{:?}", one.until_next());
+fn a_forgeable_failure_gets_the_normal_backoff() {
+    let forged = DialError::Rejected(reject(1, Status::BUSY, false, 60_000));
+    let from_other_replica = DialError::Rejected(reject(2, Status::BUSY, true, 60_000));
+    for error in [forged, from_other_replica, DialError::Mac] {
+        let mut harness = Harness::new(0, settings(2));
+        harness.actions();
+        assert_eq!(harness.fail(1, Some(&error)), []);
+        assert!(close_to(harness.until_next(), 50), "{:?}", harness.until_next());
     }
 }
 
 #[test]
 fn the_same_process_supersedes_its_old_link() {
-    let mut one = One::new(1, settings(2));
+    let mut harness = Harness::new(1, settings(2));
     let zero = peer(0, Side::Acceptor);
-    assert_eq!(one.mesh.judge(&zero, address(9), one.now, one.now), Verdict::Admit);
-    let (old, _) = one.establish(&zero, 9);
-    assert_eq!(one.mesh.judge(&zero, address(9), one.now, one.now), Verdict::Supersede { old });
-    let (new, actions) = one.establish(&zero, 9);
+    assert_eq!(harness.mesh.judge(&zero, address(9), harness.now, harness.now), Verdict::Admit);
+    let (old, _) = harness.establish(&zero, 9);
+    assert_eq!(harness.mesh.judge(&zero, address(9), harness.now, harness.now), Verdict::Supersede { old });
+    let (new, actions) = harness.establish(&zero, 9);
     let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::SUPERSEDED };
     assert_eq!(actions, [up(new, zero, 9), goodbye]);
-    assert_eq!(one.mesh.link(ReplicaId(0), 0), Some(new));
-    // What the old one has still to deliver is delivered (C-3), until the peer has said its last. A link that takes
-    // too long to leave is closed.
-    for _ in 0..one.mesh.settings().heartbeat_timeout.as_secs() {
-        one.mesh.heard(new, one.now);
-        let wanted = one.wait_ms(999);
-        assert!(wanted.iter().all(|(_, action)| *action == Action::Ping { link: new }), "{wanted:?}");
+    assert_eq!(harness.mesh.link(ReplicaId(0), 0), Some(new));
+    // The old link delivers until the peer's goodbye (C-3). If that takes too long, the link is closed.
+    for _ in 0..harness.mesh.settings().heartbeat_timeout.as_secs() {
+        harness.mesh.heard(new, harness.now);
+        let actions = harness.wait_ms(999);
+        assert!(actions.iter().all(|(_, action)| *action == Action::Ping { link: new }), "{actions:?}");
     }
-    one.mesh.heard(new, one.now);
-    let wanted = one.wait_ms(10).into_iter().map(|(_, action)| action);
-    let wanted: Vec<_> = wanted.filter(|action| *action != Action::Ping { link: new }).collect();
-    assert_eq!(wanted, [Action::Close { link: old }, down(old, 0, DownReason::Superseded)]);
-    one.mesh.closed(old, DownReason::Lost(Loss::Ended), one.now, 0);
-    assert_eq!(one.actions(), [], "it was down before");
+    harness.mesh.heard(new, harness.now);
+    let actions = harness.wait_ms(10).into_iter().map(|(_, action)| action);
+    let actions: Vec<_> = actions.filter(|action| *action != Action::Ping { link: new }).collect();
+    assert_eq!(actions, [Action::Close { link: old }, down(old, 0, DownReason::Superseded)]);
+    harness.mesh.closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
+    assert_eq!(harness.actions(), [], "Down is emitted only once");
 }
 
-/// The way of the old link has lost it, and the peer was the first to notice. What it sends on the new one waits for the end of
-/// the old one, and no longer than if that had no successor.
+/// The old link's path has failed and the peer noticed first. The new link's frames are held until the old
+/// link ends, so the old link keeps its silence timeout.
 #[test]
-fn a_link_that_was_silent_before_it_is_superseded_does_not_leave_for_long() {
-    let mut one = One::new(1, settings(2));
+fn a_superseded_link_keeps_its_silence_timeout() {
+    let mut harness = Harness::new(1, settings(2));
     let zero = peer(0, Side::Acceptor);
-    let (old, _) = one.establish(&zero, 9);
-    one.wait_ms(4900);
-    one.establish(&zero, 9);
-    let wanted = one.wait_ms(150);
-    assert!(wanted.iter().any(|(_, action)| *action == Action::Close { link: old }), "{wanted:?}");
+    let (old, _) = harness.establish(&zero, 9);
+    harness.wait_ms(4900);
+    harness.establish(&zero, 9);
+    let actions = harness.wait_ms(150);
+    assert!(actions.iter().any(|(_, action)| *action == Action::Close { link: old }), "{actions:?}");
 }
 
 #[test]
 fn another_process_is_refused_while_the_first_one_is_alive() {
-    let mut one = One::new(1, changed(settings(2), |settings| settings.lanes = 2));
+    let mut harness = Harness::new(1, changed(settings(2), |settings| settings.lanes = 2));
     let first = peer(0, Side::Acceptor);
     let second = changed(first, |peer| peer.incarnation = 8);
-    let (old, _) = one.establish(&first, 8);
-    one.wait_ms(1000);
-    one.mesh.pinged(old, 1, one.now);
-    one.wait_ms(80);
-    one.mesh.pong(old, 1, one.now);
-    one.wait_ms(2000);
+    let (old, _) = harness.establish(&first, 8);
+    harness.wait_ms(1000);
+    harness.mesh.pinged(old, 1, harness.now);
+    harness.wait_ms(80);
+    harness.mesh.pong(old, 1, harness.now);
+    harness.wait_ms(2000);
     let refuse = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
-    // On the other lane it is the same replica too.
+    // The other process is refused on every lane.
     for lane in [0, 1] {
         assert_eq!(
-            one.mesh.judge(&changed(second, |peer| peer.lane = lane), address(9), one.now, one.now),
+            harness.mesh.judge(
+                &changed(second, |peer| peer.lane = lane),
+                address(9),
+                harness.now,
+                harness.now
+            ),
             refuse
         );
-        // Nobody is accused before the first one was asked.
-        assert_eq!(one.actions(), [Action::Ping { link: old }]);
+        // No warning until the first process has answered a new ping.
+        assert_eq!(harness.actions(), [Action::Ping { link: old }]);
     }
-    // Not demonstrably alive any more, two intervals and a round trip after the ping: the second one takes over.
-    one.wait_ms(1);
-    assert_eq!(one.mesh.judge(&second, address(9), one.now, one.now), Verdict::Supersede { old });
-    let (new, actions) = one.establish(&second, 9);
+    // Two intervals and a round trip after the ping, the first process is no longer provably alive and is
+    // replaced.
+    harness.wait_ms(1);
+    assert_eq!(harness.mesh.judge(&second, address(9), harness.now, harness.now), Verdict::Supersede { old });
+    let (new, actions) = harness.establish(&second, 9);
     assert_eq!(actions[1..], [down(old, 0, DownReason::Superseded), up(new, second, 9)]);
 }
 
-/// The last frame of a handshake may come when the process that sent it is gone, and the next one has a link.
+/// A dead process's last handshake frame may arrive after its replacement has a link.
 #[test]
-fn a_process_that_was_there_before_is_no_second_one() {
-    let mut one = One::new(1, settings(2));
+fn a_late_handshake_of_a_dead_process_is_not_a_duplicate() {
+    let mut harness = Harness::new(1, settings(2));
     let first = peer(0, Side::Acceptor);
     let second = changed(first, |peer| peer.incarnation = 8);
-    let began = one.now;
-    one.wait_ms(10);
-    let (kept, _) = one.establish(&second, 9);
+    let began = harness.now;
+    harness.wait_ms(10);
+    let (kept, _) = harness.establish(&second, 9);
     let refuse = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
-    for (began, warnings) in [(began, 0), (one.now, 1)] {
-        one.wait_ms(10);
-        assert_eq!(one.mesh.judge(&first, address(8), began, one.now), refuse);
-        one.mesh.pinged(kept, 1, one.now);
-        one.mesh.pong(kept, 1, one.now);
-        let warned = one.actions().into_iter().filter(|action| matches!(action, Action::Warn(_))).count();
+    for (began, warnings) in [(began, 0), (harness.now, 1)] {
+        harness.wait_ms(10);
+        assert_eq!(harness.mesh.judge(&first, address(8), began, harness.now), refuse);
+        harness.mesh.pinged(kept, 1, harness.now);
+        harness.mesh.pong(kept, 1, harness.now);
+        let warned = harness.actions().into_iter().filter(|action| matches!(action, Action::Warn(_))).count();
         assert_eq!(warned, warnings);
     }
 }
 
-/// A process that was killed just now may have answered a ping a moment ago. That there are two is said once the first
-/// one has answered another one; and not with every attempt of the second one.
+/// A process that was just killed may have answered a recent ping, so the warning needs a further pong. It is
+/// not repeated for every attempt.
 #[test]
-fn two_processes_are_accused_when_both_are_there() {
-    let mut one = One::new(1, settings(2));
+fn a_duplicate_is_reported_once_both_processes_are_confirmed() {
+    let mut harness = Harness::new(1, settings(2));
     let first = peer(0, Side::Acceptor);
     let second = changed(first, |peer| peer.incarnation = 8);
-    let (old, _) = one.establish(&first, 8);
-    one.mesh.pinged(old, 1, one.now);
-    one.wait_ms(10);
+    let (old, _) = harness.establish(&first, 8);
+    harness.mesh.pinged(old, 1, harness.now);
+    harness.wait_ms(10);
     let refuse = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
-    assert_eq!(one.mesh.judge(&second, address(9), one.now, one.now), refuse);
-    assert_eq!(one.actions(), [Action::Ping { link: old }]);
-    one.mesh.pong(old, 1, one.now);
-    assert_eq!(one.actions(), [], "that ping was sent before the second one came");
-    one.mesh.pinged(old, 2, one.now);
-    one.wait_ms(10);
-    one.mesh.pong(old, 2, one.now);
+    assert_eq!(harness.mesh.judge(&second, address(9), harness.now, harness.now), refuse);
+    assert_eq!(harness.actions(), [Action::Ping { link: old }]);
+    harness.mesh.pong(old, 1, harness.now);
+    assert_eq!(harness.actions(), [], "this ping predates the second process");
+    harness.mesh.pinged(old, 2, harness.now);
+    harness.wait_ms(10);
+    harness.mesh.pong(old, 2, harness.now);
     let warning = MeshWarning::Duplicate { peer: ReplicaId(0), kept: address(8), refused: address(9) };
-    assert_eq!(one.actions(), [Action::Warn(warning)]);
+    assert_eq!(harness.actions(), [Action::Warn(warning)]);
     let text = warning.to_string();
     assert!(text.contains("10.0.0.8:7400") && text.contains("10.0.0.9:7400"), "{text}");
-    // The second one comes again and again.
-    for (counter, told) in [(3, 0), (4, 0), (5, 1)] {
-        let soon = one.now + if told == 1 { WARN_AGAIN } else { Duration::ZERO };
-        one.now = soon;
-        one.mesh.heard(old, one.now);
-        one.mesh.pinged(old, counter, one.now);
-        one.mesh.pong(old, counter, one.now);
-        one.actions();
-        assert_eq!(one.mesh.judge(&second, address(9), one.now, one.now), refuse);
-        one.mesh.pinged(old, counter + 10, one.now);
-        one.mesh.pong(old, counter + 10, one.now);
-        let warned = one.actions().iter().filter(|action| **action == Action::Warn(warning)).count();
-        assert_eq!(warned, told);
+    // The second process keeps retrying.
+    for (counter, emitted) in [(3, 0), (4, 0), (5, 1)] {
+        let soon = harness.now + if emitted == 1 { WARN_AGAIN } else { Duration::ZERO };
+        harness.now = soon;
+        harness.mesh.heard(old, harness.now);
+        harness.mesh.pinged(old, counter, harness.now);
+        harness.mesh.pong(old, counter, harness.now);
+        harness.actions();
+        assert_eq!(harness.mesh.judge(&second, address(9), harness.now, harness.now), refuse);
+        harness.mesh.pinged(old, counter + 10, harness.now);
+        harness.mesh.pong(old, counter + 10, harness.now);
+        let warned = harness.actions().iter().filter(|action| **action == Action::Warn(warning)).count();
+        assert_eq!(warned, emitted);
     }
 }
 
-/// Two copies of one process have one incarnation, so each takes the other's link. From two addresses in turn: that is
-/// no process that has moved.
+/// Two copies of a process share an incarnation, so each replaces the other's link. Alternating addresses
+/// distinguish them from a process that moved.
 #[test]
-fn copies_of_a_process_are_found_by_their_addresses() {
-    let mut one = One::new(1, settings(2));
+fn clones_are_detected_by_alternating_addresses() {
+    let mut harness = Harness::new(1, settings(2));
     let zero = peer(0, Side::Acceptor);
-    let warnings = |one: &mut One, from: u8| -> Vec<MeshWarning> {
-        let (_, actions) = one.establish(&zero, from);
+    let warnings = |harness: &mut Harness, from: u8| -> Vec<MeshWarning> {
+        let (_, actions) = harness.establish(&zero, from);
         let warnings = actions.into_iter().filter_map(|action| match action {
             Action::Warn(warning) => Some(warning),
             _ => None,
@@ -294,104 +298,111 @@ fn copies_of_a_process_are_found_by_their_addresses() {
         warnings.collect()
     };
     for from in [8, 8, 9, 9] {
-        assert_eq!(warnings(&mut one, from), [], "it has come to another address");
+        assert_eq!(warnings(&mut harness, from), [], "one move is not suspicious");
     }
     let cloned = MeshWarning::Cloned { peer: ReplicaId(0), addresses: [address(9), address(8)] };
-    assert_eq!(warnings(&mut one, 8), [cloned]);
+    assert_eq!(warnings(&mut harness, 8), [cloned]);
     let text = cloned.to_string();
     assert!(text.contains("10.0.0.8:7400") && text.contains("10.0.0.9:7400"), "{text}");
-    assert_eq!(warnings(&mut one, 9), [], "said just now");
-    one.now += WARN_AGAIN;
-    assert_eq!(warnings(&mut one, 8).len(), 1, "and again when it goes on");
+    assert_eq!(warnings(&mut harness, 9), [], "the warning is rate-limited");
+    harness.now += WARN_AGAIN;
+    assert_eq!(warnings(&mut harness, 8).len(), 1, "the warning repeats later");
 }
 
-/// Its lanes may go out by different addresses, and change them.
+/// One process may use a different address for each lane, and change them.
 #[test]
-fn lanes_that_change_their_addresses_are_no_copies() {
-    let mut one = One::new(1, changed(settings(2), |settings| settings.lanes = 2));
+fn lanes_that_swap_addresses_are_not_clones() {
+    let mut harness = Harness::new(1, changed(settings(2), |settings| settings.lanes = 2));
     for (lane, from) in [(0, 8), (1, 9), (0, 9), (1, 8)] {
         let peer = changed(peer(0, Side::Acceptor), |peer| peer.lane = lane);
-        let (_, actions) = one.establish(&peer, from);
+        let (_, actions) = harness.establish(&peer, from);
         let is_warning = |action: &Action| matches!(action, Action::Warn(MeshWarning::Cloned { .. }));
         assert!(!actions.iter().any(is_warning), "{actions:?}");
     }
 }
 
-/// A peer with fewer lanes can't know of the missing ones; this end does, once there was time to make them.
+/// A dialer with fewer lanes cannot notice the mismatch. The acceptor reports it after allowing time for the
+/// rest.
 #[test]
-fn a_peer_with_too_few_lanes_is_told_of_once() {
-    let mut one = One::new(1, changed(settings(3), |settings| settings.lanes = 3));
+fn a_peer_with_too_few_lanes_is_reported_once() {
+    let mut harness = Harness::new(1, changed(settings(3), |settings| settings.lanes = 3));
     let lane = |lane| changed(peer(0, Side::Acceptor), |peer| peer.lane = lane);
-    one.establish(&lane(0), 9);
-    let warnings = |one: &mut One| -> Vec<MeshWarning> {
-        let wanted = one.wait_ms(1999).into_iter();
-        wanted
+    harness.establish(&lane(0), 9);
+    let warnings = |harness: &mut Harness| -> Vec<MeshWarning> {
+        let actions = harness.wait_ms(1999).into_iter();
+        actions
             .filter_map(|(_, action)| match action {
                 Action::Warn(warning) => Some(warning),
                 _ => None,
             })
             .collect()
     };
-    let keep_alive = |one: &mut One| {
-        let up: Vec<_> = one.mesh.links().map(|(link, _)| link).collect();
+    let keep_alive = |harness: &mut Harness| {
+        let up: Vec<_> = harness.mesh.links().map(|(link, _)| link).collect();
         for link in up {
-            one.mesh.heard(link, one.now);
+            harness.mesh.heard(link, harness.now);
         }
     };
-    assert_eq!(warnings(&mut one), []);
-    keep_alive(&mut one);
-    one.establish(&lane(1), 9);
-    assert_eq!(warnings(&mut one), [], "one comes after the other");
-    keep_alive(&mut one);
+    assert_eq!(warnings(&mut harness), []);
+    keep_alive(&mut harness);
+    harness.establish(&lane(1), 9);
+    assert_eq!(warnings(&mut harness), [], "each new lane restarts the wait");
+    keep_alive(&mut harness);
     let missing = MeshWarning::LanesMissing { peer: ReplicaId(0), up: 2, lanes: 3 };
-    assert_eq!(warnings(&mut one), [missing]);
+    assert_eq!(warnings(&mut harness), [missing]);
     assert!(missing.to_string().contains("cluster.link.lanes"), "{missing}");
-    keep_alive(&mut one);
-    assert_eq!(warnings(&mut one), []);
-    keep_alive(&mut one);
-    one.establish(&lane(2), 9);
-    assert_eq!(warnings(&mut one), []);
+    keep_alive(&mut harness);
+    assert_eq!(warnings(&mut harness), []);
+    keep_alive(&mut harness);
+    harness.establish(&lane(2), 9);
+    assert_eq!(warnings(&mut harness), []);
 }
 
 #[test]
 fn a_probe_is_admitted_and_changes_nothing() {
-    let mut one = One::new(2, settings(3));
+    let mut harness = Harness::new(2, settings(3));
     let running = peer(0, Side::Acceptor);
-    let (link, _) = one.establish(&running, 0);
-    // Another process of the same replica, as `probe` is.
+    let (link, _) = harness.establish(&running, 0);
+    // `replink probe` is another process with the same replica id.
     let probe = changed(running, |peer| {
         peer.incarnation = 8;
         peer.lane = PROBE_LANE;
     });
-    assert_eq!(one.mesh.judge(&probe, address(0), one.now, one.now), Verdict::Probe);
-    assert_eq!((one.actions(), one.mesh.link(ReplicaId(0), 0)), (vec![], Some(link)));
+    assert_eq!(harness.mesh.judge(&probe, address(0), harness.now, harness.now), Verdict::Probe);
+    assert_eq!((harness.actions(), harness.mesh.link(ReplicaId(0), 0)), (vec![], Some(link)));
 
-    // It has to prove itself like any other.
+    // A probe needs a valid key and replica id like any other peer.
     let dropped = changed(probe, |peer| peer.authentication = Authentication::PreSharedKey(OTHER_KEY));
     let refused = |status| Verdict::Refuse { status, retry_after_ms: 0 };
-    assert_eq!(one.mesh.judge(&dropped, address(0), one.now, one.now), refused(Status::UNKNOWN_KEY));
-    let stranger = changed(probe, |peer| peer.replica = ReplicaId(9));
-    assert_eq!(one.mesh.judge(&stranger, address(0), one.now, one.now), refused(Status::NOT_ALLOWED));
+    assert_eq!(
+        harness.mesh.judge(&dropped, address(0), harness.now, harness.now),
+        refused(Status::UNKNOWN_KEY)
+    );
+    let unknown = changed(probe, |peer| peer.replica = ReplicaId(9));
+    assert_eq!(
+        harness.mesh.judge(&unknown, address(0), harness.now, harness.now),
+        refused(Status::NOT_ALLOWED)
+    );
 }
 
-/// A dialer that reaches another process on another lane does not mix the two.
+/// A dialer that reaches a second process on another lane closes that link.
 #[test]
-fn a_dialer_keeps_to_one_process() {
-    let mut one = One::new(0, changed(settings(2), |settings| settings.lanes = 2));
-    one.actions();
+fn a_dialer_uses_one_process_for_all_lanes() {
+    let mut harness = Harness::new(0, changed(settings(2), |settings| settings.lanes = 2));
+    harness.actions();
     let first = peer(1, Side::Dialer);
-    one.establish(&first, 1);
-    let (link, actions) = one.establish(
+    harness.establish(&first, 1);
+    let (link, actions) = harness.establish(
         &changed(first, |peer| {
             peer.lane = 1;
             peer.incarnation = 8;
         }),
         2,
     );
-    let kept = one.mesh.link(ReplicaId(1), 0).unwrap();
+    let kept = harness.mesh.link(ReplicaId(1), 0).unwrap();
     assert_eq!(actions, [Action::Ping { link: kept }, Action::Close { link }]);
-    let wanted = one.wait_ms(2050);
-    assert_eq!(wanted.iter().filter(|(_, action)| *action == dial(1, 1)).count(), 1);
+    let actions = harness.wait_ms(2050);
+    assert_eq!(actions.iter().filter(|(_, action)| *action == dial(1, 1)).count(), 1);
 }
 
 #[test]
@@ -402,10 +413,13 @@ fn without_an_incarnation_the_newest_link_wins() {
     });
     let disabled = changed(v1, |peer| peer.authentication = Authentication::Disabled);
     for (peer, keys) in [(v1, Some(vec![KEY])), (disabled, None)] {
-        let mut one = One::new(1, changed(settings(2), |settings| settings.keys = keys));
-        let (old, _) = one.establish(&peer, 8);
-        assert_eq!(one.mesh.judge(&peer, address(9), one.now, one.now), Verdict::Supersede { old });
-        let (new, actions) = one.establish(&peer, 9);
+        let mut harness = Harness::new(1, changed(settings(2), |settings| settings.keys = keys));
+        let (old, _) = harness.establish(&peer, 8);
+        assert_eq!(
+            harness.mesh.judge(&peer, address(9), harness.now, harness.now),
+            Verdict::Supersede { old }
+        );
+        let (new, actions) = harness.establish(&peer, 9);
         // H-13: no goodbye.
         let expected = [Action::Close { link: old }, down(old, 0, DownReason::Superseded), up(new, peer, 9)];
         assert_eq!(actions, expected);
@@ -413,208 +427,209 @@ fn without_an_incarnation_the_newest_link_wins() {
 }
 
 #[test]
-fn pings_measure_and_half_open_links_die() {
-    let mut one = One::new(1, settings(2));
-    let (link, _) = one.establish(&peer(0, Side::Acceptor), 9);
-    assert_eq!(one.mesh.round_trip(link), None);
+fn pings_measure_the_round_trip_and_silent_links_time_out() {
+    let mut harness = Harness::new(1, settings(2));
+    let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
+    assert_eq!(harness.mesh.round_trip(link), None);
     for (counter, millis) in [(1, 80), (2, 160)] {
-        let until = one.until_next();
-        let pings: Vec<_> = one.wait(until).into_iter().map(|(_, action)| action).collect();
+        let until = harness.until_next();
+        let pings: Vec<_> = harness.wait(until).into_iter().map(|(_, action)| action).collect();
         assert_eq!(pings, [Action::Ping { link }]);
-        one.mesh.pinged(link, counter, one.now);
-        one.wait_ms(millis);
-        one.mesh.pong(link, counter, one.now);
-        one.mesh.pong(link, counter, one.now); // What was not asked does not count.
-        one.mesh.pong(link, 77, one.now);
+        harness.mesh.pinged(link, counter, harness.now);
+        harness.wait_ms(millis);
+        harness.mesh.pong(link, counter, harness.now);
+        harness.mesh.pong(link, counter, harness.now); // duplicate and unknown pongs are ignored
+        harness.mesh.pong(link, 77, harness.now);
     }
-    let round_trip = one.mesh.round_trip(link).unwrap();
+    let round_trip = harness.mesh.round_trip(link).unwrap();
     assert_eq!((round_trip.last.as_millis(), round_trip.smoothed.as_millis()), (160, 90));
 
-    let quiet = one.wait_ms(4999);
+    let quiet = harness.wait_ms(4999);
     assert!(quiet.iter().all(|(_, action)| *action == Action::Ping { link }), "{quiet:?}");
     assert!((4..=5).contains(&quiet.len()));
     let reason = DownReason::Lost(Loss::Silent(Duration::from_secs(5)));
-    let last: Vec<_> = one.wait_ms(1).into_iter().map(|(_, action)| action).collect();
+    let last: Vec<_> = harness.wait_ms(1).into_iter().map(|(_, action)| action).collect();
     assert_eq!(last, [Action::Close { link }, down(link, 0, reason)]);
 }
 
-/// H-13.
+/// H-13: version 1 has no control frames.
 #[test]
 fn version_1_links_are_not_pinged_and_may_be_silent() {
-    let mut one = One::new(1, settings(2));
-    one.establish(
+    let mut harness = Harness::new(1, settings(2));
+    harness.establish(
         &changed(peer(0, Side::Acceptor), |peer| {
             peer.version = Version::V1;
             peer.incarnation = 0;
         }),
         9,
     );
-    assert_eq!(one.wait(Duration::from_secs(3600)), []);
-    assert_eq!(one.mesh.links().count(), 1);
+    assert_eq!(harness.wait(Duration::from_secs(3600)), []);
+    assert_eq!(harness.mesh.links().count(), 1);
 }
 
 #[test]
-fn left_is_not_lost_and_is_dialed_again() {
-    let mut one = One::new(0, settings(2));
-    one.actions();
-    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
+fn a_peer_that_says_goodbye_is_reported_as_left_and_redialed() {
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
+    let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     let reason = GoodbyeReason::SHUTDOWN;
-    one.mesh.goodbye(link, reason, one.now, one.random);
+    harness.mesh.goodbye(link, reason, harness.now, harness.random);
     let answer = Action::Goodbye { link, reason };
-    assert_eq!(one.actions(), [answer, down(link, 1, DownReason::Left(reason))]);
-    one.mesh.closed(link, DownReason::Lost(Loss::Ended), one.now, one.random);
-    assert_eq!(one.wait_ms(50).last().unwrap().1, dial(1, 0));
+    assert_eq!(harness.actions(), [answer, down(link, 1, DownReason::Left(reason))]);
+    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    assert_eq!(harness.wait_ms(50).last().unwrap().1, dial(1, 0));
 }
 
 #[test]
-fn whoever_leaves_the_roster_leaves() {
-    let mut one = One::new(0, settings(3));
-    one.actions();
-    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-    one.establish(&peer(2, Side::Dialer), 2);
+fn links_to_a_removed_replica_are_closed() {
+    let mut harness = Harness::new(0, settings(3));
+    harness.actions();
+    let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+    harness.establish(&peer(2, Side::Dialer), 2);
     let mut fewer = settings(4);
     fewer.members.remove(&ReplicaId(1));
-    one.mesh.reconfigure(fewer, one.now, one.random);
+    harness.mesh.reconfigure(fewer, harness.now, harness.random);
     let goodbye = Action::Goodbye { link, reason: GoodbyeReason::OPERATOR };
     let reason = DownReason::Ended(GoodbyeReason::OPERATOR);
-    assert_eq!(one.actions(), [goodbye, dial(3, 0)]);
-    one.mesh.closed(link, DownReason::Lost(Loss::Ended), one.now, one.random);
-    assert_eq!(one.actions(), [down(link, 1, reason)]);
+    assert_eq!(harness.actions(), [goodbye, dial(3, 0)]);
+    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    assert_eq!(harness.actions(), [down(link, 1, reason)]);
     let refuse = Verdict::Refuse { status: Status::NOT_ALLOWED, retry_after_ms: 0 };
-    assert_eq!(one.mesh.judge(&peer(1, Side::Acceptor), address(1), one.now, one.now), refuse);
-    // A handshake that was under way.
-    let (_, actions) = one.establish(&peer(1, Side::Dialer), 1);
+    assert_eq!(harness.mesh.judge(&peer(1, Side::Acceptor), address(1), harness.now, harness.now), refuse);
+    // A handshake that was in flight during the reload.
+    let (_, actions) = harness.establish(&peer(1, Side::Dialer), 1);
     assert!(matches!(actions[1], Action::Goodbye { reason: GoodbyeReason::OPERATOR, .. }), "{actions:?}");
-    assert!(!one.wait_ms(900).iter().any(|(_, action)| *action == dial(1, 0)));
+    assert!(!harness.wait_ms(900).iter().any(|(_, action)| *action == dial(1, 0)));
 }
 
 #[test]
-fn links_of_a_retired_key_are_renewed_one_after_the_other() {
-    let calm = changed(settings(9), |settings| settings.heartbeat_interval = Duration::ZERO);
-    let mut one = One::new(0, calm.clone());
-    one.actions();
-    one.random = 42;
+fn renewals_for_a_retired_key_are_spread_out() {
+    let no_heartbeats = changed(settings(9), |settings| settings.heartbeat_interval = Duration::ZERO);
+    let mut harness = Harness::new(0, no_heartbeats.clone());
+    harness.actions();
+    harness.random = 42;
     for id in 1..9 {
-        one.establish(&peer(id, Side::Dialer), id);
+        harness.establish(&peer(id, Side::Dialer), id);
     }
-    assert_eq!((one.mesh.key_in_use(KEY), one.mesh.key_in_use(OTHER_KEY)), (8, 0));
-    let rotated = changed(calm, |settings| settings.keys = Some(vec![OTHER_KEY]));
-    one.mesh.reconfigure(rotated, one.now, one.random);
-    let wanted = one.wait(RETIRE_SPREAD);
-    let dials: BTreeSet<u128> = wanted
+    assert_eq!((harness.mesh.key_in_use(KEY), harness.mesh.key_in_use(OTHER_KEY)), (8, 0));
+    let rotated = changed(no_heartbeats, |settings| settings.keys = Some(vec![OTHER_KEY]));
+    harness.mesh.reconfigure(rotated, harness.now, harness.random);
+    let actions = harness.wait(RETIRE_SPREAD);
+    let dials: BTreeSet<u128> = actions
         .iter()
         .filter(|(_, action)| matches!(action, Action::Dial { .. }))
         .map(|&(at, _)| at)
         .collect();
     assert!(dials.len() >= 6, "spread: {dials:?}");
     let ended = |action: &Action| matches!(action, Action::Goodbye { .. } | Action::Down { .. });
-    assert!(!wanted.iter().any(|(_, action)| ended(action)), "none leaves before another one has its place");
-    assert_eq!(one.mesh.key_in_use(KEY), 8);
+    assert!(!actions.iter().any(|(_, action)| ended(action)), "no link closes before its successor is up");
+    assert_eq!(harness.mesh.key_in_use(KEY), 8);
     let renewed =
         changed(peer(1, Side::Dialer), |peer| peer.authentication = Authentication::PreSharedKey(OTHER_KEY));
-    let old = one.mesh.link(ReplicaId(1), 0).unwrap();
-    let (new, actions) = one.establish(&renewed, 1);
+    let old = harness.mesh.link(ReplicaId(1), 0).unwrap();
+    let (new, actions) = harness.establish(&renewed, 1);
     let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::SUPERSEDED };
     assert_eq!(actions, [up(new, renewed, 1), goodbye]);
-    assert_eq!((one.mesh.key_in_use(KEY), one.mesh.key_in_use(OTHER_KEY)), (7, 1));
-    one.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, one.now, one.random);
+    assert_eq!((harness.mesh.key_in_use(KEY), harness.mesh.key_in_use(OTHER_KEY)), (7, 1));
+    harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, harness.random);
     let (peer, lane) = (ReplicaId(1), 0);
-    assert_eq!(one.actions(), [Action::Renewed { link: old, peer, lane, by: new }]);
-    // Those that nobody answers leave all the same, for their key is no good.
-    let wanted = one.wait(one.mesh.settings().leave_max());
-    let left = wanted
+    assert_eq!(harness.actions(), [Action::Renewed { link: old, peer, lane, by: new }]);
+    // Links whose renewal gets no answer are closed anyway, because their key is retired.
+    let actions = harness.wait(harness.mesh.settings().leave_max());
+    let left = actions
         .iter()
         .filter(|(_, action)| matches!(action, Action::Goodbye { reason: GoodbyeReason::KEY_RETIRED, .. }));
     assert_eq!(left.count(), 7);
 }
 
-/// An acceptor that drops a key says so. What this end sends until another link has the place goes out on the old one.
+/// The acceptor announces a retired key with a goodbye. The dialer keeps sending on the old link until the
+/// successor is up.
 #[test]
 fn a_link_whose_peer_retires_its_key_is_renewed() {
-    let mut one = One::new(0, settings(2));
-    one.actions();
-    let (old, _) = one.establish(&peer(1, Side::Dialer), 1);
-    one.wait_ms(2500);
-    one.mesh.heard(old, one.now);
-    one.mesh.goodbye(old, GoodbyeReason::KEY_RETIRED, one.now, one.random);
-    assert_eq!(one.actions(), [dial(1, 0)]);
-    assert_eq!(one.mesh.link(ReplicaId(1), 0), Some(old), "it is up");
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
+    let (old, _) = harness.establish(&peer(1, Side::Dialer), 1);
+    harness.wait_ms(2500);
+    harness.mesh.heard(old, harness.now);
+    harness.mesh.goodbye(old, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+    assert_eq!(harness.actions(), [dial(1, 0)]);
+    assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(old), "the old link is still up");
     let renewed = peer(1, Side::Dialer);
-    let (new, actions) = one.establish(&renewed, 1);
+    let (new, actions) = harness.establish(&renewed, 1);
     let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::SUPERSEDED };
-    let in_its_place = Action::Renewed { link: old, peer: ReplicaId(1), lane: 0, by: new };
-    assert_eq!(actions, [up(new, renewed, 1), goodbye, in_its_place]);
-    one.mesh.closed(old, DownReason::Lost(Loss::Ended), one.now, one.random);
-    // Where no other one comes, it ends after a while.
-    one.wait_ms(2500);
-    one.mesh.heard(new, one.now);
-    one.mesh.goodbye(new, GoodbyeReason::KEY_RETIRED, one.now, one.random);
-    let wanted = one.wait(one.mesh.settings().leave_max() + Duration::from_millis(1));
-    let wanted: Vec<_> =
-        wanted.iter().map(|(_, action)| action).filter(|action| **action != dial(1, 0)).collect();
+    let renewal = Action::Renewed { link: old, peer: ReplicaId(1), lane: 0, by: new };
+    assert_eq!(actions, [up(new, renewed, 1), goodbye, renewal]);
+    harness.mesh.closed(old, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    // If no successor comes up, the link is closed after a while.
+    harness.wait_ms(2500);
+    harness.mesh.heard(new, harness.now);
+    harness.mesh.goodbye(new, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+    let actions = harness.wait(harness.mesh.settings().leave_max() + Duration::from_millis(1));
+    let actions: Vec<_> =
+        actions.iter().map(|(_, action)| action).filter(|action| **action != dial(1, 0)).collect();
     let goodbye = Action::Goodbye { link: new, reason: GoodbyeReason::KEY_RETIRED };
     let gone = down(new, 1, DownReason::Left(GoodbyeReason::KEY_RETIRED));
-    assert_eq!(wanted, [&goodbye, &gone]);
+    assert_eq!(actions, [&goodbye, &gone]);
 }
 
-/// `link_max_age`: the lower id makes another link in the place of one that is old, over and over.
+/// The dialer renews a link each time it reaches `link_max_age`.
 #[test]
-fn a_link_of_some_age_is_renewed() {
+fn a_link_is_renewed_at_its_maximum_age() {
     let age = Duration::from_secs(60);
     let aging = changed(settings(2), |settings| {
         settings.link_max_age = age;
         settings.heartbeat_interval = Duration::ZERO;
     });
-    let mut one = One::new(0, aging.clone());
-    one.actions();
-    let mut link = one.establish(&peer(1, Side::Dialer), 1).0;
+    let mut harness = Harness::new(0, aging.clone());
+    harness.actions();
+    let mut link = harness.establish(&peer(1, Side::Dialer), 1).0;
     for _ in 0..3 {
-        assert_eq!(one.wait(Duration::from_millis(53_999)), []);
-        let wanted = one.wait(age / 10 + Duration::from_millis(1));
-        assert_eq!(wanted.iter().map(|(_, action)| action).collect::<Vec<_>>(), [&dial(1, 0)]);
-        let (new, actions) = one.establish(&peer(1, Side::Dialer), 1);
+        assert_eq!(harness.wait(Duration::from_millis(53_999)), []);
+        let actions = harness.wait(age / 10 + Duration::from_millis(1));
+        assert_eq!(actions.iter().map(|(_, action)| action).collect::<Vec<_>>(), [&dial(1, 0)]);
+        let (new, actions) = harness.establish(&peer(1, Side::Dialer), 1);
         let goodbye = Action::Goodbye { link, reason: GoodbyeReason::SUPERSEDED };
         assert_eq!(actions, [up(new, peer(1, Side::Dialer), 1), goodbye]);
-        one.mesh.goodbye(link, GoodbyeReason::SUPERSEDED, one.now, one.random);
+        harness.mesh.goodbye(link, GoodbyeReason::SUPERSEDED, harness.now, harness.random);
         let renewed = Action::Renewed { link, peer: ReplicaId(1), lane: 0, by: new };
-        assert_eq!(one.actions(), [renewed]);
-        one.mesh.closed(link, DownReason::Lost(Loss::Ended), one.now, one.random);
+        assert_eq!(harness.actions(), [renewed]);
+        harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
         link = new;
     }
-    // Nobody answers: the old one stays for as long.
-    let wanted = one.wait(age);
-    assert_eq!(wanted.iter().map(|(_, action)| action).collect::<Vec<_>>(), [&dial(1, 0)]);
-    one.fail(1, None);
-    assert_eq!(one.mesh.link(ReplicaId(1), 0), Some(link));
-    assert!(close_to(one.until_next(), 50), "{:?}", one.until_next());
-    // The other end leaves it to the one that dials.
-    let mut acceptor = One::new(1, aging);
+    // The old link stays up while the renewal fails.
+    let actions = harness.wait(age);
+    assert_eq!(actions.iter().map(|(_, action)| action).collect::<Vec<_>>(), [&dial(1, 0)]);
+    harness.fail(1, None);
+    assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(link));
+    assert!(close_to(harness.until_next(), 50), "{:?}", harness.until_next());
+    // The acceptor never starts a renewal.
+    let mut acceptor = Harness::new(1, aging);
     acceptor.establish(&peer(0, Side::Acceptor), 9);
     assert_eq!(acceptor.wait(age * 3), []);
 }
 
 #[test]
-fn a_key_that_is_accepted_again_stays() {
-    let mut one = One::new(0, settings(2));
-    one.actions();
-    one.establish(&peer(1, Side::Dialer), 1);
-    one.mesh.reconfigure(
+fn links_stay_if_their_key_is_accepted_again() {
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
+    harness.establish(&peer(1, Side::Dialer), 1);
+    harness.mesh.reconfigure(
         changed(settings(2), |settings| settings.keys = Some(vec![OTHER_KEY])),
-        one.now,
-        one.random,
+        harness.now,
+        harness.random,
     );
-    one.mesh.reconfigure(settings(2), one.now, one.random);
-    let wanted = one.wait(RETIRE_SPREAD);
-    assert!(wanted.iter().all(|(_, action)| matches!(action, Action::Ping { .. })), "{wanted:?}");
+    harness.mesh.reconfigure(settings(2), harness.now, harness.random);
+    let actions = harness.wait(RETIRE_SPREAD);
+    assert!(actions.iter().all(|(_, action)| matches!(action, Action::Ping { .. })), "{actions:?}");
 }
 
 #[test]
 fn a_peer_that_retires_the_key_is_dialed_at_once() {
-    let mut one = One::new(0, settings(2));
-    one.actions();
-    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-    one.mesh.goodbye(link, GoodbyeReason::KEY_RETIRED, one.now, one.random);
-    assert_eq!(one.actions().last(), Some(&dial(1, 0)));
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
+    let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+    harness.mesh.goodbye(link, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+    assert_eq!(harness.actions().last(), Some(&dial(1, 0)));
 }
 
 #[test]
@@ -625,35 +640,38 @@ fn a_denied_frame_ends_the_link() {
         .commands
         .deny(ReplicaRole::Standby, Command::PREPARE_OK)
         .deny(ReplicaRole::Standby, Command::LINK_PING);
-    let mut one = One::new(1, standby.clone());
-    let permits = |replica, command| one.mesh.settings().permits(ReplicaId(replica), command);
+    let mut harness = Harness::new(1, standby.clone());
+    let permits = |replica, command| harness.mesh.settings().permits(ReplicaId(replica), command);
     assert!(permits(0, Command::PING) && !permits(0, Command::PREPARE_OK));
-    assert!(permits(0, Command::LINK_PING), "not the embedder's to deny");
-    assert!(permits(1, Command::PREPARE_OK), "a voter");
-    assert!(!permits(77, Command::PING), "whoever is not on the roster may send nothing");
-    let (link, _) = one.establish(&peer(0, Side::Acceptor), 9);
+    assert!(permits(0, Command::LINK_PING), "control frames cannot be denied");
+    assert!(permits(1, Command::PREPARE_OK), "a voter is not restricted");
+    assert!(!permits(77, Command::PING), "a replica outside the roster may send nothing");
+    let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
     let denied = Command::PREPARE_OK;
-    one.mesh.at_fault(link, DownReason::Denied(denied), one.now, 0);
+    harness.mesh.at_fault(link, DownReason::Denied(denied), harness.now, 0);
     let warning = MeshWarning::Denied { peer: ReplicaId(0), address: address(9), command: denied };
     let goodbye = Action::Goodbye { link, reason: GoodbyeReason::NOT_PERMITTED };
-    assert_eq!(one.actions(), [goodbye, down(link, 0, DownReason::Denied(denied)), Action::Warn(warning)]);
+    assert_eq!(
+        harness.actions(),
+        [goodbye, down(link, 0, DownReason::Denied(denied)), Action::Warn(warning)]
+    );
 }
 
-/// Version 1 tells nothing of processes, so a peer that comes with it is not another one.
+/// Version 1 has no incarnation, so its links are never attributed to another process.
 #[test]
-fn a_peer_that_says_no_incarnation_is_no_other_process() {
+fn a_peer_without_an_incarnation_is_not_another_process() {
     let v2 = peer(0, Side::Acceptor);
     let v1 = changed(v2, |peer| (peer.version, peer.incarnation) = (Version::V1, 0));
-    let mut one = One::new(1, changed(settings(2), |settings| settings.lanes = 2));
-    let (old, _) = one.establish(&v2, 8);
-    assert_eq!(one.mesh.judge(&v1, address(9), one.now, one.now), Verdict::Supersede { old });
+    let mut harness = Harness::new(1, changed(settings(2), |settings| settings.lanes = 2));
+    let (old, _) = harness.establish(&v2, 8);
+    assert_eq!(harness.mesh.judge(&v1, address(9), harness.now, harness.now), Verdict::Supersede { old });
     let other_lane = changed(v1, |peer| peer.lane = 1);
-    assert_eq!(one.mesh.judge(&other_lane, address(9), one.now, one.now), Verdict::Admit);
+    assert_eq!(harness.mesh.judge(&other_lane, address(9), harness.now, harness.now), Verdict::Admit);
 }
 
-/// C-3.
+/// C-3: the goodbye names the fault.
 #[test]
-fn who_is_at_fault_is_told_so() {
+fn a_peer_at_fault_gets_a_goodbye_with_the_reason() {
     let violation = |error| DownReason::Lost(Loss::Violation(InboundError::Frame(error)));
     let size = |limit| violation(FrameError::Size { found: 1 << 20, limit });
     let cases = [
@@ -664,50 +682,50 @@ fn who_is_at_fault_is_told_so() {
         (violation(FrameError::Command { found: Command(0) }), GoodbyeReason::PROTOCOL_VIOLATION),
     ];
     for (reason, owed) in cases {
-        let mut one = One::new(1, settings(2));
-        let (link, _) = one.establish(&peer(0, Side::Acceptor), 9);
-        one.mesh.at_fault(link, reason, one.now, 0);
-        assert_eq!(one.actions(), [Action::Goodbye { link, reason: owed }, down(link, 0, reason)]);
-        assert_eq!(one.wait_ms(4999), []);
-        assert_eq!(one.wait_ms(1).len(), 1, "closed, if the peer does not");
+        let mut harness = Harness::new(1, settings(2));
+        let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
+        harness.mesh.at_fault(link, reason, harness.now, 0);
+        assert_eq!(harness.actions(), [Action::Goodbye { link, reason: owed }, down(link, 0, reason)]);
+        assert_eq!(harness.wait_ms(4999), []);
+        assert_eq!(harness.wait_ms(1).len(), 1, "the link is closed if the peer does not close it");
         // H-13: version 1 has no goodbyes.
-        let mut one = One::new(1, settings(2));
+        let mut harness = Harness::new(1, settings(2));
         let v1 = changed(peer(0, Side::Acceptor), |peer| peer.version = Version::V1);
-        let (link, _) = one.establish(&v1, 9);
-        one.mesh.at_fault(link, reason, one.now, 0);
-        assert_eq!(one.actions(), [Action::Close { link }, down(link, 0, reason)]);
+        let (link, _) = harness.establish(&v1, 9);
+        harness.mesh.at_fault(link, reason, harness.now, 0);
+        assert_eq!(harness.actions(), [Action::Close { link }, down(link, 0, reason)]);
     }
-    // H-9: whoever has refused us listens to nothing.
+    // H-9: a peer that has sent a reject processes nothing more.
     let refused = InboundError::LateReject(reject(1, Status::BUSY, true, 0));
     assert_eq!(DownReason::Lost(Loss::Violation(refused)).owed(), None);
 }
 
-/// C-3: what another process has still to say, that is not alive any more, does not hold up the one that came.
+/// C-3: a dead process's undelivered frames must not hold up its replacement.
 #[test]
-fn a_link_that_leaves_ends_when_its_process_is_replaced() {
-    let mut one = One::new(1, settings(2));
+fn a_closing_link_goes_down_when_its_process_is_replaced() {
+    let mut harness = Harness::new(1, settings(2));
     let first = peer(0, Side::Acceptor);
-    let (old, _) = one.establish(&first, 8);
-    one.establish(&first, 8);
-    let (newer, actions) = one.establish(&changed(first, |peer| peer.incarnation = 8), 9);
+    let (old, _) = harness.establish(&first, 8);
+    harness.establish(&first, 8);
+    let (newer, actions) = harness.establish(&changed(first, |peer| peer.incarnation = 8), 9);
     assert_eq!(actions.len(), 4, "{actions:?}");
     assert_eq!(actions[0], down(old, 0, DownReason::Superseded));
     assert!(matches!(actions[2], Action::Down { reason: DownReason::Superseded, .. }));
     assert!(matches!(actions[3], Action::Up { link, .. } if link == newer));
 }
 
-/// A link that could have been better is up all the same; its peer is told of once.
+/// A link that lacks optional protection comes up, with one warning per peer.
 #[test]
-fn a_peer_with_weaker_links_is_told_of_once() {
-    let wanted = Flags::SEALED | Flags::EPHEMERAL;
-    let with_flags = |settings: MeshSettings| changed(settings, |settings| settings.flags = wanted);
-    let mut one = One::new(1, changed(with_flags(settings(4)), |settings| settings.lanes = 2));
-    one.actions();
+fn a_peer_with_weaker_links_is_reported_once() {
+    let offered = Flags::SEALED | Flags::EPHEMERAL;
+    let with_flags = |settings: MeshSettings| changed(settings, |settings| settings.flags = offered);
+    let mut harness = Harness::new(1, changed(with_flags(settings(4)), |settings| settings.lanes = 2));
+    harness.actions();
     let with = |replica, side, lane, flags| {
         changed(peer(replica, side), |peer| (peer.lane, peer.flags) = (lane, flags))
     };
-    let warnings = |one: &mut One, peer: &Peer| {
-        let (_, actions) = one.establish(peer, 9);
+    let warnings = |harness: &mut Harness, peer: &Peer| {
+        let (_, actions) = harness.establish(peer, 9);
         assert!(actions.iter().any(|action| matches!(action, Action::Up { .. })), "{actions:?}");
         let warnings = actions.into_iter().filter_map(|action| match action {
             Action::Warn(warning) => Some(warning),
@@ -719,61 +737,65 @@ fn a_peer_with_weaker_links_is_told_of_once() {
         |replica, missing| MeshWarning::Weaker { peer: ReplicaId(replica), address: address(9), missing };
     let (dialed, accepted) = (Side::Dialer, Side::Acceptor);
 
-    assert_eq!(warnings(&mut one, &with(3, dialed, 0, wanted)), [], "all there is");
-    assert_eq!(warnings(&mut one, &with(3, dialed, 1, wanted | Flags(0x100))), [], "and more");
-    assert_eq!(warnings(&mut one, &with(2, dialed, 0, Flags::SEALED)), [weaker(2, Flags::EPHEMERAL)]);
-    assert_eq!(warnings(&mut one, &with(2, dialed, 1, Flags::SEALED)), [], "once, on whichever lane");
+    assert_eq!(warnings(&mut harness, &with(3, dialed, 0, offered)), [], "all flags");
+    assert_eq!(warnings(&mut harness, &with(3, dialed, 1, offered | Flags(0x100))), [], "additional flags");
+    assert_eq!(warnings(&mut harness, &with(2, dialed, 0, Flags::SEALED)), [weaker(2, Flags::EPHEMERAL)]);
+    assert_eq!(warnings(&mut harness, &with(2, dialed, 1, Flags::SEALED)), [], "one warning for all lanes");
     assert_eq!(
-        warnings(&mut one, &with(0, accepted, 0, Flags::EPHEMERAL)),
+        warnings(&mut harness, &with(0, accepted, 0, Flags::EPHEMERAL)),
         [weaker(0, Flags::SEALED)],
-        "each peer"
+        "each peer gets its own warning"
     );
     assert_eq!(
-        warnings(&mut one, &with(0, accepted, 1, Flags::NONE)),
-        [weaker(0, wanted)],
-        "what is worse is news"
+        warnings(&mut harness, &with(0, accepted, 1, Flags::NONE)),
+        [weaker(0, offered)],
+        "a weaker link warns again"
     );
-    assert_eq!(warnings(&mut one, &with(0, accepted, 1, Flags::EPHEMERAL)), [], "what is better is not");
-    assert_eq!(warnings(&mut one, &with(0, accepted, 0, wanted)), [], "it takes part now");
     assert_eq!(
-        warnings(&mut one, &with(0, accepted, 0, Flags::NONE)),
-        [weaker(0, wanted)],
-        "and not any more"
+        warnings(&mut harness, &with(0, accepted, 1, Flags::EPHEMERAL)),
+        [],
+        "a stronger link does not"
+    );
+    assert_eq!(warnings(&mut harness, &with(0, accepted, 0, offered)), [], "the peer has all flags now");
+    assert_eq!(
+        warnings(&mut harness, &with(0, accepted, 0, Flags::NONE)),
+        [weaker(0, offered)],
+        "losing them warns again"
     );
 
-    // A reload does not have it said again, unless the peer was gone.
-    one.mesh.reconfigure(with_flags(settings(4)), one.now, one.random);
-    assert_eq!(warnings(&mut one, &with(0, accepted, 0, Flags::NONE)), []);
-    one.mesh.reconfigure(
+    // A reload does not repeat the warning, unless the peer was removed in between.
+    harness.mesh.reconfigure(with_flags(settings(4)), harness.now, harness.random);
+    assert_eq!(warnings(&mut harness, &with(0, accepted, 0, Flags::NONE)), []);
+    harness.mesh.reconfigure(
         changed(with_flags(settings(4)), |settings| _ = settings.members.remove(&ReplicaId(0))),
-        one.now,
-        one.random,
+        harness.now,
+        harness.random,
     );
-    one.mesh.reconfigure(with_flags(settings(4)), one.now, one.random);
-    assert_eq!(warnings(&mut one, &with(0, accepted, 0, Flags::NONE)), [weaker(0, wanted)]);
-    // What this end has off, nobody has declined.
-    one.mesh.reconfigure(
+    harness.mesh.reconfigure(with_flags(settings(4)), harness.now, harness.random);
+    assert_eq!(warnings(&mut harness, &with(0, accepted, 0, Flags::NONE)), [weaker(0, offered)]);
+    // A flag that this end does not offer is not missing.
+    harness.mesh.reconfigure(
         changed(settings(4), |settings| settings.flags = Flags::SEALED),
-        one.now,
-        one.random,
+        harness.now,
+        harness.random,
     );
-    assert_eq!(warnings(&mut one, &with(3, accepted, 0, Flags::SEALED)), []);
+    assert_eq!(warnings(&mut harness, &with(3, accepted, 0, Flags::SEALED)), []);
 }
 
-/// H-12, H-13.
+/// H-12, H-13: nothing is lacking if this end ruled the flags out.
 #[test]
-fn what_nobody_could_have_had_is_not_lacking() {
-    let wanted = Flags::SEALED | Flags::EPHEMERAL;
-    let settings = changed(settings(3), |settings| settings.flags = wanted);
+fn flags_that_the_peer_did_not_decline_are_not_lacking() {
+    let offered = Flags::SEALED | Flags::EPHEMERAL;
+    let settings = changed(settings(3), |settings| settings.flags = offered);
     let older = |side| changed(peer(2, side), |peer| peer.version = Version::V1);
-    assert_eq!(settings.lacks(&older(Side::Acceptor)), wanted, "a peer dialed with version 1");
+    assert_eq!(settings.lacks(&older(Side::Acceptor)), offered, "a peer dialed with version 1");
     assert_eq!(settings.lacks(&older(Side::Dialer)), Flags::NONE, "this end did");
     let open = changed(peer(2, Side::Acceptor), |peer| peer.authentication = Authentication::Disabled);
     assert_eq!(settings.lacks(&open), Flags::NONE);
 }
 
 #[test]
-fn a_weaker_link_is_told_of_with_what_that_means() {
+fn the_weaker_link_warning_explains_the_risk() {
     let text = |missing| MeshWarning::Weaker { peer: ReplicaId(2), address: address(9), missing }.to_string();
     let (sealed, secret) = (
         "not sealed, so anyone on the network path can read and modify",
@@ -790,78 +812,85 @@ fn a_weaker_link_is_told_of_with_what_that_means() {
 }
 
 #[test]
-fn a_shutdown_says_goodbye_and_is_over_when_all_links_are() {
-    let mut one = One::new(1, settings(3));
-    one.actions();
-    let (link, _) = one.establish(&peer(0, Side::Acceptor), 9);
-    one.mesh.shutdown(one.now);
+fn a_shutdown_says_goodbye_and_finishes_when_all_links_have_closed() {
+    let mut harness = Harness::new(1, settings(3));
+    harness.actions();
+    let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
+    harness.mesh.shutdown(harness.now);
     let reason = GoodbyeReason::SHUTDOWN;
-    assert_eq!(one.actions(), [Action::Goodbye { link, reason }]);
-    let verdict = one.mesh.judge(&peer(0, Side::Acceptor), address(9), one.now, one.now);
+    assert_eq!(harness.actions(), [Action::Goodbye { link, reason }]);
+    let verdict = harness.mesh.judge(&peer(0, Side::Acceptor), address(9), harness.now, harness.now);
     assert!(matches!(verdict, Verdict::Refuse { status: Status::DRAINING, retry_after_ms: 1.. }));
-    // The peer says its last: all of it was delivered. Then its goodbye, and ours, are through.
-    one.mesh.goodbye(link, GoodbyeReason::OPERATOR, one.now, 0);
-    assert_eq!(one.actions(), [down(link, 0, DownReason::Ended(reason))]);
-    assert!(!one.mesh.is_finished());
-    one.mesh.closed(link, DownReason::Lost(Loss::Ended), one.now, 0);
-    assert_eq!(one.actions(), []);
-    assert!(one.mesh.is_finished());
-    assert_eq!(one.mesh.next_timeout(), None);
+    // The peer's goodbye takes the link down. The mesh is finished only when the connection has closed too.
+    harness.mesh.goodbye(link, GoodbyeReason::OPERATOR, harness.now, 0);
+    assert_eq!(harness.actions(), [down(link, 0, DownReason::Ended(reason))]);
+    assert!(!harness.mesh.is_finished());
+    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
+    assert_eq!(harness.actions(), []);
+    assert!(harness.mesh.is_finished());
+    assert_eq!(harness.mesh.next_timeout(), None);
 }
 
-/// H-12: what proves nothing never takes over from what is proved, nor holds it up; the other way round it gives way.
+/// H-12: an unauthenticated link never replaces or delays an authenticated one, and is itself replaced by
+/// one.
 #[test]
-fn a_migrating_mesh_prefers_proved_links() {
+fn a_migrating_mesh_prefers_authenticated_links() {
     let migrating = changed(settings(3), |settings| {
         settings.migrating = true;
         settings.lanes = 2;
     });
-    let proved = |lane| changed(peer(0, Side::Acceptor), |peer| peer.lane = lane);
-    let unproved = Peer::new(ReplicaId(0), Side::Acceptor, Version::V1, Authentication::Disabled);
+    let authenticated = |lane| changed(peer(0, Side::Acceptor), |peer| peer.lane = lane);
+    let unauthenticated = Peer::new(ReplicaId(0), Side::Acceptor, Version::V1, Authentication::Disabled);
     for lane in [0, 1] {
-        let mut one = One::new(1, migrating.clone());
-        one.actions();
-        assert_eq!(one.mesh.judge(&unproved, address(1), one.now, one.now), Verdict::Admit);
-        let (open, _) = one.establish(&unproved, 1);
-        assert_eq!(one.mesh.judge(&unproved, address(1), one.now, one.now), Verdict::Supersede { old: open });
+        let mut harness = Harness::new(1, migrating.clone());
+        harness.actions();
         assert_eq!(
-            one.mesh.judge(&proved(lane), address(1), one.now, one.now),
+            harness.mesh.judge(&unauthenticated, address(1), harness.now, harness.now),
+            Verdict::Admit
+        );
+        let (open, _) = harness.establish(&unauthenticated, 1);
+        assert_eq!(
+            harness.mesh.judge(&unauthenticated, address(1), harness.now, harness.now),
             Verdict::Supersede { old: open }
         );
-        let (link, actions) = one.establish(&proved(lane), 1);
+        assert_eq!(
+            harness.mesh.judge(&authenticated(lane), address(1), harness.now, harness.now),
+            Verdict::Supersede { old: open }
+        );
+        let (link, actions) = harness.establish(&authenticated(lane), 1);
         assert!(actions.contains(&Action::Close { link: open }), "on lane {lane}: {actions:?}");
-        // Whenever it comes: also where the proved one has been silent for as long as it may.
+        // This holds however long the authenticated link has been silent.
         for _ in 0..4 {
-            one.wait_ms(1000);
+            harness.wait_ms(1000);
             let refused = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
-            assert_eq!(one.mesh.judge(&unproved, address(1), one.now, one.now), refused);
+            assert_eq!(harness.mesh.judge(&unauthenticated, address(1), harness.now, harness.now), refused);
         }
-        assert_eq!(one.mesh.links().map(|(link, _)| link).collect::<Vec<_>>(), [link]);
+        assert_eq!(harness.mesh.links().map(|(link, _)| link).collect::<Vec<_>>(), [link]);
     }
-    // The last step: links that are not proved have to go.
-    let mut one = One::new(1, migrating.clone());
-    one.actions();
-    let (open, _) = one.establish(&unproved, 1);
-    one.mesh.reconfigure(changed(migrating, |settings| settings.migrating = false), one.now, 0);
-    let closed = one.wait_ms(3000).into_iter().any(|(_, action)| action == Action::Close { link: open });
+    // When the migration ends, unauthenticated links are closed.
+    let mut harness = Harness::new(1, migrating.clone());
+    harness.actions();
+    let (open, _) = harness.establish(&unauthenticated, 1);
+    harness.mesh.reconfigure(changed(migrating, |settings| settings.migrating = false), harness.now, 0);
+    let closed = harness.wait_ms(3000).into_iter().any(|(_, action)| action == Action::Close { link: open });
     assert!(closed);
     let refused = Verdict::Refuse { status: Status::UNKNOWN_KEY, retry_after_ms: 0 };
-    assert_eq!(one.mesh.judge(&unproved, address(1), one.now, one.now), refused);
+    assert_eq!(harness.mesh.judge(&unauthenticated, address(1), harness.now, harness.now), refused);
 }
 
-/// A start is no flood: some lanes are dialed at once, and the next whenever one has come up or failed.
+/// To avoid flooding the peer, a further lane is dialed only when an earlier dial has finished.
 #[test]
-fn lanes_are_dialed_a_few_at_once() {
-    let mut one = One::new(0, changed(settings(2), |settings| settings.lanes = 64));
+fn lanes_are_dialed_a_few_at_a_time() {
+    let mut harness = Harness::new(0, changed(settings(2), |settings| settings.lanes = 64));
     let lanes = |actions: &[Action]| {
         let dials = actions.iter().filter(|action| matches!(action, Action::Dial { .. }));
         dials.count()
     };
-    assert_eq!(lanes(&one.actions()), 8);
-    assert_eq!(one.mesh.next_timeout(), None, "it does not spin meanwhile");
+    assert_eq!(lanes(&harness.actions()), 8);
+    assert_eq!(harness.mesh.next_timeout(), None, "waiting lanes set no timer");
     for lane in 0..64 {
-        let (_, actions) = one.establish(&changed(peer(1, Side::Dialer), |peer| peer.lane = lane), 1);
+        let (_, actions) = harness.establish(&changed(peer(1, Side::Dialer), |peer| peer.lane = lane), 1);
         assert_eq!(lanes(&actions), usize::from(lane < 56), "after lane {lane}");
     }
-    assert_eq!(one.mesh.links().count(), 64);
+    assert_eq!(harness.mesh.links().count(), 64);
 }

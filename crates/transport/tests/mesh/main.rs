@@ -1,14 +1,14 @@
-//! The mesh, on virtual time.
+//! Tests of the sans-I/O mesh, in virtual time.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on has failed")]
-#![expect(clippy::print_stderr, reason = "a failure names its seed")]
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+#![expect(clippy::print_stderr, reason = "a failing random run prints its seed")]
 
 mod admission;
 mod behaviour;
-mod life;
+mod harness;
+mod liveness;
 mod network;
-mod one;
 mod random;
 mod reload;
-mod superseded;
+mod renewal;
 mod warnings;

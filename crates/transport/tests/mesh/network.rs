@@ -1,4 +1,4 @@
-//! Meshes on a fake network, in virtual time: every message takes a few milliseconds.
+//! A cluster of meshes on a fake network in virtual time. Every message takes two milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -7,9 +7,9 @@ use replink_transport::frame::{GoodbyeReason, KeyId, ReplicaId, Status};
 use replink_transport::handshake::{Authentication, DialError, Peer, PeerReject, Side};
 use replink_transport::mesh::{Action, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict};
 
-use crate::one::{address, changed, peer, reject};
+use crate::harness::{address, changed, peer, reject};
 
-/// What makes a run repeatable: splitmix64.
+/// A seeded generator (splitmix64), so that runs are reproducible.
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
@@ -30,28 +30,28 @@ impl Random {
     }
 }
 
-/// One process: a restarted replica is another one.
+/// One process of a replica. A restart creates a new one.
 struct Process {
     replica: u8,
     incarnation: u64,
     mesh: Mesh,
     running: bool,
-    /// The links that the embedder sees up, and those of them that leave.
+    /// The links that the embedder sees as up. They move to `closing` when this end says goodbye.
     up: BTreeMap<(ReplicaId, u16), LinkId>,
-    leaving: BTreeMap<LinkId, (ReplicaId, u16)>,
-    /// Links that have just been taken over from, and are about to leave.
-    taken_over: BTreeMap<LinkId, (ReplicaId, u16)>,
-    /// Links whose peer has said its last, and those on which we have.
-    heard_last: BTreeSet<LinkId>,
-    said_last: BTreeSet<LinkId>,
+    closing: BTreeMap<LinkId, (ReplicaId, u16)>,
+    /// Links that a successor has just replaced and whose `Goodbye` action is about to follow.
+    replaced: BTreeMap<LinkId, (ReplicaId, u16)>,
+    /// Links on which a goodbye was received; `goodbye_sent` has those on which one was sent.
+    goodbye_received: BTreeSet<LinkId>,
+    goodbye_sent: BTreeSet<LinkId>,
     ever_up: BTreeSet<LinkId>,
-    /// The driver's side of each connection that it has open.
+    /// The far end of each open connection.
     open: BTreeMap<LinkId, End>,
     counter: u64,
     dials: BTreeMap<(ReplicaId, u16), Vec<Instant>>,
 }
 
-/// Where a link leads.
+/// The far end of a connection.
 #[derive(Clone, Copy)]
 struct End {
     process: usize,
@@ -75,11 +75,11 @@ pub(crate) struct Network {
     pub(crate) faults: bool,
     settings: MeshSettings,
     processes: Vec<Process>,
-    /// On their way, by when they arrive.
+    /// Messages in flight with their receivers, ordered by arrival time.
     messages: BTreeMap<(Instant, u64), (usize, Message)>,
     sent: u64,
     links: u64,
-    /// What no packet gets through, both ways.
+    /// Links that drop all packets.
     cut: BTreeSet<LinkId>,
 }
 
@@ -109,10 +109,10 @@ impl Network {
             mesh: Mesh::new(ReplicaId(replica), self.settings.clone(), self.now),
             running: true,
             up: BTreeMap::new(),
-            leaving: BTreeMap::new(),
-            taken_over: BTreeMap::new(),
-            heard_last: BTreeSet::new(),
-            said_last: BTreeSet::new(),
+            closing: BTreeMap::new(),
+            replaced: BTreeMap::new(),
+            goodbye_received: BTreeSet::new(),
+            goodbye_sent: BTreeSet::new(),
             ever_up: BTreeSet::new(),
             open: BTreeMap::new(),
             counter: 0,
@@ -124,7 +124,7 @@ impl Network {
         (0..self.processes.len()).filter(|&index| self.processes[index].running).collect()
     }
 
-    /// Runs for `duration`.
+    /// Advances virtual time by `duration`, delivering messages and driving every mesh.
     pub(crate) fn run(&mut self, duration: Duration) {
         let end = self.now + duration;
         loop {
@@ -174,56 +174,56 @@ impl Network {
                 self.send_on(index, link, |link| Message::Ping { link, counter });
             }
             Action::Goodbye { link, reason } => {
-                assert!(process.said_last.insert(link), "a second goodbye on {link}");
-                if let Some(place) = process.taken_over.remove(&link) {
-                    process.leaving.insert(link, place);
-                } else if let Some((&place, _)) = process.up.iter().find(|(_, up)| **up == link) {
-                    process.up.remove(&place);
-                    process.leaving.insert(link, place);
+                assert!(process.goodbye_sent.insert(link), "a second goodbye on {link}");
+                if let Some(lane_key) = process.replaced.remove(&link) {
+                    process.closing.insert(link, lane_key);
+                } else if let Some((&lane_key, _)) = process.up.iter().find(|(_, up)| **up == link) {
+                    process.up.remove(&lane_key);
+                    process.closing.insert(link, lane_key);
                 }
-                // Else it hangs, and the mesh closes it.
+                // One goodbye in four is never sent, so the mesh has to close the link on its deadline.
                 if !self.random.one_in(4) {
                     self.send_on(index, link, |link| Message::Goodbye { link, reason });
-                    self.end_if_both_left(index, link);
+                    self.close_after_both_goodbyes(index, link);
                 }
             }
             Action::Close { link } => self.close(index, link, DownReason::Lost(Loss::Ended)),
             Action::Up { link, peer, .. } => {
                 assert!(process.ever_up.insert(link), "{link} is up twice");
-                let place = (peer.replica, peer.lane);
-                // One that it takes over from leaves right behind.
-                if let Some(before) = process.up.insert(place, link) {
+                let lane_key = (peer.replica, peer.lane);
+                // The replaced link's `Goodbye` follows immediately.
+                if let Some(before) = process.up.insert(lane_key, link) {
                     assert!(
-                        process.taken_over.insert(before, place).is_none(),
+                        process.replaced.insert(before, lane_key).is_none(),
                         "two links of one peer and lane"
                     );
                 }
             }
             Action::Down { link, peer, lane, .. } => {
-                match process.leaving.remove(&link).or_else(|| process.taken_over.remove(&link)) {
-                    Some(place) => assert_eq!(place, (peer, lane)),
+                match process.closing.remove(&link).or_else(|| process.replaced.remove(&link)) {
+                    Some(lane_key) => assert_eq!(lane_key, (peer, lane)),
                     None => assert_eq!(process.up.remove(&(peer, lane)), Some(link), "down, but was not up"),
                 }
             }
             Action::Renewed { link, peer, lane, by } => {
-                assert_eq!(process.leaving.remove(&link), Some((peer, lane)), "renewed, but did not leave");
-                assert_eq!(process.up.get(&(peer, lane)), Some(&by), "renewed by another one");
+                assert_eq!(process.closing.remove(&link), Some((peer, lane)), "renewed without a goodbye");
+                assert_eq!(process.up.get(&(peer, lane)), Some(&by), "the successor is not the up link");
             }
             Action::Warn(_) => {}
-            other => panic!("what is {other:?}?"),
+            other => panic!("unexpected action {other:?}"),
         }
     }
 
     /// C-3: a link ends when both ends have said goodbye.
-    fn end_if_both_left(&mut self, index: usize, link: LinkId) {
+    fn close_after_both_goodbyes(&mut self, index: usize, link: LinkId) {
         let process = &self.processes[index];
-        if process.said_last.contains(&link) && process.heard_last.contains(&link) {
+        if process.goodbye_sent.contains(&link) && process.goodbye_received.contains(&link) {
             self.close(index, link, DownReason::Lost(Loss::Ended));
             self.send_to(index, Message::Ended { link, ending: DownReason::Lost(Loss::Ended) });
         }
     }
 
-    /// Messages to a process itself: what its driver finds out later.
+    /// Schedules a message for process `to`, from a peer or from its own driver.
     fn send_to(&mut self, to: usize, message: Message) {
         self.sent += 1;
         let at = self.now + Duration::from_millis(2);
@@ -261,9 +261,9 @@ impl Network {
             }
             Message::Pong { link, echo } => self.processes[to].mesh.pong(link, echo, now),
             Message::Goodbye { link, reason } => {
-                self.processes[to].heard_last.insert(link);
+                self.processes[to].goodbye_received.insert(link);
                 self.processes[to].mesh.goodbye(link, reason, now, random);
-                self.end_if_both_left(to, link);
+                self.close_after_both_goodbyes(to, link);
             }
             Message::Ended { link, ending } => {
                 self.processes[to].open.remove(&link);
@@ -272,7 +272,7 @@ impl Network {
         }
     }
 
-    /// A handshake, as one step in the middle of it.
+    /// Runs a whole handshake as one step, possibly with an injected failure.
     fn connect(&mut self, from: usize, to: u8, lane: u16, key: KeyId) {
         let failed = |reject| Message::DialFailed { peer: to, lane, reject };
         let acceptor = self.running().into_iter().find(|&index| self.processes[index].replica == to);
@@ -287,15 +287,15 @@ impl Network {
             return self.send_to(from, failed(reject));
         }
         let authentication = Authentication::PreSharedKey(key);
-        let described = |process: &Process, role| {
+        let as_peer = |process: &Process, role| {
             changed(peer(process.replica, role), |peer| {
                 peer.lane = lane;
                 peer.authentication = authentication;
                 peer.incarnation = process.incarnation;
             })
         };
-        let dialer = described(&self.processes[from], Side::Acceptor);
-        let at_acceptor = described(&self.processes[acceptor], Side::Dialer);
+        let dialer = as_peer(&self.processes[from], Side::Acceptor);
+        let at_acceptor = as_peer(&self.processes[acceptor], Side::Dialer);
         let (near, far) = (LinkId(self.links), LinkId(self.links + 1));
         self.links += 2;
         let (now, random) = (self.now, self.random.next());
@@ -307,7 +307,7 @@ impl Network {
                 process.open.insert(far, End { process: from, link: near });
                 process.mesh.established(far, &dialer, address(dialer.replica.0), now, random);
                 if self.faults && self.random.one_in(4) {
-                    // It breaks as it comes up.
+                    // The connection breaks right after it comes up.
                     self.close(acceptor, far, DownReason::Lost(Loss::Ended));
                     self.send_to(
                         acceptor,
@@ -315,7 +315,7 @@ impl Network {
                     );
                 }
             }
-            Verdict::Probe => unreachable!("nobody dials the lane of probes"),
+            Verdict::Probe => unreachable!("no mesh dials the probe lane"),
             Verdict::Refuse { status, retry_after_ms } => {
                 let ending = DownReason::Rejected(reject(to, status, true, retry_after_ms));
                 self.send_to(from, Message::Ended { link: near, ending });
@@ -323,7 +323,7 @@ impl Network {
         }
     }
 
-    /// A connection breaks: both ends notice, or neither does.
+    /// Breaks a random connection, so that either both ends notice or neither does.
     pub(crate) fn break_one(&mut self) {
         let running = self.running();
         let index = running[self.random.below(running.len())];
@@ -341,8 +341,8 @@ impl Network {
         }
     }
 
-    /// A process dies and another one takes its place. Its peers are told by its kernel, unless
-    /// the machine went with it.
+    /// Kills and restarts a random process. Half the time its peers see the connections close; otherwise the
+    /// machine vanished with it.
     pub(crate) fn restart_one(&mut self) {
         let running = self.running();
         let index = running[self.random.below(running.len())];
@@ -356,7 +356,7 @@ impl Network {
         self.start(self.processes[index].replica);
     }
 
-    /// All replicas take another key, one after the other as far as the network goes.
+    /// Switches all replicas to `key`.
     pub(crate) fn rotate(&mut self, key: KeyId) {
         self.settings.keys = Some(vec![key]);
         for index in self.running() {
@@ -365,7 +365,7 @@ impl Network {
         }
     }
 
-    /// Whether each pair has a working link on each lane, and both ends mean the same one.
+    /// Whether every pair has a working link on every lane, with both ends on the same connection.
     pub(crate) fn is_connected(&self) -> bool {
         let running: Vec<&Process> = self.processes.iter().filter(|process| process.running).collect();
         running.iter().all(|process| {
@@ -381,7 +381,8 @@ impl Network {
         })
     }
 
-    /// The most dials of one peer and lane by one process in any span of this length.
+    /// Returns the highest number of dials by one process to one peer and lane in any period of length
+    /// `span`.
     pub(crate) fn most_dials_within(&self, span: Duration) -> usize {
         let all = self.processes.iter().flat_map(|process| process.dials.values());
         all.flat_map(|dials| {
@@ -391,7 +392,7 @@ impl Network {
         .unwrap_or(0)
     }
 
-    /// After it all each link that was up is still up, or went down once.
+    /// Shuts all meshes down and checks that every link went down.
     pub(crate) fn shut_down(&mut self) {
         for index in self.running() {
             self.processes[index].mesh.shutdown(self.now);
@@ -399,7 +400,7 @@ impl Network {
         self.run(Duration::from_secs(10));
         for process in self.processes.iter().filter(|process| process.running) {
             assert!(
-                process.mesh.is_finished() && process.up.is_empty() && process.leaving.is_empty(),
+                process.mesh.is_finished() && process.up.is_empty() && process.closing.is_empty(),
                 "{:?}",
                 process.mesh
             );

@@ -1,29 +1,28 @@
-//! Meshes under random faults. A failure names the seed that repeats it.
+//! Clusters of meshes under random faults. A failure prints the seed that reproduces it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use replink_transport::mesh::{MeshSettings, RETIRE_SPREAD};
 
+use crate::harness::{KEY, OTHER_KEY, changed, settings};
 use crate::network::Network;
-use crate::one::{KEY, OTHER_KEY, changed, settings};
 
 const RUNS: u64 = 80;
 
-/// Most attempts on one peer and lane in ten seconds. Each time a link has stayed up, for two
-/// seconds or more, half a dozen short waits follow one another.
+/// The maximum number of dials per peer and lane in ten seconds. A link that stays up for two seconds resets
+/// the backoff, which allows about six short waits in a row.
 const DIALS_IN_TEN_SECONDS_MAX: usize = 20;
 
-/// All pairs are connected this long after the last fault: silence must be noticed, then comes
-/// the longest wait that a peer asked for, and a refusal because the silence has not been
-/// noticed at the other end.
+/// Returns the time after the last fault within which all pairs must be connected: the silence timeout, the
+/// longest `retry_after`, a key rotation, and refusals by a peer that has not yet noticed the silence.
 fn recovery(settings: &MeshSettings) -> Duration {
-    let asked_for = Duration::from_secs(3);
-    settings.heartbeat_timeout + asked_for + RETIRE_SPREAD + 3 * settings.reconnect_max
+    let retry_after = Duration::from_secs(3);
+    settings.heartbeat_timeout + retry_after + RETIRE_SPREAD + 3 * settings.reconnect_max
 }
 
 #[test]
-fn the_invariants_hold_whatever_happens() {
+fn the_cluster_recovers_from_random_faults() {
     for seed in 0..RUNS {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed))) {
             eprintln!("seed {seed}");

@@ -1,4 +1,4 @@
-//! What becomes of links and waits when there are new settings, and when another process goes on.
+//! How links and dial schedules react to new settings, address changes and hand-offs.
 
 use std::time::Duration;
 
@@ -6,342 +6,352 @@ use replink_transport::frame::{Flags, GoodbyeReason, ReplicaId, Version};
 use replink_transport::handshake::{Authentication, DialError, Side};
 use replink_transport::mesh::{Action, DownReason, Loss, MeshSettings, RETIRE_SPREAD};
 
-use crate::one::{KEY, OTHER_KEY, One, address, changed, peer, settings};
+use crate::harness::{Harness, KEY, OTHER_KEY, address, changed, peer, settings};
 
-/// Without heartbeats, so that nothing is wanted that a test is not about.
-fn calm() -> MeshSettings {
+/// Returns settings without heartbeats, so that no pings appear among the actions.
+fn no_heartbeats() -> MeshSettings {
     changed(settings(2), |settings| settings.heartbeat_interval = Duration::ZERO)
 }
 
-fn dials(wanted: &[(u128, Action)]) -> usize {
-    wanted.iter().filter(|(_, action)| matches!(action, Action::Dial { .. })).count()
+fn dials(emitted: &[(u128, Action)]) -> usize {
+    emitted.iter().filter(|(_, action)| matches!(action, Action::Dial { .. })).count()
 }
 
-/// A peer that is gone is not given more time by each reload.
+/// Otherwise frequent reloads would keep a dead peer's link up.
 #[test]
-fn a_reload_is_no_sign_of_life() {
-    let mut one = One::new(1, settings(2));
-    one.establish(&peer(0, Side::Acceptor), 9);
-    one.wait_ms(4000);
-    one.mesh.reconfigure(settings(2), one.now, 0);
+fn a_reload_does_not_reset_the_silence_timeout() {
+    let mut harness = Harness::new(1, settings(2));
+    harness.establish(&peer(0, Side::Acceptor), 9);
+    harness.wait_ms(4000);
+    harness.mesh.reconfigure(settings(2), harness.now, 0);
     let silent = DownReason::Lost(Loss::Silent(Duration::from_secs(5)));
-    let wanted = one.wait_ms(1000);
+    let emitted = harness.wait_ms(1000);
     assert!(
-        wanted.iter().any(|(_, action)| matches!(action, Action::Down { reason, .. } if *reason == silent))
+        emitted.iter().any(|(_, action)| matches!(action, Action::Down { reason, .. } if *reason == silent))
     );
 }
 
-/// `link_max_age` holds for the links that there are. H-13: version 1 has no way to make one in the place of another.
+/// Version 1 links cannot be renewed (H-13).
 #[test]
-fn links_go_on_to_age_after_a_reload() {
+fn a_new_max_age_applies_to_existing_links() {
     let age = Duration::from_secs(60);
-    let aging = changed(calm(), |settings| settings.link_max_age = age);
+    let aging = changed(no_heartbeats(), |settings| settings.link_max_age = age);
     for (version, expected) in [(Version::V2, 1), (Version::V1, 0)] {
-        let mut one = One::new(0, calm());
-        one.actions();
-        one.establish(&changed(peer(1, Side::Dialer), |peer| peer.version = version), 1);
-        one.mesh.reconfigure(aging.clone(), one.now, 0);
-        assert_eq!(one.wait_ms(53_999), []);
-        assert_eq!(dials(&one.wait_ms(6001)), expected, "{version}");
+        let mut harness = Harness::new(0, no_heartbeats());
+        harness.actions();
+        harness.establish(&changed(peer(1, Side::Dialer), |peer| peer.version = version), 1);
+        harness.mesh.reconfigure(aging.clone(), harness.now, 0);
+        assert_eq!(harness.wait_ms(53_999), []);
+        assert_eq!(dials(&harness.wait_ms(6001)), expected, "{version}");
     }
 }
 
-/// It would stay in clear, with a warning that names settings which agree.
+/// Otherwise the link would stay unencrypted, with a warning about settings that actually agree.
 #[test]
-fn a_link_that_was_being_made_has_what_is_offered_now() {
-    let mut one = One::new(0, calm());
-    assert_eq!(dials(&one.wait_ms(0)), 1);
-    one.wait_ms(100);
-    one.mesh.reconfigure(changed(calm(), |settings| settings.flags = Flags::SEALED), one.now, 0);
+fn a_link_dialed_during_a_reload_is_renewed_for_the_new_flags() {
+    let mut harness = Harness::new(0, no_heartbeats());
+    assert_eq!(dials(&harness.wait_ms(0)), 1);
+    harness.wait_ms(100);
+    harness.mesh.reconfigure(
+        changed(no_heartbeats(), |settings| settings.flags = Flags::SEALED),
+        harness.now,
+        0,
+    );
     for expected in [1, 0] {
-        one.establish(&peer(1, Side::Dialer), 1);
-        assert_eq!(dials(&one.wait(RETIRE_SPREAD)), expected, "once");
+        harness.establish(&peer(1, Side::Dialer), 1);
+        assert_eq!(dials(&harness.wait(RETIRE_SPREAD)), expected, "once");
     }
 }
 
-/// Else the keys of links would outlive it with a process that is upgraded often.
+/// Otherwise frequent hot upgrades would let session keys outlive `link_max_age`.
 #[test]
-fn a_link_of_another_process_counts_as_old() {
+fn an_imported_link_counts_as_old() {
     let age = Duration::from_secs(1000);
-    let aging = changed(calm(), |settings| settings.link_max_age = age);
-    // The age may also be set, or another one, when the link is there.
+    let aging = changed(no_heartbeats(), |settings| settings.link_max_age = age);
+    // `link_max_age` may also be set or changed after the import.
     for (before, settings, expected) in [
         (aging.clone(), aging.clone(), 1),
-        (calm(), aging.clone(), 1),
-        (changed(calm(), |settings| settings.link_max_age = 2 * age), aging, 1),
-        (calm(), calm(), 0),
+        (no_heartbeats(), aging.clone(), 1),
+        (changed(no_heartbeats(), |settings| settings.link_max_age = 2 * age), aging, 1),
+        (no_heartbeats(), no_heartbeats(), 0),
     ] {
-        let mut one = One::new(0, before);
-        one.actions();
-        let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-        one.mesh.taken_over(link, one.now, one.random);
-        one.mesh.reconfigure(settings, one.now, one.random);
-        assert_eq!(dials(&one.wait_ms(1990)), 0, "no more often than any other");
-        assert_eq!(dials(&one.wait(age / 10 + Duration::from_secs(1))), expected);
+        let mut harness = Harness::new(0, before);
+        harness.actions();
+        let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+        harness.mesh.taken_over(link, harness.now, harness.random);
+        harness.mesh.reconfigure(settings, harness.now, harness.random);
+        assert_eq!(dials(&harness.wait_ms(1990)), 0, "not before reconnect_max");
+        assert_eq!(dials(&harness.wait(age / 10 + Duration::from_secs(1))), expected);
     }
 }
 
-/// A process that is upgraded again and again makes links no more often than it dials a peer that never comes.
+/// Repeated hot upgrades must not cause more dials than an unreachable peer does.
 #[test]
-fn a_link_of_another_process_stays_for_the_longest_wait() {
-    let mut one = One::new(0, changed(calm(), |settings| settings.link_max_age = Duration::from_secs(1000)));
-    one.actions();
-    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-    one.mesh.taken_over(link, one.now, 0);
-    assert_eq!([1990, 20].map(|millis| dials(&one.wait_ms(millis))), [0, 1]);
+fn an_imported_link_is_kept_for_reconnect_max() {
+    let mut harness = Harness::new(
+        0,
+        changed(no_heartbeats(), |settings| settings.link_max_age = Duration::from_secs(1000)),
+    );
+    harness.actions();
+    let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+    harness.mesh.taken_over(link, harness.now, 0);
+    assert_eq!([1990, 20].map(|millis| dials(&harness.wait_ms(millis))), [0, 1]);
 }
 
-/// However small `link_max_age` is, a link is made anew no more often than one that never comes is dialed.
+/// However small `link_max_age` is, renewals are no more frequent than dials to an unreachable peer.
 #[test]
-fn no_link_is_too_old_before_the_longest_wait_is_over() {
-    let hasty = changed(calm(), |settings| settings.link_max_age = Duration::from_millis(1));
-    assert_eq!(hasty.reconnect_max, Duration::from_secs(2));
-    let mut one = One::new(0, hasty);
-    one.actions();
-    one.establish(&peer(1, Side::Dialer), 1);
-    assert_eq!(dials(&one.wait_ms(1990)), 0);
-    assert_eq!(dials(&one.wait_ms(20)), 1);
+fn no_link_is_renewed_for_age_before_reconnect_max() {
+    let short_age = changed(no_heartbeats(), |settings| settings.link_max_age = Duration::from_millis(1));
+    assert_eq!(short_age.reconnect_max, Duration::from_secs(2));
+    let mut harness = Harness::new(0, short_age);
+    harness.actions();
+    harness.establish(&peer(1, Side::Dialer), 1);
+    assert_eq!(dials(&harness.wait_ms(1990)), 0);
+    assert_eq!(dials(&harness.wait_ms(20)), 1);
 }
 
-/// The handshake for the next link began with the key of the one before, which a reload has retired meanwhile.
+/// The renewal's handshake started with a key that a reload has since retired.
 #[test]
 fn a_link_that_comes_up_with_a_retired_key_is_renewed() {
     let age = Duration::from_secs(60);
-    let mut one = One::new(0, changed(calm(), |settings| settings.link_max_age = age));
-    one.actions();
-    one.establish(&peer(1, Side::Dialer), 1);
-    assert_eq!(dials(&one.wait(age)), 1, "for its age");
-    let retired = changed(calm(), |settings| settings.keys = Some(vec![OTHER_KEY]));
-    one.mesh.reconfigure(retired, one.now, one.random);
-    let (link, wanted) = one.establish(&peer(1, Side::Dialer), 1);
-    assert!(wanted.contains(&Action::Dial { peer: ReplicaId(1), lane: 0 }), "{wanted:?}");
-    assert_eq!(one.mesh.link(ReplicaId(1), 0), Some(link), "until the next one is there");
+    let mut harness = Harness::new(0, changed(no_heartbeats(), |settings| settings.link_max_age = age));
+    harness.actions();
+    harness.establish(&peer(1, Side::Dialer), 1);
+    assert_eq!(dials(&harness.wait(age)), 1, "renewed for its age");
+    let retired = changed(no_heartbeats(), |settings| settings.keys = Some(vec![OTHER_KEY]));
+    harness.mesh.reconfigure(retired, harness.now, harness.random);
+    let (link, emitted) = harness.establish(&peer(1, Side::Dialer), 1);
+    assert!(emitted.contains(&Action::Dial { peer: ReplicaId(1), lane: 0 }), "{emitted:?}");
+    assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(link), "the link stays until its successor is up");
 }
 
-/// Else each reload would have all links that came up together made anew together.
+/// Otherwise each reload would synchronize the renewals of links that came up together.
 #[test]
-fn a_reload_leaves_links_apart_that_age() {
-    let lanes = changed(calm(), |settings| settings.lanes = 8);
+fn renewals_for_age_stay_spread_out_after_a_reload() {
+    let lanes = changed(no_heartbeats(), |settings| settings.lanes = 8);
     let aging =
         |seconds| changed(lanes.clone(), |settings| settings.link_max_age = Duration::from_secs(seconds));
     for (before, after) in [(100, 100), (100, 50), (1000, 20)] {
-        let mut one = One::new(0, aging(before));
-        one.actions();
+        let mut harness = Harness::new(0, aging(before));
+        harness.actions();
         for lane in 0..8 {
-            one.random = one.random.wrapping_add(u64::MAX / 9);
-            one.establish(&changed(peer(1, Side::Dialer), |peer| peer.lane = lane), 1);
+            harness.random = harness.random.wrapping_add(u64::MAX / 9);
+            harness.establish(&changed(peer(1, Side::Dialer), |peer| peer.lane = lane), 1);
         }
-        one.wait_ms(30_000);
-        one.random = one.random.wrapping_add(1);
-        one.mesh.reconfigure(aging(after), one.now, one.random);
-        let mut times: Vec<_> = one.wait_ms(71_000).into_iter().map(|(at, _)| at).collect();
+        harness.wait_ms(30_000);
+        harness.random = harness.random.wrapping_add(1);
+        harness.mesh.reconfigure(aging(after), harness.now, harness.random);
+        let mut times: Vec<_> = harness.wait_ms(71_000).into_iter().map(|(at, _)| at).collect();
         times.dedup();
         assert!(times.len() > 4, "{before} to {after}: {times:?}");
     }
 }
 
-/// A link that was quiet for longer than it may be from now on did nothing wrong.
+/// A link that has already been quiet for longer than the new timeout was within the old one.
 #[test]
-fn a_shorter_timeout_counts_from_the_reload_on() {
+fn a_shorter_timeout_counts_from_the_reload() {
     let slow = changed(settings(2), |settings| {
         settings.heartbeat_interval = Duration::from_secs(30);
         settings.heartbeat_timeout = Duration::from_secs(150);
     });
-    let mut one = One::new(1, slow);
-    one.establish(&peer(0, Side::Acceptor), 9);
-    one.wait_ms(12_000);
-    one.mesh.reconfigure(settings(2), one.now, 0);
+    let mut harness = Harness::new(1, slow);
+    harness.establish(&peer(0, Side::Acceptor), 9);
+    harness.wait_ms(12_000);
+    harness.mesh.reconfigure(settings(2), harness.now, 0);
     let is_down =
-        |wanted: Vec<(_, Action)>| wanted.iter().any(|(_, action)| matches!(action, Action::Down { .. }));
-    assert!(!is_down(one.wait_ms(4900)));
-    assert!(is_down(one.wait_ms(200)));
+        |emitted: Vec<(_, Action)>| emitted.iter().any(|(_, action)| matches!(action, Action::Down { .. }));
+    assert!(!is_down(harness.wait_ms(4900)));
+    assert!(is_down(harness.wait_ms(200)));
 }
 
-/// Whoever dials has time to make another link first.
+/// The dialer gets time to establish a successor first.
 #[test]
-fn an_acceptor_has_patience_with_a_retired_key() {
-    let mut one = One::new(1, calm());
-    let (link, _) = one.establish(&peer(0, Side::Acceptor), 9);
-    one.mesh.reconfigure(
-        changed(calm(), |settings| settings.keys = Some(vec![OTHER_KEY])),
-        one.now,
-        one.random,
+fn an_acceptor_delays_closing_a_link_with_a_retired_key() {
+    let mut harness = Harness::new(1, no_heartbeats());
+    let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
+    harness.mesh.reconfigure(
+        changed(no_heartbeats(), |settings| settings.keys = Some(vec![OTHER_KEY])),
+        harness.now,
+        harness.random,
     );
-    assert_eq!(one.wait(RETIRE_SPREAD * 9 / 10), []);
-    let wanted = one.wait(RETIRE_SPREAD * 2);
+    assert_eq!(harness.wait(RETIRE_SPREAD * 9 / 10), []);
+    let emitted = harness.wait(RETIRE_SPREAD * 2);
     let goodbye = Action::Goodbye { link, reason: GoodbyeReason::KEY_RETIRED };
-    assert_eq!(wanted.first().map(|(_, action)| action), Some(&goodbye));
+    assert_eq!(emitted.first().map(|(_, action)| action), Some(&goodbye));
 }
 
-/// The dialer makes another link first, the acceptor has patience for that; then either leaves, for there is to be no such
-/// link.
+/// The dialer tries a renewal and the acceptor waits for it. If none succeeds, both close the link.
 #[test]
-fn a_link_without_what_is_required_now_is_made_anew() {
-    let required = changed(calm(), |settings| {
+fn a_link_that_misses_a_new_requirement_is_renewed_or_closed() {
+    let required = changed(no_heartbeats(), |settings| {
         (settings.flags, settings.required) = (Flags::SEALED, Flags::SEALED);
     });
-    let newer = changed(calm(), |settings| settings.min_version = Version::V2);
+    let newer = changed(no_heartbeats(), |settings| settings.min_version = Version::V2);
     for (local, side, settings, version, dials_first) in [
         (0, Side::Dialer, &required, Version::V2, true),
         (1, Side::Acceptor, &required, Version::V2, false),
         (1, Side::Acceptor, &newer, Version::V1, false),
     ] {
-        let mut one = One::new(local, calm());
-        one.actions();
+        let mut harness = Harness::new(local, no_heartbeats());
+        harness.actions();
         let other = changed(peer(1 - local, side), |peer| peer.version = version);
-        let (link, _) = one.establish(&other, 9);
-        one.mesh.reconfigure(settings.clone(), one.now, one.random);
-        assert_eq!(dials(&one.wait(RETIRE_SPREAD)), usize::from(dials_first));
-        assert_eq!(one.mesh.link(other.replica, 0), Some(link), "it is up until then");
-        one.wait(RETIRE_SPREAD + one.mesh.settings().leave_max());
-        assert_eq!(one.mesh.link(other.replica, 0), None);
+        let (link, _) = harness.establish(&other, 9);
+        harness.mesh.reconfigure(settings.clone(), harness.now, harness.random);
+        assert_eq!(dials(&harness.wait(RETIRE_SPREAD)), usize::from(dials_first));
+        assert_eq!(harness.mesh.link(other.replica, 0), Some(link), "the link is still up");
+        harness.wait(RETIRE_SPREAD + harness.mesh.settings().leave_max());
+        assert_eq!(harness.mesh.link(other.replica, 0), None);
     }
 }
 
-/// A link that is being made for less gets the time that it would have.
+/// A renewal that started for an optional flag keeps its time when the flag becomes required.
 #[test]
-fn a_link_that_is_on_its_way_is_waited_for() {
-    let optional = changed(calm(), |settings| settings.flags = Flags::SEALED);
+fn a_renewal_in_flight_is_not_cut_short_by_a_reload() {
+    let optional = changed(no_heartbeats(), |settings| settings.flags = Flags::SEALED);
     let required = changed(optional.clone(), |settings| settings.required = Flags::SEALED);
     for random in [0, u64::MAX / 2, u64::MAX] {
-        let mut one = One::new(0, calm());
-        one.actions();
-        let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-        one.mesh.reconfigure(optional.clone(), one.now, random);
-        let begun = one.wait_ms(1000).len();
-        one.mesh.reconfigure(required.clone(), one.now, random);
-        assert_eq!(begun + dials(&one.wait(RETIRE_SPREAD)), 1);
-        one.wait(RETIRE_SPREAD);
-        assert_eq!(one.mesh.link(ReplicaId(1), 0), Some(link), "random {random}");
+        let mut harness = Harness::new(0, no_heartbeats());
+        harness.actions();
+        let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+        harness.mesh.reconfigure(optional.clone(), harness.now, random);
+        let begun = harness.wait_ms(1000).len();
+        harness.mesh.reconfigure(required.clone(), harness.now, random);
+        assert_eq!(begun + dials(&harness.wait(RETIRE_SPREAD)), 1);
+        harness.wait(RETIRE_SPREAD);
+        assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(link), "random {random}");
     }
 }
 
-/// What this end takes part in now, the peer may take part in already.
+/// The peer may already support the flag that this end has just enabled.
 #[test]
-fn whoever_dials_asks_once_for_what_is_optional_now() {
-    let optional = changed(calm(), |settings| settings.flags = Flags::SEALED);
+fn a_dialer_renews_once_for_a_new_optional_flag() {
+    let optional = changed(no_heartbeats(), |settings| settings.flags = Flags::SEALED);
     for (flags, expected) in [(Flags::NONE, 1), (Flags::SEALED, 0)] {
-        let mut one = One::new(0, calm());
-        one.actions();
-        let one_has = changed(peer(1, Side::Dialer), |peer| peer.flags = flags);
-        let (link, _) = one.establish(&one_has, 1);
-        one.mesh.reconfigure(optional.clone(), one.now, one.random);
-        assert!(expected == 0 || one.until_next() > Duration::ZERO, "not all links at once");
-        let wanted = one.wait(RETIRE_SPREAD);
-        assert_eq!((dials(&wanted), wanted.len()), (expected, expected), "nothing is left for it");
-        assert_eq!(one.mesh.link(ReplicaId(1), 0), Some(link));
+        let mut harness = Harness::new(0, no_heartbeats());
+        harness.actions();
+        let linked_peer = changed(peer(1, Side::Dialer), |peer| peer.flags = flags);
+        let (link, _) = harness.establish(&linked_peer, 1);
+        harness.mesh.reconfigure(optional.clone(), harness.now, harness.random);
+        assert!(expected == 0 || harness.until_next() > Duration::ZERO, "not all links at once");
+        let emitted = harness.wait(RETIRE_SPREAD);
+        assert_eq!(
+            (dials(&emitted), emitted.len()),
+            (expected, expected),
+            "no link is closed for an optional flag"
+        );
+        assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(link));
         if expected > 0 {
-            // The peer has it off.
-            one.establish(&one_has, 1);
-            one.mesh.reconfigure(optional.clone(), one.now, one.random);
-            assert_eq!(dials(&one.wait(RETIRE_SPREAD * 2)), 0);
+            // The peer does not support the flag, so there is no second renewal.
+            harness.establish(&linked_peer, 1);
+            harness.mesh.reconfigure(optional.clone(), harness.now, harness.random);
+            assert_eq!(dials(&harness.wait(RETIRE_SPREAD * 2)), 0);
         }
     }
 }
 
 #[test]
-fn the_next_wait_is_as_the_new_settings_say() {
-    let mut one = One::new(0, settings(2));
-    one.actions();
-    let patient = changed(settings(2), |settings| settings.reconnect_min = Duration::from_secs(1));
-    one.mesh.reconfigure(patient, one.now, 0);
-    one.fail(1, None);
-    assert!(one.until_next() > Duration::from_millis(900), "{:?}", one.until_next());
+fn the_next_backoff_uses_the_new_settings() {
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
+    let slow_backoff = changed(settings(2), |settings| settings.reconnect_min = Duration::from_secs(1));
+    harness.mesh.reconfigure(slow_backoff, harness.now, 0);
+    harness.fail(1, None);
+    assert!(harness.until_next() > Duration::from_millis(900), "{:?}", harness.until_next());
 }
 
 #[test]
-fn links_are_handed_over_without_a_goodbye() {
-    let mut one = One::new(0, settings(2));
-    one.actions();
-    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-    assert_eq!(one.mesh.hand_over(one.now), 1);
+fn links_are_handed_off_without_a_goodbye() {
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
+    let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+    assert_eq!(harness.mesh.hand_over(harness.now), 1);
     let down = Action::Down { link, peer: ReplicaId(1), lane: 0, reason: DownReason::HandedOver };
-    assert_eq!(one.actions(), [Action::HandOver { link }, down]);
-    assert!(one.mesh.is_finished());
+    assert_eq!(harness.actions(), [Action::HandOver { link }, down]);
+    assert!(harness.mesh.is_finished());
 }
 
-/// The next process has the same settings, and would refuse a link with a key that is not there any more.
+/// The next process has the same settings and would refuse the link.
 #[test]
-fn a_link_of_a_retired_key_says_goodbye_when_all_others_are_handed_over() {
-    let mut one = One::new(0, calm());
-    one.actions();
-    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-    let retired = changed(calm(), |settings| settings.keys = Some(vec![OTHER_KEY]));
-    one.mesh.reconfigure(retired, one.now, one.random);
-    one.actions();
-    assert_eq!(one.mesh.hand_over(one.now), 0);
-    assert_eq!(one.actions(), [Action::Goodbye { link, reason: GoodbyeReason::KEY_RETIRED }]);
-    assert!(!one.mesh.is_finished());
+fn a_link_with_a_retired_key_is_closed_instead_of_handed_off() {
+    let mut harness = Harness::new(0, no_heartbeats());
+    harness.actions();
+    let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+    let retired = changed(no_heartbeats(), |settings| settings.keys = Some(vec![OTHER_KEY]));
+    harness.mesh.reconfigure(retired, harness.now, harness.random);
+    harness.actions();
+    assert_eq!(harness.mesh.hand_over(harness.now), 0);
+    assert_eq!(harness.actions(), [Action::Goodbye { link, reason: GoodbyeReason::KEY_RETIRED }]);
+    assert!(!harness.mesh.is_finished());
 }
 
-/// Its dialer would wait for another link, which this process can't give, with a goodbye that speaks of the key.
+/// After `KEY_RETIRED` the dialer would wait for a successor, which this process no longer admits.
 #[test]
-fn who_hands_over_keeps_no_dialer_waiting() {
-    let mut one = One::new(1, calm());
-    let (link, _) = one.establish(&peer(0, Side::Acceptor), 1);
-    let retired = changed(calm(), |settings| settings.keys = Some(vec![OTHER_KEY]));
-    one.mesh.reconfigure(retired, one.now, one.random);
-    one.actions();
-    assert_eq!(one.mesh.hand_over(one.now), 0);
-    assert_eq!(one.actions(), [Action::Goodbye { link, reason: GoodbyeReason::SHUTDOWN }]);
+fn an_acceptor_that_hands_off_closes_retired_links_with_shutdown() {
+    let mut harness = Harness::new(1, no_heartbeats());
+    let (link, _) = harness.establish(&peer(0, Side::Acceptor), 1);
+    let retired = changed(no_heartbeats(), |settings| settings.keys = Some(vec![OTHER_KEY]));
+    harness.mesh.reconfigure(retired, harness.now, harness.random);
+    harness.actions();
+    assert_eq!(harness.mesh.hand_over(harness.now), 0);
+    assert_eq!(harness.actions(), [Action::Goodbye { link, reason: GoodbyeReason::SHUTDOWN }]);
 }
 
-/// What kept it away may be what was mended.
+/// The reload may have fixed the cause of the failure.
 #[test]
-fn a_peer_that_waits_is_dialed_soon_after_a_reload() {
-    let mut one = One::new(0, settings(2));
-    one.actions();
-    one.fail(1, Some(&DialError::NoSuchKey { keys: 1 })); // a slow one
-    let soon = one.mesh.settings().reconnect_min;
-    assert!(one.until_next() > soon);
-    one.mesh.reconfigure(settings(2), one.now, one.random);
-    let next = one.until_next();
+fn a_peer_in_backoff_is_dialed_soon_after_a_reload() {
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
+    harness.fail(1, Some(&DialError::NoSuchKey { keys: 1 })); // causes the slow wait
+    let soon = harness.mesh.settings().reconnect_min;
+    assert!(harness.until_next() > soon);
+    harness.mesh.reconfigure(settings(2), harness.now, harness.random);
+    let next = harness.until_next();
     assert!(next <= soon && next > Duration::ZERO, "{next:?}: soon, and not all at once");
 }
 
-/// All other links are the other process's by then, which answers on none of them before this one is done.
+/// The new process does not serve the exported links until this one has finished.
 #[test]
-fn a_link_that_leaves_does_not_hold_up_the_ones_that_are_handed_over() {
-    let mut one = One::new(0, settings(2));
-    one.actions();
-    one.establish(&peer(1, Side::Dialer), 1);
+fn a_closing_link_does_not_time_out_the_links_that_are_handed_off() {
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
+    harness.establish(&peer(1, Side::Dialer), 1);
     let retired = changed(settings(2), |settings| settings.keys = Some(vec![OTHER_KEY]));
-    one.mesh.reconfigure(retired, one.now, one.random);
-    one.mesh.hand_over(one.now);
-    one.wait_ms(2999);
-    assert!(!one.mesh.is_finished(), "it has what time there is");
-    one.wait_ms(1);
-    assert!(one.mesh.is_finished(), "the peers of the others have heard nothing for four seconds now");
+    harness.mesh.reconfigure(retired, harness.now, harness.random);
+    harness.mesh.hand_over(harness.now);
+    harness.wait_ms(2999);
+    assert!(!harness.mesh.is_finished(), "the closing link gets all the time available");
+    harness.wait_ms(1);
+    assert!(harness.mesh.is_finished(), "other peers may have heard nothing for four seconds");
 }
 
-/// As after a reload that offers more: else it would stay as it is, with a warning that names settings which agree.
+/// Otherwise the link would stay weaker, with a warning about settings that actually agree.
 #[test]
-fn a_link_that_was_taken_over_is_made_anew_where_more_is_offered_now() {
+fn an_imported_link_is_renewed_if_more_flags_are_offered() {
     for (flags, expected) in [(Flags::SEALED, 1), (Flags::NONE, 0)] {
-        let mut one = One::new(0, changed(calm(), |settings| settings.flags = flags));
-        one.actions();
-        let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-        one.mesh.taken_over(link, one.now, one.random);
-        assert_eq!(dials(&one.wait(RETIRE_SPREAD * 9 / 10)), 0, "not all at once");
-        assert_eq!(dials(&one.wait(RETIRE_SPREAD / 10)), expected);
+        let mut harness = Harness::new(0, changed(no_heartbeats(), |settings| settings.flags = flags));
+        harness.actions();
+        let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+        harness.mesh.taken_over(link, harness.now, harness.random);
+        assert_eq!(dials(&harness.wait(RETIRE_SPREAD * 9 / 10)), 0, "not all at once");
+        assert_eq!(dials(&harness.wait(RETIRE_SPREAD / 10)), expected);
     }
 }
 
-/// Lanes are dialed a few at a time: over a long way the last ones come when the first patience is long over.
+/// Lanes are dialed a few at a time, so on a slow path the last ones arrive long after the first deadline.
 #[test]
-fn many_lanes_are_waited_for_as_long_as_they_come() {
+fn an_acceptor_waits_for_many_lanes_while_they_keep_arriving() {
     const LANES: u16 = 100;
-    let many = changed(calm(), |settings| settings.lanes = LANES);
+    let many = changed(no_heartbeats(), |settings| settings.lanes = LANES);
     let retired = changed(many.clone(), |settings| settings.keys = Some(vec![OTHER_KEY]));
     let lane = |lane, key| {
         changed(peer(0, Side::Acceptor), |peer| {
             (peer.lane, peer.authentication) = (lane, Authentication::PreSharedKey(key));
         })
     };
-    let mut one = One::new(1, many);
+    let mut harness = Harness::new(1, many);
     for key in [KEY, OTHER_KEY] {
         if key == OTHER_KEY {
-            one.mesh.reconfigure(retired.clone(), one.now, 0);
+            harness.mesh.reconfigure(retired.clone(), harness.now, 0);
         }
         for number in 0..LANES {
             let is_other = |(_, action): &(_, Action)| match action {
@@ -349,86 +359,90 @@ fn many_lanes_are_waited_for_as_long_as_they_come() {
                 Action::Goodbye { reason, .. } => *reason != GoodbyeReason::SUPERSEDED,
                 _ => false,
             };
-            let wanted = one.wait_ms(100);
-            assert!(!wanted.iter().any(is_other), "lane {number}: {wanted:?}");
-            one.establish(&lane(number, key), 9);
+            let emitted = harness.wait_ms(100);
+            assert!(!emitted.iter().any(is_other), "lane {number}: {emitted:?}");
+            harness.establish(&lane(number, key), 9);
         }
     }
-    // But not for ever: one lane that comes again and again would keep a retired key.
-    one.mesh.reconfigure(changed(retired, |settings| settings.keys = Some(vec![KEY])), one.now, 0);
+    // The wait is bounded. Otherwise reconnecting one lane repeatedly would keep a retired key in use.
+    harness.mesh.reconfigure(changed(retired, |settings| settings.keys = Some(vec![KEY])), harness.now, 0);
     for _ in 0..70 {
-        one.establish(&lane(0, KEY), 9);
-        one.wait_ms(1000);
+        harness.establish(&lane(0, KEY), 9);
+        harness.wait_ms(1000);
     }
-    assert_eq!(one.mesh.link(ReplicaId(0), 1), None);
+    assert_eq!(harness.mesh.link(ReplicaId(0), 1), None);
 }
 
-/// The same at the other end, which makes them.
+/// The dialer extends its deadlines in the same way.
 #[test]
-fn a_dialer_has_time_for_all_of_its_lanes() {
+fn a_dialer_gets_time_to_renew_all_its_lanes() {
     const LANES: u16 = 100;
-    let many = changed(calm(), |settings| settings.lanes = LANES);
+    let many = changed(no_heartbeats(), |settings| settings.lanes = LANES);
     let lane = |lane, key| {
         changed(peer(1, Side::Dialer), |peer| {
             (peer.lane, peer.authentication) = (lane, Authentication::PreSharedKey(key));
         })
     };
-    let mut one = One::new(0, many.clone());
-    one.actions();
-    (0..LANES).for_each(|number| drop(one.establish(&lane(number, KEY), 1)));
-    one.mesh.reconfigure(changed(many, |settings| settings.keys = Some(vec![OTHER_KEY])), one.now, 0);
+    let mut harness = Harness::new(0, many.clone());
+    harness.actions();
+    (0..LANES).for_each(|number| drop(harness.establish(&lane(number, KEY), 1)));
+    harness.mesh.reconfigure(changed(many, |settings| settings.keys = Some(vec![OTHER_KEY])), harness.now, 0);
     for number in 0..LANES {
-        let wanted = one.wait_ms(100);
+        let emitted = harness.wait_ms(100);
         let gives_up = |(_, action): &(_, Action)| {
             matches!(action, Action::Goodbye { reason: GoodbyeReason::KEY_RETIRED, .. })
         };
-        assert!(!wanted.iter().any(gives_up), "lane {number}");
-        one.establish(&lane(number, OTHER_KEY), 1);
+        assert!(!emitted.iter().any(gives_up), "lane {number}");
+        harness.establish(&lane(number, OTHER_KEY), 1);
     }
 }
 
-/// Lanes are waited for while their own peer makes new ones. Who has a retired key gains no time by what others do.
+/// Only new links of the same peer extend the deadline.
 #[test]
-fn links_of_other_peers_put_off_no_retiring() {
+fn links_of_other_peers_do_not_delay_retiring_a_key() {
     let quiet = changed(settings(3), |settings| settings.heartbeat_interval = Duration::ZERO);
-    let mut one = One::new(2, quiet.clone());
-    let (retired, _) = one.establish(&peer(0, Side::Acceptor), 9);
-    one.mesh.reconfigure(changed(quiet, |settings| settings.keys = Some(vec![OTHER_KEY])), one.now, 0);
-    one.wait(RETIRE_SPREAD / 2);
+    let mut harness = Harness::new(2, quiet.clone());
+    let (retired, _) = harness.establish(&peer(0, Side::Acceptor), 9);
+    harness.mesh.reconfigure(
+        changed(quiet, |settings| settings.keys = Some(vec![OTHER_KEY])),
+        harness.now,
+        0,
+    );
+    harness.wait(RETIRE_SPREAD / 2);
     let key = Authentication::PreSharedKey(OTHER_KEY);
-    one.establish(&changed(peer(1, Side::Acceptor), |peer| peer.authentication = key), 8);
+    harness.establish(&changed(peer(1, Side::Acceptor), |peer| peer.authentication = key), 8);
     let goodbye = Action::Goodbye { link: retired, reason: GoodbyeReason::KEY_RETIRED };
-    assert!(one.wait(RETIRE_SPREAD / 2).iter().any(|(_, action)| *action == goodbye));
+    assert!(harness.wait(RETIRE_SPREAD / 2).iter().any(|(_, action)| *action == goodbye));
 }
 
-/// The other end of a link that was made elsewhere may be the machine that was replaced.
+/// The old address may belong to a machine that has been replaced.
 #[test]
-fn links_are_made_anew_where_a_peer_is_now() {
-    let mut one = One::new(0, calm());
-    one.actions();
-    let (link, _) = one.establish(&peer(1, Side::Dialer), 1);
-    one.mesh.is_now_at(ReplicaId(1), &[address(2), address(1)], one.now, one.random);
-    assert_eq!(one.wait(RETIRE_SPREAD), [], "it is there");
-    one.mesh.is_now_at(ReplicaId(1), &[address(2)], one.now, one.random);
-    assert_eq!(dials(&one.wait(RETIRE_SPREAD / 2)), 0, "not all at once");
-    assert_eq!(dials(&one.wait(RETIRE_SPREAD / 2)), 1);
-    assert_eq!(one.mesh.link(ReplicaId(1), 0), Some(link), "until the next one is there");
-    let (next, _) = one.establish(&peer(1, Side::Dialer), 2);
-    assert_eq!(one.mesh.link(ReplicaId(1), 0), Some(next));
-    one.mesh.is_now_at(ReplicaId(1), &[address(2)], one.now, one.random);
-    assert_eq!(dials(&one.wait(RETIRE_SPREAD)), 0);
+fn links_are_renewed_when_a_peers_address_changes() {
+    let mut harness = Harness::new(0, no_heartbeats());
+    harness.actions();
+    let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
+    harness.mesh.is_now_at(ReplicaId(1), &[address(2), address(1)], harness.now, harness.random);
+    assert_eq!(harness.wait(RETIRE_SPREAD), [], "the link's address is still valid");
+    harness.mesh.is_now_at(ReplicaId(1), &[address(2)], harness.now, harness.random);
+    assert_eq!(dials(&harness.wait(RETIRE_SPREAD / 2)), 0, "not all at once");
+    assert_eq!(dials(&harness.wait(RETIRE_SPREAD / 2)), 1);
+    assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(link), "the link stays until its successor is up");
+    let (next, _) = harness.establish(&peer(1, Side::Dialer), 2);
+    assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(next));
+    harness.mesh.is_now_at(ReplicaId(1), &[address(2)], harness.now, harness.random);
+    assert_eq!(dials(&harness.wait(RETIRE_SPREAD)), 0);
 }
 
-/// One process has two addresses, and an operator tries the other one and goes back.
+/// One process has two addresses, and an operator switches between them.
 #[test]
-fn a_peer_that_is_moved_there_and_back_is_no_copy() {
-    let mut one = One::new(0, calm());
-    one.actions();
-    one.establish(&peer(1, Side::Dialer), 1);
-    for place in [2, 1, 2] {
-        one.mesh.is_now_at(ReplicaId(1), &[address(place)], one.now, one.random);
-        assert_eq!(dials(&one.wait(RETIRE_SPREAD)), 1);
-        let (_, actions) = one.establish(&peer(1, Side::Dialer), place);
+fn a_peer_that_is_moved_and_moved_back_is_not_a_clone() {
+    let mut harness = Harness::new(0, no_heartbeats());
+    harness.actions();
+    harness.establish(&peer(1, Side::Dialer), 1);
+    for host in [2, 1, 2] {
+        harness.mesh.is_now_at(ReplicaId(1), &[address(host)], harness.now, harness.random);
+        assert_eq!(dials(&harness.wait(RETIRE_SPREAD)), 1);
+        let (_, actions) = harness.establish(&peer(1, Side::Dialer), host);
         assert!(!actions.iter().any(|action| matches!(action, Action::Warn(_))), "{actions:?}");
     }
 }

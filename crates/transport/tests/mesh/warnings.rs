@@ -1,4 +1,4 @@
-//! Whom and what warnings are about: none hides another one.
+//! Operator warnings: when each is emitted, and that rate limiting never lets one hide another.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use replink_transport::frame::{Command, GoodbyeReason, ReplicaId};
 use replink_transport::handshake::Side;
 use replink_transport::mesh::{Action, DownReason, Loss, MeshSettings, MeshWarning};
 
-use crate::one::{One, address, changed, peer, settings};
+use crate::harness::{Harness, address, changed, peer, settings};
 
 fn warnings(actions: impl IntoIterator<Item = Action>) -> Vec<MeshWarning> {
     let warning = |action| match action {
@@ -17,26 +17,27 @@ fn warnings(actions: impl IntoIterator<Item = Action>) -> Vec<MeshWarning> {
 }
 
 #[test]
-fn each_peer_and_command_that_is_denied_is_told_of() {
-    let mut one = One::new(2, settings(3));
+fn denied_commands_are_reported_per_peer_and_command() {
+    let mut harness = Harness::new(2, settings(3));
     for replica in [0, 1] {
         for command in [Command::PREPARE, Command::PREPARE_OK] {
             for first in [true, false] {
-                let (link, _) = one.establish(&peer(replica, Side::Acceptor), 9);
-                one.mesh.at_fault(link, DownReason::Denied(command), one.now, 0);
+                let (link, _) = harness.establish(&peer(replica, Side::Acceptor), 9);
+                harness.mesh.at_fault(link, DownReason::Denied(command), harness.now, 0);
                 let denied = MeshWarning::Denied { peer: ReplicaId(replica), address: address(9), command };
                 assert_eq!(denied.peer(), ReplicaId(replica));
                 let expected = if first { vec![denied] } else { vec![] };
-                assert_eq!(warnings(one.actions()), expected);
+                assert_eq!(warnings(harness.actions()), expected);
             }
         }
     }
 }
 
-/// Links of one peer are no lanes of another one. Nothing else is due that the mesh would wake up for.
+/// One peer's links do not count as another's lanes. Heartbeats are off, so only the lane timer wakes the
+/// mesh.
 #[test]
 fn missing_lanes_are_counted_for_each_peer() {
-    let mut one = One::new(
+    let mut harness = Harness::new(
         2,
         changed(settings(3), |settings| {
             settings.lanes = 2;
@@ -44,53 +45,58 @@ fn missing_lanes_are_counted_for_each_peer() {
         }),
     );
     for replica in [0, 1] {
-        one.establish(&peer(replica, Side::Acceptor), 9);
+        harness.establish(&peer(replica, Side::Acceptor), 9);
     }
     let missing = [0, 1].map(|peer| MeshWarning::LanesMissing { peer: ReplicaId(peer), up: 1, lanes: 2 });
-    assert_eq!(warnings(one.wait_ms(3000).into_iter().map(|(_, action)| action)), missing);
+    assert_eq!(warnings(harness.wait_ms(3000).into_iter().map(|(_, action)| action)), missing);
 }
 
-/// A process that goes from machine to machine comes back to none; nor does one that left the roster in between.
+/// A process that migrates from machine to machine never returns to an address. Removing it from the roster
+/// clears its history.
 #[test]
-fn a_process_that_moves_on_is_no_copy() {
-    let mut one = One::new(1, settings(2));
+fn a_process_that_keeps_moving_is_not_a_clone() {
+    let mut harness = Harness::new(1, settings(2));
     let zero = peer(0, Side::Acceptor);
     for from in [7, 8, 9] {
-        assert_eq!(warnings(one.establish(&zero, from).1), []);
+        assert_eq!(warnings(harness.establish(&zero, from).1), []);
     }
-    one.mesh.reconfigure(settings(2), one.now, 0);
-    one.mesh.reconfigure(
+    harness.mesh.reconfigure(settings(2), harness.now, 0);
+    harness.mesh.reconfigure(
         changed(settings(2), |settings| _ = settings.members.remove(&ReplicaId(0))),
-        one.now,
+        harness.now,
         0,
     );
-    one.mesh.reconfigure(settings(2), one.now, 0);
-    one.actions();
+    harness.mesh.reconfigure(settings(2), harness.now, 0);
+    harness.actions();
     for from in [9, 8] {
-        assert_eq!(warnings(one.establish(&zero, from).1), []);
+        assert_eq!(warnings(harness.establish(&zero, from).1), []);
     }
 }
 
-/// The link is being made anew just then: what was wrong on it is told all the same.
+/// A fault is reported even if the link is being renewed.
 #[test]
-fn what_is_denied_on_a_link_that_leaves_is_told() {
-    let mut one = One::new(1, settings(2));
-    let (old, _) = one.establish(&peer(0, Side::Acceptor), 9);
-    one.establish(&peer(0, Side::Acceptor), 9);
+fn a_denied_command_on_a_closing_link_is_reported() {
+    let mut harness = Harness::new(1, settings(2));
+    let (old, _) = harness.establish(&peer(0, Side::Acceptor), 9);
+    harness.establish(&peer(0, Side::Acceptor), 9);
     let reason = DownReason::Denied(Command::PREPARE);
-    one.mesh.at_fault(old, reason, one.now, 0);
-    let told = one.actions();
-    assert!(told.contains(&Action::Down { link: old, peer: ReplicaId(0), lane: 0, reason }), "{told:?}");
-    assert_eq!(warnings(told).len(), 1);
+    harness.mesh.at_fault(old, reason, harness.now, 0);
+    let emitted = harness.actions();
+    assert!(
+        emitted.contains(&Action::Down { link: old, peer: ReplicaId(0), lane: 0, reason }),
+        "{emitted:?}"
+    );
+    assert_eq!(warnings(emitted).len(), 1);
 }
 
-/// H-1: whoever is to be dialed can't find out by itself why nobody comes.
+/// H-1: an acceptor sees no dial failures, so this warning is its only sign of a missing peer.
 #[test]
-fn a_peer_that_does_not_come_is_told_of_each_minute() {
-    let mut one = One::new(1, changed(settings(3), |settings| settings.heartbeat_interval = Duration::ZERO));
-    let told = |one: &mut One, seconds: u64| -> Vec<(u128, MeshWarning)> {
-        let wanted = one.wait_ms(seconds * 1000).into_iter();
-        wanted
+fn an_absent_peer_is_reported_every_minute() {
+    let mut harness =
+        Harness::new(1, changed(settings(3), |settings| settings.heartbeat_interval = Duration::ZERO));
+    let emitted = |harness: &mut Harness, seconds: u64| -> Vec<(u128, MeshWarning)> {
+        let emitted = harness.wait_ms(seconds * 1000).into_iter();
+        emitted
             .filter_map(|(at, action)| match action {
                 Action::Warn(warning) => Some((at / 1000, warning)),
                 _ => None,
@@ -98,59 +104,64 @@ fn a_peer_that_does_not_come_is_told_of_each_minute() {
             .collect()
     };
     let absent = MeshWarning::Absent { peer: ReplicaId(0) };
-    assert_eq!(told(&mut one, 100), [(30, absent), (90, absent)], "and not of replica 2, which is dialed");
-    let (link, _) = one.establish(&peer(0, Side::Acceptor), 9);
-    assert_eq!(told(&mut one, 100), []);
-    one.mesh.closed(link, DownReason::Lost(Loss::Ended), one.now, 0);
-    assert_eq!(told(&mut one, 31), [(230, absent)]);
+    assert_eq!(
+        emitted(&mut harness, 100),
+        [(30, absent), (90, absent)],
+        "replica 2 is dialed, so it is not absent"
+    );
+    let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
+    assert_eq!(emitted(&mut harness, 100), []);
+    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
+    assert_eq!(emitted(&mut harness, 31), [(230, absent)]);
 }
 
-/// Some tools have the configuration read again every few seconds.
+/// Some deployment tools reload the configuration every few seconds.
 #[test]
-fn reloads_hide_no_peer_that_does_not_come() {
-    let mut one = One::new(1, settings(2));
-    let mut told = |settings: MeshSettings| {
-        one.mesh.reconfigure(settings, one.now, one.random);
-        one.wait_ms(20_000).into_iter().filter(|(_, action)| matches!(action, Action::Warn(_))).count()
+fn reloads_do_not_hide_an_absent_peer() {
+    let mut harness = Harness::new(1, settings(2));
+    let mut emitted = |settings: MeshSettings| {
+        harness.mesh.reconfigure(settings, harness.now, harness.random);
+        harness.wait_ms(20_000).into_iter().filter(|(_, action)| matches!(action, Action::Warn(_))).count()
     };
-    assert_eq!([(); 5].map(|()| told(settings(2))), [0, 1, 0, 0, 1], "after 30 s, and a minute later");
+    assert_eq!([(); 5].map(|()| emitted(settings(2))), [0, 1, 0, 0, 1], "after 30 s, and a minute later");
     let alone = || changed(settings(2), |settings| _ = settings.members.remove(&ReplicaId(0)));
-    assert_eq!([(); 5].map(|()| told(alone())), [0; 5], "who was taken out is not missed");
+    assert_eq!([(); 5].map(|()| emitted(alone())), [0; 5], "a removed peer is not absent");
 }
 
-/// Whoever comes at last has time for all lanes, and is told of once, however often one of them is made anew.
+/// A late peer gets the full time for its lanes, and is reported once however often a lane reconnects.
 #[test]
-fn lanes_have_their_time_from_the_first_one_on() {
-    let mut one = One::new(
+fn the_wait_for_lanes_starts_with_the_first_link() {
+    let mut harness = Harness::new(
         1,
         changed(settings(2), |settings| {
             settings.lanes = 3;
             settings.heartbeat_interval = Duration::ZERO;
         }),
     );
-    one.wait_ms(100_000);
+    harness.wait_ms(100_000);
     let lane = |lane| changed(peer(0, Side::Acceptor), |peer| peer.lane = lane);
-    one.establish(&lane(0), 9);
-    assert_eq!(one.wait_ms(1900), []);
-    one.establish(&lane(1), 9);
-    assert_eq!(one.wait_ms(2000).len(), 1);
+    harness.establish(&lane(0), 9);
+    assert_eq!(harness.wait_ms(1900), []);
+    harness.establish(&lane(1), 9);
+    assert_eq!(harness.wait_ms(2000).len(), 1);
     for _ in 0..3 {
-        let up = one.mesh.link(ReplicaId(0), 1).unwrap();
-        one.mesh.closed(up, DownReason::Lost(Loss::Ended), one.now, 0);
-        one.establish(&lane(1), 9);
-        let wanted = one.wait_ms(5000);
-        assert!(!wanted.iter().any(|(_, action)| matches!(action, Action::Warn(_))), "{wanted:?}");
+        let up = harness.mesh.link(ReplicaId(0), 1).unwrap();
+        harness.mesh.closed(up, DownReason::Lost(Loss::Ended), harness.now, 0);
+        harness.establish(&lane(1), 9);
+        let emitted = harness.wait_ms(5000);
+        assert!(!emitted.iter().any(|(_, action)| matches!(action, Action::Warn(_))), "{emitted:?}");
     }
 }
 
-/// Its last link may take a while to end, which is no news of it.
+/// The time that its last link takes to close does not postpone the warning.
 #[test]
-fn a_peer_that_has_left_is_told_of_after_the_same_time() {
-    let mut one = One::new(1, changed(settings(2), |settings| settings.heartbeat_interval = Duration::ZERO));
-    let (link, _) = one.establish(&peer(0, Side::Acceptor), 9);
-    one.mesh.goodbye(link, GoodbyeReason::SHUTDOWN, one.now, 0);
-    one.wait_ms(4000);
-    one.mesh.closed(link, DownReason::Lost(Loss::Ended), one.now, 0);
-    assert_eq!(one.wait_ms(25_900), []);
-    assert_eq!(warnings(one.wait_ms(100).into_iter().map(|(_, action)| action)).len(), 1);
+fn absence_is_counted_from_the_goodbye() {
+    let mut harness =
+        Harness::new(1, changed(settings(2), |settings| settings.heartbeat_interval = Duration::ZERO));
+    let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
+    harness.mesh.goodbye(link, GoodbyeReason::SHUTDOWN, harness.now, 0);
+    harness.wait_ms(4000);
+    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
+    assert_eq!(harness.wait_ms(25_900), []);
+    assert_eq!(warnings(harness.wait_ms(100).into_iter().map(|(_, action)| action)).len(), 1);
 }

@@ -1,4 +1,5 @@
-//! A driver of one mesh, for a test that plays all its peers.
+//! A test driver for a single mesh, with the test acting as all of its peers, and helpers that build peers
+//! and settings.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -16,16 +17,16 @@ pub(crate) fn settings(replicas: u8) -> MeshSettings {
     MeshSettings::new(members, Some(vec![KEY]))
 }
 
-/// The same with something changed.
+/// Returns `value` after applying `change` to it.
 pub(crate) fn changed<T>(mut value: T, change: impl FnOnce(&mut T)) -> T {
     change(&mut value);
     value
 }
 
-/// `replica` as a mesh sees it that dialed it, or was dialed by it.
+/// Returns an authenticated version 2 peer. `side` is the local mesh's side of the link.
 pub(crate) fn peer(replica: u8, side: Side) -> Peer {
-    let proved = Authentication::PreSharedKey(KEY);
-    changed(Peer::new(ReplicaId(replica), side, Version::V2, proved), |peer| {
+    let authenticated = Authentication::PreSharedKey(KEY);
+    changed(Peer::new(ReplicaId(replica), side, Version::V2, authenticated), |peer| {
         peer.release = 1;
         peer.incarnation = 7;
     })
@@ -39,8 +40,8 @@ pub(crate) fn reject(from: u8, status: Status, authenticated: bool, retry_after_
     PeerReject::new(ReplicaId(from), status, retry_after_ms, authenticated)
 }
 
-/// A mesh, its clock, and randomness that always asks for the longest wait.
-pub(crate) struct One {
+/// A mesh with a virtual clock. The default `random` always selects the longest wait.
+pub(crate) struct Harness {
     pub(crate) mesh: Mesh,
     pub(crate) random: u64,
     start: Instant,
@@ -48,41 +49,41 @@ pub(crate) struct One {
     links: u64,
 }
 
-impl One {
+impl Harness {
     pub(crate) fn new(local: u8, settings: MeshSettings) -> Self {
         let start = Instant::now();
         let mesh = Mesh::new(ReplicaId(local), settings, start);
         Self { mesh, random: u64::MAX, start, now: start, links: 0 }
     }
 
-    /// All that the mesh wants done now.
+    /// Handles expired timers and returns all pending actions.
     pub(crate) fn actions(&mut self) -> Vec<Action> {
         self.mesh.handle_timeout(self.now, self.random);
         std::iter::from_fn(|| self.mesh.next_action()).collect()
     }
 
-    /// Lets time go by and does nothing: what the mesh wanted, and after how many milliseconds
-    /// since the beginning.
+    /// Advances the clock without reporting any events. Returns the actions, each with its time in
+    /// milliseconds since the start.
     pub(crate) fn wait(&mut self, duration: Duration) -> Vec<(u128, Action)> {
         let end = self.now + duration;
-        let mut wanted = Vec::new();
+        let mut actions = Vec::new();
         loop {
             let at = (self.now - self.start).as_millis();
-            wanted.extend(self.actions().into_iter().map(|action| (at, action)));
+            actions.extend(self.actions().into_iter().map(|action| (at, action)));
             match self.mesh.next_timeout() {
                 Some(next) if next <= end => self.now = next.max(self.now),
                 _ => break,
             }
         }
         self.now = end;
-        wanted
+        actions
     }
 
     pub(crate) fn wait_ms(&mut self, millis: u64) -> Vec<(u128, Action)> {
         self.wait(Duration::from_millis(millis))
     }
 
-    /// A new link, with what the mesh makes of it.
+    /// Reports a new link from `address(from)` and returns its id and the resulting actions.
     pub(crate) fn establish(&mut self, peer: &Peer, from: u8) -> (LinkId, Vec<Action>) {
         self.links += 1;
         let link = LinkId(self.links);
@@ -95,8 +96,8 @@ impl One {
         self.actions()
     }
 
-    /// How long until the mesh dials, if it has nothing else to do.
+    /// Returns the time until the mesh's next timer.
     pub(crate) fn until_next(&self) -> Duration {
-        self.mesh.next_timeout().expect("something to wait for").saturating_duration_since(self.now)
+        self.mesh.next_timeout().expect("a timer is running").saturating_duration_since(self.now)
     }
 }

@@ -1,4 +1,4 @@
-//! How models are looked through.
+//! Runs the model checker and reports which claims are violated.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -8,12 +8,12 @@ use std::thread::available_parallelism;
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
-/// Looks at every state, and says which claims there is an attack against.
+/// Explores every state of `model` and returns the claims that have a counterexample.
 ///
 /// # Panics
 ///
-/// If something that has to be possible is not: then the claims would say nothing.
-#[expect(clippy::print_stdout, reason = "how much was looked at, and what was found, is to be read")]
+/// Panics if a `sometimes` property is unreachable, because the claims would then hold vacuously.
+#[expect(clippy::print_stdout, reason = "the state count and findings are the test's output")]
 pub fn broken<M>(name: &str, model: M) -> BTreeSet<&'static str>
 where
     M: Model<State: Debug + Hash + Clone + PartialEq + Send + Sync, Action: Debug + Clone + PartialEq>
@@ -28,21 +28,21 @@ where
     for property in checked.model().properties() {
         let found = checked.discovery(property.name);
         if property.expectation == Expectation::Sometimes {
-            assert!(found.is_some(), "{name}: it never happens that {}", property.name);
+            assert!(found.is_some(), "{name}: unreachable: {}", property.name);
         } else if found.is_some() {
-            println!("  not so that {}", property.name);
+            println!("  violated: {}", property.name);
             broken.insert(property.name);
         }
     }
     broken
 }
 
-/// Looks until there is an attack against this claim.
+/// Explores `model` until it finds a counterexample to `claim`, and prints it.
 ///
 /// # Panics
 ///
-/// If there is none.
-#[expect(clippy::print_stdout, reason = "what was found is to be read")]
+/// Panics if there is none.
+#[expect(clippy::print_stdout, reason = "the counterexample is the test's output")]
 pub fn assert_broken<M>(name: &str, model: M, claim: &'static str)
 where
     M: Model<State: Debug + Hash + Clone + PartialEq + Send + Sync, Action: Debug + Clone + PartialEq>
@@ -53,8 +53,8 @@ where
     let until = HasDiscoveries::AllOf(BTreeSet::from([claim]));
     let checked = model.checker().finish_when(until).spawn_bfs().join();
     let Some(path) = checked.discovery(claim) else {
-        panic!("{name}: no attack shows that it is not so that {claim}")
+        panic!("{name}: expected a counterexample to: {claim}")
     };
-    println!("{name}: not so that {claim}");
+    println!("{name}: violated: {claim}");
     path.into_actions().iter().for_each(|action| println!("    {action:?}"));
 }

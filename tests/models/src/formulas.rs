@@ -1,55 +1,55 @@
-//! MACs and session keys (H-4, H-5, K-4), and what can be left out of them.
+//! The formulas for MACs and session keys (H-4, H-5, K-4), and deliberately weakened variants.
 
 use crate::frame::{EPHEMERAL, Field, Frame};
 use crate::term::{Term, agreed, hash};
 
-/// What is wrong with a protocol on purpose, to see that the claim that needs it fails.
+/// A deliberate protocol defect, used to check that some claim then fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "what the tests need")]
+#[expect(clippy::exhaustive_enums, reason = "test input")]
 pub enum Weakness {
     /// No MAC covers this field, in any frame.
-    LeavesOut(Field),
-    /// Dialer and acceptor make their MACs alike.
+    Omits(Field),
+    /// The dialer's and the acceptor's MACs have no direction label.
     NoDirection,
-    /// A dialer goes on in whatever version it is answered in.
+    /// A dialer accepts a challenge in any version.
     AnyVersion,
-    /// A dialer takes every late reject, proved or not.
+    /// A dialer believes a late reject without checking its MAC.
     AnyLateReject,
 }
 
 const DIALER: Term = Term::Number(1);
 const ACCEPTOR: Term = Term::Number(2);
 
-/// The formulas, with what is wrong with them.
+/// The formulas, optionally weakened.
 #[derive(Clone, Copy, Debug, Default)]
-#[expect(clippy::exhaustive_structs, reason = "one switch")]
+#[expect(clippy::exhaustive_structs, reason = "test input")]
 pub struct Formulas {
-    /// Nothing, for the protocol as it is.
+    /// `None` for the real protocol.
     pub weakness: Option<Weakness>,
 }
 
 impl Formulas {
-    /// The acceptor's MAC of its challenge or of its reject.
-    pub fn of_acceptor(self, key: u8, hello: Frame, answer: Frame) -> Term {
+    /// Returns the acceptor's MAC for its challenge or reject.
+    pub fn acceptor_mac(self, key: u8, hello: Frame, answer: Frame) -> Term {
         if answer.version == 1 {
-            return self.of_version_1(key, hello, answer, ACCEPTOR);
+            return self.version_1_mac(key, hello, answer, ACCEPTOR);
         }
         hash([mac_key(2, key), self.direction(ACCEPTOR), self.covered(hello), self.covered(answer)])
     }
 
-    /// The dialer's MAC of its Finish, or of the reject in its place (D-12). That the challenge has a MAC in it adds
-    /// nothing here: it is a function of the rest.
-    pub fn of_dialer(self, key: u8, hello: Frame, challenge: Frame, last: Frame) -> Term {
+    /// Returns the dialer's MAC for its Finish, or for the reject sent instead (D-12). The challenge's own
+    /// MAC is omitted, because it is a function of the other inputs.
+    pub fn dialer_mac(self, key: u8, hello: Frame, challenge: Frame, last: Frame) -> Term {
         if challenge.version == 1 {
-            return self.of_version_1(key, hello, challenge, DIALER);
+            return self.version_1_mac(key, hello, challenge, DIALER);
         }
         let frames = [hello, challenge, last].map(|frame| self.covered(frame));
         let [hello, challenge, last] = frames;
         hash([mac_key(2, key), self.direction(DIALER), hello, challenge, last])
     }
 
-    fn of_version_1(self, key: u8, hello: Frame, challenge: Frame, direction: Term) -> Term {
-        // Cluster, ids and nonces, and nothing else.
+    fn version_1_mac(self, key: u8, hello: Frame, challenge: Frame, direction: Term) -> Term {
+        // Version 1 covers only the cluster, the ids and the nonces.
         let [hello, challenge] = [hello, challenge].map(|frame| {
             let frame = Frame { status: 0, ..frame.in_version_1() };
             self.covered(frame)
@@ -57,7 +57,7 @@ impl Formulas {
         hash([mac_key(1, key), hello, challenge, self.direction(direction)])
     }
 
-    /// K-4, with all of the frames whatever the MACs cover.
+    /// Returns the session key (K-4). It always covers both frames completely, even if the MACs are weakened.
     pub fn session(self, key: u8, hello: Frame, challenge: Frame) -> Term {
         let shared = match (hello.share, challenge.share) {
             (Some(one), Some(other)) if challenge.flags & EPHEMERAL != 0 => agreed(one, other),
@@ -68,7 +68,7 @@ impl Formulas {
 
     fn covered(self, frame: Frame) -> Term {
         Term::Frame(match self.weakness {
-            Some(Weakness::LeavesOut(field)) => frame.without(field),
+            Some(Weakness::Omits(field)) => frame.without(field),
             _ => frame,
         })
     }

@@ -1,25 +1,25 @@
-//! Handshake frames, field by field (section 2), and what an attacker makes of one that he saw.
+//! Symbolic handshake frames (protocol section 2), and the modified copies that an attacker can make of them.
 
 use std::fmt;
 
-use crate::term::{ATTACKER, By, Term};
+use crate::term::{ATTACKER, Origin, Term};
 
-/// X25519 shares are exchanged.
+/// The flag for exchanging X25519 shares.
 pub const EPHEMERAL: u8 = 4;
-/// What follows is sealed.
+/// The flag for sealed records.
 pub const SEALED: u8 = 8;
 
 /// The three handshake commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, missing_docs, reason = "there are three")]
+#[expect(clippy::exhaustive_enums, missing_docs, reason = "named as in the protocol")]
 pub enum Command {
     Hello,
-    /// Also a reject, where its status is not zero.
+    /// A reject if its status is not zero.
     Challenge,
     Finish,
 }
 
-/// A handshake frame but for its MAC.
+/// A handshake frame without its MAC.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[expect(clippy::exhaustive_structs, missing_docs, reason = "the fields of section 2")]
 pub struct Frame {
@@ -27,17 +27,17 @@ pub struct Frame {
     pub cluster: u8,
     pub release: u8,
     pub replica: u8,
-    pub nonce: Option<By>,
+    pub nonce: Option<Origin>,
     pub status: u8,
     pub version: u8,
     pub flags: u8,
     pub key: u8,
-    pub share: Option<By>,
+    pub share: Option<Origin>,
     pub incarnation: u8,
     pub lane: u8,
 }
 
-/// What a MAC may be made to leave out, to see what it is there for.
+/// A field that a weakened MAC can omit, to show why it must be covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[expect(clippy::exhaustive_enums, missing_docs, reason = "the fields of section 2")]
 pub enum Field {
@@ -54,7 +54,7 @@ pub enum Field {
     Lane,
 }
 
-/// What is not zero.
+/// Shows only the nonzero fields.
 impl fmt::Debug for Frame {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let numbers = [
@@ -69,9 +69,9 @@ impl fmt::Debug for Frame {
             ("lane", self.lane),
         ];
         let mut shown = f.debug_struct(&format!("{:?}", self.command));
-        for (name, by) in [("nonce", self.nonce), ("share", self.share)] {
-            if let Some(by) = by {
-                shown.field(name, &by);
+        for (name, origin) in [("nonce", self.nonce), ("share", self.share)] {
+            if let Some(origin) = origin {
+                shown.field(name, &origin);
             }
         }
         for (name, number) in numbers.iter().filter(|(_, number)| *number != 0) {
@@ -82,17 +82,17 @@ impl fmt::Debug for Frame {
 }
 
 impl Frame {
-    /// What version 1 has of this frame; all else is zero there (H-10).
+    /// Returns the frame as version 1 would send it, with all other fields zero (H-10).
     pub fn in_version_1(self) -> Self {
         Self { version: 1, release: 0, flags: 0, key: 0, share: None, incarnation: 0, lane: 0, ..self }
     }
 
-    /// What is drawn in it.
-    pub fn drawn(&self) -> [Option<Term>; 2] {
+    /// Returns the random values in the frame: its nonce and its share.
+    pub fn random_values(&self) -> [Option<Term>; 2] {
         [self.nonce.map(Term::Nonce), self.share.map(Term::Share)]
     }
 
-    /// The same for every value of this field.
+    /// Returns the frame with `field` set to a constant.
     pub fn without(mut self, field: Field) -> Self {
         match field {
             Field::Command => self.command = Command::Hello,
@@ -110,22 +110,23 @@ impl Frame {
         self
     }
 
-    /// This frame, and all that differ from it in one field, with what is drawn taken from `drawn`.
-    pub fn variations(self, drawn: &[By], keys: &[u8]) -> Vec<Self> {
+    /// Returns this frame and every frame that differs from it in one field. Nonces and shares are taken from
+    /// `origins`.
+    pub fn variations(self, origins: &[Origin], keys: &[u8]) -> Vec<Self> {
         let mut all = vec![self];
         if self.version == 2 {
             all.push(self.in_version_1());
         }
         all.extend((0..3).map(|replica| Self { replica, ..self }));
         all.extend((0..2).map(|cluster| Self { cluster, ..self }));
-        all.extend(drawn.iter().map(|by| Self { nonce: Some(*by), ..self }));
+        all.extend(origins.iter().map(|origin| Self { nonce: Some(*origin), ..self }));
         if self.version == 2 {
             let flags = [0, EPHEMERAL, SEALED, EPHEMERAL | SEALED];
-            // A share goes with its flag, or the frame is malformed.
+            // A frame is malformed unless the share and its flag appear together.
             let share = |flags| if flags & EPHEMERAL == 0 { None } else { self.share.or(Some(ATTACKER)) };
             all.extend(flags.map(|flags| Self { flags, share: share(flags), ..self }));
             all.extend(keys.iter().map(|key| Self { key: *key, ..self }));
-            all.extend(drawn.iter().map(|by| Self { share: Some(*by), ..self }));
+            all.extend(origins.iter().map(|origin| Self { share: Some(*origin), ..self }));
             all.extend((0..2).map(|release| Self { release, ..self }));
             all.extend((0..2).map(|incarnation| Self { incarnation, ..self }));
             all.extend((0..2).map(|lane| Self { lane, ..self }));

@@ -1,4 +1,4 @@
-//! Handshakes that run beside each other (section 3), where the attacker carries every frame.
+//! A model of concurrent handshakes (protocol section 3) in which the attacker relays every frame.
 
 mod checks;
 pub mod claims;
@@ -6,31 +6,32 @@ mod moves;
 
 use crate::formulas::Formulas;
 use crate::frame::{Command, Frame};
-use crate::term::{By, Known, Term};
+use crate::term::{Knowledge, Origin, Term};
 
 pub use self::moves::Move;
 
-/// Acceptors draw as these; dialers as their place, and as [`NEXT_ATTEMPT`] more once they use their next key.
-const FIRST_ACCEPTOR: By = 100;
-const NEXT_ATTEMPT: By = 50;
+/// Origins of random values: acceptor `i` is `FIRST_ACCEPTOR + i`. Dialer `i` is `i`, or `NEXT_ATTEMPT + i`
+/// when it retries with its next key.
+const FIRST_ACCEPTOR: Origin = 100;
+const NEXT_ATTEMPT: Origin = 50;
 
-/// A handshake that some replica makes as dialer.
+/// The configuration of one dialing session.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, missing_docs, reason = "tests make them")]
+#[expect(clippy::exhaustive_structs, missing_docs, reason = "test input")]
 pub struct Dialer {
     pub replica: u8,
     pub to: u8,
     pub cluster: u8,
     pub version: u8,
-    /// The keys that it offers, one after the other.
+    /// The keys that it offers, in order.
     pub ring: &'static [u8],
     pub offers: u8,
     pub requires: u8,
 }
 
-/// A handshake that some replica is ready for as acceptor.
+/// The configuration of one accepting session.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, missing_docs, reason = "tests make them")]
+#[expect(clippy::exhaustive_structs, missing_docs, reason = "test input")]
 pub struct Acceptor {
     pub replica: u8,
     pub cluster: u8,
@@ -41,71 +42,71 @@ pub struct Acceptor {
     pub requires: u8,
 }
 
-/// Who is there, and what the attacker has.
+/// The sessions in a run, and the attacker's abilities.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::exhaustive_structs, reason = "tests make them")]
-pub struct Scene {
-    /// Each makes one handshake.
+#[expect(clippy::exhaustive_structs, reason = "test input")]
+pub struct Scenario {
+    /// Each dials once, with at most one retry for another key.
     pub dialers: Vec<Dialer>,
-    /// Each takes one.
+    /// Each accepts one handshake.
     pub acceptors: Vec<Acceptor>,
-    /// Keys whose secrets the attacker has.
+    /// The keys whose secrets the attacker knows from the start.
     pub leaked: Vec<u8>,
-    /// The replica that the attacker owns. Nothing is claimed of who talks to it.
+    /// A replica that the attacker controls. The claims do not cover sessions with it.
     pub owned: Option<u8>,
-    /// In how many fields the attacker changes a frame that he saw or would make.
+    /// How many fields of a frame the attacker may change at once.
     pub changes: u8,
-    /// All secrets become known in the end.
+    /// Whether all secrets leak after the handshakes, to test forward secrecy.
     pub leaks_later: bool,
-    /// What is wrong with the protocol.
+    /// The MAC and key formulas, possibly weakened.
     pub formulas: Formulas,
 }
 
-/// How far all of them are.
+/// The progress of all sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, missing_docs, reason = "read by claims")]
+#[expect(clippy::exhaustive_structs, missing_docs, reason = "plain state, read by the claims")]
 pub struct State {
     pub dialers: Vec<Dialing>,
     pub acceptors: Vec<Accepting>,
     pub leaked: bool,
 }
 
-/// How far a dialer is.
+/// The progress of one dialer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, missing_docs, reason = "read by claims")]
+#[expect(clippy::exhaustive_structs, missing_docs, reason = "plain state, read by the claims")]
 pub struct Dialing {
     pub hello: Frame,
-    /// The Hello of the attempt before, with another key.
+    /// The Hello of the previous attempt, which used another key.
     pub earlier: Option<Frame>,
     pub outcome: Outcome,
 }
 
-/// What has come of a handshake, for either end.
+/// The outcome of a handshake at one end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "all that can come of it")]
+#[expect(clippy::exhaustive_enums, reason = "a closed set of outcomes")]
 pub enum Outcome {
-    /// The other end has not proved itself.
+    /// The peer has not authenticated yet.
     Open,
-    /// It has, and the link is up.
+    /// The link is up, with this challenge.
     Up(Frame),
-    /// This end refused the other, of which it had this challenge or made it, with this reject.
-    Refused(Option<Frame>, Frame),
-    /// This end was refused, and believes who says so.
-    Told(Option<Frame>, Frame),
+    /// This end sent a reject. Holds the challenge, if there was one, and the reject.
+    RejectSent(Option<Frame>, Frame),
+    /// This end received a reject and believes it. Holds the challenge, if there was one, and the reject.
+    RejectReceived(Option<Frame>, Frame),
 }
 
-/// How far an acceptor is.
+/// The progress of one acceptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "before the Hello and after")]
+#[expect(clippy::exhaustive_enums, reason = "a closed set of states")]
 pub enum Accepting {
-    /// Nothing came yet.
+    /// No Hello has arrived.
     Listening,
-    /// This Hello came, was answered with this challenge, and this is what became of it.
-    Asked(Frame, Frame, Outcome),
+    /// Holds the Hello, the challenge built for it, and the outcome.
+    Answered(Frame, Frame, Outcome),
 }
 
 impl Acceptor {
-    /// The key of a link: version 1 names none, and the scenes have one for it.
+    /// Returns the key for `hello`. Version 1 names no key, so its scenarios use the ring's first.
     fn key_of(&self, hello: Frame) -> Option<u8> {
         let (_, ring) = self.rings.iter().find(|(from, _)| *from == hello.replica)?;
         if hello.version == 1 {
@@ -116,77 +117,77 @@ impl Acceptor {
     }
 }
 
-impl Scene {
-    fn hello(&self, place: usize, key: usize) -> Frame {
-        let dialer = self.dialers[place];
-        let by = by(if key == 0 { 0 } else { NEXT_ATTEMPT }, place);
+impl Scenario {
+    fn hello(&self, index: usize, key: usize) -> Frame {
+        let dialer = self.dialers[index];
+        let origin = origin(if key == 0 { 0 } else { NEXT_ATTEMPT }, index);
         let frame = Frame {
             command: Command::Hello,
             cluster: dialer.cluster,
             release: 1,
             replica: dialer.replica,
-            nonce: Some(by),
+            nonce: Some(origin),
             status: 0,
             version: dialer.version,
             flags: dialer.offers,
             key: dialer.ring[key],
-            share: (dialer.offers & crate::frame::EPHEMERAL != 0).then_some(by),
+            share: (dialer.offers & crate::frame::EPHEMERAL != 0).then_some(origin),
             incarnation: 1,
             lane: 1,
         };
         if dialer.version == 1 { frame.in_version_1() } else { frame }
     }
 
-    fn key_of_dialer(&self, place: usize, hello: Frame) -> u8 {
-        if hello.version == 1 { self.dialers[place].ring[0] } else { hello.key }
+    fn key_of_dialer(&self, index: usize, hello: Frame) -> u8 {
+        if hello.version == 1 { self.dialers[index].ring[0] } else { hello.key }
     }
 
-    /// All keys that anybody has.
+    /// Iterates over the keys of all sessions.
     fn keys(&self) -> impl Iterator<Item = u8> + '_ {
         let accepted = self.acceptors.iter().flat_map(|acceptor| acceptor.rings).flat_map(|(_, ring)| *ring);
         self.dialers.iter().flat_map(|dialer| dialer.ring).chain(accepted).copied()
     }
 
-    /// What the attacker has: all that was ever said follows from how far everybody is.
-    pub fn known(&self, state: &State) -> Known {
-        let mut known = Known::new();
+    /// Returns the attacker's knowledge. Every frame sent so far can be reconstructed from the state.
+    pub fn known(&self, state: &State) -> Knowledge {
+        let mut known = Knowledge::new();
         for key in self.keys().filter(|key| state.leaked || self.leaked.contains(key)) {
             known.learn(Term::Secret(key));
         }
-        let mut heard =
-            |frame: Frame| frame.drawn().into_iter().flatten().for_each(|drawn| known.learn(drawn));
+        let mut observed =
+            |frame: Frame| frame.random_values().into_iter().flatten().for_each(|value| known.learn(value));
         for dialing in &state.dialers {
-            heard(dialing.hello);
-            dialing.earlier.into_iter().for_each(&mut heard);
+            observed(dialing.hello);
+            dialing.earlier.into_iter().for_each(&mut observed);
         }
         for accepting in &state.acceptors {
-            if let Accepting::Asked(_, challenge, _) = accepting {
-                heard(*challenge);
+            if let Accepting::Answered(_, challenge, _) = accepting {
+                observed(*challenge);
             }
         }
-        for (place, dialing) in state.dialers.iter().enumerate() {
-            let key = self.key_of_dialer(place, dialing.hello);
+        for (index, dialing) in state.dialers.iter().enumerate() {
+            let key = self.key_of_dialer(index, dialing.hello);
             let last = match dialing.outcome {
-                Outcome::Up(challenge) | Outcome::Told(Some(challenge), _) => {
+                Outcome::Up(challenge) | Outcome::RejectReceived(Some(challenge), _) => {
                     Some((challenge, finish(dialing.hello, challenge)))
                 }
-                Outcome::Refused(Some(challenge), reject) => Some((challenge, reject)),
+                Outcome::RejectSent(Some(challenge), reject) => Some((challenge, reject)),
                 _ => None,
             };
             if let Some((challenge, last)) = last {
-                known.learn(self.formulas.of_dialer(key, dialing.hello, challenge, last));
+                known.learn(self.formulas.dialer_mac(key, dialing.hello, challenge, last));
             }
         }
         for (acceptor, accepting) in self.acceptors.iter().zip(&state.acceptors) {
-            let Accepting::Asked(hello, challenge, outcome) = *accepting else { continue };
+            let Accepting::Answered(hello, challenge, outcome) = *accepting else { continue };
             let Some(key) = acceptor.key_of(hello) else { continue };
-            let refused_at_once = matches!(outcome, Outcome::Refused(None, _));
+            let refused_at_once = matches!(outcome, Outcome::RejectSent(None, _));
             if !refused_at_once {
-                known.learn(self.formulas.of_acceptor(key, hello, challenge));
+                known.learn(self.formulas.acceptor_mac(key, hello, challenge));
             }
             match outcome {
-                Outcome::Refused(_, reject) if hello.version == 2 => {
-                    known.learn(self.formulas.of_acceptor(key, hello, reject));
+                Outcome::RejectSent(_, reject) if hello.version == 2 => {
+                    known.learn(self.formulas.acceptor_mac(key, hello, reject));
                 }
                 _ => {}
             }
@@ -195,12 +196,12 @@ impl Scene {
     }
 }
 
-/// Who draws in this place, of those that are numbered from `first`.
-fn by(first: By, place: usize) -> By {
-    first + By::try_from(place).expect("a scene has a few ends")
+/// Returns the origin of session `index` in the range that starts at `first`.
+fn origin(first: Origin, index: usize) -> Origin {
+    first + Origin::try_from(index).expect("a scenario has few sessions")
 }
 
-/// What a dialer sends last.
+/// Returns the dialer's Finish.
 fn finish(hello: Frame, challenge: Frame) -> Frame {
     Frame { command: Command::Finish, nonce: None, share: None, flags: challenge.flags, ..hello }
 }

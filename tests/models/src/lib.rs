@@ -1,5 +1,9 @@
-//! Models of the protocol in docs/protocol.md, checked in every state that an attacker who holds the network can bring
-//! about. They share no code with the project: `docs/testing.md` says what they show, and what they would not find.
+//! Stateright models of the protocol in `docs/internals/protocol.md`, checked in every state that an attacker
+//! who controls the network can reach.
+//!
+//! The models share no code with the implementation. Each defines *claims* (properties) and deliberate flaws;
+//! the tests show that the claims hold without a flaw and that each flaw breaks one.
+//! `docs/internals/testing.md` describes their coverage and limits.
 
 pub mod check;
 pub mod formulas;

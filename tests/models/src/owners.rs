@@ -1,86 +1,86 @@
-//! Who seals a direction's records, while its socket takes what it likes and its state goes from one process to the next
-//! (S-4).
+//! A model of record numbering (S-4) for one direction of a link, under partial writes and a hand-off between
+//! processes.
 
 use stateright::{Model, Property};
 
-/// Two records of one number give away what is in them.
-pub const ONCE: &str = "no number seals two things";
-/// What the peer gets is one record behind the other, whoever sealed it.
-pub const IN_ORDER: &str = "the peer gets every number once, in order";
-/// None of the others would mean anything otherwise.
-pub const MOVES: &str = "the next process goes on";
+/// Two different records with the same number would reuse a nonce and reveal their contents.
+pub const ONCE: &str = "no record number is reused";
+/// The peer receives consecutive records, whichever process sealed them.
+pub const IN_ORDER: &str = "the peer receives every number once, in order";
+/// Guards against a model in which the claims hold only because no hand-off completes.
+pub const MOVES: &str = "the second process continues the link";
 
-/// What is wrong on purpose, or what an operator must not do.
+/// A deliberate defect, or an operator error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "what the tests need")]
+#[expect(clippy::exhaustive_enums, reason = "test input")]
 pub enum Flaw {
-    /// What the socket took a part of is sealed again, with what was queued meanwhile.
-    SealsAnew,
-    /// Who gave a direction away goes on if no answer comes.
-    TakesBack,
-    /// Who gave a direction away goes on until the answer comes.
-    GoesOn,
-    /// The number stays as it is when a record is sealed.
+    /// A partly written record is sealed again, together with data queued since.
+    Reseals,
+    /// The first process resumes the link if the hand-off is not acknowledged.
+    Resumes,
+    /// The first process keeps sending until the hand-off is acknowledged.
+    KeepsSending,
+    /// Sealing a record does not advance the number.
     SameNumber,
-    /// A process is copied while it runs: a fork, or a snapshot of its machine.
+    /// A running process is copied, by a fork or a machine snapshot.
     Copied,
 }
 
-/// One direction of a link, and two processes that may seal it.
+/// The model: one direction of a link, and two processes that may seal its records.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "tests make them")]
+#[expect(clippy::exhaustive_structs, reason = "test input")]
 pub struct Owners {
-    /// How many records are sealed at most.
+    /// The maximum number of records sealed.
     pub records: u8,
-    /// What is wrong.
+    /// `None` for the real protocol.
     pub flaw: Option<Flaw>,
 }
 
-/// What a process has of the direction.
+/// One process's sealing state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, missing_docs, reason = "read by claims")]
+#[expect(clippy::exhaustive_structs, missing_docs, reason = "plain state, read by the claims")]
 pub struct Sealing {
     pub number: u8,
-    /// The socket took a part of the last record, and the rest is kept as it is.
+    /// Whether the last record is partly written. The rest is kept as ciphertext.
     pub unfinished: bool,
 }
 
-/// Where the direction is.
+/// The state of both processes and the records sealed so far.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, missing_docs, reason = "read by claims")]
+#[expect(clippy::exhaustive_structs, missing_docs, reason = "plain state, read by the claims")]
 pub struct State {
     pub processes: [Option<Sealing>; 2],
-    /// What is on its way from the first process to the second.
+    /// The sealing state in transit from the first process to the second.
     pub ticket: Option<Sealing>,
-    /// The first process waits for the answer, and had this.
-    pub given: Option<Sealing>,
-    /// Number and content of each record, in the order in which they were sealed.
+    /// The state that the first process exported, while it waits for the acknowledgement.
+    pub exported: Option<Sealing>,
+    /// The number and content of each record, in the order of sealing.
     pub sealed: Vec<(u8, u8)>,
-    /// What the next record would have in it.
+    /// The content of the next record, which differs for every record.
     pub content: u8,
 }
 
-/// What can happen next. Processes are 0 and 1.
+/// A transition. The processes are numbered 0 and 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "all that happens")]
+#[expect(clippy::exhaustive_enums, reason = "a closed set of transitions")]
 pub enum Move {
-    /// A process seals a record, and the socket takes all of it.
+    /// A process seals a record and writes all of it.
     Seal(usize),
-    /// The socket takes a part of it.
-    SealForAPart(usize),
-    /// The socket takes the rest.
+    /// A process seals a record and writes part of it.
+    SealPartially(usize),
+    /// A process writes the rest of its record.
     Finish(usize),
-    /// The first process gives the direction away.
-    Give,
-    /// The second one has it.
-    Take,
-    /// The second one ends before it has it.
+    /// The first process exports the link.
+    Export,
+    /// The second process imports it.
+    Import,
+    /// The second process dies before importing it.
     Fail,
-    /// The answer reaches the first.
-    Answer,
-    /// It never will, although the second may have the direction: the first has to decide.
-    NoAnswer,
-    /// The second process is a copy of the first.
+    /// The acknowledgement reaches the first process.
+    Ack,
+    /// The acknowledgement is lost, although the second process may have imported the link.
+    AckLost,
+    /// The second process starts as a copy of the first.
     Copy,
 }
 
@@ -93,35 +93,35 @@ impl Model for Owners {
         vec![State {
             processes: [Some(first), None],
             ticket: None,
-            given: None,
+            exported: None,
             sealed: Vec::new(),
             content: 0,
         }]
     }
 
     fn actions(&self, state: &State, moves: &mut Vec<Move>) {
-        for (place, sealing) in state.processes.iter().enumerate() {
+        for (index, sealing) in state.processes.iter().enumerate() {
             match sealing {
-                Some(Sealing { unfinished: true, .. }) => moves.push(Move::Finish(place)),
+                Some(Sealing { unfinished: true, .. }) => moves.push(Move::Finish(index)),
                 Some(_) if state.sealed.len() < self.records.into() => {
-                    moves.extend([Move::Seal(place), Move::SealForAPart(place)]);
+                    moves.extend([Move::Seal(index), Move::SealPartially(index)]);
                 }
                 _ => {}
             }
         }
-        if state.processes[0].is_some() && state.processes[1].is_none() && state.given.is_none() {
-            moves.push(Move::Give);
+        if state.processes[0].is_some() && state.processes[1].is_none() && state.exported.is_none() {
+            moves.push(Move::Export);
             if self.flaw == Some(Flaw::Copied) {
                 moves.push(Move::Copy);
             }
         }
         if state.ticket.is_some() {
-            moves.extend([Move::Take, Move::Fail]);
+            moves.extend([Move::Import, Move::Fail]);
         }
-        if state.given.is_some() {
-            moves.push(Move::NoAnswer);
+        if state.exported.is_some() {
+            moves.push(Move::AckLost);
             if state.processes[1].is_some() {
-                moves.push(Move::Answer);
+                moves.push(Move::Ack);
             }
         }
     }
@@ -129,30 +129,30 @@ impl Model for Owners {
     fn next_state(&self, state: &State, action: Move) -> Option<State> {
         let mut next = state.clone();
         match action {
-            Move::Seal(place) => next.seal(place, self.flaw != Some(Flaw::SameNumber)),
-            Move::SealForAPart(place) if self.flaw == Some(Flaw::SealsAnew) => next.seal(place, false),
-            Move::SealForAPart(place) => {
-                next.seal(place, true);
-                next.processes[place].as_mut()?.unfinished = true;
+            Move::Seal(index) => next.seal(index, self.flaw != Some(Flaw::SameNumber)),
+            Move::SealPartially(index) if self.flaw == Some(Flaw::Reseals) => next.seal(index, false),
+            Move::SealPartially(index) => {
+                next.seal(index, true);
+                next.processes[index].as_mut()?.unfinished = true;
             }
-            Move::Finish(place) => next.processes[place].as_mut()?.unfinished = false,
-            Move::Give => {
+            Move::Finish(index) => next.processes[index].as_mut()?.unfinished = false,
+            Move::Export => {
                 next.ticket = next.processes[0];
-                next.given = next.processes[0];
-                if self.flaw != Some(Flaw::GoesOn) {
+                next.exported = next.processes[0];
+                if self.flaw != Some(Flaw::KeepsSending) {
                     next.processes[0] = None;
                 }
             }
-            Move::Take => next.processes[1] = next.ticket.take(),
+            Move::Import => next.processes[1] = next.ticket.take(),
             Move::Fail => next.ticket = None,
-            Move::Answer => {
-                next.given = None;
+            Move::Ack => {
+                next.exported = None;
                 next.processes[0] = None;
             }
-            // The link ends, for the first process at least: what it closes, the second may have open still.
-            Move::NoAnswer => {
-                let had = next.given.take();
-                next.processes[0] = had.filter(|_| self.flaw == Some(Flaw::TakesBack));
+            // The first process must drop the link, because the second may be using it.
+            Move::AckLost => {
+                let had = next.exported.take();
+                next.processes[0] = had.filter(|_| self.flaw == Some(Flaw::Resumes));
             }
             Move::Copy => next.processes[1] = next.processes[0],
         }
@@ -165,8 +165,8 @@ impl Model for Owners {
                 state.processes[0].is_none() && state.processes[1].is_some_and(|second| second.number > 1)
             }),
             Property::always(ONCE, |_: &Self, state: &State| {
-                let twice = |(place, record): (usize, &(u8, u8))| {
-                    state.sealed[..place].iter().any(|other| other.0 == record.0 && other.1 != record.1)
+                let twice = |(index, record): (usize, &(u8, u8))| {
+                    state.sealed[..index].iter().any(|other| other.0 == record.0 && other.1 != record.1)
                 };
                 !state.sealed.iter().enumerate().any(twice)
             }),
@@ -178,8 +178,8 @@ impl Model for Owners {
 }
 
 impl State {
-    fn seal(&mut self, place: usize, advances: bool) {
-        let Some(sealing) = &mut self.processes[place] else { return };
+    fn seal(&mut self, index: usize, advances: bool) {
+        let Some(sealing) = &mut self.processes[index] else { return };
         self.sealed.push((sealing.number, self.content));
         self.content += 1;
         sealing.number += u8::from(advances);

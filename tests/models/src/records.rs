@@ -1,90 +1,90 @@
-//! Records of two sealed links at once (section 5), whose bytes go through the attacker's hands.
+//! A model of the records of two concurrent sealed links (protocol section 5), relayed by the attacker.
 
 use std::fmt;
 
 use stateright::{Model, Property};
 
-use crate::term::{Known, Term, hash};
+use crate::term::{Knowledge, Term, hash};
 
-/// What comes out of a link in one direction is what went in: in order, each frame once, none from elsewhere.
-pub const IN_ORDER: &str = "what is delivered is what was sent, in order and without a gap";
-/// Two records with one key and one nonce give away what is in them.
+/// Each direction delivers its own frames exactly once, in order, and no others.
+pub const IN_ORDER: &str = "frames are delivered as sent, in order and without gaps";
+/// Two records with the same key and nonce would reveal their contents.
 pub const ONCE: &str = "no nonce is used twice with one key";
-/// What a direction carries is for its two ends. Who gets at all that a process holds reads the present step and what
-/// follows, and nothing from before (S-5).
-pub const SECRET: &str = "nobody reads a record";
-/// None of the others would mean anything otherwise.
-pub const ARRIVES: &str = "everything can arrive";
+/// Only the two ends can read a record. An attacker who steals a process's memory can read records from the
+/// current key update onwards, but no earlier ones (S-5).
+pub const SECRET: &str = "records stay secret";
+/// Guards against a model in which the claims hold only because nothing is delivered.
+pub const ARRIVES: &str = "all frames can be delivered";
 
-/// Where a frame is from that nobody has sent.
-const NOWHERE: u8 = u8::MAX;
+/// The direction recorded for a forged frame.
+const FORGED: u8 = u8::MAX;
 
-/// A secret serves so many records here, and 1024 in the protocol.
+/// The number of records between key updates. The protocol uses 1024.
 const STEP: u8 = 2;
 
-/// What is wrong on purpose.
+/// A deliberate protocol defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "what the tests need")]
+#[expect(clippy::exhaustive_enums, reason = "test input")]
 pub enum Flaw {
-    /// Both directions of a link have one key.
+    /// Both directions of a link use the same key.
     OneKeyForBothDirections,
     /// The session key does not depend on the handshake.
     OneKeyForAllLinks,
     /// The number is not in the nonce.
     NoNumber,
-    /// Numbers begin again with each step, and the secret stays as it is.
+    /// Numbers restart at each key update, but the secret does not change.
     StepWithoutSecret,
     /// The links are not sealed at all.
     NotSealed,
-    /// A receiver opens whatever verifies with any number that it has not reached yet.
+    /// A receiver accepts a record that verifies with any later number.
     SkipsNumbers,
 }
 
-/// Two links between the same two replicas, two directions each.
+/// The model: two links between the same replicas, with two directions each.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "tests make them")]
+#[expect(clippy::exhaustive_structs, reason = "test input")]
 pub struct Records {
-    /// How many frames each direction sends, a record each.
+    /// The number of frames that each direction sends, one per record.
     pub frames: u8,
-    /// The attacker has the session key of the second link, which is with a replica of his.
+    /// Whether the attacker knows the second link's session key, as the owner of a replica would.
     pub owns_second: bool,
-    /// What is wrong on purpose.
+    /// `None` for the real protocol.
     pub flaw: Option<Flaw>,
 }
 
-/// How far each of the directions is: those of the first link, then those of the second.
+/// The progress of each direction. Directions 0 and 1 belong to the first link, 2 and 3 to the second.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
-#[expect(clippy::exhaustive_structs, missing_docs, reason = "read by claims")]
+#[expect(clippy::exhaustive_structs, missing_docs, reason = "plain state, read by the claims")]
 pub struct State {
     pub sent: [u8; 4],
-    /// What came out, by direction and number.
+    /// The frames delivered, each as the direction and number with which it was sent.
     pub delivered: [Vec<(u8, u8)>; 4],
-    /// The number that the receiver of each direction waits for.
-    pub awaited: [u8; 4],
-    /// After so many steps all was read that the sender of the first direction holds.
+    /// The record number that each receiver expects next.
+    pub expected_number: [u8; 4],
+    /// If the memory of direction 0's sender was stolen, the number of key updates before that.
     pub stolen: Option<u8>,
 }
 
-/// What can happen next.
+/// A transition.
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "all that happens")]
+#[expect(clippy::exhaustive_enums, reason = "a closed set of transitions")]
 pub enum Move {
     /// A direction seals its next frame.
     Send(u8),
-    /// The attacker reads the memory of who sends in the first direction, once.
+    /// The attacker steals the memory of direction 0's sender. This happens at most once.
     Steal,
-    /// The receiver of `to` is given the record that `from` sealed as its `number`th, and it verifies.
-    Bring {
-        /// Where the record is from.
+    /// The attacker delivers a genuine record to a receiver, and it verifies.
+    Deliver {
+        /// The direction that sealed the record.
         from: u8,
-        /// Which one it was.
+        /// The record's number in that direction.
         number: u8,
-        /// Who gets it.
+        /// The direction that receives it.
         to: u8,
-        /// The number that it verifies with.
+        /// The number with which it verifies.
         as_number: u8,
     },
-    /// The receiver of a direction is given a record that the attacker has made, and it verifies.
+    /// The attacker delivers a forged record to a direction's receiver, and it verifies.
     Forge(u8),
 }
 
@@ -92,38 +92,38 @@ impl fmt::Debug for Move {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Send(direction) => write!(f, "direction {direction} sends"),
-            Self::Steal => write!(f, "what direction 0 holds is read"),
-            Self::Bring { from, number, to, .. } => {
+            Self::Steal => write!(f, "the secret of direction 0 is stolen"),
+            Self::Deliver { from, number, to, .. } => {
                 write!(f, "direction {to} gets record {number} of direction {from}")
             }
-            Self::Forge(to) => write!(f, "direction {to} gets a record that the attacker has made"),
+            Self::Forge(to) => write!(f, "direction {to} gets a forged record"),
         }
     }
 }
 
 impl Records {
-    /// The session key of a link.
+    /// Returns the id of a link's session key.
     fn secret_of(self, link: u8) -> u8 {
         if self.flaw == Some(Flaw::OneKeyForAllLinks) { 0 } else { link }
     }
 
-    /// Key and nonce of a record (section 5).
+    /// Returns the key and nonce of a record (section 5).
     fn key_and_nonce(self, direction: u8, number: u8) -> [Term; 2] {
         if self.flaw == Some(Flaw::NotSealed) {
-            return [Term::Label("everybody's"), Term::Number(0)];
+            return [Term::Label("public"), Term::Number(0)];
         }
-        let (steps, counted) = match self.flaw {
+        let (steps, count) = match self.flaw {
             Some(Flaw::NoNumber) => (number / STEP, 0),
             Some(Flaw::StepWithoutSecret) => (0, number % STEP),
             _ => (number / STEP, number),
         };
-        [hash([self.secret(direction, steps), Term::Label("record key")]), Term::Number(counted.into())]
+        [hash([self.secret(direction, steps), Term::Label("record key")]), Term::Number(count.into())]
     }
 
-    /// What a direction's keys come of, after so many steps.
+    /// Returns a direction's secret after `steps` key updates.
     fn secret(self, direction: u8, steps: u8) -> Term {
-        let way = if self.flaw == Some(Flaw::OneKeyForBothDirections) { 0 } else { direction % 2 };
-        let first = hash([Term::Secret(self.secret_of(direction / 2)), Term::Number(way.into())]);
+        let side = if self.flaw == Some(Flaw::OneKeyForBothDirections) { 0 } else { direction % 2 };
+        let first = hash([Term::Secret(self.secret_of(direction / 2)), Term::Number(side.into())]);
         (0..steps).fold(first, |secret, _| hash([secret, Term::Label("record next")]))
     }
 
@@ -132,14 +132,15 @@ impl Records {
         Term::Sealed([key, nonce, frame(direction, number)].into())
     }
 
-    /// Whether the attacker can make what the receiver of a direction waits for.
-    fn can_forge(self, known: &Known, to: u8, state: &State) -> bool {
-        let awaited = state.awaited[usize::from(to)];
-        awaited < self.frames && self.key_and_nonce(to, awaited).iter().all(|part| known.derives(part))
+    /// Whether the attacker can construct the record that direction `to` expects next.
+    fn can_forge(self, known: &Knowledge, to: u8, state: &State) -> bool {
+        let expected_number = state.expected_number[usize::from(to)];
+        expected_number < self.frames
+            && self.key_and_nonce(to, expected_number).iter().all(|part| known.derives(part))
     }
 
-    fn known(self, state: &State) -> Known {
-        let mut known = Known::new();
+    fn known(self, state: &State) -> Knowledge {
+        let mut known = Knowledge::new();
         if self.owns_second {
             known.learn(Term::Secret(self.secret_of(1)));
         }
@@ -155,7 +156,7 @@ impl Records {
     }
 }
 
-/// What a direction sends as its `number`th: nobody else can guess it.
+/// Returns the content of a direction's frame, which the attacker cannot guess.
 fn frame(direction: u8, number: u8) -> Term {
     Term::Nonce(direction * 16 + number)
 }
@@ -173,21 +174,22 @@ impl Model for Records {
             moves.push(Move::Steal);
         }
         let known = self.known(state);
-        // Who has got at what a direction holds can go on with it, and his own replica is told what he likes.
+        // Forgery is expected on a direction whose secret was stolen and on the attacker's own link, so skip
+        // those.
         let claimed = (0..2).filter(|to| *to != 0 || state.stolen.is_none());
         moves.extend(claimed.filter(|to| self.can_forge(&known, *to, state)).map(Move::Forge));
         for to in 0..4 {
             if state.sent[usize::from(to)] < self.frames {
                 moves.push(Move::Send(to));
             }
-            let awaited = state.awaited[usize::from(to)];
-            let last = if self.flaw == Some(Flaw::SkipsNumbers) { self.frames } else { awaited + 1 };
-            for as_number in awaited..last {
+            let expected_number = state.expected_number[usize::from(to)];
+            let last = if self.flaw == Some(Flaw::SkipsNumbers) { self.frames } else { expected_number + 1 };
+            for as_number in expected_number..last {
                 let expected = self.key_and_nonce(to, as_number);
                 for from in 0..4 {
                     let sent = 0..state.sent[usize::from(from)];
                     let fits = sent.filter(|number| self.key_and_nonce(from, *number) == expected);
-                    moves.extend(fits.map(|number| Move::Bring { from, number, to, as_number }));
+                    moves.extend(fits.map(|number| Move::Deliver { from, number, to, as_number }));
                 }
             }
         }
@@ -198,23 +200,23 @@ impl Model for Records {
         match action {
             Move::Send(direction) => next.sent[usize::from(direction)] += 1,
             Move::Steal => next.stolen = Some(state.sent[0] / STEP),
-            Move::Bring { from, number, to, as_number } => {
+            Move::Deliver { from, number, to, as_number } => {
                 next.delivered[usize::from(to)].push((from, number));
-                next.awaited[usize::from(to)] = as_number + 1;
+                next.expected_number[usize::from(to)] = as_number + 1;
             }
             Move::Forge(to) => {
-                next.delivered[usize::from(to)].push((NOWHERE, 0));
-                next.awaited[usize::from(to)] += 1;
+                next.delivered[usize::from(to)].push((FORGED, 0));
+                next.expected_number[usize::from(to)] += 1;
             }
         }
-        // A receiver that took more than there was has been fooled already.
+        // Bound the state space. A receiver with more frames than were sent has already violated a claim.
         next.delivered.iter().all(|delivered| delivered.len() <= usize::from(self.frames)).then_some(next)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::sometimes(ARRIVES, |model: &Self, state: &State| {
-                state.awaited.iter().all(|next| *next == model.frames)
+                state.expected_number.iter().all(|next| *next == model.frames)
             }),
             Property::always(IN_ORDER, |_: &Self, state: &State| {
                 (0..).zip(&state.delivered).all(|(direction, delivered)| {
@@ -225,8 +227,10 @@ impl Model for Records {
                 let numbers = |direction: u8| {
                     (0..state.sent[usize::from(direction)]).map(move |number| (direction, number))
                 };
-                let mut used: Vec<_> =
-                    (0..4).flat_map(numbers).map(|(way, number)| model.key_and_nonce(way, number)).collect();
+                let mut used: Vec<_> = (0..4)
+                    .flat_map(numbers)
+                    .map(|(side, number)| model.key_and_nonce(side, number))
+                    .collect();
                 let all = used.len();
                 used.sort_unstable();
                 used.dedup();

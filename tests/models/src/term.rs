@@ -1,75 +1,76 @@
-//! What goes over the wire and what is computed, as terms: no cipher, hash or curve is ever broken.
+//! Symbolic (Dolev-Yao) terms and the attacker's knowledge. Ciphers, hashes and curves are treated as
+//! perfect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::frame::Frame;
 
-/// Who drew something: a session, by its number, or the attacker.
-pub type By = u8;
+/// Who generated a random value: a session, by its number, or the attacker.
+pub type Origin = u8;
 
-/// The attacker, among those who draw nonces and private keys.
-pub const ATTACKER: By = u8::MAX;
+/// The origin of the attacker's own nonces and private keys.
+pub const ATTACKER: Origin = u8::MAX;
 
-/// What is said or computed.
+/// A value that is sent or computed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, reason = "the whole algebra")]
+#[expect(clippy::exhaustive_enums, reason = "a closed set of terms")]
 pub enum Term {
-    /// Known to everybody: the constant strings.
+    /// A public constant string.
     Label(&'static str),
-    /// Known to everybody: ids and numbers.
+    /// A public id or number.
     Number(u16),
-    /// A frame without its MAC. All of it goes in clear.
+    /// A handshake frame without its MAC, sent in clear.
     Frame(Frame),
-    /// A secret of the cluster or of a pair, by the id of its key.
+    /// A cluster or pair secret, by key id.
     Secret(u8),
-    /// What a handshake frame has against repetition.
-    Nonce(By),
+    /// A fresh random value.
+    Nonce(Origin),
     /// An ephemeral private key.
-    Private(By),
-    /// Its public share.
-    Share(By),
-    /// What two private keys agree on.
-    Agreed(By, By),
-    /// A hash of all of these. The first is the key or the context, and nobody gets anything back out of it.
+    Private(Origin),
+    /// The public share of an ephemeral private key.
+    Share(Origin),
+    /// The Diffie-Hellman secret of two private keys.
+    Agreed(Origin, Origin),
+    /// A one-way hash of several terms. The first is the key or context.
     Hash(Arc<[Term]>),
-    /// Encrypted and proved: key, nonce, plaintext.
+    /// An AEAD ciphertext: key, nonce and plaintext.
     Sealed(Arc<[Term; 3]>),
 }
 
-/// A hash of these, keyed with the first.
+/// Returns the hash of `terms`, keyed with the first.
 pub fn hash<const N: usize>(terms: [Term; N]) -> Term {
     Term::Hash(Arc::new(terms))
 }
 
-/// What two private keys agree on, whoever computes it.
-pub fn agreed(one: By, other: By) -> Term {
+/// Returns the Diffie-Hellman secret of two private keys, which is the same in either order.
+pub fn agreed(one: Origin, other: Origin) -> Term {
     Term::Agreed(one.min(other), one.max(other))
 }
 
-/// What the attacker has.
+/// The terms that the attacker knows.
 #[derive(Clone, Debug, Default)]
-pub struct Known(BTreeSet<Term>);
+pub struct Knowledge(BTreeSet<Term>);
 
-impl Known {
-    /// Nothing but what is the attacker's own.
+impl Knowledge {
+    /// Starts with only the attacker's own nonce and private key.
     pub fn new() -> Self {
         Self(BTreeSet::from([Term::Nonce(ATTACKER), Term::Private(ATTACKER)]))
     }
 
-    /// Takes note of what was on the wire, or leaked.
+    /// Adds a term that was observed or leaked.
     pub fn learn(&mut self, term: Term) {
         self.0.insert(term);
     }
 
-    /// Whether the attacker can make this.
+    /// Returns whether the attacker can construct `term`.
     pub fn derives(&self, term: &Term) -> bool {
         self.0.contains(term)
             || match term {
                 Term::Label(_) | Term::Number(_) => true,
-                Term::Frame(frame) => frame.drawn().iter().flatten().all(|drawn| self.derives(drawn)),
+                Term::Frame(frame) => frame.random_values().iter().flatten().all(|value| self.derives(value)),
                 Term::Secret(_) | Term::Nonce(_) | Term::Private(_) => false,
-                Term::Share(by) => self.derives(&Term::Private(*by)),
+                Term::Share(origin) => self.derives(&Term::Private(*origin)),
                 Term::Agreed(one, other) => [(one, other), (other, one)].iter().any(|(private, share)| {
                     self.derives(&Term::Private(**private)) && self.derives(&Term::Share(**share))
                 }),
@@ -78,7 +79,7 @@ impl Known {
             }
     }
 
-    /// Whether the attacker can make this, or read it out of what was sealed.
+    /// Returns whether the attacker can construct `term` or decrypt it from a known ciphertext.
     pub fn reads(&self, term: &Term) -> bool {
         let opened = |sealed: &Term| match sealed {
             Term::Sealed(parts) => parts[2] == *term && self.derives(&parts[0]),

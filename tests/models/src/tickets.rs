@@ -1,25 +1,25 @@
-//! Tickets of a hand-off (docs/hand-off.md), where somebody carries everything that one process of a replica gives to the
-//! next.
+//! A model of hand-off tickets (`docs/internals/hand-off.md`) in which the attacker relays all messages
+//! between the processes of a replica.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use stateright::{Model, Property};
 
-use crate::term::{Known, Term, hash};
+use crate::term::{Knowledge, Term, hash};
 
-/// Whoever takes a link has its own socket, with what belongs to it.
-pub const ITS_OWN: &str = "a link is taken with its own socket, fields and state";
-/// An older state would use numbers again (S-4), and so would two owners.
-pub const AS_IT_WAS: &str = "a link is taken once, and as it was when it was given away";
-/// None of the others would mean anything otherwise.
-pub const ARRIVES: &str = "every link can go from process to process";
+/// An imported link's socket, ticket fields and codec state all belong to the same link.
+pub const ITS_OWN: &str = "a link is imported with its own socket, fields and state";
+/// An outdated state, or a second owner, would reuse record numbers (S-4).
+pub const AS_IT_WAS: &str = "a link is imported once, in the state in which it was exported";
+/// Guards against a model in which the claims hold only because no hand-off completes.
+pub const ARRIVES: &str = "every link can reach the last process";
 
-/// Two links, which go from process 0 to process 1 and from there to process 2.
+/// Two links, handed off from process 0 to process 1 and then to process 2.
 const LINKS: u8 = 2;
 const PROCESSES: u8 = 3;
 
-/// What a ticket's MAC covers.
+/// The inputs of a ticket's MAC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_enums, missing_docs, reason = "the parts of the formula")]
 pub enum Part {
@@ -30,35 +30,37 @@ pub enum Part {
     State,
 }
 
-/// What is wrong on purpose, or is there by design.
+/// A deliberate defect, or a known limitation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "what the tests need")]
+#[expect(clippy::exhaustive_enums, reason = "test input")]
 pub enum Flaw {
-    /// The MAC does not cover this.
-    LeavesOut(Part),
-    /// Authentication is disabled: everybody can compute the key.
+    /// The MAC omits this input.
+    Omits(Part),
+    /// Authentication is disabled, so anyone can compute the ticket key.
     Disabled,
 }
 
-/// The hand-offs of one replica.
+/// The model: the hand-offs of one replica.
 #[derive(Clone, Copy, Debug, Default)]
-#[expect(clippy::exhaustive_structs, reason = "one switch")]
+#[expect(clippy::exhaustive_structs, reason = "test input")]
 pub struct Tickets {
-    /// What is wrong.
+    /// `None` for the real protocol.
     pub flaw: Option<Flaw>,
 }
 
-/// A link and the number of its next record: in the fields of a ticket, and in the state that travels behind them.
+/// A link and its next record number. Both the ticket's fields and the codec state that follows them carry
+/// one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_structs, missing_docs, reason = "read by claims")]
+#[expect(clippy::exhaustive_structs, missing_docs, reason = "plain state, read by the claims")]
 pub struct Content {
     pub link: u8,
     pub number: u8,
 }
 
-/// One link message. The first four are what its ticket is for.
+/// The message that carries one link. `nonce` identifies the receiving process, and `index` counts the
+/// messages sent to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_structs, missing_docs, reason = "read by claims")]
+#[expect(clippy::exhaustive_structs, missing_docs, reason = "plain state, read by the claims")]
 pub struct Message {
     pub nonce: u8,
     pub index: u8,
@@ -67,35 +69,35 @@ pub struct Message {
     pub state: Content,
 }
 
-/// Where the links are.
+/// The ownership of the links and the history of the hand-offs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "read by claims")]
+#[expect(clippy::exhaustive_structs, reason = "plain state, read by the claims")]
 pub struct State {
-    /// Who has each link, by its socket. Nobody does while it is on its way.
+    /// The process that owns each link, indexed by socket. `None` while the link is in transit.
     pub owners: [Option<u8>; LINKS as usize],
-    /// The number of its next record.
+    /// The next record number of each link.
     pub numbers: [u8; LINKS as usize],
-    /// All messages that were ever made.
-    pub made: BTreeSet<Message>,
-    /// Whose greeting each process has heard, and how many links it has given since.
-    pub given: [Option<(u8, u8)>; PROCESSES as usize],
-    /// How many link messages each process has counted.
-    pub counted: [u8; PROCESSES as usize],
-    /// What was taken, and whether the link was on its way and just so.
-    pub taken: Vec<(Message, bool)>,
+    /// Every message sent so far.
+    pub sent: BTreeSet<Message>,
+    /// For each process, the process whose greeting it received and the number of links exported since.
+    pub exported: [Option<(u8, u8)>; PROCESSES as usize],
+    /// The number of link messages that each process has received.
+    pub received: [u8; PROCESSES as usize],
+    /// Each imported message, and whether its link was in transit with exactly that state.
+    pub imported: Vec<(Message, bool)>,
 }
 
-/// What can happen next.
+/// A transition.
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "all that happens")]
+#[expect(clippy::exhaustive_enums, reason = "a closed set of transitions")]
 pub enum Move {
     /// The owner of a link seals a record.
     Seal(u8),
-    /// The owner of a link gives it away, to the process whose greeting the attacker lets it hear.
-    Give(u8, u8),
-    /// A process is brought this, and takes it.
-    Take(Message),
-    /// A process is brought something that it refuses.
+    /// The owner of a link exports it to the process whose greeting the attacker relayed.
+    Export(u8, u8),
+    /// A process receives this message and imports the link.
+    Import(Message),
+    /// A process receives a message and refuses it.
     Refuse(u8),
 }
 
@@ -103,9 +105,9 @@ impl fmt::Debug for Move {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Seal(link) => write!(f, "the owner of link {link} seals a record"),
-            Self::Give(link, to) => write!(f, "the owner of link {link} gives it to process {to}"),
-            Self::Take(message) => write!(f, "process {} takes {message:?}", message.nonce),
-            Self::Refuse(process) => write!(f, "process {process} refuses something"),
+            Self::Export(link, to) => write!(f, "the owner of link {link} exports it to process {to}"),
+            Self::Import(message) => write!(f, "process {} imports {message:?}", message.nonce),
+            Self::Refuse(process) => write!(f, "process {process} refuses a message"),
         }
     }
 }
@@ -113,7 +115,7 @@ impl fmt::Debug for Move {
 impl Tickets {
     fn mac(self, message: Message) -> Term {
         let part = |part, value: u8| {
-            let is_covered = self.flaw != Some(Flaw::LeavesOut(part));
+            let is_covered = self.flaw != Some(Flaw::Omits(part));
             Term::Number(if is_covered { value.into() } else { 0 })
         };
         let content = |of, content: Content| part(of, content.link * 16 + content.number);
@@ -127,12 +129,12 @@ impl Tickets {
         ])
     }
 
-    fn known(self, state: &State) -> Known {
-        let mut known = Known::new();
+    fn known(self, state: &State) -> Knowledge {
+        let mut known = Knowledge::new();
         if self.flaw == Some(Flaw::Disabled) {
             known.learn(Term::Secret(0));
         }
-        state.made.iter().for_each(|message| known.learn(self.mac(*message)));
+        state.sent.iter().for_each(|message| known.learn(self.mac(*message)));
         known
     }
 }
@@ -145,10 +147,10 @@ impl Model for Tickets {
         vec![State {
             owners: [Some(0); LINKS as usize],
             numbers: [0; LINKS as usize],
-            made: BTreeSet::new(),
-            given: [None; PROCESSES as usize],
-            counted: [0; PROCESSES as usize],
-            taken: Vec::new(),
+            sent: BTreeSet::new(),
+            exported: [None; PROCESSES as usize],
+            received: [0; PROCESSES as usize],
+            imported: Vec::new(),
         }]
     }
 
@@ -158,15 +160,16 @@ impl Model for Tickets {
             if state.numbers[usize::from(link)] == 0 {
                 moves.push(Move::Seal(link));
             }
-            let heard = state.given[usize::from(owner)].map(|(to, _)| to);
-            let others = (1..PROCESSES).filter(|to| *to != owner && heard.is_none_or(|heard| heard == *to));
-            moves.extend(others.map(|to| Move::Give(link, to)));
+            let observed = state.exported[usize::from(owner)].map(|(to, _)| to);
+            let others =
+                (1..PROCESSES).filter(|to| *to != owner && observed.is_none_or(|observed| observed == *to));
+            moves.extend(others.map(|to| Move::Export(link, to)));
         }
         let known = self.known(state);
-        let contents = |of: fn(&Message) -> Content| state.made.iter().map(of).collect::<BTreeSet<_>>();
+        let contents = |of: fn(&Message) -> Content| state.sent.iter().map(of).collect::<BTreeSet<_>>();
         let (all_fields, states) = (contents(|message| message.fields), contents(|message| message.state));
         for nonce in 1..PROCESSES {
-            let index = state.counted[usize::from(nonce)];
+            let index = state.received[usize::from(nonce)];
             if index > LINKS {
                 continue;
             }
@@ -180,7 +183,8 @@ impl Model for Tickets {
                         fields: *fields,
                         state: *state,
                     });
-                    moves.extend(whole.filter(|message| known.derives(&self.mac(*message))).map(Move::Take));
+                    moves
+                        .extend(whole.filter(|message| known.derives(&self.mac(*message))).map(Move::Import));
                 }
             }
         }
@@ -190,23 +194,23 @@ impl Model for Tickets {
         let mut next = state.clone();
         match action {
             Move::Seal(link) => next.numbers[usize::from(link)] += 1,
-            Move::Give(link, to) => {
+            Move::Export(link, to) => {
                 let owner = next.owners[usize::from(link)].take()?;
-                let (nonce, index) = next.given[usize::from(owner)].unwrap_or((to, 0));
-                next.given[usize::from(owner)] = Some((nonce, index + 1));
+                let (nonce, index) = next.exported[usize::from(owner)].unwrap_or((to, 0));
+                next.exported[usize::from(owner)] = Some((nonce, index + 1));
                 let content = Content { link, number: next.numbers[usize::from(link)] };
-                next.made.insert(Message { nonce, index, socket: link, fields: content, state: content });
+                next.sent.insert(Message { nonce, index, socket: link, fields: content, state: content });
             }
-            Move::Take(message) => {
+            Move::Import(message) => {
                 let socket = usize::from(message.socket);
                 let is_latest = [message.fields, message.state]
                     .iter()
                     .all(|content| content.number == next.numbers[usize::from(content.link)]);
-                next.taken.push((message, next.owners[socket].is_none() && is_latest));
+                next.imported.push((message, next.owners[socket].is_none() && is_latest));
                 next.owners[socket] = Some(message.nonce);
-                next.counted[usize::from(message.nonce)] += 1;
+                next.received[usize::from(message.nonce)] += 1;
             }
-            Move::Refuse(process) => next.counted[usize::from(process)] += 1,
+            Move::Refuse(process) => next.received[usize::from(process)] += 1,
         }
         Some(next)
     }
@@ -215,12 +219,12 @@ impl Model for Tickets {
         vec![
             Property::sometimes(ARRIVES, |_: &Self, state: &State| state.owners == [Some(2); LINKS as usize]),
             Property::always(ITS_OWN, |_: &Self, state: &State| {
-                state.taken.iter().all(|(message, _)| {
+                state.imported.iter().all(|(message, _)| {
                     message.fields == message.state && message.fields.link == message.socket
                 })
             }),
             Property::always(AS_IT_WAS, |_: &Self, state: &State| {
-                state.taken.iter().all(|(_, is_as_it_was)| *is_as_it_was)
+                state.imported.iter().all(|(_, is_current)| *is_current)
             }),
         ]
     }

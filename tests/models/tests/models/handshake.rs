@@ -1,4 +1,4 @@
-//! Handshakes beside each other, with an attacker who carries every frame.
+//! Checks concurrent handshakes against an attacker who relays every frame.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -7,10 +7,10 @@ use replink_models::check::{assert_broken, broken};
 use replink_models::formulas::{Formulas, Weakness};
 use replink_models::frame::{EPHEMERAL, Field, SEALED};
 use replink_models::handshake::claims::{ACCEPTED, DIALED, REFUSED, REFUSED_IN_VERSION_1, SECRECY, STRENGTH};
-use replink_models::handshake::{Acceptor, Dialer, Scene};
+use replink_models::handshake::{Acceptor, Dialer, Scenario};
 
 const BOTH: u8 = EPHEMERAL | SEALED;
-/// Keys by their ids. Those of pairs are named for them.
+/// Key ids. A pair key's id spells its two replicas.
 const KEY: &[u8] = &[1];
 const PAIR_02: &[u8] = &[2];
 const PAIR_12: &[u8] = &[12];
@@ -23,90 +23,95 @@ const DIALER: Dialer =
 const ACCEPTOR: Acceptor =
     Acceptor { replica: 1, cluster: 0, lowest_version: 2, rings: &[(0, KEY)], supports: BOTH, requires: 0 };
 
-/// Replica 1 dials replica 2, which would take replica 0 too.
+/// Replica 1 dials replica 2, which also accepts replica 0.
 const SECOND_DIALER: Dialer = Dialer { replica: 1, to: 2, ..DIALER };
 const LAST_ACCEPTOR: Acceptor = Acceptor { replica: 2, rings: &[(0, KEY), (1, KEY)], ..ACCEPTOR };
 
-fn scene(dialers: &[Dialer], acceptors: &[Acceptor]) -> Scene {
-    // One is enough for every attack that is known. `just models-protocol 2` looks for others.
+fn scenario(dialers: &[Dialer], acceptors: &[Acceptor]) -> Scenario {
+    // One changed field per frame finds every known attack. `just models-protocol 2` searches further.
     let changes = env::var("REPLINK_MODEL_CHANGES").map_or(1, |changes| changes.parse().expect("a number"));
-    Scene { dialers: dialers.to_vec(), acceptors: acceptors.to_vec(), changes, ..Scene::default() }
+    Scenario { dialers: dialers.to_vec(), acceptors: acceptors.to_vec(), changes, ..Scenario::default() }
 }
 
-/// Two handshakes of the same two replicas at once.
-fn twice() -> Scene {
-    scene(&[DIALER; 2], &[ACCEPTOR; 2])
+/// Two concurrent handshakes between the same two replicas.
+fn twice() -> Scenario {
+    scenario(&[DIALER; 2], &[ACCEPTOR; 2])
 }
 
-/// Three replicas, of which the middle one dials and accepts.
-fn three() -> Scene {
-    scene(&[DIALER, SECOND_DIALER], &[ACCEPTOR, LAST_ACCEPTOR])
+/// Three replicas, of which the middle one both dials and accepts.
+fn three() -> Scenario {
+    scenario(&[DIALER, SECOND_DIALER], &[ACCEPTOR, LAST_ACCEPTOR])
 }
 
-fn version_1() -> Scene {
+fn version_1() -> Scenario {
     let dialers = [DIALER, SECOND_DIALER].map(|dialer| Dialer { version: 1, ..dialer });
-    scene(&dialers, &[ACCEPTOR, LAST_ACCEPTOR].map(|acceptor| Acceptor { lowest_version: 1, ..acceptor }))
+    scenario(&dialers, &[ACCEPTOR, LAST_ACCEPTOR].map(|acceptor| Acceptor { lowest_version: 1, ..acceptor }))
 }
 
-fn both_versions() -> Scene {
-    scene(&[DIALER, Dialer { version: 1, ..DIALER }], &[Acceptor { lowest_version: 1, ..ACCEPTOR }; 2])
+fn both_versions() -> Scenario {
+    scenario(&[DIALER, Dialer { version: 1, ..DIALER }], &[Acceptor { lowest_version: 1, ..ACCEPTOR }; 2])
 }
 
-/// Two clusters with one secret, and a replica of each with the same id.
-fn two_clusters() -> Scene {
-    scene(&[DIALER], &[ACCEPTOR, Acceptor { cluster: 1, ..ACCEPTOR }])
+/// Two clusters share a secret and both have a replica with the acceptor's id.
+fn two_clusters() -> Scenario {
+    scenario(&[DIALER], &[ACCEPTOR, Acceptor { cluster: 1, ..ACCEPTOR }])
 }
 
-/// Somebody owns replica 0. Replicas 1 and 2 talk to each other, with this ring.
-fn owned(ring: &'static [u8], rings: &'static [(u8, &'static [u8])], leaked: &[u8]) -> Scene {
-    let scene = scene(&[Dialer { ring, ..SECOND_DIALER }; 2], &[Acceptor { rings, ..LAST_ACCEPTOR }; 2]);
-    Scene { leaked: leaked.to_vec(), owned: Some(0), ..scene }
+/// The attacker controls replica 0, while replica 1 dials replica 2 with `ring`.
+fn owned(ring: &'static [u8], rings: &'static [(u8, &'static [u8])], leaked: &[u8]) -> Scenario {
+    let scenario =
+        scenario(&[Dialer { ring, ..SECOND_DIALER }; 2], &[Acceptor { rings, ..LAST_ACCEPTOR }; 2]);
+    Scenario { leaked: leaked.to_vec(), owned: Some(0), ..scenario }
 }
 
-/// The dialer has both keys, one acceptor the old one alone, and the other one both.
-fn rotating() -> Scene {
+/// During a rotation: the dialer has both keys, one acceptor only the old key, and the other both.
+fn rotating() -> Scenario {
     let acceptors =
         [Acceptor { rings: &[(0, &[OLD])], ..ACCEPTOR }, Acceptor { rings: &[(0, &[NEW, OLD])], ..ACCEPTOR }];
-    scene(&[Dialer { ring: &[NEW, OLD], ..DIALER }], &acceptors)
+    scenario(&[Dialer { ring: &[NEW, OLD], ..DIALER }], &acceptors)
 }
 
-/// The old key is out. Each end still has it, or no more.
-fn rotated(dialer: &'static [u8], acceptor: &'static [(u8, &'static [u8])]) -> Scene {
-    let scene = scene(&[Dialer { ring: dialer, ..DIALER }], &[Acceptor { rings: acceptor, ..ACCEPTOR }; 2]);
-    Scene { leaked: vec![OLD], ..scene }
+/// After a rotation, with the old key leaked. The arguments say which keys each end still has.
+fn rotated(dialer: &'static [u8], acceptor: &'static [(u8, &'static [u8])]) -> Scenario {
+    let scenario =
+        scenario(&[Dialer { ring: dialer, ..DIALER }], &[Acceptor { rings: acceptor, ..ACCEPTOR }; 2]);
+    Scenario { leaked: vec![OLD], ..scenario }
 }
 
 #[test]
 fn version_2_holds() {
-    let policies = scene(
+    let policies = scenario(
         &[Dialer { requires: SEALED, ..DIALER }, Dialer { offers: EPHEMERAL, ..DIALER }],
         &[Acceptor { supports: EPHEMERAL, ..ACCEPTOR }, Acceptor { requires: SEALED, ..ACCEPTOR }],
     );
-    for (name, scene) in [
-        ("twice at once, and all secrets known later", Scene { leaks_later: true, ..twice() }),
+    for (name, scenario) in [
+        ("two concurrent handshakes, and all secrets leak later", Scenario { leaks_later: true, ..twice() }),
         ("three replicas", three()),
         ("two clusters with one secret", two_clusters()),
         ("policies that differ", policies),
         ("while a key is rotated", rotating()),
-        ("after it, with the old key out", rotated(&[NEW], &[(0, &[NEW])])),
-        ("pair secrets, with one replica owned", owned(PAIR_12, &[(0, PAIR_02), (1, PAIR_12)], PAIR_02)),
+        ("after a rotation, with the old key leaked", rotated(&[NEW], &[(0, &[NEW])])),
+        (
+            "pair secrets, with one replica compromised",
+            owned(PAIR_12, &[(0, PAIR_02), (1, PAIR_12)], PAIR_02),
+        ),
     ] {
-        assert_eq!(broken(name, scene), BTreeSet::new(), "{name}");
+        assert_eq!(broken(name, scenario), BTreeSet::new(), "{name}");
     }
 }
 
 #[test]
-fn version_1_proves_both_ends_and_no_reject() {
+fn version_1_authenticates_both_ends_but_not_rejects() {
     assert_eq!(broken("version 1", version_1()), BTreeSet::from([REFUSED_IN_VERSION_1]));
     let both = broken("both versions at once", both_versions());
     assert_eq!(both, BTreeSet::from([REFUSED_IN_VERSION_1]));
 }
 
-/// docs/security.md says that these are there.
+/// These attacks are documented in `docs/security.md`.
 #[test]
-fn attacks_that_are_known_are_found() {
+fn documented_attacks_are_found() {
     let offers = Dialer { offers: SEALED, ..DIALER };
-    let recorded = Scene { leaks_later: true, ..scene(&[offers], &[ACCEPTOR]) };
+    let recorded = Scenario { leaks_later: true, ..scenario(&[offers], &[ACCEPTOR]) };
     assert_eq!(broken("a recording without flag 4", recorded), BTreeSet::from([SECRECY]));
 
     let shared = || owned(KEY, &[(0, KEY), (1, KEY)], KEY);
@@ -114,53 +119,54 @@ fn attacks_that_are_known_are_found() {
     assert_broken("a member with the shared key, as acceptor", shared(), DIALED);
 
     let accepted = || rotated(&[NEW], &[(0, &[NEW, OLD])]);
-    assert_broken("an acceptor that takes the old key still", accepted(), ACCEPTED);
+    assert_broken("an acceptor that still accepts the old key", accepted(), ACCEPTED);
     let offered = || rotated(&[NEW, OLD], &[(0, &[NEW])]);
-    assert_broken("a dialer that goes on to the old key still", offered(), DIALED);
+    assert_broken("a dialer that still falls back to the old key", offered(), DIALED);
 }
 
-/// Each field is there for a reason, and so are the other rules: without it there is an attack.
+/// Each MAC input and each rule is necessary: removing it allows an attack.
 #[test]
-fn a_protocol_that_lacks_one_thing_is_broken() {
-    use Weakness::{AnyLateReject, AnyVersion, LeavesOut, NoDirection};
-    let later = Scene { leaks_later: true, ..twice() };
-    for (weakness, scene, claim) in [
-        (LeavesOut(Field::Cluster), two_clusters(), ACCEPTED),
-        (LeavesOut(Field::Release), twice(), ACCEPTED),
-        (LeavesOut(Field::Replica), three(), ACCEPTED),
-        (LeavesOut(Field::Nonce), twice(), ACCEPTED),
-        (LeavesOut(Field::Nonce), version_1(), ACCEPTED),
-        (LeavesOut(Field::Status), twice(), REFUSED),
-        // A reject passes for a challenge that selects nothing.
-        (LeavesOut(Field::Status), twice(), STRENGTH),
-        (LeavesOut(Field::Flags), twice(), STRENGTH),
-        (LeavesOut(Field::Flags), twice(), ACCEPTED),
-        (LeavesOut(Field::Flags), twice(), DIALED),
-        // A reject of the attempt with the one key passes for one of the attempt with the other.
-        (LeavesOut(Field::Key), rotating(), REFUSED),
-        (LeavesOut(Field::Share), later, SECRECY),
-        (LeavesOut(Field::Incarnation), twice(), ACCEPTED),
-        (LeavesOut(Field::Lane), twice(), DIALED),
-        // The attacker's own MAC comes back to the acceptor that made it.
+fn each_weakness_breaks_a_claim() {
+    use Weakness::{AnyLateReject, AnyVersion, NoDirection, Omits};
+    let later = Scenario { leaks_later: true, ..twice() };
+    for (weakness, scenario, claim) in [
+        (Omits(Field::Cluster), two_clusters(), ACCEPTED),
+        (Omits(Field::Release), twice(), ACCEPTED),
+        (Omits(Field::Replica), three(), ACCEPTED),
+        (Omits(Field::Nonce), twice(), ACCEPTED),
+        (Omits(Field::Nonce), version_1(), ACCEPTED),
+        (Omits(Field::Status), twice(), REFUSED),
+        // A reject passes as a challenge that selects no flags.
+        (Omits(Field::Status), twice(), STRENGTH),
+        (Omits(Field::Flags), twice(), STRENGTH),
+        (Omits(Field::Flags), twice(), ACCEPTED),
+        (Omits(Field::Flags), twice(), DIALED),
+        // A reject from the attempt with one key is replayed in the attempt with the other.
+        (Omits(Field::Key), rotating(), REFUSED),
+        (Omits(Field::Share), later, SECRECY),
+        (Omits(Field::Incarnation), twice(), ACCEPTED),
+        (Omits(Field::Lane), twice(), DIALED),
+        // The acceptor's own MAC is reflected back to it.
         (NoDirection, version_1(), ACCEPTED),
         (AnyVersion, both_versions(), STRENGTH),
         (AnyLateReject, twice(), REFUSED),
     ] {
         assert_broken(
             &format!("{weakness:?}"),
-            Scene { formulas: Formulas { weakness: Some(weakness) }, ..scene },
+            Scenario { formulas: Formulas { weakness: Some(weakness) }, ..scenario },
             claim,
         );
     }
 }
 
-/// What version 2 has twice: the frames that a MAC covers differ in number, in flags or in their key besides.
+/// In version 2 the direction and the command are redundant, because the MAC inputs already differ in their
+/// number of frames, their flags or their key.
 #[test]
-fn a_protocol_that_lacks_what_is_there_twice_holds() {
-    for weakness in [Weakness::NoDirection, Weakness::LeavesOut(Field::Command)] {
-        for scene in [three(), rotating()] {
-            let scene = Scene { formulas: Formulas { weakness: Some(weakness) }, ..scene };
-            assert_eq!(broken(&format!("{weakness:?}"), scene), BTreeSet::new());
+fn redundant_mac_inputs_can_be_removed() {
+    for weakness in [Weakness::NoDirection, Weakness::Omits(Field::Command)] {
+        for scenario in [three(), rotating()] {
+            let scenario = Scenario { formulas: Formulas { weakness: Some(weakness) }, ..scenario };
+            assert_eq!(broken(&format!("{weakness:?}"), scenario), BTreeSet::new());
         }
     }
 }

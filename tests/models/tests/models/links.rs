@@ -1,5 +1,4 @@
-//! What comes behind the handshake, and around it: records, who seals them, what goes to the next process, and the way to a
-//! first key.
+//! Checks the models of records, record numbering, hand-off tickets and migration.
 
 use std::collections::BTreeSet;
 
@@ -14,27 +13,27 @@ const OWNERS: Owners = Owners { records: 5, flaw: None };
 const MIGRATION: Migration = Migration { stranger: true, on_path: false, flaw: None };
 
 #[test]
-fn records_come_out_as_they_went_in() {
+fn records_are_delivered_intact_and_stay_secret() {
     assert_eq!(broken("records of two links", RECORDS), BTreeSet::new());
 }
 
 #[test]
-fn records_that_lack_one_thing_are_broken() {
+fn each_record_flaw_breaks_a_claim() {
     use records::Flaw::{
         NoNumber, NotSealed, OneKeyForAllLinks, OneKeyForBothDirections, SkipsNumbers, StepWithoutSecret,
     };
     use records::{IN_ORDER, ONCE, SECRET};
     for (flaw, claim) in [
         (OneKeyForBothDirections, IN_ORDER), // reflected
-        (OneKeyForAllLinks, IN_ORDER),       // from another link
+        (OneKeyForAllLinks, IN_ORDER),       // replayed from another link
         (OneKeyForAllLinks, SECRET),
-        (NoNumber, IN_ORDER), // repeated
+        (NoNumber, IN_ORDER), // replayed
         (NoNumber, ONCE),
         (StepWithoutSecret, IN_ORDER),
         (StepWithoutSecret, ONCE),
         (StepWithoutSecret, SECRET),
         (SkipsNumbers, IN_ORDER), // dropped
-        // What sealed = "off" means: frames are put in, and read.
+        // With `sealed = "off"`, frames can be injected and read.
         (NotSealed, IN_ORDER),
         (NotSealed, SECRET),
     ] {
@@ -43,15 +42,15 @@ fn records_that_lack_one_thing_are_broken() {
 }
 
 #[test]
-fn no_number_is_used_twice_whoever_seals() {
-    assert_eq!(broken("a direction that is given away", OWNERS), BTreeSet::new());
+fn no_record_number_is_reused_across_a_hand_off() {
+    assert_eq!(broken("a direction that is handed off", OWNERS), BTreeSet::new());
 }
 
 #[test]
-fn who_breaks_a_rule_of_s_4_uses_a_number_twice() {
-    use owners::Flaw::{Copied, GoesOn, SameNumber, SealsAnew, TakesBack};
-    // A copy of a process is nothing that the protocol could see: docs/security.md says what an embedder must not do.
-    for flaw in [SealsAnew, TakesBack, GoesOn, SameNumber, Copied] {
+fn each_violation_of_s_4_reuses_a_record_number() {
+    use owners::Flaw::{Copied, KeepsSending, Reseals, Resumes, SameNumber};
+    // The protocol cannot detect a copied process. `docs/security.md` tells embedders to avoid it.
+    for flaw in [Reseals, Resumes, KeepsSending, SameNumber, Copied] {
         for claim in [owners::ONCE, owners::IN_ORDER] {
             assert_broken(&format!("{flaw:?}"), Owners { flaw: Some(flaw), ..OWNERS }, claim);
         }
@@ -59,21 +58,21 @@ fn who_breaks_a_rule_of_s_4_uses_a_number_twice() {
 }
 
 #[test]
-fn a_ticket_is_for_one_link_as_it_is_now() {
+fn a_ticket_is_valid_for_one_link_in_its_current_state() {
     assert_eq!(broken("two links through three processes", Tickets::default()), BTreeSet::new());
 }
 
 #[test]
-fn a_ticket_that_leaves_one_thing_out_is_good_for_more() {
+fn each_ticket_flaw_breaks_a_claim() {
     use tickets::Part::{Fields, Index, Nonce, Socket, State};
     use tickets::{AS_IT_WAS, Flaw, ITS_OWN};
     for (flaw, claim) in [
-        (Flaw::LeavesOut(Nonce), AS_IT_WAS), // repeated to the process after next
-        (Flaw::LeavesOut(Index), AS_IT_WAS), // repeated to the same process
-        (Flaw::LeavesOut(Socket), ITS_OWN),
-        (Flaw::LeavesOut(Fields), ITS_OWN),
-        (Flaw::LeavesOut(State), ITS_OWN),
-        // Where authentication is disabled nothing is proved, here either.
+        (Flaw::Omits(Nonce), AS_IT_WAS), // replayed to a later process
+        (Flaw::Omits(Index), AS_IT_WAS), // replayed to the same process
+        (Flaw::Omits(Socket), ITS_OWN),
+        (Flaw::Omits(Fields), ITS_OWN),
+        (Flaw::Omits(State), ITS_OWN),
+        // With authentication disabled, anyone can forge tickets.
         (Flaw::Disabled, ITS_OWN),
         (Flaw::Disabled, AS_IT_WAS),
     ] {
@@ -82,20 +81,20 @@ fn a_ticket_that_leaves_one_thing_out_is_good_for_more() {
 }
 
 #[test]
-fn replicas_migrate_with_a_link_all_the_time() {
-    assert_eq!(broken("migration, with a stranger who connects", MIGRATION), BTreeSet::new());
-    // Who is on the path can have a migrating dialer go without its key, and can do no more.
+fn replicas_stay_connected_during_a_migration() {
+    assert_eq!(broken("migration, with an unauthenticated client", MIGRATION), BTreeSet::new());
+    // An on-path attacker can make a migrating dialer drop its key, but nothing more.
     let on_path = Migration { on_path: true, ..MIGRATION };
-    assert_eq!(broken("migration, with somebody on the path", on_path), BTreeSet::from([migration::PROVED]));
+    assert_eq!(broken("migration, with an on-path attacker", on_path), BTreeSet::from([migration::PROVED]));
 }
 
 #[test]
-fn a_migration_that_lacks_one_thing_is_broken() {
+fn each_migration_flaw_breaks_a_claim() {
     use migration::Flaw::{FirstWins, LatestWins, LetsIn, NeverWithout, OffersNone, Remembers};
     use migration::{CLOSED, LINKED, PROVED, STAYS};
     for (flaw, claim) in [
         (LatestWins, STAYS),
-        (FirstWins, LINKED), // a stranger was there before
+        (FirstWins, LINKED), // an intruder connected first
         (LetsIn, CLOSED),
         (Remembers, PROVED),
         (OffersNone, PROVED),

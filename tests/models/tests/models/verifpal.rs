@@ -1,5 +1,5 @@
-//! The protocol as Verifpal sees it, with an attacker who holds the network: what holds, what is known not to, and for each
-//! claim a protocol that is weaker by one thing, in which the attack is found.
+//! Runs the Verifpal models against an active attacker. The cases cover the properties that hold, those known
+//! not to, and weakened variants in which an attack must be found.
 
 use std::fs;
 use std::io::{Write, stderr};
@@ -9,34 +9,34 @@ use std::process::Command;
 const MODELS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/verifpal");
 
 struct Case {
-    /// What is asked, for people.
+    /// A description for the test's output.
     name: &'static str,
     model: &'static str,
-    /// What is another way than in the file: each text that is there, and what takes its place.
+    /// Text replacements to apply to the model file, as pairs of old and new text.
     changes: &'static [(&'static str, &'static str)],
-    /// How many runs each end makes at once. Attacks that need one are found with one, and sooner.
+    /// The number of concurrent sessions per end. Attacks that need only one are found faster with one.
     sessions: u8,
-    /// The queries that an attack is found for. All others hold.
+    /// The queries for which an attack must be found. All others must hold.
     broken: &'static [&'static str],
 }
 
 const VERSION_2: &[Case] = &[
     Case {
-        name: "version 2 with flags 4 and 8, and the secret known later",
+        name: "version 2 with flags 4 and 8, and a secret that leaks later",
         model: "version_2",
         changes: &[],
         sessions: 2,
         broken: &[],
     },
     Case {
-        name: "without flag 4 whoever gets the secret reads the recording",
+        name: "without flag 4 a leaked secret decrypts recorded traffic",
         model: "version_2",
         changes: &[("DH_KEX(share_a, private_d)", "nil"), ("DH_KEX(share_d, private_a)", "nil")],
         sessions: 1,
         broken: &["confidentiality? frame_d", "confidentiality? frame_a"],
     },
     Case {
-        name: "without flag 8 frames are read and changed",
+        name: "without flag 8 frames can be read and modified",
         model: "version_2",
         changes: &[
             ("AEAD_ENC(MAC(session_d, to_acceptor), number, frame_d, nil)", "CONCAT(number, frame_d)"),
@@ -46,7 +46,7 @@ const VERSION_2: &[Case] = &[
         broken: &["confidentiality? frame_d", "authentication? Dialer -> Acceptor: record_d"],
     },
     Case {
-        name: "who has the shared secret speaks as everybody",
+        name: "the shared secret allows impersonating any replica",
         model: "version_2",
         changes: &[("generates nonce_d", "leaks secret\n\tgenerates nonce_d")],
         sessions: 1,
@@ -63,21 +63,21 @@ const VERSION_2: &[Case] = &[
         ],
     },
     Case {
-        name: "weakened: the MACs leave the fields of the Challenge out",
+        name: "weakened: the MACs omit the fields of the Challenge",
         model: "version_2",
         changes: &[("CONCAT(nonce_a, fields_a, share_a)", "CONCAT(nonce_a, share_a)")],
         sessions: 1,
         broken: &["authentication? Acceptor -> Dialer: fields_a"],
     },
     Case {
-        name: "weakened: the MACs leave the fields of the Hello out",
+        name: "weakened: the MACs omit the fields of the Hello",
         model: "version_2",
         changes: &[("CONCAT(nonce_d, fields_d, share_d)", "CONCAT(nonce_d, share_d)")],
         sessions: 1,
         broken: &["authentication? Dialer -> Acceptor: fields_d"],
     },
     Case {
-        name: "weakened: the MACs leave the shares out",
+        name: "weakened: the MACs omit the shares",
         model: "version_2",
         changes: &[
             ("CONCAT(nonce_d, fields_d, share_d)", "CONCAT(nonce_d, fields_d)"),
@@ -95,7 +95,7 @@ const VERSION_2: &[Case] = &[
     },
 ];
 
-/// What version 1 does not protect.
+/// The queries that fail in version 1 by design.
 const CLEAR: [&str; 3] = [
     "confidentiality? frame_d",
     "authentication? Dialer -> Acceptor: frame_d",
@@ -104,7 +104,7 @@ const CLEAR: [&str; 3] = [
 
 const VERSION_1: &[Case] = &[
     Case {
-        name: "version 1 proves both ends, and nothing else",
+        name: "version 1 authenticates both ends and nothing else",
         model: "version_1",
         changes: &[],
         sessions: 2,
@@ -128,14 +128,14 @@ const VERSION_1: &[Case] = &[
 
 const PAIR_SECRETS: &[Case] = &[
     Case {
-        name: "who owns a replica does not speak as others to others, with pair secrets",
+        name: "with pair secrets a compromised replica cannot impersonate others",
         model: "pair_secrets",
         changes: &[],
         sessions: 2,
         broken: &[],
     },
     Case {
-        name: "weakened: a pair has the secret of another one",
+        name: "weakened: two pairs share a secret",
         model: "pair_secrets",
         changes: &[("pair_01, pair_label", "pair_02, pair_label")],
         sessions: 1,
@@ -148,11 +148,11 @@ const PAIR_SECRETS: &[Case] = &[
 ];
 
 #[test]
-#[allow(clippy::print_stdout, reason = "what was asked and answered is to be read")]
+#[allow(clippy::print_stdout, reason = "the queries and verdicts are the test's output")]
 fn every_query_has_the_expected_answer() {
     if Command::new("verifpal").arg("--version").output().is_err() {
-        // Past the harness, which shows nothing of a test that passes.
-        let _ = writeln!(stderr(), "skipped: there is no verifpal here (cargo install verifpal --locked)");
+        // Write to stderr directly, because the test harness hides the output of passing tests.
+        let _ = writeln!(stderr(), "skipped: verifpal is not installed (cargo install verifpal --locked)");
         return;
     }
     let folder = tempfile::tempdir().unwrap();
@@ -165,7 +165,11 @@ fn every_query_has_the_expected_answer() {
         let file = folder.path().join("case.vp");
         fs::write(&file, &text).unwrap();
         let broken = broken(&file, case.sessions, &queries(&text));
-        println!("{}: {}", case.name, if broken.is_empty() { "all holds".into() } else { broken.join("; ") });
+        println!(
+            "{}: {}",
+            case.name,
+            if broken.is_empty() { "all queries hold".into() } else { broken.join("; ") }
+        );
         assert_eq!(
             broken,
             queries(&text).into_iter().filter(|query| case.broken.contains(query)).collect::<Vec<_>>()
@@ -174,14 +178,14 @@ fn every_query_has_the_expected_answer() {
     }
 }
 
-/// The queries of a model, in order, without their preconditions.
+/// Returns a model's queries, in order and without their preconditions.
 fn queries(text: &str) -> Vec<&str> {
     let (_, block) = text.split_once("\nqueries[\n").unwrap();
     let lines = block.lines().filter_map(|line| line.strip_prefix('\t'));
     lines.filter(|line| line.contains("? ")).map(|line| line.trim_end_matches('[')).collect()
 }
 
-/// Those of the queries that an attack was found for.
+/// Runs Verifpal and returns the queries for which it found an attack.
 fn broken<'a>(file: &Path, sessions: u8, queries: &[&'a str]) -> Vec<&'a str> {
     let mut verifpal = Command::new("verifpal");
     verifpal.args([
@@ -195,7 +199,7 @@ fn broken<'a>(file: &Path, sessions: u8, queries: &[&'a str]) -> Vec<&'a str> {
     let output = verifpal.arg(file).output().unwrap();
     let [code, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
     assert!(output.status.success(), "{error}");
-    // A letter and a digit for each query; 1 is an attack.
+    // The result code has a letter and a digit per query; 1 means an attack.
     let verdicts: Vec<char> = code.trim().chars().skip(1).step_by(2).collect();
     assert_eq!(verdicts.len(), queries.len(), "{code}");
     queries.iter().zip(verdicts).filter(|(_, verdict)| *verdict == '1').map(|(query, _)| *query).collect()

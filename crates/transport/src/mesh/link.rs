@@ -141,6 +141,11 @@ impl LinkState {
             .min()
     }
 
+    /// Whether the link can be closed gracefully. Version 1 has no goodbye (H-13).
+    pub(super) fn has_goodbye(&self) -> bool {
+        self.peer.version == Version::V2
+    }
+
     /// Whether the link is not closing.
     pub(super) fn is_up(&self) -> bool {
         self.closing.is_none()

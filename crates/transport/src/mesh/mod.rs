@@ -39,7 +39,7 @@ mod redial;
 mod settings;
 mod warnings;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -188,6 +188,7 @@ impl Mesh {
                 self.actions.push_back(Action::Dial { peer, lane });
             }
         }
+        self.check_invariants();
     }
 
     /// Counts the dials in flight to each peer.
@@ -343,6 +344,7 @@ impl Mesh {
         random: u64,
     ) {
         let mut jitter = Jitter::new(random);
+        // A reload or a shutdown may have removed the lane while the dial was in flight.
         let Some(redial) = self.redials.get_mut(&(peer, lane)).filter(|redial| redial.is_dialing()) else {
             return;
         };
@@ -362,7 +364,7 @@ impl Mesh {
     /// The new link is closed instead if a reload or a shutdown has ruled it out, or if it was dialed and
     /// reached a different process than the one that is provably alive on the other lanes.
     pub fn established(&mut self, link: LinkId, peer: &Peer, address: SocketAddr, now: Instant, random: u64) {
-        debug_assert!(!self.links.contains_key(&link), "{link} is not new");
+        debug_assert!(!self.links.contains_key(&link), "{link} was already established");
         let mut jitter = Jitter::new(random);
         let (replica, lane) = (peer.replica, peer.lane);
         let began = self.redials.get(&(replica, lane)).and_then(Redial::dialing_since).unwrap_or(now);
@@ -382,7 +384,7 @@ impl Mesh {
             self.begin_close(old, GoodbyeReason::SUPERSEDED, Some(down), now, &mut jitter);
             self.emit_down(old, down, now, &mut jitter); // for a link that was already closing
         }
-        let has_goodbye = |id: &LinkId| self.links.get(id).is_some_and(|old| old.peer.version == Version::V2);
+        let has_goodbye = |id: &LinkId| self.links.get(id).is_some_and(LinkState::has_goodbye);
         let (superseded, ended): (Vec<_>, Vec<_>) =
             self.superseded_by(peer).into_iter().partition(has_goodbye);
         for old in ended {
@@ -428,6 +430,7 @@ impl Mesh {
             (Some(reason), _) => self.close_gracefully(link, reason, now, &mut jitter),
             (None, _) => self.peer_is_back(replica, now),
         }
+        self.check_invariants();
     }
 
     /// Reports that `places` are now the only known addresses of `peer`.
@@ -788,7 +791,7 @@ impl Mesh {
             _ => DownReason::Ended(reason),
         };
         let peer = link.peer.replica;
-        if link.peer.version == Version::V1 {
+        if !link.has_goodbye() {
             return self.abort(id, down.unwrap_or(final_reason), now, jitter); // H-13: version 1 has no goodbye
         }
         self.actions.push_back(Action::Goodbye { link: id, reason });
@@ -821,6 +824,7 @@ impl Mesh {
     /// goodbye decides (D-13).
     fn finish_close(&mut self, id: LinkId, reason: GoodbyeReason, now: Instant, jitter: &mut Jitter) {
         let Some(link) = self.links.get(&id) else { return };
+        debug_assert!(!link.is_up(), "{id} is not closing");
         let Some(closing) = &link.closing else { return };
         let (replica, lane, side) = (link.peer.replica, link.peer.lane, link.peer.side);
         let dialer_reason = if side == Side::Dialer { closing.goodbye } else { reason };
@@ -885,6 +889,7 @@ impl Mesh {
 
     /// Emits `Renewed` for a fully delivered link, unless its end has already been emitted.
     fn emit_renewed(&mut self, id: LinkId, by: LinkId, now: Instant) {
+        debug_assert!(self.links.get(&by).is_some_and(LinkState::is_up), "the successor of {id} is not up");
         let Some((peer, lane, _)) = self.take_end_report(id, DownReason::Superseded) else { return };
         self.actions.push_back(Action::Renewed { link: id, peer, lane, by });
         self.remove_if_ended(id, now);
@@ -943,6 +948,50 @@ impl Mesh {
         let closing = self.links.get(&id).and_then(|link| link.closing.as_ref());
         if closing.is_some_and(|closing| closing.connection_ended) {
             self.remove_link(id, now);
+        }
+    }
+
+    /// Asserts the invariants that relate links and dial schedules, in debug builds. It takes more than linear
+    /// time, so only methods that already visit every link call it.
+    fn check_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let mut lanes_up = BTreeSet::new();
+        let mut first_up = BTreeMap::new();
+        for (id, link) in self.up_links() {
+            let peer = &link.peer;
+            assert!(!self.stopping, "{id} is up although the mesh is stopping");
+            assert!(
+                self.settings.has_place(peer.replica, peer.lane),
+                "{id} is up on an unknown peer or lane"
+            );
+            assert!(lanes_up.insert((peer.replica, peer.lane)), "{id} is the second link up on its lane");
+            let first = *first_up.entry(peer.replica).or_insert(link);
+            assert!(
+                !is_other_process(first, peer),
+                "{id} leads to a second process of replica {}",
+                peer.replica
+            );
+        }
+        for (id, link) in &self.links {
+            let Some(closing) = &link.closing else { continue };
+            assert!(link.has_goodbye(), "{id} is closing gracefully but cannot send a goodbye");
+            assert!(
+                !closing.connection_ended || closing.awaits_successor(),
+                "{id} has outlived its connection without awaiting a successor"
+            );
+        }
+        for (&(peer, lane), redial) in &self.redials {
+            let is_dialed = !self.stopping && peer > self.local && self.settings.has_place(peer, lane);
+            assert!(is_dialed, "lane {lane} of replica {peer} must not be dialed"); // H-1
+            if let Some(id) = redial.link() {
+                let link = self.links.get(&id).filter(|link| link.is_up());
+                assert!(
+                    link.is_some_and(|link| (link.peer.replica, link.peer.lane) == (peer, lane)),
+                    "lane {lane} of replica {peer} is not redialed although {id} is no longer up"
+                );
+            }
         }
     }
 

@@ -78,8 +78,16 @@ impl Redial {
         self.phase = Phase::Up(link);
     }
 
+    /// Returns the link that makes dialing unnecessary.
+    pub(super) fn link(&self) -> Option<LinkId> {
+        match self.phase {
+            Phase::Up(link) => Some(link),
+            Phase::Waiting { .. } | Phase::Dialing { .. } => None,
+        }
+    }
+
     pub(super) fn is_up(&self, link: LinkId) -> bool {
-        matches!(self.phase, Phase::Up(current) if current == link)
+        self.link() == Some(link)
     }
 
     /// Schedules an immediate dial of a successor. Returns false, and does nothing, if no link is up.

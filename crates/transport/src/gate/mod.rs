@@ -393,3 +393,19 @@ pub fn allows(networks: &[IpNet], address: IpAddr) -> bool {
     let address = address.to_canonical();
     networks.is_empty() || networks.iter().any(|network| network.contains(&address))
 }
+
+/// The former name of [`ROSTER_ADDRESSES_MAX`].
+#[deprecated(note = "renamed to `ROSTER_ADDRESSES_MAX`")]
+pub const MAX_ROSTER_ADDRESSES: usize = ROSTER_ADDRESSES_MAX;
+
+/// The former name of [`RETRY_AFTER_MS_MIN`].
+#[deprecated(note = "renamed to `RETRY_AFTER_MS_MIN`")]
+pub const MIN_RETRY_AFTER_MS: u32 = RETRY_AFTER_MS_MIN;
+
+/// The former name of [`RETRY_AFTER_MS_MAX`].
+#[deprecated(note = "renamed to `RETRY_AFTER_MS_MAX`")]
+pub const MAX_RETRY_AFTER_MS: u32 = RETRY_AFTER_MS_MAX;
+
+/// The former name of [`PROVEN_MAX`].
+#[deprecated(note = "renamed to `PROVEN_MAX`")]
+pub const MAX_PROVEN: usize = PROVEN_MAX;

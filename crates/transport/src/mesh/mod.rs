@@ -44,7 +44,7 @@ use std::mem;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use replink_frame::{Flags, GoodbyeReason, KeyId, ReplicaId, Status, Version};
+use replink_frame::{Command, Flags, GoodbyeReason, KeyId, ReplicaId, Status, Version};
 use replink_handshake::{Authentication, DialError, Peer, Side};
 
 pub use action::{Action, LinkId, MeshWarning, Verdict};
@@ -90,6 +90,10 @@ pub const WARN_AGAIN: Duration = Duration::from_secs(60);
 
 /// The number of unanswered pings remembered per link. Older ones are forgotten.
 pub const PINGS_UNDER_WAY_MAX: usize = 16;
+
+/// The former name of [`MeshWarning`].
+#[deprecated(note = "renamed to `MeshWarning`")]
+pub type Warning = MeshWarning;
 
 /// The state of all links of one replica. The [module documentation](self) describes how to drive it.
 ///
@@ -238,6 +242,20 @@ impl Mesh {
         self.up_links()
             .filter(|(_, link)| link.peer.authentication == Authentication::PreSharedKey(key))
             .count()
+    }
+
+    /// Returns whether `link` is up and its peer's role permits `command`.
+    #[deprecated(note = "use `MeshSettings::permits`")]
+    pub fn may_send(&self, link: LinkId, command: Command) -> bool {
+        let link = self.links.get(&link).filter(|link| link.is_up());
+        link.is_some_and(|link| self.settings.permits(link.peer.replica, command))
+    }
+
+    /// Returns whether this replica's role permits `command`.
+    #[deprecated(note = "use `MeshSettings::permits`")]
+    pub fn we_may_send(&self, command: Command) -> bool {
+        let role = self.settings.members.get(&self.local).copied().unwrap_or_default();
+        self.settings.commands.permits(role, command)
     }
 
     /// Returns whether the mesh has been shut down and its last link is gone.

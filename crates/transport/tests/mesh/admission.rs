@@ -60,3 +60,19 @@ fn a_peer_with_too_many_closing_links_is_refused_as_busy() {
     harness.wait(harness.mesh.settings().leave_max());
     assert!(!matches!(judge(&mut harness), Verdict::Refuse { .. }));
 }
+
+#[test]
+#[expect(deprecated, reason = "tests the deprecated methods")]
+fn the_deprecated_permission_checks_follow_the_policy() {
+    let settings = changed(settings(2), |settings| {
+        settings.members.insert(ReplicaId(0), Role::Standby);
+        settings.commands = settings.commands.deny(Role::Standby, Command::PREPARE);
+    });
+    assert!(!Harness::new(0, settings.clone()).mesh.we_may_send(Command::PREPARE));
+    let mut harness = Harness::new(1, settings);
+    let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
+    assert!(harness.mesh.we_may_send(Command::PREPARE));
+    assert!(harness.mesh.may_send(link, Command::PING) && !harness.mesh.may_send(link, Command::PREPARE));
+    harness.mesh.shutdown(harness.now);
+    assert!(!harness.mesh.may_send(link, Command::PING), "the link is no longer up");
+}

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use replink_frame::{GoodbyeReason, Version};
-use replink_handshake::{Peer, Side};
+use replink_handshake::{Authentication, Peer, Side};
 
 use super::redial::Jitter;
 use super::{
@@ -141,9 +141,10 @@ impl LinkState {
             .min()
     }
 
-    /// Whether the link can be closed gracefully. Version 1 has no goodbye (H-13).
+    /// Whether the link can be closed gracefully. Version 1 has no goodbye (H-13). An unauthenticated link is
+    /// always closed immediately, so that it cannot delay an authenticated one or use up its capacity (H-12).
     pub(super) fn has_goodbye(&self) -> bool {
-        self.peer.version == Version::V2
+        self.peer.version == Version::V2 && self.peer.authentication != Authentication::Disabled
     }
 
     /// Whether the link is not closing.

@@ -277,8 +277,8 @@ impl Mesh {
     /// have delayed it. With heartbeats off, the newcomer always wins. It also wins in version 1 and without
     /// authentication, where there is no incarnation.
     ///
-    /// **An unauthenticated peer** is refused while that replica has an authenticated link
-    /// ([H-12](crate::protocol#h-12)).
+    /// **An unauthenticated peer** is refused while that replica has an authenticated link, even one that is
+    /// closing ([H-12](crate::protocol#h-12)). It therefore never replaces or succeeds such a link.
     pub fn judge(&mut self, peer: &Peer, address: SocketAddr, began: Instant, now: Instant) -> Verdict {
         let refuse = |status| Verdict::Refuse { status, retry_after_ms: 0 };
         if self.stopping {
@@ -298,7 +298,7 @@ impl Mesh {
         if probes {
             return Verdict::Probe;
         }
-        if self.has_conflict(peer, address, began, now) {
+        if self.is_outranked(peer) || self.has_live_rival(peer, address, began, now) {
             return refuse(Status::DUPLICATE_REPLICA);
         }
         // Each closing link holds a descriptor and a send queue. Without a limit, a peer that keeps
@@ -317,15 +317,19 @@ impl Mesh {
         }
     }
 
-    /// Returns whether an existing link of the same replica takes precedence over a new link of `peer`.
+    /// Returns whether `peer` is unauthenticated while its replica has an authenticated link (H-12).
     ///
-    /// If that link belongs to another process, it is pinged. The duplicate is reported only after the pong,
+    /// Closing links count too. A new link on their lane would become their successor, and the embedder would
+    /// send it the replies to their requests.
+    fn is_outranked(&self, peer: &Peer) -> bool {
+        is_unauthenticated(peer) && self.links.values().any(|link| is_authenticated_link_of(link, peer))
+    }
+
+    /// Returns whether another process of the same replica has a link and is provably alive (C-1).
+    ///
+    /// If so, that link is pinged again. The duplicate is reported only after the pong,
     /// because a process that has just been killed may have answered the previous ping.
-    fn has_conflict(&mut self, peer: &Peer, address: SocketAddr, began: Instant, now: Instant) -> bool {
-        // H-12: an unauthenticated link never replaces an authenticated one.
-        if is_unauthenticated(peer) && self.up_links().any(|(_, link)| is_authenticated_link_of(link, peer)) {
-            return true;
-        }
+    fn has_live_rival(&mut self, peer: &Peer, address: SocketAddr, began: Instant, now: Instant) -> bool {
         let is_rival = |link: &LinkState| is_other_process(link, peer) && link.is_alive(&self.settings, now);
         let Some(kept) = self.up_links().find(|(_, link)| is_rival(link)).map(|(id, _)| id) else {
             return false;
@@ -379,19 +383,25 @@ impl Mesh {
     /// before the `Up`; links that are being renewed are closed after it. Frames of a closing link on the
     /// same peer and lane must be delivered before those of the new link ([C-3](crate::protocol#c-3)).
     ///
-    /// The new link is closed instead if a reload or a shutdown has ruled it out, or if it was dialed and
-    /// reached a different process than the one that is provably alive on the other lanes.
+    /// The new link is closed instead if a reload or a shutdown has ruled it out, if it was dialed and
+    /// reached a different process than the one that is provably alive on the other lanes, or if it is
+    /// unauthenticated and its replica has an authenticated link ([H-12](crate::protocol#h-12)).
     pub fn established(&mut self, link: LinkId, peer: &Peer, address: SocketAddr, now: Instant, random: u64) {
         debug_assert!(!self.links.contains_key(&link), "{link} was already established");
         let mut jitter = Jitter::new(random);
         let (replica, lane) = (peer.replica, peer.lane);
         let began = self.redials.get(&(replica, lane)).and_then(Redial::dialing_since).unwrap_or(now);
-        if peer.side == Side::Dialer && self.has_conflict(peer, address, began, now) {
+        // `judge` has checked accepted links, but not dialed or imported ones.
+        let has_rival = peer.side == Side::Dialer && self.has_live_rival(peer, address, began, now);
+        if has_rival || self.is_outranked(peer) {
             self.actions.push_back(Action::Close { link });
             if let Some(redial) = self.redials.get_mut(&(replica, lane)).filter(|redial| redial.is_dialing())
             {
                 redial.back_off(now, &mut jitter);
-                redial.slow_down(&self.settings, Duration::ZERO, now, &mut jitter);
+                // An attacker can cause a dial without a key, which must not delay the next dial with one.
+                if has_rival {
+                    redial.slow_down(&self.settings, Duration::ZERO, now, &mut jitter);
+                }
             }
             return;
         }
@@ -810,7 +820,7 @@ impl Mesh {
         };
         let peer = link.peer.replica;
         if !link.has_goodbye() {
-            return self.abort(id, down.unwrap_or(final_reason), now, jitter); // H-13: version 1 has no goodbye
+            return self.abort(id, down.unwrap_or(final_reason), now, jitter); // H-13
         }
         self.actions.push_back(Action::Goodbye { link: id, reason });
         match down {
@@ -999,6 +1009,12 @@ impl Mesh {
                 !closing.connection_ended || closing.awaits_successor(),
                 "{id} has outlived its connection without awaiting a successor"
             );
+        }
+        let mut unauthenticated = BTreeMap::new();
+        for (id, link) in &self.links {
+            let this = is_unauthenticated(&link.peer);
+            let others = *unauthenticated.entry(link.peer.replica).or_insert(this);
+            assert!(this == others, "the replica of {id} has links with and without authentication"); // H-12
         }
         for (&(peer, lane), redial) in &self.redials {
             let is_dialed = !self.stopping && peer > self.local && self.settings.has_place(peer, lane);

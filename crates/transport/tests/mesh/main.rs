@@ -7,6 +7,7 @@ mod admission;
 mod behaviour;
 mod harness;
 mod liveness;
+mod migration;
 mod network;
 mod random;
 mod reload;

@@ -140,7 +140,8 @@ pub enum MeshWarning {
         refused: SocketAddr,
     },
     /// Two processes with the same incarnation keep taking a link from each other, from two addresses. A copy
-    /// of a process or of its machine is running alongside the original.
+    /// of a process or of its machine is running alongside the original. A link that its own dialer renews
+    /// does not count, even if a NAT changes its address.
     Cloned {
         /// The replica id that both claim.
         peer: ReplicaId,

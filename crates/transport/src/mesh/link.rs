@@ -27,6 +27,9 @@ pub(super) struct LinkState {
     /// The address of another process that was refused in favour of this link, and the time of the refusal.
     /// It is reported as a duplicate once this link answers a ping sent after that time.
     rival: Option<(SocketAddr, Instant)>,
+    /// The address of a link from another host that replaced this one, and when it did. If this link answers a
+    /// ping sent after that time, the two links belong to different processes.
+    replacement: Option<(SocketAddr, Instant)>,
     /// Whether a frame is partly received.
     arriving: bool,
     /// When to act on a link whose key or terms are no longer accepted. The dialer renews the link; the
@@ -110,6 +113,7 @@ impl LinkState {
             alive_at: now,
             pings: Pings { next, heartbeats: settings.pings(&peer), ..Pings::default() },
             rival: None,
+            replacement: None,
             arriving: false,
             retire_at: None,
             retired_since: None,
@@ -339,6 +343,17 @@ impl LinkState {
     pub(super) fn take_confirmed_rival(&mut self) -> Option<SocketAddr> {
         let alive_at = self.alive_at;
         self.rival.take_if(|&mut (_, since)| alive_at >= since).map(|(address, _)| address)
+    }
+
+    /// Records that a link from `address`, with the same incarnation, replaces this one.
+    pub(super) fn set_replacement(&mut self, address: SocketAddr, now: Instant) {
+        self.replacement = Some((address, now));
+    }
+
+    /// Returns the replacement's address once a pong has shown that this link's process did not open it.
+    pub(super) fn take_confirmed_replacement(&mut self) -> Option<SocketAddr> {
+        let alive_at = self.alive_at;
+        self.replacement.take_if(|&mut (_, since)| alive_at >= since).map(|(address, _)| address)
     }
 
     pub(super) fn round_trip(&self) -> Option<RoundTrip> {

@@ -416,7 +416,7 @@ impl Mesh {
         let (superseded, ended): (Vec<_>, Vec<_>) =
             self.superseded_by(peer).into_iter().partition(has_goodbye);
         for old in ended {
-            self.watch_for_clones(old, replica, address, now);
+            self.watch_for_clones(old, peer, address, now);
             self.close_gracefully(old, GoodbyeReason::SUPERSEDED, now, &mut jitter); // H-13: closes immediately
         }
         let reason =
@@ -435,7 +435,7 @@ impl Mesh {
         let renews = !superseded.is_empty();
         // Close the old links only after the `Up`, so that the embedder always has a link to send on.
         for old in superseded {
-            self.watch_for_clones(old, replica, address, now);
+            self.watch_for_clones(old, peer, address, now);
             let peer_finished = self.links.get(&old).is_some_and(|old| old.peer_goodbye.is_some());
             self.begin_close(old, GoodbyeReason::SUPERSEDED, None, now, &mut jitter);
             if peer_finished {
@@ -472,7 +472,6 @@ impl Mesh {
             self.links.values_mut().filter(|link| link.peer.replica == peer && link.may_be_renewed());
         for link in dialed_links.filter(|link| !places.contains(&link.address)) {
             link.upgrade_at.get_or_insert_with(|| now + jitter.within(RETIRE_SPREAD));
-            self.clones.forget((peer, link.peer.lane));
         }
     }
 
@@ -525,9 +524,13 @@ impl Mesh {
     pub fn pong(&mut self, link: LinkId, echo: u64, now: Instant) {
         let Some(state) = self.links.get_mut(&link) else { return };
         state.pong(echo, now);
-        let (peer, kept) = (state.peer.replica, state.address);
-        if let Some(refused) = state.take_confirmed_rival() {
-            self.warn(MeshWarning::Duplicate { peer, kept, refused }, now);
+        let (peer, lane, address) = (state.peer.replica, state.peer.lane, state.address);
+        let (rival, replacement) = (state.take_confirmed_rival(), state.take_confirmed_replacement());
+        if let Some(refused) = rival {
+            self.warn(MeshWarning::Duplicate { peer, kept: address, refused }, now);
+        }
+        if let Some(by) = replacement {
+            self.record_takeover((peer, lane), address, by, now);
         }
     }
 
@@ -639,14 +642,38 @@ impl Mesh {
         }
     }
 
-    /// Records that a link from `address` replaces `old` with the same incarnation, and warns if two
-    /// addresses keep replacing each other.
-    fn watch_for_clones(&mut self, old: LinkId, peer: ReplicaId, address: SocketAddr, now: Instant) {
-        let Some((old, lane)) = self.links.get(&old).map(|link| (link.address, link.peer.lane)) else {
+    /// Checks whether a new link of `peer` from `address` takes the lane of `old` away from a clone.
+    ///
+    /// A change of address proves nothing, because a NAT may give each connection of one process a different
+    /// address. So the old link is pinged before its goodbye is sent. A dialer that is renewing the link has
+    /// queued its own goodbye by then and sends no pong. A clone does not know about the new link, and answers.
+    fn watch_for_clones(&mut self, old: LinkId, peer: &Peer, address: SocketAddr, now: Instant) {
+        let Some(link) = self.links.get_mut(&old) else { return };
+        let is_renewal = peer.side == Side::Dialer || link.peer_goodbye.is_some();
+        let is_same_host = link.address.ip().to_canonical() == address.ip().to_canonical();
+        if is_renewal || is_same_host || is_unauthenticated(&link.peer) != is_unauthenticated(peer) {
             return;
-        };
-        if self.clones.record_takeover((peer, lane), old, address, now) {
-            self.warn(MeshWarning::Cloned { peer, addresses: [old, address] }, now);
+        }
+        if link.has_goodbye() {
+            link.set_replacement(address, now);
+            self.actions.push_back(Action::Ping { link: old });
+        } else {
+            // H-13: version 1 has no pings, but it has no renewals either.
+            let (lane_key, from) = ((link.peer.replica, link.peer.lane), link.address);
+            self.record_takeover(lane_key, from, address, now);
+        }
+    }
+
+    /// Records that one process took a lane from another, and warns if that reverses the previous takeover.
+    fn record_takeover(
+        &mut self,
+        lane_key: (ReplicaId, u16),
+        from: SocketAddr,
+        by: SocketAddr,
+        now: Instant,
+    ) {
+        if self.clones.record_takeover(lane_key, from, by, now) {
+            self.warn(MeshWarning::Cloned { peer: lane_key.0, addresses: [from, by] }, now);
         }
     }
 

@@ -61,17 +61,9 @@ impl CloneDetector {
         now: Instant,
     ) -> bool {
         let (from, by) = (from.ip().to_canonical(), by.ip().to_canonical());
-        if from == by {
-            return false;
-        }
+
         let before = self.0.insert(lane, Takeover { from, by, at: now });
         before.is_some_and(|before| (before.from, before.by) == (by, from) && now <= before.at + CLONE_WINDOW)
-    }
-
-    /// Forgets the last takeover on a lane that this end is about to move, so that a move back to an earlier
-    /// address is not taken for a clone.
-    pub(super) fn forget(&mut self, lane: (ReplicaId, u16)) {
-        self.0.remove(&lane);
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(ReplicaId) -> bool) {

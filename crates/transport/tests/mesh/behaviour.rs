@@ -290,7 +290,7 @@ fn clones_are_detected_by_alternating_addresses() {
     let mut harness = Harness::new(1, settings(2));
     let zero = peer(0, Side::Acceptor);
     let warnings = |harness: &mut Harness, from: u8| -> Vec<MeshWarning> {
-        let (_, actions) = harness.establish(&zero, from);
+        let actions = harness.take_over(&zero, from);
         let warnings = actions.into_iter().filter_map(|action| match action {
             Action::Warn(warning) => Some(warning),
             _ => None,
@@ -306,6 +306,7 @@ fn clones_are_detected_by_alternating_addresses() {
     assert!(text.contains("10.0.0.8:7400") && text.contains("10.0.0.9:7400"), "{text}");
     assert_eq!(warnings(&mut harness, 9), [], "the warning is rate-limited");
     harness.now += WARN_AGAIN;
+    harness.mesh.heard(harness.mesh.link(ReplicaId(0), 0).unwrap(), harness.now);
     assert_eq!(warnings(&mut harness, 8).len(), 1, "the warning repeats later");
 }
 
@@ -315,7 +316,7 @@ fn lanes_that_swap_addresses_are_not_clones() {
     let mut harness = Harness::new(1, changed(settings(2), |settings| settings.lanes = 2));
     for (lane, from) in [(0, 8), (1, 9), (0, 9), (1, 8)] {
         let peer = changed(peer(0, Side::Acceptor), |peer| peer.lane = lane);
-        let (_, actions) = harness.establish(&peer, from);
+        let actions = harness.take_over(&peer, from);
         let is_warning = |action: &Action| matches!(action, Action::Warn(MeshWarning::Cloned { .. }));
         assert!(!actions.iter().any(is_warning), "{actions:?}");
     }

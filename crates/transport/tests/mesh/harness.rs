@@ -91,6 +91,20 @@ impl Harness {
         (link, self.actions())
     }
 
+    /// Like `establish`, but replaced links answer their pings, as a process does that knows nothing of the new
+    /// link. Returns all resulting actions.
+    pub(crate) fn take_over(&mut self, peer: &Peer, from: u8) -> Vec<Action> {
+        let (_, mut actions) = self.establish(peer, from);
+        for action in &actions {
+            if let Action::Ping { link } = *action {
+                self.mesh.pinged(link, 1, self.now);
+                self.mesh.pong(link, 1, self.now);
+            }
+        }
+        actions.extend(self.actions());
+        actions
+    }
+
     pub(crate) fn fail(&mut self, peer: u8, error: Option<&DialError>) -> Vec<Action> {
         self.mesh.dial_failed(ReplicaId(peer), 0, error, self.now, self.random);
         self.actions()

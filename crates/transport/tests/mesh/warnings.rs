@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use replink_transport::frame::{Command, GoodbyeReason, ReplicaId};
+use replink_transport::frame::{Command, GoodbyeReason, ReplicaId, Version};
 use replink_transport::handshake::Side;
 use replink_transport::mesh::{Action, DownReason, Loss, MeshSettings, MeshWarning};
 
@@ -58,7 +58,7 @@ fn a_process_that_keeps_moving_is_not_a_clone() {
     let mut harness = Harness::new(1, settings(2));
     let zero = peer(0, Side::Acceptor);
     for from in [7, 8, 9] {
-        assert_eq!(warnings(harness.establish(&zero, from).1), []);
+        assert_eq!(warnings(harness.take_over(&zero, from)), []);
     }
     harness.mesh.reconfigure(settings(2), harness.now, 0);
     harness.mesh.reconfigure(
@@ -69,7 +69,7 @@ fn a_process_that_keeps_moving_is_not_a_clone() {
     harness.mesh.reconfigure(settings(2), harness.now, 0);
     harness.actions();
     for from in [9, 8] {
-        assert_eq!(warnings(harness.establish(&zero, from).1), []);
+        assert_eq!(warnings(harness.take_over(&zero, from)), []);
     }
 }
 
@@ -164,4 +164,56 @@ fn absence_is_counted_from_the_goodbye() {
     harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
     assert_eq!(harness.wait_ms(25_900), []);
     assert_eq!(warnings(harness.wait_ms(100).into_iter().map(|(_, action)| action)).len(), 1);
+}
+
+/// A NAT gives each connection the next of two addresses. The dialer's goodbye on the old link may arrive before the
+/// new link, or after it, or only after a long backlog.
+#[test]
+fn renewals_through_a_nat_with_two_addresses_are_not_clones() {
+    enum Goodbye {
+        Early,
+        Late,
+        StillQueued,
+    }
+    for goodbye in [Goodbye::Early, Goodbye::Late, Goodbye::StillQueued] {
+        let mut harness = Harness::new(1, settings(2));
+        let zero = peer(0, Side::Acceptor);
+        let (mut old, _) = harness.establish(&zero, 8);
+        for (counter, from) in (1..).zip([9, 8, 9, 8]) {
+            harness.wait_ms(500);
+            harness.mesh.pinged(old, counter, harness.now);
+            harness.wait_ms(1);
+            if let Goodbye::Early = goodbye {
+                harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+            }
+            let (new, mut actions) = harness.establish(&zero, from);
+            if !matches!(goodbye, Goodbye::Early) {
+                harness.mesh.pong(old, counter, harness.now); // a heartbeat from before the renewal
+            }
+            if let Goodbye::Late = goodbye {
+                harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+            }
+            actions.extend(harness.actions());
+            assert_eq!(warnings(actions), []);
+            old = new;
+        }
+    }
+}
+
+/// The peer's name resolves to two addresses of one process, and renewals alternate between them.
+#[test]
+fn a_dialers_own_renewals_are_not_clones() {
+    let mut harness = Harness::new(0, settings(2));
+    harness.actions();
+    for to in [1, 2, 1, 2] {
+        assert_eq!(warnings(harness.take_over(&peer(1, Side::Dialer), to)), []);
+    }
+}
+
+/// Version 1 has neither pings nor renewals, so every takeover counts.
+#[test]
+fn version_1_clones_are_detected_without_pings() {
+    let mut harness = Harness::new(1, settings(2));
+    let zero = changed(peer(0, Side::Acceptor), |peer| (peer.version, peer.incarnation) = (Version::V1, 0));
+    assert_eq!([8, 9, 8].map(|from| warnings(harness.establish(&zero, from).1).len()), [0, 0, 1]);
 }

@@ -269,7 +269,15 @@ impl<L> Exchange for Accepting<L> {
         if bytes.is_empty() {
             return self.abort(Cause::Closed);
         }
-        if !incoming.append(bytes) {
+        let is_complete = incoming.append(bytes);
+        // Do not wait for a whole frame: a load balancer's health check sends the header and nothing else.
+        if incoming.step == Step::Hello
+            && let Some(version) = proxy_header_version(&incoming.bytes()[..incoming.received])
+        {
+            self.state = State::Done(Accepted::Failed(StreamError::ProxyHeader { version }.into()));
+            return;
+        }
+        if !is_complete {
             return self.timed_out(now);
         }
         self.state = match self.take_state() {
@@ -290,6 +298,13 @@ impl<L> Exchange for Accepting<L> {
             self.abort(Cause::TimedOut);
         }
     }
+}
+
+/// Returns the version of the PROXY protocol header that `bytes` begins with, if any.
+fn proxy_header_version(bytes: &[u8]) -> Option<u8> {
+    const SIGNATURES: [(&[u8], u8); 4] =
+        [(b"PROXY TCP4 ", 1), (b"PROXY TCP6 ", 1), (b"PROXY UNKNOWN", 1), (b"\r\n\r\n\0\r\nQUIT\n", 2)];
+    SIGNATURES.iter().find(|(signature, _)| bytes.starts_with(signature)).map(|&(_, version)| version)
 }
 
 impl<L> fmt::Debug for Accepting<L> {

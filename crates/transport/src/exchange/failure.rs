@@ -64,6 +64,16 @@ pub enum StreamError {
         /// The socket error.
         source: io::Error,
     },
+    /// The connection began with a PROXY protocol header instead of a Hello. It is closed without a reject, which the
+    /// dialer would take for the answer of a peer that only speaks version 1.
+    #[error(
+        "received a PROXY protocol v{version} header instead of a hello; replink does not support it: turn off the \
+         PROXY protocol in the load balancer or proxy in front of this replica"
+    )]
+    ProxyHeader {
+        /// The version of the PROXY protocol: 1 (text) or 2 (binary).
+        version: u8,
+    },
 }
 
 /// Why a dial produced no link. Any connection has been closed.
@@ -218,10 +228,14 @@ impl UnreachableReason {
             Self::Refused => "is the peer started, and is its address in cluster.nodes right?",
             Self::TimedOut => "is the peer's machine up, and does a firewall drop the connection?",
             Self::NoRoute => "check the route to the peer's address, and firewalls on the way",
-            Self::Reset => "a firewall or the listener at that address resets the connection",
+            Self::Reset => {
+                "a firewall or the listener at that address resets the connection; a replica does so if a proxy \
+                 sends it a PROXY protocol header; see its log"
+            }
             Self::Ended => {
                 "the listener closes the connection without answering: it may be a proxy without a backend, or a \
-                 replica that has too many connections or does not allow this address; see its log"
+                 replica that has too many connections, does not allow this address or was sent a PROXY \
+                 protocol header; see its log"
             }
             Self::Silent => "the peer's process hangs, or something else listens there",
             Self::NotAReplica => "something else listens there; check the address in cluster.nodes",
@@ -259,7 +273,9 @@ impl DialFailure {
             // piece.
             Self::Handshake(DialError::Frame(_))
             | Self::Stream(
-                StreamError::Closed { received: 1.., .. } | StreamError::TimedOut { received: 1.., .. },
+                StreamError::Closed { received: 1.., .. }
+                | StreamError::TimedOut { received: 1.., .. }
+                | StreamError::ProxyHeader { .. },
             ) => UnreachableReason::NotAReplica,
             Self::Stream(StreamError::TimedOut { .. } | StreamError::NotTaken { .. }) => {
                 UnreachableReason::Silent

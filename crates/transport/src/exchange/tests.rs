@@ -899,6 +899,45 @@ mod acceptor {
         assert_eq!(rejection(accepting).status, Status::AUTH_REQUIRED);
     }
 
+    /// Covers a header followed by a Hello and a header alone, as health checks send it.
+    #[test]
+    fn a_proxy_protocol_header_is_named_and_gets_no_reject() {
+        let now = Instant::now();
+        let hello = hello(&mut dial(&endpoint(DIALER), 1, now), now);
+        let v2 = |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat();
+        let headers = [
+            (b"PROXY TCP4 192.0.2.1 192.0.2.2 40000 7400\r\n".to_vec(), 1),
+            (b"PROXY TCP6 2001:db8::1 2001:db8::2 40000 7400\r\n".to_vec(), 1),
+            (b"PROXY UNKNOWN\r\n".to_vec(), 1),
+            (v2(b"\x21\x11\0\x0c\xc0\0\x02\x01\xc0\0\x02\x02\x9c\x40\x1c\xe8"), 2),
+            (v2(b"\x20\0\0\0"), 2),
+        ];
+        for acceptor in [endpoint(ACCEPTOR), disabled(ACCEPTOR), migrating(ACCEPTOR)] {
+            for (header, version) in &headers {
+                for (tail, piece) in [(&hello[..], 256), (&hello[..], 1), (&[][..], 256)] {
+                    let mut accepting = accept(&acceptor, now);
+                    feed(&mut accepting, &[header, tail].concat(), piece, now);
+                    let failure = failed(accepting);
+                    let text = failure.to_string();
+                    assert!(
+                        matches!(failure, AcceptFailure::Stream(StreamError::ProxyHeader { .. })),
+                        "{text}"
+                    );
+                    assert!(text.contains(&format!("PROXY protocol v{version}")), "{text}");
+                    assert!(!text.contains("min_version"), "{text}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_finish_is_never_taken_for_a_proxy_protocol_header() {
+        let now = Instant::now();
+        let (_dialing, mut accepting) = challenged(&endpoint(DIALER), &endpoint(ACCEPTOR), now);
+        feed(&mut accepting, &b"PROXY UNKNOWN\r\n ".repeat(16), 256, now);
+        assert!(matches!(accepting.finish(), Accepted::Rejected(_)));
+    }
+
     #[test]
     fn an_authenticated_peer_can_be_admitted_or_refused() {
         let now = Instant::now();

@@ -1,106 +1,113 @@
-//! Two replicas on the way from no authentication to a key (H-12, D-9), while links come and go and somebody without a key
-//! connects and forges refusals.
+//! A model of two replicas that migrate from no authentication to a key (H-12, D-9), while links come and go,
+//! an intruder without a key connects, and an on-path attacker forges rejects.
 
 use stateright::{Model, Property};
 
-/// A Hello without authentication ends, replaces or delays no link that was proved.
-pub const STAYS: &str = "nothing without a proof takes the place of a proved link";
-/// A node that has authentication on lets nobody in without.
-pub const CLOSED: &str = "who authenticates lets nobody in without a key";
-/// The operator may switch one replica after the other, and there is a link all the time.
+/// An unauthenticated Hello never replaces an authenticated link.
+pub const STAYS: &str = "an unauthenticated link never replaces an authenticated one";
+/// A node that has finished migrating admits no peer without a key.
+pub const CLOSED: &str = "a migrated node admits no peer without a key";
+/// The operator can switch the replicas one at a time, and they can connect at every stage.
 pub const LINKED: &str = "two attempts are enough for a link";
-/// Where both ends have a key they use it, but for the one connection behind a refusal from when one had none.
-pub const PROVED: &str = "two ends with a key prove themselves";
-/// None of the others would mean anything otherwise.
-pub const ARRIVES: &str = "both authenticate in the end";
+/// If both ends have a key they use it, except on the one connection that follows a reject from before the
+/// acceptor had its key.
+pub const PROVED: &str = "two ends with a key use it";
+/// Guards against a model in which the claims hold only because the migration never finishes.
+pub const ARRIVES: &str = "both ends finish the migration";
 
-/// What is wrong on purpose.
+/// A deliberate protocol defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "what the tests need")]
+#[expect(clippy::exhaustive_enums, reason = "test input")]
 pub enum Flaw {
-    /// The latest Hello wins, whatever it proves.
+    /// The newest link wins, authenticated or not.
     LatestWins,
-    /// A link stays, whatever a later Hello proves.
+    /// An existing link is never replaced, even by an authenticated one.
     FirstWins,
-    /// A dialer that went without its key goes on so.
-    Remembers,
-    /// A migrating node offers no key.
+    /// A dialer that fell back to no key keeps dialing without it.
+    KeepsFallback,
+    /// A migrating dialer never offers its key.
     OffersNone,
-    /// A node that authenticates takes who has no nonce for a replica that migrates.
-    LetsIn,
-    /// A migrating dialer never goes without its key.
-    NeverWithout,
+    /// A node that has finished migrating still admits Hellos without a key.
+    AdmitsWithoutKey,
+    /// A migrating dialer never falls back to no key.
+    NeverFallsBack,
 }
 
-/// What a replica's configuration says.
+/// A replica's authentication settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, reason = "the three that there are")]
+#[expect(clippy::exhaustive_enums, reason = "a closed set of modes")]
 pub enum Mode {
     /// `enabled = false`
     Off,
     /// A key, and `migrating = true`.
     Migrating,
-    /// A key, and nothing else.
+    /// A key, and no `migrating`.
     On,
 }
 
-/// The way of two replicas.
+/// The model: one dialer, one acceptor, and the attackers that are present.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "tests make them")]
+#[expect(clippy::exhaustive_structs, reason = "test input")]
 pub struct Migration {
-    /// Somebody without a key connects to the acceptor in the dialer's name.
-    pub stranger: bool,
-    /// Somebody on the path answers in the acceptor's place.
+    /// Whether an intruder without a key connects to the acceptor under the dialer's id.
+    pub intruder: bool,
+    /// Whether an on-path attacker forges rejects.
     pub on_path: bool,
-    /// What is wrong on purpose.
+    /// `None` for the real protocol.
     pub flaw: Option<Flaw>,
 }
 
-/// The acceptor's link with that replica id.
+/// The link that the acceptor has up for the dialer's replica id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, missing_docs, reason = "all that there can be")]
+#[expect(clippy::exhaustive_enums, missing_docs, reason = "a closed set of states")]
 pub enum Link {
     None,
-    /// Somebody else's, who proved nothing: the dialer has none.
-    Strangers,
-    Unproved,
-    Proved,
+    /// The intruder's. The dialer has no link.
+    Intruder,
+    Unauthenticated,
+    Authenticated,
 }
 
-/// How far they are.
+/// The settings and links of both replicas, and the violations seen so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, clippy::struct_excessive_bools, missing_docs, reason = "read by claims")]
+#[expect(
+    clippy::exhaustive_structs,
+    clippy::struct_excessive_bools,
+    missing_docs,
+    reason = "plain state, read by the claims"
+)]
 pub struct State {
     pub dialer: Mode,
     pub acceptor: Mode,
     pub link: Link,
-    /// The dialer was refused as who has a key, or as who has none: its next connection goes without.
-    pub without: bool,
-    /// That was the acceptor itself, when it had no key.
-    pub had_none: bool,
-    /// Attempts of the dialer that failed, one behind the other, with nothing else between them.
+    /// Whether the dialer's next connection omits the key, because it got a reject that suggests the acceptor
+    /// has none.
+    pub omits_key: bool,
+    /// Whether that reject was genuine, from an acceptor without a key.
+    pub acceptor_had_no_key: bool,
+    /// The number of consecutive failed dials with no other move in between.
     pub failed: u8,
-    /// What went wrong, to be seen by the claims.
+    /// This and the following flags each record a violation of one claim.
     pub displaced: bool,
-    pub let_in: bool,
-    pub unproved_with_keys: bool,
+    pub admitted_without_key: bool,
+    pub downgraded: bool,
 }
 
-/// What can happen next.
+/// A transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "all that happens")]
+#[expect(clippy::exhaustive_enums, reason = "a closed set of transitions")]
 pub enum Move {
-    /// The operator brings the dialer a step further.
+    /// The operator moves the dialer to its next mode.
     SwitchDialer,
-    /// The operator brings the acceptor a step further.
+    /// The operator moves the acceptor to its next mode.
     SwitchAcceptor,
-    /// The dialer makes an attempt, and nobody interferes.
+    /// The dialer connects without interference.
     Dial,
-    /// The link ends.
+    /// The link ends immediately.
     End,
-    /// A Hello of somebody else's reaches the acceptor: in the dialer's name, without a proof.
-    Stranger,
-    /// The dialer makes an attempt, and somebody on the path refuses it.
+    /// The intruder sends a Hello without a key under the dialer's id.
+    Intrude,
+    /// The dialer connects and receives a forged reject.
     Forged,
 }
 
@@ -111,43 +118,47 @@ impl Mode {
 }
 
 impl Migration {
-    /// Whether the dialer offers its key this time.
+    /// Whether the dialer offers its key on its next connection.
     fn offers(self, state: &State) -> bool {
         match state.dialer {
             Mode::Off => false,
-            Mode::Migrating => !state.without && self.flaw != Some(Flaw::OffersNone),
+            Mode::Migrating => !state.omits_key && self.flaw != Some(Flaw::OffersNone),
             Mode::On => true,
         }
     }
 
-    /// What the acceptor makes of a Hello. `None` is a refusal.
-    fn takes(self, state: &State, proved: bool) -> Option<Link> {
-        let let_in = if proved {
+    /// Returns the link that the acceptor creates for a Hello, or `None` if it refuses it.
+    fn admit(self, state: &State, authenticated: bool) -> Option<Link> {
+        let is_allowed = if authenticated {
             state.acceptor != Mode::Off
         } else {
-            state.acceptor != Mode::On || self.flaw == Some(Flaw::LetsIn)
+            state.acceptor != Mode::On || self.flaw == Some(Flaw::AdmitsWithoutKey)
         };
-        let gives_way = match self.flaw {
+        let replaces = match self.flaw {
             Some(Flaw::LatestWins) => true,
             Some(Flaw::FirstWins) => state.link == Link::None,
-            _ => proved || state.link != Link::Proved,
+            _ => authenticated || state.link != Link::Authenticated,
         };
-        (let_in && gives_way).then_some(if proved { Link::Proved } else { Link::Unproved })
+        (is_allowed && replaces).then_some(if authenticated {
+            Link::Authenticated
+        } else {
+            Link::Unauthenticated
+        })
     }
 
-    fn arrives(self, state: &mut State, proved: bool) -> bool {
-        let Some(link) = self.takes(state, proved) else { return false };
-        state.displaced |= state.link == Link::Proved && link == Link::Unproved;
-        state.let_in |= link == Link::Unproved && state.acceptor == Mode::On;
+    fn connect(self, state: &mut State, authenticated: bool) -> bool {
+        let Some(link) = self.admit(state, authenticated) else { return false };
+        state.displaced |= state.link == Link::Authenticated && link == Link::Unauthenticated;
+        state.admitted_without_key |= link == Link::Unauthenticated && state.acceptor == Mode::On;
         state.link = link;
         true
     }
 
-    fn refused(self, state: &mut State) {
-        let migrating = state.dialer == Mode::Migrating && self.flaw != Some(Flaw::NeverWithout);
-        // The next connection only.
-        state.without = migrating && (!state.without || self.flaw == Some(Flaw::Remembers));
-        state.had_none = false;
+    fn receive_reject(self, state: &mut State) {
+        let migrating = state.dialer == Mode::Migrating && self.flaw != Some(Flaw::NeverFallsBack);
+        // The fallback applies to the next connection only.
+        state.omits_key = migrating && (!state.omits_key || self.flaw == Some(Flaw::KeepsFallback));
+        state.acceptor_had_no_key = false;
     }
 }
 
@@ -160,17 +171,17 @@ impl Model for Migration {
             dialer: Mode::Off,
             acceptor: Mode::Off,
             link: Link::None,
-            without: false,
-            had_none: false,
+            omits_key: false,
+            acceptor_had_no_key: false,
             failed: 0,
             displaced: false,
-            let_in: false,
-            unproved_with_keys: false,
+            admitted_without_key: false,
+            downgraded: false,
         }]
     }
 
     fn actions(&self, state: &State, moves: &mut Vec<Move>) {
-        // First all have a key, and only then one does without `migrating` (docs/operations.md).
+        // The procedure gives every replica a key before any of them turns `migrating` off.
         let may =
             |mine: Mode, other: Mode| mine == Mode::Off || mine == Mode::Migrating && other != Mode::Off;
         if may(state.dialer, state.acceptor) {
@@ -179,7 +190,7 @@ impl Model for Migration {
         if may(state.acceptor, state.dialer) {
             moves.push(Move::SwitchAcceptor);
         }
-        if matches!(state.link, Link::None | Link::Strangers) {
+        if matches!(state.link, Link::None | Link::Intruder) {
             moves.push(Move::Dial);
             if self.on_path {
                 moves.push(Move::Forged);
@@ -188,8 +199,8 @@ impl Model for Migration {
         if state.link != Link::None {
             moves.push(Move::End);
         }
-        if self.stranger {
-            moves.push(Move::Stranger);
+        if self.intruder {
+            moves.push(Move::Intrude);
         }
     }
 
@@ -202,24 +213,24 @@ impl Model for Migration {
             Move::SwitchDialer => next.dialer = state.dialer.next(),
             Move::SwitchAcceptor => next.acceptor = state.acceptor.next(),
             Move::End => next.link = Link::None,
-            Move::Stranger => {
-                if self.arrives(&mut next, false) {
-                    next.link = Link::Strangers;
+            Move::Intrude => {
+                if self.connect(&mut next, false) {
+                    next.link = Link::Intruder;
                 }
             }
-            Move::Forged => self.refused(&mut next),
+            Move::Forged => self.receive_reject(&mut next),
             Move::Dial => {
-                let proved = self.offers(state);
-                if self.arrives(&mut next, proved) {
+                let authenticated = self.offers(state);
+                if self.connect(&mut next, authenticated) {
                     next.failed = 0;
-                    next.without &= self.flaw == Some(Flaw::Remembers);
+                    next.omits_key &= self.flaw == Some(Flaw::KeepsFallback);
                     let keys = state.dialer != Mode::Off && state.acceptor != Mode::Off;
-                    next.unproved_with_keys |= !proved && keys && !state.had_none;
-                    next.had_none = false;
+                    next.downgraded |= !authenticated && keys && !state.acceptor_had_no_key;
+                    next.acceptor_had_no_key = false;
                 } else {
                     next.failed = state.failed + 1;
-                    self.refused(&mut next);
-                    next.had_none = next.without && state.acceptor == Mode::Off;
+                    self.receive_reject(&mut next);
+                    next.acceptor_had_no_key = next.omits_key && state.acceptor == Mode::Off;
                 }
             }
         }
@@ -233,12 +244,12 @@ impl Model for Migration {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::sometimes(ARRIVES, |_: &Self, state: &State| {
-                (state.dialer, state.acceptor, state.link) == (Mode::On, Mode::On, Link::Proved)
+                (state.dialer, state.acceptor, state.link) == (Mode::On, Mode::On, Link::Authenticated)
             }),
             Property::always(STAYS, |_: &Self, state: &State| !state.displaced),
-            Property::always(CLOSED, |_: &Self, state: &State| !state.let_in),
+            Property::always(CLOSED, |_: &Self, state: &State| !state.admitted_without_key),
             Property::always(LINKED, |_: &Self, state: &State| state.failed < 2),
-            Property::always(PROVED, |_: &Self, state: &State| !state.unproved_with_keys),
+            Property::always(PROVED, |_: &Self, state: &State| !state.downgraded),
         ]
     }
 }

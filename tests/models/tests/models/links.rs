@@ -10,7 +10,7 @@ use replink_models::tickets::{self, Tickets};
 
 const RECORDS: Records = Records { frames: 3, owns_second: true, flaw: None };
 const OWNERS: Owners = Owners { records: 5, flaw: None };
-const MIGRATION: Migration = Migration { stranger: true, on_path: false, flaw: None };
+const MIGRATION: Migration = Migration { intruder: true, on_path: false, flaw: None };
 
 #[test]
 fn records_are_delivered_intact_and_stay_secret() {
@@ -90,15 +90,17 @@ fn replicas_stay_connected_during_a_migration() {
 
 #[test]
 fn each_migration_flaw_breaks_a_claim() {
-    use migration::Flaw::{FirstWins, LatestWins, LetsIn, NeverWithout, OffersNone, Remembers};
+    use migration::Flaw::{
+        AdmitsWithoutKey, FirstWins, KeepsFallback, LatestWins, NeverFallsBack, OffersNone,
+    };
     use migration::{CLOSED, LINKED, PROVED, STAYS};
     for (flaw, claim) in [
         (LatestWins, STAYS),
         (FirstWins, LINKED), // an intruder connected first
-        (LetsIn, CLOSED),
-        (Remembers, PROVED),
+        (AdmitsWithoutKey, CLOSED),
+        (KeepsFallback, PROVED),
         (OffersNone, PROVED),
-        (NeverWithout, LINKED),
+        (NeverFallsBack, LINKED),
     ] {
         assert_broken(&format!("{flaw:?}"), Migration { flaw: Some(flaw), ..MIGRATION }, claim);
     }

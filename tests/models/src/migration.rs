@@ -5,6 +5,8 @@ use stateright::{Model, Property};
 
 /// An unauthenticated Hello never replaces an authenticated link.
 pub const STAYS: &str = "an unauthenticated link never replaces an authenticated one";
+/// The replies to requests from a closing authenticated link never go to an unauthenticated successor.
+pub const INHERITS_NOTHING: &str = "an unauthenticated link never succeeds an authenticated one";
 /// A node that has finished migrating admits no peer without a key.
 pub const CLOSED: &str = "a migrated node admits no peer without a key";
 /// The operator can switch the replicas one at a time, and they can connect at every stage.
@@ -21,6 +23,8 @@ pub const ARRIVES: &str = "both ends finish the migration";
 pub enum Flaw {
     /// The newest link wins, authenticated or not.
     LatestWins,
+    /// Only an authenticated link that is up keeps unauthenticated ones out, not one that is closing.
+    IgnoresClosing,
     /// An existing link is never replaced, even by an authenticated one.
     FirstWins,
     /// A dialer that fell back to no key keeps dialing without it.
@@ -80,6 +84,8 @@ pub struct State {
     pub dialer: Mode,
     pub acceptor: Mode,
     pub link: Link,
+    /// Whether the acceptor also has an authenticated link that is closing gracefully (C-3).
+    pub closing: bool,
     /// Whether the dialer's next connection omits the key, because it got a reject that suggests the acceptor
     /// has none.
     pub omits_key: bool,
@@ -89,6 +95,7 @@ pub struct State {
     pub failed: u8,
     /// This and the following flags each record a violation of one claim.
     pub displaced: bool,
+    pub inherited: bool,
     pub admitted_without_key: bool,
     pub downgraded: bool,
 }
@@ -105,6 +112,10 @@ pub enum Move {
     Dial,
     /// The link ends immediately.
     End,
+    /// The acceptor starts closing the authenticated link gracefully, which frees its lane.
+    BeginClose,
+    /// The closing link ends with `superseded`, so the link that is up becomes its successor (D-13).
+    FinishClose,
     /// The intruder sends a Hello without a key under the dialer's id.
     Intrude,
     /// The dialer connects and receives a forged reject.
@@ -137,7 +148,8 @@ impl Migration {
         let replaces = match self.flaw {
             Some(Flaw::LatestWins) => true,
             Some(Flaw::FirstWins) => state.link == Link::None,
-            _ => authenticated || state.link != Link::Authenticated,
+            Some(Flaw::IgnoresClosing) => authenticated || state.link != Link::Authenticated,
+            _ => authenticated || (state.link != Link::Authenticated && !state.closing),
         };
         (is_allowed && replaces).then_some(if authenticated {
             Link::Authenticated
@@ -171,10 +183,12 @@ impl Model for Migration {
             dialer: Mode::Off,
             acceptor: Mode::Off,
             link: Link::None,
+            closing: false,
             omits_key: false,
             acceptor_had_no_key: false,
             failed: 0,
             displaced: false,
+            inherited: false,
             admitted_without_key: false,
             downgraded: false,
         }]
@@ -199,6 +213,11 @@ impl Model for Migration {
         if state.link != Link::None {
             moves.push(Move::End);
         }
+        if state.closing {
+            moves.push(Move::FinishClose);
+        } else if state.link == Link::Authenticated {
+            moves.push(Move::BeginClose);
+        }
         if self.intruder {
             moves.push(Move::Intrude);
         }
@@ -213,6 +232,11 @@ impl Model for Migration {
             Move::SwitchDialer => next.dialer = state.dialer.next(),
             Move::SwitchAcceptor => next.acceptor = state.acceptor.next(),
             Move::End => next.link = Link::None,
+            Move::BeginClose => (next.link, next.closing) = (Link::None, true),
+            Move::FinishClose => {
+                next.closing = false;
+                next.inherited |= matches!(state.link, Link::Intruder | Link::Unauthenticated);
+            }
             Move::Intrude => {
                 if self.connect(&mut next, false) {
                     next.link = Link::Intruder;
@@ -247,6 +271,7 @@ impl Model for Migration {
                 (state.dialer, state.acceptor, state.link) == (Mode::On, Mode::On, Link::Authenticated)
             }),
             Property::always(STAYS, |_: &Self, state: &State| !state.displaced),
+            Property::always(INHERITS_NOTHING, |_: &Self, state: &State| !state.inherited),
             Property::always(CLOSED, |_: &Self, state: &State| !state.admitted_without_key),
             Property::always(LINKED, |_: &Self, state: &State| state.failed < 2),
             Property::always(PROVED, |_: &Self, state: &State| !state.downgraded),

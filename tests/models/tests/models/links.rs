@@ -91,11 +91,12 @@ fn replicas_stay_connected_during_a_migration() {
 #[test]
 fn each_migration_flaw_breaks_a_claim() {
     use migration::Flaw::{
-        AdmitsWithoutKey, FirstWins, KeepsFallback, LatestWins, NeverFallsBack, OffersNone,
+        AdmitsWithoutKey, FirstWins, IgnoresClosing, KeepsFallback, LatestWins, NeverFallsBack, OffersNone,
     };
-    use migration::{CLOSED, LINKED, PROVED, STAYS};
+    use migration::{CLOSED, INHERITS_NOTHING, LINKED, PROVED, STAYS};
     for (flaw, claim) in [
         (LatestWins, STAYS),
+        (IgnoresClosing, INHERITS_NOTHING),
         (FirstWins, LINKED), // an intruder connected first
         (AdmitsWithoutKey, CLOSED),
         (KeepsFallback, PROVED),

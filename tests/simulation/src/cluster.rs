@@ -253,6 +253,7 @@ impl Cluster {
         if let Some(reason) = downs.next().filter(|_| self.calm && host != RIVAL) {
             return Err(broken!(Connected, "a link of {host:?} ended where nothing was wrong: {reason}"));
         }
+        self.intrude(host);
         self.look_at_hand_over(host);
         if is_over {
             self.pass_on(host);

@@ -55,6 +55,12 @@ pub(super) struct Ledger {
     pub(super) rivals: Rivals,
     /// What someone on the way has done.
     pub(super) changed: Changed,
+    /// Links that were named as the successor of an authenticated link, possibly before their own `Up`.
+    successors: BTreeSet<Key>,
+    /// Links that came up without authentication (H-12).
+    unauthenticated: BTreeSet<Key>,
+    /// Closing links whose lane the intruder tried to take.
+    pub(super) intruded_on: BTreeSet<Key>,
 }
 
 #[derive(Debug, Default)]
@@ -110,6 +116,20 @@ impl Ledger {
         let page = Page { before, since, end, peer, lane, place, is_weak, overtaken, leaves_since };
         if self.links.insert(key, page).is_some() {
             return Err(broken!(Events, "{key:?} came up twice"));
+        }
+        Ok(())
+    }
+
+    /// Records that a link came up without authentication. It must not be the successor of another link (H-12).
+    pub(super) fn mark_unauthenticated(&mut self, key: Key) -> Result<(), Broken> {
+        self.unauthenticated.insert(key);
+        self.check_succession(key)
+    }
+
+    /// Either the renewal or the successor's `Up` may be seen first, so both call this.
+    fn check_succession(&self, key: Key) -> Result<(), Broken> {
+        if self.successors.contains(&key) && self.unauthenticated.contains(&key) {
+            return Err(broken!(Identity, "{key:?} is unauthenticated, and succeeds an authenticated link"));
         }
         Ok(())
     }
@@ -239,6 +259,11 @@ impl Ledger {
         if self.links.get(&(key.0, by)).is_some_and(|next| next.place == Place::Down) {
             return Err(broken!(Places, "{key:?} was renewed by {by}, of which the end was told before"));
         }
+        if self.unauthenticated.contains(&key) {
+            return Err(broken!(Identity, "{key:?} is unauthenticated, and {by} inherits its requests"));
+        }
+        self.successors.insert((key.0, by));
+        self.check_succession((key.0, by))?;
         let page = self.on(key, shard, "a renewal")?;
         page.place = Place::Down;
         let (sender, place, age) = (page.end.peer(), (page.peer, page.lane), now - page.since);
@@ -454,6 +479,25 @@ mod tests {
         let mut ledger = ledger();
         ledger.up(key(2), 0, END, PEER, 0).unwrap();
         assert_broken(ledger.renewed(key(1), LinkId(2), 0, OLD), "3 frames");
+    }
+
+    #[test]
+    fn an_unauthenticated_link_takes_no_part_in_a_renewal() {
+        let with_one_link = || {
+            let mut ledger = Ledger::default();
+            ledger.up(key(1), 0, END, PEER, 0).unwrap();
+            ledger
+        };
+        let mut up_first = with_one_link();
+        up_first.up(key(2), 0, END, PEER, 0).unwrap();
+        up_first.mark_unauthenticated(key(2)).unwrap();
+        assert_broken(up_first.renewed(key(1), LinkId(2), 0, OLD), "succeeds");
+        let mut renewal_first = with_one_link();
+        renewal_first.renewed(key(1), LinkId(2), 0, OLD).unwrap();
+        assert_broken(renewal_first.mark_unauthenticated(key(2)), "succeeds");
+        let mut predecessor = with_one_link();
+        predecessor.mark_unauthenticated(key(1)).unwrap();
+        assert_broken(predecessor.renewed(key(1), LinkId(2), 0, OLD), "inherits");
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod driver;
 mod faults;
 mod hand_over;
 mod hash;
+mod intruder;
 mod keys;
 mod ledger;
 mod migration;

@@ -1,9 +1,12 @@
 //! Replicas get their first key (H-12), as `docs/procedures.md` has it: each restarts with the key and takes peers of both
 //! kinds, and once all have done so they take nobody without it.
 
+use std::mem;
+
 use replink_frame::ReplicaId;
 
 use super::cluster::Cluster;
+use super::intruder::Intruder;
 use super::network::{HostId, MILLISECOND};
 use super::plan::{REPLICAS, Stage};
 use super::process::Process;
@@ -17,11 +20,21 @@ pub(super) struct Migration {
     order: Vec<HostId>,
     done: usize,
     pub(super) next_at: u64,
+    /// Whether the key has yet to be rotated while all replicas are migrating.
+    rotation_pending: bool,
+    /// Present during that rotation.
+    pub(super) intruder: Option<Intruder>,
 }
 
 impl Migration {
     pub(super) fn new(random: &mut Random) -> Self {
-        Self { order: two_rounds(random), done: 0, next_at: 0 }
+        Self {
+            order: two_rounds(random),
+            done: 0,
+            next_at: 0,
+            rotation_pending: random.once_in(2),
+            intruder: None,
+        }
     }
 }
 
@@ -40,6 +53,19 @@ impl Cluster {
         };
         let closes = migration.done >= usize::from(REPLICAS);
         if closes && !all_have {
+            return;
+        }
+        // Half of the migrations pause here for a key rotation, whose graceful closes an intruder tries to exploit.
+        if closes && mem::take(&mut migration.rotation_pending) {
+            migration.intruder = Some(Intruder::default());
+            return self.start_rotation(true);
+        }
+        if self.rotation.is_some() {
+            return;
+        }
+        if let Some(mut intruder) = migration.intruder.take() {
+            intruder.close_until(u64::MAX, &mut self.network.lock());
+            self.ledger.new_rotation(); // the next step retires links too
             return;
         }
         migration.done += 1;

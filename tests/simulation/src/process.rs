@@ -19,6 +19,7 @@ use super::defects::Defect;
 use super::driver::{SimDriver, SimListener, SimSocket};
 use super::hand_over::Going;
 use super::hash::Hash;
+use super::intruder::{INTRUDER, is_intruder};
 use super::ledger::{Ledger, Stamp};
 use super::network::{DriverId, EndId, HostId, Identity, Network, ProcessId};
 use super::plan::{LEAVE_TIME_MAX, Plan, REPLICAS, Settings, Stage, VANISHED_WITHIN};
@@ -352,6 +353,9 @@ impl Watcher<'_> {
                 self.note(format_args!("{} up: {} lane {}", up.link, up.peer.replica, up.peer.lane));
                 ledger.up((id, up.link), shard, end, (up.peer.replica, up.peer.lane), self.now())?;
                 ledger.told.linked(id, up.peer.replica);
+                if up.peer.authentication == Authentication::Disabled {
+                    ledger.mark_unauthenticated((id, up.link))?;
+                }
                 if up.peer.version == Version::V1 {
                     let is_proved = up.peer.authentication != Authentication::Disabled;
                     self.count(if is_proved { "link of version 1" } else { "link without authentication" });
@@ -401,6 +405,9 @@ impl Watcher<'_> {
             Event::Renewed { link, peer, lane, by, .. } => {
                 ledger.last_ends.insert((id, peer, lane), self.now());
                 self.count("renewed");
+                if ledger.intruded_on.contains(&(id, link)) {
+                    self.count("renewed despite an intruder");
+                }
                 self.note(format_args!("{link} renewed by {by}"));
                 ledger.renewed((id, link), by, shard, self.now())?;
             }
@@ -428,6 +435,9 @@ impl Watcher<'_> {
             }
             Event::Rejected(refusal) => {
                 self.count("rejected");
+                if refusal.status == Status::DUPLICATE_REPLICA && is_intruder(refusal.address.ip()) {
+                    self.count("the intruder is refused");
+                }
                 if refusal.status == Status::DUPLICATE_REPLICA && refusal.by == RejectedBy::Peer {
                     let state = self.network.lock();
                     ledger.rivals.refused(id, state.identity(id).replica, state.now());
@@ -468,6 +478,10 @@ impl Watcher<'_> {
         let token = Token(up.link.0);
         let end =
             state.end_of(self.id, token).ok_or_else(|| broken!(Identity, "{up:?} is on no connection"))?;
+        // H-12: a migrating replica admits anyone while it has no authenticated link under that id.
+        if up.peer.authentication == Authentication::Disabled && state.host_of(end.peer()) == Some(INTRUDER) {
+            return Ok(end);
+        }
         let peer = state.process_at(end.peer());
         let identity = peer.map(|peer| state.identity(peer));
         let role = if end.side == 0 { Side::Dialer } else { Side::Acceptor };
@@ -519,7 +533,8 @@ impl Watcher<'_> {
             Warning::Mesh(MeshWarning::Cloned { peer, addresses }) => (peer, addresses, true),
             _ => return Ok(()),
         };
-        if self.has(Defect::RivalUntold) {
+        // The intruder really is a second process under that id.
+        if self.has(Defect::RivalUntold) || addresses.iter().any(|address| is_intruder(address.ip())) {
             return Ok(());
         }
         ledger.rivals.accused(self.id, peer, addresses, is_copy, self.network.lock().now())

@@ -1,13 +1,19 @@
 //! A key takes over from another one: in two steps, on one replica after the other.
 
+use std::cmp::Reverse;
+
 use replink_frame::ReplicaId;
+use replink_transport::mesh::RETIRE_SPREAD;
 
 use super::cluster::Cluster;
 use super::defects::Defect;
 use super::faults::ROTATION_GAP;
-use super::network::{HostId, MILLISECOND};
+use super::network::{HostId, MILLISECOND, SECOND};
 use super::plan::REPLICAS;
 use replink_tests::random::Random;
+
+/// Longer than an acceptor waits for its dialer to renew a link with a retired key.
+const ACCEPTOR_LEAD: u64 = (2 * RETIRE_SPREAD.as_secs() + 1) * SECOND;
 
 /// How far the rotation has come.
 #[derive(Debug)]
@@ -15,20 +21,29 @@ pub(super) struct Rotation {
     /// Who is next, in both steps.
     order: Vec<HostId>,
     done: usize,
+    /// Whether acceptors drop the old key long before their dialers, so that it is the acceptor that closes each link.
+    acceptors_first: bool,
     pub(super) next_at: u64,
 }
 
 impl Cluster {
     /// A new key is offered with the old one accepted, then the old one is dropped.
     pub(super) fn begin_rotation(&mut self) {
-        if self.rotation.is_some() || self.migration.is_some() {
-            return;
+        if self.rotation.is_none() && self.migration.is_none() {
+            self.start_rotation(false);
         }
-        let order = two_rounds(&mut self.random);
+    }
+
+    /// Starts a rotation. See [`Rotation::acceptors_first`].
+    pub(super) fn start_rotation(&mut self, acceptors_first: bool) {
+        let mut order = two_rounds(&mut self.random);
+        if acceptors_first {
+            order[usize::from(REPLICAS)..].sort_unstable_by_key(|host| Reverse(host.0)); // H-1
+        }
         self.ledger.new_rotation();
         self.key += 1;
         self.network.lock().trace.count("rotation begins");
-        self.rotation = Some(Rotation { order, done: 0, next_at: self.now() });
+        self.rotation = Some(Rotation { order, done: 0, acceptors_first, next_at: self.now() });
     }
 
     /// The next replica takes its step.
@@ -43,6 +58,7 @@ impl Cluster {
         rotation.done += 1;
         let wait = match rotation.done {
             step if step == usize::from(REPLICAS) || step == rotation.order.len() => ROTATION_GAP,
+            _ if offers_new && rotation.acceptors_first => ACCEPTOR_LEAD,
             _ => self.random.between(0, 700) as u64 * MILLISECOND,
         };
         let mut state = self.network.lock();

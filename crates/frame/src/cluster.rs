@@ -1,15 +1,17 @@
+//! Cluster and replica ids.
+
 use core::fmt;
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// The 16 bytes that name a cluster on the wire: the first 16 of `hash(name)`.
+/// The 16-byte id of a cluster on the wire: a prefix of the hash of its name.
 ///
-/// This crate does not hash; `replink_handshake::cluster_id` derives it from the name.
+/// This crate does no hashing. Use `replink_handshake::cluster_id` to derive an id from a name.
 #[derive(
     FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned, Clone, Copy, PartialEq, Eq, Hash, Default,
 )]
 #[repr(transparent)]
-#[expect(clippy::exhaustive_structs, reason = "a number on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this value")]
 pub struct ClusterId(pub [u8; 16]);
 
 impl fmt::Display for ClusterId {
@@ -24,7 +26,8 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// A replica's number in its cluster, `0..=255`. The lower id of a pair dials ([H-1](crate::protocol#h-1)).
+/// A replica's id within its cluster, `0..=255`. In each pair, the replica with the lower id dials
+/// ([H-1](crate::protocol#h-1)).
 #[derive(
     FromBytes,
     IntoBytes,
@@ -41,7 +44,7 @@ impl fmt::Debug for ClusterId {
     Default,
 )]
 #[repr(transparent)]
-#[expect(clippy::exhaustive_structs, reason = "a number on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this value")]
 pub struct ReplicaId(pub u8);
 
 impl fmt::Display for ReplicaId {

@@ -1,31 +1,34 @@
+//! The command byte of a header, which identifies the type of a frame.
+
 use core::fmt;
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// What a frame is for: one byte of the header, open to every value.
+/// The type of a frame: one header byte, which may have any value.
 ///
-/// The transport understands the handshake and control commands; all others it carries
-/// without understanding them. The VSR names are a convenience for embedders.
+/// The transport interprets only the handshake and control commands, and delivers application commands
+/// unchanged. The Viewstamped Replication names are a convenience for embedders.
 #[derive(
     FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned, Clone, Copy, PartialEq, Eq, Hash, Default,
 )]
 #[repr(transparent)]
-#[expect(clippy::exhaustive_structs, reason = "a number on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this value")]
 pub struct Command(pub u8);
 
-/// Who a [`Command`] belongs to; every one of the 256 values is in exactly one class.
+/// The layer that owns a [`Command`]. Each of the 256 values is in exactly one class.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "each match has to say what a new class means to it")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every class, including any added later")]
 pub enum CommandClass {
     /// `0`: never valid on a link.
     Reserved,
-    /// The three handshake frames, valid only in the handshake (but for [H-9](crate::protocol#h-9)).
+    /// The three handshake frames. They are valid only during the handshake, except for a late reject
+    /// ([H-9](crate::protocol#h-9)).
     Handshake,
     /// `LinkPing`, `LinkPong`, `LinkGoodbye`: version 2 control frames.
     Control,
-    /// `248..=255` without a meaning yet: kept for the transport.
+    /// The unassigned values in `248..=255`, reserved for the transport.
     TransportReserved,
-    /// The embedder's, carried untouched.
+    /// Application commands, which the transport delivers unchanged.
     Embedder,
 }
 
@@ -34,7 +37,7 @@ macro_rules! commands {
         impl Command {
             $($(#[$doc])* pub const $name: Self = Self($value);)*
 
-            /// The usual name of a command that has one.
+            /// Returns the conventional name of the command, if it has one.
             pub const fn name(self) -> Option<&'static str> {
                 match self.0 {
                     $($value => Some($label),)*
@@ -46,11 +49,11 @@ macro_rules! commands {
 }
 
 commands! {
-    /// Liveness between replicas, the embedder's.
+    /// An application-level liveness check between replicas.
     PING = 1, "Ping";
     /// Answer to [`Command::PING`].
     PONG = 2, "Pong";
-    /// Liveness of a client.
+    /// A liveness check from a client.
     PING_CLIENT = 3, "PingClient";
     /// Answer to [`Command::PING_CLIENT`].
     PONG_CLIENT = 4, "PongClient";
@@ -70,7 +73,7 @@ commands! {
     DO_VIEW_CHANGE = 11, "DoViewChange";
     /// The new primary's log.
     START_VIEW = 12, "StartView";
-    /// A client's session ends.
+    /// The end of a client's session.
     EVICTION = 13, "Eviction";
     /// First handshake frame: the dialer's nonce.
     REPLICA_HELLO = 14, "ReplicaHello";
@@ -78,16 +81,16 @@ commands! {
     REPLICA_CHALLENGE = 15, "ReplicaChallenge";
     /// Third handshake frame: the dialer's MAC.
     REPLICA_FINISH = 16, "ReplicaFinish";
-    /// Liveness of the link itself.
+    /// The transport's own keepalive.
     LINK_PING = 250, "LinkPing";
     /// Answer to [`Command::LINK_PING`].
     LINK_PONG = 251, "LinkPong";
-    /// The sender leaves the link on purpose.
+    /// The sender is closing the link gracefully.
     LINK_GOODBYE = 252, "LinkGoodbye";
 }
 
 impl Command {
-    /// Whose command this is.
+    /// Returns the class of this command.
     pub const fn class(self) -> CommandClass {
         match self.0 {
             0 => CommandClass::Reserved,

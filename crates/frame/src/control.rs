@@ -1,3 +1,5 @@
+//! Control frames: ping, pong and goodbye (section 4).
+
 use core::fmt;
 use core::mem::{offset_of, size_of};
 
@@ -8,22 +10,22 @@ use crate::header::{HEADER_SIZE, HEADER_SIZE_U32, RESERVED_COMMAND_OFFSET, RESER
 use crate::replicated::{check_cluster, check_size};
 use crate::{ClusterId, Command, CommandClass, FrameError, GenericHeader, ReplicaId};
 
-/// The reserved bytes of a control frame (section 4).
+/// The layout of `reserved_command` in a control frame (section 4).
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned, Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(C)]
-#[expect(clippy::exhaustive_structs, reason = "a layout on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this layout")]
 pub struct ControlFields {
-    /// From 1, strictly increasing per direction.
+    /// Starts at 1 and strictly increases in each direction.
     pub counter: U64,
-    /// On a `LinkPong` the counter of the `LinkPing` that it answers, else 0.
+    /// In a `LinkPong`, the counter of the `LinkPing` that it answers. Otherwise 0.
     pub echo: U64,
-    /// On a `LinkGoodbye` why the sender leaves, else 0.
+    /// In a `LinkGoodbye`, the reason for closing. Otherwise 0.
     pub reason: GoodbyeReason,
-    /// Zero.
+    /// Must be zero.
     pub unused: [u8; 15],
-    /// Keyed with the direction's control key over the header with this field zeroed.
+    /// The MAC of the header with this field zeroed, under the direction's control key.
     pub mac: [u8; 32],
-    /// Zero.
+    /// Must be zero.
     pub tail: [u8; 64],
 }
 
@@ -37,28 +39,28 @@ const _: () = {
     assert!(offset_of!(ControlFields, tail) == 64);
 };
 
-/// Why a peer left with a `LinkGoodbye`. Total over `u8`.
+/// The reason in a `LinkGoodbye`. Any `u8` is valid, including codes that this version does not know.
 #[derive(
     FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned, Clone, Copy, PartialEq, Eq, Hash, Default,
 )]
 #[repr(transparent)]
-#[expect(clippy::exhaustive_structs, reason = "a number on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this value")]
 pub struct GoodbyeReason(pub u8);
 
 impl GoodbyeReason {
-    /// The process stops.
+    /// The process is stopping.
     pub const SHUTDOWN: Self = Self(0);
-    /// A newer link between the same two replicas took over.
+    /// A newer link between the same two replicas replaced this one.
     pub const SUPERSEDED: Self = Self(1);
     /// The link's key is no longer accepted.
     pub const KEY_RETIRED: Self = Self(2);
-    /// An operator asked for it.
+    /// An operator closed the link.
     pub const OPERATOR: Self = Self(3);
     /// The peer sent a frame above this end's limit ([F-1](crate::protocol#f-1)).
     pub const FRAME_TOO_LARGE: Self = Self(4);
-    /// The peer broke the protocol, or someone writes into its connection.
+    /// The peer violated the protocol, or an attacker injected data into the connection.
     pub const PROTOCOL_VIOLATION: Self = Self(5);
-    /// The peer sent what its role may not.
+    /// The peer sent a command that its role does not permit.
     pub const NOT_PERMITTED: Self = Self(6);
 }
 
@@ -83,8 +85,8 @@ impl fmt::Debug for GoodbyeReason {
     }
 }
 
-/// A control frame whose unused bytes are checked; whether its MAC and counter are right is
-/// for the holder of the session key to say.
+/// A well-formed control frame. Its MAC and counter are not verified here, because that needs the session
+/// key.
 ///
 /// ```
 /// use replink_frame::{ClusterId, Command, ControlFrame, GoodbyeReason, ReplicaId};
@@ -101,11 +103,12 @@ impl fmt::Debug for GoodbyeReason {
 pub struct ControlFrame(GenericHeader);
 
 impl ControlFrame {
-    /// Reads a control frame.
+    /// Parses a control frame.
     ///
     /// # Errors
     ///
-    /// [`FrameError`] for a wrong size, cluster or command, or a byte set that section 4 wants zero.
+    /// Returns a [`FrameError`] for a wrong size, cluster or command, or if a byte that section 4 leaves
+    /// unused is nonzero.
     pub fn parse(header: &GenericHeader, cluster: ClusterId) -> Result<Self, FrameError> {
         check_size(header, HEADER_SIZE_U32)?;
         check_cluster(header, cluster)?;
@@ -119,7 +122,7 @@ impl ControlFrame {
         }
     }
 
-    /// A control frame without its MAC. `release` and `sender` are this end's.
+    /// Creates a control frame with no counter or MAC yet. `sender` and `release` describe the local node.
     pub fn new(cluster: ClusterId, command: Command, sender: ReplicaId, release: u32) -> Self {
         debug_assert_eq!(command.class(), CommandClass::Control);
         let mut header = GenericHeader::new(cluster, command, 0);
@@ -128,22 +131,22 @@ impl ControlFrame {
         Self(header)
     }
 
-    /// The whole header.
+    /// Returns the whole header.
     pub fn header(&self) -> &GenericHeader {
         &self.0
     }
 
-    /// The fields of the reserved bytes.
+    /// Returns the control fields.
     pub fn fields(&self) -> &ControlFields {
         zerocopy::transmute_ref!(&self.0.reserved_command)
     }
 
-    /// The fields of the reserved bytes, to fill in.
+    /// Returns the control fields for modification.
     pub fn fields_mut(&mut self) -> &mut ControlFields {
         zerocopy::transmute_mut!(&mut self.0.reserved_command)
     }
 
-    /// The header as the MAC sees it: `mac` zeroed (section 4).
+    /// Returns the input to the MAC: the header with `mac` zeroed (section 4).
     pub fn authenticated_header(&self) -> GenericHeader {
         let mut copy = *self;
         copy.fields_mut().mac.zero();

@@ -1,17 +1,20 @@
+//! Errors from validating a header.
+
 use thiserror::Error;
 
 use crate::{ClusterId, Command, Status};
 
-/// Why 256 bytes are not the handshake frame that was expected. The peer is the culprit.
+/// The reason why 256 bytes from the peer are not the expected handshake frame.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum HandshakeFrameError {
-    /// [H-8](crate::protocol#h-8), [H-11](crate::protocol#h-11): known by its command, and this is another.
+    /// The frame has the wrong command for this step ([H-8](crate::protocol#h-8),
+    /// [H-11](crate::protocol#h-11)).
     #[error("peer sent {found} where the handshake expects {expected}")]
     UnexpectedCommand {
-        /// What the handshake's state waits for.
+        /// The command that this step expects.
         expected: Command,
-        /// What the header says.
+        /// The command in the header.
         found: Command,
     },
     /// [H-10](crate::protocol#h-10), [F-2](crate::protocol#f-2): handshake frames are header-only.
@@ -20,7 +23,7 @@ pub enum HandshakeFrameError {
         /// The `size` field, in bytes.
         found: u32,
     },
-    /// [H-6](crate::protocol#h-6): neither 0 (version 1) nor 2.
+    /// The version byte is neither 0 (version 1) nor 2 ([H-6](crate::protocol#h-6)).
     #[error("peer speaks handshake version byte {found}; this end knows 0 (version 1) and 2")]
     UnsupportedVersion {
         /// The byte at offset 65 of the reserved bytes.
@@ -35,7 +38,7 @@ pub enum HandshakeFrameError {
 }
 
 impl HandshakeFrameError {
-    /// The status that tells the peer ([H-11](crate::protocol#h-11)).
+    /// Returns the status to send in the reject ([H-11](crate::protocol#h-11)).
     pub const fn status(self) -> Status {
         match self {
             Self::UnexpectedCommand { .. } => Status::UNKNOWN_COMMAND,
@@ -45,9 +48,9 @@ impl HandshakeFrameError {
     }
 }
 
-/// Why a header is no valid frame of an authenticated link.
+/// The reason why a header is invalid on an established link.
 ///
-/// On receive the peer is the culprit; on send the embedder that filled the header in.
+/// On receive, the peer caused the error. On send, the caller that built the header did.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum FrameError {
@@ -59,21 +62,21 @@ pub enum FrameError {
         /// The link's frame limit, in bytes.
         limit: u32,
     },
-    /// [F-3](crate::protocol#f-3): the frame is another cluster's.
+    /// [F-3](crate::protocol#f-3): the frame belongs to another cluster.
     #[error("frame names cluster {found}; this link belongs to {expected}")]
     Cluster {
         /// This link's cluster.
         expected: ClusterId,
-        /// The header's.
+        /// The cluster id in the header.
         found: ClusterId,
     },
-    /// Section 1.1: 0, a handshake command, or one that is the transport's own.
+    /// The command is 0, a handshake command, or otherwise reserved for the transport (section 1.1).
     #[error("{found} is not valid here")]
     Command {
         /// The header's command.
         found: Command,
     },
-    /// Section 1: the transport's reserved bytes, or a control frame's unused ones, are not zero.
+    /// A byte that is reserved for the transport, or unused in a control frame, is nonzero (section 1).
     #[error("byte {offset} of the header must be zero")]
     UnusedByte {
         /// Offset from the frame's first byte, `0..256`.

@@ -1,25 +1,27 @@
+//! The feature flags of a link.
+
 use core::fmt;
 use core::ops::{BitAnd, BitOr};
 
-/// The link features that a handshake negotiates (section 2). Unknown bits survive.
+/// The link features that a handshake negotiates (section 2). Unknown bits are preserved.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
-#[expect(clippy::exhaustive_structs, reason = "a number on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this value")]
 pub struct Flags(pub u16);
 
 impl Flags {
     /// No feature.
     pub const NONE: Self = Self(0);
-    /// X25519 shares are exchanged and bound into the session key ([K-4](crate::protocol#k-4)).
+    /// Forward secrecy: the session key includes an X25519 exchange ([K-4](crate::protocol#k-4)).
     pub const EPHEMERAL: Self = Self(4);
-    /// What follows the handshake is encrypted and proved, record by record (section 5).
+    /// All traffic after the handshake is sent in encrypted, authenticated records (section 5).
     pub const SEALED: Self = Self(8);
 
-    /// Whether every flag of `other` is set here.
+    /// Returns whether every flag in `other` is set in `self`.
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// These but for those of `other`.
+    /// Returns these flags with those in `other` cleared.
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
@@ -70,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_of_flags() {
+    fn contains_and_without_are_set_operations() {
         let both = Flags::EPHEMERAL | Flags::SEALED;
         assert_eq!(both, Flags(12));
         for (whole, part, contained, rest) in [

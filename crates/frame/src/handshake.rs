@@ -1,4 +1,4 @@
-//! The three handshake frames (section 2), each a type of its own.
+//! The three handshake frames (section 2): [`Hello`], [`Challenge`] and [`Finish`].
 
 use core::fmt;
 use core::mem::{offset_of, size_of};
@@ -9,12 +9,13 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use crate::header::{HEADER_SIZE, HEADER_SIZE_U32, RESERVED_COMMAND_OFFSET, RESERVED_FRAME_OFFSET};
 use crate::{ClusterId, Command, Flags, GenericHeader, HandshakeFrameError, ReplicaId, Status, Version};
 
-/// Names a key without revealing it: 8 bytes derived from the secret ([H-5](crate::protocol#h-5)). Public.
+/// The public id of a key: 8 bytes derived from the secret that reveal nothing about it
+/// ([H-5](crate::protocol#h-5)).
 #[derive(
     FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned, Clone, Copy, PartialEq, Eq, Hash, Default,
 )]
 #[repr(transparent)]
-#[expect(clippy::exhaustive_structs, reason = "a number on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this value")]
 pub struct KeyId(pub [u8; 8]);
 
 impl fmt::Display for KeyId {
@@ -29,32 +30,33 @@ impl fmt::Debug for KeyId {
     }
 }
 
-/// The reserved bytes of a handshake frame (section 2). Version 1 uses the first three fields.
+/// The layout of `reserved_command` in a handshake frame (section 2). Version 1 uses only the first three
+/// fields.
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned, Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(C)]
-#[expect(clippy::exhaustive_structs, reason = "a layout on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this layout")]
 pub struct HandshakeFields {
     /// The sender's nonce; zero on a Finish and on an unauthenticated reject.
     pub nonce: [u8; 32],
     /// The sender's MAC; zero on a Hello and on an unauthenticated reject.
     pub mac: [u8; 32],
-    /// 0, or on a Challenge why it is a reject.
+    /// 0, except in a reject, which is a Challenge with a nonzero status.
     pub status: Status,
     /// 0 for version 1, or 2.
     pub version: u8,
-    /// Offered on a Hello, selected on the others.
+    /// The offered flags in a Hello, and the selected flags in the other frames.
     pub flags: U16,
-    /// On Busy and Draining: when to come back, in milliseconds.
+    /// In a `busy` or `draining` reject, how long to wait before retrying, in milliseconds.
     pub retry_after_ms: U32,
     /// The key that the dialer uses.
     pub key_id: KeyId,
     /// The X25519 share when [`Flags::EPHEMERAL`] is offered or selected.
     pub ephemeral: [u8; 32],
-    /// Drawn once when the sender's process started.
+    /// A random number that identifies the sender's process.
     pub incarnation: U64,
-    /// Which of the pair's parallel links this is.
+    /// The link's index among the parallel links between the two replicas.
     pub lane: U16,
-    /// Zero.
+    /// Must be zero.
     pub unused: [u8; 6],
 }
 
@@ -74,20 +76,20 @@ const _: () = {
 };
 
 impl HandshakeFields {
-    /// The reserved bytes of any header as these fields, without a copy or a check.
+    /// Views the `reserved_command` of any header as handshake fields, without copying or validating.
     pub fn view(header: &GenericHeader) -> &Self {
         zerocopy::transmute_ref!(&header.reserved_command)
     }
 
-    /// The offered or selected flags.
+    /// Returns the offered or selected flags.
     pub fn flags(&self) -> Flags {
         Flags(self.flags.get())
     }
 }
 
-/// Which fields a frame may use.
+/// The fields that may be nonzero in a given frame.
 #[expect(clippy::struct_excessive_bools, reason = "one row of the table in section 2")]
-struct Use {
+struct UsedFields {
     nonce: bool,
     mac: bool,
     status: bool,
@@ -96,12 +98,11 @@ struct Use {
     ephemeral: bool,
 }
 
-/// Checks in the order of H-11 as far as it concerns the frame alone: command, size, version,
-/// unused bytes.
+/// Runs the checks of H-11 that need only the frame, in order: command, size, version, unused bytes.
 fn check(
     header: &GenericHeader,
     expected: Command,
-    used: impl FnOnce(&HandshakeFields) -> Use,
+    used: impl FnOnce(&HandshakeFields) -> UsedFields,
 ) -> Result<(), HandshakeFrameError> {
     if header.command != expected {
         return Err(HandshakeFrameError::UnexpectedCommand { expected, found: header.command }); // H-8
@@ -114,7 +115,7 @@ fn check(
         .ok_or(HandshakeFrameError::UnsupportedVersion { found: fields.version })?; // H-6
     let used = used(fields);
 
-    // H-10, field by field, in the order of the bytes.
+    // H-10: find the first nonzero unused byte, in offset order.
     let field = |offset: usize, len: usize, in_use: bool| {
         let from = RESERVED_COMMAND_OFFSET + offset;
         if in_use { None } else { header.first_nonzero(from, from + len) }
@@ -152,19 +153,19 @@ macro_rules! handshake_frame {
             /// This frame's command.
             pub const COMMAND: Command = $command;
 
-            /// Reads the frame.
+            /// Parses and validates the frame.
             ///
             /// # Errors
             ///
-            /// The first that fails of command, size, version and unused bytes ([H-10](crate::protocol#h-10),
-            /// [H-11](crate::protocol#h-11)).
+            /// Returns the first failed check, in the order command, size, version, unused bytes
+            /// ([H-10](crate::protocol#h-10), [H-11](crate::protocol#h-11)).
             pub fn parse(bytes: &[u8; HEADER_SIZE]) -> Result<Self, HandshakeFrameError> {
                 let header = GenericHeader::view(bytes);
                 check(header, $command, $used)?;
                 Ok(Self(*header))
             }
 
-            /// A frame of `version` from `sender`; all that is not named here is zero.
+            /// Creates a frame from `sender` with all other fields zero.
             pub fn new(cluster: ClusterId, sender: ReplicaId, version: Version) -> Self {
                 let mut header = GenericHeader::new(cluster, $command, 0);
                 header.replica = sender;
@@ -173,19 +174,19 @@ macro_rules! handshake_frame {
                 frame
             }
 
-            /// The handshake version that the frame speaks.
+            /// Returns the handshake version of the frame.
             pub fn version(&self) -> Version {
-                // `parse` and `new` admit no other byte; a version written by hand through
-                // `fields_mut` reads as the newest.
+                // `parse` and `new` allow only known versions. An unknown one written through `fields_mut`
+                // reads as the newest.
                 Version::from_wire(self.fields().version).unwrap_or(Version::V2)
             }
 
-            /// The whole header.
+            /// Returns the whole header.
             pub fn header(&self) -> &GenericHeader {
                 &self.0
             }
 
-            /// The sender's software release; zero in version 1.
+            /// Returns the sender's software release, which is zero in version 1.
             pub fn release(&self) -> u32 {
                 self.0.release.get()
             }
@@ -195,32 +196,32 @@ macro_rules! handshake_frame {
                 self.0.release = release.into();
             }
 
-            /// The replica that the frame says it is from.
+            /// Returns the replica id that the sender claims.
             pub fn sender(&self) -> ReplicaId {
                 self.0.replica
             }
 
-            /// The cluster that the frame names.
+            /// Returns the cluster id.
             pub fn cluster(&self) -> ClusterId {
                 self.0.cluster
             }
 
-            /// The fields of the reserved bytes.
+            /// Returns the handshake fields.
             pub fn fields(&self) -> &HandshakeFields {
                 HandshakeFields::view(&self.0)
             }
 
-            /// The fields of the reserved bytes, to fill in.
+            /// Returns the handshake fields for modification.
             pub fn fields_mut(&mut self) -> &mut HandshakeFields {
                 zerocopy::transmute_mut!(&mut self.0.reserved_command)
             }
 
-            /// The 256 bytes for the wire.
+            /// Returns the frame's 256 bytes.
             pub fn bytes(&self) -> &[u8; HEADER_SIZE] {
                 self.0.bytes()
             }
 
-            /// `zero(f)` of [H-5](crate::protocol#h-5): the frame with its mac field zeroed.
+            /// Returns a copy with the `mac` field zeroed: `zero(f)` in [H-5](crate::protocol#h-5).
             pub fn without_mac(&self) -> Self {
                 let mut copy = *self;
                 copy.fields_mut().mac = [0; 32];
@@ -247,8 +248,8 @@ macro_rules! handshake_frame {
 }
 
 handshake_frame! {
-    /// The dialer's first frame: its nonce and what it offers.
-    Hello, Command::REPLICA_HELLO, |fields| Use {
+    /// The dialer's first frame, with its nonce and the features that it offers.
+    Hello, Command::REPLICA_HELLO, |fields| UsedFields {
         nonce: true,
         mac: false,
         status: false,
@@ -259,17 +260,17 @@ handshake_frame! {
 }
 
 handshake_frame! {
-    /// The acceptor's answer: nonce, MAC and what it selects; or a reject, which is the same
-    /// frame with a nonzero status ([H-7](crate::protocol#h-7)).
+    /// The acceptor's reply, with its nonce, its MAC and the features that it selects. With a nonzero status,
+    /// this frame is a reject ([H-7](crate::protocol#h-7)).
     Challenge, Command::REPLICA_CHALLENGE, |fields| {
         let ok = fields.status.is_ok();
         let authenticated = ok || fields.version == Version::V2.wire();
-        Use {
+        UsedFields {
             nonce: authenticated,
             mac: authenticated,
             status: true,
             flags: ok,
-            // A code we do not know may have its own reason to say when to come back.
+            // A status from a newer protocol version may also carry a retry delay.
             retry_after: fields.status.carries_retry() || fields.status.name().is_none(), // D-8
             ephemeral: ok && fields.flags().contains(Flags::EPHEMERAL),
         }
@@ -277,8 +278,8 @@ handshake_frame! {
 }
 
 handshake_frame! {
-    /// The dialer's proof.
-    Finish, Command::REPLICA_FINISH, |_| Use {
+    /// The dialer's last frame, with the MAC that authenticates it.
+    Finish, Command::REPLICA_FINISH, |_| UsedFields {
         nonce: false,
         mac: true,
         status: false,
@@ -294,12 +295,12 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-    fn offsets_that_must_be_zero(
+    fn assert_zero_bytes_are_checked(
         valid: &[u8; 256],
         parse: impl Fn(&[u8; 256]) -> Result<(), HandshakeFrameError>,
     ) {
-        // Everything but the cluster, size, command, replica and the fields that the caller filled
-        // with a nonzero byte must be refused when set.
+        // Setting any zero byte must fail, except in the cluster, size, command, replica and version fields.
+        // Callers fill the other valid fields with nonzero bytes to exempt them.
         let exempt = |i: usize| {
             (32..52).contains(&i) || i == 60 || i == 61 || i == 128 + offset_of!(HandshakeFields, version)
         };
@@ -318,7 +319,7 @@ mod tests {
         let mut hello = Hello::new(CLUSTER, ReplicaId(1), Version::V1);
         hello.fields_mut().nonce = [9; 32];
         assert_eq!(Hello::parse(hello.bytes()), Ok(hello));
-        offsets_that_must_be_zero(hello.bytes(), |b| Hello::parse(b).map(drop));
+        assert_zero_bytes_are_checked(hello.bytes(), |b| Hello::parse(b).map(drop));
     }
 
     #[test]
@@ -334,7 +335,7 @@ mod tests {
             ..*finish.fields()
         };
         assert_eq!(Finish::parse(finish.bytes()), Ok(finish));
-        offsets_that_must_be_zero(finish.bytes(), |b| Finish::parse(b).map(drop));
+        assert_zero_bytes_are_checked(finish.bytes(), |b| Finish::parse(b).map(drop));
     }
 
     #[test]
@@ -342,11 +343,11 @@ mod tests {
         let mut reject = Challenge::new(CLUSTER, ReplicaId(2), Version::V1);
         reject.fields_mut().status = Status::CLUSTER_MISMATCH;
         assert_eq!(Challenge::parse(reject.bytes()), Ok(reject));
-        offsets_that_must_be_zero(reject.bytes(), |b| Challenge::parse(b).map(drop));
+        assert_zero_bytes_are_checked(reject.bytes(), |b| Challenge::parse(b).map(drop));
     }
 
     #[test]
-    fn retry_after_belongs_to_busy_draining_and_the_unknown() {
+    fn retry_after_is_allowed_only_for_busy_draining_and_unknown_statuses() {
         let parse_with = |code| {
             let mut reject = Challenge::new(CLUSTER, ReplicaId(2), Version::V2);
             reject.fields_mut().status = Status(code);
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn share_only_with_the_flag() {
+    fn ephemeral_share_requires_the_ephemeral_flag() {
         let mut hello = Hello::new(CLUSTER, ReplicaId(0), Version::V2);
         hello.fields_mut().ephemeral = [5; 32];
         assert_eq!(Hello::parse(hello.bytes()), Err(HandshakeFrameError::UnusedByte { offset: 208 }));

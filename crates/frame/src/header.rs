@@ -1,3 +1,5 @@
+//! The 256-byte header that starts every frame.
+
 use core::fmt;
 use core::mem::{align_of, offset_of, size_of};
 
@@ -6,56 +8,56 @@ use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligne
 
 use crate::{ClusterId, Command, ReplicaId};
 
-/// Bytes of a frame's header.
+/// The size of a frame header, in bytes.
 pub const HEADER_SIZE: usize = 256;
-/// [`HEADER_SIZE`] as the `size` field counts it.
+/// [`HEADER_SIZE`] in the type of the `size` field.
 pub(crate) const HEADER_SIZE_U32: u32 = 256;
 const _: () = assert!(HEADER_SIZE_U32 as usize == HEADER_SIZE);
-/// Where the transport's reserved bytes begin: 66 of them.
+/// The offset of `reserved_frame`: 66 bytes reserved for the transport.
 pub const RESERVED_FRAME_OFFSET: usize = 62;
-/// Where the command's reserved bytes begin: 128 of them.
+/// The offset of `reserved_command`: 128 bytes whose meaning depends on the command.
 pub const RESERVED_COMMAND_OFFSET: usize = 128;
 
-/// The header of every frame (section 1): a view of any 256 bytes, in place.
+/// The header of every frame (section 1). Any 256 bytes can be viewed as a header in place.
 ///
-/// All integers are little-endian and the alignment is 1. Nothing is validated here;
-/// the typed views of this crate do that.
+/// Integers are little-endian and the alignment is 1. This type validates nothing; the typed views in this
+/// crate do.
 ///
 /// ```
 /// use replink_frame::{ClusterId, Command, GenericHeader};
 ///
 /// let mut header = GenericHeader::new(ClusterId([7; 16]), Command::PREPARE, 4096);
-/// header.view = 3.into(); // the embedder's
-/// let received = GenericHeader::view(header.bytes()); // these 256 bytes, where they are
+/// header.view = 3.into(); // an application field
+/// let received = GenericHeader::view(header.bytes()); // no copy
 /// assert_eq!((received.view.get(), received.body_len()), (3, 4096));
 /// ```
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned, Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
-#[expect(clippy::exhaustive_structs, reason = "a layout on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this layout")]
 pub struct GenericHeader {
-    /// The embedder's; the transport never writes it.
+    /// For the embedder's use. The transport never writes it.
     pub checksum: [u8; 16],
-    /// The embedder's; the transport never writes it.
+    /// For the embedder's use. The transport never writes it.
     pub checksum_body: [u8; 16],
     /// The cluster that the frame belongs to ([F-3](crate::protocol#f-3)).
     pub cluster: ClusterId,
-    /// Header and body, in bytes, at least 256 ([F-1](crate::protocol#f-1)).
+    /// The size of header plus body, in bytes; at least 256 ([F-1](crate::protocol#f-1)).
     pub size: U32,
     /// The embedder's view number.
     pub view: U32,
     /// The embedder's software release.
     pub release: U32,
-    /// What the frame is for.
+    /// The type of the frame.
     pub command: Command,
-    /// The sender on handshake and control frames, else the embedder's.
+    /// The sender, in handshake and control frames. Otherwise for the embedder's use.
     pub replica: ReplicaId,
-    /// The transport's: zero ([F-4](crate::protocol#f-4)).
+    /// Reserved for the transport; must be zero ([F-4](crate::protocol#f-4)).
     pub reserved_frame: [u8; 66],
-    /// Per command: handshake and control frames use it, else the embedder's.
+    /// The fields of a handshake or control frame. Otherwise for the embedder's use.
     pub reserved_command: [u8; 128],
 }
 
-// The table of section 1, byte for byte.
+// Checks the layout against the table in section 1.
 const _: () = {
     assert!(size_of::<GenericHeader>() == HEADER_SIZE);
     assert!(align_of::<GenericHeader>() == 1);
@@ -72,13 +74,12 @@ const _: () = {
 };
 
 impl GenericHeader {
-    /// A header with every byte zero but `cluster`, `command` and `size`.
-    ///
-    /// `body_len` is the body's length in bytes.
+    /// Creates a header for a body of `body_len` bytes. Every field but `cluster`, `command` and `size` is
+    /// zero.
     ///
     /// # Panics
     ///
-    /// If header and body together do not fit in the 32-bit `size`: no link carries such a frame.
+    /// Panics if the frame size does not fit in 32 bits. No link can carry such a frame.
     pub fn new(cluster: ClusterId, command: Command, body_len: usize) -> Self {
         let size = u32::try_from(HEADER_SIZE + body_len).expect("a frame is smaller than 4 GiB");
         let mut header = Self::new_zeroed();
@@ -88,41 +89,41 @@ impl GenericHeader {
         header
     }
 
-    /// The bytes as a header, without a copy.
+    /// Views `bytes` as a header, without copying.
     pub fn view(bytes: &[u8; HEADER_SIZE]) -> &Self {
         zerocopy::transmute_ref!(bytes)
     }
 
-    /// Reads any 256 bytes as a header in place, to be changed.
+    /// Views `bytes` as a mutable header, without copying.
     pub fn view_mut(bytes: &mut [u8; HEADER_SIZE]) -> &mut Self {
         zerocopy::transmute_mut!(bytes)
     }
 
-    /// The header's bytes, without a copy.
+    /// Returns the header's bytes, without copying.
     pub fn bytes(&self) -> &[u8; HEADER_SIZE] {
         zerocopy::transmute_ref!(self)
     }
 
-    /// Bytes of body that `size` announces; 0 for a `size` below 256.
+    /// Returns the body length that `size` announces, or 0 if `size` is below 256.
     pub fn body_len(&self) -> usize {
         (self.size.get() as usize).saturating_sub(HEADER_SIZE)
     }
 
-    /// Offset of the first byte that is not zero in `from..to` of the header.
-    // Inlined, its bounds are known, and it is a few vector instructions.
+    /// Returns the offset of the first nonzero header byte in `from..to`.
+    // Inlining makes the bounds constant, so this compiles to a few vector instructions.
     #[inline]
     pub(crate) fn first_nonzero(&self, from: usize, to: usize) -> Option<usize> {
         let bytes = &self.bytes()[from..to];
         if bytes.iter().fold(0, |all, byte| all | byte) == 0 {
             return None;
         }
-        search(bytes, from)
+        locate_nonzero(bytes, from)
     }
 }
 
-/// For the error only.
+/// Locates the nonzero byte. Runs only on the error path.
 #[cold]
-fn search(bytes: &[u8], from: usize) -> Option<usize> {
+fn locate_nonzero(bytes: &[u8], from: usize) -> Option<usize> {
     bytes.iter().position(|&byte| byte != 0).map(|index| from + index)
 }
 

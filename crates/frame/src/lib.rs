@@ -1,8 +1,7 @@
-//! The frame that travels on a replica link: a 256-byte header and an optional body.
+//! The frame format of a replica link: a 256-byte header and an optional body.
 //!
-//! Everything here is a *view* of bytes. [`GenericHeader`] is little-endian with
-//! alignment 1, so any 256 bytes are a header, in place and without a copy; what the
-//! bytes mean is decided by the typed views:
+//! [`GenericHeader`] is little-endian with alignment 1, so any 256 bytes can be viewed as a header without
+//! copying. Typed views validate and interpret it:
 //!
 //! | bytes with command | are read as | rule |
 //! |---|---|---|
@@ -10,8 +9,8 @@
 //! | `LinkPing`, `LinkPong`, `LinkGoodbye` | [`ControlFrame`] | section 4 |
 //! | everything else | [`ReplicatedHeader`] | [F-1](crate::protocol#f-1), [F-3](crate::protocol#f-3) |
 //!
-//! The types do not convert into one another: a handshake frame can never be mistaken
-//! for a replicated one. Rules are cited as in [`protocol`].
+//! These types do not convert into one another, so a handshake frame cannot be mistaken for an application
+//! frame. Section and rule numbers refer to the [`protocol`].
 //!
 //! ```
 //! use replink_frame::{ClusterId, Command, GenericHeader, Hello, ReplicaId, ReplicatedHeader, Version};
@@ -19,9 +18,9 @@
 //! let cluster = ClusterId([7; 16]);
 //! let hello = Hello::new(cluster, ReplicaId(1), Version::V2);
 //! assert_eq!(Hello::parse(hello.bytes()), Ok(hello));
-//! // The same bytes are no frame of the embedder's,
+//! // A Hello is not a valid application frame,
 //! assert!(ReplicatedHeader::check(hello.header(), cluster, 4096, Version::V2).is_err());
-//! // and one of the embedder's is no Hello.
+//! // and an application frame is not a Hello.
 //! let prepare = GenericHeader::new(cluster, Command::PREPARE, 0);
 //! assert!(Hello::parse(prepare.bytes()).is_err());
 //! assert!(ReplicatedHeader::check(&prepare, cluster, 4096, Version::V2).is_ok());
@@ -44,7 +43,7 @@ mod status;
 mod version;
 
 #[doc = include_str!("protocol.md")]
-#[allow(clippy::doc_markdown, reason = "its words are those of the page, for whatever language")]
+#[allow(clippy::doc_markdown, reason = "the specification is language-neutral Markdown, not rustdoc")]
 pub mod protocol {}
 
 pub use cluster::{ClusterId, ReplicaId};
@@ -58,7 +57,7 @@ pub use replicated::ReplicatedHeader;
 pub use status::Status;
 pub use version::Version;
 
-/// The program of the README.
+/// Runs the README's example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

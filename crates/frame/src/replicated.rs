@@ -1,13 +1,15 @@
+//! Validation of the header of an application frame.
+
 use core::ops::Deref;
 
 use crate::header::{HEADER_SIZE_U32, RESERVED_COMMAND_OFFSET, RESERVED_FRAME_OFFSET};
 use crate::{ClusterId, CommandClass, FrameError, GenericHeader, Version};
 
-/// The header of one of the embedder's frames, checked: its `size` is within the limit, the
-/// cluster is the link's, and the command is one that the embedder may use.
+/// The validated header of an application frame. Its `size` is within the limit, its cluster matches the
+/// link, and its command is one that the embedder may use.
 ///
-/// It dereferences to [`GenericHeader`]. Only a check makes one, so a handshake or control
-/// frame can't be passed for it.
+/// It dereferences to [`GenericHeader`]. Only [`check`](Self::check) creates one, so it is never a handshake
+/// or control frame.
 ///
 /// ```
 /// use replink_frame::{ClusterId, Command, FrameError, GenericHeader, ReplicatedHeader, Version};
@@ -24,13 +26,13 @@ use crate::{ClusterId, CommandClass, FrameError, GenericHeader, Version};
 pub struct ReplicatedHeader<'a>(&'a GenericHeader);
 
 impl<'a> ReplicatedHeader<'a> {
-    /// Checks what must hold for every embedder's frame, in either direction, on a link of `version`.
+    /// Validates the header of an application frame, sent or received, on a link of `version`.
     ///
-    /// `frame_limit` is in bytes, header included.
+    /// `frame_limit` is in bytes and includes the header.
     ///
     /// # Errors
     ///
-    /// The first rule that the header breaks, in the order size ([F-1](crate::protocol#f-1)), cluster
+    /// Returns the first failed check, in the order size ([F-1](crate::protocol#f-1)), cluster
     /// ([F-3](crate::protocol#f-3)), command (section 1.1), reserved bytes ([F-4](crate::protocol#f-4)).
     #[inline]
     pub fn check(
@@ -45,7 +47,7 @@ impl<'a> ReplicatedHeader<'a> {
             return Err(FrameError::Command { found: header.command });
         }
         if version == Version::V1 {
-            return Ok(Self(header)); // F-4: carried as they are
+            return Ok(Self(header)); // F-4: version 1 passes the reserved bytes through unchecked.
         }
         match header.first_nonzero(RESERVED_FRAME_OFFSET, RESERVED_COMMAND_OFFSET) {
             Some(offset) => Err(FrameError::UnusedByte { offset }),
@@ -61,13 +63,13 @@ impl Deref for ReplicatedHeader<'_> {
     }
 }
 
-/// F-1.
+/// F-1: the frame size must be between the header size and `limit`.
 pub(crate) fn check_size(header: &GenericHeader, limit: u32) -> Result<(), FrameError> {
     let found = header.size.get();
     if (HEADER_SIZE_U32..=limit).contains(&found) { Ok(()) } else { Err(FrameError::Size { found, limit }) }
 }
 
-/// F-3.
+/// F-3: the frame must carry the link's cluster id.
 pub(crate) fn check_cluster(header: &GenericHeader, expected: ClusterId) -> Result<(), FrameError> {
     if header.cluster == expected {
         Ok(())

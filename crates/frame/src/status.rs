@@ -1,10 +1,12 @@
+//! The status codes of a handshake reject, with advice for operators.
+
 use core::fmt;
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// The status byte of a `ReplicaChallenge` (section 2.1): 0 is ok, all else is a reject.
+/// The status byte of a `ReplicaChallenge` (section 2.1). 0 means success, and any other value is a reject.
 ///
-/// Total over `u8`: a code that this version does not know is a reject that keeps its number.
+/// Any `u8` is valid. An unknown code is treated as a reject and keeps its number.
 #[derive(
     FromBytes,
     IntoBytes,
@@ -21,7 +23,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
     Default,
 )]
 #[repr(transparent)]
-#[expect(clippy::exhaustive_structs, reason = "a number on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this value")]
 pub struct Status(pub u8);
 
 macro_rules! statuses {
@@ -29,7 +31,7 @@ macro_rules! statuses {
         impl Status {
             $(#[doc = concat!("`", $label, "`: ", $advice)] pub const $name: Self = Self($value);)*
 
-            /// The name of a code that has one.
+            /// Returns the name of the status, if it is known.
             pub const fn name(self) -> Option<&'static str> {
                 match self.0 {
                     $($value => Some($label),)*
@@ -37,7 +39,7 @@ macro_rules! statuses {
                 }
             }
 
-            /// What the one who reads the log should look at.
+            /// Returns troubleshooting advice for logs.
             pub const fn advice(self) -> &'static str {
                 match self.0 {
                     $($value => $advice,)*
@@ -67,18 +69,18 @@ statuses! {
 }
 
 impl Status {
-    /// Whether the code accepts the handshake.
+    /// Returns whether the status accepts the handshake.
     pub const fn is_ok(self) -> bool {
         self.0 == 0
     }
 
-    /// The code that carries this reason to a version 1 peer: 0 to 5 keep theirs, all else is
+    /// Returns the status to send to a version 1 peer. Codes 0 to 5 are unchanged, and all others become
     /// [`Status::UNKNOWN_COMMAND`] (section 2.1).
     pub const fn to_v1(self) -> Self {
         if self.0 <= 5 { self } else { Self::UNKNOWN_COMMAND }
     }
 
-    /// Whether a reject with this code may carry a `retry_after_ms`.
+    /// Returns whether a reject with this status may carry `retry_after_ms`.
     pub const fn carries_retry(self) -> bool {
         self.0 == Self::BUSY.0 || self.0 == Self::DRAINING.0
     }
@@ -101,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn total_over_u8() {
+    fn every_byte_is_a_consistent_status() {
         for code in 0..=255 {
             let status = Status(code);
             assert_eq!(status.name().is_some(), code <= 14);

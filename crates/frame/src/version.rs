@@ -1,8 +1,11 @@
+//! The protocol version and its encoding on the wire.
+
 use core::fmt;
 
-/// The handshake version of a link. It is asked for and answered, never guessed ([H-6](crate::protocol#h-6)).
+/// The protocol version of a link. The dialer requests one explicitly, and there is no fallback
+/// ([H-6](crate::protocol#h-6)).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "each match has to say what a new version means to it")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every version, including any added later")]
 pub enum Version {
     /// The interoperability profile: no flags, no session key, no control frames ([H-13](crate::protocol#h-13)).
     V1,
@@ -11,7 +14,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// The byte at offset 65 of a handshake frame's reserved bytes.
+    /// Returns the wire encoding: the byte at offset 65 of a handshake frame's `reserved_command`.
     pub const fn wire(self) -> u8 {
         match self {
             Self::V1 => 0,
@@ -19,7 +22,7 @@ impl Version {
         }
     }
 
-    /// The version that a wire byte stands for; `None` for one this crate does not speak.
+    /// Decodes a version byte. Returns `None` for an unknown version.
     pub const fn from_wire(byte: u8) -> Option<Self> {
         match byte {
             0 => Some(Self::V1),
@@ -28,7 +31,7 @@ impl Version {
         }
     }
 
-    /// 1 or 2, as configured and shown to people.
+    /// Returns 1 or 2, the number used in configuration and messages.
     pub const fn number(self) -> u8 {
         match self {
             Self::V1 => 1,
@@ -47,9 +50,9 @@ impl fmt::Display for Version {
 mod tests {
     use super::*;
 
-    /// H-6: every byte but two is a version that nobody speaks.
+    /// H-6: only the bytes 0 and 2 are versions.
     #[test]
-    fn a_byte_is_one_version_or_none() {
+    fn only_known_version_bytes_decode() {
         for byte in 0..=u8::MAX {
             let expected = match byte {
                 0 => Some(Version::V1),

@@ -11,24 +11,24 @@ use replink_frame::{
 };
 
 use crate::authenticated::{Authentication, Peer, Side};
-use crate::dialer_reject::{self, Refused};
+use crate::dialer_reject::{self, DialerRejectContext};
 use crate::fresh::has_low_order;
-use crate::key_bytes::{KeyBytes, wiping};
+use crate::key_bytes::{KeyBytes, with_stack_wipe};
 use crate::mac::{Direction, TranscriptV1, acceptor_v2, dialer_v2, session_key};
-use crate::reject_frame::{RejectProof, RejectReason, reject};
+use crate::reject_frame::{RejectAuth, RejectReason, reject};
 use crate::secret::Pair;
 use crate::{
     AcceptFailed, Authenticated, ChannelBinding, EphemeralSecret, FlagPolicy, Fresh, Key, KeyRing, Local,
     Rejected, Roster, Session,
 };
 
-/// How this node answers those who connect.
+/// The settings of an [`Acceptor`].
 ///
 /// Callers may build this struct with a literal, so it will never gain a field.
 #[derive(Clone, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "released code builds it with a literal")]
 pub struct AcceptorConfig {
-    /// Who this node is.
+    /// This node's identity.
     pub local: Local,
     /// The keys that peers may use ([K-2](crate::protocol#k-2)).
     pub ring: Arc<KeyRing>,
@@ -36,30 +36,31 @@ pub struct AcceptorConfig {
     pub roster: Roster,
     /// The lowest version to accept ([H-6](crate::protocol#h-6)).
     pub min_version: Version,
-    /// What to select and what to insist on.
+    /// The link features to support and to require.
     pub flags: FlagPolicy,
-    /// The peers' software releases to talk to; not asked in version 1.
+    /// The accepted range of peer software releases. Version 1 does not check it.
     pub releases: RangeInclusive<u32>,
 }
 
 impl AcceptorConfig {
-    /// Version 2 only, peers of any release, links without further protection.
+    /// Creates a configuration for version 2 only that accepts any release and supports no link features, so
+    /// links are not sealed.
     pub fn new(local: Local, ring: Arc<KeyRing>, roster: Roster) -> Self {
         let (flags, releases) = (FlagPolicy::default(), 0..=u32::MAX);
         Self { local, ring, roster, min_version: Version::V2, flags, releases }
     }
 
-    /// The same with this lowest version.
+    /// Sets the lowest accepted protocol version.
     pub fn min_version(self, min_version: Version) -> Self {
         Self { min_version, ..self }
     }
 
-    /// The same with this policy.
+    /// Sets the link features to support and to require.
     pub fn flags(self, flags: FlagPolicy) -> Self {
         Self { flags, ..self }
     }
 
-    /// The same for peers of these releases.
+    /// Sets the accepted range of peer releases.
     pub fn releases(self, releases: RangeInclusive<u32>) -> Self {
         Self { releases, ..self }
     }
@@ -69,20 +70,20 @@ impl AcceptorConfig {
 #[derive(Clone, Debug)]
 pub struct Acceptor(Arc<AcceptorConfig>);
 
-/// Whether this node has room for one more link. The last check of a Hello ([H-11](crate::protocol#h-11)).
+/// Whether this node can take another link. This is the last check of a Hello ([H-11](crate::protocol#h-11)).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Availability {
-    /// Come in.
+    /// The node accepts new links.
     Open,
-    /// Too many handshakes are under way.
+    /// Too many handshakes are in progress.
     Busy {
-        /// When the peer should come back, in milliseconds.
+        /// How long the peer should wait before it retries, in milliseconds.
         retry_after_ms: u32,
     },
     /// This node is shutting down.
     Draining {
-        /// When the peer should come back, in milliseconds.
+        /// How long the peer should wait before it retries, in milliseconds.
         retry_after_ms: u32,
     },
 }
@@ -99,12 +100,12 @@ impl Availability {
 }
 
 impl Acceptor {
-    /// An acceptor for any number of handshakes.
+    /// Creates an acceptor, which can serve any number of handshakes.
     pub fn new(config: AcceptorConfig) -> Self {
         Self(Arc::new(config))
     }
 
-    /// Its configuration.
+    /// Returns the configuration.
     pub fn config(&self) -> &AcceptorConfig {
         &self.0
     }
@@ -115,7 +116,7 @@ impl Acceptor {
     }
 }
 
-/// Nothing has come yet; a Hello must be first.
+/// The acceptor's first state: waiting for the Hello.
 pub struct AwaitHello<L> {
     link: L,
     config: Arc<AcceptorConfig>,
@@ -124,26 +125,28 @@ pub struct AwaitHello<L> {
 }
 
 impl<L> AwaitHello<L> {
-    /// Answers a version 1 Hello, which names no key, with this one of the keys for its replica instead of the first:
-    /// behind the last comes the first again ([K-2](crate::protocol#k-2)). A Hello that names its key is answered with
-    /// that.
+    /// Selects the key that answers a version 1 Hello, which carries no key id ([K-2](crate::protocol#k-2)).
+    ///
+    /// `key_index` counts the keys for the dialing replica and wraps around. It has no effect on a version 2
+    /// Hello, which names its key.
     pub fn trying_key(self, key_index: usize) -> Self {
         Self { key_index, ..self }
     }
 
-    /// Takes the first 256 bytes: the state that waits for the Finish, and the challenge to send.
-    /// Uses `fresh` up ([H-2](crate::protocol#h-2)).
+    /// Processes the Hello. Returns the next state and the Challenge to send. Consumes `fresh`, so that a
+    /// nonce is never reused ([H-2](crate::protocol#h-2)).
     ///
     /// # Errors
     ///
-    /// [`Rejected`] with the first check of [H-11](crate::protocol#h-11) that failed, and the reject owed to the peer.
+    /// Returns [`Rejected`] with the first check of [H-11](crate::protocol#h-11) that failed, and the reject
+    /// frame to send.
     pub fn receive(
         self,
         frame: &[u8; 256],
         availability: Availability,
         fresh: Fresh,
     ) -> Result<(AwaitFinish<L>, Challenge), Rejected<L>> {
-        wiping(|| self.answer(frame, availability, fresh))
+        with_stack_wipe(|| self.answer(frame, availability, fresh))
     }
 
     fn answer(
@@ -160,7 +163,7 @@ impl<L> AwaitHello<L> {
             Err(refusal) => {
                 let proof = |id, claimed| {
                     let key = config.ring.find(id, Pair::new(claimed, local.replica))?;
-                    Some(RejectProof { key, nonce, binding: &self.binding })
+                    Some(RejectAuth { key, nonce, binding: &self.binding })
                 };
                 let (reply, rejection) = reject(local, frame, &refusal, proof);
                 return Err(Rejected::new(self.link, reply, rejection));
@@ -197,18 +200,18 @@ impl<L> AwaitHello<L> {
         Ok((state, challenge))
     }
 
-    /// The link, to read the Hello from. No frame of it is the embedder's.
+    /// Returns the link, so that the caller can read the Hello. It carries no application frames yet.
     pub fn link_mut(&mut self) -> &mut L {
         &mut self.link
     }
 
-    /// Gives the handshake up, for instance when its time is over.
+    /// Abandons the handshake, for example on a timeout, and returns the link.
     pub fn abandon(self) -> L {
         self.link
     }
 }
 
-/// H-11: the checks of a Hello, in the order in which they count.
+/// H-11: checks a Hello. The order of the checks decides which status the peer gets.
 fn check_hello<'a>(
     config: &'a AcceptorConfig,
     frame: &[u8; 256],
@@ -218,8 +221,8 @@ fn check_hello<'a>(
     let hello = parse_hello(frame, config.min_version)?;
     let fields = hello.fields();
     let anonymous = fields.nonce == [0; 32];
-    // H-6. A version 1 Hello without a nonce is one of a node that does not authenticate; it is
-    // told so below, whatever the lowest version is (H-12, D-2).
+    // H-6. A version 1 Hello without a nonce comes from a node that does not authenticate. It gets
+    // `auth_required` below, whatever `min_version` is (H-12, D-2).
     if hello.version() < config.min_version && !anonymous {
         return Err(Status::UNSUPPORTED_VERSION.into());
     }
@@ -232,7 +235,7 @@ fn check_hello<'a>(
     }
     let pair = Pair::new(hello.sender(), config.local.replica);
     let key = match hello.version() {
-        Version::V1 => config.ring.serving_in_turn(pair, key_index), // D-6
+        Version::V1 => config.ring.nth_key_for(pair, key_index), // D-6
         Version::V2 => config.ring.find(fields.key_id, pair),
     };
     let key = key.ok_or(Status::UNKNOWN_KEY)?; // K-2
@@ -247,8 +250,8 @@ fn check_hello<'a>(
     Ok((hello, key))
 }
 
-/// Command, size, version, unused bytes. A version below the lowest one comes before the bytes
-/// that it leaves unused (H-11).
+/// Checks command, size, version and unused bytes. A version below `min_version` takes precedence over a
+/// nonzero unused byte (H-11).
 fn parse_hello(frame: &[u8; 256], min_version: Version) -> Result<Hello, RejectReason> {
     Hello::parse(frame).map_err(|error| {
         let version = HandshakeFields::view(GenericHeader::view(frame)).version;
@@ -260,7 +263,7 @@ fn parse_hello(frame: &[u8; 256], min_version: Version) -> Result<Hello, RejectR
     })
 }
 
-/// H-1, from the acceptor's side.
+/// H-1: the dialer must have a lower id than the acceptor, and be on the roster.
 pub(crate) fn check_dialer(dialer: ReplicaId, local: ReplicaId, roster: &Roster) -> Result<(), Status> {
     if dialer >= local {
         Err(Status::DIRECTIONAL_RULE)
@@ -271,7 +274,7 @@ pub(crate) fn check_dialer(dialer: ReplicaId, local: ReplicaId, roster: &Roster)
     }
 }
 
-/// The handshake so far, from the challenge on.
+/// The transcript and key of a handshake whose Challenge has been built.
 struct Handshake {
     config: Arc<AcceptorConfig>,
     binding: ChannelBinding,
@@ -281,22 +284,22 @@ struct Handshake {
 }
 
 impl Handshake {
-    /// A late reject (H-9). It repeats the challenge's nonce; its MAC covers the status, so it
-    /// can't be taken for the challenge (D-7).
+    /// Builds a late reject (H-9). It repeats the Challenge's nonce. Its MAC covers the status, so it cannot
+    /// be mistaken for the Challenge (D-7).
     fn reject<L>(self, link: L, refusal: &RejectReason) -> Rejected<L> {
         let nonce = self.challenge.fields().nonce;
-        let proof = |_, _| Some(RejectProof { key: &self.key, nonce, binding: &self.binding });
+        let proof = |_, _| Some(RejectAuth { key: &self.key, nonce, binding: &self.binding });
         let (reply, rejection) = reject(&self.config.local, self.hello.bytes(), refusal, proof);
         Rejected::new(link, reply, rejection)
     }
 
-    /// What is left of it to a reject of the dialer's.
-    fn refused(&self) -> Refused<'_> {
+    /// Returns the inputs needed to verify a reject from the dialer.
+    fn dialer_reject_context(&self) -> DialerRejectContext<'_> {
         let Self { config, binding, key, hello, challenge } = self;
-        Refused { local: &config.local, key, hello, challenge, binding }
+        DialerRejectContext { local: &config.local, key, hello, challenge, binding }
     }
 
-    /// In the order of D-4. In version 1 this finds out which key it is (D-6).
+    /// Checks a Finish in the order of D-4. In version 1 this also identifies the dialer's key (D-6).
     fn check_finish(&mut self, frame: &[u8; 256]) -> Result<Finish, RejectReason> {
         let (local, hello) = (&self.config.local, &self.hello);
         let finish = Finish::parse(frame)?; // H-8, H-10
@@ -307,14 +310,14 @@ impl Handshake {
             return Err(Status::CLUSTER_MISMATCH.into());
         }
         if finish.sender() != hello.sender() {
-            return Err(Status::DIRECTIONAL_RULE.into()); // H-1: another replica than the one that dialed
+            return Err(Status::DIRECTIONAL_RULE.into()); // H-1: not the replica that sent the Hello
         }
         let received = &finish.fields().mac;
         let key = match hello.version() {
             Version::V1 => {
                 let transcript = v1(&self.config, hello, &self.challenge, &self.binding);
                 let pair = Pair::new(hello.sender(), local.replica);
-                self.config.ring.made_with(pair, received, |key| transcript.mac(key, Direction::Dialer))
+                self.config.ring.find_by_mac(pair, received, |key| transcript.mac(key, Direction::Dialer))
             }
             Version::V2 => {
                 let mac = dialer_v2(&local.app, &self.key, hello, &self.challenge, &finish, &self.binding);
@@ -356,7 +359,7 @@ fn v1<'a>(
     }
 }
 
-/// The challenge is out; the dialer's Finish comes next.
+/// The acceptor's second state: waiting for the Finish.
 pub struct AwaitFinish<L> {
     link: L,
     handshake: Handshake,
@@ -364,21 +367,22 @@ pub struct AwaitFinish<L> {
 }
 
 impl<L> AwaitFinish<L> {
-    /// Takes the Finish: the peer has then proved itself, and this end decides whether to
+    /// Verifies the Finish, which authenticates the peer. The caller then decides whether to
     /// [`admit`](Verified::admit) it.
     ///
     /// # Errors
     ///
-    /// [`AcceptFailed::Rejected`] with the late reject owed to the peer ([H-9](crate::protocol#h-9));
-    /// [`AcceptFailed::RejectedByPeer`] where it sent a reject of its own instead ([D-12](crate::protocol#d-12)).
+    /// - [`AcceptFailed::Rejected`] if the Finish is invalid. It holds the late reject to send
+    ///   ([H-9](crate::protocol#h-9)).
+    /// - [`AcceptFailed::RejectedByPeer`] if the dialer sent a reject instead ([D-12](crate::protocol#d-12)).
     pub fn receive(self, frame: &[u8; 256]) -> Result<Verified<L>, AcceptFailed<L>> {
-        wiping(|| self.verify(frame))
+        with_stack_wipe(|| self.verify(frame))
     }
 
     fn verify(self, frame: &[u8; 256]) -> Result<Verified<L>, AcceptFailed<L>> {
         let Self { link, mut handshake, ephemeral } = self;
-        if handshake.hello.version() == Version::V2 && dialer_reject::is_one(frame) {
-            return Err(match handshake.refused().read(frame) {
+        if handshake.hello.version() == Version::V2 && dialer_reject::is_dialer_reject(frame) {
+            return Err(match handshake.dialer_reject_context().read(frame) {
                 Ok(reject) => AcceptFailed::RejectedByPeer { link, reject },
                 Err(refusal) => handshake.reject(link, &refusal).into(),
             });
@@ -387,7 +391,7 @@ impl<L> AwaitFinish<L> {
             Ok(finish) => finish,
             Err(refusal) => return Err(handshake.reject(link, &refusal).into()),
         };
-        // K-4: only now, after the peer's MAC verified, is the private key used.
+        // K-4: use the private key only after the peer's MAC has verified.
         let shared = match ephemeral {
             None => KeyBytes::new(&[0; 32]),
             Some(_) if has_low_order(&handshake.hello.fields().ephemeral) => {
@@ -417,36 +421,39 @@ impl<L> AwaitFinish<L> {
         Ok(Verified { link, handshake, session })
     }
 
-    /// The replica that the peer claims to be.
+    /// Returns the replica id that the peer claims. It is not authenticated yet.
     pub fn claimed(&self) -> ReplicaId {
         self.handshake.hello.sender()
     }
 
-    /// The version that the peer asked for.
+    /// Returns the version that the peer requested.
     pub fn version(&self) -> Version {
         self.handshake.hello.version()
     }
 
-    /// What the Hello offers and the challenge does not select. A dialer that requires one of these
-    /// and does not know [D-12](crate::protocol#d-12) leaves without a word; nothing of this is proved.
+    /// Returns the flags that the Hello offered and the Challenge did not select. The value is not
+    /// authenticated.
+    ///
+    /// It can explain a disconnect: a dialer that requires one of these flags and does not implement
+    /// [D-12](crate::protocol#d-12) closes without a reject.
     pub fn declined(&self) -> Flags {
         let offered = self.handshake.hello.fields().flags();
         let selected = self.handshake.challenge.fields().flags();
         offered.without(selected)
     }
 
-    /// The link, to read the Finish from. No frame of it is the embedder's.
+    /// Returns the link, so that the caller can read the Finish. It carries no application frames yet.
     pub fn link_mut(&mut self) -> &mut L {
         &mut self.link
     }
 
-    /// Gives the handshake up, for instance when its time is over.
+    /// Abandons the handshake, for example on a timeout, and returns the link.
     pub fn abandon(self) -> L {
         self.link
     }
 }
 
-/// The peer has proved who it is; whether it may stay is still this end's to say.
+/// The acceptor's last state: the peer is authenticated, and the caller must admit or refuse it.
 pub struct Verified<L> {
     link: L,
     handshake: Handshake,
@@ -454,27 +461,27 @@ pub struct Verified<L> {
 }
 
 impl<L> Verified<L> {
-    /// Who it is.
+    /// Returns the authenticated peer.
     pub fn peer(&self) -> &Peer {
         self.session.peer()
     }
 
-    /// Takes the link: it is up.
+    /// Admits the peer, which establishes the link.
     pub fn admit(self) -> Authenticated<L> {
         Authenticated::new(self.link, self.session)
     }
 
-    /// Turns the proved peer away with a late reject ([H-9](crate::protocol#h-9)), for instance with
-    /// [`Status::DUPLICATE_REPLICA`]. `retry_after_ms` counts for Busy and Draining only.
+    /// Refuses the authenticated peer with a late reject ([H-9](crate::protocol#h-9)), for example
+    /// [`Status::DUPLICATE_REPLICA`]. `retry_after_ms` is sent only with `busy` and `draining`.
     ///
     /// # Panics
     ///
-    /// If `status` is ok: that would be no reject.
+    /// Panics if `status` is [`Status::OK`].
     pub fn refuse(self, status: Status, retry_after_ms: u32) -> Rejected<L> {
         assert!(!status.is_ok(), "a refusal needs a reason");
         let retry_after_ms = if status.carries_retry() { retry_after_ms } else { 0 };
         let refusal = RejectReason { retry_after_ms, ..status.into() };
-        wiping(|| self.handshake.reject(self.link, &refusal))
+        with_stack_wipe(|| self.handshake.reject(self.link, &refusal))
     }
 }
 

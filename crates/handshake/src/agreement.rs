@@ -1,15 +1,19 @@
+//! The dialer's deferred session key computation.
+
 use alloc::sync::Arc;
 
 use replink_frame::{Challenge, Finish, Version};
 
 use crate::authenticated::Peer;
-use crate::key_bytes::{KeyBytes, wiping};
-use crate::late_reject::{Acceptor, LateRejectVerifier, RejectContext};
+use crate::key_bytes::{KeyBytes, with_stack_wipe};
+use crate::late_reject::{LateRejectVerifier, RejectContext, VerifiedAcceptor};
 use crate::mac::session_key;
 use crate::{DialerConfig, EphemeralSecret, Key, Session};
 
-/// What the dialer's session is made of, once the acceptor is proved and the Finish is written. Nothing in the Finish
-/// depends on the shared secret: it can go out first, and both ends compute the secret at the same time.
+/// The inputs to the dialer's session key, available once the Challenge is verified and the Finish is built.
+///
+/// The Finish does not depend on the X25519 shared secret. The dialer therefore sends it first, and both ends
+/// compute the secret in parallel.
 pub(crate) struct Agreement {
     pub(crate) config: Arc<DialerConfig>,
     pub(crate) peer: Peer,
@@ -17,7 +21,8 @@ pub(crate) struct Agreement {
     pub(crate) context: RejectContext,
     pub(crate) challenge: Challenge,
     pub(crate) finish: Finish,
-    /// Where forward secrecy was selected. The acceptor's share has no [low order](crate::fresh::has_low_order) then.
+    /// Set if forward secrecy was selected. The acceptor's share has then been checked for [low
+    /// order](crate::fresh::has_low_order).
     pub(crate) secret: Option<EphemeralSecret>,
 }
 
@@ -26,9 +31,9 @@ impl Agreement {
         &self.peer
     }
 
-    /// K-4.
+    /// Computes the session keys (K-4).
     pub(crate) fn session(self) -> Session {
-        wiping(|| self.agree())
+        with_stack_wipe(|| self.agree())
     }
 
     fn agree(self) -> Session {
@@ -41,9 +46,9 @@ impl Agreement {
             session_key(app, &key, hello, &challenge, &finish, binding, &shared)
         });
         if peer.version == Version::V1 {
-            context.key = None; // it proves no reject of version 1 (H-7), and may be retired while the link is there
+            context.key = None; // Version 1 rejects have no MAC (H-7), so do not keep a key that may be retired.
         }
-        let acceptor = Acceptor { replica: peer.replica, nonce: theirs.nonce };
+        let acceptor = VerifiedAcceptor { replica: peer.replica, nonce: theirs.nonce };
         let late_reject = LateRejectVerifier::new(context, Some(acceptor)); // H-9
         Session::new(&config.local, peer, session, Some(late_reject))
     }

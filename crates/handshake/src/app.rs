@@ -1,41 +1,43 @@
+//! The name of the embedding product, used for domain separation.
+
 use alloc::sync::Arc;
 use core::fmt;
 
 use thiserror::Error;
 
-/// Longest name of an embedding product, in bytes.
+/// The maximum length of an app name, in bytes.
 const APP_LEN_MAX: usize = 64;
 
-/// The embedding product's constant name: the domain that keeps its keys and MACs apart from
-/// every other product's (section 3, `app`).
+/// The fixed name of the embedding product (section 3, `app`). It is an input to every key and MAC, so two
+/// products never accept each other's handshakes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct App(Arc<str>);
 
 /// An app name that is empty, longer than 64 bytes, or holds control characters.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("app must be 1 to {APP_LEN_MAX} bytes without control characters")]
-#[expect(clippy::exhaustive_structs, reason = "its text says all that there is")]
+#[expect(clippy::exhaustive_structs, reason = "a unit error with no details to add")]
 pub struct InvalidApp;
 
 impl App {
-    /// Names the product.
+    /// Creates an app name.
     ///
     /// # Errors
     ///
-    /// [`InvalidApp`] for an empty name, one above 64 bytes, or one with control characters.
+    /// Returns [`InvalidApp`] if the name is empty, is longer than 64 bytes, or contains control characters.
     pub fn new(name: &str) -> Result<Self, InvalidApp> {
         let valid = !name.is_empty() && name.len() <= APP_LEN_MAX && !name.chars().any(char::is_control);
         if valid { Ok(Self(name.into())) } else { Err(InvalidApp) }
     }
 
-    /// The name.
+    /// Returns the name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
 impl Default for App {
-    /// `replink`, for those who embed without a domain of their own.
+    /// Returns `replink`, for embedders that do not choose a name.
     fn default() -> Self {
         Self("replink".into())
     }

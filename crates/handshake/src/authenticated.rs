@@ -1,3 +1,5 @@
+//! The result of a successful handshake.
+
 use core::fmt;
 
 use replink_frame::{Flags, KeyId, ReplicaId, Version};
@@ -5,72 +7,71 @@ use replink_frame::{Flags, KeyId, ReplicaId, Version};
 use crate::Session;
 use crate::agreement::Agreement;
 
-/// A link `L` whose peer has proved that it holds the cluster's key.
+/// A link `L` whose peer has shown that it holds the cluster's key.
 ///
-/// The last step of a handshake makes one, and nothing else does: it can't be constructed,
-/// cloned or converted. It is the only thing that opens into a [`Session`], and only a session
-/// makes the codecs that yield frames.
+/// Only the last step of a handshake creates this type; it cannot be constructed, cloned or converted. It is
+/// the only source of a new [`Session`], and the frame codecs require a session.
 ///
-/// Where authentication is disabled by configuration ([H-12](crate::protocol#h-12)), [`crate::disabled`] makes one from
-/// the Hello alone; [`Peer::authentication`] says so.
+/// If the configuration disables authentication ([H-12](crate::protocol#h-12)), [`crate::disabled`] creates
+/// one from the Hello alone, and [`Peer::authentication`] is [`Disabled`](crate::Authentication::Disabled).
 pub struct Authenticated<L> {
     link: L,
-    session: Keyed,
+    session: LazySession,
 }
 
-/// How far a session is.
-#[expect(clippy::large_enum_variant, reason = "lives for as long as it takes to send a frame")]
-pub(crate) enum Keyed {
-    Made(Session),
-    /// The dialer's: its keys are made when somebody wants them.
-    Later(Agreement),
+/// A session whose keys may not be computed yet.
+#[expect(clippy::large_enum_variant, reason = "short-lived: it exists only while the Finish is sent")]
+pub(crate) enum LazySession {
+    Ready(Session),
+    /// The dialer defers the computation to [`Authenticated::into_parts`].
+    Deferred(Agreement),
 }
 
 impl<L> Authenticated<L> {
-    pub(crate) fn new(link: L, session: impl Into<Keyed>) -> Self {
+    pub(crate) fn new(link: L, session: impl Into<LazySession>) -> Self {
         Self { link, session: session.into() }
     }
 
-    /// Who is at the other end, and what was negotiated.
+    /// Returns the peer and the negotiated parameters.
     pub fn peer(&self) -> &Peer {
         match &self.session {
-            Keyed::Made(session) => session.peer(),
-            Keyed::Later(agreement) => agreement.peer(),
+            LazySession::Ready(session) => session.peer(),
+            LazySession::Deferred(agreement) => agreement.peer(),
         }
     }
 
-    /// The link, to look at.
+    /// Returns the link.
     pub fn link(&self) -> &L {
         &self.link
     }
 
-    /// The link, to send the last frame of the handshake on.
+    /// Returns the link, so that the caller can send the last handshake frame.
     pub fn link_mut(&mut self) -> &mut L {
         &mut self.link
     }
 
-    /// The link and the session that reads and writes its frames.
+    /// Returns the link and its session.
     ///
-    /// A dialer does this once its Finish is sent: with forward secrecy its keys are computed here, some 40 us, while the
-    /// acceptor computes the same.
+    /// A dialer should send its Finish first. With forward secrecy this call computes the keys, which takes
+    /// about 40 µs and can overlap with the same computation on the acceptor.
     pub fn into_parts(self) -> (L, Session) {
         let session = match self.session {
-            Keyed::Made(session) => session,
-            Keyed::Later(agreement) => agreement.session(),
+            LazySession::Ready(session) => session,
+            LazySession::Deferred(agreement) => agreement.session(),
         };
         (self.link, session)
     }
 }
 
-impl From<Session> for Keyed {
+impl From<Session> for LazySession {
     fn from(session: Session) -> Self {
-        Self::Made(session)
+        Self::Ready(session)
     }
 }
 
-impl From<Agreement> for Keyed {
+impl From<Agreement> for LazySession {
     fn from(agreement: Agreement) -> Self {
-        Self::Later(agreement)
+        Self::Deferred(agreement)
     }
 }
 
@@ -80,28 +81,28 @@ impl<L> fmt::Debug for Authenticated<L> {
     }
 }
 
-/// Which end of the handshake this one was.
+/// The local end's role in the handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(clippy::exhaustive_enums, reason = "a handshake has two ends")]
 pub enum Side {
-    /// This end connected: it has the lower replica id ([H-1](crate::protocol#h-1)).
+    /// This end connected. It has the lower replica id ([H-1](crate::protocol#h-1)).
     Dialer,
-    /// This end accepted.
+    /// This end accepted the connection.
     Acceptor,
 }
 
-/// What the peer proved.
+/// How the peer was authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Authentication {
-    /// That it holds the key with this id.
+    /// The peer holds the pre-shared key with this id.
     PreSharedKey(KeyId),
-    /// Nothing: authentication is disabled on both ends ([H-12](crate::protocol#h-12)).
+    /// Authentication is disabled on both ends ([H-12](crate::protocol#h-12)).
     Disabled,
 }
 
 impl Authentication {
-    /// The key that was proved, if one was.
+    /// Returns the id of the key that authenticated the peer, if any.
     pub fn key_id(self) -> Option<KeyId> {
         match self {
             Self::PreSharedKey(id) => Some(id),
@@ -110,31 +111,30 @@ impl Authentication {
     }
 }
 
-/// The other end of an established link, and what the handshake agreed on.
+/// The remote end of an established link, and the negotiated parameters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Peer {
     /// The peer's replica id.
     pub replica: ReplicaId,
-    /// Which end this one is.
+    /// The *local* end's role in the handshake.
     pub side: Side,
     /// The handshake version of the link.
     pub version: Version,
-    /// What the peer proved.
+    /// How the peer was authenticated.
     pub authentication: Authentication,
     /// The selected link features; none in version 1.
     pub flags: Flags,
     /// The peer's software release; 0 in version 1.
     pub release: u32,
-    /// The random number of the peer's process; 0 in version 1.
+    /// The random number that identifies the peer's process; 0 in version 1.
     pub incarnation: u64,
-    /// Which of the pair's parallel links this is; 0 in version 1.
+    /// The link's index among the parallel links to this peer; 0 in version 1.
     pub lane: u16,
 }
 
 impl Peer {
-    /// Replica `replica`, with nothing selected, on lane 0: for tests of what goes by peers. What a handshake
-    /// agreed on is told by [`Authenticated::peer`].
+    /// Creates a peer on lane 0 with no features, for tests. Real values come from [`Authenticated::peer`].
     pub fn new(replica: ReplicaId, side: Side, version: Version, authentication: Authentication) -> Self {
         let flags = Flags::NONE;
         Self { replica, side, version, authentication, flags, release: 0, incarnation: 0, lane: 0 }

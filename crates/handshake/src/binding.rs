@@ -1,17 +1,20 @@
+//! Channel binding, which ties a handshake to the TLS session that carries it.
+
 use core::fmt;
 
 use blake3::Hash;
 
-/// What the handshake runs inside of (section 3, `mode` and `exporter`). Both ends must agree,
-/// or their MACs do not. The exporter value is silent in `Debug`.
+/// The channel that the handshake runs over (section 3, `mode` and `exporter`).
+///
+/// Both ends must use the same binding, or the MACs do not verify. `Debug` redacts the exporter value.
 #[derive(Clone, Copy, Default)]
 #[non_exhaustive]
 pub enum ChannelBinding {
-    /// A bare socket.
+    /// A plain socket.
     #[default]
     None,
-    /// A TLS session, bound by its exporter value: a relay that terminates TLS on both sides
-    /// has two sessions with two values, and is refused.
+    /// A TLS session, identified by its exporter value. A relay that terminates TLS on both sides has two
+    /// different exporter values, so the handshake fails.
     TlsExporter([u8; 32]),
 }
 
@@ -31,7 +34,7 @@ impl ChannelBinding {
     }
 }
 
-/// The exporter value is a secret: comparing it takes the same time wherever the difference is.
+/// Compares in constant time, because the exporter value is a secret.
 impl PartialEq for ChannelBinding {
     fn eq(&self, other: &Self) -> bool {
         // `blake3::Hash` compares in constant time.

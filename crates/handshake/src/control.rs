@@ -1,4 +1,4 @@
-//! Control frames on an established version 2 link (section 4).
+//! Signing and verification of control frames on an established version 2 link (section 4).
 
 use replink_frame::{
     ClusterId, Command, ControlFrame, FrameError, GenericHeader, GoodbyeReason, ReplicaId, Version,
@@ -6,33 +6,34 @@ use replink_frame::{
 use thiserror::Error;
 
 use crate::Local;
-use crate::key_bytes::{KeyBytes, wiping};
+use crate::key_bytes::{KeyBytes, with_stack_wipe};
 use crate::mac::{Mac, keyed_mac};
 use crate::session::{ReceivingControl, SendingControl};
 
-/// What a control frame from the peer says, once its MAC and counter are proved.
+/// A control frame from the peer whose MAC and counter have been verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "whoever gets one has to do what it asks for, also if it is new")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every message, including any added later")]
 pub enum ControlMessage {
     /// The peer asks for a [`ControlMessage::Pong`] with this counter.
     Ping {
-        /// The ping's counter, to be echoed.
+        /// The counter that the pong must echo.
         counter: u64,
     },
-    /// The answer to the ping that this end sent with this counter.
+    /// The reply to a ping from this end.
     Pong {
-        /// The ping's counter.
+        /// The counter of that ping.
         echo: u64,
     },
-    /// The peer leaves; the link ends without having been lost.
+    /// The peer is closing the link gracefully.
     Goodbye(GoodbyeReason),
 }
 
-/// A control frame that ends the link: the peer, or someone in its place, broke the protocol.
+/// An invalid control frame. Each variant is a protocol violation, by the peer or an attacker, and ends the
+/// link.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ControlError {
-    /// The frame's fields are not those of a control frame.
+    /// The header is not a well-formed control frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// [H-13](crate::protocol#h-13): version 1 links have no control frames.
@@ -41,15 +42,15 @@ pub enum ControlError {
         /// The link's version.
         version: Version,
     },
-    /// The sender's id is not the peer's.
+    /// The sender field does not match the link's peer.
     #[error("control frame says it is from replica {found}, but this link's peer is {expected}")]
     Sender {
         /// The link's peer.
         expected: ReplicaId,
-        /// The frame's.
+        /// The sender that the frame names.
         found: ReplicaId,
     },
-    /// The MAC does not verify: the frame was made or changed by someone without the session.
+    /// The MAC does not verify: the frame was forged or modified.
     #[error("control frame with a wrong MAC: it was not sent by the peer of this session")]
     Mac,
     /// The counter did not increase: the frame is a replay, or out of order.
@@ -57,7 +58,7 @@ pub enum ControlError {
     Counter {
         /// The last counter that was accepted, 0 before the first.
         last: u64,
-        /// The frame's.
+        /// The frame's counter.
         found: u64,
     },
 }
@@ -74,7 +75,7 @@ impl ControlSigner {
         Self { key, replica: local.replica, release: local.release, last_counter: 0 }
     }
 
-    /// Goes on where another signer of this session ended.
+    /// Resumes a signer after a hand-off.
     pub(crate) fn resume(key: KeyBytes, replica: ReplicaId, release: u32, last_counter: u64) -> Self {
         Self { key, replica, release, last_counter }
     }
@@ -98,7 +99,7 @@ impl ControlSigner {
         echo: u64,
         reason: GoodbyeReason,
     ) -> (u64, ControlFrame) {
-        self.last_counter += 1; // at one a nanosecond this lasts for 584 years
+        self.last_counter += 1; // Overflow would take 584 years at one frame per nanosecond.
         let mut frame = ControlFrame::new(cluster, command, self.replica, self.release);
         let fields = frame.fields_mut();
         fields.counter = self.last_counter.into();
@@ -110,18 +111,18 @@ impl ControlSigner {
     }
 }
 
-pub(crate) struct ControlOpener {
+pub(crate) struct ControlVerifier {
     key: KeyBytes,
     peer: ReplicaId,
     last_counter: u64,
 }
 
-impl ControlOpener {
+impl ControlVerifier {
     pub(crate) fn new(key: KeyBytes, peer: ReplicaId) -> Self {
         Self { key, peer, last_counter: 0 }
     }
 
-    /// Goes on where another opener of this session ended.
+    /// Resumes a verifier after a hand-off.
     pub(crate) fn resume(key: KeyBytes, peer: ReplicaId, last_counter: u64) -> Self {
         Self { key, peer, last_counter }
     }
@@ -136,22 +137,25 @@ impl ControlOpener {
 }
 
 fn control_mac(key: &[u8; 32], frame: &ControlFrame) -> Mac {
-    wiping(|| keyed_mac(key, &[frame.authenticated_header().bytes()]))
+    with_stack_wipe(|| keyed_mac(key, &[frame.authenticated_header().bytes()]))
 }
 
 impl SendingControl {
-    /// A `LinkPing` and the counter that its pong will echo; `None` on a version 1 link ([H-13](crate::protocol#h-13)).
+    /// Builds a `LinkPing`. Returns the counter that the pong will echo, and the frame. Returns `None` on a
+    /// version 1 link ([H-13](crate::protocol#h-13)).
     pub fn ping(&mut self) -> Option<(u64, ControlFrame)> {
         let cluster = self.cluster;
         self.signer.as_mut().map(|control| control.sign(cluster, Command::LINK_PING, 0, GoodbyeReason(0)))
     }
 
-    /// The `LinkPong` for the ping with counter `echo`; `None` on a version 1 link ([H-13](crate::protocol#h-13)).
+    /// Builds the `LinkPong` for the ping with counter `echo`. Returns `None` on a version 1 link
+    /// ([H-13](crate::protocol#h-13)).
     pub fn pong(&mut self, echo: u64) -> Option<ControlFrame> {
         self.control(Command::LINK_PONG, echo, GoodbyeReason(0))
     }
 
-    /// A `LinkGoodbye`; `None` on a version 1 link ([H-13](crate::protocol#h-13)), which just closes.
+    /// Builds a `LinkGoodbye`. Returns `None` on a version 1 link ([H-13](crate::protocol#h-13)), which
+    /// closes without one.
     pub fn goodbye(&mut self, reason: GoodbyeReason) -> Option<ControlFrame> {
         self.control(Command::LINK_GOODBYE, 0, reason)
     }
@@ -163,11 +167,11 @@ impl SendingControl {
 }
 
 impl ReceivingControl {
-    /// Proves a control frame from the peer.
+    /// Verifies a control frame from the peer and returns its message.
     ///
     /// # Errors
     ///
-    /// [`ControlError`]: each is a protocol violation that ends the link (section 4).
+    /// Every [`ControlError`] is a protocol violation that ends the link (section 4).
     pub fn open_control(&mut self, header: &GenericHeader) -> Result<ControlMessage, ControlError> {
         let frame = ControlFrame::parse(header, self.cluster)?;
         let version = self.peer.version;
@@ -188,7 +192,7 @@ impl ReceivingControl {
         Ok(match frame.header().command {
             Command::LINK_PING => ControlMessage::Ping { counter: found },
             Command::LINK_PONG => ControlMessage::Pong { echo: fields.echo.get() },
-            // `ControlFrame::parse` admits only the three.
+            // `ControlFrame::parse` accepts only ping, pong and goodbye.
             _ => ControlMessage::Goodbye(fields.reason),
         })
     }

@@ -10,24 +10,24 @@ use thiserror::Error;
 
 use crate::agreement::Agreement;
 use crate::authenticated::{Authentication, Peer, Side};
-use crate::dialer_reject::Refused;
+use crate::dialer_reject::DialerRejectContext;
 use crate::fresh::has_low_order;
-use crate::key_bytes::wiping;
+use crate::key_bytes::with_stack_wipe;
 use crate::late_reject::{PeerReject, RejectContext};
 use crate::mac::{Direction, TranscriptV1, acceptor_v2, dialer_v2};
 use crate::policy::settings_of;
 use crate::secret::Pair;
 use crate::{Authenticated, ChannelBinding, DialTarget, DialerConfig, EphemeralSecret, Fresh, Key};
 
-/// Begins handshakes towards peers with a higher replica id ([H-1](crate::protocol#h-1)).
+/// Starts handshakes with peers that have a higher replica id ([H-1](crate::protocol#h-1)).
 #[derive(Clone, Debug)]
 pub struct Dialer(Arc<DialerConfig>);
 
-/// Why a dialer gave up.
+/// The reason why a handshake failed on the dialer's side.
 #[derive(Error, Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum DialError {
-    /// [H-1](crate::protocol#h-1). This end's mistake.
+    /// The target's id is not higher than the local id ([H-1](crate::protocol#h-1)). This is a caller error.
     #[error("replica {local} must not dial replica {peer}: the lower id dials, so let {peer} connect to us")]
     Direction {
         /// This node.
@@ -35,103 +35,105 @@ pub enum DialError {
         /// The target.
         peer: ReplicaId,
     },
-    /// The ring has no key with that index for this peer. This end's mistake.
+    /// The ring has no key with that index for this peer. This is a caller error.
     #[error("no further key to try: the ring has {keys} for this peer, and all were refused")]
     NoSuchKey {
-        /// Keys in the ring that serve for this peer.
+        /// The number of keys that the ring has for this peer.
         keys: usize,
     },
-    /// [H-13](crate::protocol#h-13). This end's mistake.
+    /// Flags or a lane were requested with version 1 ([H-13](crate::protocol#h-13)). This is a caller error.
     #[error("version 1 has no flags and no lanes; ask for version 2")]
     NotInVersion1,
     /// The peer answered with a reject ([H-7](crate::protocol#h-7)).
     #[error("{0}")]
     Rejected(PeerReject),
-    /// The peer answered with something that is no challenge.
+    /// The peer's reply is not a well-formed Challenge.
     #[error(transparent)]
     Frame(#[from] HandshakeFrameError),
-    /// [H-6](crate::protocol#h-6).
+    /// The peer answered in a different version ([H-6](crate::protocol#h-6)).
     #[error(
         "we asked for version {asked}, the peer answered in version {answered}; compare cluster.auth.version and \
          cluster.auth.min_version on both ends"
     )]
     Version {
-        /// What this end asked for.
+        /// The requested version.
         asked: Version,
-        /// The challenge's.
+        /// The version of the Challenge.
         answered: Version,
     },
     /// The challenge names another cluster.
     #[error("the peer belongs to cluster {found}, not to {expected}; check cluster.name and the address")]
     Cluster {
-        /// This end's.
+        /// The local cluster id.
         expected: ClusterId,
-        /// The challenge's.
+        /// The cluster id in the Challenge.
         found: ClusterId,
     },
-    /// Another replica answers at that address.
+    /// A different replica answered at that address.
     #[error("replica {found} answered where {expected} was expected; check the address in cluster.nodes")]
     WrongPeer {
-        /// Whom this end dialed.
+        /// The replica that was dialed.
         expected: ReplicaId,
-        /// Who answered.
+        /// The replica that answered.
         found: ReplicaId,
     },
-    /// [H-2](crate::protocol#h-2).
-    #[error("the peer's challenge has an all-zero nonce; it draws no randomness")]
+    /// The nonce of the Challenge is all zeros ([H-2](crate::protocol#h-2)).
+    #[error("the peer's challenge has an all-zero nonce; its random number source is broken")]
     ZeroNonce,
-    /// [H-4](crate::protocol#h-4), [H-5](crate::protocol#h-5): the peer does not hold the key, or the frames were
-    /// changed on the way.
+    /// The MAC does not verify ([H-4](crate::protocol#h-4), [H-5](crate::protocol#h-5)): the peer does not
+    /// hold the key, or the frames were modified in transit.
     #[error(
         "the peer's MAC does not verify: it holds another secret, differs in cluster.auth.app, or the frames were altered"
     )]
     Mac,
-    /// The challenge repeats something other than what the Hello said.
+    /// The Challenge does not echo a field of the Hello.
     #[error("the peer's challenge does not repeat our {field}; its implementation is at fault")]
     NotRepeated {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
     },
-    /// A flag was selected that this end did not offer. Authenticated.
+    /// The authenticated peer selected a flag that was not offered.
     #[error("the peer selected {selected}, we offered {offered}; its implementation is at fault")]
     NotOffered {
-        /// The challenge's.
+        /// The flags in the Challenge.
         selected: Flags,
-        /// The Hello's.
+        /// The flags in the Hello.
         offered: Flags,
     },
-    /// A flag that this end requires was not selected. Authenticated.
+    /// The authenticated peer did not select a required flag.
     #[error(
         "we require {required}, the peer selected {selected}; compare {} on both ends",
         settings_of(required.without(*selected))
     )]
     Policy {
-        /// This end's.
+        /// The flags that this end requires.
         required: Flags,
-        /// The challenge's.
+        /// The flags in the Challenge.
         selected: Flags,
     },
-    /// The peer's software release is out of range. Authenticated.
+    /// The authenticated peer's software release is outside the accepted range.
     #[error(
         "the peer runs release {found}, we talk to {lowest} to {highest}; upgrade the older one, or widen \
          cluster.releases"
     )]
     Release {
-        /// The challenge's.
+        /// The peer's release.
         found: u32,
-        /// Lowest release to talk to.
+        /// The lowest accepted release.
         lowest: u32,
-        /// Highest release to talk to.
+        /// The highest accepted release.
         highest: u32,
     },
-    /// [K-4](crate::protocol#k-4): the share is a low-order point.
-    #[error("the peer's X25519 share is a low-order point; refuse it")]
+    /// The peer's X25519 share is a low-order point ([K-4](crate::protocol#k-4)).
+    #[error("the peer's X25519 share is a low-order point, which gives no secrecy")]
     LowOrderShare,
 }
 
 impl DialError {
-    /// The status of section 2.1 that names the reason, for logs; the acceptor is told it where the
-    /// error [is proved](Self::is_proved). `None` for a mistake of this end.
+    /// Returns the status of section 2.1 for this error, or `None` for a caller error.
+    ///
+    /// The status is for logs. It is also sent to the acceptor if [`is_proved`](Self::is_proved) returns
+    /// `true`.
     pub fn status(&self) -> Option<Status> {
         Some(match self {
             Self::Direction { .. } | Self::NoSuchKey { .. } | Self::NotInVersion1 => return None,
@@ -150,8 +152,8 @@ impl DialError {
         })
     }
 
-    /// Whether it was found behind the MAC of the challenge: the acceptor has proved itself, but
-    /// what it answers does not suit this end. It is told so with a MAC ([D-12](crate::protocol#d-12)).
+    /// Returns whether the error was found after the Challenge's MAC verified. The acceptor is then
+    /// authenticated, and the dialer sends it a reject with a MAC ([D-12](crate::protocol#d-12)).
     pub fn is_proved(&self) -> bool {
         matches!(
             self,
@@ -164,22 +166,22 @@ impl DialError {
     }
 }
 
-/// A handshake that failed on the dialer's side: the link to close, the reject that the acceptor is
-/// still owed, and why.
-#[must_use = "the peer may still be owed a reject frame"]
-#[expect(clippy::exhaustive_structs, reason = "whoever gets one has to do what it owes, also if it is new")]
+/// A handshake that failed on the dialer's side. The caller sends `reply`, if there is one, and closes
+/// `link`.
+#[must_use = "there may be a reject frame to send to the peer"]
+#[expect(clippy::exhaustive_structs, reason = "callers must act on every field, including any added later")]
 pub struct DialFailed<L> {
     /// The link to send the reject on and to close.
     pub link: L,
-    /// The reject to send in the place of the Finish ([D-12](crate::protocol#d-12)); `None` where the acceptor is owed
-    /// nothing, because it has not proved itself.
+    /// The reject to send instead of the Finish ([D-12](crate::protocol#d-12)). `None` if the acceptor was
+    /// not authenticated.
     pub reply: Option<[u8; 256]>,
-    /// Why.
+    /// The cause of the failure.
     pub error: DialError,
 }
 
 impl<L> DialFailed<L> {
-    /// One that the peer is not told of.
+    /// Creates a failure that sends no reject.
     pub(crate) fn silent(link: L, error: DialError) -> Self {
         debug_assert!(!error.is_proved());
         Self { link, reply: None, error }
@@ -193,23 +195,23 @@ impl<L> fmt::Debug for DialFailed<L> {
 }
 
 impl Dialer {
-    /// A dialer for any number of handshakes.
+    /// Creates a dialer, which can start any number of handshakes.
     pub fn new(config: DialerConfig) -> Self {
         Self(Arc::new(config))
     }
 
-    /// Its configuration.
+    /// Returns the configuration.
     pub fn config(&self) -> &DialerConfig {
         &self.0
     }
 
-    /// Begins one handshake on `link`: the state that waits for the challenge, and the Hello to
-    /// send. Uses `fresh` up ([H-2](crate::protocol#h-2)).
+    /// Begins a handshake on `link`. Returns the next state and the Hello to send. Consumes `fresh`, so that
+    /// a nonce is never reused ([H-2](crate::protocol#h-2)).
     ///
     /// # Errors
     ///
-    /// [`DialError::Direction`], [`DialError::NoSuchKey`] or [`DialError::NotInVersion1`]: mistakes
-    /// of this end, before anything is sent.
+    /// Returns [`DialError::Direction`], [`DialError::NoSuchKey`] or [`DialError::NotInVersion1`]. All three
+    /// are caller errors, found before anything is sent.
     pub fn begin<L>(
         &self,
         link: L,
@@ -229,8 +231,8 @@ impl Dialer {
             return Err(DialFailed::silent(link, DialError::NotInVersion1)); // H-13
         }
         let pair = Pair::new(local.replica, target.peer);
-        let Some(key) = config.ring.serving(pair).nth(target.key_index) else {
-            let error = DialError::NoSuchKey { keys: config.ring.serving(pair).count() };
+        let Some(key) = config.ring.keys_for(pair).nth(target.key_index) else {
+            let error = DialError::NoSuchKey { keys: config.ring.keys_for(pair).count() };
             return Err(DialFailed::silent(link, error));
         };
 
@@ -245,7 +247,7 @@ impl Dialer {
             fields.incarnation = local.incarnation.into();
             fields.lane = target.lane.into();
             if offered.contains(Flags::EPHEMERAL) {
-                fields.ephemeral = wiping(|| fresh.ephemeral.share());
+                fields.ephemeral = with_stack_wipe(|| fresh.ephemeral.share());
                 ephemeral = Some(fresh.ephemeral);
             }
         }
@@ -261,7 +263,7 @@ impl Dialer {
     }
 }
 
-/// The Hello is out; the challenge, or a reject, comes next.
+/// The dialer's state after the Hello: waiting for a Challenge or a reject.
 pub struct AwaitChallenge<L> {
     link: L,
     config: Arc<DialerConfig>,
@@ -272,15 +274,15 @@ pub struct AwaitChallenge<L> {
 }
 
 impl<L> AwaitChallenge<L> {
-    /// Takes the acceptor's answer: the link is then up, and the Finish must be sent before
-    /// anything else.
+    /// Processes the acceptor's reply. Returns the authenticated link and the Finish, which the caller must
+    /// send before any other frame.
     ///
     /// # Errors
     ///
-    /// [`DialFailed`] with the first [`DialError`] found ([D-10](crate::protocol#d-10)), and the reject owed to an
-    /// acceptor that has proved itself ([D-12](crate::protocol#d-12)).
+    /// Returns [`DialFailed`] with the first [`DialError`] in the order of [D-10](crate::protocol#d-10). If
+    /// the acceptor was authenticated, it also holds a reject to send ([D-12](crate::protocol#d-12)).
     pub fn receive(self, frame: &[u8; 256]) -> Result<(Authenticated<L>, Finish), DialFailed<L>> {
-        wiping(|| self.answer(frame))
+        with_stack_wipe(|| self.answer(frame))
     }
 
     fn answer(mut self, frame: &[u8; 256]) -> Result<(Authenticated<L>, Finish), DialFailed<L>> {
@@ -288,24 +290,25 @@ impl<L> AwaitChallenge<L> {
             Ok(challenge) => challenge,
             Err(error) => return Err(DialFailed::silent(self.link, error)),
         };
-        // From here on the peer has proved itself; what is wrong now is its own doing.
+        // The peer is now authenticated, so any further error is its own and not an attacker's.
         match self.check(&challenge) {
             Ok(()) => self.finish(&challenge),
             Err(error) => Err(self.refuse(&challenge, error)),
         }
     }
 
-    /// The link, to read the challenge from. No frame of it is the embedder's.
+    /// Returns the link, so that the caller can read the Challenge. It carries no application frames yet.
     pub fn link_mut(&mut self) -> &mut L {
         &mut self.link
     }
 
-    /// Gives the handshake up, for instance when its time is over.
+    /// Abandons the handshake, for example on a timeout, and returns the link.
     pub fn abandon(self) -> L {
         self.link
     }
 
-    /// D-10, up to the MAC. In version 1 this finds out which key it is (D-6).
+    /// Runs the checks of D-10 up to and including the MAC. In version 1 this also identifies the acceptor's
+    /// key (D-6).
     fn verify(&mut self, frame: &[u8; 256]) -> Result<Challenge, DialError> {
         let (config, hello) = (&*self.config, &self.context.hello);
         let challenge = Challenge::parse(frame)?;
@@ -313,7 +316,7 @@ impl<L> AwaitChallenge<L> {
             let (asked, answered) = (config.version, challenge.version());
             return Err(DialError::Version { asked, answered }); // H-6
         }
-        // H-7. A reject comes before cluster and id, for it may be about just these.
+        // H-7. Check for a reject first, because a wrong cluster or id may be the reason for it.
         if let Some(reject) = self.context.read(&challenge) {
             return Err(DialError::Rejected(reject));
         }
@@ -331,7 +334,7 @@ impl<L> AwaitChallenge<L> {
             Version::V1 => {
                 let pair = Pair::new(config.local.replica, self.peer);
                 let mac = |key: &Key| self.v1(&challenge).mac(key, Direction::Acceptor); // H-4
-                config.ring.made_with(pair, &theirs.mac, mac)
+                config.ring.find_by_mac(pair, &theirs.mac, mac)
             }
             Version::V2 => {
                 let RejectContext { binding, .. } = &self.context;
@@ -343,7 +346,7 @@ impl<L> AwaitChallenge<L> {
         Ok(challenge)
     }
 
-    /// D-10, behind the MAC.
+    /// Runs the checks of D-10 that follow the MAC.
     fn check(&self, challenge: &Challenge) -> Result<(), DialError> {
         let config = &*self.config;
         let (ours, theirs) = (self.context.hello.fields(), challenge.fields());
@@ -370,11 +373,12 @@ impl<L> AwaitChallenge<L> {
         Ok(())
     }
 
-    /// D-12: what a proved peer answered does not suit this end, and it is told so.
+    /// D-12: builds the reject for an authenticated acceptor whose Challenge is unacceptable.
     fn refuse(self, challenge: &Challenge, error: DialError) -> DialFailed<L> {
         let RejectContext { hello, binding, .. } = &self.context;
-        let refused = Refused { local: &self.config.local, key: &self.key, hello, challenge, binding };
-        let reply = error.status().filter(|_| error.is_proved()).map(|status| refused.make(status));
+        let context =
+            DialerRejectContext { local: &self.config.local, key: &self.key, hello, challenge, binding };
+        let reply = error.status().filter(|_| error.is_proved()).map(|status| context.make(status));
         DialFailed { link: self.link, reply, error }
     }
 

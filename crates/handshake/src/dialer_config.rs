@@ -1,3 +1,5 @@
+//! The dialer's configuration, and the target of one dial.
+
 use alloc::sync::Arc;
 use core::ops::RangeInclusive;
 
@@ -5,79 +7,81 @@ use replink_frame::{ReplicaId, Version};
 
 use crate::{FlagPolicy, KeyRing, Local};
 
-/// How this node dials its peers.
+/// The settings of a [`Dialer`](crate::Dialer).
 ///
 /// Callers may build this struct with a literal, so it will never gain a field.
 #[derive(Clone, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "released code builds it with a literal")]
 pub struct DialerConfig {
-    /// Who this node is.
+    /// This node's identity.
     pub local: Local,
     /// The keys to try, in order ([K-2](crate::protocol#k-2)).
     pub ring: Arc<KeyRing>,
-    /// The one version to ask for ([H-6](crate::protocol#h-6)).
+    /// The protocol version to request. There is no fallback ([H-6](crate::protocol#h-6)).
     pub version: Version,
-    /// What to offer and what to insist on; must be empty with version 1 ([H-13](crate::protocol#h-13)).
+    /// The link features to offer and to require. Must be empty with version 1
+    /// ([H-13](crate::protocol#h-13)).
     pub flags: FlagPolicy,
-    /// The peers' software releases to talk to; not asked in version 1.
+    /// The accepted range of peer software releases. Version 1 does not check it.
     pub releases: RangeInclusive<u32>,
 }
 
 impl DialerConfig {
-    /// Version 2, peers of any release, links without further protection.
+    /// Creates a configuration for version 2 that accepts any release and offers no link features, so links
+    /// are not sealed.
     pub fn new(local: Local, ring: Arc<KeyRing>) -> Self {
         let (flags, releases) = (FlagPolicy::default(), 0..=u32::MAX);
         Self { local, ring, version: Version::V2, flags, releases }
     }
 
-    /// The same with this version.
+    /// Sets the protocol version.
     pub fn version(self, version: Version) -> Self {
         Self { version, ..self }
     }
 
-    /// The same with this policy.
+    /// Sets the link features to offer and to require.
     pub fn flags(self, flags: FlagPolicy) -> Self {
         Self { flags, ..self }
     }
 
-    /// The same for peers of these releases.
+    /// Sets the accepted range of peer releases.
     pub fn releases(self, releases: RangeInclusive<u32>) -> Self {
         Self { releases, ..self }
     }
 }
 
-/// Whom to dial, and as what.
+/// The peer, lane and key of one dial.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct DialTarget {
     /// The replica expected at the other end.
     pub peer: ReplicaId,
-    /// Which of the pair's parallel links this is; 0 with version 1.
+    /// The index among the parallel links to this peer. Always 0 with version 1.
     pub lane: u16,
-    /// Which of the ring's keys for this peer to use: 0 is the offered one, a dialer that gets `unknown_key`
-    /// tries the next ([K-2](crate::protocol#k-2)).
+    /// The index among the ring's keys for this peer. 0 is the offered key. After an `unknown_key` reject,
+    /// the dialer tries the next index ([K-2](crate::protocol#k-2)).
     pub key_index: usize,
 }
 
 impl DialTarget {
-    /// Lane 0 of `peer` with the offered key.
+    /// Targets lane 0 of `peer` with the offered key.
     pub fn new(peer: ReplicaId) -> Self {
         Self { peer, lane: 0, key_index: 0 }
     }
 
-    /// The same on another lane.
+    /// Sets the lane.
     pub fn lane(self, lane: u16) -> Self {
         Self { lane, ..self }
     }
 
-    /// The same with another of the keys for this peer.
+    /// Sets the key index.
     pub fn key_index(self, key_index: usize) -> Self {
         Self { key_index, ..self }
     }
 }
 
 impl From<ReplicaId> for DialTarget {
-    /// As [`DialTarget::new`].
+    /// Equivalent to [`DialTarget::new`].
     fn from(peer: ReplicaId) -> Self {
         Self::new(peer)
     }

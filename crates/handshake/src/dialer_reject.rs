@@ -1,4 +1,4 @@
-//! The reject that a dialer sends in the place of its Finish (D-12): version 2 only.
+//! The reject that a dialer sends instead of its Finish (D-12). Version 2 only.
 
 use core::mem::offset_of;
 
@@ -11,8 +11,8 @@ use crate::mac::{Mac, dialer_reject_v2};
 use crate::reject_frame::RejectReason;
 use crate::{ChannelBinding, Key, Local, PeerReject};
 
-/// The handshake that a dialer's reject ends: all that its MAC covers but the reject itself.
-pub(crate) struct Refused<'a> {
+/// The inputs to the MAC of a dialer's reject, other than the reject itself.
+pub(crate) struct DialerRejectContext<'a> {
     pub(crate) local: &'a Local,
     pub(crate) key: &'a Key,
     pub(crate) hello: &'a Hello,
@@ -20,15 +20,15 @@ pub(crate) struct Refused<'a> {
     pub(crate) binding: &'a ChannelBinding,
 }
 
-/// Whether `frame` is a reject rather than a Finish: its command and its status say so, never its
-/// place (H-7, H-8). A challenge that is ok is neither.
-pub(crate) fn is_one(frame: &[u8; 256]) -> bool {
+/// Returns whether `frame` is a reject: a Challenge with a nonzero status. Only the command and status
+/// decide, never the position in the handshake (H-7, H-8).
+pub(crate) fn is_dialer_reject(frame: &[u8; 256]) -> bool {
     let header = GenericHeader::view(frame);
     header.command == Command::REPLICA_CHALLENGE && !HandshakeFields::view(header).status.is_ok()
 }
 
-impl Refused<'_> {
-    /// The dialer's reject with `status`.
+impl DialerRejectContext<'_> {
+    /// Builds the dialer's reject with `status`.
     pub(crate) fn make(&self, status: Status) -> [u8; 256] {
         debug_assert!(!status.is_ok());
         let hello = self.hello.fields();
@@ -36,8 +36,8 @@ impl Refused<'_> {
         reject.set_release(self.local.release);
         let fields = reject.fields_mut();
         fields.status = status;
-        // H-11: flags and share stay zero; key id and lane repeat the Hello's. The nonce stays zero as
-        // well, so that no reject of an acceptor's, which has one if it is proved, looks like this.
+        // H-11: flags and share stay zero; key id and lane echo the Hello. The nonce stays zero too. An
+        // acceptor's authenticated reject always has a nonce, so the two cannot be confused.
         fields.key_id = hello.key_id;
         fields.incarnation = self.local.incarnation.into();
         fields.lane = hello.lane;
@@ -46,8 +46,10 @@ impl Refused<'_> {
         *reject.bytes()
     }
 
-    /// Reads a frame that [`is_one`], at the acceptor. Its checks are those of a Finish, in the same
-    /// order (D-4); a MAC that does not verify makes it a hint (D-5).
+    /// Parses, on the acceptor, a frame for which [`is_dialer_reject`] is true.
+    ///
+    /// The checks are those of a Finish, in the same order (D-4). If the MAC does not verify, the reject is
+    /// returned as unauthenticated (D-5).
     pub(crate) fn read(&self, frame: &[u8; 256]) -> Result<PeerReject, RejectReason> {
         let reject = Challenge::parse(frame)?; // H-10
         let (fields, hello) = (reject.fields(), self.hello.fields());
@@ -62,7 +64,7 @@ impl Refused<'_> {
             return Err(Status::CLUSTER_MISMATCH.into());
         }
         if reject.sender() != self.hello.sender() {
-            return Err(Status::DIRECTIONAL_RULE.into()); // H-1: another replica than the one that dialed
+            return Err(Status::DIRECTIONAL_RULE.into()); // H-1: not the replica that sent the Hello
         }
         let authenticated = self.mac(&reject).matches(&fields.mac); // H-3
         let repeated = fields.key_id == hello.key_id

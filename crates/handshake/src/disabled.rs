@@ -1,9 +1,8 @@
-//! Links without authentication ([H-12](crate::protocol#h-12)): never by default, and never by accident.
+//! Links without authentication ([H-12](crate::protocol#h-12)).
 //!
-//! Both ends must say so in their configuration. The dialer sends a version 1 Hello with a
-//! zero nonce and nothing else; an end that authenticates refuses it with `auth_required`, and
-//! [`AwaitHello`] here refuses a Hello that carries a nonce with `policy_mismatch`. So both
-//! learn of a mismatch at once.
+//! Both ends must opt in through their configuration. The whole handshake is a version 1 Hello with a zero
+//! nonce. An acceptor that authenticates rejects it with `auth_required`, and this module's [`AwaitHello`]
+//! rejects a Hello that has a nonce with `policy_mismatch`. Both ends therefore notice a mismatch at once.
 
 use core::fmt;
 
@@ -19,12 +18,13 @@ use crate::{
     Sending, Session,
 };
 
-/// Dials without proving anything: the link is up at once, once the Hello is sent. A refusal
-/// comes as a late reject ([H-9](crate::protocol#h-9)).
+/// Dials without authentication. The link is up as soon as the Hello is sent. A refusal arrives as a late
+/// reject ([H-9](crate::protocol#h-9)).
 ///
 /// # Errors
 ///
-/// [`DialError::Direction`] when `peer` is not higher than this node ([H-1](crate::protocol#h-1)).
+/// Returns [`DialError::Direction`] if `peer` does not have a higher id than this node
+/// ([H-1](crate::protocol#h-1)).
 pub fn dial<L>(link: L, local: &Local, peer: ReplicaId) -> Result<(Authenticated<L>, Hello), DialFailed<L>> {
     if local.replica >= peer {
         return Err(DialFailed::silent(link, DialError::Direction { local: local.replica, peer })); // H-1
@@ -32,35 +32,36 @@ pub fn dial<L>(link: L, local: &Local, peer: ReplicaId) -> Result<(Authenticated
     let hello = Hello::new(local.cluster, local.replica, Version::V1);
     let (app, binding) = (local.app.clone(), ChannelBinding::None);
     let late_reject = LateRejectVerifier::new(RejectContext { app, key: None, hello, binding }, None);
-    let session = Session::new(local, unproved(peer, Side::Dialer), None, Some(late_reject));
+    let session = Session::new(local, unauthenticated_peer(peer, Side::Dialer), None, Some(late_reject));
     Ok((Authenticated::new(link, session), hello))
 }
 
-/// Whether a first frame is a Hello that offers no proof: for a node that takes both kinds.
+/// Returns whether `frame` is an unauthenticated Hello. A node that accepts both kinds uses this to choose
+/// the handshake.
 pub fn is_hello(frame: &[u8; 256]) -> bool {
     let hello = Hello::parse(frame);
     hello.is_ok_and(|hello| hello.version() == Version::V1 && hello.fields().nonce == [0; 32])
 }
 
-/// Waits for a Hello without proof.
+/// The state of an acceptor that is waiting for an unauthenticated Hello.
 pub struct AwaitHello<L> {
     link: L,
     local: Local,
     roster: Roster,
 }
 
-/// Accepts without asking for proof.
+/// Begins accepting `link` without authentication.
 pub fn accept<L>(link: L, local: &Local, roster: Roster) -> AwaitHello<L> {
     AwaitHello { link, local: local.clone(), roster }
 }
 
 impl<L> AwaitHello<L> {
-    /// Takes the first 256 bytes; nothing is answered to a good Hello ([D-9](crate::protocol#d-9)).
+    /// Processes the Hello. A valid Hello gets no reply ([D-9](crate::protocol#d-9)).
     ///
     /// # Errors
     ///
-    /// [`Rejected`] with the first check of [H-11](crate::protocol#h-11) that failed, or `policy_mismatch` for a Hello
-    /// that carries a nonce ([H-12](crate::protocol#h-12)).
+    /// Returns [`Rejected`] with the first check of [H-11](crate::protocol#h-11) that failed, or with
+    /// `policy_mismatch` if the Hello has a nonce ([H-12](crate::protocol#h-12)).
     pub fn receive(
         self,
         frame: &[u8; 256],
@@ -68,7 +69,7 @@ impl<L> AwaitHello<L> {
     ) -> Result<Authenticated<L>, Rejected<L>> {
         match self.check(frame, availability) {
             Ok(hello) => {
-                let peer = unproved(hello.sender(), Side::Acceptor);
+                let peer = unauthenticated_peer(hello.sender(), Side::Acceptor);
                 let session = Session::new(&self.local, peer, None, None);
                 Ok(Authenticated::new(self.link, session))
             }
@@ -85,21 +86,21 @@ impl<L> AwaitHello<L> {
             return Err(Status::CLUSTER_MISMATCH.into());
         }
         check_dialer(hello.sender(), self.local.replica, &self.roster)?;
-        // H-12, D-9: a version 2 Hello asks for proof whatever its nonce.
-        let proves = hello.fields().nonce != [0; 32] || hello.version() == Version::V2;
-        if proves {
+        // H-12, D-9: a version 2 Hello requests authentication even if its nonce is zero.
+        let wants_authentication = hello.fields().nonce != [0; 32] || hello.version() == Version::V2;
+        if wants_authentication {
             return Err(Status::POLICY_MISMATCH.into());
         }
         availability.check()?;
         Ok(hello)
     }
 
-    /// The link, to read the Hello from. No frame of it is the embedder's.
+    /// Returns the link, so that the caller can read the Hello. It carries no application frames yet.
     pub fn link_mut(&mut self) -> &mut L {
         &mut self.link
     }
 
-    /// Gives the handshake up, for instance when its time is over.
+    /// Abandons the handshake, for example on a timeout, and returns the link.
     pub fn abandon(self) -> L {
         self.link
     }
@@ -111,12 +112,12 @@ impl<L> fmt::Debug for AwaitHello<L> {
     }
 }
 
-/// Makes a ticket of a session that proved nothing; [`redeem`] alone takes it. Its MAC finds mistakes, not
-/// attackers.
+/// Issues a ticket for an unauthenticated session. Only [`redeem`] accepts it. Its MAC key is not secret, so
+/// it detects mistakes but not attacks.
 ///
 /// # Errors
 ///
-/// As [`TicketIssuer::issue`]; [`IssueError::Authentication`] for a session that proved something.
+/// See [`TicketIssuer::issue`]. Returns [`IssueError::Authentication`] if the session is authenticated.
 pub fn issue(
     issuer: &mut TicketIssuer,
     halves: (Receiving, Sending),
@@ -126,18 +127,18 @@ pub fn issue(
     ticket::issue_disabled(issuer, halves, local, binding)
 }
 
-/// Whether a ticket says that its link proved nothing, as those of [`issue`] do: for who takes both kinds
-/// ([H-12](crate::protocol#h-12)).
+/// Returns whether `ticket` claims to be for an unauthenticated link, as those from [`issue`] do. A node that
+/// accepts both kinds uses this to choose how to redeem it ([H-12](crate::protocol#h-12)).
 pub fn is_ticket(ticket: &[u8]) -> bool {
-    ticket::says_disabled(ticket)
+    ticket::claims_disabled(ticket)
 }
 
-/// Takes a ticket of [`issue`]. The caller says with this call that its configuration asks for no proof.
+/// Redeems a ticket from [`issue`]. Call this only if the configuration allows unauthenticated links.
 ///
 /// # Errors
 ///
-/// As [`Redemption::redeem`]; [`TicketError::Authentication`] for a ticket of a session that proved
-/// something.
+/// See [`Redemption::redeem`]. Returns [`TicketError::Authentication`] if the ticket is for an authenticated
+/// session.
 pub fn redeem(
     redemption: Redemption,
     ticket: &[u8],
@@ -148,7 +149,7 @@ pub fn redeem(
     ticket::redeem_disabled(redemption, ticket, local, roster, binding)
 }
 
-fn unproved(replica: ReplicaId, side: Side) -> Peer {
+fn unauthenticated_peer(replica: ReplicaId, side: Side) -> Peer {
     Peer {
         replica,
         side,

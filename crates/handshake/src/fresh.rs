@@ -1,3 +1,5 @@
+//! The single-use random values of a handshake: the nonce and the X25519 private key.
+
 use alloc::boxed::Box;
 use core::fmt;
 
@@ -6,13 +8,14 @@ use zeroize::Zeroize;
 
 use crate::key_bytes::{KeyBytes, wipe_stack};
 
-/// A nonce from the operating system's CSPRNG, good for one handshake ([H-2](crate::protocol#h-2)).
+/// A nonce from the operating system's CSPRNG, for one handshake ([H-2](crate::protocol#h-2)).
 ///
-/// Neither `Clone` nor `Copy`: starting a handshake consumes it, so it can't be used twice.
+/// It is neither `Clone` nor `Copy`, and a handshake consumes it, so it cannot be used twice.
 pub struct Nonce([u8; 32]);
 
 impl Nonce {
-    /// Takes 32 random bytes; `None` if all are zero, which is no nonce ([H-2](crate::protocol#h-2)).
+    /// Wraps 32 random bytes. Returns `None` if all are zero, which on the wire means "no nonce"
+    /// ([H-2](crate::protocol#h-2)).
     pub fn new(bytes: [u8; 32]) -> Option<Self> {
         if bytes == [0; 32] { None } else { Some(Self(bytes)) }
     }
@@ -28,13 +31,13 @@ impl fmt::Debug for Nonce {
     }
 }
 
-/// The secret half of an X25519 share, good for one handshake ([K-4](crate::protocol#k-4)). Wiped when dropped.
+/// An X25519 private key for one handshake ([K-4](crate::protocol#k-4)). It is wiped on drop.
 ///
-/// It is in memory of its own, so that states can be moved and leave no copy of it.
+/// The key is boxed, so moving a handshake state leaves no copy behind.
 pub struct EphemeralSecret(Box<StaticSecret>);
 
 impl EphemeralSecret {
-    /// Takes 32 random bytes.
+    /// Creates a private key from 32 random bytes.
     pub fn new(bytes: [u8; 32]) -> Self {
         let mut bytes = bytes;
         let secret = Self(Box::new(StaticSecret::from(bytes)));
@@ -43,31 +46,33 @@ impl EphemeralSecret {
         secret
     }
 
-    /// Whoever calls wipes the stack.
+    /// Returns the public key. The caller must wipe the stack.
     pub(crate) fn share(&self) -> [u8; 32] {
         PublicKey::from(&*self.0).to_bytes()
     }
 
-    /// The shared secret. Whoever calls has looked whether the peer's share [has a low order](has_low_order), and
-    /// wipes the stack.
+    /// Computes the shared secret. The caller must check [`has_low_order`] first, and wipe the stack
+    /// afterwards.
     pub(crate) fn agree(self, peer_share: &[u8; 32]) -> KeyBytes {
         let shared = self.0.diffie_hellman(&PublicKey::from(*peer_share));
-        debug_assert!(shared.was_contributory(), "a share of low order was agreed on");
+        debug_assert!(shared.was_contributory(), "the peer's share was not checked for low order");
         KeyBytes::new(shared.as_bytes())
     }
 }
 
-/// Whether a share makes the same secret with every other one, zero (K-4). It is told before the agreement, which
-/// takes as long as all else of a handshake, and may come later.
+/// Returns whether `share` yields an all-zero shared secret with every private key (K-4).
 ///
-/// Private keys are multiples of 8, so these are the points whose order divides 8, on the curve and on its twist.
+/// This is a table lookup, because the dialer must decide before it runs the deferred key agreement, which
+/// costs as much as the rest of the handshake. Private keys are multiples of 8, so the bad shares are the
+/// points whose order divides 8, on the curve and on its twist.
 pub(crate) fn has_low_order(share: &[u8; 32]) -> bool {
     let mut share = *share;
     share[31] &= 0x7f; // RFC 7748, section 5: the highest bit is ignored
     LOW_ORDER.contains(&share)
 }
 
-/// The u-coordinates of these points, least byte first; the last two are 0 and 1 once more, written with 2^255 - 19 added.
+/// The little-endian u-coordinates of the low-order points. The last two are the non-canonical encodings of 0
+/// and 1, with 2^255 - 19 added.
 const LOW_ORDER: [[u8; 32]; 7] = [
     [0; 32],
     ends_and_middle(1, 0, 0),
@@ -97,18 +102,18 @@ impl fmt::Debug for EphemeralSecret {
     }
 }
 
-/// The randomness that one side of one handshake may use up.
+/// The randomness that one side consumes in one handshake.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Fresh {
     /// This side's nonce.
     pub nonce: Nonce,
-    /// This side's share, used only when forward secrecy is negotiated.
+    /// This side's private key, used only if forward secrecy is negotiated.
     pub ephemeral: EphemeralSecret,
 }
 
 impl Fresh {
-    /// Of a nonce and a share that were drawn for this one handshake.
+    /// Combines a nonce and a private key that were drawn for this handshake.
     pub fn new(nonce: Nonce, ephemeral: EphemeralSecret) -> Self {
         Self { nonce, ephemeral }
     }
@@ -118,9 +123,9 @@ impl Fresh {
 mod tests {
     use super::*;
 
-    /// Among these are all ways to write a number that is not below 2^255 - 19.
+    /// The inputs include every non-canonical encoding, that is, every value from 2^255 - 19 up.
     #[test]
-    fn a_share_has_a_low_order_exactly_where_the_secret_is_zero() {
+    fn low_order_table_matches_the_shares_that_yield_a_zero_secret() {
         let smallest = (0..=40).map(|first| ends_and_middle(first, 0, 0));
         let largest = (0xd0..=0xff).map(|first| ends_and_middle(first, 0xff, 0x7f));
         let near = LOW_ORDER.into_iter().flat_map(|share| {

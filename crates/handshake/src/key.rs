@@ -1,17 +1,18 @@
+//! The keys derived from a pre-shared secret.
+
 use core::fmt;
 
 use replink_frame::KeyId;
 
-use crate::key_bytes::{KeyBytes, wiping};
+use crate::key_bytes::{KeyBytes, with_stack_wipe};
 use crate::mac::{derive_secret, keyed_secret};
 use crate::secret::Pair;
 use crate::session::ExportedKey;
 use crate::{App, Secret};
 
-/// What a secret proves with: its MAC keys for both versions and for hand-offs, and its public id.
+/// The keys derived from one secret: MAC keys for both protocol versions and for hand-offs, and a public id.
 ///
-/// Derived once; the secret itself is not kept. Wiped when dropped, not `Clone`, silent in
-/// `Debug` but for the id.
+/// The secret itself is not kept. A `Key` is wiped on drop and is not `Clone`. `Debug` shows only the id.
 pub struct Key {
     id: KeyId,
     pair: Option<Pair>,
@@ -22,11 +23,11 @@ pub struct Key {
 }
 
 impl Key {
-    /// Derives the keys of [H-4](crate::protocol#h-4), of [H-5](crate::protocol#h-5) and of tickets in the domain of
-    /// `app`.
+    /// Derives the keys for [H-4](crate::protocol#h-4), [H-5](crate::protocol#h-5) and tickets, with `app` as
+    /// the domain.
     pub fn derive(app: &App, secret: &Secret) -> Self {
         let derive = |purpose| derive_secret(app, purpose, &[secret.bytes()]);
-        wiping(|| {
+        with_stack_wipe(|| {
             let id = derive(" replica-auth v2 psk->key-id");
             Self {
                 pair: secret.pair(),
@@ -39,14 +40,16 @@ impl Key {
         })
     }
 
-    /// The public name of this key ([H-5](crate::protocol#h-5)).
+    /// Returns the public id of this key ([H-5](crate::protocol#h-5)).
     pub fn id(&self) -> KeyId {
         self.id
     }
 
-    /// A key of the embedder's own, for `label`: the same on every replica that has this secret, and of no use for
-    /// finding the secret, another label's key or any link's. For data at rest, say, or tokens between replicas. It
-    /// changes with the secret: keep [`Key::id`] beside what was made with it, and rotate both.
+    /// Derives an application key for `label`, for example for data at rest or for tokens between replicas.
+    ///
+    /// Every replica that holds the secret derives the same key. It reveals nothing about the secret, other
+    /// labels or any link's keys. It changes when the secret is rotated, so store [`Key::id`] with the data
+    /// that it protects.
     ///
     /// ```
     /// use replink_handshake::{App, Key, Secret};
@@ -58,24 +61,24 @@ impl Key {
     /// # Ok::<(), replink_handshake::SecretTooShort>(())
     /// ```
     ///
-    /// `keyed(derive(app || " replica-auth v2 psk->embedder-key", secret), label)`. A pair's secret gives one that
-    /// only the two of them have.
+    /// The result is `keyed(derive(app || " replica-auth v2 psk->embedder-key", secret), label)`. With a pair
+    /// secret, only those two replicas can derive it.
     pub fn subkey(&self, label: &str) -> ExportedKey {
-        ExportedKey::new(wiping(|| keyed_secret(&self.embedder, &[label.as_bytes()])))
+        ExportedKey::new(with_stack_wipe(|| keyed_secret(&self.embedder, &[label.as_bytes()])))
     }
 
-    /// Whether it is a proof between these two: a pair's key is between no others (K-3).
-    pub(crate) fn serves(&self, pair: Pair) -> bool {
+    /// Returns whether this key may authenticate `pair`. A pair key is valid only for its own pair (K-3).
+    pub(crate) fn is_valid_for(&self, pair: Pair) -> bool {
         self.pair.is_none_or(|own| own == pair)
     }
 
-    /// Whether it is a proof between two replicas only.
-    pub(crate) fn is_of_a_pair(&self) -> bool {
+    /// Returns whether this key is restricted to one pair of replicas.
+    pub(crate) fn is_pair_key(&self) -> bool {
         self.pair.is_some()
     }
 
-    /// Whether it serves wherever `other` does.
-    pub(crate) fn serves_all_of(&self, other: &Self) -> bool {
+    /// Returns whether this key is valid for every pair that `other` is valid for.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
         self.pair.is_none() || self.pair == other.pair
     }
 
@@ -87,7 +90,7 @@ impl Key {
         &self.v2
     }
 
-    /// What tickets are proved with (`docs/hand-off.md`); never used on the wire between replicas.
+    /// Returns the MAC key for tickets. It is never used between replicas.
     pub(crate) fn hand_off(&self) -> &[u8; 32] {
         &self.hand_off
     }
@@ -105,10 +108,10 @@ mod tests {
 
     use super::*;
 
-    /// What embedders have at rest is read with it, by every release that is to come. Made by an implementation that
-    /// shares no code with this one (`tests/interop`).
+    /// Embedders protect stored data with subkeys, so the derivation must never change. The expected value
+    /// comes from the independent implementation in `tests/interop`.
     #[test]
-    fn the_embedders_key_stays_as_it_is() {
+    fn subkey_derivation_is_stable() {
         let secret = Secret::new(Vec::from(*b"use a file, and 32 bytes or more")).unwrap();
         let expected = [
             0xa2, 0xd7, 0x33, 0xb9, 0x05, 0xcc, 0xaf, 0x6c, 0x42, 0xbc, 0x72, 0xc2, 0x60, 0x01, 0xa6, 0x74,

@@ -1,4 +1,4 @@
-//! Where keys are kept, so that nothing is left of them (`docs/security.md`).
+//! Key storage and stack wiping, so that no copy of a key outlives its use.
 
 use alloc::boxed::Box;
 use core::hint::black_box;
@@ -6,8 +6,8 @@ use core::ops::Deref;
 
 use zeroize::Zeroize;
 
-/// A key in memory of its own: whatever holds it can be moved, and leaves no copy where it was. Wiped when
-/// dropped; what others' code has left of it on the stack is for [`wiping`].
+/// A boxed 32-byte key that is wiped on drop. Moving its owner leaves no copy behind. Use [`with_stack_wipe`] to clear
+/// the copies that hash and curve code leave on the stack.
 pub(crate) struct KeyBytes(Box<[u8; 32]>);
 
 impl KeyBytes {
@@ -17,7 +17,7 @@ impl KeyBytes {
         Self(key)
     }
 
-    /// Another key in the same memory: of the one before nothing is left there.
+    /// Overwrites the key in place.
     pub(crate) fn replace(&mut self, bytes: &[u8; 32]) {
         self.0.copy_from_slice(bytes);
     }
@@ -37,42 +37,42 @@ impl Drop for KeyBytes {
     }
 }
 
-/// More than a whole step of a handshake takes, with the calls below it that hash or multiply with a key.
-const STACK_WIPED: usize = 16 * 1024;
+/// The bytes of stack to wipe. This exceeds the stack use of any handshake step, including hashing and
+/// X25519.
+const STACK_WIPE_LEN: usize = 16 * 1024;
 
-/// Does `work` with keys, and then overwrites what it has left on this thread's stack. Once for a step that
-/// uses many: to wipe takes as long as to hash some frames.
-pub(crate) fn wiping<T>(work: impl FnOnce() -> T) -> T {
-    let result = below(work);
+/// Runs `work`, then overwrites the stack that it used. Wrap a whole step rather than each key operation,
+/// because one wipe costs as much as hashing several frames.
+pub(crate) fn with_stack_wipe<T>(work: impl FnOnce() -> T) -> T {
+    let result = call_in_new_frame(work);
     wipe_stack();
     result
 }
 
-/// More than twice what sealing or opening a record takes: 1664 bytes as it is built for use. Where nothing is optimized
-/// the states of 448 bytes are moved a few times more.
-const RECORD_STACK_WIPED: usize = if cfg!(debug_assertions) { 8 * 1024 } else { 4 * 1024 };
+/// The bytes of stack to wipe after a record. This is over twice the 1664 bytes that sealing or opening uses
+/// in a release build. Debug builds copy the 448-byte cipher state several more times.
+const RECORD_STACK_WIPE_LEN: usize = if cfg!(debug_assertions) { 8 * 1024 } else { 4 * 1024 };
 
-/// As [`wiping`], for `work` on one record. Less is wiped, since there are many.
-pub(crate) fn wiping_record<T>(work: impl FnOnce() -> T) -> T {
-    let result = below(work);
-    wipe::<RECORD_STACK_WIPED>();
+/// Like [`with_stack_wipe`], but for one record. It wipes less, because it is on the hot path.
+pub(crate) fn with_record_stack_wipe<T>(work: impl FnOnce() -> T) -> T {
+    let result = call_in_new_frame(work);
+    wipe::<RECORD_STACK_WIPE_LEN>();
     result
 }
 
-/// Has all of it in frames below the caller's, which are wiped.
+/// Never inlined, so that `work` runs in stack frames below the caller's, where the wipe reaches.
 #[inline(never)]
-fn below<T>(work: impl FnOnce() -> T) -> T {
+fn call_in_new_frame<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Overwrites what calls that have returned left on this thread's stack: copies of keys among it, which
-/// others' code and the compiler make.
+/// Overwrites the stack below the caller, where the compiler and dependencies may have left copies of keys.
 pub(crate) fn wipe_stack() {
-    wipe::<STACK_WIPED>();
+    wipe::<STACK_WIPE_LEN>();
 }
 
 #[inline(never)]
 fn wipe<const LEN: usize>() {
-    let mut left = [0_u8; LEN];
-    black_box(&mut left);
+    let mut zeros = [0_u8; LEN];
+    black_box(&mut zeros);
 }

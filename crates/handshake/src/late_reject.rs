@@ -1,3 +1,5 @@
+//! Rejects received from the peer, and their verification on the dialer's side.
+
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::fmt;
@@ -7,24 +9,26 @@ use replink_frame::{Challenge, Hello, ReplicaId, Status, Version};
 use crate::mac::acceptor_v2;
 use crate::{App, ChannelBinding, Key};
 
-/// A reject that the peer sent: an acceptor instead of its challenge, or late, after the Finish
-/// ([H-9](crate::protocol#h-9)); a dialer instead of its Finish ([D-12](crate::protocol#d-12)).
+/// A reject received from the peer.
+///
+/// An acceptor sends one instead of its Challenge, or after the Finish (a *late* reject,
+/// [H-9](crate::protocol#h-9)). A dialer sends one instead of its Finish ([D-12](crate::protocol#d-12)).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct PeerReject {
-    /// Why.
+    /// The reason for the reject.
     pub status: Status,
-    /// When to come back, in milliseconds; 0 where the peer does not say.
+    /// How long to wait before retrying, in milliseconds; 0 if the peer gave no delay.
     pub retry_after_ms: u32,
-    /// Whether the peer proved with the key that the reject is its own ([H-7](crate::protocol#h-7)). One that is
-    /// not proved is a hint: anyone on the path could have sent it.
+    /// Whether the reject carried a valid MAC ([H-7](crate::protocol#h-7)). Without one it is only a hint,
+    /// because anyone on the network path could have sent it.
     pub authenticated: bool,
-    /// The replica that the reject says it is from.
+    /// The sender that the reject names.
     pub from: ReplicaId,
 }
 
 impl PeerReject {
-    /// A reject as a peer could send it: for tests of what goes by rejects.
+    /// Creates a reject. Useful in tests of code that handles rejects.
     pub fn new(from: ReplicaId, status: Status, retry_after_ms: u32, authenticated: bool) -> Self {
         Self { status, retry_after_ms, authenticated, from }
     }
@@ -36,10 +40,10 @@ impl fmt::Display for PeerReject {
         write!(f, "replica {} rejected us with {}, {proof}: ", self.from, self.status)?;
         match (self.status, self.authenticated) {
             (Status::POLICY_MISMATCH, true) => f.write_str(
-                "it requires what this end does not have; compare cluster.link.sealed, \
+                "it requires a feature that this end does not offer; compare cluster.link.sealed, \
                  cluster.link.forward_secrecy and cluster.link.lanes on both ends",
             )?,
-            // Before there is a key to prove it with (H-12).
+            // An acceptor with authentication disabled has no key for a MAC (H-12).
             (Status::POLICY_MISMATCH, false) => {
                 f.write_str(
                     "most likely cluster.auth.enabled is false there, and not here; compare it on both ends",
@@ -49,29 +53,29 @@ impl fmt::Display for PeerReject {
         }
         match self.retry_after_ms {
             0 => Ok(()),
-            ms => write!(f, "; it asks to come back in {ms} ms"),
+            ms => write!(f, "; it asks for a retry in {ms} ms"),
         }
     }
 }
 
-/// What it takes to tell a genuine late reject from all else.
+/// Verifies a late reject on an established link.
 pub(crate) struct LateRejectVerifier(Box<Established>);
 
 struct Established {
     context: RejectContext,
-    acceptor: Option<Acceptor>,
+    acceptor: Option<VerifiedAcceptor>,
 }
 
-/// The other end, as its challenge proved it.
-pub(crate) struct Acceptor {
+/// The acceptor's id and nonce, from its verified Challenge.
+pub(crate) struct VerifiedAcceptor {
     pub(crate) replica: ReplicaId,
     pub(crate) nonce: [u8; 32],
 }
 
-/// What it takes to tell a genuine reject from a forged one: the handshake so far.
+/// The inputs needed to verify the MAC of an acceptor's reject.
 pub(crate) struct RejectContext {
     pub(crate) app: App,
-    /// `None` where authentication is disabled: then no reject can be authenticated.
+    /// `None` if authentication is disabled, in which case no reject is authenticated.
     pub(crate) key: Option<Arc<Key>>,
     pub(crate) hello: Hello,
     pub(crate) binding: ChannelBinding,
@@ -84,8 +88,8 @@ impl RejectContext {
         if fields.status.is_ok() {
             return None;
         }
-        // H-7: a version 1 reject is never authenticated; in version 2 a reject without a nonce
-        // was made by an acceptor that does not hold the key. D-5: all others are hints.
+        // H-7: a version 1 reject is never authenticated. A version 2 reject without a nonce comes from an
+        // acceptor that does not hold the key. D-5: a reject whose MAC fails is only a hint.
         let authenticated = challenge.version() == Version::V2
             && fields.nonce != [0; 32]
             && self.key.as_ref().is_some_and(|key| {
@@ -97,12 +101,13 @@ impl RejectContext {
 }
 
 impl LateRejectVerifier {
-    /// `acceptor` is `None` where authentication is disabled.
-    pub(crate) fn new(context: RejectContext, acceptor: Option<Acceptor>) -> Self {
+    /// `acceptor` is `None` if authentication is disabled.
+    pub(crate) fn new(context: RejectContext, acceptor: Option<VerifiedAcceptor>) -> Self {
         Self(Box::new(Established { context, acceptor }))
     }
 
-    /// H-9: a challenge of the link's version with a nonzero status, on version 2 links a proved one.
+    /// H-9: returns the reject if `frame` is a Challenge of the link's version with a nonzero status. On a
+    /// version 2 link its MAC must verify.
     pub(crate) fn verify(&self, frame: &[u8; 256]) -> Option<PeerReject> {
         let Established { context, acceptor } = &*self.0;
         let challenge = Challenge::parse(frame).ok()?;
@@ -114,11 +119,11 @@ impl LateRejectVerifier {
             if challenge.cluster() != context.hello.cluster() || challenge.sender() != acceptor.replica {
                 return None; // F-3
             }
-            // D-7: a refusal of this Finish repeats the nonce of this challenge. Another one answered
-            // the same Hello, but on a connection that someone else made.
+            // D-7: a reject of our Finish repeats the nonce of our Challenge. A different nonce means that
+            // the acceptor answered a replay of our Hello on another connection.
             reject.authenticated &= challenge.fields().nonce == acceptor.nonce;
             if challenge.version() == Version::V2 && !reject.authenticated {
-                return None; // H-9: this acceptor has proved that it holds the key
+                return None; // H-9: this acceptor holds the key, so its rejects have a valid MAC.
             }
         }
         Some(reject)

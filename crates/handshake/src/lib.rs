@@ -1,9 +1,9 @@
-//! The mutual handshake that a replica link begins with: `ReplicaHello`, `ReplicaChallenge`,
-//! `ReplicaFinish` (sections 2 and 3 of the [`protocol`]).
+//! The mutual handshake that starts a replica link: `ReplicaHello`, `ReplicaChallenge`, `ReplicaFinish`
+//! (sections 2 and 3 of the [`protocol`]).
 //!
-//! Both ends are **type-states that consume themselves**. Each step takes the 256 bytes that
-//! came in and gives either the next state and the frame to send, or a failure that ends the
-//! handshake, hands the link back for closing, and carries the frame still owed to the peer:
+//! Both ends are **type-states**. Each step consumes the current state and one received 256-byte frame. On
+//! success it returns the next state and the frame to send. On failure it returns the link for closing, and
+//! the reject frame that the caller must send first, if there is one:
 //!
 //! ```text
 //!   Dialer::begin ──► AwaitChallenge ──► Authenticated        Acceptor::begin ──► AwaitHello
@@ -12,12 +12,12 @@
 //!      wire               wire      Authenticated ◄── admit ── Verified ◄── AwaitFinish
 //! ```
 //!
-//! [`Authenticated`] is the proof: the last step makes it, nothing else does, and only it opens
-//! into the [`Session`] that a link needs to read or write a frame. A [`Ticket`] carries the two halves
-//! of a session to the next process of the same replica, which proves it again.
+//! Only a completed handshake creates an [`Authenticated`], and only that yields the [`Session`] that a link
+//! needs to read or write frames. A [`Ticket`] carries both halves of a session to the next process of the
+//! same replica, which verifies the ticket before it resumes the session.
 //!
-//! A whole handshake, both ends in one place. `"near"` and `"far"` stand for the two ends of a connection, whatever
-//! that is: the states keep it, and give it back with the proof.
+//! This example runs both ends of a handshake in memory. `"near"` and `"far"` stand in for the two ends of a
+//! connection. The states only hold the connection, and return it at the end.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -28,9 +28,9 @@
 //!     EphemeralSecret, FlagPolicy, Fresh, Key, KeyRing, Local, Nonce, Secret, SecretTooShort, cluster_id,
 //! };
 //!
-//! // Both replicas have the same secret, and insist on sealed links with forward secrecy.
+//! // Both replicas share a secret and require sealed links with forward secrecy.
 //! fn ring() -> Result<Arc<KeyRing>, SecretTooShort> {
-//!     let secret = Secret::new(b"of a file, and 32 bytes or more!".to_vec())?;
+//!     let secret = Secret::new(b"use a file, and 32 bytes or more".to_vec())?;
 //!     Ok(Arc::new(KeyRing::new(Key::derive(&App::default(), &secret), [])))
 //! }
 //! let local = |replica| Local::new(App::default(), cluster_id("orders"), ReplicaId(replica));
@@ -38,12 +38,12 @@
 //! let roster = (0..3).map(ReplicaId).collect();
 //! let dialer = Dialer::new(DialerConfig::new(local(0), ring()?).flags(flags));
 //! let acceptor = Acceptor::new(AcceptorConfig::new(local(1), ring()?, roster).flags(flags));
-//! # // Fixed, where real ones are random (H-2).
+//! # // Fixed for this example. Real values must be random (H-2).
 //! # fn fresh(byte: u8) -> Fresh {
 //! #     Fresh::new(Nonce::new([byte; 32]).expect("not zero"), EphemeralSecret::new([byte; 32]))
 //! # }
 //!
-//! // `fresh` takes random bytes of the system for one handshake.
+//! // `fresh` draws OS randomness for one handshake.
 //! let (target, binding) = (DialTarget::new(ReplicaId(1)), ChannelBinding::None);
 //! let (dialing, hello) = dialer.begin("near", target, binding, fresh(1)).map_err(|failed| failed.error)?;
 //! let answering = acceptor.begin("far", ChannelBinding::None);
@@ -58,16 +58,15 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! The crate is pure. It knows no socket, clock or random source: bytes and [`Fresh`]
-//! randomness come in as arguments. It is `no_std` with `alloc`, forbids unsafe code, and
-//! nothing that arrives can make it panic.
+//! The crate does no I/O and uses no clock or random source: the caller passes in bytes and [`Fresh`]
+//! randomness. It is `no_std` with `alloc`, forbids unsafe code, and never panics on bytes from a peer.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![no_std]
 #![forbid(unsafe_code)]
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
 #![expect(
     clippy::result_large_err,
-    reason = "a failure carries the frame owed to the peer; boxing it would allocate for an unauthenticated one"
+    reason = "errors hold the reject frame; boxing it would let an unauthenticated peer force an allocation"
 )]
 
 extern crate alloc;
@@ -129,7 +128,7 @@ pub use ticket::{
 pub use replink_frame as frame;
 pub use replink_frame::protocol;
 
-/// The program of the README.
+/// Runs the README's example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

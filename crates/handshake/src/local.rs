@@ -1,38 +1,40 @@
+//! The local node's identity.
+
 use replink_frame::{ClusterId, ReplicaId};
 
 use crate::App;
 
-/// Who this node is, as it tells its peers.
+/// The identity that this node presents to its peers.
 ///
 /// Callers may build this struct with a literal, so it will never gain a field.
 #[derive(Clone, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "released code builds it with a literal")]
 pub struct Local {
-    /// The embedding product.
+    /// The name of the embedding product.
     pub app: App,
-    /// The cluster, see [`crate::cluster_id`].
+    /// The cluster id; see [`crate::cluster_id`].
     pub cluster: ClusterId,
-    /// This node's number in it.
+    /// This node's replica id.
     pub replica: ReplicaId,
-    /// The embedder's software release; not sent in version 1.
+    /// The embedder's software release. Version 1 does not send it.
     pub release: u32,
-    /// A random number drawn once when this process started (section 2), and not 0: by it peers tell two processes of one
-    /// replica apart.
+    /// A nonzero random number drawn once at process start (section 2). Peers use it to distinguish two
+    /// processes that run as the same replica.
     pub incarnation: u64,
 }
 
 impl Local {
-    /// Replica `replica`, of release 0, whose process has drawn no number yet.
+    /// Creates an identity whose release and incarnation are 0.
     pub fn new(app: App, cluster: ClusterId, replica: ReplicaId) -> Self {
         Self { app, cluster, replica, release: 0, incarnation: 0 }
     }
 
-    /// The same with this release.
+    /// Sets the software release.
     pub fn release(self, release: u32) -> Self {
         Self { release, ..self }
     }
 
-    /// The same with this process's number.
+    /// Sets the incarnation.
     pub fn incarnation(self, incarnation: u64) -> Self {
         Self { incarnation, ..self }
     }

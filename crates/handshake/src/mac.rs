@@ -1,6 +1,6 @@
-//! The MACs and derivations of the handshake, H-4, H-5, H-7 and K-4, and of tickets.
+//! The MACs and key derivations of the handshake (H-4, H-5, H-7, K-4) and of tickets.
 //!
-//! Copies of keys stay on the stack: whoever calls wipes it ([`wiping`](crate::key_bytes::wiping)).
+//! These functions leave copies of keys on the stack. Call them inside [`with_stack_wipe`](crate::key_bytes::with_stack_wipe).
 
 use alloc::format;
 
@@ -11,7 +11,7 @@ use zeroize::Zeroize;
 use crate::key_bytes::KeyBytes;
 use crate::{App, ChannelBinding, Key};
 
-/// A computed MAC. Comparing it takes the same time wherever the difference is (H-3).
+/// A computed MAC, which is compared in constant time (H-3).
 pub(crate) struct Mac(Hash);
 
 impl Mac {
@@ -25,31 +25,31 @@ impl Mac {
     }
 }
 
-/// Whose MAC: `dir` of section 3.
+/// The end that computes a MAC: `dir` in section 3.
 #[derive(Clone, Copy)]
 pub(crate) enum Direction {
     Dialer = 1,
     Acceptor = 2,
 }
 
-/// `derive(app || purpose, parts…)`.
+/// Computes `derive(app || purpose, parts…)`.
 pub(crate) fn derive_secret(app: &App, purpose: &str, parts: &[&[u8]]) -> KeyBytes {
     finish_secret(&mut Hasher::new_derive_key(&format!("{app}{purpose}")), parts)
 }
 
-/// `keyed(key, parts…)` where the result is itself a key.
+/// Computes `keyed(key, parts…)` for use as a key.
 pub(crate) fn keyed_secret(key: &[u8; 32], parts: &[&[u8]]) -> KeyBytes {
     finish_secret(&mut Hasher::new_keyed(key), parts)
 }
 
-/// `keyed(key, label)`, a key in the place of another: nothing is allocated.
+/// Computes `keyed(key, label)` into an existing key, without allocating.
 pub(crate) fn keyed_in_place(key: &[u8; 32], label: &[u8], into: &mut KeyBytes) {
     let mut hash = finish(&mut Hasher::new_keyed(key), &[label]);
     into.replace(hash.as_bytes());
     hash.zeroize();
 }
 
-/// `keyed(key, parts…)` where the result goes over the wire.
+/// Computes `keyed(key, parts…)` for use as a MAC.
 pub(crate) fn keyed_mac(key: &[u8; 32], parts: &[&[u8]]) -> Mac {
     Mac(finish(&mut Hasher::new_keyed(key), parts))
 }
@@ -61,7 +61,7 @@ fn finish_secret(hasher: &mut Hasher, parts: &[&[u8]]) -> KeyBytes {
     secret
 }
 
-/// The hasher has the key, and stays where it is, on the stack that is wiped.
+/// Takes the hasher by reference: it holds the key, and must stay on the part of the stack that is wiped.
 fn finish(hasher: &mut Hasher, parts: &[&[u8]]) -> Hash {
     for part in parts {
         hasher.update(part);
@@ -69,7 +69,7 @@ fn finish(hasher: &mut Hasher, parts: &[&[u8]]) -> Hash {
     hasher.finalize()
 }
 
-/// Everything that a version 1 MAC covers but the direction (H-4).
+/// The inputs to a version 1 MAC, other than the direction (H-4).
 pub(crate) struct TranscriptV1<'a> {
     pub(crate) app: &'a App,
     pub(crate) cluster: ClusterId,
@@ -81,7 +81,7 @@ pub(crate) struct TranscriptV1<'a> {
 }
 
 impl TranscriptV1<'_> {
-    /// H-4.
+    /// Computes the MAC of H-4.
     pub(crate) fn mac(&self, key: &Key, direction: Direction) -> Mac {
         keyed_mac(
             key.v1(),
@@ -100,7 +100,7 @@ impl TranscriptV1<'_> {
     }
 }
 
-/// `mac_a` of H-5, and of a reject (H-7): then `hello` may be malformed.
+/// Computes `mac_a` of H-5, for a Challenge or a reject (H-7). For a reject, `hello` may be malformed.
 pub(crate) fn acceptor_v2(
     app: &App,
     key: &Key,
@@ -111,7 +111,7 @@ pub(crate) fn acceptor_v2(
     v2(app, key, Direction::Acceptor, &[hello, challenge.without_mac().bytes()], binding)
 }
 
-/// `mac_d` of H-5.
+/// Computes `mac_d` of H-5.
 pub(crate) fn dialer_v2(
     app: &App,
     key: &Key,
@@ -124,8 +124,8 @@ pub(crate) fn dialer_v2(
     v2(app, key, Direction::Dialer, &[hello.bytes(), challenge.bytes(), finish.bytes()], binding)
 }
 
-/// `mac_d` of H-5 over a reject in the place of the Finish (D-12). Its command and its status are
-/// covered, so it is never the MAC of a Finish.
+/// Computes `mac_d` of H-5 for a dialer's reject (D-12). It covers the command and status, so it never equals
+/// the MAC of a Finish.
 pub(crate) fn dialer_reject_v2(
     app: &App,
     key: &Key,
@@ -138,7 +138,7 @@ pub(crate) fn dialer_reject_v2(
     v2(app, key, Direction::Dialer, &[hello.bytes(), challenge.bytes(), reject.bytes()], binding)
 }
 
-/// What both MACs of H-5 have in common.
+/// Computes a version 2 MAC over `frames` (H-5).
 fn v2(app: &App, key: &Key, direction: Direction, frames: &[&[u8; 256]], binding: &ChannelBinding) -> Mac {
     let mut hasher = Hasher::new_keyed(key.v2());
     hasher.update(app.as_str().as_bytes());
@@ -150,14 +150,14 @@ fn v2(app: &App, key: &Key, direction: Direction, frames: &[&[u8; 256]], binding
     Mac(finish(&mut hasher, &[&[binding.mode()], binding.exporter()]))
 }
 
-/// What a ticket's MAC is made with where authentication is disabled. Everyone can compute it: it finds
-/// mistakes, not attackers.
+/// Derives the ticket MAC key for unauthenticated links. Anyone can compute it, so it detects mistakes but
+/// not attacks.
 pub(crate) fn disabled_hand_off_key(app: &App) -> KeyBytes {
     derive_secret(app, " replica-auth v2 hand-off disabled", &[])
 }
 
-/// The MAC of a ticket (`docs/hand-off.md`). Whatever has no fixed length goes in behind its length or as
-/// a hash, so that no two inputs are the same bytes.
+/// Computes the MAC of a ticket. Variable-length inputs are length-prefixed or hashed, so the encoding is
+/// unambiguous.
 pub(crate) fn ticket_mac(
     app: &App,
     key: &[u8; 32],
@@ -184,7 +184,7 @@ pub(crate) fn ticket_mac(
     )
 }
 
-/// The session key (K-4). `shared` is the X25519 secret, or zeros.
+/// Derives the session key (K-4). `shared` is the X25519 shared secret, or zeros without forward secrecy.
 pub(crate) fn session_key(
     app: &App,
     key: &Key,

@@ -1,32 +1,34 @@
+//! Negotiation of link features (sealing and forward secrecy).
+
 use alloc::string::String;
 
 use replink_frame::Flags;
 
 use crate::ChannelBinding;
 
-/// Which link features this end can and must have.
+/// The link features that this end supports and requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct FlagPolicy {
-    /// What a dialer offers and an acceptor is willing to select.
+    /// The features that a dialer offers, or that an acceptor may select.
     pub supported: Flags,
-    /// Without which there is no link; counts as supported.
+    /// The features without which the handshake fails. They count as supported.
     pub required: Flags,
 }
 
 impl FlagPolicy {
-    /// Takes part in `supported`, and insists on `required`.
+    /// Creates a policy.
     pub const fn new(supported: Flags, required: Flags) -> Self {
         Self { supported, required }
     }
 
-    /// All flags that this end takes part in.
+    /// Returns all flags that are supported or required.
     pub fn offered(self) -> Flags {
         self.supported | self.required
     }
 
-    /// What a dialer offers where its handshake is bound to `binding`. Inside a TLS session, which encrypts
-    /// already, it offers seals only where it requires them (S-6).
+    /// Returns the flags that a dialer offers over `binding`. TLS already encrypts, so inside TLS the dialer
+    /// offers sealing only if it is required (S-6).
     pub(crate) fn offered_in(self, binding: &ChannelBinding) -> Flags {
         match binding {
             ChannelBinding::None => self.offered(),
@@ -34,18 +36,18 @@ impl FlagPolicy {
         }
     }
 
-    /// What an acceptor with this policy selects of what the dialer offers: nothing that it does not know (D-3).
+    /// Returns the offered flags that the acceptor selects. Unknown flags are never selected (D-3).
     pub(crate) fn select(self, offered: Flags) -> Flags {
         offered & self.offered()
     }
 }
 
-/// The flags that a setting of `[cluster.link]` is for, each with it.
+/// The `[cluster.link]` setting behind each flag.
 const SETTINGS: [(Flags, &str); 2] =
     [(Flags::SEALED, "cluster.link.sealed"), (Flags::EPHEMERAL, "cluster.link.forward_secrecy")];
 
-/// The settings of a configuration that these flags come from, to be read by whoever has it; of none of them,
-/// both.
+/// Returns the names of the configuration settings behind `flags`, for error messages. Returns both names if
+/// `flags` contains neither feature.
 pub fn settings_of(flags: Flags) -> String {
     let of = |&(flag, setting): &(Flags, &'static str)| flags.contains(flag).then_some(setting);
     let (one, other) = (of(&SETTINGS[0]), of(&SETTINGS[1]));

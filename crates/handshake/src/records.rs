@@ -1,4 +1,4 @@
-//! What records are sealed and opened with (section 5): one secret and one number for each direction.
+//! Record encryption for sealed links (section 5). Each direction has its own secret and record number.
 
 mod direction;
 
@@ -7,53 +7,56 @@ use core::fmt;
 use aegis::aegis128x2::Aegis128X2;
 use thiserror::Error;
 
-use crate::key_bytes::{KeyBytes, wiping_record};
-use direction::Direction;
+use crate::key_bytes::{KeyBytes, with_record_stack_wipe};
+use direction::Ratchet;
 
-/// Most bytes of ciphertext in one record ([S-3](crate::protocol#s-3)), and so of what is sealed in it.
+/// The maximum ciphertext length of one record ([S-3](crate::protocol#s-3)). The plaintext has the same
+/// length.
 pub const RECORD_CIPHERTEXT_MAX: usize = 65_536;
 
-/// Bytes of a record in front of its ciphertext: the length.
+/// The size of the length prefix that precedes a record's ciphertext.
 pub const RECORD_HEAD_LEN: usize = 4;
 
-/// Bytes of a record behind its ciphertext.
+/// The size of the authentication tag that follows a record's ciphertext.
 pub const RECORD_TAG_LEN: usize = 16;
 
-/// Bytes that a record has beside its ciphertext.
+/// The bytes that a record adds to its plaintext.
 pub const RECORD_OVERHEAD: usize = RECORD_HEAD_LEN + RECORD_TAG_LEN;
 
 type Cipher = Aegis128X2<RECORD_TAG_LEN>;
 
-/// Why a record was not sealed or opened. The direction is over.
+/// The reason why a record could not be sealed or opened. That direction of the link is then unusable.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum RecordError {
     /// The length is 0 or above 65,536 ([S-3](crate::protocol#s-3)).
-    #[error("broken record: a length of {found} bytes, which no record has")]
+    #[error("broken record: invalid length of {found} bytes")]
     Length {
-        /// As it was read.
+        /// The length in the record's prefix.
         found: u32,
     },
-    /// The tag does not verify: the record was changed, repeated, left out or put in by someone on the way,
-    /// or it is another direction's or link's.
-    #[error("broken record: it was changed, repeated, left out or put in by someone on the way")]
+    /// The tag does not verify: the record was modified, replayed, dropped or injected in transit, or belongs
+    /// to another direction or link.
+    #[error("broken record: it was modified, replayed, dropped or injected in transit")]
     Tag,
-    /// A record before it was broken, or could not be opened: that direction is never opened again
+    /// An earlier record failed to open, so this direction accepts no more records
     /// ([S-3](crate::protocol#s-3)).
-    #[error("a record after one that was broken")]
+    #[error("cannot open a record after a broken record")]
     Over,
-    /// The numbers of this direction are used up ([S-4](crate::protocol#s-4)).
-    #[error("the record numbers of this direction are used up")]
+    /// This direction has run out of record numbers ([S-4](crate::protocol#s-4)).
+    #[error("the record numbers of this direction are exhausted")]
     Numbers,
 }
 
-/// Seals the records of one direction. It has exactly one owner and goes with the link; what is sealed with it
-/// elsewhere uses no number twice ([S-4](crate::protocol#s-4)). Wiped when dropped, silent in `Debug`.
-pub struct RecordSealer(Direction);
+/// Encrypts the records of one direction.
+///
+/// It is not `Clone` and moves with the link, so no record number is used twice ([S-4](crate::protocol#s-4)).
+/// It is wiped on drop, and `Debug` shows no keys.
+pub struct RecordSealer(Ratchet);
 
-/// Opens the records of one direction. Wiped when dropped, silent in `Debug`.
+/// Verifies and decrypts the records of one direction. It is wiped on drop, and `Debug` shows no keys.
 pub struct RecordOpener {
-    direction: Direction,
+    direction: Ratchet,
     broken: bool,
 }
 
@@ -62,49 +65,50 @@ impl RecordSealer {
         Self::resume(secret, 0)
     }
 
-    /// Goes on with the record of this number, whose step `secret` is of.
+    /// Resumes at record `number`. `secret` must be the ratchet secret for that record.
     pub(crate) fn resume(secret: KeyBytes, number: u64) -> Self {
-        Self(Direction::new(secret, number))
+        Self(Ratchet::new(secret, number))
     }
 
     pub(crate) fn into_state(self) -> (KeyBytes, u64) {
         self.0.into_state()
     }
 
-    /// The number of the next record: how many were sealed so far.
+    /// Returns the number of the next record, which is also the count of records sealed.
     pub fn number(&self) -> u64 {
         self.0.number()
     }
 
-    /// Seals `pieces`, one behind the other, as the next record. It fills `record`, which is longer by
-    /// [`RECORD_OVERHEAD`].
+    /// Seals the concatenation of `pieces` as the next record, into `record`.
     ///
     /// # Errors
     ///
-    /// [`RecordError::Numbers`]; nothing is to be sent on this link any more.
+    /// Returns [`RecordError::Numbers`] if the record numbers are exhausted. Nothing more can be sent on this
+    /// link.
     ///
     /// # Panics
     ///
-    /// If the pieces have no byte or more than [`RECORD_CIPHERTEXT_MAX`], or `record` has another length.
+    /// Panics if the pieces total 0 bytes or more than [`RECORD_CIPHERTEXT_MAX`], or if `record` is not
+    /// exactly [`RECORD_OVERHEAD`] bytes longer than the pieces.
     pub fn seal<'a>(
         &mut self,
         pieces: impl IntoIterator<Item = &'a [u8]>,
         record: &mut [u8],
     ) -> Result<(), RecordError> {
         let len = record.len().saturating_sub(RECORD_OVERHEAD);
-        assert!((1..=RECORD_CIPHERTEXT_MAX).contains(&len), "no record has so many bytes");
-        let head = u32::try_from(len).expect("a record's length has 32 bits").to_le_bytes();
-        let (into_head, behind) = record.split_at_mut(RECORD_HEAD_LEN);
-        let (mut ciphertext, tag) = behind.split_at_mut(len);
+        assert!((1..=RECORD_CIPHERTEXT_MAX).contains(&len), "invalid record length");
+        let head = u32::try_from(len).expect("a record length fits in 32 bits").to_le_bytes();
+        let (into_head, rest) = record.split_at_mut(RECORD_HEAD_LEN);
+        let (mut ciphertext, tag) = rest.split_at_mut(len);
         into_head.copy_from_slice(&head);
-        wiping_record(|| {
+        with_record_stack_wipe(|| {
             let cipher = self.0.cipher()?;
-            self.0.advance(); // S-4: also where the pieces panic, and somebody goes on after that
+            self.0.advance(); // S-4: advance first, so that a caught panic in `pieces` cannot reuse the nonce.
             let mut encryptor = cipher.encryptor(&[]);
             for piece in pieces {
-                let (into, behind) = ciphertext.split_at_mut(piece.len());
+                let (into, rest) = ciphertext.split_at_mut(piece.len());
                 encryptor.update(piece, into);
-                ciphertext = behind;
+                ciphertext = rest;
             }
             assert!(ciphertext.is_empty(), "the pieces do not fill the record");
             tag.copy_from_slice(&encryptor.finalize());
@@ -118,26 +122,26 @@ impl RecordOpener {
         Self::resume(secret, 0)
     }
 
-    /// Goes on with the record of this number, whose step `secret` is of.
+    /// Resumes at record `number`. `secret` must be the ratchet secret for that record.
     pub(crate) fn resume(secret: KeyBytes, number: u64) -> Self {
-        Self { direction: Direction::new(secret, number), broken: false }
+        Self { direction: Ratchet::new(secret, number), broken: false }
     }
 
-    /// `None` where a record was broken: nobody goes on with that (S-3).
+    /// Returns `None` after a broken record, because the direction must not be resumed (S-3).
     pub(crate) fn into_state(self) -> Option<(KeyBytes, u64)> {
         (!self.broken).then(|| self.direction.into_state())
     }
 
-    /// The number of the next record: how many were opened so far.
+    /// Returns the number of the next record, which is also the count of records opened.
     pub fn number(&self) -> u64 {
         self.direction.number()
     }
 
-    /// The length of the ciphertext that a record with this head has.
+    /// Decodes a record's length prefix. Call this before reading or allocating for the ciphertext.
     ///
     /// # Errors
     ///
-    /// [`RecordError::Length`], before anything is read or allocated for it ([S-3](crate::protocol#s-3)).
+    /// Returns [`RecordError::Length`] if the length is out of range ([S-3](crate::protocol#s-3)).
     pub fn ciphertext_len(&self, head: [u8; RECORD_HEAD_LEN]) -> Result<usize, RecordError> {
         let found = u32::from_le_bytes(head);
         match found as usize {
@@ -146,30 +150,31 @@ impl RecordOpener {
         }
     }
 
-    /// Opens the next record into `plaintext`, which is as long as its ciphertext, and holds nothing but zeros
-    /// where the tag does not verify ([S-2](crate::protocol#s-2)).
+    /// Opens the next record into `plaintext`. If the tag does not verify, `plaintext` is zeroed
+    /// ([S-2](crate::protocol#s-2)).
     ///
     /// # Errors
     ///
-    /// [`RecordError`]; from then on nothing is opened any more ([S-3](crate::protocol#s-3)).
+    /// Returns a [`RecordError`]. After any error, every later call fails ([S-3](crate::protocol#s-3)).
     ///
     /// # Panics
     ///
-    /// If the two have not the same length.
+    /// Panics if `ciphertext` and `plaintext` differ in length.
     pub fn open(
         &mut self,
         ciphertext: &[u8],
         tag: &[u8; RECORD_TAG_LEN],
         plaintext: &mut [u8],
     ) -> Result<(), RecordError> {
-        assert_eq!(ciphertext.len(), plaintext.len(), "what is opened is as long as what was sealed");
+        assert_eq!(ciphertext.len(), plaintext.len(), "ciphertext and plaintext must be equally long");
         if self.broken {
             return Err(RecordError::Over);
         }
-        self.broken = true; // until it went well
-        wiping_record(|| {
+        self.broken = true; // Cleared below, on success only.
+        with_record_stack_wipe(|| {
             let mut decryptor = self.direction.cipher()?.decryptor(&[], plaintext);
-            // It fits: the lengths are the same. Where it does not verify the plaintext is overwritten.
+            // The lengths are equal, so `update` cannot overflow. On a bad tag the cipher zeroes the
+            // plaintext.
             let opened = decryptor.update(ciphertext).and_then(|()| decryptor.finalize(tag).map(|_| ()));
             opened.map_err(|_| RecordError::Tag)
         })?;
@@ -195,9 +200,9 @@ impl fmt::Debug for RecordOpener {
 mod tests {
     use super::*;
 
-    /// S-4: the last number is 2^63 - 1. At one record a nanosecond that takes 292 years.
+    /// S-4: the last number is 2^63 - 1, which takes 292 years to reach at one record per nanosecond.
     #[test]
-    fn a_direction_ends_with_its_last_number() {
+    fn sealing_and_opening_fail_after_the_last_record_number() {
         let (secret, last) = ([7; 32], (1 << 63) - 1);
         let mut sealer = RecordSealer::resume(KeyBytes::new(&secret), last);
         let mut opener = RecordOpener::resume(KeyBytes::new(&secret), last);

@@ -1,4 +1,4 @@
-//! The reject that a refused peer is owed: H-7 and H-11.
+//! Construction of the acceptor's reject frame (H-7, H-11).
 
 use replink_frame::{
     Challenge, Command, Flags, GenericHeader, HandshakeFields, HandshakeFrameError, KeyId, ReplicaId, Status,
@@ -8,12 +8,12 @@ use replink_frame::{
 use crate::mac::acceptor_v2;
 use crate::{ChannelBinding, Key, Local, Rejection};
 
-/// Why a peer is refused.
+/// The reason for refusing a peer.
 pub(crate) struct RejectReason {
     pub(crate) status: Status,
     pub(crate) retry_after_ms: u32,
     pub(crate) frame_error: Option<HandshakeFrameError>,
-    /// What is required here and was not offered.
+    /// The required flags that the peer did not offer.
     pub(crate) missing: Flags,
 }
 
@@ -29,27 +29,28 @@ impl From<HandshakeFrameError> for RejectReason {
     }
 }
 
-/// What makes a version 2 reject an authenticated one.
-pub(crate) struct RejectProof<'a> {
+/// The inputs to the MAC of a version 2 reject.
+pub(crate) struct RejectAuth<'a> {
     pub(crate) key: &'a Key,
     pub(crate) nonce: [u8; 32],
     pub(crate) binding: &'a ChannelBinding,
 }
 
-/// The reject for a peer whose first frame was `first_frame`, which may be anything.
+/// Builds the reject for a peer whose first frame was `first_frame`, which may be arbitrary bytes.
 ///
-/// `proof` looks up the key that a version 2 Hello names, for the replica that it claims to be.
+/// `proof` looks up the key from the key id and replica id that a version 2 Hello claims. If it returns
+/// `None`, the reject has no MAC.
 pub(crate) fn reject<'a>(
     local: &Local,
     first_frame: &[u8; 256],
     refusal: &RejectReason,
-    proof: impl FnOnce(KeyId, ReplicaId) -> Option<RejectProof<'a>>,
+    proof: impl FnOnce(KeyId, ReplicaId) -> Option<RejectAuth<'a>>,
 ) -> ([u8; 256], Rejection) {
     let header = GenericHeader::view(first_frame);
     let is_hello = header.command == Command::REPLICA_HELLO;
     let theirs = HandshakeFields::view(header);
-    // Malformed or not, a Hello says in which version it is, and the answer is in the same.
-    // Anything else names no version, so neither does the answer. (D-1)
+    // D-1: answer a Hello in its own version, even if it is malformed. Any other frame has no version, and
+    // gets a version 1 reject.
     let version_byte = if is_hello { theirs.version } else { Version::V1.wire() };
 
     let mut reject = Challenge::new(local.cluster, local.replica, Version::V1);
@@ -62,7 +63,7 @@ pub(crate) fn reject<'a>(
         Some(Version::V2) => {
             fields.retry_after_ms = refusal.retry_after_ms.into();
             fields.incarnation = local.incarnation.into();
-            // H-11: flags and share stay zero; key id and lane repeat the Hello's.
+            // H-11: flags and share stay zero; key id and lane echo the Hello.
             fields.key_id = theirs.key_id;
             fields.lane = theirs.lane;
             reject.set_release(local.release);
@@ -73,7 +74,7 @@ pub(crate) fn reject<'a>(
                 reject.fields_mut().mac = mac.into_bytes();
             }
         }
-        None => {} // we don't know where its other fields are
+        None => {} // The layout of an unknown version is unknown.
     }
     let rejection = Rejection {
         status: refusal.status,

@@ -1,3 +1,5 @@
+//! The ways in which a handshake fails on the acceptor's side.
+
 use core::fmt;
 
 use replink_frame::{Flags, HandshakeFrameError, ReplicaId, Status};
@@ -5,9 +7,8 @@ use replink_frame::{Flags, HandshakeFrameError, ReplicaId, Status};
 use crate::PeerReject;
 use crate::policy::settings_of;
 
-/// A handshake that this end, the acceptor, refused: the link to close, the reject still owed
-/// to the peer, and why.
-#[must_use = "the peer is still owed the reject frame"]
+/// A handshake that the acceptor refused. The caller must send the reject frame and close the link.
+#[must_use = "the reject frame must be sent to the peer"]
 pub struct Rejected<L> {
     link: L,
     reply: [u8; 256],
@@ -19,12 +20,12 @@ impl<L> Rejected<L> {
         Self { link, reply, rejection }
     }
 
-    /// Why.
+    /// Returns the reason for the reject.
     pub fn rejection(&self) -> &Rejection {
         &self.rejection
     }
 
-    /// The link to send the 256-byte reject on and to close, and why.
+    /// Returns the link, the 256-byte reject to send before closing it, and the reason.
     pub fn into_parts(self) -> (L, [u8; 256], Rejection) {
         (self.link, self.reply, self.rejection)
     }
@@ -36,18 +37,18 @@ impl<L> fmt::Debug for Rejected<L> {
     }
 }
 
-/// A handshake that failed on the acceptor's side once its challenge was out.
-#[must_use = "the peer may still be owed a reject frame"]
+/// A handshake that failed on the acceptor's side after the Challenge was sent.
+#[must_use = "there may be a reject frame to send to the peer"]
 #[expect(clippy::large_enum_variant, reason = "boxing the frame would allocate for an unauthenticated peer")]
-#[expect(clippy::exhaustive_enums, reason = "whoever gets one has to do what it owes, also if it is new")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every case, including any added later")]
 pub enum AcceptFailed<L> {
-    /// This end refused the Finish: the peer is still owed the reject ([H-9](crate::protocol#h-9)).
+    /// This end refused the Finish, and must send the late reject ([H-9](crate::protocol#h-9)).
     Rejected(Rejected<L>),
-    /// The dialer refused the challenge, and says why ([D-12](crate::protocol#d-12)). It is owed nothing.
+    /// The dialer refused the Challenge ([D-12](crate::protocol#d-12)). There is nothing to send.
     RejectedByPeer {
         /// The link to close.
         link: L,
-        /// What it says.
+        /// The dialer's reject.
         reject: PeerReject,
     },
 }
@@ -69,43 +70,44 @@ impl<L> fmt::Debug for AcceptFailed<L> {
     }
 }
 
-/// Why this end turned a peer away.
+/// The reason why this end rejected a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Rejection {
-    /// The reason. A version 1 peer may have been told a coarser one (section 2.1).
+    /// The status. A version 1 peer may have been sent a less specific one (section 2.1).
     pub status: Status,
-    /// The replica that the peer claimed to be; unproved unless the status says more.
+    /// The replica id that the peer claimed. It is unauthenticated, unless the status is one that only
+    /// follows a verified Finish.
     pub claimed: Option<ReplicaId>,
-    /// Whether the reject carries a MAC, so that the peer can tell it is ours ([H-7](crate::protocol#h-7)).
+    /// Whether the reject frame carries a MAC that the peer can verify ([H-7](crate::protocol#h-7)).
     pub authenticated: bool,
-    /// What exactly was wrong with the frame, where it was the frame.
+    /// The defect in the peer's frame, if it was malformed.
     pub frame_error: Option<HandshakeFrameError>,
-    /// What this end requires and the peer did not offer, where it was that.
+    /// The required flags that the peer did not offer, if any.
     pub missing: Flags,
 }
 
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.claimed {
-            Some(replica) => write!(f, "turned away a peer that claims to be replica {replica}: ")?,
-            None => f.write_str("turned away a peer: ")?,
+            Some(replica) => write!(f, "rejected a peer that claims to be replica {replica}: ")?,
+            None => f.write_str("rejected a peer: ")?,
         }
         match self.frame_error {
             Some(error) => write!(f, "{}: {error}", self.status),
             None if self.missing != Flags::NONE => write!(
                 f,
-                "{}: it does not offer what is required here; compare {} on both ends",
+                "{}: it does not offer a required feature; compare {} on both ends",
                 self.status,
                 settings_of(self.missing)
             ),
-            // The flags were agreed on, and what is left is the lane.
+            // The flags matched, so the mismatch is the lane.
             None if self.status == Status::POLICY_MISMATCH && self.authenticated => write!(
                 f,
-                "{}: there is no place for a link of its lane; compare cluster.link.lanes on both ends",
+                "{}: its lane is not configured here; compare cluster.link.lanes on both ends",
                 self.status
             ),
-            // Before there is a key to prove it with (H-12).
+            // An acceptor with authentication disabled has no key for a MAC (H-12).
             None if self.status == Status::POLICY_MISMATCH => write!(
                 f,
                 "{}: it authenticates, and cluster.auth.enabled is false here; compare it on both ends",

@@ -1,3 +1,5 @@
+//! The set of keys that a node offers and accepts.
+
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -7,14 +9,15 @@ use crate::Key;
 use crate::mac::Mac;
 use crate::secret::Pair;
 
-/// The keys that a node holds ([K-2](crate::protocol#k-2)): one that it offers when it dials, and further ones that
-/// it also accepts. The order is the order in which a dialer tries them.
+/// The keys that a node holds ([K-2](crate::protocol#k-2)): one that it offers when it dials, and others that
+/// it also accepts. A dialer tries them in order.
 ///
-/// In pairwise mode it holds one key or more for each of the node's pairs, and every peer meets only those of its own
-/// ([K-3](crate::protocol#k-3)). A shared key may follow, which is accepted from all on the way to pair secrets.
+/// In pairwise mode the ring holds at least one key per peer, and each key is valid only for that peer
+/// ([K-3](crate::protocol#k-3)). During a migration to pair secrets, a shared key may follow them; it is
+/// accepted from every peer.
 ///
-/// A key is changed in two steps, so that no link is lost: first every replica accepts the new one, then every replica
-/// offers it.
+/// Rotate a key in two steps, so that no link is lost: first every replica accepts the new key, then every
+/// replica offers it.
 ///
 /// ```
 /// use replink_handshake::{App, Key, KeyRing, Secret, SecretTooShort};
@@ -33,8 +36,7 @@ pub struct KeyRing {
 }
 
 impl KeyRing {
-    /// A ring that offers `offered` first and also accepts `accepted`. A key that is there
-    /// twice counts once.
+    /// Creates a ring that offers `offered` and also accepts `accepted`. Duplicates are ignored.
     pub fn new(offered: Key, accepted: impl IntoIterator<Item = Key>) -> Self {
         let mut ring = Self { keys: Vec::new() };
         ring.keys.push(Arc::new(offered));
@@ -46,68 +48,69 @@ impl KeyRing {
         ring
     }
 
-    /// The first key. To whom it serves it is offered first.
+    /// Returns the first key. It is offered first to every peer for which it is valid.
     pub fn offered(&self) -> &Key {
         &self.keys[0]
     }
 
-    /// The ids of all keys, the offered one first.
+    /// Returns the ids of all keys, starting with the offered one.
     pub fn ids(&self) -> impl ExactSizeIterator<Item = KeyId> {
         self.keys.iter().map(|key| key.id())
     }
 
-    /// The ids of the keys that serve between `a` and `b`, in the order in which the lower one
-    /// tries them: all keys, or with pair secrets those of this pair ([K-3](crate::protocol#k-3)).
+    /// Returns the ids of the keys that are valid between `a` and `b`, in the order in which the dialer tries
+    /// them. This includes shared keys, and excludes the keys of other pairs ([K-3](crate::protocol#k-3)).
     pub fn ids_between(&self, a: ReplicaId, b: ReplicaId) -> impl Iterator<Item = KeyId> {
-        self.serving(Pair::new(a, b)).map(|key| key.id())
+        self.keys_for(Pair::new(a, b)).map(|key| key.id())
     }
 
-    /// The ids of the keys that are of the pair `a` and `b` and of no other, in order ([K-3](crate::protocol#k-3)).
+    /// Returns the ids of the pair keys of `a` and `b`, in order. This excludes shared keys
+    /// ([K-3](crate::protocol#k-3)).
     pub fn ids_of_pair(&self, a: ReplicaId, b: ReplicaId) -> impl Iterator<Item = KeyId> {
-        self.serving(Pair::new(a, b)).filter(|key| key.is_of_a_pair()).map(|key| key.id())
+        self.keys_for(Pair::new(a, b)).filter(|key| key.is_pair_key()).map(|key| key.id())
     }
 
-    /// Whether somebody is offered this key first. The keys that are not are on their way out, or
-    /// in ([K-2](crate::protocol#k-2)).
+    /// Returns whether this key is the first choice for some peer. Other keys are being rotated in or out
+    /// ([K-2](crate::protocol#k-2)).
     pub fn is_offered(&self, id: KeyId) -> bool {
         let Some(at) = self.ids().position(|held| held == id) else { return false };
-        // A shared key behind those of pairs is accepted only: every peer has one of its own.
-        let accepted_only = at > 0 && !self.keys[at].is_of_a_pair();
-        !accepted_only && !self.keys[..at].iter().any(|before| before.serves_all_of(&self.keys[at]))
+        // A shared key that is not first is never offered: each peer has an earlier key.
+        let accepted_only = at > 0 && !self.keys[at].is_pair_key();
+        !accepted_only && !self.keys[..at].iter().any(|before| before.covers(&self.keys[at]))
     }
 
-    /// Whether a link that was made with this key may stay.
+    /// Returns whether the ring holds this key, so that links that use it may stay up.
     pub fn accepts(&self, id: KeyId) -> bool {
         self.ids().any(|held| held == id)
     }
 
-    /// The keys that serve between these two, in order.
-    pub(crate) fn serving(&self, pair: Pair) -> impl Iterator<Item = &Arc<Key>> {
-        self.keys.iter().filter(move |key| key.serves(pair))
+    /// Returns the keys that are valid for `pair`, in order.
+    pub(crate) fn keys_for(&self, pair: Pair) -> impl Iterator<Item = &Arc<Key>> {
+        self.keys.iter().filter(move |key| key.is_valid_for(pair))
     }
 
-    /// The one of the keys between these two whose turn it is.
-    pub(crate) fn serving_in_turn(&self, pair: Pair, index: usize) -> Option<&Arc<Key>> {
-        let count = self.serving(pair).count();
-        self.serving(pair).nth(index.checked_rem(count)?)
+    /// Returns the key for `pair` at `index`, wrapping around.
+    pub(crate) fn nth_key_for(&self, pair: Pair, index: usize) -> Option<&Arc<Key>> {
+        let count = self.keys_for(pair).count();
+        self.keys_for(pair).nth(index.checked_rem(count)?)
     }
 
-    /// The key that `received` was made with, where nobody names it (K-2). Each is tried, whichever fits, so that it
-    /// takes the same time for all (H-3).
-    pub(crate) fn made_with(
+    /// Finds the key that produced the MAC `received`, for version 1, which has no key ids (K-2). Tries every
+    /// key, so that the timing does not reveal which one matched (H-3).
+    pub(crate) fn find_by_mac(
         &self,
         pair: Pair,
         received: &[u8; 32],
         mac: impl Fn(&Key) -> Mac,
     ) -> Option<&Arc<Key>> {
-        self.serving(pair).fold(None, |found, key| {
+        self.keys_for(pair).fold(None, |found, key| {
             let fits = mac(key).matches(received);
             if fits { Some(key) } else { found }
         })
     }
 
-    /// The key with this id, if it serves between these two.
+    /// Returns the key with this id, if it is valid for `pair`.
     pub(crate) fn find(&self, id: KeyId, pair: Pair) -> Option<&Arc<Key>> {
-        self.serving(pair).find(|key| key.id() == id)
+        self.keys_for(pair).find(|key| key.id() == id)
     }
 }

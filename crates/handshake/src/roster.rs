@@ -1,3 +1,5 @@
+//! The set of replica ids in a cluster.
+
 use core::fmt;
 
 use replink_frame::ReplicaId;
@@ -7,12 +9,12 @@ use replink_frame::ReplicaId;
 pub struct Roster([u64; 4]);
 
 impl Roster {
-    /// Whether `id` is on it.
+    /// Returns whether `id` is on the roster.
     pub fn contains(&self, id: ReplicaId) -> bool {
         self.0[usize::from(id.0 >> 6)] & (1 << (id.0 & 63)) != 0
     }
 
-    /// All ids, ascending.
+    /// Returns all ids in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = ReplicaId> {
         (0..=u8::MAX).map(ReplicaId).filter(|&id| self.contains(id))
     }
@@ -38,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holds_exactly_what_was_put_in() {
+    fn contains_exactly_the_collected_ids() {
         let ids = [0, 1, 63, 64, 127, 128, 254, 255].map(ReplicaId);
         let roster: Roster = ids.into_iter().collect();
         assert!(roster.iter().eq(ids));

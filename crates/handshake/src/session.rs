@@ -1,22 +1,24 @@
+//! The keys and counters of an established link, and their split into a receiving and a sending half.
+
 use core::fmt;
 
 use replink_frame::{ClusterId, Flags, Version};
 use thiserror::Error;
 
 use crate::authenticated::{Peer, Side};
-use crate::control::{ControlOpener, ControlSigner};
-use crate::key_bytes::{KeyBytes, wiping};
+use crate::control::{ControlSigner, ControlVerifier};
+use crate::key_bytes::{KeyBytes, with_stack_wipe};
 use crate::late_reject::LateRejectVerifier;
 use crate::mac::keyed_secret;
 use crate::{Local, PeerReject, RecordOpener, RecordSealer};
 
-/// What both ends hold after the handshake: who the peer is, and on version 2 a session key
-/// ([K-4](crate::protocol#k-4)) that all subkeys come from ([K-5](crate::protocol#k-5)).
+/// The state that each end holds after the handshake: the peer and, in version 2, the session key
+/// ([K-4](crate::protocol#k-4)) from which all subkeys are derived ([K-5](crate::protocol#k-5)).
 ///
-/// It splits into a [`Receiving`] and a [`Sending`] half, each the proof that a codec for that
-/// direction needs. Keys are wiped when dropped and silent in `Debug`.
+/// A session splits into a [`Receiving`] and a [`Sending`] half. The codec for each direction requires its
+/// half. Keys are wiped on drop and redacted in `Debug`.
 ///
-/// Where there is no codec, its halves seal and open the records of a link themselves:
+/// The halves can also seal and open records without a codec:
 ///
 #[doc = include_str!("session/example.md")]
 pub struct Session {
@@ -27,36 +29,38 @@ pub struct Session {
     sending: Sending,
 }
 
-/// The receiving half of a [`Session`]: proves control frames, recognizes a late reject, and on a sealed link
-/// opens every record. A codec takes it as a whole, so none can be made without what its link has to prove.
+/// The receiving half of a [`Session`]. It verifies control frames, recognizes a late reject, and opens the
+/// records of a sealed link.
+///
+/// A codec takes the whole half, so it cannot be built without the checks that its link requires.
 pub struct Receiving {
     pub(crate) control: ReceivingControl,
     pub(crate) opener: Option<RecordOpener>,
 }
 
-/// The sending half of a [`Session`]: signs control frames, and on a sealed link seals every record.
+/// The sending half of a [`Session`]. It signs control frames and seals the records of a sealed link.
 pub struct Sending {
     pub(crate) control: SendingControl,
     pub(crate) sealer: Option<RecordSealer>,
 }
 
-/// What a codec has of a [`Receiving`] half beside what opens records.
+/// The control-frame part of a [`Receiving`] half: everything except the record opener.
 pub struct ReceivingControl {
     pub(crate) cluster: ClusterId,
     pub(crate) peer: Peer,
-    pub(crate) opener: Option<ControlOpener>,
+    pub(crate) opener: Option<ControlVerifier>,
     late_reject: Option<LateRejectVerifier>,
 }
 
-/// What a codec has of a [`Sending`] half beside what seals records.
+/// The control-frame part of a [`Sending`] half: everything except the record sealer.
 pub struct SendingControl {
     pub(crate) cluster: ClusterId,
     pub(crate) peer: Peer,
     pub(crate) signer: Option<ControlSigner>,
 }
 
-/// A 32-byte key for the embedder's own use ([K-5](crate::protocol#k-5), `export`). Wiped when dropped, silent in
-/// `Debug`.
+/// A 32-byte key for the embedder's own use ([K-5](crate::protocol#k-5), `export`). It is wiped on drop and
+/// redacted in `Debug`.
 pub struct ExportedKey(KeyBytes);
 
 impl ExportedKey {
@@ -64,7 +68,7 @@ impl ExportedKey {
         Self(key)
     }
 
-    /// The key.
+    /// Returns the key bytes.
     pub fn bytes(&self) -> &[u8; 32] {
         &self.0
     }
@@ -76,10 +80,11 @@ impl fmt::Debug for ExportedKey {
     }
 }
 
-/// The link has no session key: it speaks version 1 ([H-13](crate::protocol#h-13)), or authentication is disabled.
+/// The link has no session key, because it uses version 1 ([H-13](crate::protocol#h-13)) or authentication is
+/// disabled.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("this link has no session key; only version 2 links have one")]
-#[expect(clippy::exhaustive_structs, reason = "its text says all that there is")]
+#[expect(clippy::exhaustive_structs, reason = "a unit error with no details to add")]
 pub struct NoSessionKey;
 
 impl Session {
@@ -106,7 +111,7 @@ impl Session {
                 control: ReceivingControl {
                     cluster,
                     peer,
-                    opener: subkey(receive_label).map(|key| ControlOpener::new(key, peer.replica)),
+                    opener: subkey(receive_label).map(|key| ControlVerifier::new(key, peer.replica)),
                     late_reject,
                 },
                 opener: record(receive_label).map(RecordOpener::new),
@@ -123,28 +128,28 @@ impl Session {
         }
     }
 
-    /// The other end.
+    /// Returns the peer.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// The cluster that both ends belong to.
+    /// Returns the cluster id.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// A key for the embedder's own use, the same on both ends and on no other link:
-    /// `keyed(session, "export " || label)` ([K-5](crate::protocol#k-5)).
+    /// Derives an application key that is equal on both ends and unique to this link: `keyed(session, "export
+    /// " || label)` ([K-5](crate::protocol#k-5)).
     ///
     /// # Errors
     ///
-    /// [`NoSessionKey`] on a version 1 link.
+    /// Returns [`NoSessionKey`] on a version 1 link.
     pub fn export(&self, label: &str) -> Result<ExportedKey, NoSessionKey> {
         let key = self.key.as_ref().ok_or(NoSessionKey)?;
-        Ok(ExportedKey::new(wiping(|| keyed_secret(key, &[b"export ", label.as_bytes()]))))
+        Ok(ExportedKey::new(with_stack_wipe(|| keyed_secret(key, &[b"export ", label.as_bytes()]))))
     }
 
-    /// The halves that the two directions' codecs need; the session key itself is wiped.
+    /// Splits the session into the halves for the two codecs, and wipes the session key.
     pub fn split(self) -> (Receiving, Sending) {
         (self.receiving, self.sending)
     }
@@ -154,131 +159,132 @@ const DIALER_TO_ACCEPTOR: &[u8] = b"dialer->acceptor";
 const ACCEPTOR_TO_DIALER: &[u8] = b"acceptor->dialer";
 
 impl Receiving {
-    /// Of a session whose ticket verified. What came first on the link is not known here, so there is
-    /// no late reject.
+    /// Rebuilds the half from a verified ticket. A ticket does not record whether any frame has arrived yet,
+    /// so the half accepts no late reject.
     pub(crate) fn resume(
         cluster: ClusterId,
         peer: Peer,
-        control: Option<ControlOpener>,
+        control: Option<ControlVerifier>,
         opener: Option<RecordOpener>,
     ) -> Self {
         Self { control: ReceivingControl { cluster, peer, opener: control, late_reject: None }, opener }
     }
 
-    /// What knows a late reject, for who has no codec.
+    /// Returns the control part, which recognizes late rejects. For use without a codec.
     pub fn control(&self) -> &ReceivingControl {
         &self.control
     }
 
-    /// What opens control frames, for who has no codec.
+    /// Returns the control part, which verifies control frames. For use without a codec.
     pub fn control_mut(&mut self) -> &mut ReceivingControl {
         &mut self.control
     }
 
-    /// For codecs: this half and what opens the records of its link, which there is exactly where the link is
-    /// sealed (section 5). Whoever takes them checks everything from there on.
+    /// Splits the half for a codec. The opener is present exactly if the link is sealed (section 5). The
+    /// caller becomes responsible for verifying all input.
     ///
     /// # Panics
     ///
-    /// If its control part was exchanged for that of another kind of link.
+    /// Panics if the control part was swapped between a sealed and an unsealed link.
     pub fn into_parts(self) -> (ReceivingControl, Option<RecordOpener>) {
         assert_sealed(&self.control.peer, self.opener.is_some());
         (self.control, self.opener)
     }
 
-    /// The other end.
+    /// Returns the peer.
     pub fn peer(&self) -> &Peer {
         &self.control.peer
     }
 
-    /// The cluster that every frame must name ([F-3](crate::protocol#f-3)).
+    /// Returns the cluster id that every frame must carry ([F-3](crate::protocol#f-3)).
     pub fn cluster(&self) -> ClusterId {
         self.control.cluster
     }
 }
 
 impl ReceivingControl {
-    /// The half again, to go elsewhere.
+    /// Reassembles the receiving half, for example for a hand-off.
     ///
     /// # Panics
     ///
-    /// If there is an opener and the link is not sealed, or the reverse: no half goes without what it has to
-    /// prove.
+    /// Panics unless `opener` is present exactly if the link is sealed. This prevents unsealing a link.
     pub fn with_opener(self, opener: Option<RecordOpener>) -> Receiving {
         assert_sealed(&self.peer, opener.is_some());
         Receiving { control: self, opener }
     }
 
-    /// The other end.
+    /// Returns the peer.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// The cluster that every frame must name ([F-3](crate::protocol#f-3)).
+    /// Returns the cluster id that every frame must carry ([F-3](crate::protocol#f-3)).
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Whether a late reject may come on this link ([H-9](crate::protocol#h-9)): it is the dialer's, and was not taken
-    /// over.
+    /// Returns whether a late reject may arrive ([H-9](crate::protocol#h-9)): this end dialed, and the link
+    /// was not handed off.
     pub fn may_be_refused(&self) -> bool {
         self.late_reject.is_some()
     }
 
-    /// Reads a `ReplicaChallenge` that comes *first* on an established link, on a sealed one in clear: the acceptor's
-    /// refusal of the Finish ([H-9](crate::protocol#h-9)). `None` when it is no such reject, which makes it a protocol
-    /// violation; on version 2 links also where it is not proved.
+    /// Parses a `ReplicaChallenge` that is the *first* frame on an established link: the acceptor's late
+    /// reject of the Finish ([H-9](crate::protocol#h-9)). It arrives unencrypted even on a sealed link.
+    ///
+    /// Returns `None` if the frame is not such a reject or, in version 2, if its MAC does not verify. The
+    /// caller must treat that as a protocol violation.
     pub fn late_reject(&self, frame: &[u8; 256]) -> Option<PeerReject> {
         let verifier = self.late_reject.as_ref()?;
-        wiping(|| verifier.verify(frame))
+        with_stack_wipe(|| verifier.verify(frame))
     }
 }
 
 impl Sending {
-    /// What makes control frames, for who has no codec.
+    /// Returns the control part, which builds control frames. For use without a codec.
     pub fn control_mut(&mut self) -> &mut SendingControl {
         &mut self.control
     }
 
-    /// For codecs: this half and what seals the records of its link, which there is exactly where the link is
-    /// sealed (section 5). Whoever takes them seals everything from there on.
+    /// Splits the half for a codec. The sealer is present exactly if the link is sealed (section 5). The
+    /// caller becomes responsible for sealing all output.
     ///
     /// # Panics
     ///
-    /// If its control part was exchanged for that of another kind of link.
+    /// Panics if the control part was swapped between a sealed and an unsealed link.
     pub fn into_parts(self) -> (SendingControl, Option<RecordSealer>) {
         assert_sealed(&self.control.peer, self.sealer.is_some());
         (self.control, self.sealer)
     }
 
-    /// The other end.
+    /// Returns the peer.
     pub fn peer(&self) -> &Peer {
         &self.control.peer
     }
 
-    /// The cluster that every frame must name ([F-3](crate::protocol#f-3)).
+    /// Returns the cluster id that every frame must carry ([F-3](crate::protocol#f-3)).
     pub fn cluster(&self) -> ClusterId {
         self.control.cluster
     }
 }
 
 impl SendingControl {
-    /// The half again, to go elsewhere.
+    /// Reassembles the sending half, for example for a hand-off.
     ///
     /// # Panics
     ///
-    /// As [`ReceivingControl::with_opener`].
+    /// Panics unless `sealer` is present exactly if the link is sealed.
     pub fn with_sealer(self, sealer: Option<RecordSealer>) -> Sending {
         assert_sealed(&self.peer, sealer.is_some());
         Sending { control: self, sealer }
     }
 
-    /// The other end.
+    /// Returns the peer.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// The cluster that every frame must name ([F-3](crate::protocol#f-3)).
+    /// Returns the cluster id that every frame must carry ([F-3](crate::protocol#f-3)).
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }

@@ -1,77 +1,79 @@
+//! Errors from issuing and redeeming tickets.
+
 use replink_frame::{ClusterId, KeyId, ReplicaId};
 use thiserror::Error;
 
-/// Why there is no ticket for a session. The issuing process is at fault.
+/// The reason why a ticket could not be issued. The cause lies in the issuing process.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum IssueError {
-    /// The two halves are not those of one session of this replica.
-    #[error("the receiving and the sending half are not of one session of this replica")]
+    /// The two halves do not belong to the same session of this replica.
+    #[error("the receiving and the sending half do not belong to the same session of this replica")]
     Halves,
-    /// A record that came was broken: nobody opens another one behind it ([S-3](crate::protocol#s-3)).
-    #[error("a record of this link was broken, so nobody can go on with it")]
+    /// The link received a broken record, so it must not be resumed ([S-3](crate::protocol#s-3)).
+    #[error("the link received a broken record and cannot be resumed")]
     Broken,
-    /// The session proved something and the configuration asks for nothing, or the reverse.
+    /// The session is authenticated and the configuration disables authentication, or the reverse.
     #[error("the link and this node's configuration do not agree whether links are authenticated")]
     Authentication,
-    /// The key of the session is not in the ring any more.
-    #[error("the link was made with key {0}, which is not held any more")]
+    /// The session's key is no longer in the ring.
+    #[error("the link uses key {0}, which this node no longer holds")]
     UnknownKey(KeyId),
 }
 
-/// Why a ticket is not redeemed, in the order in which it is checked.
+/// The reason why a ticket was refused. The variants are in the order of the checks.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum TicketError {
     /// Its length is not [`TICKET_LEN`](crate::TICKET_LEN).
     #[error("a ticket has {expected} bytes, this one has {found}", expected = crate::TICKET_LEN)]
     Length {
-        /// In bytes.
+        /// The ticket's length, in bytes.
         found: usize,
     },
-    /// Another release of this library wrote it, in a format that this one does not know.
+    /// Another release of this library wrote the ticket in an unsupported format.
     #[error("the ticket has format version {found}, which this release does not know")]
     Format {
-        /// Its version.
+        /// The ticket's format version.
         found: u8,
     },
-    /// A field has a value that no ticket has.
-    #[error("byte {offset} of the ticket, or the field that begins there, has a value that it can't have")]
+    /// A field has an invalid value.
+    #[error("byte {offset} of the ticket, or the field that begins there, has an invalid value")]
     Field {
-        /// From the ticket's first byte.
+        /// The offset from the start of the ticket.
         offset: usize,
     },
-    /// The session proved something and the configuration asks for nothing, or the reverse.
+    /// The session is authenticated and the configuration disables authentication, or the reverse.
     #[error("the link and this node's configuration do not agree whether links are authenticated")]
     Authentication,
-    /// The key of the session is not in the ring.
-    #[error("the link was made with key {0}, which is not held here")]
+    /// The session's key is not in the ring.
+    #[error("the link uses key {0}, which this node does not hold")]
     UnknownKey(KeyId),
-    /// It was not issued with this key for this socket, this payload, and this place in this transfer.
-    #[error("the ticket's MAC is wrong: it is forged, changed, used before, or another link's")]
+    /// The ticket was not issued with this key, or not for this socket, payload, transfer and index.
+    #[error("the ticket's MAC is wrong: it is forged, modified, replayed, or for another link")]
     Mac,
-    /// The configuration asks for a higher version, or for features that the link does not have.
-    #[error("the link has not the version or the features that the configuration asks for")]
+    /// The configuration requires a higher version, or features that the link lacks.
+    #[error("the link lacks the version or the features that the configuration requires")]
     Terms,
-    /// It is a link of another cluster.
+    /// The link belongs to another cluster.
     #[error("the link belongs to cluster {found}; this node to {expected}")]
     Cluster {
-        /// This node's.
+        /// The local cluster id.
         expected: ClusterId,
-        /// The ticket's.
+        /// The cluster id in the ticket.
         found: ClusterId,
     },
-    /// It is a link of another replica.
+    /// The link belongs to another replica.
     #[error("the link is replica {found}'s; this node is replica {expected}")]
     Replica {
-        /// This node.
+        /// The local replica id.
         expected: ReplicaId,
-        /// The ticket's.
+        /// The replica id in the ticket.
         found: ReplicaId,
     },
-    /// This process has not taken over the incarnation of the one before it, so peers would take the two
-    /// for different ones.
-    #[error("the link is of another incarnation of this replica; take that over before the links")]
+    /// This process has not adopted its predecessor's incarnation, so peers would see two different
+    /// processes.
+    #[error("the link belongs to another incarnation of this replica; adopt that incarnation first")]
     Incarnation,
     /// The peer is not on the roster.
     #[error("the link's peer is replica {0}, which is not on the roster")]

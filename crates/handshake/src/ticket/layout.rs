@@ -1,4 +1,4 @@
-//! The bytes of a ticket (`docs/hand-off.md`). Integers are little-endian.
+//! The serialized form of a ticket. Integers are little-endian. Trailing comments give byte offsets.
 
 use alloc::vec::Vec;
 
@@ -6,25 +6,25 @@ use replink_frame::{ClusterId, Flags, KeyId, ReplicaId, Version};
 use zeroize::Zeroizing;
 
 use super::TicketError;
-use super::session::{Carried, CarriedControl, CarriedRecords};
+use super::session::{ControlState, RecordState, TicketState};
 use crate::authenticated::{Authentication, Peer, Side};
 use crate::key_bytes::KeyBytes;
 
-/// The first one, which carried seals, is refused.
+/// The format version. Version 1 carried state for an older seal format and is refused.
 const FORMAT: u8 = 2;
 const STATE_LEN: usize = 224;
 const MAC_LEN: usize = 32;
 
-/// Bytes of every ticket.
+/// The size of a ticket, in bytes.
 pub const TICKET_LEN: usize = STATE_LEN + MAC_LEN;
 
-/// Far above what a link ever counts, and far below where counting overflows.
+/// The highest accepted counter: unreachable in practice, yet far from overflow.
 const COUNTER_MAX: u64 = u64::MAX / 2;
 
-/// All but the MAC, with room for it.
-pub(super) fn write(carried: &Carried) -> Zeroizing<Vec<u8>> {
-    let Carried { cluster, local, incarnation, peer, control } = carried;
-    let mut bytes = Zeroizing::new(Vec::with_capacity(TICKET_LEN)); // no copy of a key stays behind
+/// Serializes everything but the MAC, and reserves capacity for the MAC.
+pub(super) fn write(session: &TicketState) -> Zeroizing<Vec<u8>> {
+    let TicketState { cluster, local, incarnation, peer, control } = session;
+    let mut bytes = Zeroizing::new(Vec::with_capacity(TICKET_LEN)); // Never reallocates, which would leave a copy of the keys.
     let mut put = |field: &[u8]| bytes.extend_from_slice(field);
     let (authentication, key_id) = match peer.authentication {
         Authentication::Disabled => (0, KeyId([0; 8])),
@@ -56,7 +56,7 @@ pub(super) fn write(carried: &Carried) -> Zeroizing<Vec<u8>> {
         None => put(&[0; 80]),
     }
     match control.as_ref().and_then(|control| control.records.as_ref()) {
-        Some(CarriedRecords { receiving: (receiving, opened), sending: (sending, sealed) }) => {
+        Some(RecordState { receiving: (receiving, opened), sending: (sending, sealed) }) => {
             put(&opened.to_le_bytes()); // 144
             put(&sealed.to_le_bytes()); // 152
             put(&receiving[..]); // 160
@@ -68,24 +68,24 @@ pub(super) fn write(carried: &Carried) -> Zeroizing<Vec<u8>> {
     bytes
 }
 
-/// A ticket as it was read: nothing in it is proved yet.
-pub(super) struct Sealed<'a> {
-    pub(super) carried: Carried,
-    /// What the MAC covers of it.
+/// A parsed ticket whose MAC has not been verified.
+pub(super) struct ParsedTicket<'a> {
+    pub(super) session: TicketState,
+    /// The bytes that the MAC covers.
     pub(super) state: &'a [u8; STATE_LEN],
     pub(super) mac: &'a [u8; MAC_LEN],
 }
 
-impl<'a> Sealed<'a> {
+impl<'a> ParsedTicket<'a> {
     pub(super) fn read(ticket: &'a [u8]) -> Result<Self, TicketError> {
         let length = TicketError::Length { found: ticket.len() };
         let (state, mac) = ticket.split_first_chunk::<STATE_LEN>().ok_or(length)?;
         let mac = mac.try_into().map_err(|_| length)?;
-        Ok(Self { carried: read_state(state)?, state, mac })
+        Ok(Self { session: read_state(state)?, state, mac })
     }
 }
 
-fn read_state(state: &[u8; STATE_LEN]) -> Result<Carried, TicketError> {
+fn read_state(state: &[u8; STATE_LEN]) -> Result<TicketState, TicketError> {
     let mut fields = Fields { state, offset: 0 };
     let [format, side, version, authentication] = *fields.take()?;
     if format != FORMAT {
@@ -128,12 +128,12 @@ fn read_state(state: &[u8; STATE_LEN]) -> Result<Carried, TicketError> {
         let records = if sealed {
             let (opened, sealed) = (fields.counter()?, fields.counter()?);
             let receiving = (KeyBytes::new(fields.take()?), opened);
-            Some(CarriedRecords { receiving, sending: (KeyBytes::new(fields.take()?), sealed) })
+            Some(RecordState { receiving, sending: (KeyBytes::new(fields.take()?), sealed) })
         } else {
             fields.zeros::<80>()?;
             None
         };
-        Some(CarriedControl {
+        Some(ControlState {
             receiving_key,
             receiving_counter,
             sending_key,
@@ -148,10 +148,10 @@ fn read_state(state: &[u8; STATE_LEN]) -> Result<Carried, TicketError> {
         return Err(wrong(48));
     };
     let peer = Peer { replica, side, version, authentication, flags, release, incarnation, lane };
-    Ok(Carried { cluster, local, incarnation: local_incarnation, peer, control })
+    Ok(TicketState { cluster, local, incarnation: local_incarnation, peer, control })
 }
 
-/// Takes field after field.
+/// A cursor over the ticket's fields.
 struct Fields<'a> {
     state: &'a [u8; STATE_LEN],
     offset: usize,

@@ -1,4 +1,7 @@
-//! A session on its way to the next process of the same replica (`docs/hand-off.md`).
+//! Tickets, which carry a session to the next process of the same replica during a hand-off.
+//!
+//! The new process draws a nonce for the *transfer*. The old process issues one ticket per link, with a MAC
+//! over that nonce and the ticket's index, so each ticket can be redeemed only once.
 
 mod error;
 mod layout;
@@ -12,24 +15,24 @@ use replink_frame::{Flags, Version};
 use zeroize::Zeroizing;
 
 use crate::authenticated::{Authentication, Side};
-use crate::key_bytes::wiping;
+use crate::key_bytes::with_stack_wipe;
 use crate::mac::{disabled_hand_off_key, ticket_mac};
 use crate::secret::Pair;
 use crate::{App, KeyRing, Local, Nonce, Receiving, Roster, Sending};
 
 pub use error::{IssueError, TicketError};
-use layout::Sealed;
+use layout::ParsedTicket;
 pub use layout::TICKET_LEN;
-use session::Carried;
+use session::TicketState;
 
-/// Both halves of a session as [`TICKET_LEN`] bytes that another process can redeem, once.
+/// Both halves of a session, serialized into [`TICKET_LEN`] bytes that another process can redeem once.
 ///
-/// It holds the session's keys: whoever reads it can sign the link's control frames. Wiped when
-/// dropped, silent in `Debug`.
+/// A ticket contains the session's keys, so anyone who reads it can take over the link. It is wiped on drop
+/// and redacted in `Debug`.
 pub struct Ticket(Zeroizing<Vec<u8>>);
 
 impl Ticket {
-    /// What to send to the process that redeems it, and to nobody else.
+    /// Returns the bytes to send. Send them only to the redeeming process.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -41,13 +44,13 @@ impl fmt::Debug for Ticket {
     }
 }
 
-/// What a ticket belongs to, as each end finds it by itself.
+/// The context that a ticket's MAC is bound to. The issuer and the redeemer each compute it themselves.
 #[derive(Clone, Copy)]
-#[expect(clippy::exhaustive_structs, reason = "the two are what a ticket's MAC covers")]
+#[expect(clippy::exhaustive_structs, reason = "the ticket format fixes the inputs to the MAC")]
 pub struct TicketBinding<'a> {
-    /// Names the link's socket and no other: the redeemer computes it from the socket that it was given.
+    /// A unique identifier of the link's socket. The redeemer computes it from the socket that it received.
     pub socket: &'a [u8],
-    /// What travels along; the concatenation of the parts is covered by the MAC.
+    /// The data sent along with the ticket. The MAC covers the concatenation of the parts.
     pub payload: &'a [&'a [u8]],
 }
 
@@ -57,34 +60,34 @@ impl fmt::Debug for TicketBinding<'_> {
     }
 }
 
-/// What a process asks of the links that it takes over.
+/// The requirements that a process places on the links that it takes over.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TicketTerms {
-    /// Who this process is. Cluster, replica and incarnation must be those of the process before it.
+    /// This process's identity. Its cluster, replica and incarnation must equal the predecessor's.
     pub local: Local,
-    /// The keys that a link may have been made with.
+    /// The keys that a link may use.
     pub ring: Arc<KeyRing>,
-    /// Who may be at the other end.
+    /// The permitted peers.
     pub roster: Roster,
-    /// The lowest version of a link.
+    /// The lowest accepted protocol version.
     pub min_version: Version,
     /// The features that a link must have.
     pub required: Flags,
 }
 
 impl TicketTerms {
-    /// Links of version 2, with whatever features they have.
+    /// Creates terms that accept version 2 links with any features.
     pub fn new(local: Local, ring: Arc<KeyRing>, roster: Roster) -> Self {
         Self { local, ring, roster, min_version: Version::V2, required: Flags::NONE }
     }
 
-    /// The same with this lowest version.
+    /// Sets the lowest accepted protocol version.
     pub fn min_version(self, min_version: Version) -> Self {
         Self { min_version, ..self }
     }
 
-    /// The same for links that have these features.
+    /// Sets the features that a link must have.
     pub fn required(self, required: Flags) -> Self {
         Self { required, ..self }
     }
@@ -98,20 +101,20 @@ pub struct TicketIssuer {
 }
 
 impl TicketIssuer {
-    /// For the transfer to the process that drew `nonce`.
+    /// Creates an issuer for the transfer to the process that drew `nonce`.
     pub fn new(nonce: [u8; 32]) -> Self {
         Self { nonce, next_index: 0 }
     }
 
-    /// Turns both halves of a session into the next ticket of this transfer.
+    /// Converts both halves of a session into the next ticket of this transfer.
     ///
-    /// What it takes to recognize a late reject ([H-9](crate::protocol#h-9)) does not travel: on the link taken over, a
-    /// `ReplicaChallenge` is a protocol violation, whatever its status.
+    /// The state that verifies a late reject ([H-9](crate::protocol#h-9)) is not included. After the
+    /// hand-off, any `ReplicaChallenge` is a protocol violation.
     ///
     /// # Errors
     ///
-    /// [`IssueError`]; the halves are gone, and the link with them. The next ticket has the index that
-    /// this one would have had.
+    /// Returns an [`IssueError`]. The halves are consumed, so the link is lost. The ticket index is not
+    /// consumed.
     pub fn issue(
         &mut self,
         halves: (Receiving, Sending),
@@ -119,21 +122,28 @@ impl TicketIssuer {
         ring: &KeyRing,
         binding: &TicketBinding<'_>,
     ) -> Result<Ticket, IssueError> {
-        let carried = Carried::of(halves, local)?;
-        let Authentication::PreSharedKey(id) = carried.peer.authentication else {
+        let session = TicketState::capture(halves, local)?;
+        let Authentication::PreSharedKey(id) = session.peer.authentication else {
             return Err(IssueError::Authentication);
         };
-        let pair = Pair::new(local.replica, carried.peer.replica);
+        let pair = Pair::new(local.replica, session.peer.replica);
         let key = ring.find(id, pair).ok_or(IssueError::UnknownKey(id))?;
-        Ok(self.seal(&carried, &local.app, key.hand_off(), binding))
+        Ok(self.sign(&session, &local.app, key.hand_off(), binding))
     }
 
-    fn seal(&mut self, carried: &Carried, app: &App, key: &[u8; 32], binding: &TicketBinding<'_>) -> Ticket {
+    fn sign(
+        &mut self,
+        session: &TicketState,
+        app: &App,
+        key: &[u8; 32],
+        binding: &TicketBinding<'_>,
+    ) -> Ticket {
         let index = self.next_index;
-        self.next_index += 1; // one for each link: never near the end
-        let mut bytes = layout::write(carried);
-        let mac =
-            wiping(|| ticket_mac(app, key, &self.nonce, index, binding.socket, &bytes, binding.payload));
+        self.next_index += 1; // One per link, so it cannot overflow.
+        let mut bytes = layout::write(session);
+        let mac = with_stack_wipe(|| {
+            ticket_mac(app, key, &self.nonce, index, binding.socket, &bytes, binding.payload)
+        });
         bytes.extend_from_slice(&mac.into_bytes());
         debug_assert_eq!(bytes.len(), TICKET_LEN);
         Ticket(bytes)
@@ -147,14 +157,14 @@ pub(crate) fn issue_disabled(
     local: &Local,
     binding: &TicketBinding<'_>,
 ) -> Result<Ticket, IssueError> {
-    let carried = Carried::of(halves, local)?;
-    if carried.peer.authentication != Authentication::Disabled {
+    let session = TicketState::capture(halves, local)?;
+    if session.peer.authentication != Authentication::Disabled {
         return Err(IssueError::Authentication);
     }
-    Ok(issuer.seal(&carried, &local.app, &disabled_hand_off_key(&local.app), binding))
+    Ok(issuer.sign(&session, &local.app, &disabled_hand_off_key(&local.app), binding))
 }
 
-/// Redeems the tickets of one transfer: each place in it once, in order.
+/// Redeems the tickets of one transfer, each index once and in order.
 #[derive(Debug)]
 pub struct TicketRedeemer {
     nonce: [u8; 32],
@@ -162,25 +172,25 @@ pub struct TicketRedeemer {
 }
 
 impl TicketRedeemer {
-    /// For one transfer. No ticket of another one fits its nonce.
+    /// Creates a redeemer for one transfer. Tickets issued for another nonce do not verify.
     pub fn new(nonce: Nonce) -> Self {
         Self { nonce: nonce.into_bytes(), next_index: 0 }
     }
 
-    /// What the issuer needs. It is no secret.
+    /// Returns the nonce to send to the issuer. It is not secret.
     pub fn nonce(&self) -> &[u8; 32] {
         &self.nonce
     }
 
-    /// The right to redeem the next ticket. The place in the transfer is used up, whatever comes of it.
+    /// Returns the permit to redeem the next ticket. The index is consumed even if that fails.
     pub fn advance(&mut self) -> Redemption {
         let index = self.next_index;
-        self.next_index += 1; // one for each link: never near the end
+        self.next_index += 1; // One per link, so it cannot overflow.
         Redemption { nonce: self.nonce, index }
     }
 }
 
-/// The right to redeem one ticket: the one at this place of this transfer. Neither `Clone` nor `Copy`.
+/// A single-use permit to redeem the ticket at one index of one transfer.
 #[derive(Debug)]
 pub struct Redemption {
     nonce: [u8; 32],
@@ -188,49 +198,50 @@ pub struct Redemption {
 }
 
 impl Redemption {
-    /// Proves a ticket, and makes of it the two halves that [`TicketIssuer::issue`] took.
+    /// Verifies a ticket and rebuilds the two halves that [`TicketIssuer::issue`] consumed.
     ///
     /// # Errors
     ///
-    /// [`TicketError`]. Only what comes after [`TicketError::Mac`] in its order is proved to be what the
-    /// issuer said.
+    /// Returns a [`TicketError`]. The values in an error are authenticated only for the variants after
+    /// [`TicketError::Mac`].
     pub fn redeem(
         self,
         ticket: &[u8],
         terms: &TicketTerms,
         binding: &TicketBinding<'_>,
     ) -> Result<(Receiving, Sending), TicketError> {
-        let sealed = Sealed::read(ticket)?;
-        let Authentication::PreSharedKey(id) = sealed.carried.peer.authentication else {
+        let parsed = ParsedTicket::read(ticket)?;
+        let Authentication::PreSharedKey(id) = parsed.session.peer.authentication else {
             return Err(TicketError::Authentication);
         };
-        let pair = Pair::new(sealed.carried.local, sealed.carried.peer.replica);
+        let pair = Pair::new(parsed.session.local, parsed.session.peer.replica);
         let key = terms.ring.find(id, pair).ok_or(TicketError::UnknownKey(id))?;
-        self.prove(&sealed, &terms.local.app, key.hand_off(), binding)?;
-        let peer = &sealed.carried.peer;
+        self.verify(&parsed, &terms.local.app, key.hand_off(), binding)?;
+        let peer = &parsed.session.peer;
         if peer.version < terms.min_version || !peer.flags.contains(terms.required) {
             return Err(TicketError::Terms);
         }
-        sealed.carried.open(&terms.local, &terms.roster)
+        parsed.session.open(&terms.local, &terms.roster)
     }
 
-    fn prove(
+    fn verify(
         self,
-        sealed: &Sealed<'_>,
+        parsed: &ParsedTicket<'_>,
         app: &App,
         key: &[u8; 32],
         binding: &TicketBinding<'_>,
     ) -> Result<(), TicketError> {
-        let mac = wiping(|| {
-            ticket_mac(app, key, &self.nonce, self.index, binding.socket, sealed.state, binding.payload)
+        let mac = with_stack_wipe(|| {
+            ticket_mac(app, key, &self.nonce, self.index, binding.socket, parsed.state, binding.payload)
         });
-        if mac.matches(sealed.mac) { Ok(()) } else { Err(TicketError::Mac) }
+        if mac.matches(parsed.mac) { Ok(()) } else { Err(TicketError::Mac) }
     }
 }
 
 /// See [`disabled::is_ticket`](crate::disabled::is_ticket).
-pub(crate) fn says_disabled(ticket: &[u8]) -> bool {
-    Sealed::read(ticket).is_ok_and(|sealed| sealed.carried.peer.authentication == Authentication::Disabled)
+pub(crate) fn claims_disabled(ticket: &[u8]) -> bool {
+    ParsedTicket::read(ticket)
+        .is_ok_and(|parsed| parsed.session.peer.authentication == Authentication::Disabled)
 }
 
 /// See [`crate::disabled::redeem`].
@@ -241,15 +252,15 @@ pub(crate) fn redeem_disabled(
     roster: &Roster,
     binding: &TicketBinding<'_>,
 ) -> Result<(Receiving, Sending), TicketError> {
-    let sealed = Sealed::read(ticket)?;
-    if sealed.carried.peer.authentication != Authentication::Disabled {
+    let parsed = ParsedTicket::read(ticket)?;
+    if parsed.session.peer.authentication != Authentication::Disabled {
         return Err(TicketError::Authentication);
     }
-    redemption.prove(&sealed, &local.app, &disabled_hand_off_key(&local.app), binding)?;
-    sealed.carried.open(local, roster)
+    redemption.verify(&parsed, &local.app, &disabled_hand_off_key(&local.app), binding)?;
+    parsed.session.open(local, roster)
 }
 
-/// H-1: who dials has the lower id.
+/// H-1: the replica with the lower id is the dialer.
 fn side_of(local: &Local, peer: replink_frame::ReplicaId) -> Side {
     if local.replica < peer { Side::Dialer } else { Side::Acceptor }
 }

@@ -1,54 +1,59 @@
+//! Conversion between the halves of a live session and the state stored in a ticket.
+
 use replink_frame::{ClusterId, Flags, ReplicaId, Version};
 
 use super::{IssueError, TicketError, side_of};
 use crate::authenticated::Peer;
-use crate::control::{ControlOpener, ControlSigner};
+use crate::control::{ControlSigner, ControlVerifier};
 use crate::key_bytes::KeyBytes;
 use crate::session::SendingControl;
 use crate::{Local, Receiving, RecordOpener, RecordSealer, Roster, Sending};
 
-/// What a ticket carries of a session.
-pub(super) struct Carried {
+/// The session state in a ticket.
+pub(super) struct TicketState {
     pub(super) cluster: ClusterId,
     pub(super) local: ReplicaId,
-    /// The incarnation that peers know this replica by.
+    /// The local incarnation, as peers know it.
     pub(super) incarnation: u64,
     pub(super) peer: Peer,
-    pub(super) control: Option<CarriedControl>,
+    pub(super) control: Option<ControlState>,
 }
 
-/// On version 2 links (H-13).
-pub(super) struct CarriedControl {
+/// The control-frame keys and counters. Only version 2 links have them (H-13).
+pub(super) struct ControlState {
     pub(super) receiving_key: KeyBytes,
     pub(super) receiving_counter: u64,
     pub(super) sending_key: KeyBytes,
     pub(super) sending_counter: u64,
-    /// This replica's release, as the handshake told the peer.
+    /// The local release that the handshake announced to the peer.
     pub(super) release: u32,
-    pub(super) records: Option<CarriedRecords>,
+    pub(super) records: Option<RecordState>,
 }
 
-/// On sealed links: secret and number of each direction (S-4).
-pub(super) struct CarriedRecords {
+/// The secret and next record number of each direction of a sealed link (S-4).
+pub(super) struct RecordState {
     pub(super) receiving: (KeyBytes, u64),
     pub(super) sending: (KeyBytes, u64),
 }
 
-impl Carried {
-    pub(super) fn of((receiving, sending): (Receiving, Sending), local: &Local) -> Result<Self, IssueError> {
+impl TicketState {
+    pub(super) fn capture(
+        (receiving, sending): (Receiving, Sending),
+        local: &Local,
+    ) -> Result<Self, IssueError> {
         let ((receiving, opener), (sending, sealer)) = (receiving.into_parts(), sending.into_parts());
         let peer = receiving.peer;
-        let together = sending.peer == peer
+        let same_session = sending.peer == peer
             && sending.cluster == receiving.cluster
             && local.cluster == receiving.cluster
             && peer.replica != local.replica
             && peer.side == side_of(local, peer.replica);
-        if !together {
+        if !same_session {
             return Err(IssueError::Halves);
         }
         let records = match (opener, sealer) {
             (None, None) => None,
-            (Some(opener), Some(sealer)) => Some(CarriedRecords {
+            (Some(opener), Some(sealer)) => Some(RecordState {
                 receiving: opener.into_state().ok_or(IssueError::Broken)?,
                 sending: sealer.into_state(),
             }),
@@ -59,7 +64,7 @@ impl Carried {
         }
         let control = match (receiving.opener, sending.signer) {
             (None, None) => None,
-            (Some(opener), Some(signer)) => Some(CarriedControl {
+            (Some(opener), Some(signer)) => Some(ControlState {
                 receiving_key: KeyBytes::new(opener.key()),
                 receiving_counter: opener.last_counter(),
                 sending_key: KeyBytes::new(signer.key()),
@@ -73,7 +78,7 @@ impl Carried {
         Ok(Self { cluster, local: local.replica, incarnation, peer, control })
     }
 
-    /// The halves again. The caller has proved the ticket; nothing else may call this.
+    /// Rebuilds the halves. The caller must have verified the ticket's MAC.
     pub(super) fn open(self, local: &Local, roster: &Roster) -> Result<(Receiving, Sending), TicketError> {
         let Self { cluster, peer, .. } = self;
         if cluster != local.cluster {
@@ -94,7 +99,7 @@ impl Carried {
             return Ok((receiving, SendingControl { cluster, peer, signer: None }.with_sealer(None)));
         };
         let control_opener =
-            ControlOpener::resume(control.receiving_key, peer.replica, control.receiving_counter);
+            ControlVerifier::resume(control.receiving_key, peer.replica, control.receiving_counter);
         let signer = ControlSigner::resume(
             control.sending_key,
             local.replica,
@@ -102,7 +107,7 @@ impl Carried {
             control.sending_counter,
         );
         let (opener, sealer) = match control.records {
-            Some(CarriedRecords { receiving: (receiving, opened), sending: (sending, sealed) }) => {
+            Some(RecordState { receiving: (receiving, opened), sending: (sending, sealed) }) => {
                 (Some(RecordOpener::resume(receiving, opened)), Some(RecordSealer::resume(sending, sealed)))
             }
             None => (None, None),

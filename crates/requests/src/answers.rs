@@ -1,4 +1,4 @@
-//! The answering side.
+//! The responding side: [`Answers`].
 
 mod kept;
 mod outcome;
@@ -11,9 +11,9 @@ use bytes::Bytes;
 use replink_frame::{Command, GenericHeader};
 use replink_transport::mesh::LinkId;
 
-use crate::mark::{ASKS, LAST, MORE, Mark, PART, REFUSED, STOP, WHOLE};
+use crate::mark::{LAST, MORE, Mark, NEW_REQUEST, PART, REFUSED, STOP, WHOLE};
 use crate::{Commands, Route, Stray, Unsent};
-use kept::Kept;
+use kept::Backlog;
 use streams::Streams;
 
 pub use outcome::{
@@ -21,17 +21,18 @@ pub use outcome::{
 };
 pub use streams::StreamId;
 
-/// Newest links that have taken the place of others, of which is known whose. What is asked and not answered for longer
-/// than so many renewals goes to nobody.
+/// The number of renewed links whose successor is remembered. A question that stays unanswered for more
+/// renewals than this is treated as if its link were down.
 const RENEWED_MAX: usize = 1024;
 
-/// Answers on their way out: those that wait for room on their link, and those that go out in parts.
+/// The responder's state: answers that wait for queue capacity, and streams, which are answers sent in parts.
 ///
-/// Where something is to be sent, `send` does it: by a node's `Handle`, which queues it to `To::back(link, peer, lane)`,
-/// or by an `Outbound`. This has to be told of everything that happens to the links: requests, queues that have
-/// drained, links that go down, and links that are made anew. The next link may come up on another shard: so all shards of a
-/// node share one of these, behind a mutex, or the links of a peer stay on one shard
-/// ([`Placement::ByPeer`](replink_transport::node::Placement::ByPeer)).
+/// Methods that send take a `send` closure. It typically calls `Handle::queue` with `To::back(link, peer,
+/// lane)`, or pushes to an `Outbound`.
+///
+/// The caller must report every request frame and every `Drained`, `Down` and `Renewed` event. A replacement
+/// link may come up on another shard. Either share active `Answers` among all shards behind a mutex, or keep
+/// each peer on active shard with [`Placement::ByPeer`](replink_transport::node::Placement::ByPeer).
 ///
 /// ```
 /// use bytes::Bytes;
@@ -39,7 +40,7 @@ const RENEWED_MAX: usize = 1024;
 /// use replink_transport::frame::{Command, GenericHeader};
 /// use replink_transport::node::{Event, Handle, To};
 ///
-/// /// Called with everything that a shard yields: answers each question with its own body.
+/// /// Handles every event of a shard, and echoes the body of each request.
 /// fn on_event(handle: &Handle, answers: &mut Answers, event: Event<'_>) {
 ///     let send = |route: Route, header: &GenericHeader, body: Bytes| {
 ///         handle.queue(To::back(route.link, route.peer, route.lane), header, body).map_err(Unsent::from)
@@ -49,7 +50,7 @@ const RENEWED_MAX: usize = 1024;
 ///             if let Ok(Asked::Question(question)) = answers.take(Route::new(link, peer, lane), frame.header()) {
 ///                 let body = frame.into_body();
 ///                 let header = GenericHeader::new(handle.cluster(), Command::default(), body.len());
-///                 // Where too many wait already, whoever asked is left to its deadline.
+///                 // If the backlog is full, the requester times out.
 ///                 let _ = answers.answer(question, header, body, send);
 ///             }
 ///         }
@@ -64,52 +65,53 @@ const RENEWED_MAX: usize = 1024;
 pub struct Answers {
     commands: Commands,
     limits: AnswerLimits,
-    /// Links that something was asked on and that are up. Of others nobody will say that they have room.
+    /// The links that have carried a request and are still up. Only these will report `Drained`.
     up: BTreeSet<LinkId>,
-    kept: BTreeMap<LinkId, Kept>,
+    backlogs: BTreeMap<LinkId, Backlog>,
     streams: Streams,
-    /// Which link has the place of one that was made anew.
+    /// Maps each renewed link to its current successor.
     renewed: BTreeMap<LinkId, LinkId>,
     stats: AnswerStats,
 }
 
 impl Answers {
-    /// Nothing to answer yet.
+    /// Creates an empty responder.
     pub fn new(commands: Commands, limits: AnswerLimits) -> Self {
         Self {
             commands,
             limits,
             up: BTreeSet::new(),
-            kept: BTreeMap::new(),
+            backlogs: BTreeMap::new(),
             streams: Streams::default(),
             renewed: BTreeMap::new(),
             stats: AnswerStats::default(),
         }
     }
 
-    /// By which requests and replies are known.
+    /// Returns the commands that identify requests and replies.
     pub fn commands(&self) -> Commands {
         self.commands
     }
 
-    /// Takes a frame that carries the command of requests, and came on `route`. What is asked stays in the frame.
+    /// Processes the header of a frame that has the request command and arrived on `route`. The body stays
+    /// with the caller.
     ///
     /// # Errors
     ///
-    /// [`Stray`], which is counted: it is nothing that could be answered.
+    /// Returns and counts a [`Stray`] if the frame is malformed or refers to a stream that has ended.
     pub fn take(&mut self, route: Route, header: &GenericHeader) -> Result<Asked, Stray> {
         let mark = Mark::read(header).filter(|mark| mark.kind <= STOP && mark.key.number > 0);
         let Some(mark) = mark.filter(|_| self.commands.is_request(header)) else {
             self.stats.malformed += 1;
             return Err(Stray::Malformed);
         };
-        if mark.kind == ASKS {
+        if mark.kind == NEW_REQUEST {
             self.stats.asked += 1;
             self.up.insert(route.link);
             return Ok(Asked::Question(Question::new(route, mark, header.cluster)));
         }
         let Some(stream) = self.streams.find(route.link, mark.key) else {
-            // It has ended, and the other end did not know yet.
+            // The stream ended while this frame was in flight.
             self.stats.late += 1;
             return Err(Stray::Late);
         };
@@ -125,14 +127,15 @@ impl Answers {
         Ok(Asked::Stopped(stream))
     }
 
-    /// Answers a question with one frame: `header` and `body`. Its command and its mark are set; all else in it goes
-    /// out as it is.
+    /// Answers a question with active frame. This sets the command and the mark in `header`, and leaves its
+    /// other fields unchanged.
     ///
-    /// Where its link has no room, the answer is kept, and goes out behind those that are kept already.
+    /// If the link's send queue is full, the answer joins the link's backlog and is sent in order later.
     ///
     /// # Errors
     ///
-    /// [`Unanswered`] gives question and body back.
+    /// Returns [`Unanswered`], with the question and the body, if the backlog is full or the frame is
+    /// invalid.
     pub fn answer(
         &mut self,
         question: Question,
@@ -140,8 +143,8 @@ impl Answers {
         body: Bytes,
         send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
     ) -> Result<Answered, Unanswered> {
-        self.stamp(&mut header, question.mark(0, WHOLE));
-        let answered = self.send_or_keep(question.route(), header, body, send);
+        self.set_reply_mark(&mut header, question.mark(0, WHOLE));
+        let answered = self.send_or_backlog(question.route(), header, body, send);
         match answered {
             Ok(answered) => {
                 self.count(answered);
@@ -151,11 +154,11 @@ impl Answers {
         }
     }
 
-    /// Says that there will be no answer, and for what `reason`, which is a number of the embedder's.
+    /// Tells the requester that there will be no answer. `reason` is an application-defined code.
     ///
     /// # Errors
     ///
-    /// [`Unanswered`] gives the question back.
+    /// Returns [`Unanswered`], with the question, if the backlog is full or the frame is invalid.
     pub fn refuse(
         &mut self,
         question: Question,
@@ -163,7 +166,7 @@ impl Answers {
         send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
     ) -> Result<Answered, Unanswered> {
         let header = self.refusal(&question, reason);
-        match self.send_or_keep(question.route(), header, Bytes::new(), send) {
+        match self.send_or_backlog(question.route(), header, Bytes::new(), send) {
             Ok(answered) => {
                 self.count(answered);
                 Ok(answered)
@@ -172,13 +175,13 @@ impl Answers {
         }
     }
 
-    /// Begins to answer a question in parts. Nothing is sent by that; where its link has gone down meanwhile, the first
-    /// part says so.
+    /// Starts a stream that answers `question` in parts. This sends nothing. If the link is already down, the
+    /// first call to [`Answers::part`] reports it.
     ///
     /// # Errors
     ///
-    /// Gives the question back where whoever asks takes no parts ([`Question::window`] is 0), or as many streams are
-    /// under way on its link as may be.
+    /// Returns the question if the requester accepts no parts ([`Question::window`] is 0), if it already has
+    /// a stream, or if the link is at its stream limit.
     pub fn stream(&mut self, question: Question) -> Result<StreamId, Question> {
         let link = self.current(question.route().link);
         let taken = self.streams.find(link, question.key()).is_some();
@@ -189,20 +192,21 @@ impl Answers {
         Ok(self.streams.begin(question, link))
     }
 
-    /// Whether a part of this stream would be sent now, as far as is known: whoever asked has room for it, and its link
-    /// has not said that it has none. Then is the time to make one.
+    /// Returns whether it is worth producing the next part now: the requester's window is open, and the link
+    /// is not known to be full.
     pub fn has_room(&self, stream: StreamId) -> bool {
-        self.streams.get(stream).is_some_and(|one| one.has_room() && !self.is_full(one.link))
+        self.streams.get(stream).is_some_and(|active| active.has_room() && !self.is_full(active.link))
     }
 
-    /// Sends the next part of a stream: `header` and `body`, as with [`Answers::answer`]. The stream has ended with
-    /// the last one.
+    /// Sends the next part of a stream, treating `header` as [`Answers::answer`] does. The last part ends the
+    /// stream.
     ///
     /// # Errors
     ///
-    /// [`PartError::Wait`] gives the body back where there is no room for it now: it is to be tried again when
-    /// [`Asked::More`] says so, or [`Answers::drained`], or [`Answers::link_renewed`]. With [`PartError::Over`] the
-    /// stream has ended.
+    /// - [`PartError::Wait`] returns the body if the window or the send queue is full. Retry after
+    ///   [`Asked::More`], or when [`Answers::drained`] or [`Answers::link_renewed`] returns the stream.
+    /// - [`PartError::Over`] means that the stream has ended.
+    /// - [`PartError::Unsendable`] means that the frame is invalid.
     pub fn part(
         &mut self,
         stream: StreamId,
@@ -211,16 +215,20 @@ impl Answers {
         is_last: bool,
         mut send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
     ) -> Result<(), PartError> {
-        let Some(one) = self.streams.get(stream) else { return Err(PartError::Over) };
-        if !self.up.contains(&one.link) {
-            // Begun after its link went down. The next one to this peer would take it, and nobody there knows the stream.
+        let Some(active) = self.streams.get(stream) else { return Err(PartError::Over) };
+        if !self.up.contains(&active.link) {
+            // The stream began after its link went down. The part would go out on the peer's next link, where
+            // the stream is unknown.
             return Err(self.lose(stream));
         }
-        if !one.has_room() || self.is_full(one.link) {
+        if !active.has_room() || self.is_full(active.link) {
             return Err(PartError::Wait(body));
         }
-        let (route, link) = (one.route(), one.link);
-        self.stamp(&mut header, one.question.mark(one.sent, if is_last { LAST } else { PART }));
+        let (route, link) = (active.route(), active.link);
+        self.set_reply_mark(
+            &mut header,
+            active.question.mark(active.sent, if is_last { LAST } else { PART }),
+        );
         match send(route, &header, body) {
             Ok(()) => {
                 self.stats.parts += 1;
@@ -233,79 +241,83 @@ impl Answers {
                 Ok(())
             }
             Err(Unsent::Full(body) | Unsent::Gone(body)) => {
-                self.kept.entry(link).or_default();
+                self.backlogs.entry(link).or_default();
                 Err(PartError::Wait(body))
             }
             Err(Unsent::Refused(cause)) => Err(PartError::Unsendable(cause)),
         }
     }
 
-    /// Breaks a stream off, for a `reason` that is a number of the embedder's. Whoever asked is told.
+    /// Aborts a stream and notifies the requester. `reason` is an application-defined code.
     ///
     /// # Errors
     ///
-    /// [`UnansweredCause`] where that can't be told: then it waits until its deadline.
+    /// Returns the cause if the notification cannot be sent. The requester then waits until its deadline.
     pub fn break_off(
         &mut self,
         stream: StreamId,
         reason: u32,
         send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
     ) -> Result<(), UnansweredCause> {
-        let Some(one) = self.streams.remove(stream) else { return Ok(()) };
+        let Some(active) = self.streams.remove(stream) else { return Ok(()) };
         self.stats.streams_broken += 1;
-        let header = self.refusal(&one.question, reason);
-        match self.send_or_keep(one.route(), header, Bytes::new(), send) {
+        let header = self.refusal(&active.question, reason);
+        match self.send_or_backlog(active.route(), header, Bytes::new(), send) {
             Ok(_) => Ok(()),
             Err((cause, _)) => Err(cause),
         }
     }
 
-    /// Breaks all streams off, as [`Answers::break_off`]: the process that gets the links next knows none of them. Those that
-    /// can't be told are given back, each with the reason.
+    /// Aborts every stream, as [`Answers::break_off`] does. Call this before a hand-off, because the next
+    /// process does not know the streams. Returns the streams whose requester could not be notified, with the
+    /// cause.
     pub fn break_off_all(
         &mut self,
         reason: u32,
         mut send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
     ) -> Vec<(StreamId, UnansweredCause)> {
         let streams = self.streams.all().into_iter();
-        streams.filter_map(|one| Some((one, self.break_off(one, reason, &mut send).err()?))).collect()
+        streams
+            .filter_map(|active| Some((active, self.break_off(active, reason, &mut send).err()?)))
+            .collect()
     }
 
-    /// The queue of a link that was full has room again: sends what was kept for it, as far as that goes. Returns the
-    /// streams that can go on.
+    /// Handles a `Drained` event: sends as much of the link's backlog as fits. Returns the streams that can
+    /// continue.
     pub fn drained(
         &mut self,
         link: LinkId,
         mut send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>,
     ) -> Vec<StreamId> {
-        let Some(mut kept) = self.kept.remove(&link) else { return Vec::new() };
-        while let Some((route, header, body)) = kept.pop() {
+        let Some(mut backlog) = self.backlogs.remove(&link) else { return Vec::new() };
+        while let Some((route, header, body)) = backlog.pop() {
             match send(route, &header, body) {
                 Ok(()) => self.stats.answered += 1,
                 Err(Unsent::Full(body) | Unsent::Gone(body)) => {
-                    kept.put_back(route, header, body);
-                    self.kept.insert(link, kept);
+                    backlog.push_front(route, header, body);
+                    self.backlogs.insert(link, backlog);
                     return Vec::new();
                 }
-                // Nobody is there whom it could be given back to.
+                // The caller that supplied this answer has already returned.
                 Err(Unsent::Refused(_)) => self.stats.dropped += 1,
             }
         }
         self.streams.ready(link)
     }
 
-    /// A link is down: what was kept for it is dropped and counted. Returns the streams that have ended by that.
+    /// Handles a `Down` event: drops and counts the link's backlog. Returns the streams that ended with the
+    /// link.
     pub fn link_down(&mut self, link: LinkId) -> Vec<StreamId> {
         self.up.remove(&link);
         self.renewed.retain(|_, by| *by != link);
-        self.stats.dropped += self.kept.remove(&link).map_or(0, |kept| kept.len() as u64);
+        self.stats.dropped += self.backlogs.remove(&link).map_or(0, |backlog| backlog.len() as u64);
         let ended = self.streams.link_down(link);
         self.stats.streams_lost += ended.len() as u64;
         ended
     }
 
-    /// A link was made anew, and nothing was lost: answers to what came on `link` go out on `by` from here on. Sends
-    /// what was kept, and returns the streams that can go on, as [`Answers::drained`].
+    /// Handles a `Renewed` event: answers to requests from `link` now go out on `by`. Like
+    /// [`Answers::drained`], this sends the backlog and returns the streams that can continue.
     pub fn link_renewed(
         &mut self,
         link: LinkId,
@@ -323,30 +335,30 @@ impl Answers {
             self.up.insert(by);
         }
         self.streams.link_renewed(link, by);
-        let before = self.kept.remove(&link);
-        if before.is_none() && !self.kept.contains_key(&by) {
+        let before = self.backlogs.remove(&link);
+        if before.is_none() && !self.backlogs.contains_key(&by) {
             return self.streams.ready(by);
         }
-        self.kept.entry(by).or_default().put_first(before.unwrap_or_default(), by);
+        self.backlogs.entry(by).or_default().put_first(before.unwrap_or_default(), by);
         self.drained(by, send)
     }
 
-    /// How many answers are kept until there is room for them.
+    /// Returns the number of answers in all backlogs.
     pub fn kept(&self) -> usize {
-        self.kept.values().map(Kept::len).sum()
+        self.backlogs.values().map(Backlog::len).sum()
     }
 
-    /// How many streams are under way.
+    /// Returns the number of active streams.
     pub fn streams(&self) -> usize {
         self.streams.len()
     }
 
-    /// What has become of the questions so far.
+    /// Returns the counters.
     pub fn stats(&self) -> AnswerStats {
         self.stats
     }
 
-    fn send_or_keep(
+    fn send_or_backlog(
         &mut self,
         route: Route,
         header: GenericHeader,
@@ -360,35 +372,35 @@ impl Answers {
         } else {
             match send(route, &header, body) {
                 Ok(()) => return Ok(Answered::Sent),
-                // Nobody waits any more: where it is full, it is the next link to the same peer that is.
+                // The link is down, so the request has failed. `Full` here refers to the peer's next link.
                 Err(Unsent::Full(_) | Unsent::Gone(_)) if !self.up.contains(&link) => {
                     return Ok(Answered::Dropped);
                 }
                 Err(Unsent::Refused(cause)) => {
                     return Err((UnansweredCause::Unsendable(cause), Bytes::new()));
                 }
-                // One that is being left has yet to say whether another one gets its place.
+                // A closing link may still be renewed, so keep the answer in that case too.
                 Err(Unsent::Full(body) | Unsent::Gone(body)) => body,
             }
         };
-        let kept = self.kept.entry(link).or_default();
-        if !kept.fits(&body, &self.limits) {
+        let backlog = self.backlogs.entry(link).or_default();
+        if !backlog.fits(&body, &self.limits) {
             return Err((UnansweredCause::TooManyKept, body));
         }
-        kept.push(route, header, body);
+        backlog.push(route, header, body);
         Ok(Answered::Kept)
     }
 
-    /// The link of this stream is down.
+    /// Ends a stream whose link is down.
     fn lose(&mut self, stream: StreamId) -> PartError {
         self.streams.remove(stream);
         self.stats.streams_lost += 1;
         PartError::Over
     }
 
-    /// Whether this link has said that it has no room, and not yet that it has.
+    /// Returns whether the link refused a frame and has not drained since.
     fn is_full(&self, link: LinkId) -> bool {
-        self.kept.contains_key(&link)
+        self.backlogs.contains_key(&link)
     }
 
     fn current(&self, link: LinkId) -> LinkId {
@@ -397,11 +409,11 @@ impl Answers {
 
     fn refusal(&self, question: &Question, reason: u32) -> GenericHeader {
         let mut header = GenericHeader::new(question.cluster(), Command::default(), 0);
-        self.stamp(&mut header, question.mark(reason, REFUSED));
+        self.set_reply_mark(&mut header, question.mark(reason, REFUSED));
         header
     }
 
-    fn stamp(&self, header: &mut GenericHeader, mark: Mark) {
+    fn set_reply_mark(&self, header: &mut GenericHeader, mark: Mark) {
         header.command = self.commands.reply();
         mark.write(header);
     }

@@ -1,6 +1,8 @@
+//! The pair of commands that identifies requests and replies.
+
 use replink_frame::{Command, CommandClass, GenericHeader};
 
-/// The two commands by which requests and replies are known, on all replicas the same.
+/// The two commands that identify requests and replies. All replicas must use the same pair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Commands {
     request: Command,
@@ -8,35 +10,38 @@ pub struct Commands {
 }
 
 impl Commands {
-    /// These two, of the embedder's range.
+    /// Creates a pair from two application commands.
     ///
     /// # Panics
     ///
-    /// If they are the same, or one of them is not the embedder's (section 1.1 of the protocol). In a constant that
-    /// is an error of the compiler.
+    /// Panics if they are equal, or if either is reserved for the transport (section 1.1 of the protocol). In
+    /// a constant, that is a compile error.
     pub const fn new(request: Command, reply: Command) -> Self {
-        assert!(matches!(request.class(), CommandClass::Embedder), "the transport keeps this command");
-        assert!(matches!(reply.class(), CommandClass::Embedder), "the transport keeps this command");
-        assert!(request.0 != reply.0, "a request and its reply are two commands");
+        assert!(
+            matches!(request.class(), CommandClass::Embedder),
+            "the command is reserved for the transport"
+        );
+        assert!(matches!(reply.class(), CommandClass::Embedder), "the command is reserved for the transport");
+        assert!(request.0 != reply.0, "request and reply must be different commands");
         Self { request, reply }
     }
 
-    /// The one of frames for [`Answers`](crate::Answers).
+    /// Returns the request command, whose frames go to [`Answers`](crate::Answers).
     pub const fn request(self) -> Command {
         self.request
     }
 
-    /// The one of frames for [`Requests`](crate::Requests).
+    /// Returns the reply command, whose frames go to [`Requests`](crate::Requests).
     pub const fn reply(self) -> Command {
         self.reply
     }
 
-    /// Whether a frame is for [`Answers`](crate::Answers).
+    /// Returns whether a frame should go to [`Answers`](crate::Answers).
     pub fn is_request(self, header: &GenericHeader) -> bool {
         header.command == self.request
     }
 
-    /// Whether a frame is for [`Requests`](crate::Requests).
+    /// Returns whether a frame should go to [`Requests`](crate::Requests).
     pub fn is_reply(self, header: &GenericHeader) -> bool {
         header.command == self.reply
     }
@@ -49,7 +54,7 @@ mod tests {
     const COMMANDS: Commands = Commands::new(Command(100), Command(101));
 
     #[test]
-    fn a_frame_is_one_or_the_other_or_neither() {
+    fn frames_are_classified_by_command() {
         let header = |command| GenericHeader::new(replink_frame::ClusterId([7; 16]), Command(command), 0);
         let kinds = [99, 100, 101].map(|command| {
             let header = header(command);
@@ -59,14 +64,14 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "keeps this command")]
-    fn commands_of_the_transport_are_refused() {
+    #[should_panic(expected = "reserved for the transport")]
+    fn transport_commands_are_refused() {
         let _ = Commands::new(Command::LINK_PING, Command(101));
     }
 
     #[test]
-    #[should_panic(expected = "two commands")]
-    fn one_command_is_not_enough() {
+    #[should_panic(expected = "different commands")]
+    fn equal_commands_are_refused() {
         let _ = Commands::new(Command(100), Command(100));
     }
 }

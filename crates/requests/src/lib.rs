@@ -1,39 +1,38 @@
-//! Requests over the frames of replica links: which answer belongs to which request, until when it is waited for,
-//! and what becomes of it when the link goes down.
+//! Request/reply bookkeeping over replica links: matching replies to requests, deadlines, link failures, and
+//! large answers in parts.
 //!
-//! It moves no byte, and knows no clock and no thread: frames, links and times are arguments. So it serves a
-//! [`Node`](https://docs.rs/replink-transport/latest/replink_transport/node/struct.Node.html) as well as codecs in
-//! a runtime.
+//! The crate does no I/O and uses no clock or threads; frames, links and times are arguments. It works with a
+//! [`Node`](https://docs.rs/replink-transport/latest/replink_transport/node/struct.Node.html) and with bare
+//! codecs in any runtime.
 //!
-//! | who | has | and feeds it |
+//! | Role | Type | Inputs |
 //! |---|---|---|
-//! | asks | [`Requests`] | replies, links that go down or are made anew, the time |
-//! | answers | [`Answers`] | requests, links that go down or are made anew, queues that have room again |
+//! | Requester | [`Requests`] | replies, `Down` and `Renewed` events, the time |
+//! | Responder | [`Answers`] | requests, `Down`, `Renewed` and `Drained` events |
 //!
-//! A frame of the embedder's becomes a request by two things in its header: one of the two [`Commands`], and a mark in
-//! the last 24 bytes of `reserved_command`, behind [`MARK_OFFSET`]. Nothing is put in the body, and what comes before
-//! the mark stays the embedder's, as `view`, `release`, `replica` and the checksums do.
+//! A request is an application frame with one of the two [`Commands`] and a *mark*: 24 bytes at
+//! [`MARK_OFFSET`] in `reserved_command` that identify the request. The body and the other application fields
+//! of the header are untouched.
 //!
-//! # What holds
+//! # Guarantees
 //!
-//! - An answer is given to the request that it is for, or to none. It has to come on the link that the request went
-//!   out on, and name the life of the process that asked: what was asked before a restart, or on an earlier link, is
-//!   answered to nobody.
-//! - Every request that was started ends once: with an answer, by [`Requests::cancel`], by its deadline
-//!   ([`Requests::expire`]) or with its link ([`Requests::link_down`]).
-//! - What waits is bounded, on both sides.
-//! - Answers of one link go out in the order in which they were given, those that had to wait for room too.
+//! - An answer reaches its own request or none. It must arrive on the request's link, or that link's renewal,
+//!   and name the requesting table. Answers to requests from before a restart or a link failure are dropped.
+//! - Every started request ends exactly once: with an answer, by [`Requests::cancel`], at its deadline
+//!   ([`Requests::expire`]), or with its link ([`Requests::link_down`]).
+//! - Memory is bounded on both sides.
+//! - The answers on one link are sent in the order in which they were given, even under backpressure.
 //!
-//! # Asking
+//! # Sending a request
 //!
-//! First [`start`](Requests::start), then send, and [`cancel`](Requests::cancel) where that fails. In this order none is
-//! forgotten, whichever thread is told first that the link has gone down: a request that was started before that
-//! fails with the link, one that was started later can't be sent any more. For the same reason it is sent by a
-//! `LinkSender`, whose link is the one that was given to `start`. Threads share the table behind a mutex; it need not be
-//! held while the frame is sent.
+//! Call [`start`](Requests::start), then send the frame, and [`cancel`](Requests::cancel) if sending fails.
+//! This order is safe against a concurrent link failure: a request started before the `Down` event fails with
+//! the link, and one started after it cannot be sent. For the same reason, send through the `LinkSender` of
+//! the link that was passed to `start`. Threads share the table behind a mutex, which need not be held while
+//! sending.
 //!
-//! What comes back with an answer is up to the embedder: here it is the sending half of a channel, which a future
-//! waits for.
+//! Each request carries a *waiter* of the caller's choice, which is returned with the answer. Here it is the
+//! sender of a oneshot channel.
 //!
 //! ```
 //! use std::sync::{Mutex, PoisonError};
@@ -46,7 +45,7 @@
 //! use replink_transport::node::{Event, Handle};
 //! use tokio::sync::oneshot;
 //!
-//! /// Where the answer goes; dropped when there will be none.
+//! /// Each waiter receives the answer, or is dropped if the request fails.
 //! type Table = Mutex<Requests<oneshot::Sender<OwnedFrame>>>;
 //!
 //! async fn ask(handle: &Handle, table: &Table, peer: ReplicaId, body: Bytes) -> Option<OwnedFrame> {
@@ -57,7 +56,7 @@
 //!     let terms = Terms::until(deadline);
 //!     let (answer, waits) = oneshot::channel();
 //!     let mut header = GenericHeader::new(handle.cluster(), lock().commands().request(), body.len());
-//!     drop(lock().expire(Instant::now())); // what was given up makes room
+//!     drop(lock().expire(Instant::now())); // frees the slots of timed-out requests
 //!     let request = lock().start(route, &mut header, terms, answer).ok()?;
 //!     if sender.queue(&header, body).is_err() {
 //!         lock().cancel(request);
@@ -65,7 +64,7 @@
 //!     tokio::time::timeout_at(deadline.into(), waits).await.ok()?.ok()
 //! }
 //!
-//! /// Called with everything that a shard yields.
+//! /// Handles every event of a shard.
 //! fn on_event(table: &Table, event: Event<'_>) {
 //!     let mut table = table.lock().unwrap_or_else(PoisonError::into_inner);
 //!     match event {
@@ -85,29 +84,31 @@
 //!
 //! # Large answers
 //!
-//! What is too large for one frame, or would hold up others on its link, is answered in parts. Ask for it on a lane of
-//! its own (`handle.sender(peer, 1)`), with room for some parts ([`Terms::parts`]). The answering side has no more of
-//! them under way than that, and no more than the queue of the link has room for; so they hold up neither what goes
-//! over other lanes, nor whoever takes them slowly. Whoever asks gets them in order, says of each when it is done with it
-//! ([`Requests::consumed`]), and sends what it owes for that ([`Requests::flush`]). Whoever answers begins a stream
-//! ([`Answers::stream`]) and goes on with it whenever there is room ([`Answers::part`]).
+//! An answer that exceeds one frame, or would delay other traffic, is sent as a *stream* of parts. Request it
+//! on a separate lane (`handle.sender(peer, 1)`) with a window ([`Terms::parts`]). The responder keeps no
+//! more parts in flight than the window and the link's send queue allow, so a stream neither delays other
+//! lanes nor overruns a slow requester.
 //!
-//! A stream that breaks off is known as such: with the link, by [`Reply::Refused`], or by [`Reply::Broken`] where parts
-//! are missing.
+//! The requester receives the parts in order, reports each one that it has processed
+//! ([`Requests::consumed`]), and sends the resulting window updates ([`Requests::flush`]). The responder
+//! starts a stream ([`Answers::stream`]) and sends parts whenever there is capacity ([`Answers::part`]).
+//!
+//! An incomplete stream is always reported: by the link going down, by [`Reply::Refused`], or by
+//! [`Reply::Broken`] if parts are missing.
 //!
 //! # Hot upgrades
 //!
-//! A process that takes over the links of another one begins with empty tables, and its [`Requests`] have a `life` of their own.
-//! So end what is under way before the links go over:
+//! A process that takes over links starts with empty tables, and its [`Requests`] has a new `life`. Finish
+//! outstanding work before the hand-off:
 //!
-//! - What was asked would be answered to nobody: [cancel all](Requests::cancel_all), [flush](Requests::flush), and ask anew where
-//!   the links went. An answer that had not begun by then comes there nevertheless; where it comes in parts,
-//!   [`Requests::disown`] has the other end stop.
-//! - Who was asked owes answers, and its peers would wait for them until their deadlines: refuse the questions that are held,
-//!   [break all streams off](Answers::break_off_all), and wait until [`Answers::kept`] is 0.
+//! - As a requester, [cancel all requests](Requests::cancel_all), [flush](Requests::flush), and repeat them
+//!   in the new process. An answer that had not begun may still arrive there. If it is a stream,
+//!   [`Requests::disown`] stops it.
+//! - As a responder, refuse the open questions, [abort all streams](Answers::break_off_all), and wait until
+//!   [`Answers::kept`] is 0. Otherwise the peers wait until their deadlines.
 //!
-//! The next process is to get the links soon after that. Where all the parts that there is room for come in between, and here,
-//! the other end has that stream under way until its link is down.
+//! Hand the links off soon afterwards. If a whole window of parts reaches the old process in between, the new
+//! one never sees that stream, and the responder keeps it until the link goes down.
 #![forbid(unsafe_code)]
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
@@ -130,7 +131,7 @@ pub use route::Route;
 pub use stray::Stray;
 pub use unsent::Unsent;
 
-/// The program of the README.
+/// Runs the README's example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

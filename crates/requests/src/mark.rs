@@ -1,15 +1,15 @@
-//! What a header says of a request, in its last 24 bytes.
+//! The mark: the last 24 bytes of a header, which identify a request or reply.
 
 use replink_frame::GenericHeader;
 
-/// Where the mark begins in `reserved_command`, which it fills to the end; what is before it is the embedder's.
+/// The offset of the mark within `reserved_command`. The bytes before it are for the embedder's use.
 ///
-/// | offset | bytes | field | of a request | of a reply |
+/// | Offset | Bytes | Field | In a request | In a reply |
 /// |---|---|---|---|---|
-/// | 104 | 8 | life | which life of which table asked | the same |
-/// | 112 | 8 | number | which request of it, from 1 | the same |
-/// | 120 | 4 | value | 0: how many parts may be under way · 1: how many parts are consumed | 1, 2: which part it is, from 0 · 3: the reason |
-/// | 124 | 1 | kind | 0 asks · 1 has room for more parts · 2 wants no more parts | 0 the whole answer · 1 a part · 2 the last part · 3 refused, or broken off |
+/// | 104 | 8 | life | the id of the requesting table | echoed |
+/// | 112 | 8 | number | the request's number in that table, from 1 | echoed |
+/// | 120 | 4 | value | kind 0: the window · kind 1: the total of consumed parts | kinds 1, 2: the part's index, from 0 · kind 3: the reason |
+/// | 124 | 1 | kind | 0 new request · 1 window update · 2 stop the stream | 0 whole answer · 1 part · 2 last part · 3 refused or aborted |
 /// | 125 | 3 | | zero | zero |
 ///
 /// Integers are little-endian.
@@ -22,7 +22,7 @@ pub(crate) struct Mark {
     pub(crate) kind: u8,
 }
 
-/// Which request.
+/// Identifies a request across tables and restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Key {
     pub(crate) life: u64,
@@ -34,12 +34,12 @@ impl Key {
     pub(crate) const LAST: Self = Self { life: u64::MAX, number: u64::MAX };
 }
 
-/// Kinds of frames that carry the request's command.
-pub(crate) const ASKS: u8 = 0;
+/// Values of `kind` in frames with the request command.
+pub(crate) const NEW_REQUEST: u8 = 0;
 pub(crate) const MORE: u8 = 1;
 pub(crate) const STOP: u8 = 2;
 
-/// Kinds of frames that carry the reply's command.
+/// Values of `kind` in frames with the reply command.
 pub(crate) const WHOLE: u8 = 0;
 pub(crate) const PART: u8 = 1;
 pub(crate) const LAST: u8 = 2;
@@ -56,7 +56,7 @@ impl Mark {
         mark[20..].copy_from_slice(&[self.kind, 0, 0, 0]);
     }
 
-    /// `None` where it is no mark.
+    /// Returns `None` if the padding bytes are not zero.
     pub(crate) fn read(header: &GenericHeader) -> Option<Self> {
         let mark: &[u8; BYTES] = header.reserved_command.last_chunk()?;
         let (life, rest) = mark.split_first_chunk()?;
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_says_where_things_are() {
+    fn layout_matches_the_documented_table() {
         let mut header = GenericHeader::new(ClusterId([7; 16]), Command(100), 3);
         header.reserved_command[MARK_OFFSET - 1] = 9;
         let before = header;
@@ -83,7 +83,7 @@ mod tests {
         let mark = Mark { key, value: 0x2423_2221, kind: 3 };
         mark.write(&mut header);
         let bytes = header.bytes();
-        assert_eq!(bytes[..232], before.bytes()[..232], "all else stays the embedder's");
+        assert_eq!(bytes[..232], before.bytes()[..232], "the rest of the header is unchanged");
         assert_eq!(bytes[232..240], [1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!(bytes[240..248], [0x11, 0x12, 0x13, 0x14, 0x15, 0x16, 0x17, 0x18]);
         assert_eq!(bytes[248..], [0x21, 0x22, 0x23, 0x24, 3, 0, 0, 0]);

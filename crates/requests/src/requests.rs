@@ -1,4 +1,4 @@
-//! The asking side.
+//! The requesting side: [`Requests`].
 
 mod outcome;
 mod owed;
@@ -11,26 +11,26 @@ use bytes::Bytes;
 use replink_frame::{ClusterId, GenericHeader};
 use replink_transport::mesh::LinkId;
 
-use crate::mark::{ASKS, Key, LAST, MORE, Mark, PART, REFUSED, STOP, WHOLE};
+use crate::mark::{Key, LAST, MORE, Mark, NEW_REQUEST, PART, REFUSED, STOP, WHOLE};
 use crate::{Commands, Route, Stray, Unsent};
-use owed::{Owed, OwedFrames};
+use owed::{FlowControl, FlowControlQueue};
 
 pub use outcome::{Reply, RequestId, RequestStats, Terms, TooMany};
 
-/// Requests that were sent and are not answered, each with what the embedder wants back with the answer.
+/// The table of outstanding requests. Each has a waiter `T`, which is returned when the request ends.
 ///
-/// One table serves any number of links. It is told of everything that happens to them: replies, links that go down, and
-/// links that are made anew.
+/// One table serves any number of links. The caller must report every reply frame and every `Down` and
+/// `Renewed` event.
 pub struct Requests<T> {
     commands: Commands,
     cluster: ClusterId,
     life: u64,
     pending_max: usize,
-    /// The number of the next one; none is given twice.
+    /// The number of the next request. Numbers are never reused.
     next: u64,
     pending: BTreeMap<u64, Pending<T>>,
     deadlines: BTreeSet<(Instant, u64)>,
-    owed: OwedFrames,
+    flow_control: FlowControlQueue,
     stats: RequestStats,
 }
 
@@ -38,22 +38,23 @@ struct Pending<T> {
     waiter: T,
     route: Route,
     deadline: Instant,
-    /// How many parts may be under way; 0 where the answer is to be a whole one.
+    /// How many parts may be in flight; 0 if the answer must be a single frame.
     window: u32,
-    /// Whether a part has come.
+    /// Whether any part has arrived.
     has_begun: bool,
-    /// Parts that have come, that the embedder is done with, and that the other end was told of. All of them count on
-    /// beyond the largest number, from 0.
-    came: u32,
+    /// Wrapping counts of the parts that have arrived, that the caller has consumed, and that a window update
+    /// covers.
+    received: u32,
     consumed: u32,
-    told: u32,
+    acknowledged: u32,
 }
 
 impl<T> Requests<T> {
-    /// An empty table, of which at most `pending_max` requests wait at a time.
+    /// Creates an empty table that holds at most `pending_max` requests.
     ///
-    /// `life` is a number that no other table on this replica has had or has, before a restart either: a random one,
-    /// such as `replink_transport::incarnation()` for the only table of a process.
+    /// `life` identifies the table. It must differ from that of every other table on this replica, including
+    /// those before a restart. Use a random number, such as `replink_transport::incarnation()` if the process
+    /// has only pending table.
     pub fn new(commands: Commands, cluster: ClusterId, life: u64, pending_max: usize) -> Self {
         Self {
             commands,
@@ -63,25 +64,25 @@ impl<T> Requests<T> {
             next: 1,
             pending: BTreeMap::new(),
             deadlines: BTreeSet::new(),
-            owed: OwedFrames::new(pending_max),
+            flow_control: FlowControlQueue::new(pending_max),
             stats: RequestStats::default(),
         }
     }
 
-    /// By which requests and replies are known.
+    /// Returns the commands that identify requests and replies.
     pub fn commands(&self) -> Commands {
         self.commands
     }
 
-    /// Makes a request of `header`, which is to be sent on the link of `route` then, with whatever body its size
-    /// announces. Its command and its mark are set; all else in it stays as it is. `waiter` comes back once, with the
-    /// answer or with what comes in its place.
+    /// Registers a request, and sets the command and the mark in `header`. The caller then sends the frame on
+    /// the link of `route`, and must [cancel](Requests::cancel) the request if that fails.
     ///
-    /// Where the frame can't be sent, the request is to be [cancelled](Requests::cancel).
+    /// `waiter` is returned exactly once, when the request ends.
     ///
     /// # Errors
     ///
-    /// [`TooMany`] gives `waiter` back when as many wait as may.
+    /// Returns [`TooMany`] with `waiter` if the table is full. A cancelled stream counts until its stop frame
+    /// is flushed.
     pub fn start(
         &mut self,
         route: Route,
@@ -89,44 +90,54 @@ impl<T> Requests<T> {
         terms: Terms,
         waiter: T,
     ) -> Result<RequestId, TooMany<T>> {
-        if self.pending.len() + self.owed.stops() >= self.pending_max {
+        if self.pending.len() + self.flow_control.stops() >= self.pending_max {
             return Err(TooMany(waiter));
         }
         let (number, Terms { deadline, window }) = (self.next, terms);
         self.next += 1;
         self.stats.started += 1;
         header.command = self.commands.request();
-        Mark { key: self.key(number), value: window, kind: ASKS }.write(header);
-        let pending =
-            Pending { waiter, route, deadline, window, has_begun: false, came: 0, consumed: 0, told: 0 };
+        Mark { key: self.key(number), value: window, kind: NEW_REQUEST }.write(header);
+        let pending = Pending {
+            waiter,
+            route,
+            deadline,
+            window,
+            has_begun: false,
+            received: 0,
+            consumed: 0,
+            acknowledged: 0,
+        };
         self.pending.insert(number, pending);
         self.deadlines.insert((deadline, number));
         Ok(RequestId(number))
     }
 
-    /// Forgets a request: an answer that comes nevertheless is dropped and counted. Where parts of it have come, or one
-    /// still comes, the other end is told by the next [`Requests::flush`] that no more are wanted.
+    /// Cancels a request and returns its waiter. A later answer is dropped and counted. If any part has
+    /// arrived or arrives later, the next [`Requests::flush`] tells the responder to stop.
     ///
-    /// `None` where it has ended already: then its waiter was given back, by whichever call ended it.
+    /// Returns `None` if the request has already ended; the call that ended it returned the waiter.
     pub fn cancel(&mut self, request: RequestId) -> Option<T> {
-        let waiter = self.forget(request.0)?;
+        let waiter = self.abandon(request.0)?;
         self.stats.cancelled += 1;
         Some(waiter)
     }
 
-    /// Ends all requests, and gives back for whom, in the order in which they were started. As [`Requests::cancel`] besides:
-    /// before a process gives its links to the next one, that [`flush`](Requests::flush)es the table once more, since
-    /// nobody there is done with the parts that have come here.
+    /// Cancels every request, as [`Requests::cancel`] does, and returns the waiters in start order.
+    ///
+    /// Before a hand-off, call this and then [`flush`](Requests::flush), because the next process cannot
+    /// acknowledge the parts that arrived here.
     pub fn cancel_all(&mut self) -> Vec<(RequestId, T)> {
         let numbers: Vec<u64> = self.pending.keys().copied().collect();
         let cancelled =
-            numbers.into_iter().filter_map(|number| Some((RequestId(number), self.forget(number)?)));
+            numbers.into_iter().filter_map(|number| Some((RequestId(number), self.abandon(number)?)));
         let cancelled: Vec<_> = cancelled.collect();
         self.stats.cancelled += cancelled.len() as u64;
         cancelled
     }
 
-    /// Has a request wait until `deadline` instead, such as when a part of its answer has come. Whether it waits at all.
+    /// Changes a request's deadline, for example after a part has arrived. Returns `false` if the request has
+    /// ended.
     pub fn set_deadline(&mut self, request: RequestId, deadline: Instant) -> bool {
         let Some(pending) = self.pending.get_mut(&request.0) else { return false };
         self.deadlines.remove(&(pending.deadline, request.0));
@@ -135,12 +146,13 @@ impl<T> Requests<T> {
         true
     }
 
-    /// Takes a frame that carries the command of replies, and came on `route`. What it says stays in the frame; here is
-    /// for whom it is.
+    /// Processes the header of a frame that has the reply command and arrived on `route`, and returns the
+    /// matching waiter. The body stays with the caller.
     ///
     /// # Errors
     ///
-    /// [`Stray`], which is counted: it is for nobody here. That is no reason to end the link: an answer may be late.
+    /// Returns and counts a [`Stray`] if no request matches. Replies can be late, so this is no reason to
+    /// close the link.
     pub fn take(&mut self, route: Route, header: &GenericHeader) -> Result<Reply<'_, T>, Stray> {
         let mark = Mark::read(header).filter(|mark| mark.kind <= REFUSED);
         let Some(mark) = mark.filter(|_| self.commands.is_reply(header)) else {
@@ -161,7 +173,7 @@ impl<T> Requests<T> {
             None => {
                 self.stats.late += 1;
                 if mark.kind == PART {
-                    self.owed.stop_late(route, mark.key);
+                    self.flow_control.stop_late(route, mark.key);
                 }
                 return Err(Stray::Late);
             }
@@ -174,13 +186,15 @@ impl<T> Requests<T> {
         reply.ok_or(Stray::Late)
     }
 
-    /// Takes a reply that is [`Foreign`](Stray::Foreign) to every table of this process: what asked for it was the process
-    /// that had the links before. Where it is a part, the other end is told by the next [`Requests::flush`] that no more are
-    /// wanted. It would have that answer under way for as long as there is the link.
+    /// Handles a reply that is [`Foreign`](Stray::Foreign) to every table in this process, and so belongs to
+    /// the process before a hand-off.
+    ///
+    /// If it is a part, the next [`Requests::flush`] tells the responder to stop. Otherwise the responder
+    /// would keep that stream until the link goes down.
     pub fn disown(&mut self, route: Route, header: &GenericHeader) {
         let mark = Mark::read(header).filter(|mark| mark.kind == PART && mark.key.life != self.life);
         if let Some(mark) = mark.filter(|_| self.commands.is_reply(header)) {
-            self.owed.stop_late(route, mark.key);
+            self.flow_control.stop_late(route, mark.key);
         }
     }
 
@@ -198,13 +212,14 @@ impl<T> Requests<T> {
 
     fn part(&mut self, number: u64, index: u32, last: bool) -> Result<Reply<'_, T>, Stray> {
         let fits = self.pending.get_mut(&number).is_some_and(|pending| {
-            let fits = index == pending.came && pending.came.wrapping_sub(pending.consumed) < pending.window;
-            pending.came = pending.came.wrapping_add(1);
+            let fits =
+                index == pending.received && pending.received.wrapping_sub(pending.consumed) < pending.window;
+            pending.received = pending.received.wrapping_add(1);
             pending.has_begun = true;
             fits
         });
         if !fits {
-            let broken = self.forget(number).map(|waiter| Reply::Broken { waiter });
+            let broken = self.abandon(number).map(|waiter| Reply::Broken { waiter });
             self.stats.broken += 1;
             return broken.ok_or(Stray::Late);
         }
@@ -215,43 +230,44 @@ impl<T> Requests<T> {
         waiter.map(|waiter| Reply::Part { request: RequestId(number), index, waiter }).ok_or(Stray::Late)
     }
 
-    /// Says that the embedder is done with one more part of this answer, so that there is room for another one. The
-    /// other end is told by the next [`Requests::flush`], for several of them at once.
+    /// Reports that the caller has processed pending more part, which opens the window. Window updates are
+    /// batched, and sent by [`Requests::flush`].
     pub fn consumed(&mut self, request: RequestId) {
         let Some(pending) = self.pending.get_mut(&request.0) else { return };
-        if pending.consumed == pending.came {
-            return; // there is none that it could be done with
+        if pending.consumed == pending.received {
+            return; // Every part that arrived is already consumed.
         }
         pending.consumed = pending.consumed.wrapping_add(1);
-        if pending.consumed.wrapping_sub(pending.told) >= pending.window.div_ceil(2) {
-            pending.told = pending.consumed;
+        if pending.consumed.wrapping_sub(pending.acknowledged) >= pending.window.div_ceil(2) {
+            pending.acknowledged = pending.consumed;
             let (route, consumed) = (pending.route, pending.consumed);
-            self.owed.more(route, self.key(request.0), consumed);
+            self.flow_control.more(route, self.key(request.0), consumed);
         }
     }
 
-    /// Sends what is owed to other ends: that there is room for more parts, and that no more are wanted. To be called
-    /// after [`Requests::consumed`] and [`Requests::cancel`], before the thread waits, and when a queue that was full
-    /// has room again. What a full queue does not take stays owed, and what a link that is gone does not take is owed on
-    /// the one that gets its place.
+    /// Sends the pending flow-control frames: window updates and stops.
+    ///
+    /// Call this after [`Requests::consumed`] and [`Requests::cancel`], before the thread blocks, and when a
+    /// send queue drains. A frame that a full or closing link refuses stays pending, and moves to the link's
+    /// renewal.
     pub fn flush(&mut self, mut send: impl FnMut(Route, &GenericHeader, Bytes) -> Result<(), Unsent>) {
         let (commands, cluster) = (self.commands, self.cluster);
-        self.owed.flush(|route, key, owed| {
+        self.flow_control.flush(|route, key, frame| {
             let mut header = GenericHeader::new(cluster, commands.request(), 0);
-            let (kind, value) = owed.kind_and_value();
+            let (kind, value) = frame.kind_and_value();
             Mark { key, value, kind }.write(&mut header);
             match send(route, &header, Bytes::new()) {
-                // Another link may get the place of one that is gone. The other end may have used up its window, and waits
-                // there for this word alone; where the link is down, that is said next.
+                // Keep the frame even if the link is gone: it may be renewed, and a responder with a full
+                // window waits for this frame. If it is not renewed, `link_down` drops the frame.
                 Err(Unsent::Full(_) | Unsent::Gone(_)) => false,
-                // What can't be sent at all is no use to keep.
+                // An invalid frame can never be sent, so drop it.
                 Ok(()) | Err(Unsent::Refused(_)) => true,
             }
         });
     }
 
-    /// Ends the requests that have waited long enough, and gives back for whom, the one with the earliest deadline
-    /// first. As [`Requests::cancel`] besides.
+    /// Cancels the requests whose deadline has passed, as [`Requests::cancel`] does. Returns their waiters in
+    /// deadline order.
     pub fn expire(&mut self, now: Instant) -> Vec<(RequestId, T)> {
         let mut expired = Vec::new();
         while let Some(&(deadline, number)) = self.deadlines.first() {
@@ -259,7 +275,7 @@ impl<T> Requests<T> {
                 break;
             }
             self.deadlines.pop_first();
-            if let Some(waiter) = self.forget(number) {
+            if let Some(waiter) = self.abandon(number) {
                 self.stats.expired += 1;
                 expired.push((RequestId(number), waiter));
             }
@@ -267,37 +283,36 @@ impl<T> Requests<T> {
         expired
     }
 
-    /// When [`Requests::expire`] has something to do next, if nothing else happens.
+    /// Returns the earliest deadline, which is when [`Requests::expire`] should next be called.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|&(deadline, _)| deadline)
     }
 
-    /// A link is down: everything that waits for an answer on it has failed. Gives back for whom, in the order in
-    /// which they were started.
+    /// Handles a `Down` event: fails every request on `link`. Returns their waiters in start order.
     pub fn link_down(&mut self, link: LinkId) -> Vec<(RequestId, T)> {
-        self.owed.link_down(link);
-        let on_it = self.pending.iter().filter(|(_, pending)| pending.route.link == link);
-        let numbers: Vec<u64> = on_it.map(|(&number, _)| number).collect();
+        self.flow_control.link_down(link);
+        let on_link = self.pending.iter().filter(|(_, pending)| pending.route.link == link);
+        let numbers: Vec<u64> = on_link.map(|(&number, _)| number).collect();
         let failed = numbers.into_iter().filter_map(|number| Some((RequestId(number), self.remove(number)?)));
         let failed: Vec<_> = failed.collect();
         self.stats.lost += failed.len() as u64;
         failed
     }
 
-    /// A link was made anew, and nothing was lost: answers to what went out on `link` come on `by` from here on.
+    /// Handles a `Renewed` event: replies to requests sent on `link` now arrive on `by`.
     pub fn link_renewed(&mut self, link: LinkId, by: LinkId) {
-        self.owed.link_renewed(link, by);
+        self.flow_control.link_renewed(link, by);
         for pending in self.pending.values_mut().filter(|pending| pending.route.link == link) {
             pending.route.link = by;
         }
     }
 
-    /// How many requests wait.
+    /// Returns the number of outstanding requests.
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
 
-    /// What has become of the requests so far.
+    /// Returns the counters.
     pub fn stats(&self) -> RequestStats {
         self.stats
     }
@@ -306,14 +321,14 @@ impl<T> Requests<T> {
         Key { life: self.life, number }
     }
 
-    /// A request ends from this side, and its answer may be under way. Where no part has come, the other end may not even
-    /// know the request, and the first one that comes is a reason to say it.
-    fn forget(&mut self, number: u64) -> Option<T> {
-        let streams = self.pending.get(&number).filter(|one| one.window > 0 && one.has_begun);
-        let streams = streams.map(|one| one.route);
+    /// Ends a request locally, and schedules a stop if its stream has begun. Before the first part the
+    /// responder may not know the request, so the stop waits for a late part.
+    fn abandon(&mut self, number: u64) -> Option<T> {
+        let streams = self.pending.get(&number).filter(|pending| pending.window > 0 && pending.has_begun);
+        let streams = streams.map(|pending| pending.route);
         let waiter = self.remove(number)?;
         if let Some(route) = streams {
-            self.owed.stop(route, self.key(number));
+            self.flow_control.stop(route, self.key(number));
         }
         Some(waiter)
     }
@@ -321,7 +336,7 @@ impl<T> Requests<T> {
     fn remove(&mut self, number: u64) -> Option<T> {
         let pending = self.pending.remove(&number)?;
         self.deadlines.remove(&(pending.deadline, number));
-        self.owed.nothing(pending.route, self.key(number));
+        self.flow_control.remove(pending.route, self.key(number));
         Some(pending.waiter)
     }
 }
@@ -331,12 +346,12 @@ impl<T> fmt::Debug for Requests<T> {
         f.debug_struct("Requests")
             .field("commands", &self.commands)
             .field("pending", &self.pending.len())
-            .field("owed", &self.owed)
+            .field("flow_control", &self.flow_control)
             .finish_non_exhaustive()
     }
 }
 
-impl Owed {
+impl FlowControl {
     fn kind_and_value(self) -> (u8, u32) {
         match self {
             Self::More(consumed) => (MORE, consumed),

@@ -1,22 +1,24 @@
+//! The address of a request or reply: link, peer and lane.
+
 use std::fmt;
 
 use replink_frame::ReplicaId;
 use replink_transport::mesh::LinkId;
 
-/// A link, and where it leads.
+/// A link, with its peer and lane.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "what every event of a link says")]
+#[expect(clippy::exhaustive_structs, reason = "these three fields identify a link in every event")]
 pub struct Route {
-    /// Which link.
+    /// The link's id.
     pub link: LinkId,
-    /// Who is at the other end.
+    /// The peer's replica id.
     pub peer: ReplicaId,
-    /// On which of the pair's lanes.
+    /// The link's lane.
     pub lane: u16,
 }
 
 impl Route {
-    /// The link `link` to `peer` on `lane`.
+    /// Creates a route.
     pub const fn new(link: LinkId, peer: ReplicaId, lane: u16) -> Self {
         Self { link, peer, lane }
     }

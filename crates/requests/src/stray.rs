@@ -1,21 +1,21 @@
 use thiserror::Error;
 
-/// Why a frame is for nobody. Frames may be late: this is no reason to end the link.
+/// The reason why a frame matches no request or stream. Frames can be late, so this is no reason to close the
+/// link.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Stray {
-    /// What it is about has ended: the request was cancelled, has failed or was answered before, or the stream is at its
-    /// end.
-    #[error("the request or stream that is meant has ended")]
+    /// The stream has ended, or the request was cancelled, has failed or was already answered.
+    #[error("the frame refers to a request or stream that has ended")]
     Late,
-    /// It is not for this table, or not for this life of it. After a hot upgrade it may be for the process before:
-    /// [`Requests::disown`](crate::Requests::disown) it then.
-    #[error("no request of this process is meant")]
+    /// The frame is for another table. After a hot upgrade it may be for the previous process; pass it to
+    /// [`Requests::disown`](crate::Requests::disown) then.
+    #[error("the frame refers to no request of this process")]
     Foreign,
-    /// The request waits for an answer on another link.
-    #[error("the request that is meant went out on another link")]
+    /// The request was sent on another link.
+    #[error("the frame refers to a request that was sent on another link")]
     WrongLink,
-    /// It is no frame of this crate.
-    #[error("the frame has no mark of a request or a reply")]
+    /// The frame has the wrong command or an invalid mark.
+    #[error("the frame is not a valid request or reply")]
     Malformed,
 }

@@ -1,15 +1,15 @@
 use bytes::Bytes;
 use replink_transport::{SendCause, SendError};
 
-/// Why a frame was not sent, as far as it matters to whoever wants it sent. A [`SendError`] becomes one.
+/// The error that a `send` closure returns. It converts from [`SendError`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every case")]
 pub enum Unsent {
-    /// The link's queue is full. Here is the body again; it is sent when the queue has drained.
+    /// The link's send queue is full. Holds the body, to be sent when the queue drains.
     Full(Bytes),
-    /// The link is down, or is being left: another one may be about to have its place. Here is the body again.
+    /// The link is down or closing, and may be about to be renewed. Holds the body.
     Gone(Bytes),
-    /// No link carries this frame: the caller is at fault, or its role does not permit it.
+    /// The frame is invalid, or this replica's role may not send it.
     Refused(SendCause),
 }
 

@@ -1,4 +1,4 @@
-//! Answers of one link that wait for room.
+//! The backlog of answers that wait for capacity on one link.
 
 use std::collections::VecDeque;
 
@@ -9,19 +9,19 @@ use replink_transport::mesh::LinkId;
 use super::AnswerLimits;
 use crate::Route;
 
-/// There is one for each link that has said that it is full, also where nothing waits.
+/// A link has a backlog, possibly empty, exactly while its send queue is known to be full.
 #[derive(Default)]
-pub(super) struct Kept {
+pub(super) struct Backlog {
     frames: VecDeque<(Route, GenericHeader, Bytes)>,
     bytes: usize,
 }
 
-impl Kept {
+impl Backlog {
     pub(super) fn len(&self) -> usize {
         self.frames.len()
     }
 
-    /// Whether one more is within the limits. A link for which nothing is kept keeps one of any size.
+    /// Returns whether one more answer is within the limits. An empty backlog accepts an answer of any size.
     pub(super) fn fits(&self, body: &Bytes, limits: &AnswerLimits) -> bool {
         let bytes = self.bytes.saturating_add(size(body));
         self.frames.is_empty() || (self.frames.len() < limits.kept_frames && bytes <= limits.kept_bytes)
@@ -38,12 +38,12 @@ impl Kept {
         Some(first)
     }
 
-    pub(super) fn put_back(&mut self, route: Route, header: GenericHeader, body: Bytes) {
+    pub(super) fn push_front(&mut self, route: Route, header: GenericHeader, body: Bytes) {
         self.bytes += size(&body);
         self.frames.push_front((route, header, body));
     }
 
-    /// What was kept for another link, whose place `by` has, goes out before what is kept for this one.
+    /// Prepends the backlog of the link that `by` has replaced, and reroutes those answers to `by`.
     pub(super) fn put_first(&mut self, mut before: Self, by: LinkId) {
         for (route, _, _) in &mut before.frames {
             route.link = by;

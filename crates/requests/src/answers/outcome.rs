@@ -1,4 +1,4 @@
-//! What is asked, and what becomes of it.
+//! The limits, results, errors and counters of [`Answers`](crate::Answers).
 
 use bytes::Bytes;
 use replink_frame::ClusterId;
@@ -9,53 +9,54 @@ use super::StreamId;
 use crate::Route;
 use crate::mark::{Key, Mark};
 
-/// How much may wait and be under way.
+/// The per-link limits of [`Answers`](crate::Answers).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct AnswerLimits {
-    /// Answers that are kept for each link until it has room, besides what is in its queue.
+    /// The maximum number of answers in a link's backlog, which is in addition to its send queue.
     pub kept_frames: usize,
-    /// The same in bytes, headers included. Where nothing is kept, one answer of any size is.
+    /// The maximum size of a link's backlog in bytes, including headers. An empty backlog accepts one answer
+    /// of any size.
     pub kept_bytes: usize,
-    /// Streams that are under way on each link: a peer that asks and takes nothing keeps none from the others.
+    /// The maximum number of active streams per link, so that a stalled peer cannot starve the others.
     pub streams: usize,
 }
 
 impl Default for AnswerLimits {
-    /// 4096 answers of 32 MiB and 64 streams for each link.
+    /// Allows each link a backlog of 4096 answers and 32 MiB, and 64 streams.
     fn default() -> Self {
         Self { kept_frames: 4096, kept_bytes: 32 << 20, streams: 64 }
     }
 }
 
 impl AnswerLimits {
-    /// The same with these limits of what is kept for each link.
+    /// Sets the backlog limits of each link.
     pub fn kept(self, frames: usize, bytes: usize) -> Self {
         Self { kept_frames: frames, kept_bytes: bytes, ..self }
     }
 
-    /// The same with another limit of streams.
+    /// Sets the stream limit of each link.
     pub fn streams(self, streams: usize) -> Self {
         Self { streams, ..self }
     }
 }
 
-/// What a frame wants.
+/// The meaning of a frame from a requester.
 #[derive(PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Asked {
-    /// An answer.
+    /// A new request.
     Question(Question),
-    /// More parts: this stream may have room for one.
+    /// The requester has consumed parts, so this stream may be able to continue.
     More(StreamId),
-    /// No more parts: this stream has ended.
+    /// The requester wants no more parts, so this stream has ended.
     Stopped(StreamId),
 }
 
-/// To whom an answer is owed. It can be kept, and given to another thread; whoever drops it leaves the other end to
-/// its deadline.
+/// A request that has not been answered yet. It can be stored or sent to another thread. If it is dropped,
+/// the requester waits until its deadline.
 #[derive(PartialEq, Eq, Debug)]
-#[must_use = "someone waits for an answer"]
+#[must_use = "the requester is waiting for an answer"]
 pub struct Question {
     route: Route,
     mark: Mark,
@@ -67,12 +68,12 @@ impl Question {
         Self { route, mark, cluster }
     }
 
-    /// Where it came from.
+    /// Returns the route on which the request arrived.
     pub fn route(&self) -> Route {
         self.route
     }
 
-    /// How many parts of an answer may be under way; 0 where it is to be a whole one.
+    /// Returns how many parts may be in flight. 0 means that the answer must be a single frame.
     pub fn window(&self) -> u32 {
         self.mark.value
     }
@@ -90,25 +91,25 @@ impl Question {
     }
 }
 
-/// What has become of an answer.
+/// The outcome of sending an answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "callers must handle every case")]
 pub enum Answered {
-    /// It is in the queue of its link.
+    /// The answer is in the link's send queue.
     Sent,
-    /// It waits for room, and is sent when the link has drained.
+    /// The answer is in the backlog, and is sent when the link drains.
     Kept,
-    /// Its link is gone, and so is whoever asked. This is counted.
+    /// The link is down, so the answer was dropped and counted.
     Dropped,
 }
 
-/// An answer that was not taken, given back.
+/// An answer that could not be sent or kept. The error returns it to the caller.
 #[derive(PartialEq, Eq, Debug, Error)]
 #[error("the answer was not sent: {}", self.0.cause)]
-pub struct Unanswered(Box<NotTaken>);
+pub struct Unanswered(Box<UnansweredParts>);
 
 #[derive(PartialEq, Eq, Debug)]
-struct NotTaken {
+struct UnansweredParts {
     question: Question,
     body: Bytes,
     cause: UnansweredCause,
@@ -116,73 +117,75 @@ struct NotTaken {
 
 impl Unanswered {
     pub(super) fn new(question: Question, body: Bytes, cause: UnansweredCause) -> Self {
-        Self(Box::new(NotTaken { question, body, cause }))
+        Self(Box::new(UnansweredParts { question, body, cause }))
     }
 
-    /// Why.
+    /// Returns the cause.
     pub fn cause(&self) -> UnansweredCause {
         self.0.cause
     }
 
-    /// Whoever still waits, and the answer's body; that is empty where [`UnansweredCause::Unsendable`] has used it up.
+    /// Returns the question and the answer's body. The body is empty if the cause is
+    /// [`UnansweredCause::Unsendable`], which consumes it.
     pub fn into_parts(self) -> (Question, Bytes) {
         (self.0.question, self.0.body)
     }
 }
 
-/// Why an answer was not taken.
+/// The reason why an answer was not accepted.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum UnansweredCause {
-    /// As many answers are kept for this link as may.
-    #[error("its link has no room, and as many answers wait for that as may")]
+    /// The link's backlog is full.
+    #[error("the link's send queue and its backlog of answers are both full")]
     TooManyKept,
-    /// No link carries this frame. The caller is at fault.
+    /// The frame is invalid. This is a caller error.
     #[error(transparent)]
     Unsendable(SendCause),
 }
 
-/// Why a part of a stream was not sent.
+/// The reason why a part of a stream was not sent.
 #[derive(Error, Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum PartError {
-    /// There is no room for it now. Here is its body again.
-    #[error("there is no room for another part now")]
+    /// The window or the send queue is full. Holds the body.
+    #[error("the stream's window or the link's send queue is full")]
     Wait(Bytes),
-    /// The stream has ended: its link is gone, or nobody wants more of it.
+    /// The stream has ended, for example because its link went down or the requester stopped it.
     #[error("the stream has ended")]
     Over,
-    /// No link carries this frame. The caller is at fault; the stream is still under way, to be broken off for instance.
+    /// The frame is invalid. This is a caller error. The stream stays active, and can be continued or
+    /// aborted.
     #[error(transparent)]
     Unsendable(SendCause),
 }
 
-/// What has become of questions.
+/// The counters of [`Answers`](crate::Answers).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct AnswerStats {
-    /// Questions that came.
+    /// Requests received.
     pub asked: u64,
-    /// Answers and refusals that were given to their link, of those that were kept too.
+    /// Answers and refusals passed to their link, directly or from the backlog.
     pub answered: u64,
-    /// Answers and refusals that had to wait for room.
+    /// Answers and refusals that entered a backlog.
     pub kept: u64,
-    /// Answers and refusals that were dropped, because their link was gone.
+    /// Answers and refusals that were dropped, usually because their link was down.
     pub dropped: u64,
-    /// Streams that were begun. Those that are in none of the counts below are under way.
+    /// Streams started. Those not in one of the next four counters are active.
     pub streams: u64,
-    /// Streams that were sent to their last part.
+    /// Streams whose last part was sent.
     pub streams_finished: u64,
-    /// Streams that whoever asked wanted no more of.
+    /// Streams that the requester stopped.
     pub streams_stopped: u64,
-    /// Streams that were broken off on this end.
+    /// Streams that this end aborted.
     pub streams_broken: u64,
     /// Streams that ended with their link.
     pub streams_lost: u64,
-    /// Parts that were given to their links.
+    /// Parts passed to their link.
     pub parts: u64,
-    /// Frames about streams that have ended.
+    /// Frames that referred to a stream that had ended.
     pub late: u64,
-    /// Frames that are no requests.
+    /// Frames that were not valid requests.
     pub malformed: u64,
 }

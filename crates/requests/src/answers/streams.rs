@@ -1,4 +1,4 @@
-//! Answers that go out in parts.
+//! The table of streams: answers that are sent in parts under flow control.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use super::Question;
 use crate::Route;
 use crate::mark::Key;
 
-/// Names one stream of its [`Answers`](super::Answers); no other one ever gets that name.
+/// Identifies a stream within its [`Answers`](super::Answers). Ids are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StreamId(u64);
 
@@ -21,15 +21,15 @@ impl fmt::Display for StreamId {
 
 #[derive(Default)]
 pub(super) struct Streams {
-    begun: u64,
-    under_way: BTreeMap<StreamId, Stream>,
+    last_id: u64,
+    active: BTreeMap<StreamId, Stream>,
     by_question: BTreeMap<(LinkId, Key), StreamId>,
 }
 
-/// Both counts go on beyond the largest number, from 0.
+/// One active stream. The counters `sent` and `consumed` wrap around.
 pub(super) struct Stream {
     pub(super) question: Question,
-    /// On which link it goes out.
+    /// The link that currently carries the stream.
     pub(super) link: LinkId,
     pub(super) sent: u32,
     consumed: u32,
@@ -47,11 +47,11 @@ impl Stream {
 
 impl Streams {
     pub(super) fn len(&self) -> usize {
-        self.under_way.len()
+        self.active.len()
     }
 
     pub(super) fn all(&self) -> Vec<StreamId> {
-        self.under_way.keys().copied().collect()
+        self.active.keys().copied().collect()
     }
 
     pub(super) fn len_on(&self, link: LinkId) -> usize {
@@ -59,10 +59,10 @@ impl Streams {
     }
 
     pub(super) fn begin(&mut self, question: Question, link: LinkId) -> StreamId {
-        self.begun += 1;
-        let id = StreamId(self.begun);
+        self.last_id += 1;
+        let id = StreamId(self.last_id);
         self.by_question.insert((link, question.key()), id);
-        self.under_way.insert(id, Stream { question, link, sent: 0, consumed: 0 });
+        self.active.insert(id, Stream { question, link, sent: 0, consumed: 0 });
         id
     }
 
@@ -71,34 +71,35 @@ impl Streams {
     }
 
     pub(super) fn get(&self, id: StreamId) -> Option<&Stream> {
-        self.under_way.get(&id)
+        self.active.get(&id)
     }
 
     pub(super) fn remove(&mut self, id: StreamId) -> Option<Stream> {
-        let stream = self.under_way.remove(&id)?;
+        let stream = self.active.remove(&id)?;
         self.by_question.remove(&(stream.link, stream.question.key()));
         Some(stream)
     }
 
     pub(super) fn sent(&mut self, id: StreamId) {
-        if let Some(stream) = self.under_way.get_mut(&id) {
+        if let Some(stream) = self.active.get_mut(&id) {
             stream.sent = stream.sent.wrapping_add(1);
         }
     }
 
-    /// So many parts of it are consumed. Whether that can be: it is no less than before, and no more than were sent.
+    /// Records the requester's total of consumed parts. Returns `false`, and changes nothing, if the total
+    /// decreases or exceeds the parts sent.
     pub(super) fn consumed(&mut self, id: StreamId, consumed: u32) -> bool {
-        let Some(stream) = self.under_way.get_mut(&id) else { return false };
-        let can_be = consumed.wrapping_sub(stream.consumed) <= stream.sent.wrapping_sub(stream.consumed);
-        if can_be {
+        let Some(stream) = self.active.get_mut(&id) else { return false };
+        let is_valid = consumed.wrapping_sub(stream.consumed) <= stream.sent.wrapping_sub(stream.consumed);
+        if is_valid {
             stream.consumed = consumed;
         }
-        can_be
+        is_valid
     }
 
-    /// Those of a link that may send a part.
+    /// Returns the streams on `link` whose window is open.
     pub(super) fn ready(&self, link: LinkId) -> Vec<StreamId> {
-        self.on(link).filter(|id| self.under_way.get(id).is_some_and(Stream::has_room)).collect()
+        self.on(link).filter(|id| self.active.get(id).is_some_and(Stream::has_room)).collect()
     }
 
     pub(super) fn link_down(&mut self, link: LinkId) -> Vec<StreamId> {
@@ -111,7 +112,7 @@ impl Streams {
 
     pub(super) fn link_renewed(&mut self, link: LinkId, by: LinkId) {
         for id in self.on(link).collect::<Vec<_>>() {
-            if let Some(stream) = self.under_way.get_mut(&id) {
+            if let Some(stream) = self.active.get_mut(&id) {
                 stream.link = by;
                 let key = stream.question.key();
                 self.by_question.remove(&(link, key));

@@ -1,11 +1,11 @@
-//! What goes into the table and what comes out of it.
+//! The options, results, errors and counters of [`Requests`](crate::Requests).
 
 use std::fmt;
 use std::time::Instant;
 
 use thiserror::Error;
 
-/// Names one request of its table; no other one ever gets that name.
+/// Identifies a request within its table. Ids are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RequestId(pub(super) u64);
 
@@ -15,7 +15,7 @@ impl fmt::Display for RequestId {
     }
 }
 
-/// What is asked besides the question.
+/// The deadline and the flow-control window of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Terms {
     pub(super) deadline: Instant,
@@ -23,19 +23,19 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// An answer in one frame, before `deadline`.
+    /// Requests a single-frame answer by `deadline`.
     pub const fn until(deadline: Instant) -> Self {
         Self { deadline, window: 0 }
     }
 
-    /// The same, where the answer may come in parts, of which `window` may be under way: sent, and not
+    /// Allows the answer to be streamed, with at most `window` parts in flight: sent, but not yet
     /// [consumed](super::Requests::consumed).
     pub const fn parts(self, window: u32) -> Self {
         Self { window, ..self }
     }
 }
 
-/// For whom a reply is.
+/// The meaning of a reply frame, with the waiter of its request.
 #[derive(PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Reply<'a, T> {
@@ -43,66 +43,65 @@ pub enum Reply<'a, T> {
     Whole(T),
     /// The frame is one part of the answer, and others follow.
     Part {
-        /// Of which request; it still waits.
+        /// The request, which is still outstanding.
         request: RequestId,
-        /// Which part, from 0. They come in order.
+        /// The part's index, from 0. Parts arrive in order.
         index: u32,
-        /// For whom.
+        /// The request's waiter.
         waiter: &'a mut T,
     },
     /// The frame is the last part of the answer.
     Last {
-        /// Which part.
+        /// The part's index.
         index: u32,
-        /// For whom.
+        /// The request's waiter.
         waiter: T,
     },
-    /// There is no answer, or no more of it: the other end says so.
+    /// The responder refused the request or aborted the stream.
     Refused {
-        /// Whatever the embedder there said.
+        /// The application-defined reason code.
         reason: u32,
-        /// For whom.
+        /// The request's waiter.
         waiter: T,
     },
-    /// A part came that is not the next one, or for which there was no room: the other end is at fault, and the
-    /// request has ended.
+    /// The responder sent a part out of order or beyond the window. The request has ended.
     Broken {
-        /// For whom.
+        /// The request's waiter.
         waiter: T,
     },
 }
 
-/// As many requests wait as may; for whom this one was.
+/// The request table is full. Holds the waiter of the refused request.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
-#[error("as many requests wait as may")]
-#[expect(clippy::exhaustive_structs, reason = "what was given, given back")]
+#[error("too many requests are outstanding")]
+#[expect(clippy::exhaustive_structs, reason = "it only returns the caller's value")]
 pub struct TooMany<T>(pub T);
 
-/// What has become of requests, and replies that are for nobody. What was started and is in none of the others
-/// waits.
+/// The counters of [`Requests`](crate::Requests). A started request that is in none of the six outcome
+/// counters is outstanding.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct RequestStats {
     /// Requests that were started.
     pub started: u64,
-    /// Those that were answered, whole or with a last part.
+    /// Requests that were answered completely.
     pub answered: u64,
-    /// Those that the other end refused, or broke off.
+    /// Requests that the responder refused or aborted.
     pub refused: u64,
-    /// Those whose parts were not in order, or too many.
+    /// Requests that got a part out of order or beyond the window.
     pub broken: u64,
-    /// Those that were cancelled.
+    /// Requests that were cancelled.
     pub cancelled: u64,
-    /// Those whose deadline has passed.
+    /// Requests that reached their deadline.
     pub expired: u64,
-    /// Those that failed with their link.
+    /// Requests that failed with their link.
     pub lost: u64,
     /// Replies to requests that have ended.
     pub late: u64,
-    /// Replies that are for another table or another life.
+    /// Replies meant for another table or an earlier process.
     pub foreign: u64,
-    /// Replies on another link than their request's.
+    /// Replies that arrived on a different link than their request used.
     pub wrong_link: u64,
-    /// Frames that are no replies.
+    /// Frames that were not valid replies.
     pub malformed: u64,
 }

@@ -1,4 +1,4 @@
-//! What the asking side has to send besides requests.
+//! The requester's pending flow-control frames: window updates and stops.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -8,105 +8,108 @@ use replink_transport::mesh::LinkId;
 use crate::Route;
 use crate::mark::Key;
 
-/// Frames that are owed, at most one for each request: a later one makes up for an earlier one that was not sent.
+/// The flow-control frames that wait for a flush. There is at most one per request; a newer one replaces an
+/// older one.
 #[derive(Debug)]
-pub(super) struct OwedFrames {
-    frames: BTreeMap<(LinkId, Key), (Route, Owed)>,
+pub(super) struct FlowControlQueue {
+    frames: BTreeMap<(LinkId, Key), (Route, FlowControl)>,
     stops: usize,
     stops_max: usize,
-    /// How many on each link are for parts that came late.
+    /// The number of `StopLate` frames on each link.
     late: BTreeMap<LinkId, usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Owed {
-    /// There is room: so many parts are consumed.
+pub(super) enum FlowControl {
+    /// A window update with the total of consumed parts.
     More(u32),
-    /// No more parts are wanted.
+    /// Stops a stream.
     Stop,
-    /// The same of a request that was forgotten before, and of which a part has come nevertheless.
+    /// Stops the stream of a request that had already ended when a part arrived.
     StopLate,
 }
 
-/// So many may be owed on one link for parts that came late, or as many as requests may wait, if that is more: each of
-/// those may have been forgotten before its first part. They don't count as stops, since a peer that sends nothing else
-/// is to keep nobody from asking.
+/// The limit of `StopLate` frames per link. The table's capacity is used instead if it is larger, since every
+/// request may be cancelled before its first part.
+///
+/// They do not recount toward the table's capacity, so a peer that sends late parts cannot block new requests.
 const LATE_MAX: usize = 64;
 
-impl OwedFrames {
+impl FlowControlQueue {
     pub(super) fn new(stops_max: usize) -> Self {
         Self { frames: BTreeMap::new(), stops: 0, stops_max, late: BTreeMap::new() }
     }
 
-    /// How many requests were forgotten after parts had come, and the other end has to be told.
+    /// Returns the number of `Stop` frames. Each counts toward the table's capacity.
     pub(super) fn stops(&self) -> usize {
         self.stops
     }
 
     pub(super) fn more(&mut self, route: Route, request: Key, consumed: u32) {
-        self.frames.insert((route.link, request), (route, Owed::More(consumed)));
+        self.frames.insert((route.link, request), (route, FlowControl::More(consumed)));
     }
 
-    /// Where too many are owed, the next part that comes is a reason to try again.
+    /// Schedules a stop. At the limit it is skipped, and the stream's next part triggers a late stop.
     pub(super) fn stop(&mut self, route: Route, request: Key) {
         if self.stops < self.stops_max {
-            let before = self.frames.insert((route.link, request), (route, Owed::Stop));
-            self.stops += usize::from(before.is_none_or(|(_, owed)| owed != Owed::Stop));
+            let before = self.frames.insert((route.link, request), (route, FlowControl::Stop));
+            self.stops += usize::from(before.is_none_or(|(_, frame)| frame != FlowControl::Stop));
         }
     }
 
-    /// A part has come of a request that is forgotten, or of the process before: the other end was not told, since it was
-    /// the first one, or has sent it before it was.
+    /// Schedules a stop after a part arrived for an ended request or for the previous process. Either no stop
+    /// was sent, because this is the first part, or the part crossed it in flight.
     pub(super) fn stop_late(&mut self, route: Route, request: Key) {
         let late = self.late.entry(route.link).or_default();
         if *late < self.stops_max.max(LATE_MAX)
-            && let Entry::Vacant(place) = self.frames.entry((route.link, request))
+            && let Entry::Vacant(entry) = self.frames.entry((route.link, request))
         {
-            place.insert((route, Owed::StopLate));
+            entry.insert((route, FlowControl::StopLate));
             *late += 1;
         }
     }
 
-    pub(super) fn nothing(&mut self, route: Route, request: Key) {
+    pub(super) fn remove(&mut self, route: Route, request: Key) {
         let before = self.frames.remove(&(route.link, request));
-        self.stops -= usize::from(before.is_some_and(|(_, owed)| owed == Owed::Stop));
+        self.stops -= usize::from(before.is_some_and(|(_, frame)| frame == FlowControl::Stop));
     }
 
     pub(super) fn link_down(&mut self, link: LinkId) {
         self.frames.retain(|&(on, _), _| on != link);
-        self.count();
+        self.recount();
     }
 
     pub(super) fn link_renewed(&mut self, link: LinkId, by: LinkId) {
-        let on_it = self.frames.range((link, Key::FIRST)..=(link, Key::LAST));
-        let on_it: Vec<_> = on_it.map(|(&(_, request), &owed)| (request, owed)).collect();
-        for (request, (route, owed)) in on_it {
+        let on_link = self.frames.range((link, Key::FIRST)..=(link, Key::LAST));
+        let on_link: Vec<_> = on_link.map(|(&(_, request), &frame)| (request, frame)).collect();
+        for (request, (route, frame)) in on_link {
             self.frames.remove(&(link, request));
-            self.frames.insert((by, request), (Route { link: by, ..route }, owed));
+            self.frames.insert((by, request), (Route { link: by, ..route }, frame));
         }
-        self.count();
+        self.recount();
     }
 
-    /// Gives each to `send`, which says whether it is done with it; where it is not, the rest of that link waits too.
-    pub(super) fn flush(&mut self, mut send: impl FnMut(Route, Key, Owed) -> bool) {
+    /// Passes each frame to `send`, which returns whether to remove it. After a refusal, the link's other
+    /// frames are skipped and stay pending.
+    pub(super) fn flush(&mut self, mut send: impl FnMut(Route, Key, FlowControl) -> bool) {
         let mut full = None;
-        self.frames.retain(|&(link, request), &mut (route, owed)| {
-            let kept = full == Some(link) || !send(route, request, owed);
+        self.frames.retain(|&(link, request), &mut (route, frame)| {
+            let kept = full == Some(link) || !send(route, request, frame);
             if kept {
                 full = Some(link);
             }
             kept
         });
-        self.count();
+        self.recount();
     }
 
-    fn count(&mut self) {
+    fn recount(&mut self) {
         (self.stops, self.late) = (0, BTreeMap::new());
-        for (route, owed) in self.frames.values() {
-            match owed {
-                Owed::More(_) => {}
-                Owed::Stop => self.stops += 1,
-                Owed::StopLate => *self.late.entry(route.link).or_default() += 1,
+        for (route, frame) in self.frames.values() {
+            match frame {
+                FlowControl::More(_) => {}
+                FlowControl::Stop => self.stops += 1,
+                FlowControl::StopLate => *self.late.entry(route.link).or_default() += 1,
             }
         }
     }

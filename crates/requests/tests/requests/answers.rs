@@ -1,4 +1,4 @@
-//! The answering side alone: what is kept, what is sent in which order, and what is dropped.
+//! `Answers` in isolation: backlogs, ordering, streams and link events.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ const ASKS: u8 = 0;
 const MORE: u8 = 1;
 const STOP: u8 = 2;
 
-/// The queues of the links, and what went into them: link, number, kind, value and body.
+/// Mock send queues. `sent` records the link, number, kind, value and body of each frame.
 #[derive(Default)]
 struct Queues {
     full: BTreeSet<u64>,
@@ -118,7 +118,7 @@ impl World {
 const WAIT: PartError = PartError::Wait(Bytes::from_static(b"abc"));
 
 #[test]
-fn an_answer_names_its_question() {
+fn answer_echoes_the_request_number() {
     let mut world = World::new(AnswerLimits::default());
     let questions = [world.ask(1, 10, 0), world.ask(2, 20, 0), world.ask(1, 30, 5)];
     for (question, body) in questions.into_iter().zip(["a", "bb", "ccc"]) {
@@ -137,7 +137,7 @@ fn an_answer_names_its_question() {
 }
 
 #[test]
-fn what_is_no_question_is_told_apart() {
+fn stray_frames_are_classified_and_counted() {
     let mut world = World::new(AnswerLimits::default());
     let mut no_mark = request(3, 1, ASKS, 0);
     no_mark.reserved_command[125] = 1;
@@ -157,13 +157,13 @@ fn what_is_no_question_is_told_apart() {
 }
 
 #[test]
-fn answers_that_meet_a_full_queue_go_out_in_order_when_it_drains() {
+fn backlog_is_sent_in_order_when_the_queue_drains() {
     let mut world = World::new(AnswerLimits::default());
     assert_eq!(world.ask_and_answer(1, 1), Ok(Answered::Sent));
     world.fill(1);
     assert_eq!(world.ask_and_answer(1, 2), Ok(Answered::Kept));
     assert_eq!(world.ask_and_answer(2, 3), Ok(Answered::Sent), "another link has room");
-    // There is room again, but nobody has said so: this one must not overtake the other.
+    // The queue has capacity, but `drained` has not been called. This answer must not overtake the backlog.
     world.queues.borrow_mut().full.clear();
     assert_eq!(world.ask_and_answer(1, 4), Ok(Answered::Kept));
     assert_eq!((world.numbers(), world.answers.kept()), (vec![1, 3], 2));
@@ -175,7 +175,7 @@ fn answers_that_meet_a_full_queue_go_out_in_order_when_it_drains() {
 }
 
 #[test]
-fn a_queue_that_fills_again_takes_the_rest_later() {
+fn backlog_survives_a_queue_that_fills_again() {
     let mut world = World::new(AnswerLimits::default());
     world.fill(1);
     for number in 1..=5 {
@@ -196,7 +196,7 @@ fn a_queue_that_fills_again_takes_the_rest_later() {
 }
 
 #[test]
-fn no_more_is_kept_for_a_link_than_may_be() {
+fn backlog_is_limited_per_link() {
     let mut world = World::new(AnswerLimits::default().kept(3, 2 * 260));
     for (link, kept) in [(1, 2), (2, 2)] {
         world.fill(link);
@@ -212,7 +212,7 @@ fn no_more_is_kept_for_a_link_than_may_be() {
 }
 
 #[test]
-fn an_answer_to_a_link_that_is_gone_is_dropped_and_counted() {
+fn answer_on_a_down_link_is_dropped_and_counted() {
     let mut world = World::new(AnswerLimits::default());
     let late = world.ask(1, 1, 0);
     world.fill(1);
@@ -223,7 +223,8 @@ fn an_answer_to_a_link_that_is_gone_is_dropped_and_counted() {
     world.queues.borrow_mut().gone.insert(1);
     assert_eq!(world.answer(late, "late"), Ok(Answered::Dropped));
     assert_eq!((world.answers.stats().dropped, world.numbers()), (3, vec![]));
-    // Where it goes while what was kept is sent, another link may get its place, until it is down.
+    // A link that closes while its backlog is sent may still be renewed, so the backlog stays until
+    // `link_down`.
     world.fill(2);
     assert_eq!(world.ask_and_answer(2, 4), Ok(Answered::Kept));
     world.queues.borrow_mut().gone.insert(2);
@@ -233,15 +234,15 @@ fn an_answer_to_a_link_that_is_gone_is_dropped_and_counted() {
     assert_eq!((world.answers.kept(), world.answers.stats().dropped), (0, 4));
 }
 
-/// An answer that comes late goes to the link that has the place of its own by now. Where that is full, nobody says of
-/// the one that is down that it has room again.
+/// A late answer is routed to the peer's next link. If that is full, the old link never reports `Drained`, so
+/// a backlog for it would leak.
 #[test]
-fn nothing_is_kept_for_a_link_that_is_down() {
+fn down_link_gets_no_backlog() {
     let mut world = World::new(AnswerLimits::default());
     let [late, later, parts, before] = [1, 2, 3, 4].map(|number| world.ask(1, number, 1));
     let before = world.answers.stream(before).unwrap();
     assert_eq!(world.answers.link_down(LinkId(1)), [before]);
-    // It says the same of both: they are in one place.
+    // Link 3 has replaced link 1, so sends to either report a full queue.
     world.fill(1);
     world.fill(3);
     assert_eq!(world.answer(late, "late"), Ok(Answered::Dropped));
@@ -254,9 +255,8 @@ fn nothing_is_kept_for_a_link_that_is_down() {
     assert_eq!((world.answers.stats().dropped, world.answers.stats().streams_lost), (1, 2));
 }
 
-/// The same with a link that had taken the place of another one.
 #[test]
-fn nothing_is_kept_for_a_link_whose_successor_is_down() {
+fn link_whose_successor_is_down_gets_no_backlog() {
     let mut world = World::new(AnswerLimits::default());
     let late = world.ask(1, 1, 0);
     world.renewed(1, 2);
@@ -266,21 +266,21 @@ fn nothing_is_kept_for_a_link_whose_successor_is_down() {
     assert_eq!(world.answers.kept(), 0);
 }
 
-/// Its parts would go out on the next link to the same peer, where nobody knows the stream: whoever asked could not even
-/// say that it wants none, and nothing would ever end it.
+/// The parts would go out on the peer's next link, where the stream is unknown. The requester could not stop
+/// it, so it would never end.
 #[test]
-fn no_stream_is_sent_for_a_link_that_is_down() {
+fn stream_on_a_down_link_sends_nothing() {
     let mut world = World::new(AnswerLimits::default());
     let question = world.ask(1, 1, 1);
     assert_eq!(world.answers.link_down(LinkId(1)), []);
     let stream = world.answers.stream(question).unwrap();
     assert_eq!(world.part(stream, false), Err(PartError::Over));
     assert_eq!((world.answers.streams(), world.answers.stats().streams_lost), (0, 1));
-    assert_eq!(world.numbers(), []);
+    assert_eq!(world.numbers(), [0_u64; 0]);
 }
 
 #[test]
-fn a_frame_that_no_link_carries_is_the_callers_affair() {
+fn invalid_frame_is_reported_to_the_caller() {
     let mut world = World::new(AnswerLimits::default());
     let question = world.ask(1, 1, 2);
     let cause = SendCause::BodyLength { announced: 4, given: 0 };
@@ -290,11 +290,11 @@ fn a_frame_that_no_link_carries_is_the_callers_affair() {
     let stream = world.answers.stream(unanswered.into_parts().0).unwrap();
     let part = world.answers.part(stream, plain(4), Bytes::new(), false, refused);
     assert_eq!(part, Err(PartError::Unsendable(cause)));
-    assert_eq!(world.part(stream, true), Ok(()), "it can go on");
+    assert_eq!(world.part(stream, true), Ok(()), "the stream is still active");
 }
 
 #[test]
-fn a_link_that_is_made_anew_gets_what_was_kept_first() {
+fn renewed_link_sends_the_old_backlog_first() {
     let mut world = World::new(AnswerLimits::default());
     let [early, later] = [world.ask(1, 1, 0), world.ask(1, 2, 0)];
     world.fill(1);
@@ -302,19 +302,19 @@ fn a_link_that_is_made_anew_gets_what_was_kept_first() {
     world.fill(2);
     assert_eq!(world.ask_and_answer(2, 4), Ok(Answered::Kept));
     assert_eq!(world.renewed(1, 2), []);
-    assert_eq!(world.answers.kept(), 2, "it is full as well");
-    assert_eq!(world.answer(early, "a"), Ok(Answered::Kept), "behind them");
+    assert_eq!(world.answers.kept(), 2, "the new link is full too");
+    assert_eq!(world.answer(early, "a"), Ok(Answered::Kept), "it joins the backlog");
     world.drained(2);
     assert_eq!(world.numbers(), [3, 4, 1]);
-    // And once more: the question that came on the first of them is answered on the last.
+    // After a second renewal, a request from the first link is answered on the third.
     world.renewed(2, 3);
     assert_eq!(world.answer(later, "b"), Ok(Answered::Sent));
     assert_eq!(world.queues.borrow().sent[0].0, 3);
 }
 
-/// Its own end leaves a link, for a key that is retired, before the other end has made the next one.
+/// This end closes a link, for example to retire a key, before the peer has dialed the next one.
 #[test]
-fn what_is_answered_between_two_links_goes_out_on_the_next() {
+fn answers_given_during_a_renewal_use_the_new_link() {
     let mut world = World::new(AnswerLimits::default());
     let stream = world.stream(1, 2, 4);
     world.queues.borrow_mut().gone.insert(1);
@@ -329,18 +329,18 @@ fn what_is_answered_between_two_links_goes_out_on_the_next() {
 }
 
 #[test]
-fn parts_go_out_as_there_is_room_on_the_other_end_and_in_the_queue() {
+fn parts_respect_the_window_and_the_send_queue() {
     let mut world = World::new(AnswerLimits::default());
     let stream = world.stream(1, 1, 2);
     assert_eq!([world.part(stream, false), world.part(stream, false)], [Ok(()), Ok(())]);
-    assert_eq!(world.part(stream, false), Err(WAIT), "two are under way");
+    assert_eq!(world.part(stream, false), Err(WAIT), "the window is full");
     assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 1)), Ok(Asked::More(stream)));
     world.fill(1);
     assert_eq!(world.part(stream, false), Err(WAIT));
-    // Answers that have to wait go out first.
+    // The backlog is sent before further parts.
     assert_eq!(world.ask_and_answer(1, 2), Ok(Answered::Kept));
     world.queues.borrow_mut().full.clear();
-    assert_eq!(world.part(stream, false), Err(WAIT), "nobody has said that there is room");
+    assert_eq!(world.part(stream, false), Err(WAIT), "the link has not reported Drained");
     assert_eq!(world.drained(1), [stream]);
     assert_eq!(world.part(stream, false), Ok(()));
     assert_eq!(world.drained(1), [], "it was not full");
@@ -354,7 +354,7 @@ fn parts_go_out_as_there_is_room_on_the_other_end_and_in_the_queue() {
 }
 
 #[test]
-fn more_parts_than_were_sent_are_consumed_by_nobody() {
+fn invalid_window_updates_are_refused() {
     let mut world = World::new(AnswerLimits::default());
     let stream = world.stream(1, 1, 4);
     world.part(stream, false).unwrap();
@@ -364,7 +364,7 @@ fn more_parts_than_were_sent_are_consumed_by_nobody() {
     }
     assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 1)), Ok(Asked::More(stream)));
     assert_eq!(world.answers.take(route(1), &request(3, 1, MORE, 0)), Err(Stray::Malformed));
-    // Whose stream it is, is said by link, life and number together.
+    // A stream is identified by link, life and number together.
     for (link, header) in
         [(2, request(3, 1, MORE, 1)), (1, request(4, 1, MORE, 1)), (1, request(3, 2, STOP, 0))]
     {
@@ -373,7 +373,7 @@ fn more_parts_than_were_sent_are_consumed_by_nobody() {
 }
 
 #[test]
-fn a_stream_ends_in_four_ways_besides_its_last_part() {
+fn stream_ends_on_stop_abort_or_link_failure() {
     let mut world = World::new(AnswerLimits::default());
     let [stopped, broken, lost, gone] = [1, 2, 3, 4].map(|link| world.stream(link, 7, 1));
     assert_eq!(world.answers.take(route(1), &request(3, 7, STOP, 0)), Ok(Asked::Stopped(stopped)));
@@ -394,7 +394,7 @@ fn a_stream_ends_in_four_ways_besides_its_last_part() {
 }
 
 #[test]
-fn streams_are_begun_only_where_they_are_wanted_and_there_are_not_too_many() {
+fn stream_needs_a_window_and_respects_the_per_link_limit() {
     let mut world = World::new(AnswerLimits::default().streams(2));
     let whole = world.ask(1, 1, 0);
     let whole = world.answers.stream(whole).unwrap_err();
@@ -405,13 +405,13 @@ fn streams_are_begun_only_where_they_are_wanted_and_there_are_not_too_many() {
     world.stream(1, 3, 1);
     let third = world.ask(1, 4, 1);
     let third = world.answers.stream(third).unwrap_err();
-    world.stream(2, 1, 1); // whoever takes nothing keeps none from the others
+    world.stream(2, 1, 1); // The limit is per link.
     world.part(first, true).unwrap();
     assert!(world.answers.stream(third).is_ok());
 }
 
 #[test]
-fn a_stream_goes_on_where_its_link_is_made_anew() {
+fn stream_continues_on_a_renewed_link() {
     let mut world = World::new(AnswerLimits::default());
     let stream = world.stream(1, 1, 2);
     world.part(stream, false).unwrap();

@@ -1,5 +1,5 @@
-//! Both ends against each other, over queues that are short, links that break, are made anew or go to another process: no
-//! answer goes astray, no stream has a gap, and nothing is forgotten.
+//! A randomized test of `Requests` against `Answers`, with short queues, link failures, renewals and
+//! hand-offs. No answer may be misdelivered, no stream may have a gap, and every request must end.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -17,12 +17,12 @@ use replink_transport::mesh::LinkId;
 const STEPS: usize = 1500;
 const WINDOW: u32 = 3;
 
-/// Why there is no answer where the process that was asked is followed by another one.
+/// The refusal code that a responder uses before a hand-off.
 const HANDED_OVER: u32 = 0;
 
 type Frame = (GenericHeader, Bytes);
 
-/// One direction of a link: a queue with an end, and what is said when it was full.
+/// One direction of a link: a bounded queue that remembers whether it refused a frame.
 #[derive(Default)]
 struct Queue {
     frames: VecDeque<Frame>,
@@ -57,11 +57,11 @@ impl Links {
     }
 }
 
-/// What whoever asks knows of a request that waits: how many bytes of its answer have come.
+/// The requester's state for one request: its number, and how many bytes of the answer have arrived.
 #[derive(Debug)]
 struct Waiter {
     number: u64,
-    came: usize,
+    received: usize,
 }
 
 struct World<'a> {
@@ -73,24 +73,24 @@ struct World<'a> {
     asked: u64,
     ended: BTreeMap<u64, &'static str>,
     requests: Requests<Waiter>,
-    /// How many processes have asked, one after the other.
+    /// The number of requester processes so far.
     lives: u64,
-    /// Parts that came, and that whoever asked is not done with.
+    /// One entry per part that has arrived and is not consumed yet.
     held: Vec<RequestId>,
     answers: Answers,
     questions: Vec<(Question, u64)>,
-    /// What is left to send of each.
+    /// The request number and the bytes sent so far, for each stream.
     streams: BTreeMap<StreamId, (u64, usize)>,
-    /// No stream is broken off any more: that would end those that hang.
-    all_goes_well: bool,
+    /// Disables random aborts, which would hide a stream that hangs.
+    faults_disabled: bool,
 }
 
-/// How many bytes the answer to this request has.
+/// Returns the length of the answer to request `number`.
 fn answer_len(number: u64) -> usize {
     usize::try_from(number % 29).unwrap()
 }
 
-/// Byte `at` of the answer to this request.
+/// Returns byte `at` of the answer to request `number`.
 fn byte(number: u64, at: usize) -> u8 {
     number.wrapping_mul(31).wrapping_add(at as u64 * 7).to_le_bytes()[0]
 }
@@ -155,7 +155,7 @@ impl World<'_> {
         let window = if self.random.once_in(2) { WINDOW } else { 0 };
         let terms = Terms::until(at(self.epoch, self.now + 2 + self.random.below(60) as u64)).parts(window);
         let mut header = plain(8);
-        let started = self.requests.start(route(link), &mut header, terms, Waiter { number, came: 0 });
+        let started = self.requests.start(route(link), &mut header, terms, Waiter { number, received: 0 });
         let Ok(request) = started else {
             self.ended.insert(number, "too many");
             return;
@@ -175,14 +175,14 @@ impl World<'_> {
                 self.questions.push((question, u64::from_le_bytes(body[..].try_into().unwrap())));
             }
             Ok(Asked::Stopped(stream)) => {
-                self.streams.remove(&stream).expect("it is under way");
+                self.streams.remove(&stream).expect("the stream is active");
             }
             Ok(Asked::More(_)) | Err(_) => {}
             Ok(other) => panic!("{other:?}"),
         }
     }
 
-    /// The next frame of this link, and what its sender is told where that makes room.
+    /// Takes the link's next frame, and reports `Drained` to the sender if a full queue is now empty.
     fn arrive(&mut self, link: u64, towards: usize) -> Option<Frame> {
         let queue = &mut self.links.0.get_mut(&link)?[towards];
         let frame = queue.frames.pop_front();
@@ -202,16 +202,24 @@ impl World<'_> {
         let Some((header, body)) = self.arrive(link, 1) else { return };
         match self.requests.take(route(link), &header) {
             Ok(Reply::Whole(waiter)) => {
-                assert_eq!(body, bytes(waiter.number, 0, answer_len(waiter.number)), "its own answer");
+                assert_eq!(
+                    body,
+                    bytes(waiter.number, 0, answer_len(waiter.number)),
+                    "the answer matches the request"
+                );
                 self.end(&waiter, "answered");
             }
             Ok(Reply::Part { request, waiter, .. }) => {
-                assert_eq!(body, bytes(waiter.number, waiter.came, waiter.came + body.len()));
-                waiter.came += body.len();
+                assert_eq!(body, bytes(waiter.number, waiter.received, waiter.received + body.len()));
+                waiter.received += body.len();
                 self.held.push(request);
             }
             Ok(Reply::Last { waiter, .. }) => {
-                assert_eq!(body, bytes(waiter.number, waiter.came, answer_len(waiter.number)), "to its end");
+                assert_eq!(
+                    body,
+                    bytes(waiter.number, waiter.received, answer_len(waiter.number)),
+                    "the last part completes the answer"
+                );
                 self.end(&waiter, "answered");
             }
             Ok(Reply::Refused { reason, waiter }) => {
@@ -236,17 +244,17 @@ impl World<'_> {
         self.requests.flush(|route, header, body| self.links.send(0, route, header, body));
     }
 
-    /// Another process has the links of whoever asks from here on. The other end notices nothing.
+    /// Hands the requester's links to a new process. The responder is not notified.
     fn hand_over(&mut self) {
         for (_, waiter) in self.requests.cancel_all() {
             self.end(&waiter, "cancelled");
         }
-        let mut is_told = false;
-        while !is_told {
-            is_told = true;
+        let mut flushed = false;
+        while !flushed {
+            flushed = true;
             self.requests.flush(|route, header, body| {
                 let sent = self.links.send(0, route, header, body);
-                is_told &= sent.is_ok();
+                flushed &= sent.is_ok();
                 sent
             });
             self.receive_request();
@@ -256,12 +264,12 @@ impl World<'_> {
         self.requests = table(self.lives);
     }
 
-    /// The same of whoever answers: nobody waits for what the next process does not know.
+    /// Hands the responder's links to a new process, after refusing all outstanding work.
     fn hand_over_answers(&mut self) {
         while !self.questions.is_empty() || self.answers.kept() > 0 || self.answers.streams() > 0 {
             let send = |route: Route, header: &GenericHeader, body| self.links.send(1, route, header, body);
-            let untold = self.answers.break_off_all(HANDED_OVER, send);
-            assert!(untold.is_empty() || self.answers.kept() > 0, "{untold:?}");
+            let unnotified = self.answers.break_off_all(HANDED_OVER, send);
+            assert!(unnotified.is_empty() || self.answers.kept() > 0, "{unnotified:?}");
             for (question, number) in std::mem::take(&mut self.questions) {
                 let send =
                     |route: Route, header: &GenericHeader, body| self.links.send(1, route, header, body);
@@ -308,10 +316,10 @@ impl World<'_> {
     fn send_parts(&mut self) {
         for stream in self.streams.keys().copied().collect::<Vec<_>>() {
             let (number, from) = self.streams[&stream];
-            if !self.all_goes_well && self.random.once_in(60) {
+            if !self.faults_disabled && self.random.once_in(60) {
                 let send =
                     |route: Route, header: &GenericHeader, body| self.links.send(1, route, header, body);
-                // Where that can't be told, whoever asked waits until the deadline.
+                // If the abort cannot be sent, the requester waits until its deadline.
                 let _ = self.answers.break_off(stream, number.try_into().unwrap(), send);
                 self.streams.remove(&stream);
                 continue;
@@ -329,19 +337,19 @@ impl World<'_> {
         }
     }
 
-    /// All that is under way is lost, and both ends are told, in either order.
+    /// Takes a link down: frames in flight are lost, and both ends are notified.
     fn take_down(&mut self) {
         let Some(link) = self.link() else { return };
         self.links.0.remove(&link);
         for stream in self.answers.link_down(LinkId(link)) {
-            self.streams.remove(&stream).expect("it is under way");
+            self.streams.remove(&stream).expect("the stream is active");
         }
         for (_, waiter) in self.requests.link_down(LinkId(link)) {
             self.end(&waiter, "lost");
         }
     }
 
-    /// All that is under way arrives before anything comes on the new link.
+    /// Renews a link: frames in flight arrive before any on the new link.
     fn renew(&mut self) {
         let Some(link) = self.link() else { return };
         while self.links.0[&link].iter().any(|queue| !queue.frames.is_empty()) {
@@ -370,8 +378,8 @@ fn table(life: u64) -> Requests<Waiter> {
 }
 
 #[test]
-fn every_request_ends_once_and_with_nothing_but_its_own_answer() {
-    let mut ways: BTreeMap<&str, u64> = BTreeMap::new();
+fn every_request_ends_once_and_gets_only_its_own_answer() {
+    let mut outcomes: BTreeMap<&str, u64> = BTreeMap::new();
     for_each_seed(150, |random| {
         let mut world = World {
             random,
@@ -387,15 +395,15 @@ fn every_request_ends_once_and_with_nothing_but_its_own_answer() {
             answers: answers(),
             questions: Vec::new(),
             streams: BTreeMap::new(),
-            all_goes_well: false,
+            faults_disabled: false,
         };
         for _ in 0..STEPS {
             world.step();
             assert!(world.requests.pending() <= 30 && world.answers.streams() <= 3 * 4);
             assert_eq!(world.answers.streams(), world.streams.len());
         }
-        // From here on all goes well: what is asked gets to its end without a deadline and without a new link.
-        world.all_goes_well = true;
+        // With no more faults, all work must finish without deadlines or new links.
+        world.faults_disabled = true;
         for _ in 0..4000 {
             world.receive_request();
             world.receive_reply();
@@ -405,18 +413,18 @@ fn every_request_ends_once_and_with_nothing_but_its_own_answer() {
         }
         assert_eq!(world.streams.len(), 0, "no stream hangs");
         assert_eq!((world.questions.len(), world.answers.kept()), (0, 0), "no answer hangs");
-        // What could not be told of a stream that was broken off is all that deadlines are left for.
+        // Only requests whose abort could not be sent are left to expire.
         for (_, waiter) in world.requests.expire(at(world.epoch, world.now + 10_000)) {
             world.end(&waiter, "expired");
         }
         assert_eq!(world.ended.len() as u64, world.asked);
         for how in world.ended.values() {
-            *ways.entry(how).or_default() += 1;
+            *outcomes.entry(how).or_default() += 1;
         }
     });
     let all = ["answered", "cancelled", "expired", "lost", "not sent", "refused", "too many"];
     if std::env::var(replink_tests::random::SEED_VARIABLE).is_err() {
-        assert!(ways.keys().eq(&all), "{ways:?}");
-        assert!(ways["answered"] > ways.values().sum::<u64>() / 4, "{ways:?}");
+        assert!(outcomes.keys().eq(&all), "{outcomes:?}");
+        assert!(outcomes["answered"] > outcomes.values().sum::<u64>() / 4, "{outcomes:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! The table of requests beside a list that is searched from one end to the other.
+//! Compares `Requests` with a naive list-based model under random operations.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -12,7 +12,7 @@ const LIFE: u64 = 9;
 const PENDING_MAX: usize = 12;
 const STEPS: usize = 600;
 
-/// What the naive table knows of one request.
+/// The model's record of request outstanding request.
 #[derive(Clone, Debug)]
 struct Waiting {
     id: RequestId,
@@ -20,7 +20,7 @@ struct Waiting {
     link: u64,
     deadline: u64,
     window: u32,
-    came: u32,
+    received: u32,
     consumed: u32,
 }
 
@@ -28,8 +28,7 @@ struct Waiting {
 struct Model {
     started: u64,
     waiting: Vec<Waiting>,
-    /// Requests that were forgotten after a part had come, of which the other end was not told yet: by link and number,
-    /// whether a part that came late is why.
+    /// The pending stop frames, by link and request number. The value is whether a late part caused the stop.
     stops: BTreeMap<(u64, u64), bool>,
 }
 
@@ -40,9 +39,9 @@ impl Model {
         out
     }
 
-    fn forget(&mut self, one: &Waiting) {
-        if one.came > 0 {
-            self.stop(one.link, one.number);
+    fn forget(&mut self, request: &Waiting) {
+        if request.received > 0 {
+            self.stop(request.link, request.number);
         }
     }
 
@@ -52,15 +51,15 @@ impl Model {
         }
     }
 
-    /// Those that count: what came late keeps nobody from asking.
+    /// Returns the stops that count toward the table's capacity. Late stops do not.
     fn stops(&self) -> usize {
         self.stops.values().filter(|late| !**late).count()
     }
 }
 
-/// What [`Reply`] says, for comparison.
+/// An owned, comparable form of [`Reply`].
 #[derive(PartialEq, Debug)]
-enum Said {
+enum Outcome {
     Whole(u64),
     Part(u64, u32),
     Last(u64, u32),
@@ -69,7 +68,7 @@ enum Said {
 }
 
 #[test]
-fn the_table_and_the_list_agree() {
+fn table_matches_the_model() {
     for_each_seed(400, |random| {
         let epoch = Instant::now();
         let mut table: Requests<u64> = Requests::new(COMMANDS, CLUSTER, LIFE, PENDING_MAX);
@@ -77,7 +76,7 @@ fn the_table_and_the_list_agree() {
         for _ in 0..STEPS {
             step(random, &mut table, &mut model, epoch, &mut now);
             assert_eq!(table.pending(), model.waiting.len());
-            let next = model.waiting.iter().map(|one| at(epoch, one.deadline)).min();
+            let next = model.waiting.iter().map(|request| at(epoch, request.deadline)).min();
             assert_eq!(table.next_deadline(), next);
         }
         let stats = table.stats();
@@ -94,46 +93,50 @@ fn step(random: &mut Random, table: &mut Requests<u64>, model: &mut Model, epoch
         0..=3 => start(random, table, model, link, *now, epoch),
         4..=7 => take(random, table, model, link),
         8 => {
-            let Some(one) = some(random, &model.waiting) else { return };
+            let Some(request) = some(random, &model.waiting) else { return };
             if random.once_in(2) {
-                assert_eq!(table.cancel(one.id), Some(one.number));
-                model.take_out(|other| other.number == one.number);
-                model.forget(&one);
-                assert_eq!(table.cancel(one.id), None);
+                assert_eq!(table.cancel(request.id), Some(request.number));
+                model.take_out(|other| other.number == request.number);
+                model.forget(&request);
+                assert_eq!(table.cancel(request.id), None);
             } else {
                 let deadline = *now + random.below(40) as u64;
-                assert!(table.set_deadline(one.id, at(epoch, deadline)));
-                model.waiting.iter_mut().find(|other| other.number == one.number).unwrap().deadline =
+                assert!(table.set_deadline(request.id, at(epoch, deadline)));
+                model.waiting.iter_mut().find(|other| other.number == request.number).unwrap().deadline =
                     deadline;
             }
         }
         9 => {
-            let Some(one) = some(random, &model.waiting) else { return };
-            table.consumed(one.id);
-            let one = model.waiting.iter_mut().find(|other| other.number == one.number).unwrap();
-            one.consumed += u32::from(one.consumed < one.came);
+            let Some(request) = some(random, &model.waiting) else { return };
+            table.consumed(request.id);
+            let request = model.waiting.iter_mut().find(|other| other.number == request.number).unwrap();
+            request.consumed += u32::from(request.consumed < request.received);
         }
         10 => {
             *now += random.below(6) as u64;
             let expired = table.expire(at(epoch, *now)).into_iter().map(|(_, waiter)| waiter);
-            let mut expected = model.take_out(|one| one.deadline <= *now);
-            expected.sort_by_key(|one| (one.deadline, one.number));
-            for one in &expected {
-                model.forget(one);
+            let mut expected = model.take_out(|request| request.deadline <= *now);
+            expected.sort_by_key(|request| (request.deadline, request.number));
+            for request in &expected {
+                model.forget(request);
             }
             assert_eq!(expired.collect::<Vec<_>>(), numbers(&expected));
         }
         _ => match random.below(3) {
             0 => {
                 let failed = table.link_down(LinkId(link)).into_iter().map(|(_, waiter)| waiter);
-                let expected = model.take_out(|one| one.link == link);
+                let expected = model.take_out(|request| request.link == link);
                 assert_eq!(failed.collect::<Vec<_>>(), numbers(&expected));
                 model.stops.retain(|&(on, _), _| on != link);
             }
             1 => {
                 let by = 1 + random.below(3) as u64;
                 table.link_renewed(LinkId(link), LinkId(by));
-                model.waiting.iter_mut().filter(|one| one.link == link).for_each(|one| one.link = by);
+                model
+                    .waiting
+                    .iter_mut()
+                    .filter(|request| request.link == link)
+                    .for_each(|request| request.link = by);
                 let stops = std::mem::take(&mut model.stops).into_iter();
                 let (moved, stay): (Vec<_>, _) = stops.partition(|&((on, _), _)| on == link);
                 model.stops = BTreeMap::from_iter(stay);
@@ -163,74 +166,74 @@ fn start(
     let id = started.unwrap();
     assert_eq!(read(&header), (LIFE, number, 0, window));
     model.started += 1;
-    model.waiting.push(Waiting { id, number, link, deadline, window, came: 0, consumed: 0 });
+    model.waiting.push(Waiting { id, number, link, deadline, window, received: 0, consumed: 0 });
 }
 
-/// A reply of any kind, to any request that there was or was not.
+/// Feeds both a random reply, for a request that may or may not exist.
 fn take(random: &mut Random, table: &mut Requests<u64>, model: &mut Model, link: u64) {
     let number = match some(random, &model.waiting) {
-        Some(one) if !random.once_in(4) => one.number,
+        Some(request) if !random.once_in(4) => request.number,
         _ => random.below(usize::try_from(model.started).unwrap() + 3) as u64,
     };
     let life = if random.once_in(20) { LIFE + 1 } else { LIFE };
-    let known = model.waiting.iter().position(|one| one.number == number);
-    let next = known.map_or(0, |known| model.waiting[known].came);
+    let known = model.waiting.iter().position(|request| request.number == number);
+    let next = known.map_or(0, |known| model.waiting[known].received);
     let value = if random.once_in(10) { random.below(9).try_into().unwrap() } else { next };
     let kind = random.pick(&[0, 1, 1, 1, 2, 3]);
     // Mostly on the right link.
     let link = known.filter(|_| !random.once_in(6)).map_or(link, |known| model.waiting[known].link);
-    let said = table.take(route(link), &reply(life, number, kind, value)).map(|reply| match reply {
-        Reply::Whole(waiter) => Said::Whole(waiter),
-        Reply::Part { index, waiter, .. } => Said::Part(*waiter, index),
-        Reply::Last { index, waiter } => Said::Last(waiter, index),
-        Reply::Refused { reason, waiter } => Said::Refused(waiter, reason),
-        Reply::Broken { waiter } => Said::Broken(waiter),
+    let outcome = table.take(route(link), &reply(life, number, kind, value)).map(|reply| match reply {
+        Reply::Whole(waiter) => Outcome::Whole(waiter),
+        Reply::Part { index, waiter, .. } => Outcome::Part(*waiter, index),
+        Reply::Last { index, waiter } => Outcome::Last(waiter, index),
+        Reply::Refused { reason, waiter } => Outcome::Refused(waiter, reason),
+        Reply::Broken { waiter } => Outcome::Broken(waiter),
         other => panic!("{other:?}"),
     });
     let expected = if life != LIFE || number == 0 || number > model.started {
         Err(Stray::Foreign)
     } else if let Some(known) = known {
-        let one = &mut model.waiting[known];
-        if one.link == link { Ok(replied(model, known, kind, value)) } else { Err(Stray::WrongLink) }
+        let request = &mut model.waiting[known];
+        if request.link == link { Ok(replied(model, known, kind, value)) } else { Err(Stray::WrongLink) }
     } else {
         if kind == 1 {
             model.stops.entry((link, number)).or_insert(true);
         }
         Err(Stray::Late)
     };
-    assert_eq!(said, expected);
+    assert_eq!(outcome, expected);
 }
 
-fn replied(model: &mut Model, known: usize, kind: u8, value: u32) -> Said {
-    let one = &mut model.waiting[known];
-    let number = one.number;
+fn replied(model: &mut Model, known: usize, kind: u8, value: u32) -> Outcome {
+    let request = &mut model.waiting[known];
+    let number = request.number;
     match kind {
         0 => {
             model.waiting.remove(known);
-            return Said::Whole(number);
+            return Outcome::Whole(number);
         }
         3 => {
             model.waiting.remove(known);
-            return Said::Refused(number, value);
+            return Outcome::Refused(number, value);
         }
         _ => {}
     }
-    if value != one.came || one.came - one.consumed >= one.window {
-        let one = model.waiting.remove(known);
-        if one.window > 0 {
-            model.stop(one.link, number); // one has come, though a wrong one
+    if value != request.received || request.received - request.consumed >= request.window {
+        let request = model.waiting.remove(known);
+        if request.window > 0 {
+            model.stop(request.link, number); // An invalid part still counts as the start of the stream.
         }
-        return Said::Broken(number);
+        return Outcome::Broken(number);
     }
-    one.came += 1;
+    request.received += 1;
     if kind == 1 {
-        return Said::Part(number, value);
+        return Outcome::Part(number, value);
     }
     model.waiting.remove(known);
-    Said::Last(number, value)
+    Outcome::Last(number, value)
 }
 
-/// The stops that are owed, and nothing else of requests that have ended.
+/// Checks that a flush sends exactly the pending stops, and window updates only for outstanding requests.
 fn flush(table: &mut Requests<u64>, model: &mut Model) {
     let mut stops = Vec::new();
     table.flush(|route, header, _| {
@@ -239,9 +242,13 @@ fn flush(table: &mut Requests<u64>, model: &mut Model) {
         if kind == 2 {
             stops.push((route.link.0, number));
         } else {
-            let one = model.waiting.iter().find(|one| one.number == number).expect("it waits");
-            assert_eq!((kind, value, route.link.0), (1, one.consumed.min(value), one.link));
-            assert!(one.consumed - value < one.window.div_ceil(2), "told of what is consumed");
+            let request = model
+                .waiting
+                .iter()
+                .find(|request| request.number == number)
+                .expect("the request is outstanding");
+            assert_eq!((kind, value, route.link.0), (1, request.consumed.min(value), request.link));
+            assert!(request.consumed - value < request.window.div_ceil(2), "the window update is up to date");
         }
         Ok(())
     });
@@ -254,5 +261,5 @@ fn some(random: &mut Random, waiting: &[Waiting]) -> Option<Waiting> {
 }
 
 fn numbers(waiting: &[Waiting]) -> Vec<u64> {
-    waiting.iter().map(|one| one.number).collect()
+    waiting.iter().map(|request| request.number).collect()
 }

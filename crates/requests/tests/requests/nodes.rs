@@ -18,11 +18,11 @@ use replink_transport::node::{Event, Handle, Node, NodeOptions, Shard, To};
 
 const COMMANDS: Commands = Commands::new(Command(40), Command(41));
 
-/// How large the parts of a stream are here.
+/// The size of each part of a stream.
 const PART: usize = 64 * 1024;
 const WINDOW: u32 = 4;
 
-/// What has become of a request.
+/// The outcome of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum End {
     Whole(Bytes),
@@ -32,13 +32,13 @@ enum End {
     Expired,
 }
 
-/// Who asked, and what of the answer has come.
+/// A request's name in the test, and the number of parts received.
 struct Waiter {
     name: u64,
     parts: usize,
 }
 
-/// One replica with a shard, and both ends of requests.
+/// A one-shard replica that both sends and answers requests.
 struct Member {
     shard: Shard,
     handle: Handle,
@@ -47,11 +47,11 @@ struct Member {
     ups: usize,
     renewed: usize,
     ends: BTreeMap<u64, End>,
-    /// Questions that nobody answers.
+    /// Requests that are deliberately left unanswered.
     held: Vec<Question>,
     /// How many bytes each stream still has to send.
     streams: BTreeMap<StreamId, usize>,
-    /// In which order answers came, those of parts without their number.
+    /// The names of the requests, in the order in which their final replies arrived.
     order: Vec<u64>,
 }
 
@@ -78,19 +78,19 @@ impl Member {
         }
     }
 
-    /// Asks the other replica, and says who asks.
-    fn ask(&mut self, name: u64, lane: u16, body: &'static str, for_up_to: Duration) -> RequestId {
+    /// Sends a request called `name` to the other replica.
+    fn ask(&mut self, name: u64, lane: u16, body: &'static str, timeout: Duration) -> RequestId {
         let peer = ReplicaId(1 - self.handle.replica().0);
-        let terms = Terms::until(Instant::now() + for_up_to).parts(if lane == 0 { 0 } else { WINDOW });
+        let terms = Terms::until(Instant::now() + timeout).parts(if lane == 0 { 0 } else { WINDOW });
         let mut header = GenericHeader::new(self.handle.cluster(), Command::PREPARE, body.len());
         loop {
-            let sender = self.handle.sender(peer, lane).expect("it is up");
+            let sender = self.handle.sender(peer, lane).expect("the link is up");
             let route = Route::new(sender.link(), peer, lane);
             let waiter = Waiter { name, parts: 0 };
             let request = self.requests.start(route, &mut header, terms, waiter).ok().unwrap();
             match sender.queue(&header, body) {
                 Ok(()) => return request,
-                // The link is just being made anew.
+                // The link is being renewed; retry.
                 Err(_) => drop(self.requests.cancel(request)),
             }
         }
@@ -163,7 +163,7 @@ impl Member {
                 _ => {}
             }
         }
-        // Once each turn, whatever has happened: parts where there is room, and what is owed.
+        // On every iteration, send the parts that fit and the pending flow-control frames.
         let cluster = handle.cluster();
         streams.retain(|&stream, left| {
             while answers.has_room(stream) {
@@ -191,7 +191,7 @@ const LONG: Duration = TEST_TIME_MAX;
 fn until(members: &mut [&mut Member], what: &str, mut done: impl FnMut(&[&mut Member]) -> bool) {
     let deadline = Instant::now() + TEST_TIME_MAX / 2;
     while !done(members) {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         for member in &mut *members {
             member.poll();
         }
@@ -207,7 +207,7 @@ fn two(link: &str) -> (Ground, Member, Member) {
 }
 
 #[test]
-fn both_ask_and_each_gets_its_own_answers() {
+fn both_nodes_get_their_own_answers() {
     watched(|| {
         let (_ground, mut zero, mut one) = two("");
         for name in 0..100 {
@@ -228,24 +228,26 @@ fn both_ask_and_each_gets_its_own_answers() {
 }
 
 #[test]
-fn with_the_link_all_that_waits_has_failed_and_the_next_process_answers_none_of_it() {
+fn link_failure_fails_requests_and_late_answers_are_dropped() {
     watched(|| {
         let (ground, mut zero, mut one) = two("");
         for name in 0..50 {
             zero.ask(name, 0, "hold", LONG);
             one.ask(name, 0, "hold", LONG);
         }
-        until(&mut [&mut zero, &mut one], "they are held", |all| all.iter().all(|one| one.held.len() == 50));
+        until(&mut [&mut zero, &mut one], "the requests are held", |all| {
+            all.iter().all(|one| one.held.len() == 50)
+        });
         let ups = zero.ups;
         drop(one);
-        until(&mut [&mut zero], "all has failed", |all| all[0].ends.len() == 50);
+        until(&mut [&mut zero], "all requests have failed", |all| all[0].ends.len() == 50);
         assert!(zero.ends.values().all(|end| *end == End::Lost));
         assert_eq!(zero.requests.pending(), 0);
         let mut one = Member::start(&ground, 1, &format!("{QUICK}lanes = 2\n"));
-        until(&mut [&mut zero, &mut one], "they are connected anew", |all| {
+        until(&mut [&mut zero, &mut one], "the nodes have reconnected", |all| {
             all[0].ups == ups + 2 && all[1].ups == 2
         });
-        // What the process before has asked is answered to nobody.
+        // Answers to the previous process must be dropped.
         let late = zero.held.drain(..).map(|question| {
             let header = GenericHeader::new(zero.handle.cluster(), Command::PREPARE, 0);
             let send = |route: Route, header: &GenericHeader, body| {
@@ -265,7 +267,7 @@ fn with_the_link_all_that_waits_has_failed_and_the_next_process_answers_none_of_
 }
 
 #[test]
-fn a_process_that_was_restarted_gets_no_answer_of_before_even_where_it_is_sent() {
+fn restarted_process_ignores_answers_to_its_predecessor() {
     watched(|| {
         let (ground, mut zero, mut one) = two("");
         one.ask(1, 0, "hold", LONG);
@@ -273,29 +275,29 @@ fn a_process_that_was_restarted_gets_no_answer_of_before_even_where_it_is_sent()
         let ups = zero.ups;
         drop(one);
         let mut one = Member::start(&ground, 1, &format!("{QUICK}lanes = 2\n"));
-        until(&mut [&mut zero, &mut one], "they are connected anew", |all| {
+        until(&mut [&mut zero, &mut one], "the nodes have reconnected", |all| {
             all[0].ups == ups + 2 && all[1].ups == 2
         });
         one.ask(1, 0, "hold", LONG);
         let question = zero.held.remove(0);
         let header = GenericHeader::new(zero.handle.cluster(), Command::PREPARE, 0);
-        // Whoever sends it to the replica instead of back.
-        let carelessly = |route: Route, header: &GenericHeader, body| {
+        // Address the replica instead of using `To::back`, so that the answer reaches the new process.
+        let send_to_replica = |route: Route, header: &GenericHeader, body| {
             zero.handle.queue((route.peer, route.lane), header, body).map_err(Unsent::from)
         };
-        zero.answers.answer(question, header, Bytes::new(), carelessly).unwrap();
+        zero.answers.answer(question, header, Bytes::new(), send_to_replica).unwrap();
         until(&mut [&mut zero, &mut one], "it is refused", |all| all[1].requests.stats().foreign == 1);
-        assert_eq!(one.requests.pending(), 1, "the same number, and another request");
+        assert_eq!(one.requests.pending(), 1, "the new request with the same number is unaffected");
     });
 }
 
 #[test]
-fn what_is_not_answered_in_time_is_given_up_and_a_late_answer_is_dropped() {
+fn request_expires_and_its_late_answer_is_dropped() {
     watched(|| {
         let (_ground, mut zero, mut one) = two("");
         zero.ask(1, 0, "hold", Duration::from_millis(20));
         zero.ask(2, 0, "hold", LONG);
-        until(&mut [&mut zero, &mut one], "one has given up", |all| {
+        until(&mut [&mut zero, &mut one], "one request has expired", |all| {
             all[0].ends.len() == 1 && all[1].held.len() == 2
         });
         assert_eq!(zero.ends[&1], End::Expired);
@@ -313,9 +315,9 @@ fn what_is_not_answered_in_time_is_given_up_and_a_late_answer_is_dropped() {
 }
 
 #[test]
-fn a_large_answer_holds_up_no_small_one() {
+fn large_answer_does_not_block_small_ones() {
     watched(|| {
-        // A queue that is shorter than the answer, so that the stream has to wait for room.
+        // The queue is shorter than the answer, so the stream must wait for capacity.
         let (_ground, mut zero, mut one) = two("send_queue_frames = 2\n");
         zero.ask(1, 1, "large", LONG);
         let mut asked = 1;
@@ -336,7 +338,7 @@ fn a_large_answer_holds_up_no_small_one() {
 }
 
 #[test]
-fn a_stream_that_breaks_off_is_known_as_such_and_one_that_is_not_wanted_stops() {
+fn cancelled_stream_stops_and_interrupted_stream_fails() {
     watched(|| {
         let (_ground, mut zero, mut one) = two("");
         let unwanted = zero.ask(1, 1, "large", LONG);
@@ -357,11 +359,11 @@ fn a_stream_that_breaks_off_is_known_as_such_and_one_that_is_not_wanted_stops() 
 }
 
 #[test]
-fn links_that_are_made_anew_lose_no_request() {
+fn renewals_lose_no_requests() {
     watched(|| {
         let (_ground, mut zero, mut one) = two("link_max_age = \"30ms\"\n");
         let mut asked = 0;
-        until(&mut [&mut zero, &mut one], "several were made anew", |all| {
+        until(&mut [&mut zero, &mut one], "several links were renewed", |all| {
             all.iter().all(|member| member.renewed >= 6)
         });
         while zero.renewed < 12 {

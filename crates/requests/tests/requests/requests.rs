@@ -1,4 +1,4 @@
-//! The asking side alone: what each frame and each event means to the table.
+//! `Requests` in isolation: the effect of each reply and link event on the table.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ const STOP: u8 = 2;
 
 type Table = Requests<&'static str>;
 
-/// Looks at one count, less what the cases before have made of it.
+/// Reads one counter, minus the increments from earlier cases.
 type Count = fn(&RequestStats) -> u64;
 
 fn table(pending_max: usize) -> Table {
@@ -29,7 +29,7 @@ fn start(table: &mut Table, link: u64, terms: Terms, waiter: &'static str) -> Re
     table.start(route(link), &mut plain(0), terms, waiter).unwrap()
 }
 
-/// Starts a request on `link` whose answer is to come in four parts at a time, and takes the first one.
+/// Starts a request on `link` with a window of four, and delivers its first part.
 fn begin(table: &mut Table, link: u64, waiter: &'static str) -> RequestId {
     let mut header = plain(0);
     let request = table.start(route(link), &mut header, later().parts(4), waiter).unwrap();
@@ -42,21 +42,21 @@ fn later() -> Terms {
     Terms::until(Instant::now() + Duration::from_secs(3600))
 }
 
-fn owed(table: &mut Table) -> Vec<(u64, u64, u8, u32)> {
-    let mut owed = Vec::new();
+fn flushed(table: &mut Table) -> Vec<(u64, u64, u8, u32)> {
+    let mut flushed = Vec::new();
     table.flush(|route, header, body| {
         assert!(body.is_empty() && header.body_len() == 0 && header.cluster == CLUSTER);
         assert_eq!(header.command, COMMANDS.request());
         let (life, number, kind, value) = read(header);
         assert_eq!(life, LIFE);
-        owed.push((route.link.0, number, kind, value));
+        flushed.push((route.link.0, number, kind, value));
         Ok(())
     });
-    owed
+    flushed
 }
 
 #[test]
-fn a_request_takes_the_command_and_the_mark_of_its_header_and_nothing_else() {
+fn start_changes_only_the_command_and_the_mark() {
     let mut table = table(2);
     let mut header = plain(77);
     header.view = 5.into();
@@ -72,7 +72,7 @@ fn a_request_takes_the_command_and_the_mark_of_its_header_and_nothing_else() {
 }
 
 #[test]
-fn each_answer_goes_to_whoever_asked_and_goes_there_once() {
+fn each_answer_reaches_its_waiter_once() {
     let mut table = table(9);
     for (link, waiter) in [(1, "a"), (2, "b"), (1, "c")] {
         start(&mut table, link, later(), waiter);
@@ -90,7 +90,7 @@ fn each_answer_goes_to_whoever_asked_and_goes_there_once() {
 }
 
 #[test]
-fn what_is_for_nobody_is_told_apart_and_changes_nothing() {
+fn stray_replies_are_classified_and_change_nothing() {
     let mut table = table(9);
     start(&mut table, 1, later(), "a");
     let mut no_mark = reply(LIFE, 1, WHOLE, 0);
@@ -115,23 +115,23 @@ fn what_is_for_nobody_is_told_apart_and_changes_nothing() {
 }
 
 #[test]
-fn no_more_wait_than_may() {
+fn outstanding_requests_are_limited() {
     let mut table = table(2);
     let first = start(&mut table, 1, later(), "a");
     start(&mut table, 1, later(), "b");
     assert_eq!(table.start(route(2), &mut plain(0), later(), "c"), Err(TooMany("c")));
     assert_eq!(table.cancel(first), Some("a"));
-    // Where parts have come, the other end has to be told: that takes its place until it is.
+    // A cancelled stream keeps its slot until its stop is flushed.
     let second = begin(&mut table, 1, "c");
     assert_eq!(table.cancel(second), Some("c"));
     assert_eq!(table.start(route(2), &mut plain(0), later(), "d"), Err(TooMany("d")));
-    assert_eq!(owed(&mut table), [(1, 3, STOP, 0)]);
+    assert_eq!(flushed(&mut table), [(1, 3, STOP, 0)]);
     start(&mut table, 2, later(), "d");
 }
 
-/// A peer knows the numbers of what it was asked, and could send parts of answers that nobody waits for any more.
+/// A peer knows the request numbers, so it can send parts for requests that have ended.
 #[test]
-fn parts_that_come_late_keep_nobody_from_asking() {
+fn late_parts_do_not_block_new_requests() {
     let mut table = table(2);
     for number in 1..=200 {
         let request = start(&mut table, 1, later(), "a");
@@ -139,15 +139,15 @@ fn parts_that_come_late_keep_nobody_from_asking() {
         assert_eq!(table.take(route(1), &reply(LIFE, number, PART, 0)), Err(Stray::Late));
     }
     start(&mut table, 2, later(), "b");
-    // The other end may have good reasons, and is told that it can stop; not of more than there is any use in.
-    let owed = owed(&mut table);
-    assert!(owed.starts_with(&[(1, 1, STOP, 0), (1, 2, STOP, 0)]) && owed.len() == 64, "{owed:?}");
+    // The parts may be legitimate, so stops are sent, up to a limit.
+    let flushed = flushed(&mut table);
+    assert!(flushed.starts_with(&[(1, 1, STOP, 0), (1, 2, STOP, 0)]) && flushed.len() == 64, "{flushed:?}");
 }
 
-/// A request with parts that its full queue did not take is cancelled. Its peer knows nothing of it, and may take no word
-/// of that for as long as it likes.
+/// A streaming request that a full queue refused is cancelled. The peer never saw it, so no stop may occupy
+/// its slot.
 #[test]
-fn a_peer_that_reads_nothing_keeps_nobody_from_asking() {
+fn peer_that_does_not_read_does_not_block_new_requests() {
     let mut table = table(2);
     for _ in 0..2 {
         let request = start(&mut table, 1, later().parts(4), "a");
@@ -155,13 +155,13 @@ fn a_peer_that_reads_nothing_keeps_nobody_from_asking() {
         table.flush(|_, _, body| Err(Unsent::Full(body)));
     }
     start(&mut table, 2, later(), "b");
-    assert_eq!(owed(&mut table), [], "there is nothing to stop");
+    assert_eq!(flushed(&mut table), [], "there is nothing to stop");
 }
 
-/// What was forgotten before its first part came is told of by that part, however many of them come at once: a window of
-/// one is used up then, and nothing else would ever end the stream.
+/// A request cancelled before its first part is stopped when that part arrives, however many arrive at once.
+/// With a window of one no further part comes, so nothing else would end the stream.
 #[test]
-fn as_many_streams_are_stopped_late_as_may_be_asked_for() {
+fn late_stops_cover_the_whole_table() {
     let mut table = table(200);
     let requests: Vec<_> = (0..200).map(|_| start(&mut table, 1, later().parts(1), "a")).collect();
     for request in requests {
@@ -170,11 +170,11 @@ fn as_many_streams_are_stopped_late_as_may_be_asked_for() {
     for number in 1..=200 {
         assert_eq!(table.take(route(1), &reply(LIFE, number, PART, 0)), Err(Stray::Late));
     }
-    assert!(owed(&mut table).into_iter().eq((1..=200).map(|number| (1, number, STOP, 0))));
+    assert!(flushed(&mut table).into_iter().eq((1..=200).map(|number| (1, number, STOP, 0))));
 }
 
 #[test]
-fn a_deadline_ends_those_that_have_waited_long_enough() {
+fn requests_expire_at_their_deadline() {
     let (mut table, epoch) = (table(9), Instant::now());
     assert_eq!(table.next_deadline(), None);
     let [a, b, c] = [("a", 30), ("b", 10), ("c", 20)].map(|(waiter, seconds)| {
@@ -194,20 +194,20 @@ fn a_deadline_ends_those_that_have_waited_long_enough() {
 }
 
 #[test]
-fn a_link_takes_what_waits_on_it_along() {
+fn link_down_fails_its_requests() {
     let mut table = table(9);
     let [a, _, c] =
         [(1, "a"), (2, "b"), (1, "c")].map(|(link, waiter)| start(&mut table, link, later(), waiter));
     assert_eq!(table.link_down(LinkId(1)), [(a, "a"), (c, "c")]);
     assert_eq!(table.link_down(LinkId(1)), []);
     assert_eq!(table.stats().lost, 2);
-    // The next link of the same peer is another one.
+    // The peer's next link has a different id.
     assert_eq!(table.take(route(3), &reply(LIFE, 1, WHOLE, 0)), Err(Stray::Late));
     assert_eq!(table.take(route(2), &reply(LIFE, 2, WHOLE, 0)), Ok(Reply::Whole("b")));
 }
 
 #[test]
-fn a_link_that_is_made_anew_loses_nothing() {
+fn renewal_keeps_requests_outstanding() {
     let mut table = table(9);
     for waiter in ["a", "b"] {
         start(&mut table, 1, later(), waiter);
@@ -221,7 +221,7 @@ fn a_link_that_is_made_anew_loses_nothing() {
 }
 
 #[test]
-fn parts_come_in_order_until_the_last_one() {
+fn parts_are_delivered_in_order_with_window_updates() {
     let mut table = table(9);
     let request = start(&mut table, 1, later().parts(3), "a");
     for index in 0..8 {
@@ -229,31 +229,30 @@ fn parts_come_in_order_until_the_last_one() {
         assert_eq!(part, Ok(Reply::Part { request, index, waiter: &mut "a" }));
         table.consumed(request);
     }
-    // Half of the window at a time: 2 of 3.
-    assert_eq!(owed(&mut table), [(1, 1, MORE, 8)], "one frame for all that was not said yet");
+    // An update is due after each half window: 2 of 3 parts.
+    assert_eq!(flushed(&mut table), [(1, 1, MORE, 8)], "window updates are merged");
     table.consumed(request);
-    assert_eq!(owed(&mut table), [], "there is none that it could be done with");
+    assert_eq!(flushed(&mut table), [], "there is no part left to consume");
     assert_eq!(table.take(route(1), &reply(LIFE, 1, LAST, 8)), Ok(Reply::Last { index: 8, waiter: "a" }));
     table.consumed(request);
-    assert_eq!((owed(&mut table), table.pending(), table.stats().answered), (vec![], 0, 1));
+    assert_eq!((flushed(&mut table), table.pending(), table.stats().answered), (vec![], 0, 1));
 }
 
-/// This end leaves a link before the next one is there. The other end would wait for that word for ever.
+/// This end closes a link before its renewal is up. The responder would wait forever for a lost update.
 #[test]
-fn room_for_more_parts_is_told_on_the_next_link() {
+fn window_update_moves_to_the_renewed_link() {
     let mut table = table(9);
     let request = start(&mut table, 1, later().parts(1), "a");
     assert!(matches!(table.take(route(1), &reply(LIFE, 1, PART, 0)), Ok(Reply::Part { .. })));
     table.consumed(request);
     table.flush(|_, _, body| Err(Unsent::Gone(body)));
     table.link_renewed(LinkId(1), LinkId(2));
-    assert_eq!(owed(&mut table), [(2, 1, MORE, 1)]);
+    assert_eq!(flushed(&mut table), [(2, 1, MORE, 1)]);
 }
 
-/// The same where no more parts are wanted: with its window used up, the other end sends none that could be a reason to
-/// say so again.
+/// A responder with a full window sends no further part, so nothing would trigger another stop.
 #[test]
-fn that_no_more_parts_are_wanted_is_told_on_the_next_link() {
+fn stop_moves_to_the_renewed_link() {
     let mut table = table(9);
     let cancelled = start(&mut table, 1, later().parts(1), "a");
     let late = start(&mut table, 1, later().parts(1), "b");
@@ -262,12 +261,12 @@ fn that_no_more_parts_are_wanted_is_told_on_the_next_link() {
     assert_eq!(table.take(route(1), &reply(LIFE, 2, PART, 0)), Err(Stray::Late));
     table.flush(|_, _, body| Err(Unsent::Gone(body)));
     table.link_renewed(LinkId(1), LinkId(2));
-    assert_eq!(owed(&mut table), [(2, 1, STOP, 0), (2, 2, STOP, 0)]);
+    assert_eq!(flushed(&mut table), [(2, 1, STOP, 0), (2, 2, STOP, 0)]);
 }
 
 #[test]
-fn a_part_too_many_or_out_of_order_breaks_the_stream() {
-    // The window, the parts that are taken and consumed before, and the one that is one too many.
+fn part_out_of_order_or_beyond_the_window_breaks_the_stream() {
+    // Each case: the window, the parts received, the parts consumed, and the index of the invalid part.
     for (window, taken, consumed, index) in
         [(4, 0, 0, 1), (4, 2, 0, 1), (4, 2, 2, 3), (2, 2, 0, 2), (2, 3, 1, 3), (0, 0, 0, 0)]
     {
@@ -285,12 +284,12 @@ fn a_part_too_many_or_out_of_order_breaks_the_stream() {
         assert_eq!(table.take(route(1), &reply(LIFE, 1, LAST, index)), Ok(Reply::Broken { waiter: "a" }));
         assert_eq!((table.pending(), table.stats().broken), (0, 1));
         let stops = if window == 0 { vec![] } else { vec![(1, 1, STOP, 0)] };
-        assert_eq!(owed(&mut table), stops);
+        assert_eq!(flushed(&mut table), stops);
     }
 }
 
 #[test]
-fn who_wants_no_more_parts_says_so_and_says_it_again_where_one_comes() {
+fn cancel_sends_a_stop_and_late_parts_repeat_it() {
     let mut table = table(9);
     let whole = start(&mut table, 1, later(), "a");
     let streamed = begin(&mut table, 1, "b");
@@ -298,42 +297,42 @@ fn who_wants_no_more_parts_says_so_and_says_it_again_where_one_comes() {
         (table.cancel(whole), table.cancel(streamed), table.cancel(streamed)),
         (Some("a"), Some("b"), None)
     );
-    assert_eq!(owed(&mut table), [(1, 2, STOP, 0)]);
-    assert_eq!(owed(&mut table), []);
+    assert_eq!(flushed(&mut table), [(1, 2, STOP, 0)]);
+    assert_eq!(flushed(&mut table), []);
     for index in 1..3 {
         assert_eq!(table.take(route(1), &reply(LIFE, 2, PART, index)), Err(Stray::Late));
     }
-    assert_eq!(owed(&mut table), [(1, 2, STOP, 0)]);
+    assert_eq!(flushed(&mut table), [(1, 2, STOP, 0)]);
     assert_eq!(table.take(route(1), &reply(LIFE, 2, LAST, 3)), Err(Stray::Late));
     assert_eq!(table.take(route(1), &reply(LIFE, 1, WHOLE, 0)), Err(Stray::Late));
-    assert_eq!(owed(&mut table), [], "what has ended needs no word");
+    assert_eq!(flushed(&mut table), [], "a finished answer needs no stop");
     assert_eq!((table.stats().cancelled, table.stats().late), (2, 4));
 }
 
 #[test]
-fn answers_to_the_process_before_are_stopped() {
+fn streams_for_the_previous_process_are_stopped() {
     let mut before = table(9);
     begin(&mut before, 1, "a");
     start(&mut before, 1, later(), "b");
     assert_eq!(before.cancel_all().into_iter().map(|(_, waiter)| waiter).collect::<Vec<_>>(), ["a", "b"]);
     assert_eq!((before.pending(), before.stats().cancelled, before.next_deadline()), (0, 2, None));
-    assert_eq!(owed(&mut before), [(1, 1, STOP, 0)]);
+    assert_eq!(flushed(&mut before), [(1, 1, STOP, 0)]);
 
     let mut after: Table = Requests::new(COMMANDS, CLUSTER, LIFE + 1, 9);
     for kind in [WHOLE, LAST, REFUSED, PART] {
         let header = reply(LIFE, 3, kind, 0);
         assert_eq!(after.take(route(1), &header), Err(Stray::Foreign));
-        assert_eq!(owed(&mut after), [], "another table of this process may know it");
+        assert_eq!(flushed(&mut after), [], "another table of this process may know it");
         after.disown(route(1), &header);
-        assert_eq!(owed(&mut after), if kind == PART { vec![(1, 3, STOP, 0)] } else { vec![] });
+        assert_eq!(flushed(&mut after), if kind == PART { vec![(1, 3, STOP, 0)] } else { vec![] });
     }
     start(&mut after, 1, later().parts(4), "c");
     after.disown(route(1), &reply(LIFE + 1, 1, PART, 1));
-    assert_eq!(owed(&mut after), [], "that one is its own");
+    assert_eq!(flushed(&mut after), [], "the table does not disown its own request");
 }
 
 #[test]
-fn what_a_full_queue_does_not_take_stays_owed() {
+fn refused_flow_control_frames_stay_pending() {
     let mut table = table(9);
     for link in [1, 1, 2] {
         let request = begin(&mut table, link, "a");
@@ -344,13 +343,13 @@ fn what_a_full_queue_does_not_take_stays_owed() {
         asked.push((route.link.0, read(header).1));
         if route.link.0 == 1 { Err(Unsent::Full(body)) } else { Err(Unsent::Gone(body)) }
     });
-    assert_eq!(asked, [(1, 1), (2, 3)], "a link that is full is asked once");
+    assert_eq!(asked, [(1, 1), (2, 3)], "a full link is tried only once");
     table.link_renewed(LinkId(1), LinkId(5));
-    assert_eq!(owed(&mut table), [(2, 3, STOP, 0), (5, 1, STOP, 0), (5, 2, STOP, 0)]);
-    // With the link, what is owed on it goes.
+    assert_eq!(flushed(&mut table), [(2, 3, STOP, 0), (5, 1, STOP, 0), (5, 2, STOP, 0)]);
+    // A link's pending frames are dropped when it goes down.
     let request = begin(&mut table, 5, "a");
     table.cancel(request).unwrap();
     assert_eq!(table.link_down(LinkId(5)), []);
-    assert_eq!(owed(&mut table), []);
-    table.flush(|_, _, _: Bytes| panic!("nothing is owed"));
+    assert_eq!(flushed(&mut table), []);
+    table.flush(|_, _, _: Bytes| panic!("no frame is pending"));
 }

@@ -1,4 +1,4 @@
-//! What tests of this crate need.
+//! Helpers that build and read marked headers.
 #![allow(dead_code, unreachable_pub, reason = "each test uses its part")]
 
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use replink_transport::mesh::LinkId;
 pub const COMMANDS: Commands = Commands::new(Command(100), Command(101));
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-/// Link `link`, to replica 1 on lane 0.
+/// Returns a route to replica 1 on lane 0.
 pub fn route(link: u64) -> Route {
     Route::new(LinkId(link), ReplicaId(1), 0)
 }
@@ -20,14 +20,14 @@ pub fn plain(body: usize) -> GenericHeader {
     GenericHeader::new(CLUSTER, Command::PREPARE, body)
 }
 
-/// A reply as the other end may have made it: the documented bytes, by hand.
+/// Builds a reply from the documented layout, independently of the crate's encoder.
 pub fn reply(life: u64, number: u64, kind: u8, value: u32) -> GenericHeader {
     let mut header = GenericHeader::new(CLUSTER, COMMANDS.reply(), 0);
     mark(&mut header, life, number, kind, value);
     header
 }
 
-/// A frame of whoever asks.
+/// Builds a frame with the request command.
 pub fn request(life: u64, number: u64, kind: u8, value: u32) -> GenericHeader {
     let mut header = reply(life, number, kind, value);
     header.command = COMMANDS.request();
@@ -42,7 +42,7 @@ fn mark(header: &mut GenericHeader, life: u64, number: u64, kind: u8, value: u32
     mark[20] = kind;
 }
 
-/// What the mark of a header says: life, number, kind and value.
+/// Decodes a header's mark as life, number, kind and value.
 pub fn read(header: &GenericHeader) -> (u64, u64, u8, u32) {
     let mark = &header.reserved_command[MARK_OFFSET..];
     let number = |from: usize| u64::from_le_bytes(mark[from..from + 8].try_into().unwrap());
@@ -50,7 +50,7 @@ pub fn read(header: &GenericHeader) -> (u64, u64, u8, u32) {
     (number(0), number(8), mark[20], u32::from_le_bytes(mark[16..20].try_into().unwrap()))
 }
 
-/// Seconds after the beginning of time.
+/// Returns the instant `seconds` after `epoch`.
 pub fn at(epoch: Instant, seconds: u64) -> Instant {
     epoch + Duration::from_secs(seconds)
 }

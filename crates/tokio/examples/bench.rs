@@ -1,6 +1,8 @@
-//! Frames with bodies of 64 bytes on loopback: by a node's own loop, by a shard as a task, and by codecs over tokio's
-//! sockets, in turn. Each end has a thread. `bench [DRIVER]`, which is `auto`, `poll` or `io_uring`.
-#![allow(clippy::print_stdout, clippy::cast_precision_loss, reason = "figures are for people")]
+//! Compares three ways to exchange 64-byte frames on loopback: a node's own event loop, a shard as a tokio
+//! task, and a `FramedLink` over a tokio socket. Each end runs on its own thread.
+//!
+//! Usage: `bench [auto|poll|io_uring]`. The argument selects the node's driver.
+#![allow(clippy::print_stdout, clippy::cast_precision_loss, reason = "prints approximate figures")]
 
 use std::error::Error;
 use std::future::Future;
@@ -23,32 +25,32 @@ use tokio::task::{LocalSet, spawn_local};
 const ROUNDS: usize = 5;
 const WINDOW: Duration = Duration::from_millis(1500);
 const WARM_UP: Duration = Duration::from_millis(300);
-const PATIENCE: Duration = Duration::from_millis(5);
+const POLL_TIMEOUT: Duration = Duration::from_millis(5);
 const BODY: usize = 64;
-/// What is queued before the link is looked at again.
+/// The number of frames queued between two polls.
 const BURST: usize = 256;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// What is measured.
+/// The quantity to measure.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Course {
-    /// One end sends as much as it can.
+enum Workload {
+    /// One end sends as fast as it can.
     Throughput,
-    /// One frame goes to and fro.
+    /// One frame is echoed back and forth.
     RoundTrips,
 }
 
 #[derive(Clone, Copy)]
-enum Way {
+enum Mode {
     OwnLoop,
     Task,
     Codecs,
 }
 
-/// What both threads look at.
+/// State shared by both ends and the measuring thread.
 #[derive(Default)]
-struct Tally {
+struct Counters {
     received: AtomicU64,
     over: AtomicBool,
 }
@@ -59,11 +61,11 @@ fn main() -> Result<(), Failure> {
         Some("io_uring") => DriverChoice::IoUring,
         _ => DriverChoice::Auto,
     };
-    for course in [Course::Throughput, Course::RoundTrips] {
+    for workload in [Workload::Throughput, Workload::RoundTrips] {
         let mut figures = [const { Vec::new() }; 3];
         for _ in 0..ROUNDS {
-            for (way, figures) in [Way::OwnLoop, Way::Task, Way::Codecs].into_iter().zip(&mut figures) {
-                figures.push(measure(way, course, driver)?);
+            for (mode, figures) in [Mode::OwnLoop, Mode::Task, Mode::Codecs].into_iter().zip(&mut figures) {
+                figures.push(measure(mode, workload, driver)?);
             }
         }
         let medians = figures.each_mut().map(|figures| {
@@ -72,7 +74,7 @@ fn main() -> Result<(), Failure> {
         });
         println!(
             "{}",
-            if course == Course::Throughput { "frames per second" } else { "round trips per second" }
+            if workload == Workload::Throughput { "frames per second" } else { "round trips per second" }
         );
         for (name, (median, all)) in
             ["node's own loop", "shard as a task", "codecs"].into_iter().zip(medians.iter().zip(&figures))
@@ -84,8 +86,8 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// What comes in a second.
-fn measure(way: Way, course: Course, driver: DriverChoice) -> Result<f64, Failure> {
+/// Runs one round, and returns frames or round trips per second.
+fn measure(mode: Mode, workload: Workload, driver: DriverChoice) -> Result<f64, Failure> {
     let ports = [TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?];
     let addresses = [ports[0].local_addr()?, ports[1].local_addr()?];
     let config = Config::builder("bench")
@@ -94,44 +96,49 @@ fn measure(way: Way, course: Course, driver: DriverChoice) -> Result<f64, Failur
         .shared_secret(Secret::new(vec![7; 32])?)
         .driver(driver)
         .build()?;
-    let tally = Arc::new(Tally::default());
+    let counters = Arc::new(Counters::default());
     let ends: Vec<_> = (0..)
         .zip(ports)
         .map(|(id, port)| {
-            let (config, tally) = (config.clone(), Arc::clone(&tally));
-            thread::spawn(move || end(way, course, ReplicaId(id), &config, (port, addresses[1]), &tally))
+            let (config, counters) = (config.clone(), Arc::clone(&counters));
+            thread::spawn(move || {
+                end(mode, workload, ReplicaId(id), &config, (port, addresses[1]), &counters)
+            })
         })
         .collect();
-    while tally.received.load(Ordering::Relaxed) == 0 && !ends.iter().any(thread::JoinHandle::is_finished) {
+    while counters.received.load(Ordering::Relaxed) == 0 && !ends.iter().any(thread::JoinHandle::is_finished)
+    {
         thread::sleep(Duration::from_millis(1));
     }
     thread::sleep(WARM_UP);
-    let (before, began) = (tally.received.load(Ordering::Relaxed), Instant::now());
+    let (before, began) = (counters.received.load(Ordering::Relaxed), Instant::now());
     thread::sleep(WINDOW);
-    let (after, elapsed) = (tally.received.load(Ordering::Relaxed), began.elapsed());
-    tally.over.store(true, Ordering::Relaxed);
+    let (after, elapsed) = (counters.received.load(Ordering::Relaxed), began.elapsed());
+    counters.over.store(true, Ordering::Relaxed);
     for end in ends {
         end.join().map_err(|_| "an end panicked")??;
     }
     Ok((after - before) as f64 / elapsed.as_secs_f64())
 }
 
-/// One replica; number 0 sends, and counts round trips.
+/// Runs one replica. Replica 0 sends, and counts round trips.
 fn end(
-    way: Way,
-    course: Course,
+    mode: Mode,
+    workload: Workload,
     replica: ReplicaId,
     config: &Config,
     (port, address): (TcpListener, SocketAddr),
-    tally: &Arc<Tally>,
+    counters: &Arc<Counters>,
 ) -> Result<(), Failure> {
     let node = || -> Result<Node, Failure> {
         Ok(Node::with_listener(config.clone(), NodeOptions::new(replica), port.try_clone()?)?)
     };
-    match way {
-        Way::OwnLoop => own_loop(course, replica, node()?.into_shards(1)?.remove(0), tally),
-        Way::Task => on_runtime(task(course, replica, into_shards(node()?, 1)?.remove(0), Arc::clone(tally))),
-        Way::Codecs => on_runtime(async {
+    match mode {
+        Mode::OwnLoop => own_loop(workload, replica, node()?.into_shards(1)?.remove(0), counters),
+        Mode::Task => {
+            on_runtime(task(workload, replica, into_shards(node()?, 1)?.remove(0), Arc::clone(counters)))
+        }
+        Mode::Codecs => on_runtime(async {
             let endpoint = StreamEndpoint::of(config, replica, None, u64::from(replica.0) + 1)?;
             let link = if replica == ReplicaId(0) {
                 connect(&endpoint, no_delay(TcpStream::connect(address).await?)?, ReplicaId(1)).await?
@@ -140,7 +147,7 @@ fn end(
                 let port = tokio::net::TcpListener::from_std(port)?;
                 accept(&endpoint, no_delay(port.accept().await?.0)?).await?
             };
-            codecs(course, replica, link, tally).await
+            codecs(workload, replica, link, counters).await
         }),
     }
 }
@@ -159,51 +166,62 @@ fn header(handle: &Handle) -> GenericHeader {
     GenericHeader::new(handle.cluster(), Command::PREPARE, BODY)
 }
 
-/// As many frames as go into the queue, a burst at most. Whether all did.
+/// Queues up to [`BURST`] frames. Returns whether all of them fit.
 fn burst(sender: &LinkSender, header: &GenericHeader, body: &Bytes) -> bool {
     sender.queue_all((0..BURST).map(|_| (header, body.clone()))).is_ok()
 }
 
-/// What to do with an event, at either end.
-fn handle_event(course: Course, replica: ReplicaId, event: &Event<'_>, handle: &Handle, tally: &Tally) {
+/// Handles an event on either end.
+fn handle_event(
+    workload: Workload,
+    replica: ReplicaId,
+    event: &Event<'_>,
+    handle: &Handle,
+    counters: &Counters,
+) {
     let Event::Frame { peer, frame, .. } = event else {
-        if let (Event::Up(up), Course::RoundTrips, ReplicaId(0)) = (event, course, replica) {
+        if let (Event::Up(up), Workload::RoundTrips, ReplicaId(0)) = (event, workload, replica) {
             let _ = handle.queue(up.peer.replica, &header(handle), vec![0; BODY]);
         }
         return;
     };
-    if course == Course::RoundTrips {
+    if workload == Workload::RoundTrips {
         let _ = handle.queue(*peer, frame.header(), Bytes::copy_from_slice(frame.body()));
     }
-    if (course == Course::Throughput) == (replica == ReplicaId(1)) {
-        // One thread counts.
-        tally.received.store(tally.received.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    if (workload == Workload::Throughput) == (replica == ReplicaId(1)) {
+        // Only one thread writes the counter, so it needs no atomic add.
+        counters.received.store(counters.received.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 }
 
-fn own_loop(course: Course, replica: ReplicaId, mut shard: Shard, tally: &Tally) -> Result<(), Failure> {
+fn own_loop(
+    workload: Workload,
+    replica: ReplicaId,
+    mut shard: Shard,
+    counters: &Counters,
+) -> Result<(), Failure> {
     let (handle, body) = (shard.handle(), Bytes::from(vec![0; BODY]));
     let header = header(&handle);
-    let sends = course == Course::Throughput && replica == ReplicaId(0);
-    while !tally.over.load(Ordering::Relaxed) {
+    let sends = workload == Workload::Throughput && replica == ReplicaId(0);
+    while !counters.over.load(Ordering::Relaxed) {
         let sender = handle.sender(ReplicaId(1), 0).filter(|_| sends);
-        let goes_on = sender.is_some_and(|sender| burst(&sender, &header, &body));
-        let mut events = shard.poll(Some(if goes_on { Duration::ZERO } else { PATIENCE }))?;
+        let has_capacity = sender.is_some_and(|sender| burst(&sender, &header, &body));
+        let mut events = shard.poll(Some(if has_capacity { Duration::ZERO } else { POLL_TIMEOUT }))?;
         while let Some(event) = events.next() {
-            handle_event(course, replica, &event, &handle, tally);
+            handle_event(workload, replica, &event, &handle, counters);
         }
     }
     Ok(())
 }
 
 async fn task(
-    course: Course,
+    workload: Workload,
     replica: ReplicaId,
     mut shard: AsyncShard,
-    tally: Arc<Tally>,
+    counters: Arc<Counters>,
 ) -> Result<(), Failure> {
     let handle = shard.handle();
-    if course == Course::Throughput && replica == ReplicaId(0) {
+    if workload == Workload::Throughput && replica == ReplicaId(0) {
         let handle = handle.clone();
         spawn_local(async move {
             let (header, body) = (header(&handle), Bytes::from(vec![0; BODY]));
@@ -217,12 +235,12 @@ async fn task(
             }
         });
     }
-    let mut polling = Box::pin(spawn_run(course, replica, &mut shard, &handle, &tally));
+    let mut polling = Box::pin(run_shard(workload, replica, &mut shard, &handle, &counters));
     loop {
         tokio::select! {
             result = &mut polling => return result,
-            () = tokio::time::sleep(PATIENCE) => {
-                if tally.over.load(Ordering::Relaxed) {
+            () = tokio::time::sleep(POLL_TIMEOUT) => {
+                if counters.over.load(Ordering::Relaxed) {
                     return Ok(());
                 }
             }
@@ -230,31 +248,31 @@ async fn task(
     }
 }
 
-async fn spawn_run(
-    course: Course,
+async fn run_shard(
+    workload: Workload,
     replica: ReplicaId,
     shard: &mut AsyncShard,
     handle: &Handle,
-    tally: &Tally,
+    counters: &Counters,
 ) -> Result<(), Failure> {
-    shard.run(|event| handle_event(course, replica, &event, handle, tally)).await?;
+    shard.run(|event| handle_event(workload, replica, &event, handle, counters)).await?;
     Ok(())
 }
 
 async fn codecs(
-    course: Course,
+    workload: Workload,
     replica: ReplicaId,
     mut link: FramedLink<TcpStream>,
-    tally: &Tally,
+    counters: &Counters,
 ) -> Result<(), Failure> {
     let header = GenericHeader::new(link.cluster(), Command::PREPARE, BODY);
     let body = Bytes::from(vec![0; BODY]);
-    if course == Course::Throughput && replica == ReplicaId(0) {
-        while !tally.over.load(Ordering::Relaxed) {
+    if workload == Workload::Throughput && replica == ReplicaId(0) {
+        while !counters.over.load(Ordering::Relaxed) {
             while link.queue(&header, body.clone()).is_ok() {}
             if let Err(failure) = link.flush().await {
-                // The other end may have seen first that it is over.
-                return if tally.over.load(Ordering::Relaxed) { Ok(()) } else { Err(failure.into()) };
+                // The peer may have seen the stop flag first and closed.
+                return if counters.over.load(Ordering::Relaxed) { Ok(()) } else { Err(failure.into()) };
             }
         }
         return Ok(());
@@ -262,15 +280,15 @@ async fn codecs(
     if replica == ReplicaId(0) {
         link.queue(&header, body.clone())?;
     }
-    let counts = (course == Course::Throughput) == (replica == ReplicaId(1));
-    while !tally.over.load(Ordering::Relaxed) {
+    let counts = (workload == Workload::Throughput) == (replica == ReplicaId(1));
+    while !counters.over.load(Ordering::Relaxed) {
         let Ok(frame) = link.receive().await else { return Ok(()) };
-        if course == Course::RoundTrips {
+        if workload == Workload::RoundTrips {
             let (header, body) = (*frame.header(), Bytes::copy_from_slice(frame.body()));
             link.queue(&header, body)?;
         }
         if counts {
-            tally.received.store(tally.received.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+            counters.received.store(counters.received.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What happens to connections before they are authenticated.
+//! Admission control for inbound connections that have not authenticated yet.
 
 use std::fmt;
 use std::future::Future;
@@ -12,10 +12,11 @@ use replink_transport::handshake::{Availability, ChannelBinding};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 
-use crate::handshake::{Answering, is_tls};
+use crate::handshake::{InboundHandshake, is_tls};
 use crate::{FramedLink, StreamEndpoint};
 
-/// Answers connections that come in, and bounds what strangers cost: a [`Gate`], for tasks. Clones are the same one.
+/// Accepts inbound connections and limits the resources that unauthenticated clients can use. This is the
+/// async counterpart of [`Gate`]. Clones share the same state.
 ///
 /// ```no_run
 /// # use replink_tokio::StreamEndpoint;
@@ -38,7 +39,7 @@ use crate::{FramedLink, StreamEndpoint};
 ///         Ok(admission) => drop(tokio::spawn(async move {
 ///             let _ = stream.set_nodelay(true);
 ///             match admission.accept(stream).await {
-///                 Ok(link) => println!("replica {} at {from} proved itself", link.peer().replica),
+///                 Ok(link) => println!("replica {} at {from} authenticated", link.peer().replica),
 ///                 Err(failure) => println!("{from}: {failure}"),
 ///             }
 ///         })),
@@ -59,32 +60,32 @@ struct State {
     endpoint: Arc<StreamEndpoint>,
 }
 
-/// The right of one connection to be read. Its place is free again when this is dropped, or the handshake is over, one
-/// way or the other.
-#[must_use = "a connection that is not answered leaves its peer waiting"]
+/// A permit for one inbound connection to run the handshake. It holds a pending-connection slot until the
+/// handshake ends or the permit is dropped.
+#[must_use = "the peer waits until the connection is accepted or closed"]
 pub struct Admission {
     acceptor: Arc<Inner>,
     endpoint: Arc<StreamEndpoint>,
     address: IpAddr,
     deadline: Instant,
-    /// None once it is given back.
+    /// `None` once the slot has been returned to the gate.
     slot: Option<Slot>,
 }
 
 impl Acceptor {
-    /// Answers as `endpoint`, on these terms. `roster` has the addresses of the replicas, looked up: one that several
-    /// share as often as there are.
+    /// Creates an acceptor for `endpoint` with the limits in `terms`. `roster` lists the resolved address of
+    /// each replica; repeat an address that several replicas share.
     pub fn new(endpoint: StreamEndpoint, terms: Terms, roster: impl IntoIterator<Item = IpAddr>) -> Self {
         let state = State { gate: Gate::new(terms, roster), endpoint: Arc::new(endpoint) };
         Self(Arc::new(Inner { state: Mutex::new(state), keys: Arc::default() }))
     }
 
-    /// Decides whether a connection from `address` may be read: to be asked when it has come in, before anything else
-    /// is done about it.
+    /// Decides whether a connection from `address` may run the handshake. Call this right after accepting the
+    /// connection, before any I/O on it.
     ///
     /// # Errors
     ///
-    /// [`Refused`]: the connection is to be dropped unread.
+    /// Returns [`Refused`] if the caller must close the connection without reading from it.
     pub fn admit(&self, address: IpAddr) -> Result<Admission, Refused> {
         let mut state = self.0.lock();
         let slot = state.gate.admit(address, Instant::now().into_std())?;
@@ -93,8 +94,8 @@ impl Acceptor {
         Ok(Admission { acceptor, endpoint, address, deadline, slot: Some(slot) })
     }
 
-    /// Answers as this endpoint from here on, and on these terms: other secrets, another allow list, another roster.
-    /// Handshakes under way go on as they began, and links that are up stay.
+    /// Replaces the endpoint, limits and roster for future connections. Handshakes in progress keep the old
+    /// settings, and established links stay up.
     pub fn replace(&self, endpoint: StreamEndpoint, terms: Terms, roster: impl IntoIterator<Item = IpAddr>) {
         let mut state = self.0.lock();
         state.endpoint = Arc::new(endpoint);
@@ -102,27 +103,27 @@ impl Acceptor {
         state.gate.replace_roster(roster);
     }
 
-    /// From here on every peer is told to come back later.
+    /// Starts draining: every further Hello is rejected with `draining`.
     pub fn drain(&self) {
         self.0.lock().gate.drain();
     }
 
-    /// Connections that have not authenticated.
+    /// Returns the number of admitted connections that have not authenticated yet.
     pub fn pending(&self) -> u32 {
         self.0.lock().gate.pending()
     }
 }
 
 impl Admission {
-    /// As [`accept`](crate::accept), within what is left of the handshake timeout.
+    /// Runs the handshake like [`accept`](crate::accept), within the time that remains since admission.
     ///
     /// # Errors
     ///
-    /// [`AcceptFailure`].
+    /// Returns an [`AcceptFailure`] if the handshake fails or times out.
     ///
     /// # Panics
     ///
-    /// In a runtime without time (`enable_time`).
+    /// Panics if the runtime has no timer (`enable_time`).
     pub async fn accept<S>(self, stream: S) -> Result<FramedLink<S>, AcceptFailure>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -130,16 +131,18 @@ impl Admission {
         self.accept_bound(stream, ChannelBinding::None).await
     }
 
-    /// The same over what `stream` comes to, for instance a TLS session with the [binding](ChannelBinding) that it has: its
-    /// own handshake is within the time as well, so that nobody keeps his place who does not go on with it.
+    /// Awaits `stream`, then runs the handshake over it with the [`ChannelBinding`] that it yields.
+    ///
+    /// Use this for a TLS handshake. It counts toward the same deadline, so a client that stalls in it cannot
+    /// hold its slot forever.
     ///
     /// # Errors
     ///
-    /// [`AcceptFailure`].
+    /// Returns an [`AcceptFailure`] if `stream` or the handshake fails or times out.
     ///
     /// # Panics
     ///
-    /// In a runtime without time (`enable_time`).
+    /// Panics if the runtime has no timer (`enable_time`).
     pub async fn accept_over<S>(
         self,
         stream: impl Future<Output = io::Result<(S, ChannelBinding)>>,
@@ -154,16 +157,16 @@ impl Admission {
         self.accept_bound(stream, binding).await
     }
 
-    /// As [`Admission::accept`], inside of what `binding` stands for. What it takes to have that is better done within
-    /// [`Admission::accept_over`].
+    /// Like [`Admission::accept`], with a channel binding. Prefer [`Admission::accept_over`] if setting up
+    /// the channel involves the peer, so that the deadline covers it.
     ///
     /// # Errors
     ///
-    /// [`AcceptFailure`].
+    /// Returns an [`AcceptFailure`] if the handshake fails or times out.
     ///
     /// # Panics
     ///
-    /// In a runtime without time (`enable_time`).
+    /// Panics if the runtime has no timer (`enable_time`).
     pub async fn accept_bound<S>(
         mut self,
         stream: S,
@@ -174,14 +177,14 @@ impl Admission {
     {
         let inside_tls = is_tls(&binding);
         let Self { acceptor, endpoint, address, deadline, slot } = &self;
-        // Strangers have no say in which key is tried (K-2).
+        // K-2: only roster addresses may influence which version 1 key is tried next.
         let is_known = acceptor.lock().gate.knows(*address);
-        let answering = Answering { deadline: *deadline, keys: is_known.then_some(&acceptor.keys) };
+        let handshake = InboundHandshake { deadline: *deadline, keys: is_known.then_some(&acceptor.keys) };
         let availability = || match slot {
             Some(slot) => acceptor.lock().gate.availability(slot, Instant::now().into_std()),
             None => Availability::Open,
         };
-        let link = answering.answer(endpoint, stream, binding, availability).await?;
+        let link = handshake.answer(endpoint, stream, binding, availability).await?;
         if let Some(slot) = self.slot.take() {
             self.acceptor.lock().gate.authenticated(slot, &link, Instant::now().into_std());
         }

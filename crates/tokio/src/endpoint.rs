@@ -1,4 +1,4 @@
-//! What links over streams are made with.
+//! The settings for links over streams.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use replink_transport::frame::ReplicaId;
 use replink_transport::gate::Terms;
 use replink_transport::{DURATION_MAX, Endpoint};
 
-/// One replica, and how its links over streams are to be: what a `cluster.toml` says of both.
+/// The local replica's identity, keys and timeouts for links over streams.
 ///
 #[cfg_attr(feature = "config", doc = "```")]
 #[cfg_attr(not(feature = "config"), doc = "```ignore")]
@@ -36,7 +36,7 @@ pub struct StreamEndpoint {
 }
 
 impl StreamEndpoint {
-    /// This endpoint, with the times of an empty `cluster.toml`.
+    /// Wraps `endpoint` with the default timeouts of `cluster.toml`.
     pub fn new(endpoint: Endpoint) -> Self {
         Self {
             endpoint,
@@ -46,13 +46,14 @@ impl StreamEndpoint {
         }
     }
 
-    /// Replica `replica` as `config` describes it, with all that its links are to have and must have. `release` is the
-    /// embedder's software release, in the place of [`Config::release`] if there is one; `incarnation` is the
-    /// [random number](replink_transport::incarnation) of this process, drawn once.
+    /// Creates the endpoint of `replica` from `config`, including its optional and required link features.
+    ///
+    /// `release` is the embedder's software release; if given, it overrides [`Config::release`].
+    /// `incarnation` is the [random number](replink_transport::incarnation) that this process drew at start.
     ///
     /// # Errors
     ///
-    /// [`UnusableConfig`].
+    /// Returns [`UnusableConfig`] if this replica cannot run with `config`.
     #[cfg(feature = "config")]
     pub fn of(
         config: &Config,
@@ -66,15 +67,18 @@ impl StreamEndpoint {
             .heartbeat(config.link.heartbeat_interval, config.link.heartbeat_timeout))
     }
 
-    /// The same, where a whole handshake may take so long.
+    /// Sets the time limit for a whole handshake.
     pub fn handshake_timeout(self, timeout: Duration) -> Self {
         Self { handshake_timeout: timeout.min(DURATION_MAX), ..self }
     }
 
-    /// The same, where the peer is pinged each `interval`, and a link ends on which nothing is heard for `timeout`, which is
-    /// more than the interval, or else five of them. An interval of zero has no pings, and waits for ever.
+    /// Sets the heartbeat. A link pings its peer every `interval`, and ends if the peer is silent for
+    /// `timeout`.
+    ///
+    /// If `timeout` is not longer than `interval`, five intervals are used instead. A zero `interval`
+    /// disables both the pings and the silence check.
     pub fn heartbeat(self, interval: Duration, timeout: Duration) -> Self {
-        // A link would end on which nobody was asked yet.
+        // Otherwise a link could time out before its first ping.
         let timeout = if timeout <= interval { interval.saturating_mul(5) } else { timeout };
         Self {
             heartbeat_interval: interval.min(DURATION_MAX),
@@ -83,14 +87,14 @@ impl StreamEndpoint {
         }
     }
 
-    /// The endpoint that handshakes are made with.
+    /// Returns the endpoint used for handshakes.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 }
 
 impl From<Endpoint> for StreamEndpoint {
-    /// As [`StreamEndpoint::new`].
+    /// Equivalent to [`StreamEndpoint::new`].
     fn from(endpoint: Endpoint) -> Self {
         Self::new(endpoint)
     }

@@ -1,4 +1,4 @@
-//! Handshakes over any stream.
+//! Runs the sans-I/O handshake over an async stream.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -17,23 +17,25 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{FramedLink, StreamEndpoint};
 
-/// Most bytes that are read at once of a peer that is turned away; a frame has 256.
+/// The size of the read buffer. A handshake frame needs 256 bytes; the rest speeds up discarding a rejected
+/// peer's input.
 const READ_MAX: usize = 512;
 
-/// Dials `peer`, which is at the other end of `stream`: the replica with the lower id dials
-/// ([H-1](crate::transport::protocol#h-1)). All of it takes no longer than the handshake timeout.
+/// Runs the handshake as the dialer over `stream`, which is connected to `peer`. The replica with the lower
+/// id dials ([H-1](crate::transport::protocol#h-1)). The handshake timeout bounds the whole call.
 ///
-/// A peer that does not know the offered key is asked with the next one over another connection
-/// ([K-2](crate::transport::protocol#k-2)), and so is one without a key while this node migrates
-/// ([H-12](crate::transport::protocol#h-12)). Here there is no other one: [`dial`] makes as many as it takes.
+/// This makes only one attempt. Retrying with the next key ([K-2](crate::transport::protocol#k-2)), or
+/// without a key during a migration ([H-12](crate::transport::protocol#h-12)), needs a new connection; use
+/// [`dial`] for that.
 ///
 /// # Errors
 ///
-/// [`DialFailure`]. One of the peer's answers has a [status](replink_transport::handshake::DialError::status).
+/// Returns a [`DialFailure`]. If the peer's reply caused it, it has a
+/// [status](replink_transport::handshake::DialError::status).
 ///
 /// # Panics
 ///
-/// In a runtime without time (`enable_time`).
+/// Panics if the runtime has no timer (`enable_time`).
 pub async fn connect<S>(
     endpoint: &StreamEndpoint,
     stream: S,
@@ -45,15 +47,15 @@ where
     connect_bound(endpoint, stream, ChannelBinding::None, peer).await
 }
 
-/// As [`connect`], inside of what `binding` stands for.
+/// Like [`connect`], with a channel binding.
 ///
 /// # Errors
 ///
-/// As [`connect`].
+/// See [`connect`].
 ///
 /// # Panics
 ///
-/// As [`connect`].
+/// See [`connect`].
 pub async fn connect_bound<S>(
     endpoint: &StreamEndpoint,
     stream: S,
@@ -70,10 +72,11 @@ where
     Ok(FramedLink::opened(dialing.finish()?, endpoint, inside_tls))
 }
 
-/// Connects to the first of `addresses` that proves to be `peer`, by way of `connect`. One that refuses, closes,
-/// answers anything else or says nothing gives way to the next, and each gets its equal share of the handshake timeout.
-/// A peer that does not know the offered key is asked again with the next ([K-2](crate::transport::protocol#k-2)), each
-/// time over a new connection.
+/// Dials `peer` at each of `addresses` in turn, until one authenticates. `connect` opens each connection.
+///
+/// Each address gets an equal share of the handshake timeout. If it refuses, closes, times out or fails the
+/// handshake, the next one is tried. If the peer does not know the offered key, the next key is tried over a
+/// new connection ([K-2](crate::transport::protocol#k-2)).
 ///
 /// ```no_run
 /// # async fn of(endpoint: replink_tokio::StreamEndpoint) -> Result<(), Box<dyn std::error::Error>> {
@@ -82,20 +85,20 @@ where
 ///
 /// let addresses = tokio::net::lookup_host("replica-1.example:7400").await?;
 /// let link = replink_tokio::dial(&endpoint, ReplicaId(1), addresses, |address| connect_tcp(&endpoint, address));
-/// println!("replica {} proved itself", link.await?.peer().replica);
+/// println!("replica {} authenticated", link.await?.peer().replica);
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// Whoever has streams without addresses gives one that stands for the peer; nobody here looks at it.
+/// The addresses are only passed to `connect`. For streams that have none, pass one placeholder address.
 ///
 /// # Errors
 ///
-/// The [`DialFailure`] that tells the most, see [`Dialing::finish`].
+/// Returns the most informative [`DialFailure`] of all attempts; see [`Dialing::finish`].
 ///
 /// # Panics
 ///
-/// As [`connect`].
+/// See [`connect`].
 pub async fn dial<S, C, F>(
     endpoint: &StreamEndpoint,
     peer: impl Into<DialTarget>,
@@ -114,15 +117,15 @@ where
     dial_bound(endpoint, peer, addresses, bound).await
 }
 
-/// As [`dial`], with what the handshake over each connection is bound to.
+/// Like [`dial`], but `connect` also returns the channel binding of each connection.
 ///
 /// # Errors
 ///
-/// As [`dial`].
+/// See [`dial`].
 ///
 /// # Panics
 ///
-/// As [`connect`].
+/// See [`connect`].
 pub async fn dial_bound<S, C, F>(
     endpoint: &StreamEndpoint,
     peer: impl Into<DialTarget>,
@@ -153,22 +156,23 @@ where
     Ok(FramedLink::opened(dialing.finish()?, endpoint, inside_tls))
 }
 
-/// Answers who dials over `stream`. All of it takes no longer than the handshake timeout; a peer that is turned away
-/// has been told why.
+/// Runs the handshake as the acceptor over `stream`. The handshake timeout bounds the whole call. A rejected
+/// peer is sent the reason before this returns.
 ///
-/// Connections that come in from anywhere belong behind an [`Acceptor`](crate::Acceptor), which bounds what strangers
-/// cost.
+/// For connections from an untrusted network, use an [`Acceptor`](crate::Acceptor), which limits the
+/// resources that unauthenticated clients can use.
 ///
-/// Which lanes there are is up to the caller. A link on lane 65535 is a probe's
-/// ([`PROBE_LANE`](replink_transport::mesh::PROBE_LANE)): it wants its ping answered, and takes no other one's place.
+/// The caller decides which lanes are valid. A link on lane 65535
+/// ([`PROBE_LANE`](replink_transport::mesh::PROBE_LANE)) is a probe: it only expects a reply to its ping, and
+/// must not replace another link.
 ///
 /// # Errors
 ///
-/// [`AcceptFailure`].
+/// Returns an [`AcceptFailure`] if the handshake fails or times out.
 ///
 /// # Panics
 ///
-/// As [`connect`].
+/// See [`connect`].
 pub async fn accept<S>(endpoint: &StreamEndpoint, stream: S) -> Result<FramedLink<S>, AcceptFailure>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -176,15 +180,15 @@ where
     accept_bound(endpoint, stream, ChannelBinding::None).await
 }
 
-/// As [`accept`], inside of what `binding` stands for.
+/// Like [`accept`], with a channel binding.
 ///
 /// # Errors
 ///
-/// As [`accept`].
+/// See [`accept`].
 ///
 /// # Panics
 ///
-/// As [`connect`].
+/// See [`connect`].
 pub async fn accept_bound<S>(
     endpoint: &StreamEndpoint,
     stream: S,
@@ -194,19 +198,20 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let inside_tls = is_tls(&binding);
-    let answering = Answering { deadline: deadline(endpoint), keys: None };
-    let link = answering.answer(endpoint, stream, binding, || Availability::Open).await?;
+    let handshake = InboundHandshake { deadline: deadline(endpoint), keys: None };
+    let link = handshake.answer(endpoint, stream, binding, || Availability::Open).await?;
     Ok(FramedLink::opened(link, endpoint, inside_tls))
 }
 
-/// How a connection that came in is answered.
-pub(crate) struct Answering<'a> {
+/// The per-connection settings of an inbound handshake.
+pub(crate) struct InboundHandshake<'a> {
     pub(crate) deadline: Instant,
-    /// With which keys peers of version 1 are answered, where this one is from an address of the roster.
+    /// Tracks which key to try next for version 1 peers. `None` unless the connection comes from a roster
+    /// address.
     pub(crate) keys: Option<&'a Arc<VersionOneKeys>>,
 }
 
-impl Answering<'_> {
+impl InboundHandshake<'_> {
     pub(crate) async fn answer<S>(
         self,
         endpoint: &StreamEndpoint,
@@ -246,18 +251,18 @@ fn deadline(endpoint: &StreamEndpoint) -> Instant {
     Instant::now() + endpoint.handshake_timeout
 }
 
-/// The runtime's time.
+/// Returns the runtime's clock, which tests can pause.
 fn now() -> std::time::Instant {
     Instant::now().into_std()
 }
 
-/// What was done of what an exchange wants.
-enum Done {
+/// The result of one I/O operation.
+enum Progress {
     Written(usize),
     Read(usize),
 }
 
-/// Does what is wanted of the stream, until something else is.
+/// Performs the stream I/O that `exchange` requests, until it finishes or needs something else.
 async fn drive<E>(exchange: &mut E)
 where
     E: Exchange,
@@ -270,7 +275,7 @@ where
             Want::Connect { .. } | Want::Answer | Want::Done => return,
             Want::EndSending { link } => {
                 let ending = poll_fn(|context| Pin::new(&mut *link).poll_shutdown(context));
-                let _ = timeout_at(until, ending).await; // to whom it matters, reads
+                let _ = timeout_at(until, ending).await; // A failure shows up in the next read.
                 exchange.sending_ended();
                 continue;
             }
@@ -280,8 +285,8 @@ where
             }
         };
         match done {
-            Ok(Ok(Done::Written(count))) => exchange.written(count, now()),
-            Ok(Ok(Done::Read(count))) => exchange.received(&buffer[..count], now()),
+            Ok(Ok(Progress::Written(count))) => exchange.written(count, now()),
+            Ok(Ok(Progress::Read(count))) => exchange.received(&buffer[..count], now()),
             Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
             Ok(Err(error)) => exchange.failed(error, now()),
             Err(_) => exchange.timed_out(now()),
@@ -289,8 +294,8 @@ where
     }
 }
 
-/// Writes, and has a stream that collects what is written let it go.
-async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<Done> {
+/// Writes once and then flushes, in case the stream buffers.
+async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<Progress> {
     let mut written = None;
     poll_fn(|context| {
         let mut stream = Pin::new(&mut *stream);
@@ -298,13 +303,13 @@ async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Resu
             Some(count) => count,
             None => *written.insert(ready!(stream.as_mut().poll_write(context, bytes))?),
         };
-        stream.poll_flush(context).map_ok(|()| Done::Written(count))
+        stream.poll_flush(context).map_ok(|()| Progress::Written(count))
     })
     .await
 }
 
-async fn read(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> io::Result<Done> {
+async fn read(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> io::Result<Progress> {
     let mut buffer = ReadBuf::new(buffer);
     poll_fn(|context| Pin::new(&mut *stream).poll_read(context, &mut buffer)).await?;
-    Ok(Done::Read(buffer.filled().len()))
+    Ok(Progress::Read(buffer.filled().len()))
 }

@@ -1,7 +1,7 @@
-//! The poller of a tokio runtime, as a shard needs it.
+//! A [`Poller`] backed by tokio's I/O driver.
 //!
-//! Each socket is registered with the runtime by itself. So the runtime's one wait for everything that its thread does is
-//! the only one: what happens on a link takes no more system calls than with sockets of tokio's own.
+//! Each socket is registered directly with the runtime. The runtime's own wait is then the only one, so a
+//! link needs no more system calls than a tokio socket does.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,77 +17,83 @@ use replink_transport::driver::{self, Token};
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 
-/// Tells an [`AsyncShard`](crate::AsyncShard) which of its sockets are ready.
+/// Reports socket readiness from the tokio runtime to an [`AsyncShard`](crate::AsyncShard).
 pub struct RuntimePoller {
     sockets: HashMap<Token, Socket>,
-    /// What was registered before a runtime was there: the listener.
-    early: Vec<(Token, Watched)>,
-    /// The one that polled the shard first.
+    /// Sockets registered before the first poll, when no runtime is known yet. In practice, the listener.
+    deferred: Vec<(Token, Watched)>,
+    /// The runtime that first polled the shard.
     runtime: Option<Handle>,
-    news: Arc<News>,
+    ready_queue: Arc<ReadyQueue>,
 }
 
-/// What a runtime has told and the shard has not taken.
+/// The sockets that the runtime has woken and the shard has not checked yet.
 #[derive(Default)]
-pub(crate) struct News(Mutex<Told>);
+pub(crate) struct ReadyQueue(Mutex<ReadyState>);
 
 #[derive(Default)]
-struct Told {
+struct ReadyState {
     tokens: Vec<Token>,
-    /// The task that waits for more.
+    /// The shard's task, if it is waiting.
     task: Option<Waker>,
 }
 
-/// A socket that the runtime knows.
+/// A socket registered with the runtime.
 struct Socket {
     registered: AsyncFd<Descriptor>,
-    bell: Arc<Bell>,
+    notifier: Arc<SocketWaker>,
     waker: Waker,
     reading: Direction,
     writing: Direction,
-    /// Whether somebody waits for room, or for the connection.
+    /// Whether the driver is waiting for writability, to send or to finish a connect.
     wants_room: bool,
 }
 
-/// What happens to one direction of a socket.
+/// The readiness state of one direction of a socket.
 #[derive(Default)]
 struct Direction {
-    /// The runtime tells of that again and again.
+    /// The direction is closed. tokio reports that on every poll, so it is not polled again.
     ended: bool,
 }
 
-/// Tells that a socket is to be asked.
-struct Bell {
+/// The waker of one socket. It puts the socket's token on the ready queue, at most once until the socket is
+/// checked.
+struct SocketWaker {
     token: Token,
-    rung: AtomicBool,
-    news: Arc<News>,
+    queued: AtomicBool,
+    ready_queue: Arc<ReadyQueue>,
 }
 
-/// A socket that stays open for as long as the runtime has it.
+/// Keeps a socket open for as long as it is registered.
 struct Descriptor(Watched);
 
 impl RuntimePoller {
     pub(crate) fn new() -> Self {
-        Self { sockets: HashMap::new(), early: Vec::new(), runtime: None, news: Arc::default() }
+        Self { sockets: HashMap::new(), deferred: Vec::new(), runtime: None, ready_queue: Arc::default() }
     }
 
-    pub(crate) fn news(&self) -> &Arc<News> {
-        &self.news
+    pub(crate) fn ready_queue(&self) -> &Arc<ReadyQueue> {
+        &self.ready_queue
     }
 
     fn add(&mut self, token: Token, socket: &Watched, runtime: &Handle) -> io::Result<()> {
         let _entered = runtime.enter();
         #[allow(
             deprecated,
-            reason = "its successor has the caller promise that the descriptor stays open, which this one owns"
+            reason = "the replacement asks the caller to keep the descriptor open; Descriptor already owns it"
         )]
         let registered = AsyncFd::new(Descriptor(Arc::clone(socket)))?;
-        let bell = Arc::new(Bell { token, rung: AtomicBool::new(false), news: Arc::clone(&self.news) });
-        let waker = Waker::from(Arc::clone(&bell));
+        let notifier = Arc::new(SocketWaker {
+            token,
+            queued: AtomicBool::new(false),
+            ready_queue: Arc::clone(&self.ready_queue),
+        });
+        let waker = Waker::from(Arc::clone(&notifier));
         let (reading, writing) = <(Direction, Direction)>::default();
-        // It is asked for the first time, and from then on tells by itself.
-        bell.ring();
-        self.sockets.insert(token, Socket { registered, bell, waker, reading, writing, wants_room: true });
+        // Schedule a first check, which registers the waker with the runtime.
+        notifier.notify();
+        self.sockets
+            .insert(token, Socket { registered, notifier, waker, reading, writing, wants_room: true });
         Ok(())
     }
 }
@@ -97,44 +103,44 @@ impl Poller for RuntimePoller {
         if let Some(runtime) = self.runtime.clone() {
             return self.add(token, socket, &runtime);
         }
-        self.early.push((token, Arc::clone(socket)));
+        self.deferred.push((token, Arc::clone(socket)));
         Ok(())
     }
 
     fn want_room(&mut self, token: Token) {
         if let Some(socket) = self.sockets.get_mut(&token) {
             socket.wants_room = true;
-            socket.bell.ring();
+            socket.notifier.notify();
         }
     }
 
     fn deregister(&mut self, token: Token, _: BorrowedFd<'_>) {
         self.sockets.remove(&token);
-        self.early.retain(|(early, _)| *early != token);
+        self.deferred.retain(|(deferred, _)| *deferred != token);
     }
 
     fn wait(&mut self, _: Option<Duration>, ready: &mut Vec<Readiness>) -> io::Result<bool> {
         let runtime = self.runtime.get_or_insert_with(Handle::current);
-        if !self.early.is_empty() {
+        if !self.deferred.is_empty() {
             let runtime = runtime.clone();
-            while let Some((token, socket)) = self.early.last().cloned() {
+            while let Some((token, socket)) = self.deferred.last().cloned() {
                 self.add(token, &socket, &runtime)?;
-                self.early.pop();
+                self.deferred.pop();
             }
         }
-        let mut tokens = self.news.take();
+        let mut tokens = self.ready_queue.take();
         for token in tokens.drain(..) {
             if let Some(socket) = self.sockets.get_mut(&token) {
-                ready.extend(socket.ask()?);
+                ready.extend(socket.take_readiness()?);
             }
         }
-        self.news.give_back(tokens);
+        self.ready_queue.recycle(tokens);
         Ok(false)
     }
 
     fn waker(&self) -> driver::Waker {
-        let news = Arc::clone(&self.news);
-        Arc::new(move || news.wake(None))
+        let ready_queue = Arc::clone(&self.ready_queue);
+        Arc::new(move || ready_queue.wake(None))
     }
 
     fn is_waited_for_elsewhere(&self) -> bool {
@@ -142,16 +148,16 @@ impl Poller for RuntimePoller {
     }
 
     fn has_news(&self) -> bool {
-        !self.early.is_empty() || !self.news.lock().tokens.is_empty()
+        !self.deferred.is_empty() || !self.ready_queue.lock().tokens.is_empty()
     }
 }
 
 impl Socket {
-    /// What it has become ready for. From here on the bell rings for what comes next.
-    fn ask(&mut self) -> io::Result<Option<Readiness>> {
-        self.bell.rung.store(false, Ordering::SeqCst);
+    /// Takes the socket's readiness and re-arms its waker.
+    fn take_readiness(&mut self) -> io::Result<Option<Readiness>> {
+        self.notifier.queued.store(false, Ordering::SeqCst);
         let mut context = Context::from_waker(&self.waker);
-        let readable = self.reading.ask(|| {
+        let readable = self.reading.take_readiness(|| {
             self.registered.poll_read_ready(&mut context).map_ok(|mut guard| {
                 let last = guard.ready().is_read_closed();
                 guard.clear_ready();
@@ -159,7 +165,7 @@ impl Socket {
             })
         })?;
         let writable = self.wants_room
-            && self.writing.ask(|| {
+            && self.writing.take_readiness(|| {
                 self.registered.poll_write_ready(&mut context).map_ok(|mut guard| {
                     let last = guard.ready().is_write_closed();
                     guard.clear_ready();
@@ -167,15 +173,18 @@ impl Socket {
                 })
             })?;
         self.wants_room &= !writable;
-        let told = Readiness { token: self.bell.token, readable, writable, ended: self.reading.ended };
-        Ok((readable || writable).then_some(told))
+        let readiness =
+            Readiness { token: self.notifier.token, readable, writable, ended: self.reading.ended };
+        Ok((readable || writable).then_some(readiness))
     }
 }
 
 impl Direction {
-    /// Takes the readiness that `poll` finds, which says whether it is the last, until there is none and the runtime tells
-    /// of the next. Whether there was some; an error is the end of the runtime.
-    fn ask(&mut self, mut poll: impl FnMut() -> Poll<io::Result<bool>>) -> io::Result<bool> {
+    /// Calls `poll` until it is pending, which registers the waker, and returns whether the direction was
+    /// ready.
+    ///
+    /// `poll` yields whether the direction is closed. An error means that the runtime has shut down.
+    fn take_readiness(&mut self, mut poll: impl FnMut() -> Poll<io::Result<bool>>) -> io::Result<bool> {
         let mut found = false;
         while !self.ended {
             match poll() {
@@ -187,39 +196,39 @@ impl Direction {
     }
 }
 
-impl Bell {
-    fn ring(&self) {
-        if !self.rung.swap(true, Ordering::SeqCst) {
-            self.news.wake(Some(self.token));
+impl SocketWaker {
+    fn notify(&self) {
+        if !self.queued.swap(true, Ordering::SeqCst) {
+            self.ready_queue.wake(Some(self.token));
         }
     }
 }
 
-impl Wake for Bell {
+impl Wake for SocketWaker {
     fn wake(self: Arc<Self>) {
-        self.ring();
+        self.notify();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.ring();
+        self.notify();
     }
 }
 
-impl News {
-    /// Wakes `task`, once, when there is something; what is there already does not count.
-    pub(crate) fn wait_by(&self, task: &Waker) {
-        let mut told = self.lock();
-        match &mut told.task {
+impl ReadyQueue {
+    /// Registers `task` to be woken once, by the next notification. Tokens already queued do not wake it.
+    pub(crate) fn register_task(&self, task: &Waker) {
+        let mut state = self.lock();
+        match &mut state.task {
             Some(waiting) => waiting.clone_from(task),
-            None => told.task = Some(task.clone()),
+            None => state.task = Some(task.clone()),
         }
     }
 
     fn wake(&self, token: Option<Token>) {
-        let mut told = self.lock();
-        told.tokens.extend(token);
-        let task = told.task.take();
-        drop(told);
+        let mut state = self.lock();
+        state.tokens.extend(token);
+        let task = state.task.take();
+        drop(state);
         if let Some(task) = task {
             task.wake();
         }
@@ -229,15 +238,15 @@ impl News {
         std::mem::take(&mut self.lock().tokens)
     }
 
-    /// Keeps the memory of what was taken for what comes next.
-    fn give_back(&self, empty: Vec<Token>) {
-        let mut told = self.lock();
-        if told.tokens.capacity() == 0 {
-            told.tokens = empty;
+    /// Returns the drained vector, so that its allocation is reused.
+    fn recycle(&self, empty: Vec<Token>) {
+        let mut state = self.lock();
+        if state.tokens.capacity() == 0 {
+            state.tokens = empty;
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Told> {
+    fn lock(&self) -> MutexGuard<'_, ReadyState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! A node's shard as a task.
+//! Runs a node's shard as a tokio task.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -13,35 +13,38 @@ use replink_transport::node::{Event, Events, Handle, Node, Shard};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use crate::poller::{News, RuntimePoller};
+use crate::poller::{ReadyQueue, RuntimePoller};
 use crate::timer::Timer;
 
-/// How often in a row a shard that has something to do goes on without letting the other tasks of its thread have
-/// their turn.
-const TURNS_IN_A_ROW: u32 = 8;
+/// The number of consecutive polls after which a busy shard yields to other tasks.
+const POLLS_BEFORE_YIELD: u32 = 8;
 
-/// The longest that is slept at once.
+/// The upper bound of a single sleep.
 const SLEEP_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// What an [`AsyncShard`] moves its bytes with: plain system calls, when the runtime says what is ready.
+/// The driver of an [`AsyncShard`]: non-blocking system calls, with readiness from the runtime.
 pub type RuntimeDriver = PollDriver<RuntimePoller>;
 
-/// Splits the work of `node` into `shards` tasks, at least one. From here on each has to be polled, in whichever runtime.
+/// Starts `node` with `shards` shards, at least one. Each must then be polled, in any runtime.
 ///
-/// The runtime waits for the links itself, so `busy_poll` in `[cluster.link]` has no effect.
+/// The runtime does the waiting, so `cluster.link.busy_poll` has no effect.
 ///
 /// # Errors
 ///
-/// When the process is out of file descriptors or threads, and where `cluster.link.driver` is `"io_uring"`: that needs a thread
-/// which waits for nothing else, and [`Node::into_shards`].
+/// Fails if the process is out of file descriptors or threads, or if `cluster.link.driver` is `"io_uring"`.
+/// That driver needs a dedicated thread; use [`Node::into_shards`] for it.
 pub fn into_shards(node: Node, shards: usize) -> io::Result<Vec<AsyncShard>> {
     let pollers: Vec<_> = (0..shards.max(1)).map(|_| RuntimePoller::new()).collect();
-    let news: Vec<_> = pollers.iter().map(|poller| Arc::clone(poller.news())).collect();
+    let ready_queue: Vec<_> = pollers.iter().map(|poller| Arc::clone(poller.ready_queue())).collect();
     let shards = node.into_shards_by(pollers)?;
-    Ok(shards.into_iter().zip(news).map(|(shard, news)| AsyncShard::new(shard, news)).collect())
+    Ok(shards
+        .into_iter()
+        .zip(ready_queue)
+        .map(|(shard, ready_queue)| AsyncShard::new(shard, ready_queue))
+        .collect())
 }
 
-/// A [`Shard`] that is polled by a task instead of a thread. [`into_shards`] makes it.
+/// A [`Shard`] that a task polls instead of a thread. Create it with [`into_shards`].
 ///
 /// ```no_run
 /// # async fn of(node: replink_transport::node::Node) -> std::io::Result<()> {
@@ -52,47 +55,48 @@ pub fn into_shards(node: Node, shards: usize) -> io::Result<Vec<AsyncShard>> {
 /// # }
 /// ```
 ///
-/// It is a task like any other: of `tokio::spawn`, `spawn_local` or `block_on`, in a runtime of one thread or of several. All of a
-/// node's shards have to be polled. Where each has a thread with a runtime of its own, links on one never wait for those on
-/// another. What other tasks need is the [`Handle`], which may be used on any thread and in any runtime.
+/// It works with `tokio::spawn`, `spawn_local` and `block_on`, in a single-threaded or multi-threaded
+/// runtime. Every shard of a node must be polled. With one thread and runtime per shard, links on one shard
+/// never wait for those on another. Other tasks send through the [`Handle`], which works on any thread and in
+/// any runtime.
 ///
-/// The runtime that polls it first is the one that waits for its links. It has to go on for as long as the shard is polled,
-/// wherever that is.
+/// The shard's sockets are registered with the runtime that polls it first. That runtime must keep running
+/// for as long as the shard is polled, even from elsewhere.
 pub struct AsyncShard {
     shard: Shard<RuntimeDriver>,
-    news: Arc<News>,
+    ready_queue: Arc<ReadyQueue>,
     timer: Timer,
-    turns: u32,
+    consecutive_polls: u32,
 }
 
 impl AsyncShard {
-    fn new(shard: Shard<RuntimeDriver>, news: Arc<News>) -> Self {
-        Self { shard, news, timer: Timer::default(), turns: 0 }
+    fn new(shard: Shard<RuntimeDriver>, ready_queue: Arc<ReadyQueue>) -> Self {
+        Self { shard, ready_queue, timer: Timer::default(), consecutive_polls: 0 }
     }
 
-    /// Waits until there is something to do, does it, and returns what happened. What is not taken of that is there the
-    /// next time.
+    /// Waits for work, performs it, and returns the resulting events. Events that the caller does not take
+    /// are returned by the next call.
     ///
-    /// Who stops waiting loses nothing: this does its work at once when the wait is over.
+    /// Cancel safe: all work happens synchronously after the wait.
     ///
     /// # Errors
     ///
-    /// What the system says of the runtime's poller. It can be polled again.
+    /// Returns an I/O error from the runtime's poller. The shard can be polled again.
     ///
     /// # Panics
     ///
-    /// Outside of a runtime, and in one without input and output (`enable_io`) or time (`enable_time`).
+    /// Panics outside a runtime, or if the runtime lacks I/O (`enable_io`) or a timer (`enable_time`).
     pub async fn poll(&mut self) -> io::Result<Events<'_, RuntimeDriver>> {
         poll_fn(|context| self.poll_due(context)).await;
         self.shard.poll(Some(Duration::ZERO))
     }
 
-    /// Polls until the node is shut down, and has `handle` see all that happens. It runs between all the work of this
-    /// shard: what takes its time belongs into other tasks.
+    /// Polls until the node has shut down, and passes every event to `handle`. The shard does no work while
+    /// `handle` runs, so move slow work to other tasks.
     ///
     /// # Errors
     ///
-    /// As [`AsyncShard::poll`].
+    /// See [`AsyncShard::poll`].
     pub async fn run(&mut self, mut handle: impl FnMut(Event<'_>)) -> io::Result<()> {
         while !self.is_stopped() {
             let mut events = self.poll().await?;
@@ -103,30 +107,30 @@ impl AsyncShard {
         Ok(())
     }
 
-    /// What any thread may use of the node; sends by it go out on this shard's lane.
+    /// Returns a handle to the node for use on any thread. By default it sends on this shard's lane.
     pub fn handle(&self) -> Handle {
         self.shard.handle()
     }
 
-    /// Whether the node has been shut down, and this shard has nothing more to do.
+    /// Returns whether the node has shut down and this shard has finished.
     pub fn is_stopped(&self) -> bool {
         self.shard.is_stopped()
     }
 
-    /// The shard, to look at and to send with.
+    /// Returns the underlying shard, for inspection and sending.
     pub fn shard(&self) -> &Shard<RuntimeDriver> {
         &self.shard
     }
 
-    /// Whether the shard is to be polled.
+    /// Waits until the shard has work.
     fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        // Whatever comes from here on wakes the task, and what there is by then is looked at.
-        self.news.wait_by(context.waker());
+        // Register before checking for work, so that no wake-up is lost.
+        self.ready_queue.register_task(context.waker());
         let timeout = self.shard.timeout();
         if timeout == Some(Duration::ZERO) {
-            return self.take_turn(context);
+            return self.continue_or_yield(context);
         }
-        self.turns = 0;
+        self.consecutive_polls = 0;
         self.shard.wake_when_told(context.waker());
         match timeout {
             Some(timeout) => self.timer.poll(Instant::now() + timeout.min(SLEEP_MAX), context),
@@ -134,14 +138,15 @@ impl AsyncShard {
         }
     }
 
-    /// A shard always may have something to do.
-    fn take_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.turns += 1;
-        if self.turns <= TURNS_IN_A_ROW {
+    /// Lets a busy shard continue, but yields every [`POLLS_BEFORE_YIELD`] polls, because it may never be idle.
+    fn continue_or_yield(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.consecutive_polls += 1;
+        if self.consecutive_polls <= POLLS_BEFORE_YIELD {
             return Poll::Ready(());
         }
-        self.turns = 0;
-        // Not by the waker: the runtime would not look at any socket before a good many turns more.
+        self.consecutive_polls = 0;
+        // `yield_now` makes the runtime poll its sockets first. Waking the task directly would put that off
+        // for many ticks.
         let _ = pin!(yield_now()).poll(context);
         Poll::Pending
     }

@@ -1,4 +1,4 @@
-//! Connections to dial peers over.
+//! Outbound TCP connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,14 +8,14 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::StreamEndpoint;
 
-/// Connects to `address` for [`dial`](crate::dial), as nodes do: from the [source](replink_transport::Endpoint::source) that
-/// the configuration names, which may be the only one that the peer lets in, and so that small frames don't wait for each
-/// other.
+/// Opens a TCP connection to `address` for [`dial`](crate::dial), as a node would. It sets `TCP_NODELAY` and
+/// binds the configured [source address](replink_transport::Endpoint::source), which may be the only one that
+/// the peer allows.
 ///
 /// # Errors
 ///
-/// What the system says; also where `address` is of another family than the source. A socket that has
-/// [met itself](connecting::confirm) counts as refused.
+/// Returns the OS error, including when `address` and the source are of different families. A socket that
+/// [connected to itself](connecting::confirm) is reported as refused.
 pub async fn connect_tcp(endpoint: &StreamEndpoint, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = connecting::socket(address, endpoint.endpoint().source())?;
     socket.set_nonblocking(true)?;

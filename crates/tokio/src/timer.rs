@@ -1,4 +1,4 @@
-//! A timer that is set anew all the time.
+//! A timer for deadlines that are postponed frequently.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -6,13 +6,13 @@ use std::task::{Context, Poll, ready};
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Wakes a task in time. What is waited for mostly is put off long before it is due: so the runtime's timer is only
-/// ever set to an earlier time, or when it is over.
+/// A reusable timer. Most deadlines are postponed long before they expire, so it resets the runtime's timer
+/// only to an earlier time, or after it has fired.
 #[derive(Debug, Default)]
 pub(crate) struct Timer(Option<Pin<Box<Sleep>>>);
 
 impl Timer {
-    /// Whether it is `due`.
+    /// Waits until `due`.
     pub(crate) fn poll(&mut self, due: Instant, context: &mut Context<'_>) -> Poll<()> {
         let sleep = self.0.get_or_insert_with(|| Box::pin(sleep_until(due)));
         if sleep.deadline() > due || sleep.is_elapsed() {

@@ -1,4 +1,4 @@
-//! How a link ends, and why a frame was not sent.
+//! The errors of a [`FramedLink`](crate::FramedLink).
 
 use std::io;
 use std::time::Duration;
@@ -8,46 +8,50 @@ use replink_transport::mesh::Loss;
 use replink_transport::{InboundError, SendError};
 use thiserror::Error;
 
-/// Why nothing more comes on a link.
+/// The reason why a link delivers no more frames.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum LinkEnd {
-    /// The peer left, and has said why (section 4). All that it sent before was received; what was queued here has gone
-    /// out, as far as the peer took it. Its stream has ended as well, or has had `heartbeat_timeout` for that: dropping the
-    /// link destroys nothing that is on its way.
+    /// The peer closed the link gracefully with this reason (section 4).
+    ///
+    /// All of its frames were delivered, and local queued frames were written as far as the peer read them.
+    /// The peer's stream has ended too, or `heartbeat_timeout` has passed, so dropping the link now discards
+    /// no data in flight.
     #[error("peer left: {0}")]
     Left(GoodbyeReason),
-    /// The connection ended without a goodbye (section 4: the peer has been lost). A peer of version 1 has none to say.
+    /// The connection ended without a goodbye, so the peer counts as lost (section 4). Version 1 peers always
+    /// end this way.
     #[error("peer closed the connection without a goodbye")]
     Closed,
     /// The connection ended in the middle of a frame.
     #[error("peer closed the connection in the middle of a frame")]
     Truncated,
-    /// Nothing was heard for `heartbeat_timeout`, though the peer was pinged.
+    /// The peer was pinged but stayed silent for `heartbeat_timeout`.
     #[error("{}", Loss::Silent(*.0))]
     Silent(Duration),
-    /// This end left, and the peer did not say goodbye within `heartbeat_timeout`.
+    /// This end began to close, and the peer's goodbye did not arrive within `heartbeat_timeout`.
     #[error("peer did not answer our goodbye within {0:?}")]
     Unanswered(Duration),
-    /// The peer broke the protocol, and was told so; or it refused us late ([H-9](crate::transport::protocol#h-9)).
+    /// The peer violated the protocol and was sent a goodbye, or it sent a late reject
+    /// ([H-9](crate::transport::protocol#h-9)).
     #[error(transparent)]
     Violation(#[from] InboundError),
     /// The connection failed.
     #[error("connection failed: {0}")]
     Io(#[from] io::Error),
-    /// The end of this link was told before.
-    #[error("the link is over")]
+    /// An earlier call already returned the reason.
+    #[error("the link has already ended")]
     Over,
 }
 
-/// Why a frame was not sent.
+/// The reason why a frame was not sent.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum SendFailure {
-    /// The link takes no such frame, none now, or none any more. Here it is again.
+    /// The frame is invalid, the queue is full, or the link is closing. The error returns the frame.
     #[error(transparent)]
     Refused(#[from] SendError),
-    /// The connection failed; what was queued is lost with it.
+    /// The connection failed, and the queued frames are lost.
     #[error("connection failed while sending: {0}")]
     Failed(io::ErrorKind),
 }

@@ -1,11 +1,15 @@
-//! A link over any stream.
+//! [`FramedLink`]: an established link over an async stream.
+//!
+//! The link has no task of its own; its methods do all I/O. Each direction has its own state, [`ReceiveState`]
+//! and [`SendState`]. `poll_frame` drives the receive side and also writes, so that pongs and queued frames go
+//! out. `poll_outgoing` drives the send side.
 
 mod as_stream;
 mod end;
-mod heart;
+mod heartbeat;
 mod receiving;
 mod sending;
-mod tasks;
+mod wakers;
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,18 +22,19 @@ use replink_transport::memory::FrameMemory;
 use replink_transport::{Inbound, Lack, Outbound, OutboundLimits};
 
 use crate::StreamEndpoint;
-use heart::Heart;
-use receiving::Receiving;
-use sending::Sending;
-use tasks::Tasks;
+use heartbeat::Heartbeat;
+use receiving::ReceiveState;
+use sending::SendState;
+use wakers::TaskWakers;
 
 pub use end::{LinkEnd, SendFailure};
 
-/// A link over a stream, whose peer is proved: frames in both directions.
+/// An authenticated link that sends and receives frames over a stream.
 ///
-/// It is a [`Stream`](futures_core::Stream) of frames and a [`Sink`](futures_sink::Sink) for them, and has the same as
-/// methods: [`receive`](Self::receive) lends a frame where it lies, [`next`](Self::next) gives one to keep;
-/// [`queue`](Self::queue) is for several frames that go out together, [`send`](Self::send) waits until one is written.
+/// It implements [`Stream`](futures_core::Stream) and [`Sink`](futures_sink::Sink), and has equivalent
+/// methods. [`receive`](Self::receive) borrows a frame from the receive buffer, and [`next`](Self::next)
+/// returns an owned one. [`queue`](Self::queue) batches frames, and [`send`](Self::send) waits until a frame
+/// is written.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -61,46 +66,54 @@ pub use end::{LinkEnd, SendFailure};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// **It has to be waited for.** It does all its work in its own methods: whoever waits for frames also has the pings of
-/// the peer answered, what was queued written, and the peer pinged each `heartbeat_interval`. Nobody does that
-/// meanwhile where a link is not waited for, and a peer that is not answered for its `heartbeat_timeout` ends the link.
-/// So have [`receive`](Self::receive) or [`next`](Self::next) under way all the time. In two tasks, one for each
-/// direction, it goes by the `split` of `futures_util`.
+/// # Keep it polled
 ///
-/// **Who pings.** Both ends, as nodes do; only where `heartbeat_interval` is zero this end does not, but while a frame
-/// is arriving ([C-2](crate::transport::protocol#c-2)). A link on which nothing is heard for `heartbeat_timeout` ends
-/// with [`LinkEnd::Silent`]. Where there are no heartbeats, and on links of version 1, only the stream can find out
-/// that the peer's machine is gone: of a socket that is `SO_KEEPALIVE`.
+/// The link spawns no task. It answers pings, sends its own every `heartbeat_interval`, and writes queued
+/// frames only while [`receive`](Self::receive) or [`next`](Self::next) is being awaited. A peer that gets no
+/// answer for its `heartbeat_timeout` closes the link, so always keep one of the two running. To use one task
+/// per direction, use `split` from `futures_util`.
 ///
-/// **Cancelling.** Whoever stops waiting loses no frame that has come, and none that was queued: what was begun goes on
-/// with the next call. A frame that [`send`](Self::send) was given is queued as a whole, or not at all.
+/// # Heartbeats
+///
+/// Both ends ping, as nodes do. If `heartbeat_interval` is zero, this end pings only while a frame is
+/// arriving ([C-2](crate::transport::protocol#c-2)). A link whose peer is silent for `heartbeat_timeout` ends
+/// with [`LinkEnd::Silent`]. Without heartbeats, and on version 1 links, only the stream can detect a dead
+/// peer; on a socket, enable `SO_KEEPALIVE`.
+///
+/// # Cancel safety
+///
+/// Dropping a future loses no received or queued frame, and the next call resumes any partial I/O. A frame
+/// passed to [`send`](Self::send) is queued whole or not at all.
 pub struct FramedLink<S> {
     stream: S,
     inbound: Inbound,
     outbound: Outbound,
     limits: OutboundLimits,
-    receiving: Receiving,
-    sending: Sending,
-    /// A frame that was taken though the queue was full, of which a sink knows only then.
-    kept_back: Option<(GenericHeader, Bytes)>,
-    /// Where the stream may have collected something that it has not let go: how many frames have their end in that.
+    receive_state: ReceiveState,
+    send_state: SendState,
+    /// One frame accepted beyond the queue's limit. `ready` promises capacity before the frame's size is
+    /// known.
+    overflow: Option<(GenericHeader, Bytes)>,
+    /// `Some` if the stream may have buffered bytes since its last flush. Holds the number of frames that end
+    /// in those bytes.
     unflushed: Option<usize>,
-    tasks: Arc<Tasks>,
-    writer: Waker,
-    heart: Heart,
-    /// Whether frames have come or gone since the last control frame.
-    busy: bool,
-    /// Whether none have for so long that no memory is kept for them.
-    quiet: bool,
-    /// How many frames were found, or found again, at the rate of a small counter.
-    found: u8,
+    wakers: Arc<TaskWakers>,
+    write_waker: Waker,
+    heartbeat: Heartbeat,
+    /// Whether any frame was sent or received since the last control frame arrived.
+    active: bool,
+    /// Whether the link is idle and has released its receive buffer.
+    idle: bool,
+    /// A wrapping count of received frames, used to read the clock only on every few.
+    frame_count: u8,
     lack: Option<Lack>,
     cluster: ClusterId,
 }
 
 impl<S> FramedLink<S> {
-    /// A link of what a handshake has made, which may have been driven by something else. `inside_tls` is whether it was
-    /// bound to a TLS session. What `endpoint` would have had the link have, and it has not, is warned of.
+    /// Creates a link from a completed handshake, which the caller may have driven itself. `inside_tls` is
+    /// whether the handshake was bound to a TLS session. Logs a warning if the link lacks protection that
+    /// `endpoint` prefers.
     pub fn opened(link: Authenticated<S>, endpoint: &StreamEndpoint, inside_tls: bool) -> Self {
         let peer = *link.peer();
         let StreamEndpoint { endpoint: handshakes, .. } = endpoint;
@@ -112,53 +125,53 @@ impl<S> FramedLink<S> {
         let cluster = session.cluster();
         let (receiving, sending) = session.split();
         let limits = handshakes.outbound_limits();
-        let tasks = Arc::<Tasks>::default();
+        let wakers = Arc::<TaskWakers>::default();
         Self {
             stream,
             inbound: Inbound::new(receiving, limits.frame_size),
             outbound: Outbound::new(sending, limits),
             limits,
-            receiving: Receiving::Open,
-            sending: Sending::Open,
-            kept_back: None,
+            receive_state: ReceiveState::Open,
+            send_state: SendState::Open,
+            overflow: None,
             unflushed: None,
-            writer: Waker::from(Arc::clone(&tasks)),
-            tasks,
-            heart: Heart::new(endpoint, peer.version),
-            busy: false,
-            quiet: false,
-            found: 0,
+            write_waker: Waker::from(Arc::clone(&wakers)),
+            wakers,
+            heartbeat: Heartbeat::new(endpoint, peer.version),
+            active: false,
+            idle: false,
+            frame_count: 0,
             lack,
             cluster,
         }
     }
 
-    /// The same, with frames received into memory of the embedder's. To be said before anything is received.
+    /// Receives frames into memory that the embedder provides. Call this before receiving anything.
     pub fn with_memory(self, memory: Arc<dyn FrameMemory>) -> Self {
         Self { inbound: self.inbound.with_memory(memory), ..self }
     }
 
-    /// Who is at the other end, and what the handshake agreed on.
+    /// Returns the peer and the negotiated parameters.
     pub fn peer(&self) -> &Peer {
         self.inbound.peer()
     }
 
-    /// The cluster that every frame must name ([F-3](crate::transport::protocol#f-3)).
+    /// Returns the cluster id that every frame must carry ([F-3](crate::transport::protocol#f-3)).
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Whether what it carries is encrypted and proved (section 5).
+    /// Returns whether the link's traffic is encrypted and authenticated (section 5).
     pub fn is_sealed(&self) -> bool {
         self.peer().flags.contains(Flags::SEALED)
     }
 
-    /// What it has not that this end would have had it have, because the peer has it off.
+    /// Returns the protection that this end prefers but the peer has disabled, if any.
     pub fn lack(&self) -> Option<Lack> {
         self.lack
     }
 
-    /// The stream, to look at.
+    /// Returns the underlying stream.
     pub fn stream(&self) -> &S {
         &self.stream
     }

@@ -13,63 +13,63 @@ use replink_transport::{Admitted, Found, InboundError, OwnedFrame, Received};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use super::heart::Due;
-use super::sending::{By, Sending};
+use super::heartbeat::Due;
+use super::sending::{Caller, SendState};
 use super::{FramedLink, LinkEnd};
 
-/// What is read at once of a link that holds no memory, in bytes: a ping and a pong.
-const QUIET_READ: usize = 1024;
+/// The size of the stack buffer for reads on an idle link, which holds no receive buffer. It fits a few
+/// control frames.
+const IDLE_READ_LEN: usize = 1024;
 
-/// At each so many-th frame it is looked whether a ping is due: a look takes as long as a tenth of a small frame.
-const LOOK_AT_CLOCK: u8 = 4;
+/// The number of frames between two checks for a due ping. Reading the clock costs about a tenth as much as a
+/// small frame.
+const PING_CHECK_FRAMES: u8 = 4;
 
-/// How far the peer's direction is.
-pub(super) enum Receiving {
+/// The state of the receive side.
+pub(super) enum ReceiveState {
     Open,
-    /// The peer has said its last. What waits here goes out, and our goodbye; then its stream is read to the end. It may
-    /// have closing words of its own, as TLS has, and a socket that is closed while they lie unread destroys what is on
-    /// its way to the peer. All that has so long.
+    /// The peer's goodbye has arrived. Until `until`, the link writes its queued frames and its own goodbye,
+    /// then reads the stream to its end. The stream may have trailing bytes, such as a TLS `close_notify`,
+    /// and closing a socket with unread bytes resets it and discards unsent data.
     Left {
         reason: GoodbyeReason,
         until: Instant,
         discarded: usize,
     },
-    /// The peer is told that it is at fault. What it sends is thrown away, so that nothing destroys that on its way.
-    AtFault {
+    /// The peer violated the protocol and is being sent a goodbye. Its input is discarded, so that a reset
+    /// does not destroy the goodbye.
+    Violation {
         error: InboundError,
         until: Instant,
         discarded: usize,
     },
-    /// The end was told.
-    Over,
+    /// The link's end has been returned to the caller.
+    Ended,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
-    /// Waits for the next frame, and lends it where it lies.
+    /// Waits for the next frame and borrows it from the receive buffer. Cancel safe.
     ///
-    /// Whoever stops waiting loses nothing.
-    ///
-    /// The peer hears of this end while it is asked for frames, also where many have come at once. Work on a single one that
-    /// takes longer than a sixth of `heartbeat_timeout` belongs into a task of its own: the peer would take this end for dead.
+    /// The link keeps pinging the peer while the caller works through a backlog, but only from within this
+    /// method. Move work on one frame that takes longer than a sixth of `heartbeat_timeout` to another task,
+    /// or the peer may consider this end dead.
     ///
     /// # Errors
     ///
-    /// [`LinkEnd`]: there is no further frame. What was told once is [`LinkEnd::Over`] from then on.
+    /// Returns a [`LinkEnd`] when there are no more frames. Later calls return [`LinkEnd::Over`].
     pub async fn receive(&mut self) -> Result<Admitted<'_>, LinkEnd> {
-        poll_fn(|context| self.poll_found(context)).await?;
+        poll_fn(|context| self.poll_frame(context)).await?;
         match self.inbound.take() {
             Some(Received::Frame(frame)) => Ok(frame),
-            _ => Err(LinkEnd::Over), // it was found just now
+            _ => Err(LinkEnd::Over), // Unreachable: `poll_frame` just found a frame.
         }
     }
 
-    /// Waits for the next frame, and gives it to keep; `None` once the end was told.
-    ///
-    /// Whoever stops waiting loses nothing.
+    /// Waits for the next frame and returns it as an owned value. Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`LinkEnd`]: there is no further frame.
+    /// Yields a [`LinkEnd`] once when there are no more frames. Later calls return `None`.
     pub async fn next(&mut self) -> Option<Result<OwnedFrame, LinkEnd>> {
         match self.receive().await {
             Err(LinkEnd::Over) => None,
@@ -77,17 +77,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
         }
     }
 
-    /// Leaves, and waits for the peer's goodbye ([C-3](crate::transport::protocol#c-3)). What was queued goes out
-    /// before; frames that still come are thrown away. Who wants them leaves by [`FramedLink::leave`], and receives
-    /// until the end.
+    /// Closes the link gracefully and waits for the peer's goodbye, for at most `heartbeat_timeout`
+    /// ([C-3](crate::transport::protocol#c-3)).
+    ///
+    /// Queued frames are sent first. Frames that still arrive are discarded; to get them, call
+    /// [`FramedLink::leave`] and receive until the link ends.
     ///
     /// # Errors
     ///
-    /// How the link ended, if not in peace: what was queued may have been lost.
+    /// Returns the [`LinkEnd`] if the close was not graceful. Queued frames may then have been lost.
     pub async fn close(mut self) -> Result<(), LinkEnd> {
         let version = self.peer().version;
         self.leave(GoodbyeReason::SHUTDOWN);
-        let says_goodbye = version == Version::V2 && !matches!(self.sending, Sending::Failed { .. });
+        let says_goodbye = version == Version::V2 && !matches!(self.send_state, SendState::Failed { .. });
         let end = loop {
             if let Err(end) = self.receive().await {
                 break end;
@@ -95,45 +97,45 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
         };
         match end {
             LinkEnd::Left(_) | LinkEnd::Over => {}
-            // It has no goodbye (H-13).
+            // H-13: version 1 has no goodbye.
             LinkEnd::Closed if version == Version::V1 => {}
             end => return Err(end),
         }
-        // Of what still waits the goodbye alone is of no use to anybody.
+        // An unsent goodbye is harmless. Any other unsent frame is a loss.
         let waiting = self.outbound.queued_frames() + self.unflushed.unwrap_or(0);
-        if self.kept_back.is_some() || waiting > usize::from(says_goodbye) {
+        if self.overflow.is_some() || waiting > usize::from(says_goodbye) {
             return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
         }
         Ok(())
     }
 
-    /// Whether a frame has come, which is found then.
-    pub(super) fn poll_found(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkEnd>> {
+    /// Drives the link until `inbound` holds a complete application frame, or the link ends.
+    pub(super) fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkEnd>> {
         loop {
-            match self.receiving {
-                Receiving::Open => {}
-                Receiving::Left { reason, until, .. } => {
-                    ready!(self.poll_last_words(until, context));
+            match self.receive_state {
+                ReceiveState::Open => {}
+                ReceiveState::Left { reason, until, .. } => {
+                    ready!(self.poll_goodbye_sent(until, context));
                     ready!(self.poll_discard(until, context));
                     return self.end(LinkEnd::Left(reason));
                 }
-                Receiving::AtFault { error, until, .. } => {
+                ReceiveState::Violation { error, until, .. } => {
                     ready!(self.poll_discard(until, context));
                     return self.end(error.into());
                 }
-                Receiving::Over => return Poll::Ready(Err(LinkEnd::Over)),
+                ReceiveState::Ended => return Poll::Ready(Err(LinkEnd::Over)),
             }
             match self.inbound.find() {
                 Ok(Some(Found::Frame(_))) => {
-                    self.busy = true;
-                    self.found = self.found.wrapping_add(1);
-                    if self.found.is_multiple_of(LOOK_AT_CLOCK) {
-                        self.show_life(context);
+                    self.active = true;
+                    self.frame_count = self.frame_count.wrapping_add(1);
+                    if self.frame_count.is_multiple_of(PING_CHECK_FRAMES) {
+                        self.ping_if_due(context);
                     }
                     return Poll::Ready(Ok(()));
                 }
-                Ok(Some(Found::Control)) => self.take_control(),
-                Ok(None) => match self.poll_exchange(context) {
+                Ok(Some(Found::Control)) => self.handle_control(),
+                Ok(None) => match self.poll_write_then_read(context) {
                     Poll::Ready(Ok(0)) if self.inbound.is_at_frame_boundary() => {
                         return self.end(LinkEnd::Closed);
                     }
@@ -147,97 +149,97 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
                     }
                 },
                 Err(error @ InboundError::LateReject(_)) => return self.end(error.into()), // H-9
-                Err(error) => self.find_fault(error),
+                Err(error) => self.close_for_violation(error),
             }
         }
     }
 
-    /// Frames lie there, and the embedder may take its time with each: nothing is read meanwhile, and the peer's pings lie
-    /// behind them. So it is sent one, and with it what waits.
-    fn show_life(&mut self, context: &Context<'_>) {
-        if matches!(self.sending, Sending::Open) && self.heart.take_ping() {
+    /// Sends a due ping, and any queued frames, while the caller works through buffered frames. Nothing is
+    /// read meanwhile, so the peer's pings go unanswered.
+    fn ping_if_due(&mut self, context: &Context<'_>) {
+        if matches!(self.send_state, SendState::Open) && self.heartbeat.take_ping() {
             self.outbound.ping();
-            self.tasks.set_receiver(context.waker());
-            // That it failed shows in the state, and the peer may have said why.
-            let _ = self.poll_outgoing(By::Receiver);
+            self.wakers.set_receiver(context.waker());
+            // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
+            let _ = self.poll_outgoing(Caller::Receiver);
         }
     }
 
-    /// Nothing more comes.
+    /// Ends both directions and wakes the sending task.
     fn end(&mut self, end: LinkEnd) -> Poll<Result<(), LinkEnd>> {
-        self.receiving = Receiving::Over;
-        if matches!(self.sending, Sending::Open | Sending::Leaving { .. }) {
+        self.receive_state = ReceiveState::Ended;
+        if matches!(self.send_state, SendState::Open | SendState::Leaving { .. }) {
             let kind = match &end {
                 LinkEnd::Io(error) => error.kind(),
                 _ => io::ErrorKind::NotConnected,
             };
-            self.sending = Sending::Failed { kind, until: Instant::now() };
+            self.send_state = SendState::Failed { kind, until: Instant::now() };
         }
-        self.tasks.wake_sender();
+        self.wakers.wake_sender();
         Poll::Ready(Err(end))
     }
 
-    /// C-3: the peer is told.
-    fn find_fault(&mut self, error: InboundError) {
+    /// C-3: sends the peer a goodbye that names its violation.
+    fn close_for_violation(&mut self, error: InboundError) {
         let until = Instant::now() + LINGER_TIME_MAX;
         if let Some(owed) = DownReason::Lost(Loss::Violation(error)).owed() {
             self.leave(owed);
         }
-        self.receiving = Receiving::AtFault { error, until, discarded: 0 };
+        self.receive_state = ReceiveState::Violation { error, until, discarded: 0 };
     }
 
-    fn take_control(&mut self) {
+    fn handle_control(&mut self) {
         let Some(Received::Control(control)) = self.inbound.take() else { return };
-        if !std::mem::take(&mut self.busy) {
+        if !std::mem::take(&mut self.active) {
             self.inbound.relax();
             self.outbound.relax();
-            self.quiet = self.inbound.holds_nothing();
+            self.idle = self.inbound.holds_nothing();
         }
         match control {
             ControlMessage::Ping { counter } => {
-                if let Sending::Open = self.sending {
+                if let SendState::Open = self.send_state {
                     self.outbound.pong(counter);
                 }
             }
             ControlMessage::Pong { .. } => {}
             ControlMessage::Goodbye(reason) => {
                 self.leave(reason);
-                let until = Instant::now() + self.heart.leave_max();
-                self.receiving = Receiving::Left { reason, until, discarded: 0 };
+                let until = Instant::now() + self.heartbeat.leave_max();
+                self.receive_state = ReceiveState::Left { reason, until, discarded: 0 };
             }
         }
     }
 
-    /// Reads, and before that writes what waits. Where something always comes there is no other time for it, and the peer
-    /// takes for dead who does not answer its pings.
-    fn poll_exchange(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    /// Writes pending output, then reads. Under constant inbound traffic this is the only chance to write,
+    /// and the peer closes a link that does not answer its pings.
+    fn poll_write_then_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if !self.outbound.is_empty()
             || self.unflushed.is_some()
-            || matches!(self.sending, Sending::Leaving { .. })
+            || matches!(self.send_state, SendState::Leaving { .. })
         {
-            self.tasks.set_receiver(context.waker());
-            // That it failed shows in the state, and the peer may have said why.
-            let _ = self.poll_outgoing(By::Receiver);
+            self.wakers.set_receiver(context.waker());
+            // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
+            let _ = self.poll_outgoing(Caller::Receiver);
         }
         self.poll_read(context)
     }
 
-    /// Reads straight to where it stays.
+    /// Reads once, directly into the receive buffer unless the link is idle.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let stream = Pin::new(&mut self.stream);
-        if self.quiet {
-            let mut bytes = [0; QUIET_READ];
+        if self.idle {
+            let mut bytes = [0; IDLE_READ_LEN];
             let mut buffer = ReadBuf::new(&mut bytes);
             ready!(stream.poll_read(context, &mut buffer))?;
-            self.quiet = false;
+            self.idle = false;
             let taken = self.inbound.push(buffer.filled());
-            debug_assert_eq!(taken, buffer.filled().len(), "there was nothing in it");
+            debug_assert_eq!(taken, buffer.filled().len(), "an empty receive buffer takes a whole idle read");
             return Poll::Ready(Ok(taken));
         }
         let [body, ahead] = self.inbound.room();
         let room = if body.is_empty() { ahead } else { body };
         if room.is_empty() {
-            // A read without room gives 0, which would pass for the end of the stream.
+            // A read into an empty buffer returns 0, which would look like the end of the stream.
             return Poll::Ready(Err(io::ErrorKind::ResourceBusy.into()));
         }
         let mut buffer = ReadBuf::new(room);
@@ -247,52 +249,53 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
         Poll::Ready(Ok(received))
     }
 
-    /// There is nothing to read. What waits is written meanwhile, and the peer is asked whether it is there.
+    /// Runs when there is nothing to read: writes pending output, pings the peer, and waits for the next
+    /// deadline.
     fn poll_idle(&mut self, context: &mut Context<'_>) -> Poll<LinkEnd> {
-        self.tasks.set_receiver(context.waker());
-        let (life, arriving) = (self.inbound.take_life(), !self.inbound.is_at_frame_boundary());
+        self.wakers.set_receiver(context.waker());
+        let (saw_activity, mid_frame) = (self.inbound.take_life(), !self.inbound.is_at_frame_boundary());
         loop {
-            // That it failed shows in the state, and the peer may have said why.
-            let _ = self.poll_outgoing(By::Receiver);
-            match self.sending {
-                Sending::Open => match ready!(self.heart.poll(life, arriving, context)) {
+            // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
+            let _ = self.poll_outgoing(Caller::Receiver);
+            match self.send_state {
+                SendState::Open => match ready!(self.heartbeat.poll(saw_activity, mid_frame, context)) {
                     Due::Ping => {
                         self.outbound.ping();
                     }
                     Due::Silent(silence) => return Poll::Ready(LinkEnd::Silent(silence)),
                 },
-                Sending::Leaving { until, .. } | Sending::Finished { until } => {
-                    ready!(self.heart.poll_until(until, context));
-                    return Poll::Ready(LinkEnd::Unanswered(self.heart.leave_max()));
+                SendState::Leaving { until, .. } | SendState::Finished { until } => {
+                    ready!(self.heartbeat.poll_until(until, context));
+                    return Poll::Ready(LinkEnd::Unanswered(self.heartbeat.leave_max()));
                 }
-                Sending::Failed { kind, until } => {
-                    ready!(self.heart.poll_until(until, context));
+                SendState::Failed { kind, until } => {
+                    ready!(self.heartbeat.poll_until(until, context));
                     return Poll::Ready(LinkEnd::Io(kind.into()));
                 }
             }
         }
     }
 
-    /// Whether our last words are out, or can't be any more.
-    fn poll_last_words(&mut self, until: Instant, context: &mut Context<'_>) -> Poll<()> {
-        self.tasks.set_receiver(context.waker());
-        if self.poll_outgoing(By::Receiver).is_ready() {
+    /// Waits until the queued frames and our goodbye are written, writing has failed, or `until` has passed.
+    fn poll_goodbye_sent(&mut self, until: Instant, context: &mut Context<'_>) -> Poll<()> {
+        self.wakers.set_receiver(context.waker());
+        if self.poll_outgoing(Caller::Receiver).is_ready() {
             return Poll::Ready(());
         }
-        self.heart.poll_until(until, context)
+        self.heartbeat.poll_until(until, context)
     }
 
-    /// Throws away what comes, until the peer ends its direction, has had its time, or has sent too much.
+    /// Discards input until the stream ends, `until` passes, or [`LINGER_BYTES_MAX`] bytes are read.
     fn poll_discard(&mut self, until: Instant, context: &mut Context<'_>) -> Poll<()> {
-        self.tasks.set_receiver(context.waker());
-        let _ = self.poll_outgoing(By::Receiver);
-        let mut bytes = [0; QUIET_READ];
-        while let Receiving::Left { discarded, .. } | Receiving::AtFault { discarded, .. } =
-            &mut self.receiving
+        self.wakers.set_receiver(context.waker());
+        let _ = self.poll_outgoing(Caller::Receiver);
+        let mut bytes = [0; IDLE_READ_LEN];
+        while let ReceiveState::Left { discarded, .. } | ReceiveState::Violation { discarded, .. } =
+            &mut self.receive_state
         {
             let mut buffer = ReadBuf::new(&mut bytes);
             match Pin::new(&mut self.stream).poll_read(context, &mut buffer) {
-                Poll::Pending => return self.heart.poll_until(until, context),
+                Poll::Pending => return self.heartbeat.poll_until(until, context),
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() && *discarded < LINGER_BYTES_MAX => {
                     *discarded += buffer.filled().len();
                 }

@@ -14,55 +14,56 @@ use tokio::time::Instant;
 
 use super::{FramedLink, SendFailure};
 
-/// Pieces that are written at once.
+/// The maximum number of slices in one vectored write.
 const SLICES: usize = 64;
 
-/// How far our direction is.
-pub(super) enum Sending {
+/// The state of the send side.
+pub(super) enum SendState {
     Open,
-    /// What waits goes out, then the goodbye, if it is not queued yet, and then the end of the stream. The peer has so
-    /// long to answer.
+    /// The link is closing: it writes the queued frames, then the goodbye, then shuts the stream down.
+    /// `goodbye` is `None` once it is queued. The peer must answer by `until`.
     Leaving {
         goodbye: Option<GoodbyeReason>,
         until: Instant,
     },
+    /// Everything is written and the stream is shut down. The peer must answer by `until`.
     Finished {
         until: Instant,
     },
-    /// The connection takes nothing more. What the peer has sent may still come, for so long.
+    /// Writing has failed. The peer's frames are still delivered until `until`.
     Failed {
         kind: io::ErrorKind,
         until: Instant,
     },
 }
 
-/// Who has something written.
+/// The task that is driving the writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum By {
+pub(super) enum Caller {
     Receiver,
     Sender,
 }
 
 impl<S> FramedLink<S> {
-    /// Queues a frame so that it goes out with others: by [`flush`](Self::flush), or at the latest when the link is
-    /// waited for, as it is in [`receive`](Self::receive).
+    /// Queues a frame without writing it, so that frames are batched. It is written by
+    /// [`flush`](Self::flush), or during the next [`receive`](Self::receive).
     ///
     /// # Errors
     ///
-    /// [`SendFailure::Refused`] gives the frame back, with [`SendCause::Backpressure`] where the queue is full:
-    /// [`ready`](Self::ready) waits for room, and then one frame is taken however large it is.
+    /// Returns [`SendFailure::Refused`] with the frame. If the cause is [`SendCause::Backpressure`], the
+    /// queue is full: await [`ready`](Self::ready), after which one frame of any valid size is accepted.
     pub fn queue(&mut self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendFailure> {
         let body = body.into();
-        let cause = match self.sending {
-            Sending::Open => {
-                self.queue_kept_back();
-                if self.kept_back.is_none() {
-                    let has_room = self.has_room();
-                    self.busy = true;
+        let cause = match self.send_state {
+            SendState::Open => {
+                self.queue_overflow();
+                if self.overflow.is_none() {
+                    let has_capacity = self.has_capacity();
+                    self.active = true;
                     return match self.outbound.push(header, body) {
-                        // `ready` has promised room, and could not know of how much.
-                        Err(full) if has_room && full.is_backpressure() => {
-                            self.kept_back = Some(full.into_frame());
+                        // `ready` promised capacity without knowing the frame's size.
+                        Err(full) if has_capacity && full.is_backpressure() => {
+                            self.overflow = Some(full.into_frame());
                             Ok(())
                         }
                         pushed => Ok(pushed?),
@@ -71,142 +72,150 @@ impl<S> FramedLink<S> {
                 let (frames, bytes) = (self.outbound.queued_frames(), self.outbound.queued_bytes());
                 SendCause::Backpressure { frames, bytes }
             }
-            Sending::Leaving { .. } | Sending::Finished { .. } => SendCause::Leaving,
-            Sending::Failed { kind, .. } => SendCause::Failed(kind),
+            SendState::Leaving { .. } | SendState::Finished { .. } => SendCause::Leaving,
+            SendState::Failed { kind, .. } => SendCause::Failed(kind),
         };
         Err(SendError::new(*header, body, cause).into())
     }
 
-    /// Begins to leave ([C-3](crate::transport::protocol#c-3)): what was queued goes out, then a goodbye with this
-    /// reason, and nothing behind it. What the peer still sends comes until its own goodbye, so go on receiving until
-    /// the link ends.
+    /// Begins a graceful close ([C-3](crate::transport::protocol#c-3)). The link sends its queued frames and
+    /// then a goodbye with `reason`, and accepts no more frames.
+    ///
+    /// The peer's frames keep arriving until its own goodbye, so keep receiving until the link ends.
     pub fn leave(&mut self, reason: GoodbyeReason) {
-        if let Sending::Open = self.sending {
-            let until = Instant::now() + self.heart.leave_max();
-            self.sending = Sending::Leaving { goodbye: Some(reason), until };
-            self.writer.wake_by_ref(); // who waits for frames waits no longer than that
+        if let SendState::Open = self.send_state {
+            let until = Instant::now() + self.heartbeat.leave_max();
+            self.send_state = SendState::Leaving { goodbye: Some(reason), until };
+            self.write_waker.wake_by_ref(); // Waiting tasks must pick up the new deadline.
         }
     }
 
-    /// Takes a frame though the queue may be full: a sink is not asked before how large it is.
-    pub(super) fn take(&mut self, header: &GenericHeader, body: Bytes) -> Result<(), SendFailure> {
+    /// Queues a frame, using the overflow slot if the queue is full. A `Sink` reports readiness before it
+    /// knows the frame's size.
+    pub(super) fn queue_or_overflow(
+        &mut self,
+        header: &GenericHeader,
+        body: Bytes,
+    ) -> Result<(), SendFailure> {
         match self.queue(header, body) {
             Err(SendFailure::Refused(full))
-                if matches!(full.cause(), SendCause::Backpressure { .. }) && self.kept_back.is_none() =>
+                if matches!(full.cause(), SendCause::Backpressure { .. }) && self.overflow.is_none() =>
             {
-                self.kept_back = Some(full.into_frame());
+                self.overflow = Some(full.into_frame());
                 Ok(())
             }
             result => result,
         }
     }
 
-    /// Queues the frame that was taken though the queue was full, if it has room by now.
-    fn queue_kept_back(&mut self) {
-        if let Some((header, body)) = self.kept_back.take()
+    /// Moves the overflow frame into the queue, if it fits by now.
+    fn queue_overflow(&mut self) {
+        if let Some((header, body)) = self.overflow.take()
             && let Err(refused) = self.outbound.push(&header, body)
         {
-            self.kept_back = Some(refused.into_frame());
+            self.overflow = Some(refused.into_frame());
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         let (limits, outbound) = (&self.limits, &self.outbound);
         let few = outbound.queued_frames() < limits.queue_frames as usize;
-        self.kept_back.is_none()
+        self.overflow.is_none()
             && (outbound.is_empty() || few && outbound.queued_bytes() < limits.queue_bytes)
     }
 
     fn failed(&self) -> Option<SendFailure> {
-        match self.sending {
-            Sending::Failed { kind, .. } => Some(SendFailure::Failed(kind)),
+        match self.send_state {
+            SendState::Failed { kind, .. } => Some(SendFailure::Failed(kind)),
             _ => None,
         }
     }
 }
 
 impl<S: AsyncWrite + Unpin> FramedLink<S> {
-    /// Waits until there is room for a frame. Whoever stops waiting loses nothing.
+    /// Waits until the queue can take a frame. Cancel safe.
     ///
-    /// Like [`send`](Self::send) and [`flush`](Self::flush) this takes nothing from the peer: two ends that send each other
-    /// more than the streams between them hold, and receive only then, wait for each other without end. Another task has to
-    /// receive meanwhile.
+    /// Like [`send`](Self::send) and [`flush`](Self::flush), this does not read. Two ends that both send more
+    /// than the streams can buffer before they receive will deadlock, so receive in another task.
     ///
     /// # Errors
     ///
-    /// [`SendFailure::Failed`]. A link that is being left is ready to refuse.
+    /// Returns [`SendFailure::Failed`] if the connection failed. On a closing link this may succeed, and
+    /// `queue` then refuses the frame.
     pub async fn ready(&mut self) -> Result<(), SendFailure> {
-        poll_fn(|context| self.poll_room(context)).await
+        poll_fn(|context| self.poll_capacity(context)).await
     }
 
-    /// Sends a frame, and all that was queued before it: waits for room, and until the stream has taken it. For more than a
-    /// stream holds the peer has to read, and another task here has to receive meanwhile.
+    /// Queues a frame, waiting for capacity, and then waits until the stream has accepted all queued frames.
+    /// If that is more than the stream can buffer, the peer must read, and another local task must receive
+    /// meanwhile.
     ///
-    /// If this is dropped before it has come to an end, the frame is queued as a whole or not at all. Whoever has to
-    /// know which uses [`ready`](Self::ready), [`queue`](Self::queue) and [`flush`](Self::flush) instead.
+    /// If the future is dropped early, the frame is queued whole or not at all. To know which, use
+    /// [`ready`](Self::ready), [`queue`](Self::queue) and [`flush`](Self::flush) instead.
     ///
     /// # Errors
     ///
-    /// [`SendFailure`].
+    /// Returns a [`SendFailure`] if the frame is refused or the connection fails.
     pub async fn send(&mut self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendFailure> {
         self.ready().await?;
-        self.take(header, body.into())?;
+        self.queue_or_overflow(header, body.into())?;
         self.flush().await
     }
 
-    /// Waits until the stream has taken all that was queued. Whoever stops waiting loses nothing.
+    /// Waits until the stream has accepted all queued frames. Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`SendFailure::Failed`].
+    /// Returns [`SendFailure::Failed`] if the connection failed.
     pub async fn flush(&mut self) -> Result<(), SendFailure> {
         poll_fn(|context| self.poll_flushed(context)).await
     }
 
-    pub(super) fn poll_room(&mut self, context: &Context<'_>) -> Poll<Result<(), SendFailure>> {
-        if !self.has_room() {
-            self.tasks.set_sender(context.waker());
-            if self.poll_outgoing(By::Sender).is_pending() && !self.has_room() {
+    pub(super) fn poll_capacity(&mut self, context: &Context<'_>) -> Poll<Result<(), SendFailure>> {
+        if !self.has_capacity() {
+            self.wakers.set_sender(context.waker());
+            if self.poll_outgoing(Caller::Sender).is_pending() && !self.has_capacity() {
                 return Poll::Pending;
             }
-            self.tasks.forget_sender();
+            self.wakers.forget_sender();
         }
         Poll::Ready(self.failed().map_or(Ok(()), Err))
     }
 
     pub(super) fn poll_flushed(&mut self, context: &Context<'_>) -> Poll<Result<(), SendFailure>> {
-        self.tasks.set_sender(context.waker());
-        ready!(self.poll_outgoing(By::Sender));
-        self.tasks.forget_sender();
+        self.wakers.set_sender(context.waker());
+        ready!(self.poll_outgoing(Caller::Sender));
+        self.wakers.forget_sender();
         Poll::Ready(self.failed().map_or(Ok(()), Err))
     }
 
-    /// Whether all that is to be written is, or can't be any more: what waits, and where the link is left, the goodbye
-    /// and the end of our direction. Both tasks are woken when this can go on, so who calls it has to be known to
-    /// [`Tasks`](super::tasks::Tasks).
-    pub(super) fn poll_outgoing(&mut self, by: By) -> Poll<()> {
+    /// Writes the queued frames and, on a closing link, the goodbye and the stream shutdown. Ready once that
+    /// is done or has failed.
+    ///
+    /// The stream wakes the tasks registered in [`TaskWakers`], so the caller must register first.
+    pub(super) fn poll_outgoing(&mut self, caller: Caller) -> Poll<()> {
         let before = self.outbound.queued_frames();
         let result = self.poll_write();
-        if by == By::Receiver && (result.is_ready() || self.outbound.queued_frames() < before) {
-            self.tasks.wake_sender();
+        if caller == Caller::Receiver && (result.is_ready() || self.outbound.queued_frames() < before) {
+            self.wakers.wake_sender();
         }
         if let Err(error) = ready!(result) {
             let (kind, until) = (error.kind(), Instant::now() + LINGER_TIME_MAX);
-            self.sending = Sending::Failed { kind, until };
-            self.writer.wake_by_ref();
+            self.send_state = SendState::Failed { kind, until };
+            self.write_waker.wake_by_ref();
         }
         Poll::Ready(())
     }
 
     fn poll_write(&mut self) -> Poll<io::Result<()>> {
-        if matches!(self.sending, Sending::Failed { .. }) {
+        if matches!(self.send_state, SendState::Failed { .. }) {
             return Poll::Ready(Ok(()));
         }
-        let writer = self.writer.clone();
-        let mut context = Context::from_waker(&writer);
+        let write_waker = self.write_waker.clone();
+        let mut context = Context::from_waker(&write_waker);
         loop {
-            self.queue_kept_back();
-            if let (None, Sending::Leaving { goodbye, .. }) = (&self.kept_back, &mut self.sending)
+            self.queue_overflow();
+            if let (None, SendState::Leaving { goodbye, .. }) = (&self.overflow, &mut self.send_state)
                 && let Some(reason) = goodbye.take()
             {
                 self.outbound.goodbye(reason);
@@ -224,21 +233,21 @@ impl<S: AsyncWrite + Unpin> FramedLink<S> {
             ready!(Pin::new(&mut self.stream).poll_flush(&mut context))?;
             self.unflushed = None;
         }
-        if let Sending::Leaving { until, .. } = self.sending {
+        if let SendState::Leaving { until, .. } = self.send_state {
             ready!(Pin::new(&mut self.stream).poll_shutdown(&mut context))?;
-            self.sending = Sending::Finished { until };
+            self.send_state = SendState::Finished { until };
         }
         Poll::Ready(Ok(()))
     }
 
-    /// One write of what comes first.
+    /// Makes one write call with the front of the queue.
     fn poll_write_once(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut slices = [IoSlice::new(&[]); SLICES];
         let count = self.outbound.slices(&mut slices);
         let slices = &slices[..count];
         let stream = Pin::new(&mut self.stream);
         let written = match slices {
-            // S-4: no record can be sealed any more.
+            // S-4: the record numbers are exhausted.
             [] => Ok(0),
             [only] => ready!(stream.poll_write(context, only)),
             [first, ..] if !stream.is_write_vectored() => ready!(stream.poll_write(context, first)),
@@ -247,7 +256,7 @@ impl<S: AsyncWrite + Unpin> FramedLink<S> {
         Poll::Ready(match written {
             Ok(0) => Err(io::ErrorKind::WriteZero.into()),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-                // It is to be tried again, which a stream without a waker does not say when.
+                // The stream registered no waker, so schedule the retry here.
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }

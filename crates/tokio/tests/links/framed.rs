@@ -1,4 +1,4 @@
-//! Links over pipes in memory: what comes out at the other end, and how they end.
+//! `FramedLink` over in-memory pipes: delivery, backpressure, heartbeats and closing.
 
 use std::future::{Future, poll_fn, ready};
 use std::io;
@@ -18,13 +18,13 @@ use tokio::io::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// A ping each second, and after five without a sign of life the peer is gone.
-const BEATING: &str = "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"5s\"\n";
+/// Link settings that ping every second and time out after five.
+const HEARTBEATS: &str = "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"5s\"\n";
 
 const BODIES: [usize; 8] = [0, 1, 64, 1024, 1025, 20_000, 70_000, 300_000];
 
 #[test]
-fn frames_arrive_as_they_were_sent_however_they_are_cut() {
+fn frames_arrive_intact_for_any_pipe_size() {
     run(|| async {
         for (settings, sealed) in [(SILENT, true), (PLAIN, false)] {
             for size in [7, 255, 1 << 20] {
@@ -50,9 +50,9 @@ fn frames_arrive_as_they_were_sent_however_they_are_cut() {
     });
 }
 
-/// In both directions at once, each end with a task for each: nobody waits for the other to let go.
+/// Each end has a sending and a receiving task, and neither blocks the other.
 #[test]
-fn two_tasks_have_a_direction_each() {
+fn split_link_sends_and_receives_concurrently() {
     run(|| async {
         for settings in [SILENT, PLAIN] {
             let both = linked(100, settings, settings).await;
@@ -82,9 +82,9 @@ fn two_tasks_have_a_direction_each() {
     });
 }
 
-/// A peer that always has something more gets its answers all the same: pongs among them, without which it gives up.
+/// A peer that never stops sending must still get replies, including the pongs that keep the link up.
 #[test]
-fn what_is_queued_goes_out_although_more_and_more_comes() {
+fn queued_frames_are_written_under_constant_inbound_traffic() {
     run_paused(|| async {
         for settings in [SILENT, PLAIN] {
             let [mut near, mut far] = linked(8 << 20, settings, settings).await;
@@ -104,9 +104,9 @@ fn what_is_queued_goes_out_although_more_and_more_comes() {
     });
 }
 
-/// Waiting is given up after each bit of progress: what was begun goes on.
+/// Each future is cancelled after a little progress, and the next call must resume the work.
 #[test]
-fn giving_up_waiting_loses_and_doubles_nothing() {
+fn cancelled_calls_lose_and_duplicate_no_frames() {
     run_paused(|| async {
         for settings in [SILENT, PLAIN] {
             let [mut near, mut far] = linked(7, settings, settings).await;
@@ -122,7 +122,7 @@ fn giving_up_waiting_loses_and_doubles_nothing() {
             });
             for view in 0..40 {
                 let received = loop {
-                    // Not more than one look at a time.
+                    // Poll only once per attempt.
                     if let Ok(received) = timeout(Duration::ZERO, far.next()).await {
                         break received;
                     }
@@ -136,20 +136,20 @@ fn giving_up_waiting_loses_and_doubles_nothing() {
     });
 }
 
-/// A frame whose sending was given up has gone out as a whole, or not at all, and in order.
+/// The frames that do arrive must also keep their order.
 #[test]
-fn a_send_that_is_given_up_leaves_no_half_of_a_frame() {
+fn cancelled_send_queues_the_whole_frame_or_nothing() {
     run_paused(|| async {
         let settings = format!("{SILENT}send_queue_frames = 1\n");
         let [mut near, mut far] = linked(64, &settings, &settings).await;
         let sending = tokio::spawn(async move {
-            let mut given_up = 0;
+            let mut cancelled = 0;
             for view in 0..200 {
                 let (header, body) = frame(view, 300);
-                let patience = Duration::from_millis(u64::from(view % 5));
-                given_up += u32::from(timeout(patience, near.send(&header, body)).await.is_err());
+                let time_limit = Duration::from_millis(u64::from(view % 5));
+                cancelled += u32::from(timeout(time_limit, near.send(&header, body)).await.is_err());
             }
-            assert!(given_up > 20, "{given_up}");
+            assert!(cancelled > 20, "{cancelled}");
             let (header, body) = frame(1000, 5);
             near.send(&header, body).await.unwrap();
         });
@@ -158,7 +158,7 @@ fn a_send_that_is_given_up_leaves_no_half_of_a_frame() {
             sleep(Duration::from_micros(700)).await;
             let frame = far.next().await.unwrap().unwrap();
             let view = frame.header.view.get();
-            assert!(last.is_none_or(|last| last < view), "{view} behind {last:?}");
+            assert!(last.is_none_or(|last| last < view), "{view} after {last:?}");
             if view == 1000 {
                 break;
             }
@@ -170,7 +170,7 @@ fn a_send_that_is_given_up_leaves_no_half_of_a_frame() {
 }
 
 #[test]
-fn a_full_queue_is_told_and_waited_for() {
+fn full_queue_refuses_frames_and_the_sink_waits() {
     run(|| async {
         let settings = format!("{PLAIN}send_queue_frames = 3\n");
         let [mut near, mut far] = linked(1000, &settings, &settings).await;
@@ -183,7 +183,7 @@ fn a_full_queue_is_told_and_waited_for() {
         };
         assert!(matches!(refused.cause(), SendCause::Backpressure { frames: 3, .. }));
         assert_eq!(refused.into_frame(), (header, body.clone()));
-        // A sink has taken it before it knows, and keeps the order.
+        // The sink accepts a frame into the overflow slot, and must keep the order.
         let sending = async {
             for view in 1..50 {
                 near.feed(frame(view, 64)).await.unwrap();
@@ -199,9 +199,9 @@ fn a_full_queue_is_told_and_waited_for() {
     });
 }
 
-/// C-3: what was queued comes before the goodbye, and what the peer still has to say comes as well.
+/// C-3: queued frames precede the goodbye, and the peer's queued frames still arrive.
 #[test]
-fn leaving_loses_nothing() {
+fn graceful_close_loses_no_frames() {
     run(|| async {
         let [mut near, mut far] = linked(300, SILENT, SILENT).await;
         let ours = tokio::spawn(async move {
@@ -244,7 +244,7 @@ fn both_may_close_at_once() {
 }
 
 #[test]
-fn a_peer_that_is_gone_is_no_goodbye() {
+fn dropped_peer_ends_the_link_as_closed_or_truncated() {
     run(|| async {
         let [near, mut far] = linked(1 << 16, SILENT, SILENT).await;
         drop(near);
@@ -261,12 +261,12 @@ fn a_peer_that_is_gone_is_no_goodbye() {
     });
 }
 
-/// Heartbeats keep a link up on which nothing else goes, and find out a peer that does not answer.
+/// Heartbeats keep an idle link up, and detect a peer that stops answering.
 #[test]
-fn a_silent_peer_is_given_up_and_a_quiet_one_is_not() {
+fn idle_link_stays_up_and_silent_peer_times_out() {
     run_paused(|| async {
-        for theirs in [BEATING, SILENT] {
-            let [mut near, mut far] = linked(1 << 16, BEATING, theirs).await;
+        for theirs in [HEARTBEATS, SILENT] {
+            let [mut near, mut far] = linked(1 << 16, HEARTBEATS, theirs).await;
             let hour = Duration::from_secs(3600);
             let (quiet, still) = tokio::join!(timeout(hour, near.receive()), timeout(hour, far.receive()));
             assert!(quiet.is_err() && still.is_err(), "{quiet:?}, {still:?}");
@@ -275,7 +275,7 @@ fn a_silent_peer_is_given_up_and_a_quiet_one_is_not() {
             let (sent, received) = tokio::join!(near.send(&header, body), far.next());
             sent.unwrap();
             assert_eq!(received.unwrap().unwrap(), arrived(3, 70_000));
-            // From here on nobody looks at the other end.
+            // From here on the far end is not polled.
             let before = Instant::now();
             let end = near.receive().await;
             assert!(matches!(end, Err(LinkEnd::Silent(_))), "{end:?}");
@@ -285,12 +285,12 @@ fn a_silent_peer_is_given_up_and_a_quiet_one_is_not() {
     });
 }
 
-/// Both ends had other things to do for longer than either may be silent, and so nobody has pinged.
+/// Neither end is polled for longer than the timeout, so neither has sent a ping.
 #[test]
-fn who_was_not_asked_is_not_silent() {
+fn peer_that_was_not_pinged_does_not_time_out() {
     run_paused(|| async {
-        for theirs in [BEATING, SILENT] {
-            let [mut near, mut far] = linked(1 << 16, BEATING, theirs).await;
+        for theirs in [HEARTBEATS, SILENT] {
+            let [mut near, mut far] = linked(1 << 16, HEARTBEATS, theirs).await;
             for view in 0..3 {
                 sleep(Duration::from_secs(6)).await;
                 let (header, body) = frame(view, 10);
@@ -301,7 +301,7 @@ fn who_was_not_asked_is_not_silent() {
                 let (received, ()) = tokio::join!(near.receive(), sending);
                 assert_eq!(received.unwrap().into_owned(), arrived(view, 10));
             }
-            // That is done for it once.
+            // The deadline is extended only once.
             for _ in 0..2 {
                 sleep(Duration::from_secs(6)).await;
                 let _ = timeout(Duration::from_millis(1), near.receive()).await;
@@ -312,9 +312,9 @@ fn who_was_not_asked_is_not_silent() {
     });
 }
 
-/// Its goodbye says nothing of whether it has read what was queued here.
+/// The peer's goodbye does not imply that it read our queued frames.
 #[test]
-fn closing_says_whether_something_was_lost() {
+fn close_reports_unsent_frames() {
     run(|| async {
         let [mut near, mut far] = linked(1024, SILENT, SILENT).await;
         let (header, body) = frame(0, 300_000);
@@ -324,7 +324,7 @@ fn closing_says_whether_something_was_lost() {
         drop(far);
         assert!(near.close().await.is_err());
 
-        // That it is lost was found out before, while a frame came.
+        // Here the write fails earlier, during a `receive`.
         let [mut near, mut far] = linked(1024, SILENT, SILENT).await;
         let (last, nothing) = frame(1, 0);
         far.queue(&last, nothing).unwrap();
@@ -338,9 +338,9 @@ fn closing_says_whether_something_was_lost() {
     });
 }
 
-/// What is in a buffer of the stream's has not left this process.
+/// Bytes in the stream's own buffer have not left the process.
 #[test]
-fn closing_says_whether_a_buffer_was_lost() {
+fn close_reports_frames_lost_in_the_streams_buffer() {
     run(|| async {
         let (near, far) = duplex(1024);
         let (dialer, acceptor) = (endpoint(0, AUTH, SILENT), endpoint(ACCEPTOR, AUTH, SILENT));
@@ -356,17 +356,17 @@ fn closing_says_whether_a_buffer_was_lost() {
     });
 }
 
-/// One that sends what it has received flushes each time that nothing has come.
+/// An echo task flushes whenever it has no input. That must not wake it again.
 #[test]
-fn a_task_that_has_both_directions_sleeps() {
+fn task_that_sends_and_receives_does_not_spin() {
     run_paused(|| async {
-        let [near, mut far] = linked(1 << 16, BEATING, BEATING).await;
+        let [near, mut far] = linked(1 << 16, HEARTBEATS, HEARTBEATS).await;
         let (sink, stream) = near.split();
         let echo = stream.filter_map(|frame| ready(frame.ok().map(|frame| Ok((frame.header, frame.body)))));
         let (mut echo, mut polls) = (pin!(echo.forward(sink)), 0);
         let echoing = poll_fn(|context| {
             polls += 1;
-            assert!(polls < 1000, "it is woken without end");
+            assert!(polls < 1000, "the task is spinning");
             echo.as_mut().poll(context).map(drop)
         });
         let (header, body) = frame(7, 100);
@@ -382,17 +382,17 @@ fn a_task_that_has_both_directions_sleeps() {
     });
 }
 
-/// C-1, C-2: on a link that is not sealed bytes show life; and an end without heartbeats pings while a frame is arriving,
-/// since the other end's own pings wait behind it.
+/// C-1, C-2: on an unsealed link any bytes count as liveness. An end without heartbeats still pings while a
+/// frame is arriving, because the peer's pings are stuck behind that frame.
 #[test]
-fn a_frame_that_takes_longer_than_the_heartbeat_ends_no_link() {
+fn slow_frame_does_not_time_out_the_link() {
     run_paused(|| async {
         let pings = "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"5s\"\n";
         let plain = format!("{pings}sealed = \"off\"\n");
         for ours in [&plain, SILENT] {
             let (near, mid) = duplex(1 << 16);
             let (far, other) = duplex(1 << 16);
-            // Slow in one direction: a byte each 10 milliseconds.
+            // Throttles one direction to 100 bytes per second.
             let relay = tokio::spawn(async move {
                 let ((mut from_near, mut to_near), (mut from_far, mut to_far)) =
                     (tokio::io::split(mid), tokio::io::split(other));
@@ -425,9 +425,9 @@ fn a_frame_that_takes_longer_than_the_heartbeat_ends_no_link() {
     });
 }
 
-/// A peer at fault is told so before the link ends (C-3).
+/// C-3: the peer is sent the reason before the link ends.
 #[test]
-fn a_frame_that_is_too_large_ends_the_link_for_both_with_the_reason() {
+fn oversized_frame_ends_the_link_with_a_reason() {
     run(|| async {
         let small = format!("{SILENT}max_frame_size = \"8KiB\"\n");
         for plain in ["", "sealed = \"off\"\n"] {
@@ -442,9 +442,8 @@ fn a_frame_that_is_too_large_ends_the_link_for_both_with_the_reason() {
     });
 }
 
-/// A peer that does not answer a goodbye is not waited for for ever.
 #[test]
-fn leaving_ends_without_an_answer() {
+fn close_times_out_if_the_peer_does_not_answer() {
     run_paused(|| async {
         let [near, far] = linked(1 << 16, "heartbeat_timeout = \"7s\"\n", SILENT).await;
         let before = Instant::now();
@@ -455,7 +454,7 @@ fn leaving_ends_without_an_answer() {
     });
 }
 
-/// A pipe in memory that knows whether it was read to its end, and may not end its own direction.
+/// An in-memory pipe that records whether it was read to EOF. If `ends` is false, its shutdown does nothing.
 struct Pipe {
     stream: DuplexStream,
     ends: bool,
@@ -499,12 +498,12 @@ impl AsyncWrite for Pipe {
     }
 }
 
-/// C-3: behind a goodbye the stream may have closing words of its own, as TLS has. Who closes a socket in which they lie
-/// unread destroys what it has sent last.
+/// C-3: a stream may have trailing bytes after the goodbye, as TLS does. Closing a socket with unread bytes
+/// resets it and discards the last frames sent.
 #[test]
-fn a_peer_that_leaves_is_read_to_the_end_of_its_stream() {
+fn stream_is_read_to_eof_after_the_peers_goodbye() {
     run_paused(|| async {
-        for (ends, patience) in [(true, 0), (false, 7)] {
+        for (ends, time_limit) in [(true, 0), (false, 7)] {
             let settings = format!("{SILENT}heartbeat_timeout = \"7s\"\n");
             let (near, far) = duplex(1 << 16);
             let (near, far) = (Pipe::new(near, ends), Pipe::new(far, true));
@@ -520,15 +519,15 @@ fn a_peer_that_leaves_is_read_to_the_end_of_its_stream() {
             let end = far.receive().await;
             assert!(matches!(end, Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN))), "{end:?}");
             assert_eq!(far.stream().was_read_to_its_end, ends);
-            assert_eq!(before.elapsed().as_secs(), patience, "not for ever");
+            assert_eq!(before.elapsed().as_secs(), time_limit, "the wait is bounded");
             assert_eq!(near.next().await.unwrap().unwrap(), arrived(1, 300));
         }
     });
 }
 
-/// `ready` can't know how large the next frame is: whoever has waited for it is not sent back.
+/// `ready` cannot know the size of the next frame, but `queue` must accept it anyway.
 #[test]
-fn whoever_was_told_that_there_is_room_has_it() {
+fn queue_succeeds_after_ready() {
     run(|| async {
         const SMALL: &str =
             "heartbeat_interval = \"0s\"\nmax_frame_size = \"80KiB\"\nsend_queue_bytes = \"100KiB\"\n";
@@ -550,12 +549,12 @@ fn whoever_was_told_that_there_is_room_has_it() {
     });
 }
 
-/// C-2: the frames came at once, and the embedder works on each for a while. The peer's pings lie behind them.
+/// C-2: many frames arrive at once and the caller is slow, so the peer's pings are stuck behind them.
 #[test]
-fn whoever_works_on_what_has_come_is_not_taken_for_dead() {
+fn slow_consumer_keeps_pinging_the_peer() {
     run_paused(|| async {
-        for theirs in [BEATING, SILENT] {
-            let [mut near, mut far] = linked(1 << 20, BEATING, theirs).await;
+        for theirs in [HEARTBEATS, SILENT] {
+            let [mut near, mut far] = linked(1 << 20, HEARTBEATS, theirs).await;
             for view in 0..300 {
                 let (header, body) = frame(view, 100);
                 near.queue(&header, body).unwrap();

@@ -1,4 +1,4 @@
-//! Shards as tasks: whole nodes on loopback.
+//! `AsyncShard` with whole nodes on loopback.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -19,10 +19,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{LocalSet, spawn_local, yield_now};
 
-/// Links that nothing happens on unless it is sent: what nobody is woken for shows.
+/// Link settings with no heartbeats, so that no timer hides a missed wake-up.
 const SILENT: &str = "heartbeat_interval = \"0s\"\nreconnect_min = \"5ms\"\nreconnect_max = \"50ms\"\n";
 
-/// What a test sees of a node.
+/// A simplified node event.
 #[derive(Debug, PartialEq, Eq)]
 enum Seen {
     Up,
@@ -36,7 +36,7 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// Runs `test` on a thread of its own, in a runtime of one thread, where tasks can be spawned that stay there.
+/// Runs `test` in a single-threaded runtime with a `LocalSet`, under the watchdog.
 fn on_one_thread<F: Future<Output = ()> + 'static>(test: impl FnOnce() -> F + Send + 'static) {
     watched(move || runtime().block_on(LocalSet::new().run_until(async move { test().await })));
 }
@@ -47,7 +47,7 @@ fn shards(ground: &Ground, replica: u8, shards: usize, link: &str) -> Vec<AsyncS
     into_shards(node, shards).unwrap()
 }
 
-fn tell(seen: &UnboundedSender<Seen>, event: Event<'_>) {
+fn forward_event(seen: &UnboundedSender<Seen>, event: Event<'_>) {
     let _ = match event {
         Event::Up(_) => seen.send(Seen::Up),
         Event::Down(_) => seen.send(Seen::Down),
@@ -57,15 +57,15 @@ fn tell(seen: &UnboundedSender<Seen>, event: Event<'_>) {
     };
 }
 
-/// Has a task poll this shard until the node is shut down.
+/// Spawns a task that polls `shard` until the node shuts down.
 fn start(mut shard: AsyncShard) -> (Handle, UnboundedReceiver<Seen>) {
     let (sender, seen) = unbounded_channel();
     let handle = shard.handle();
-    tokio::spawn(async move { shard.run(|event| tell(&sender, event)).await.unwrap() });
+    tokio::spawn(async move { shard.run(|event| forward_event(&sender, event)).await.unwrap() });
     (handle, seen)
 }
 
-/// Two replicas, a task each, and connected.
+/// Starts two replicas with one shard each, and waits for their link.
 async fn connected() -> [(Handle, UnboundedReceiver<Seen>); 2] {
     let ground = Ground::new(2, "");
     let mut both = [0, 1].map(|replica| start(shards(&ground, replica, 1, SILENT).remove(0)));
@@ -79,9 +79,9 @@ fn queue(handle: &Handle, to: u8, view: u32) {
     handle.queue(ReplicaId(to), &prepare(view, 5), "hello").unwrap();
 }
 
-/// The task that polls the shard sleeps; what another one of its thread queues wakes it.
+/// The shard's task is asleep, so queueing must wake it.
 #[test]
-fn what_another_task_of_the_thread_queues_goes_out_at_once() {
+fn frame_queued_by_another_task_is_sent_promptly() {
     on_one_thread(|| async {
         let [(handle, _), (_, mut seen)] = connected().await;
         for view in 0..100 {
@@ -92,7 +92,7 @@ fn what_another_task_of_the_thread_queues_goes_out_at_once() {
 }
 
 #[test]
-fn what_another_thread_queues_goes_out_at_once() {
+fn frame_queued_by_another_thread_is_sent_promptly() {
     on_one_thread(|| async {
         let [(handle, _), (_, mut seen)] = connected().await;
         let (go_on, wait) = std::sync::mpsc::channel();
@@ -110,9 +110,9 @@ fn what_another_thread_queues_goes_out_at_once() {
     });
 }
 
-/// Whoever stops waiting, however often, sees each frame once, and in order.
+/// Each frame must arrive once and in order, however often `poll` is cancelled.
 #[test]
-fn giving_up_waiting_loses_and_doubles_nothing() {
+fn cancelled_polls_lose_and_duplicate_no_frames() {
     on_one_thread(|| async {
         let ground = Ground::new(2, "");
         let (handle, _seen) = start(shards(&ground, 0, 1, SILENT).remove(0));
@@ -129,12 +129,12 @@ fn giving_up_waiting_loses_and_doubles_nothing() {
         });
         let mut next = 0;
         while next < 2000 {
-            // It is asked once and given up.
+            // Poll once, then cancel.
             tokio::select! {
                 biased;
                 events = shard.poll() => {
                     let mut events = events.unwrap();
-                    // Not all are taken, either.
+                    // Also leave some events untaken.
                     for _ in 0..3 {
                         if let Some(Event::Frame { frame, .. }) = events.next() {
                             assert_eq!(frame.header().view.get(), next);
@@ -150,7 +150,7 @@ fn giving_up_waiting_loses_and_doubles_nothing() {
 }
 
 #[test]
-fn it_runs_until_the_node_is_shut_down() {
+fn run_returns_after_shutdown() {
     on_one_thread(|| async {
         let [(handle, mut seen), _other] = connected().await;
         handle.shutdown();
@@ -161,9 +161,8 @@ fn it_runs_until_the_node_is_shut_down() {
     });
 }
 
-/// A shard that always has something to do lets the other tasks of its thread have their turn.
 #[test]
-fn a_busy_shard_leaves_time_for_others() {
+fn busy_shard_yields_to_other_tasks() {
     on_one_thread(|| async {
         let [(handle, _seen), _other] = connected().await;
         let frames = Rc::new(Cell::new(0));
@@ -186,9 +185,9 @@ fn a_busy_shard_leaves_time_for_others() {
     });
 }
 
-/// The runtime waits for the links, and a ring waits by itself.
+/// The `io_uring` driver does its own waiting, so it cannot run inside a runtime.
 #[test]
-fn a_node_that_is_to_have_io_uring_says_that_a_runtime_has_none() {
+fn io_uring_driver_is_refused_with_an_explanation() {
     let ground = Ground::new(2, "");
     let config = ground.config(AUTH, "driver = \"io_uring\"\n");
     let node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), ground.listener(0)).unwrap();
@@ -196,9 +195,9 @@ fn a_node_that_is_to_have_io_uring_says_that_a_runtime_has_none() {
     assert!(error.to_string().contains("cluster.link.driver"), "{error}");
 }
 
-/// A task of [`tokio::spawn`] goes from thread to thread.
+/// A task from [`tokio::spawn`] migrates between threads.
 #[test]
-fn any_task_of_a_runtime_of_several_threads_polls_it() {
+fn shard_runs_in_a_multi_threaded_runtime() {
     watched(|| {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let ground = Ground::new(2, "");
@@ -228,9 +227,9 @@ fn any_task_of_a_runtime_of_several_threads_polls_it() {
     });
 }
 
-/// Sockets take a few MiB at a time, and tell when there is room again.
+/// A socket buffers only a few MiB, so 64 MiB needs writability notifications.
 #[test]
-fn more_than_a_socket_takes_goes_out_when_there_is_room() {
+fn sending_resumes_when_the_socket_becomes_writable() {
     on_one_thread(|| async {
         let [(handle, _seen), (_, mut seen)] = connected().await;
         let body = Bytes::from(vec![7; 1 << 20]);
@@ -248,9 +247,9 @@ fn more_than_a_socket_takes_goes_out_when_there_is_room() {
     });
 }
 
-/// What has come meanwhile the runtime has not looked at either: its thread was busy with something else.
+/// While the thread is blocked the runtime polls no sockets, so it has not yet seen the peer's pings.
 #[test]
-fn a_runtime_that_was_kept_busy_takes_nobody_for_silent() {
+fn blocked_runtime_does_not_time_out_its_peer() {
     const LINK: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"400ms\"\n";
     watched(|| {
         let ground = Ground::new(2, "");
@@ -266,7 +265,7 @@ fn a_runtime_that_was_kept_busy_takes_nobody_for_silent() {
             let (handle, mut seen) = start(zero);
             assert_eq!(seen.recv().await, Some(Seen::Up));
             for _ in 0..3 {
-                // The shard's task is woken before, and so runs before the runtime looks at any socket.
+                // The shard's task is woken first, so it runs before the runtime polls any socket.
                 thread::sleep(Duration::from_millis(700));
                 queue(&handle, 1, 0);
                 yield_now().await;
@@ -279,10 +278,10 @@ fn a_runtime_that_was_kept_busy_takes_nobody_for_silent() {
     });
 }
 
-/// The runtime looks at other sockets as well while one peer sends more than is taken.
+/// The runtime must keep polling other sockets while one peer sends faster than the shard consumes.
 #[test]
-fn a_peer_that_floods_the_shard_leaves_the_others_their_turn() {
-    /// Frames of 64 KiB that the shard may take between two looks at all of its links.
+fn flooding_peer_does_not_starve_other_links() {
+    /// The most 64 KiB frames that the shard may deliver before it serves the other link.
     const FRAMES_MAX: u32 = 2_500;
     watched(|| {
         let ground = Ground::new(3, "");
@@ -314,13 +313,13 @@ fn a_peer_that_floods_the_shard_leaves_the_others_their_turn() {
         let (sender, mut waited) = unbounded_channel();
         let stop = over;
         runtime().block_on(async move {
-            // Not the runtime's main task, behind which it always looks.
+            // Use a spawned task: the runtime polls its sockets after every poll of the main task anyway.
             tokio::spawn(async move {
                 let taking = shard.run(|event| {
                     let Event::Frame { peer, frame, .. } = event else { return };
                     if peer == ReplicaId(1) {
                         flooded.fetch_add(1, Ordering::Relaxed);
-                        thread::sleep(Duration::from_micros(100)); // slower than it comes
+                        thread::sleep(Duration::from_micros(100)); // Slower than frames arrive.
                     } else {
                         let _ = sender.send(flooded.load(Ordering::Relaxed) - frame.header().view.get());
                     }
@@ -331,7 +330,7 @@ fn a_peer_that_floods_the_shard_leaves_the_others_their_turn() {
                 let frames = waited.recv().await.unwrap();
                 assert!(frames < FRAMES_MAX, "{frames}");
             }
-            // Before this replica goes: nobody queues anything for it then.
+            // Stop the peers first, so that they do not queue to a link that is down.
             stop.store(true, Ordering::Relaxed);
         });
         for peer in peers {

@@ -1,5 +1,5 @@
-//! Handshakes over streams, with everybody who speaks the protocol, and with who does not.
-#![allow(clippy::similar_names, reason = "who dials is the dialer, and what comes of it is dialed")]
+//! Handshakes over streams: interoperability with the other drivers, failures and admission control.
+#![allow(clippy::similar_names, reason = "`dialer` is the endpoint and `dialed` its result")]
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,7 +27,7 @@ const OTHER: &str = "shared_secret = \"another secret, which is as long as it mu
 const BOTH: &str = "shared_secret = \"another secret, which is as long as it must be\"\n\
                     accept_secrets = [\"a secret for tests, 32 bytes or more\"]";
 
-/// Both ends of one handshake in memory.
+/// Runs one handshake in memory, and returns for each end whether the link is sealed.
 async fn outcome(
     dialer: &StreamEndpoint,
     acceptor: &StreamEndpoint,
@@ -41,9 +41,8 @@ fn with_runtime<T>(work: impl Future<Output = T>) -> T {
     Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
-/// The blocking driver at either end, on sockets of the system.
 #[test]
-fn the_blocking_driver_speaks_with_us_in_both_roles() {
+fn interoperates_with_the_blocking_driver_in_both_roles() {
     watched(|| {
         for settings in ["", "sealed = \"off\"\n"] {
             for we_dial in [true, false] {
@@ -102,12 +101,12 @@ fn the_blocking_driver_speaks_with_us_in_both_roles() {
     });
 }
 
-/// A node takes us for a replica like any other, and both may be the one that leaves.
+/// Either end may close the link.
 #[test]
-fn a_node_speaks_with_us() {
+fn interoperates_with_a_node() {
     for the_node_leaves in [true, false] {
         watched(move || {
-            // Replica 2 is not there; we are replica 0.
+            // This test plays replica 0 against node 1. Replica 2 does not run.
             let ground = Ground::new(3, "");
             let mut replicas: Vec<Replica> = start_all(&ground, AUTH, "reconnect_min = \"5ms\"\n", 1);
             let address = ground.address(1);
@@ -151,7 +150,7 @@ fn a_node_speaks_with_us() {
 }
 
 #[test]
-fn another_key_is_refused_with_a_status() {
+fn unknown_key_is_rejected_with_a_status() {
     run(|| async {
         let (dialer, acceptor) = (endpoint(0, OTHER, SILENT), endpoint(ACCEPTOR, AUTH, SILENT));
         let (dialed, accepted) = outcome(&dialer, &acceptor).await;
@@ -162,15 +161,15 @@ fn another_key_is_refused_with_a_status() {
     });
 }
 
-/// K-2: the key that the other end still has is found over another connection.
+/// K-2: the dialer retries over a new connection with the key that the peer still holds.
 #[test]
-fn while_a_key_is_rotated_the_next_one_is_tried() {
+fn dial_tries_the_next_key_during_a_rotation() {
     run(|| async {
         let (dialer, acceptor) = (endpoint(0, BOTH, SILENT), endpoint(ACCEPTOR, AUTH, SILENT));
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let nobody = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let (closed, address) = (nobody.local_addr().unwrap(), listener.local_addr().unwrap());
-        drop(nobody);
+        let closed_listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let (closed, address) = (closed_listener.local_addr().unwrap(), listener.local_addr().unwrap());
+        drop(closed_listener);
         let accepting = tokio::spawn(async move {
             let refused = accept(&acceptor, listener.accept().await.unwrap().0).await;
             assert!(matches!(refused, Err(AcceptFailure::Rejected(_))), "{refused:?}");
@@ -182,16 +181,15 @@ fn while_a_key_is_rotated_the_next_one_is_tried() {
             TcpStream::connect(address).await
         };
         let mut link = dial(&dialer, ReplicaId(ACCEPTOR), [closed, address], connect).await.unwrap();
-        assert_eq!(connections.into_inner(), 3, "nobody, the offered key, the next one");
+        assert_eq!(connections.into_inner(), 3, "the closed port, the offered key, the next key");
         let (header, body) = frame(1, 10);
         link.send(&header, body).await.unwrap();
         assert_eq!(accepting.await.unwrap().next().await.unwrap().unwrap(), arrived(1, 10));
-        // Over one connection there is no next key.
     });
 }
 
 #[test]
-fn a_peer_that_says_nothing_has_as_long_as_the_configuration_says() {
+fn silent_peer_hits_the_handshake_timeout() {
     run_paused(|| async {
         let auth = format!("{AUTH}\nhandshake_timeout = \"3s\"\n");
         let (dialer, acceptor) = (endpoint(0, &auth, SILENT), endpoint(ACCEPTOR, &auth, SILENT));
@@ -205,9 +203,9 @@ fn a_peer_that_says_nothing_has_as_long_as_the_configuration_says() {
     });
 }
 
-/// H-12: a peer that sends its frames at once gets to know why it is turned away.
+/// H-12: a peer that sends frames without waiting must still receive its reject.
 #[test]
-fn who_is_turned_away_gets_to_know_it_though_it_said_too_much() {
+fn rejected_peer_gets_the_reject_despite_excess_input() {
     run(|| async {
         let acceptor = endpoint(ACCEPTOR, AUTH, SILENT);
         let (mut near, far) = duplex(1 << 20);
@@ -215,15 +213,15 @@ fn who_is_turned_away_gets_to_know_it_though_it_said_too_much() {
         let accepting = tokio::spawn(async move { accept(&acceptor, far).await.map(drop) });
         let mut answer = [0; 256];
         near.read_exact(&mut answer).await.unwrap();
-        assert_eq!(near.read(&mut [0; 1]).await.unwrap(), 0, "and the end behind it");
+        assert_eq!(near.read(&mut [0; 1]).await.unwrap(), 0, "EOF follows the reject");
         drop(near);
         assert!(matches!(accepting.await.unwrap(), Err(AcceptFailure::Rejected(_))));
     });
 }
 
-/// What a file wants of a link is there, or its absence is an error or a warning.
+/// A missing required feature fails the handshake, and a missing optional one logs a warning.
 #[test]
-fn no_link_is_weaker_than_configured_without_a_word() {
+fn weaker_link_than_configured_fails_or_warns() {
     run(|| async {
         let off = "sealed = \"off\"\n";
         for (ours, theirs, sealed, warnings) in [
@@ -236,14 +234,14 @@ fn no_link_is_weaker_than_configured_without_a_word() {
             (off, "sealed = \"required\"\n", None, 0),
             ("", "forward_secrecy = \"off\"\n", Some(true), 1),
         ] {
-            let told = Warnings::default();
-            let guard = tracing::subscriber::set_default(told.clone());
+            let logged = Warnings::default();
+            let guard = tracing::subscriber::set_default(logged.clone());
             let (dialer, acceptor) = (endpoint(0, AUTH, ours), endpoint(ACCEPTOR, AUTH, theirs));
             let (dialed, accepted) = outcome(&dialer, &acceptor).await;
             drop(guard);
-            let told = told.all();
-            assert_eq!(told.len(), warnings, "{ours:?} with {theirs:?}: {told:?}");
-            assert!(told.iter().all(|text| text.contains("weaker than configured")), "{told:?}");
+            let logged = logged.all();
+            assert_eq!(logged.len(), warnings, "{ours:?} with {theirs:?}: {logged:?}");
+            assert!(logged.iter().all(|text| text.contains("weaker than configured")), "{logged:?}");
             let Some(sealed) = sealed else {
                 let refused = matches!(
                     (&dialed, &accepted),
@@ -263,9 +261,9 @@ fn no_link_is_weaker_than_configured_without_a_word() {
 const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
-/// Strangers are bounded, and a place is free again however a connection ends.
+/// A slot must be freed however its connection ends.
 #[test]
-fn an_acceptor_has_only_so_many_places() {
+fn acceptor_limits_pending_connections() {
     run(|| async {
         let mut terms = Terms::new();
         terms.allow = vec!["127.0.0.0/8".parse().unwrap()];
@@ -275,25 +273,25 @@ fn an_acceptor_has_only_so_many_places() {
         assert_eq!(acceptor.admit(ELSEWHERE).map(drop), Err(Refused::NotAllowed));
         let (one, two) = (acceptor.admit(HERE).unwrap(), acceptor.admit(HERE).unwrap());
         assert!(matches!(acceptor.admit(HERE), Err(Refused::Address { pending: 2 })));
-        drop(one); // as a task that is aborted does
+        drop(one); // As when a task is aborted.
         assert_eq!(acceptor.pending(), 1);
 
-        // One that is answered, and fails.
+        // A handshake that fails.
         let (near, far) = duplex(1000);
         drop(near);
         assert!(two.accept(far).await.is_err());
         assert_eq!(acceptor.pending(), 0);
 
-        // And one that proves itself.
+        // A handshake that succeeds.
         let (near, far) = duplex(1000);
         let dialer = endpoint(0, AUTH, SILENT);
         let admission = acceptor.admit(HERE).unwrap();
         let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), admission.accept(far));
         assert_eq!((near.unwrap().peer().replica.0, far.unwrap().peer().replica.0), (ACCEPTOR, 0));
         assert_eq!(acceptor.pending(), 0);
-        assert!(acceptor.admit(HERE).is_ok() && acceptor.admit(HERE).is_ok(), "it has proved itself");
+        assert!(acceptor.admit(HERE).is_ok() && acceptor.admit(HERE).is_ok(), "both slots are free");
 
-        // What is changed counts from the next connection on.
+        // New settings apply from the next connection on.
         acceptor.replace(endpoint(ACCEPTOR, OTHER, SILENT), Terms::new(), [HERE]);
         let (near, far) = duplex(1000);
         let admission = acceptor.admit(ELSEWHERE).unwrap();
@@ -310,12 +308,12 @@ fn an_acceptor_has_only_so_many_places() {
     });
 }
 
-/// D-6: in version 1, where a Hello names no key.
+/// D-6: a version 1 Hello names no key, so the acceptor tries the next key after a failure.
 #[test]
-fn only_who_comes_from_the_roster_has_a_say_in_which_key_is_next() {
+fn only_roster_addresses_advance_the_version_1_key() {
     const THIRD: &str = "shared_secret = \"a third secret, which is as long as it must be\"";
     run(|| async {
-        for (from, has_a_say) in [(ELSEWHERE, false), (HERE, true)] {
+        for (from, advances_key) in [(ELSEWHERE, false), (HERE, true)] {
             let version_one = |replica, secrets: &str| {
                 endpoint(replica, &format!("{secrets}\nmin_version = 1\nversion = 1"), SILENT)
             };
@@ -326,15 +324,15 @@ fn only_who_comes_from_the_roster_has_a_say_in_which_key_is_next() {
                 let (near, far) = tokio::join!(connect(&dialer, near, ReplicaId(ACCEPTOR)), accepting);
                 near.is_ok() && far.is_ok()
             };
-            assert!(!is_linked(from, THIRD).await, "it leaves after the Challenge");
-            assert_eq!(is_linked(HERE, OTHER).await, !has_a_say, "after one from {from}");
+            assert!(!is_linked(from, THIRD).await, "the dialer closes after the Challenge");
+            assert_eq!(is_linked(HERE, OTHER).await, !advances_key, "after one from {from}");
         }
     });
 }
 
-/// In a runtime of several threads links go from one to the other.
+/// Tasks migrate between threads, so the futures must be `Send`.
 #[test]
-fn links_are_at_home_in_a_runtime_of_several_threads() {
+fn links_work_in_a_multi_threaded_runtime() {
     watched(|| {
         Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(async {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -366,9 +364,9 @@ fn links_are_at_home_in_a_runtime_of_several_threads() {
     });
 }
 
-/// A stranger who never goes on with his TLS handshake has his place for no longer than any other.
+/// A client that stalls in its TLS handshake must not hold its slot beyond the deadline.
 #[test]
-fn what_comes_before_the_handshake_has_no_more_time() {
+fn handshake_timeout_covers_stream_setup() {
     run_paused(|| async {
         let acceptor = Acceptor::new(endpoint(ACCEPTOR, AUTH, SILENT), Terms::new(), []);
         let admission = acceptor.admit(HERE).unwrap();
@@ -380,7 +378,7 @@ fn what_comes_before_the_handshake_has_no_more_time() {
 }
 
 #[test]
-fn connections_come_from_the_source_of_the_configuration() {
+fn connect_tcp_binds_the_configured_source() {
     run(|| async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = with_source([127, 0, 0, 2]);
@@ -392,7 +390,7 @@ fn connections_come_from_the_source_of_the_configuration() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn who_meets_himself_is_refused_and_leaves_the_port_free() {
+fn self_connection_is_refused_and_frees_the_port() {
     use futures_util::FutureExt;
     use replink_tests::alone::{dial_only_from, in_own_network, is_free};
 
@@ -403,7 +401,7 @@ fn who_meets_himself_is_refused_and_leaves_the_port_free() {
             let error = connect_tcp(&endpoint, address).await.unwrap_err();
             assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
             assert!(is_free(address));
-            // Given up before it has looked, as by a timeout.
+            // Cancel before the self-connection check, as a timeout would.
             assert!(connect_tcp(&endpoint, address).now_or_never().is_none());
             assert!(is_free(address));
         });
@@ -411,7 +409,7 @@ fn who_meets_himself_is_refused_and_leaves_the_port_free() {
 }
 
 #[test]
-fn a_source_serves_an_address_of_its_family_in_the_clothes_of_the_other() {
+fn ipv4_source_works_with_an_ipv4_mapped_address() {
     run(|| async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mapped = (Ipv4Addr::LOCALHOST.to_ipv6_mapped(), listener.local_addr().unwrap().port());

@@ -1,4 +1,4 @@
-//! Endpoints, links over pipes in memory, and frames that are told apart.
+//! Test helpers: runtimes, endpoints, in-memory links and distinguishable frames.
 #![allow(dead_code, unreachable_pub, reason = "not every test uses all of it")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -14,17 +14,17 @@ use replink_transport::frame::{GenericHeader, ReplicaId};
 use tokio::io::{DuplexStream, duplex};
 use tokio::runtime::Builder;
 
-/// Nobody pings, and nobody seals.
+/// Link settings with no heartbeats and no sealing.
 pub const PLAIN: &str = "heartbeat_interval = \"0s\"\nsealed = \"off\"\n";
-/// Nobody pings.
+/// Link settings with no heartbeats.
 pub const SILENT: &str = "heartbeat_interval = \"0s\"\n";
 
-/// Runs `test` on a thread of its own, in a runtime of one thread.
+/// Runs `test` in a single-threaded runtime, under the watchdog.
 pub fn run<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
     watched(move || Builder::new_current_thread().enable_all().build().unwrap().block_on(test()));
 }
 
-/// The same where time goes by as fast as nobody has anything to do.
+/// Like [`run`], with a paused clock that advances whenever all tasks are idle.
 pub fn run_paused<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
     watched(move || {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
@@ -32,13 +32,13 @@ pub fn run_paused<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'sta
     });
 }
 
-/// Replica `replica` with these settings of `[cluster.auth]` and `[cluster.link]`.
+/// Creates the endpoint of `replica` with these `[cluster.auth]` and `[cluster.link]` settings.
 pub fn endpoint(replica: u8, auth: &str, link: &str) -> StreamEndpoint {
     let incarnation = 0x1000 + u64::from(replica);
     StreamEndpoint::of(&config_with(auth, link), ReplicaId(replica), 7, incarnation).unwrap()
 }
 
-/// Both ends of a link through `size` bytes of memory: who dialed, and who accepted.
+/// Returns the dialer's and the acceptor's end of a link over a pipe that buffers `size` bytes.
 pub async fn linked(size: usize, ours: &str, theirs: &str) -> [FramedLink<DuplexStream>; 2] {
     let (near, far) = duplex(size);
     let (dialer, acceptor) = (endpoint(0, AUTH, ours), endpoint(ACCEPTOR, AUTH, theirs));
@@ -46,14 +46,14 @@ pub async fn linked(size: usize, ours: &str, theirs: &str) -> [FramedLink<Duplex
     [near.unwrap(), far.unwrap()]
 }
 
-/// A frame whose view, length and body tell it from others.
+/// Builds a frame with a body of `body` bytes whose contents depend on `view`.
 pub fn frame(view: u32, body: usize) -> (GenericHeader, Bytes) {
     let [first, ..] = view.to_le_bytes();
     let bytes: Vec<u8> = (first..=u8::MAX).chain(0..first).cycle().step_by(31).take(body).collect();
     (prepare(view, body), bytes.into())
 }
 
-/// The same, as it arrives.
+/// Returns what the receiver should get for [`frame`].
 pub fn arrived(view: u32, body: usize) -> OwnedFrame {
     let (header, body) = frame(view, body);
     OwnedFrame::new(header, body)

@@ -1,14 +1,14 @@
-//! Who waits for a link.
+//! The wakers of the tasks that wait on a link.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Wake, Waker};
 
-/// The tasks that wait for one link: one for frames, and one for room or for what it has sent to be written.
+/// The wakers of a link's receiving task and sending task.
 ///
-/// Either writes, and a stream wakes only who has asked it last. So who writes asks for both: else the one would wait
-/// for ever where the other has lost interest.
+/// Both tasks write, and a stream wakes only the last waker that polled it. Writes therefore use a combined
+/// waker that wakes both. Otherwise one task could wait forever after the other was cancelled.
 #[derive(Default)]
-pub(super) struct Tasks(Mutex<Waiting>);
+pub(super) struct TaskWakers(Mutex<Waiting>);
 
 #[derive(Default)]
 struct Waiting {
@@ -16,21 +16,21 @@ struct Waiting {
     sender: Option<Waker>,
 }
 
-impl Tasks {
+impl TaskWakers {
     pub(super) fn set_receiver(&self, task: &Waker) {
-        put(&mut self.lock().receiver, task);
+        register(&mut self.lock().receiver, task);
     }
 
     pub(super) fn set_sender(&self, task: &Waker) {
-        put(&mut self.lock().sender, task);
+        register(&mut self.lock().sender, task);
     }
 
-    /// Nobody waits for that any more. A task that both sends and receives would wake itself without end.
+    /// Unregisters the sender. Otherwise a task that both sends and receives would wake itself forever.
     pub(super) fn forget_sender(&self) {
         self.lock().sender = None;
     }
 
-    /// There is more room, or less to write.
+    /// Wakes the sender after the queue has shrunk or the link has ended.
     pub(super) fn wake_sender(&self) {
         let sender = self.lock().sender.take();
         if let Some(sender) = sender {
@@ -43,13 +43,13 @@ impl Tasks {
     }
 }
 
-fn put(place: &mut Option<Waker>, task: &Waker) {
-    if !place.as_ref().is_some_and(|waiting| waiting.will_wake(task)) {
-        *place = Some(task.clone());
+fn register(slot: &mut Option<Waker>, task: &Waker) {
+    if !slot.as_ref().is_some_and(|waiting| waiting.will_wake(task)) {
+        *slot = Some(task.clone());
     }
 }
 
-impl Wake for Tasks {
+impl Wake for TaskWakers {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }

@@ -1,4 +1,4 @@
-//! Bodies of frames, in memory that belongs to C.
+//! Frame bodies that the C caller provides, either copied or borrowed.
 
 use std::ffi::c_void;
 use std::sync::Arc;
@@ -9,38 +9,41 @@ use bytes::Bytes;
 use crate::pointers;
 use crate::status::Failure;
 
-/// Says that the memory of a body is not needed any more. Any thread may call it, also from within the function that sends
-/// it, and also one of the library's own, which pings while shard 0 is not polled. It must call no function of this library.
+/// Called when the library no longer needs a borrowed body. It must not call any function of this library.
+///
+/// It may run on any thread, including inside the call that sends the body, and on the library's keepalive
+/// thread.
 pub type ReplinkRelease = Option<unsafe extern "C" fn(user: *mut c_void)>;
 
-/// A body that is the caller's until its release function was called.
-struct Lent {
+/// A body in the caller's memory. Dropping it calls `release`.
+struct BorrowedBody {
     memory: *const u8,
     len: usize,
     release: unsafe extern "C" fn(*mut c_void),
     user: *mut c_void,
-    /// Not set where the frame was given back, and the memory with it.
-    is_taken: Arc<AtomicBool>,
+    /// Cleared if the frame was refused, in which case the caller keeps the memory and `release` is not
+    /// called.
+    should_release: Arc<AtomicBool>,
 }
 
-// SAFETY: the memory is only read, and the caller has promised that it can be read, and `release` be called, by any
-// thread (`ReplinkRelease`).
-unsafe impl Send for Lent {}
-// SAFETY: the same; nothing of it is changed.
-unsafe impl Sync for Lent {}
+// SAFETY: the memory is only read, and the contract of `ReplinkRelease` lets any thread read it and call
+// `release`.
+unsafe impl Send for BorrowedBody {}
+// SAFETY: as above; shared access never writes.
+unsafe impl Sync for BorrowedBody {}
 
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for BorrowedBody {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: not null and not too long, as `Body::new` has checked by `pointers::bytes`; the caller keeps it, and
-        // does not change it, until it is released.
+        // SAFETY: `Body::new` checked the pointer and length. The caller keeps the memory valid and unchanged
+        // until it is released.
         unsafe { std::slice::from_raw_parts(self.memory, self.len) }
     }
 }
 
-impl Drop for Lent {
+impl Drop for BorrowedBody {
     fn drop(&mut self) {
-        if self.is_taken.load(Ordering::Acquire) {
-            // SAFETY: the caller's promise; it is called once, for this is dropped once.
+        if self.should_release.load(Ordering::Acquire) {
+            // SAFETY: the caller passed a valid function, and `drop` calls it at most once.
             unsafe { (self.release)(self.user) }
         }
     }
@@ -49,48 +52,49 @@ impl Drop for Lent {
 /// A body that is about to be sent.
 pub(crate) struct Body {
     bytes: Bytes,
-    is_taken: Option<Arc<AtomicBool>>,
+    should_release: Option<Arc<AtomicBool>>,
 }
 
-/// Says whether the body was taken.
-pub(crate) struct Fate(Option<Arc<AtomicBool>>);
+/// Cancels the release callback if the frame is refused.
+pub(crate) struct ReleaseGuard(Option<Arc<AtomicBool>>);
 
 impl Body {
-    /// A copy where there is no `release`; else the memory itself. An empty body needs no memory, and is a copy.
+    /// Copies the body if `release` is null, and borrows it otherwise.
     ///
     /// # Safety
     ///
-    /// `memory` is null or points to `len` bytes, which stay as they are until this returns, or where there is a
-    /// `release`, until that is called. `release` may be called by any thread.
+    /// `memory` must be null or point to `len` bytes. They must stay unchanged until this returns or, if
+    /// there is a `release`, until that is called. `release` must be callable from any thread.
     pub(crate) unsafe fn new(
         memory: *const u8,
         len: usize,
         release: ReplinkRelease,
         user: *mut c_void,
     ) -> Result<Self, Failure> {
-        // SAFETY: what this function asks for.
+        // SAFETY: guaranteed by this function's contract.
         let given = unsafe { pointers::bytes(memory, len, "body") }?;
         let Some(release) = release else {
-            return Ok(Self { bytes: Bytes::copy_from_slice(given), is_taken: None });
+            return Ok(Self { bytes: Bytes::copy_from_slice(given), should_release: None });
         };
-        // It counts as taken from the beginning: where another thread has written it before `Fate::taken` comes to
-        // say so, it is released all the same.
-        let is_taken = Arc::new(AtomicBool::new(true));
+        // Armed from the start, because another thread may write and drop the body before the send call
+        // returns.
+        let should_release = Arc::new(AtomicBool::new(true));
         let memory = if len == 0 { std::ptr::NonNull::dangling().as_ptr() } else { memory };
-        let lent = Lent { memory, len, release, user, is_taken: Arc::clone(&is_taken) };
-        Ok(Self { bytes: Bytes::from_owner(lent), is_taken: Some(is_taken) })
+        let borrowed =
+            BorrowedBody { memory, len, release, user, should_release: Arc::clone(&should_release) };
+        Ok(Self { bytes: Bytes::from_owner(borrowed), should_release: Some(should_release) })
     }
 
-    pub(crate) fn into_parts(self) -> (Bytes, Fate) {
-        (self.bytes, Fate(self.is_taken))
+    pub(crate) fn into_parts(self) -> (Bytes, ReleaseGuard) {
+        (self.bytes, ReleaseGuard(self.should_release))
     }
 }
 
-impl Fate {
-    /// The frame came back, and `bytes` with it: the memory is the caller's again, and not released.
-    pub(crate) fn given_back(&self, bytes: Bytes) {
-        if let Some(is_taken) = &self.0 {
-            is_taken.store(false, Ordering::Release);
+impl ReleaseGuard {
+    /// Drops the body of a refused frame without calling `release`.
+    pub(crate) fn discard(&self, bytes: Bytes) {
+        if let Some(should_release) = &self.0 {
+            should_release.store(false, Ordering::Release);
         }
         drop(bytes);
     }

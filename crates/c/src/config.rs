@@ -1,4 +1,4 @@
-//! Configurations.
+//! Loading and freeing configurations.
 
 use std::ffi::{OsStr, c_char};
 use std::os::unix::ffi::OsStrExt;
@@ -11,7 +11,7 @@ use replink_transport::mesh::{CommandPolicy, Role};
 use crate::pointers;
 use crate::status::{Failure, ReplinkStatus, guarded};
 
-/// A configuration that was checked, with its secrets.
+/// A validated configuration, including its secrets.
 #[derive(Debug)]
 pub struct ReplinkConfig {
     pub(crate) config: Config,
@@ -24,11 +24,13 @@ impl ReplinkConfig {
     }
 }
 
-/// Reads a `cluster.toml`, the secret files that it names, and the environment variable for the secret.
+/// Loads a `cluster.toml`, the secret files that it names, and the secret from the environment, if set.
 ///
-/// `path` is text that ends with a zero byte. `*config` is the caller's, to be freed with `replink_config_free`.
+/// `path` is a NUL-terminated string. On success the caller owns `*config` and frees it with
+/// `replink_config_free`.
 ///
-/// Returns `CONFIG` where there are mistakes; the last error names all of them, with file and line.
+/// Returns `CONFIG` if the configuration is invalid. `replink_last_error` then lists the errors with file and
+/// line.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_config_load(
     path: *const c_char,
@@ -36,20 +38,20 @@ pub unsafe extern "C" fn replink_config_load(
 ) -> ReplinkStatus {
     guarded(|| {
         pointers::not_null(config, "config")?;
-        // SAFETY: the caller's promise, as the comment says it.
+        // SAFETY: the caller passes null or a NUL-terminated string.
         let path = unsafe { pointers::text(path, "path") }?;
         let read = Config::load(Path::new(OsStr::from_bytes(path.to_bytes())));
         let read = read.map_err(|errors| Failure::new(ReplinkStatus::Config, errors.to_string()))?;
-        // SAFETY: not null, as was checked; the caller's promise besides.
+        // SAFETY: `config` is not null, and the caller guarantees that it is writable.
         unsafe { pointers::write(config, Box::into_raw(Box::new(ReplinkConfig::new(read)))) };
         Ok(())
     })
 }
 
-/// Reads `text`, `text_len` bytes of it, as if it stood in the file `path`: paths in it are relative to the folder of
-/// that, and errors name it. The file need not exist. All else is as with `replink_config_load`.
+/// Like `replink_config_load`, but parses the `text_len` bytes at `text`. Relative paths in the text are
+/// resolved against the directory of `path`, and errors name `path`. That file need not exist.
 ///
-/// The text is not kept: if it has a secret in it, wipe it.
+/// The text is not kept. If it contains a secret, wipe it afterwards.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_config_parse(
     text: *const u8,
@@ -59,22 +61,25 @@ pub unsafe extern "C" fn replink_config_parse(
 ) -> ReplinkStatus {
     guarded(|| {
         pointers::not_null(config, "config")?;
-        // SAFETY: the caller's promise, as the comment says it.
+        // SAFETY: the caller passes null, or `text_len` readable bytes and a NUL-terminated string.
         let (text, path) =
             unsafe { (pointers::bytes(text, text_len, "text")?, pointers::text(path, "path")?) };
-        let text = std::str::from_utf8(text)
-            .map_err(|error| Failure::new(ReplinkStatus::Config, format!("the text is no UTF-8: {error}")))?;
+        let text = std::str::from_utf8(text).map_err(|error| {
+            Failure::new(ReplinkStatus::Config, format!("the text is not valid UTF-8: {error}"))
+        })?;
         let read = Config::parse(text, Path::new(OsStr::from_bytes(path.to_bytes())), &SystemSources);
         let read = read.map_err(|errors| Failure::new(ReplinkStatus::Config, errors.to_string()))?;
-        // SAFETY: not null, as was checked; the caller's promise besides.
+        // SAFETY: `config` is not null, and the caller guarantees that it is writable.
         unsafe { pointers::write(config, Box::into_raw(Box::new(ReplinkConfig::new(read)))) };
         Ok(())
     })
 }
 
-/// Nodes that are bound with this configuration neither send nor take `command` from a replica that is a standby in
-/// `cluster.nodes`, or where `standby` is false, from one that is a voter: whoever sends it all the same is told, and the link
-/// ends. Without a call all may send everything. It is for what nodes are bound with; reloading does not change it.
+/// Forbids `command` for one role in `cluster.nodes`: standbys if `standby` is true, voters otherwise. By
+/// default every role may send every command.
+///
+/// A node with that role cannot send the command. A peer with that role that sends it anyway gets a goodbye,
+/// and its link is closed. The policy is fixed when a node is bound; a reload does not change it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_config_deny(
     config: *mut ReplinkConfig,
@@ -82,7 +87,7 @@ pub unsafe extern "C" fn replink_config_deny(
     command: u8,
 ) -> ReplinkStatus {
     guarded(|| {
-        // SAFETY: the caller's promise; nobody else uses it meanwhile.
+        // SAFETY: the caller passes null or a valid configuration that no other thread is using.
         let config = unsafe { pointers::borrowed_mut(config, "config") }?;
         let role = if standby { Role::Standby } else { Role::Voter };
         config.commands = config.commands.deny(role, Command(command));
@@ -90,12 +95,13 @@ pub unsafe extern "C" fn replink_config_deny(
     })
 }
 
-/// Frees a configuration, and wipes its secrets. Nodes that were made of it keep theirs. Null is nothing to free.
+/// Frees a configuration and wipes its secrets. Nodes created from it keep their own copy. Does nothing if
+/// `config` is null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_config_free(config: *mut ReplinkConfig) {
     guarded(|| {
         if !config.is_null() {
-            // SAFETY: it came from a function above; that it is not freed twice is the caller's promise.
+            // SAFETY: this library allocated it, and the caller frees it only once.
             drop(unsafe { pointers::owned(config, "config") }?);
         }
         Ok(())

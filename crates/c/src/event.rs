@@ -1,4 +1,4 @@
-//! What happened, as C sees it.
+//! Conversion of node events to their C representation.
 
 use std::ffi::{CStr, CString, c_char, c_void};
 use std::net::SocketAddr;
@@ -11,94 +11,96 @@ use replink_transport::node::Event;
 use crate::header::ReplinkHeader;
 use crate::status::c_string;
 
-/// What kind of event it is. Links have numbers that are never used twice. For each link there is one `UP`, then its
-/// frames, then one `DOWN` or `RENEWED`.
+/// The kind of an event. Each value lists the fields of `ReplinkEvent` that it sets.
+///
+/// Link ids are never reused. Each link produces one `UP`, then its frames, then one `DOWN` or `RENEWED`.
 #[repr(C)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ReplinkEventKind {
-    /// A peer has proved itself, and this shard has its link: `peer`, `lane`, `link`, `address`, `release`, `incarnation`, and
-    /// what was agreed on.
+    /// A link is up on this shard: `peer`, `lane`, `link`, `address`, `release`, `incarnation`, `sealed`,
+    /// `forward_secret` and `authenticated`.
     Up = 1,
-    /// A frame came: `peer`, `lane`, `link`, `header` and `body`.
+    /// A frame arrived: `peer`, `lane`, `link`, `header` and `body`.
     Frame = 2,
     /// A link is down: `peer`, `lane`, `link`, `address`, `reason`, `explanation` and `undelivered`.
     Down = 3,
-    /// In the place of `DOWN`: a link was made anew, and nothing was lost. `peer`, `lane`, `link`, and `other_link`,
-    /// which has its place.
+    /// Reported instead of `DOWN` when a link was replaced without loss: `peer`, `lane`, `link`, and its
+    /// replacement `other_link`.
     Renewed = 4,
-    /// A queue that was full is empty again: `peer`, `lane`, `link`.
+    /// A send queue that was full is now empty: `peer`, `lane` and `link`.
     Drained = 5,
-    /// A link has gone to another shard: `peer`, `link`, and that `shard`.
+    /// A link moved to another shard: `peer`, `link`, and the destination `shard`.
     Released = 6,
-    /// A link has come from another shard: `peer`, `link`, and that `shard`.
+    /// A link moved to this shard: `peer`, `link`, and the source `shard`.
     Adopted = 7,
-    /// Somebody was turned away: `address`, `reason`, `explanation`, and where `has_peer` the `peer` that he says he is, which
-    /// anybody can say. `by_peer` where it was us, by them, and then `authenticated` too.
+    /// A handshake was rejected: `address`, `reason` and `explanation`. If `has_peer` is set, `peer` is the
+    /// id that the other end claimed, which anyone can forge. If the other end rejected us, `by_peer` is set
+    /// and `authenticated` applies.
     Rejected = 8,
-    /// A peer can't be reached: `peer`, `lane`, `reason` and `explanation`.
+    /// A peer is unreachable: `peer`, `lane`, `reason` and `explanation`.
     Unreachable = 9,
-    /// Something for an operator to look at: `reason` is what kind of warning, `explanation` the text.
+    /// A warning for the operator: `reason` is its kind and `explanation` its text.
     Warning = 10,
-    /// A new configuration is in force: `explanation` names the keys that have changed.
+    /// A new configuration is in effect: `explanation` lists the changed keys.
     Reloaded = 11,
-    /// The node was shut down, and its last link is gone: this shard has nothing more to do.
+    /// The node has shut down and its last link is closed. This shard has no more work.
     Stopped = 12,
-    /// Something that this version of the interface has no name for; `explanation` says what.
+    /// An event that this version of the C API has no kind for. `explanation` describes it.
     Other = 13,
 }
 
-/// Something that happened. Which fields say something depends on `kind`; pointers are null and numbers zero where they
-/// do not. All of it is good until the callback returns.
+/// An event. `kind` decides which fields are set; the others are null or zero. The event and everything that
+/// it points to are valid until the callback returns.
 #[repr(C)]
 #[derive(Debug)]
-#[expect(clippy::exhaustive_structs, reason = "C knows its layout")]
+#[expect(clippy::exhaustive_structs, reason = "the C ABI fixes this layout")]
 pub struct ReplinkEvent {
-    /// What it is.
+    /// The kind of event.
     pub kind: ReplinkEventKind,
     /// The replica at the other end.
     pub peer: u8,
-    /// Whether `peer` says something.
+    /// Whether `peer` is set.
     pub has_peer: bool,
-    /// On which of the pair's lanes.
+    /// The link's lane.
     pub lane: u16,
-    /// The release of the peer's software, as it has proved it; 0 where it says none.
+    /// The peer's software release, from the handshake; 0 if it sent none.
     pub release: u32,
-    /// The number that the peer's process has drawn when it started: another one is another process. 0 where it says none.
+    /// A random number that identifies the peer's process and changes when it restarts; 0 if it sent none.
     pub incarnation: u64,
-    /// Which link.
+    /// The link's id.
     pub link: u64,
-    /// Which other one.
+    /// For `RENEWED`, the id of the replacement link.
     pub other_link: u64,
-    /// Which other shard.
+    /// For `RELEASED` and `ADOPTED`, the index of the other shard.
     pub shard: u32,
-    /// Whether what comes over the link is encrypted and proved.
+    /// Whether the link's traffic is encrypted and authenticated.
     pub sealed: bool,
-    /// Whether it stays unreadable for someone who gets the key later.
+    /// Whether recorded traffic stays secret even if the key leaks later.
     pub forward_secret: bool,
-    /// Whether the other end has proved who it is. Of one that was turned away that is never said; where it has turned us
-    /// away, whether that was proved to be its word.
+    /// Whether the peer is authenticated. For `REJECTED`, whether the peer's reject had a valid MAC; always
+    /// false if this end rejected.
     pub authenticated: bool,
-    /// Whether it was the other end that did it.
+    /// For `REJECTED`, whether the peer rejected this end.
     pub by_peer: bool,
     /// The header of a frame.
     pub header: *const ReplinkHeader,
-    /// The body of a frame; not null for a frame, also where it has none.
+    /// The body of a frame. For `FRAME` it is never null, even if the body is empty.
     pub body: *const u8,
-    /// How many bytes of it there are.
+    /// The length of the body, in bytes.
     pub body_len: usize,
-    /// One word, of a closed list: for programs and metrics.
+    /// A word from a fixed set, for programs and metrics.
     pub reason: *const c_char,
-    /// The same in prose, for people.
+    /// A human-readable description.
     pub explanation: *const c_char,
-    /// Where the other end is.
+    /// The peer's socket address.
     pub address: *const c_char,
-    /// How many frames were queued and will not be written.
+    /// The number of queued frames that were not written.
     pub undelivered: u64,
 }
 
-/// Is told of an event. 0 to go on with the next one; anything else ends `replink_shard_poll`, and the next one comes
-/// when it is called again.
+/// Receives one event. Return 0 to continue. Any other value makes `replink_shard_poll` return, and its next
+/// call delivers the remaining events.
 pub type ReplinkEventCallback =
     Option<unsafe extern "C" fn(user: *mut c_void, event: *const ReplinkEvent) -> i32>;
 
@@ -128,11 +130,11 @@ impl ReplinkEvent {
         }
     }
 
-    fn of_link(kind: ReplinkEventKind, link: u64, peer: u8, lane: u16) -> Self {
+    fn for_link(kind: ReplinkEventKind, link: u64, peer: u8, lane: u16) -> Self {
         Self { peer, has_peer: true, lane, link, ..Self::new(kind) }
     }
 
-    fn agreed(self, peer: &Peer) -> Self {
+    fn with_peer_details(self, peer: &Peer) -> Self {
         Self {
             release: peer.release,
             incarnation: peer.incarnation,
@@ -144,15 +146,15 @@ impl ReplinkEvent {
     }
 }
 
-/// The texts of an event, for as long as C looks at it.
+/// Owns an event's strings while the callback runs.
 #[derive(Default)]
-struct Texts {
+struct EventStrings {
     reason: Option<CString>,
     explanation: Option<CString>,
     address: Option<CString>,
 }
 
-impl Texts {
+impl EventStrings {
     fn new(reason: &str, explanation: impl Into<String>) -> Self {
         let (reason, explanation) = (Some(c_string(reason)), Some(c_string(explanation)));
         Self { reason, explanation, address: None }
@@ -163,77 +165,79 @@ impl Texts {
     }
 }
 
-/// Calls `tell` with what C is to see of `event`.
-pub(crate) fn with_event<T>(event: &Event<'_>, tell: impl FnOnce(*const ReplinkEvent) -> T) -> T {
-    let (seen, texts) = look(event);
+/// Converts `event` and passes it to `callback`.
+pub(crate) fn with_event<T>(event: &Event<'_>, callback: impl FnOnce(*const ReplinkEvent) -> T) -> T {
+    let (converted, strings) = convert(event);
     let pointer = |text: &Option<CString>| text.as_deref().map_or(ptr::null(), CStr::as_ptr);
-    let seen = ReplinkEvent {
-        reason: pointer(&texts.reason),
-        explanation: pointer(&texts.explanation),
-        address: pointer(&texts.address),
-        ..seen
+    let converted = ReplinkEvent {
+        reason: pointer(&strings.reason),
+        explanation: pointer(&strings.explanation),
+        address: pointer(&strings.address),
+        ..converted
     };
-    tell(&raw const seen)
+    callback(&raw const converted)
 }
 
-fn look(event: &Event<'_>) -> (ReplinkEvent, Texts) {
+fn convert(event: &Event<'_>) -> (ReplinkEvent, EventStrings) {
     use ReplinkEventKind as Kind;
-    let (of_link, none) = (ReplinkEvent::of_link, Texts::default());
+    let (for_link, none) = (ReplinkEvent::for_link, EventStrings::default());
     match event {
         Event::Frame { link, peer, lane, frame } => {
-            let seen = ReplinkEvent {
+            let converted = ReplinkEvent {
                 header: ReplinkHeader::from_header(frame.header()),
                 body: frame.body().as_ptr(),
                 body_len: frame.body().len(),
-                ..of_link(Kind::Frame, link.0, peer.0, *lane)
+                ..for_link(Kind::Frame, link.0, peer.0, *lane)
             };
-            (seen, none)
+            (converted, none)
         }
         Event::Up(up) => {
-            let seen = of_link(Kind::Up, up.link.0, up.peer.replica.0, up.peer.lane).agreed(&up.peer);
-            (seen, none.at(Some(up.address)))
+            let converted =
+                for_link(Kind::Up, up.link.0, up.peer.replica.0, up.peer.lane).with_peer_details(&up.peer);
+            (converted, none.at(Some(up.address)))
         }
         Event::Down(down) => {
-            let seen =
-                of_link(Kind::Down, down.link.0, down.peer.replica.0, down.peer.lane).agreed(&down.peer);
-            let texts = Texts::new(down.reason.name(), down.reason.to_string()).at(Some(down.address));
-            (ReplinkEvent { undelivered: down.undelivered, ..seen }, texts)
+            let converted = for_link(Kind::Down, down.link.0, down.peer.replica.0, down.peer.lane)
+                .with_peer_details(&down.peer);
+            let strings =
+                EventStrings::new(down.reason.name(), down.reason.to_string()).at(Some(down.address));
+            (ReplinkEvent { undelivered: down.undelivered, ..converted }, strings)
         }
         Event::Renewed { link, peer, lane, by } => {
-            (ReplinkEvent { other_link: by.0, ..of_link(Kind::Renewed, link.0, peer.0, *lane) }, none)
+            (ReplinkEvent { other_link: by.0, ..for_link(Kind::Renewed, link.0, peer.0, *lane) }, none)
         }
-        Event::Drained { link, peer, lane } => (of_link(Kind::Drained, link.0, peer.0, *lane), none),
+        Event::Drained { link, peer, lane } => (for_link(Kind::Drained, link.0, peer.0, *lane), none),
         Event::Released { link, peer, to } => {
-            (ReplinkEvent { shard: index(*to), ..of_link(Kind::Released, link.0, peer.0, 0) }, none)
+            (ReplinkEvent { shard: index(*to), ..for_link(Kind::Released, link.0, peer.0, 0) }, none)
         }
         Event::Adopted { link, peer, from } => {
-            (ReplinkEvent { shard: index(*from), ..of_link(Kind::Adopted, link.0, peer.0, 0) }, none)
+            (ReplinkEvent { shard: index(*from), ..for_link(Kind::Adopted, link.0, peer.0, 0) }, none)
         }
         Event::Rejected(refusal) => {
             let by_peer = refusal.by == replink_transport::node::RejectedBy::Peer;
-            let seen = ReplinkEvent {
+            let converted = ReplinkEvent {
                 peer: refusal.peer.map_or(0, |peer| peer.0),
                 has_peer: refusal.peer.is_some(),
-                // Of ours it says that we have proved it, which a stranger brings about.
+                // On our own rejects this flag only says that we added a MAC, which any client can trigger.
                 authenticated: refusal.authenticated && by_peer,
                 by_peer,
                 ..ReplinkEvent::new(Kind::Rejected)
             };
             let reason = refusal.status.name().unwrap_or("unknown");
-            (seen, Texts::new(reason, refusal.explanation.as_str()).at(Some(refusal.address)))
+            (converted, EventStrings::new(reason, refusal.explanation.as_str()).at(Some(refusal.address)))
         }
         Event::Unreachable(peer) => {
-            let texts = Texts::new(peer.reason.name(), peer.explanation.as_str()).at(peer.address);
-            (of_link(Kind::Unreachable, 0, peer.peer.0, peer.lane), texts)
+            let strings = EventStrings::new(peer.reason.name(), peer.explanation.as_str()).at(peer.address);
+            (for_link(Kind::Unreachable, 0, peer.peer.0, peer.lane), strings)
         }
         Event::Warning(warning) => {
-            (ReplinkEvent::new(Kind::Warning), Texts::new(warning.kind(), warning.to_string()))
+            (ReplinkEvent::new(Kind::Warning), EventStrings::new(warning.kind(), warning.to_string()))
         }
         Event::Reloaded(reloaded) => {
-            (ReplinkEvent::new(Kind::Reloaded), Texts::new("reloaded", reloaded.changed.join(", ")))
+            (ReplinkEvent::new(Kind::Reloaded), EventStrings::new("reloaded", reloaded.changed.join(", ")))
         }
         Event::Stopped => (ReplinkEvent::new(Kind::Stopped), none),
-        other => (ReplinkEvent::new(Kind::Other), Texts::new("other", format!("{other:?}"))),
+        other => (ReplinkEvent::new(Kind::Other), EventStrings::new("other", format!("{other:?}"))),
     }
 }
 

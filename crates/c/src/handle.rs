@@ -1,4 +1,4 @@
-//! What any thread may do with a node.
+//! The thread-safe handle to a running node: sending, reloading, waking and shutting down.
 
 use std::ffi::c_void;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,28 +16,28 @@ use crate::header::ReplinkHeader;
 use crate::pointers;
 use crate::status::{Failure, ReplinkStatus, guarded, guarded_or};
 
-/// A running node, for any thread.
+/// A handle to a running node. Any thread may use it.
 pub struct ReplinkHandle {
     node: Handle,
     waker: Waker,
-    life: Arc<Life>,
+    health: Arc<Health>,
 }
 
-/// Whether all shards of a node are as they should be.
+/// Records whether any shard of a node has panicked.
 #[derive(Default)]
-pub(crate) struct Life {
+pub(crate) struct Health {
     is_dead: AtomicBool,
-    /// Of all shards.
+    /// The wakers of all shards.
     wakers: Mutex<Vec<Waker>>,
 }
 
-impl Life {
+impl Health {
     pub(crate) fn add(&self, waker: Waker) {
         self.wakers.lock().unwrap_or_else(PoisonError::into_inner).push(waker);
     }
 
-    /// Whoever waits for another shard of the node is to see it as well.
-    pub(crate) fn end(&self) {
+    /// Marks the node as dead and wakes every shard, so that blocked polls return.
+    pub(crate) fn mark_dead(&self) {
         self.is_dead.store(true, Ordering::Release);
         let wakers = self.wakers.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for wake in &wakers {
@@ -54,20 +54,20 @@ impl Life {
 }
 
 impl ReplinkHandle {
-    pub(crate) fn new(node: Handle, waker: Waker, life: Arc<Life>) -> Self {
-        Self { node, waker, life }
+    pub(crate) fn new(node: Handle, waker: Waker, health: Arc<Health>) -> Self {
+        Self { node, waker, health }
     }
 
     pub(crate) fn clone_handle(&self) -> Self {
-        Self { node: self.node.clone(), waker: Arc::clone(&self.waker), life: Arc::clone(&self.life) }
+        Self { node: self.node.clone(), waker: Arc::clone(&self.waker), health: Arc::clone(&self.health) }
     }
 
     pub(crate) fn node(&self) -> &Handle {
         &self.node
     }
 
-    pub(crate) fn life(&self) -> &Life {
-        &self.life
+    pub(crate) fn health(&self) -> &Health {
+        &self.health
     }
 
     pub(crate) fn cluster(&self) -> ClusterId {
@@ -81,41 +81,43 @@ impl std::fmt::Debug for ReplinkHandle {
     }
 }
 
-/// A further handle of the same node and shard, which is the caller's; null where `handle` is.
+/// Returns a new handle to the same node and shard, which the caller must free. Returns null if `handle` is
+/// null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_handle_clone(handle: *const ReplinkHandle) -> *mut ReplinkHandle {
     guarded_or(std::ptr::null_mut(), || {
-        // SAFETY: the caller's promise that a handle is one.
+        // SAFETY: the caller passes null or a valid handle.
         let handle = unsafe { pointers::borrowed(handle, "handle") }?;
         Ok(Box::into_raw(Box::new(handle.clone_handle())))
     })
 }
 
-/// Frees a handle; its node goes on. Null is nothing to free.
+/// Frees a handle. The node keeps running. Does nothing if `handle` is null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_handle_free(handle: *mut ReplinkHandle) {
     guarded(|| {
         if !handle.is_null() {
-            // SAFETY: it came from this library; that it is not freed twice is the caller's promise.
+            // SAFETY: this library allocated it, and the caller frees it only once.
             drop(unsafe { pointers::owned(handle, "handle") }?);
         }
         Ok(())
     });
 }
 
-/// Queues a frame to `peer` on `lane`: it goes out together with all else that is queued when the shard that has the link
-/// is polled. This is the way to send, and for many small frames by far the faster one.
+/// Queues a frame for `peer` on `lane`. Queued frames are written together when the link's shard is next
+/// polled. This is the usual way to send, and much faster than `replink_send` for many small frames.
 ///
-/// Another thread is woken for it. The thread that polls the shard itself is not: it finds the frame where it asks
-/// `replink_shard_timeout` right before it waits. Where a loop has asked before, as one with timers does, ask again behind
-/// what you queue outside of a callback, or call `replink_wake`.
+/// If another thread polls that shard, it is woken. If the calling thread does, it is not; it learns of the
+/// frame from `replink_shard_timeout`. If your loop has already computed its timeout when you queue outside a
+/// callback, compute it again or call `replink_wake`.
 ///
-/// `header` has the size of the frame in it, with `body_len` bytes of body, and is copied. The body is copied where
-/// `release` is null. Else it is sent from where it is, and stays yours, unchanged, until `release(release_user)` is
-/// called, which happens once where this returns `OK` (or `PANIC`), and not at all where it returns anything else:
-/// then the body is yours as before. `release` is called by any thread, maybe before this returns.
+/// `header` is copied, and its size field must match `body_len`. If `release` is null, the body is copied
+/// too. Otherwise it is sent in place, and must stay valid and unchanged until `release(release_user)` is
+/// called. That happens exactly once if this returns `OK` or `PANIC`, on any thread and possibly before this
+/// returns. After any other status, `release` is not called and you still own the body.
 ///
-/// Returns `BACKPRESSURE` where the queue is full, `NOT_CONNECTED` where no such link is up.
+/// Returns `BACKPRESSURE` if the queue is full, `NOT_CONNECTED` if the link is not up, and `REFUSED` if the
+/// frame is invalid or too large.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_queue(
     handle: *const ReplinkHandle,
@@ -128,14 +130,14 @@ pub unsafe extern "C" fn replink_queue(
     release_user: *mut c_void,
 ) -> ReplinkStatus {
     guarded(|| {
-        // SAFETY: the caller's promises, as the comment says them.
+        // SAFETY: the caller upholds the contract documented above.
         let (handle, header, body) = unsafe { frame(handle, header, body, body_len, release, release_user) }?;
-        give(body, |body| handle.node.queue((ReplicaId(peer), lane), header, body))
+        submit(body, |body| handle.node.queue((ReplicaId(peer), lane), header, body))
     })
 }
 
-/// As `replink_queue`, but writes at once, with all that is queued, unless another thread is at it or the socket takes
-/// no more: for a frame that nobody follows, and that can't wait until the shard is polled.
+/// Like `replink_queue`, but writes the queue immediately, unless another thread is writing or the socket is
+/// full. Use it for a single latency-sensitive frame.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_send(
     handle: *const ReplinkHandle,
@@ -148,15 +150,17 @@ pub unsafe extern "C" fn replink_send(
     release_user: *mut c_void,
 ) -> ReplinkStatus {
     guarded(|| {
-        // SAFETY: the caller's promises, as the comment says them.
+        // SAFETY: the caller upholds the contract of `replink_queue`.
         let (handle, header, body) = unsafe { frame(handle, header, body, body_len, release, release_user) }?;
-        give(body, |body| handle.node.send((ReplicaId(peer), lane), header, body))
+        submit(body, |body| handle.node.send((ReplicaId(peer), lane), header, body))
     })
 }
 
+/// Converts the arguments of a send call.
+///
 /// # Safety
 ///
-/// Each pointer is null or good, as [`replink_queue`] says it.
+/// Each pointer must be null or valid, as described at [`replink_queue`].
 unsafe fn frame<'a>(
     handle: *const ReplinkHandle,
     header: *const ReplinkHeader,
@@ -165,21 +169,21 @@ unsafe fn frame<'a>(
     release: ReplinkRelease,
     release_user: *mut c_void,
 ) -> Result<(&'a ReplinkHandle, &'a GenericHeader, Body), Failure> {
-    // SAFETY: what this function asks for.
+    // SAFETY: guaranteed by this function's contract.
     let handle = unsafe { pointers::borrowed(handle, "handle") }?;
-    handle.life.check()?;
-    // SAFETY: the same.
+    handle.health.check()?;
+    // SAFETY: as above.
     let header = unsafe { pointers::borrowed(header, "header") }?.as_header();
-    // SAFETY: the same.
+    // SAFETY: as above.
     let body = unsafe { Body::new(body, body_len, release, release_user) }?;
     Ok((handle, header, body))
 }
 
-fn give<T>(body: Body, send: impl FnOnce(Bytes) -> Result<T, SendError>) -> Result<(), Failure> {
-    let (bytes, fate) = body.into_parts();
+fn submit<T>(body: Body, send: impl FnOnce(Bytes) -> Result<T, SendError>) -> Result<(), Failure> {
+    let (bytes, guard) = body.into_parts();
     send(bytes).map(drop).map_err(|error| {
         let failure = Failure::new(status_of(error.cause()), error.to_string());
-        fate.given_back(error.into_frame().1);
+        guard.discard(error.into_frame().1);
         failure
     })
 }
@@ -192,20 +196,21 @@ fn status_of(cause: SendCause) -> ReplinkStatus {
     }
 }
 
-/// Puts another configuration in force, which stays the caller's. An event of the kind `RELOADED` says when it is.
+/// Applies a new configuration. The caller still owns `config`. A `RELOADED` event follows once it is in
+/// effect.
 ///
-/// Returns `CONFIG` where that can't be while the node runs, and `STOPPING` where it is being shut down; then the old one
-/// stays in force.
+/// Returns `CONFIG` if the change is not possible on a running node, and `STOPPING` during shutdown. The old
+/// configuration then stays in effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_reload(
     handle: *const ReplinkHandle,
     config: *const ReplinkConfig,
 ) -> ReplinkStatus {
     guarded(|| {
-        // SAFETY: the caller's promises.
+        // SAFETY: the caller passes null or valid pointers.
         let (handle, config) =
             unsafe { (pointers::borrowed(handle, "handle")?, pointers::borrowed(config, "config")?) };
-        handle.life.check()?;
+        handle.health.check()?;
         handle.node.reload(config.config.clone()).map_err(|error| {
             let stopping = matches!(error, ReloadError::Stopping);
             let status = if stopping { ReplinkStatus::Stopping } else { ReplinkStatus::Config };
@@ -215,41 +220,41 @@ pub unsafe extern "C" fn replink_reload(
     })
 }
 
-/// Ends the node in peace: what is queued goes out, and a goodbye on each link. It is over when every shard has had the
-/// event `STOPPED`; until then they have to be polled.
+/// Begins a graceful shutdown: each link sends its queued frames and a goodbye. Keep polling every shard
+/// until it reports `STOPPED`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_shutdown(handle: *const ReplinkHandle) -> ReplinkStatus {
     guarded(|| {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller passes null or a valid handle.
         let handle = unsafe { pointers::borrowed(handle, "handle") }?;
-        handle.life.check()?;
+        handle.health.check()?;
         handle.node.shutdown();
         Ok(())
     })
 }
 
-/// Whether the node was shut down and its last link is gone; `true` too where `handle` is null.
+/// Returns whether the node has shut down and its last link is closed. Returns true if `handle` is null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_is_stopped(handle: *const ReplinkHandle) -> bool {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes null or a valid handle.
     guarded_or(true, || Ok(unsafe { pointers::borrowed(handle, "handle") }?.node.is_stopped()))
 }
 
-/// Which replica the node is; -1 where `handle` is null.
+/// Returns the node's replica id, or -1 if `handle` is null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_replica(handle: *const ReplinkHandle) -> i32 {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes null or a valid handle.
     guarded_or(-1, || Ok(i32::from(unsafe { pointers::borrowed(handle, "handle") }?.node.replica().0)))
 }
 
-/// Ends the wait of the shard that the handle is of, from any thread: its file descriptor becomes readable, and a
-/// `replink_shard_poll` that waits returns.
+/// Wakes the handle's shard from any thread: its file descriptor becomes readable, and a blocked
+/// `replink_shard_poll` returns.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_wake(handle: *const ReplinkHandle) -> ReplinkStatus {
     guarded(|| {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller passes null or a valid handle.
         let handle = unsafe { pointers::borrowed(handle, "handle") }?;
-        handle.life.check()?;
+        handle.health.check()?;
         (handle.waker)();
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! Headers of frames.
+//! The frame header and its accessors.
 
 use replink_transport::frame::{Command, GenericHeader, HEADER_SIZE};
 
@@ -6,31 +6,31 @@ use crate::handle::ReplinkHandle;
 use crate::pointers;
 use crate::status::{Failure, ReplinkStatus, guarded, guarded_or};
 
-/// The header of a frame, as it goes over the wire; numbers of several bytes are little-endian, and it may be anywhere
-/// in memory. What is not the transport's goes out as it is.
+/// A frame header in wire format. Multi-byte numbers are little-endian, and the struct needs no alignment.
+/// Application fields are sent unchanged.
 #[repr(C)]
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "a layout on the wire")]
+#[expect(clippy::exhaustive_structs, reason = "the wire format fixes this layout")]
 pub struct ReplinkHeader {
-    /// Yours.
+    /// For the application's use.
     pub checksum: [u8; 16],
-    /// Yours.
+    /// For the application's use.
     pub checksum_body: [u8; 16],
     /// The cluster's id.
     pub cluster: [u8; 16],
-    /// Bytes of header and body: `replink_header_size`.
+    /// The size of header plus body, in bytes. Read it with `replink_header_size`.
     pub size: [u8; 4],
-    /// Yours: `replink_header_view`.
+    /// For the application's use; see `replink_header_view`.
     pub view: [u8; 4],
-    /// The release of your software, or whatever you like.
+    /// For the application's use, typically its software release.
     pub release: [u8; 4],
-    /// What the frame is for: any number but 0, 14 to 16, and 248 to 255.
+    /// The type of the frame: any value except 0, 14 to 16, and 248 to 255.
     pub command: u8,
-    /// Yours.
+    /// For the application's use.
     pub replica: u8,
-    /// Zero: the transport's.
+    /// Reserved for the transport; must be zero.
     pub reserved_frame: [u8; 66],
-    /// Yours.
+    /// For the application's use.
     pub reserved_command: [u8; 128],
 }
 
@@ -42,13 +42,13 @@ impl ReplinkHeader {
     }
 
     pub(crate) fn as_header(&self) -> &GenericHeader {
-        // SAFETY: both have 256 bytes, any of which may have any value, and an alignment of 1.
+        // SAFETY: both types are 256 bytes with alignment 1, and every bit pattern is valid.
         unsafe { &*std::ptr::from_ref(self).cast() }
     }
 }
 
-/// Makes `header` one of this cluster, with `command` and the size of a frame with `body_len` bytes of body; all else in
-/// it is zero.
+/// Initializes `header` with the node's cluster id, `command`, and the size for a body of `body_len` bytes.
+/// All other fields are zeroed. Returns `INVALID_ARGUMENT` if the frame would reach 4 GiB.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_header_init(
     handle: *const ReplinkHandle,
@@ -57,38 +57,38 @@ pub unsafe extern "C" fn replink_header_init(
     body_len: usize,
 ) -> ReplinkStatus {
     guarded(|| {
-        // SAFETY: the caller's promise that a handle is one.
+        // SAFETY: the caller passes null or a valid handle.
         let handle = unsafe { pointers::borrowed(handle, "handle") }?;
         pointers::not_null(header, "header")?;
         if body_len.checked_add(HEADER_SIZE).is_none_or(|size| u32::try_from(size).is_err()) {
-            return Err(Failure::new(ReplinkStatus::InvalidArgument, "a frame is smaller than 4 GiB"));
+            return Err(Failure::new(ReplinkStatus::InvalidArgument, "a frame must be smaller than 4 GiB"));
         }
-        let made = GenericHeader::new(handle.cluster(), Command(command), body_len);
-        // SAFETY: not null, as was checked; both have the same layout; the caller's promise besides.
-        unsafe { pointers::write(header.cast(), made) };
+        let initialized = GenericHeader::new(handle.cluster(), Command(command), body_len);
+        // SAFETY: `header` is not null, the caller guarantees that it is writable, and the layouts are equal.
+        unsafe { pointers::write(header.cast(), initialized) };
         Ok(())
     })
 }
 
-/// Bytes of header and body; 0 where `header` is null.
+/// Returns the size of header plus body in bytes, or 0 if `header` is null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_header_size(header: *const ReplinkHeader) -> u32 {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes null or a valid header.
     guarded_or(0, || Ok(unsafe { pointers::borrowed(header, "header") }?.as_header().size.get()))
 }
 
-/// The view of a frame; 0 where `header` is null.
+/// Returns the `view` field, or 0 if `header` is null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_header_view(header: *const ReplinkHeader) -> u32 {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller passes null or a valid header.
     guarded_or(0, || Ok(unsafe { pointers::borrowed(header, "header") }?.as_header().view.get()))
 }
 
-/// Sets the view of a frame; nothing where `header` is null.
+/// Sets the `view` field. Does nothing if `header` is null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_header_set_view(header: *mut ReplinkHeader, view: u32) {
     guarded(|| {
-        // SAFETY: the caller's promise; nobody else looks at it meanwhile.
+        // SAFETY: the caller passes null or a valid header that no other thread is using.
         let header = unsafe { header.as_mut() }.ok_or_else(|| Failure::null("header"))?;
         header.view = view.to_le_bytes();
         Ok(())

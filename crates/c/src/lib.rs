@@ -1,16 +1,16 @@
-//! Replica links for C and C++: the node of [`replink_transport`] behind functions and plain structs.
+//! A C and C++ API for the node in [`replink_transport`].
 //!
-//! The header is `include/replink.h`, made of these sources; the README shows a program. Ownership is said at each
-//! function. These rules hold for all of them:
+//! `include/replink.h` is generated from these sources, and the README has a complete example. Each function
+//! documents ownership. These rules apply to all of them:
 //!
-//! - Null where something has to be is an error, not a crash. A pointer that is not null has to be good.
-//! - A panic ends at the border, as [`ReplinkStatus::Panic`]; it never unwinds into C. A callback in turn must not
-//!   unwind into here: a C++ exception that leaves one ends the process.
-//! - What went wrong in words is what [`replink_last_error`] says, on the thread where it did.
-//! - Nothing is less protected than the configuration says without an error or a line in the log; where no log is
-//!   [set](replink_set_log), lines from warnings up go to stderr.
-#![allow(unsafe_code, reason = "a border to C is made of pointers; each use says why it is sound")]
-#![allow(clippy::missing_safety_doc, reason = "what a caller in C has to see to is said in every comment")]
+//! - A null pointer for a required argument is an error, not a crash. Any other pointer must be valid.
+//! - A panic never unwinds into C; it becomes [`ReplinkStatus::Panic`]. Callbacks must not unwind either: a
+//!   C++ exception that escapes one aborts the process.
+//! - After an error, [`replink_last_error`] on the same thread describes it.
+//! - A link with less protection than configured causes an error or a log message. Until a log callback is
+//!   [set](replink_set_log), warnings and errors go to stderr.
+#![allow(unsafe_code, reason = "a C API needs raw pointers; each use has a safety comment")]
+#![allow(clippy::missing_safety_doc, reason = "each function's documentation states the caller's duties")]
 
 mod body;
 mod config;

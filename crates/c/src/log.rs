@@ -1,4 +1,4 @@
-//! Where the library's log lines go.
+//! Forwards the library's `tracing` events to a C callback, or to stderr.
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_void};
@@ -12,26 +12,28 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::status::{Failure, ReplinkStatus, c_string, guarded};
 
-/// How important a line is.
+/// The severity of a log message.
 #[repr(C)]
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[non_exhaustive]
 pub enum ReplinkLogLevel {
-    /// Something does not work.
+    /// An operation failed.
     Error = 1,
-    /// Something to look at.
+    /// A condition that an operator should check.
     Warn = 2,
-    /// What happens.
+    /// Normal operation.
     Info = 3,
-    /// What happens, in detail.
+    /// Details for debugging.
     Debug = 4,
-    /// Everything.
+    /// The most verbose level.
     Trace = 5,
 }
 
-/// Is told of a line: its level, where it is from, and the text with its fields. Called by any thread that uses the
-/// library, by several at once too; what is logged because of what it does goes to stderr. The texts are good until it
-/// returns.
+/// Receives a log message: its level, the module that logged it, and its text with any fields. The strings
+/// are valid until the callback returns.
+///
+/// Any thread may call it, and several may do so at once. Warnings and errors that the callback itself causes
+/// go to stderr.
 pub type ReplinkLogCallback = Option<
     unsafe extern "C" fn(
         user: *mut c_void,
@@ -47,23 +49,24 @@ struct Hook {
     user: *mut c_void,
 }
 
-// SAFETY: the caller has promised that `call` may be called with `user` by any thread (`ReplinkLogCallback`).
+// SAFETY: the contract of `ReplinkLogCallback` lets any thread call `call` with `user`.
 unsafe impl Send for Hook {}
-// SAFETY: the same, by several at once.
+// SAFETY: that contract also allows concurrent calls.
 unsafe impl Sync for Hook {}
 
-/// Held for reading while it is called, so that it is not called any more once another one is set.
+/// Read-locked during each call, so that `replink_set_log` waits until the old callback has returned.
 static HOOK: RwLock<Option<Hook>> = RwLock::new(None);
 
 thread_local! {
-    /// Whether this thread is within the hook.
+    /// Whether this thread is inside the callback.
     static IN_HOOK: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Has lines up to `level`, a number of `ReplinkLogLevel`, go to `callback` with `user`. Where `callback` is null, as
-/// it is at first, warnings and errors go to stderr. Once this returns, the one before is not called any more.
+/// Sends log messages up to `level`, a `ReplinkLogLevel` value, to `callback` with `user`. If `callback` is
+/// null, which is the default, warnings and errors go to stderr. After this returns, the previous callback is
+/// never called again.
 ///
-/// Returns `BUSY` from within a callback for lines.
+/// Returns `BUSY` if called from the log callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_set_log(
     level: i32,
@@ -71,19 +74,22 @@ pub unsafe extern "C" fn replink_set_log(
     user: *mut c_void,
 ) -> ReplinkStatus {
     guarded(|| {
-        be_heard();
+        install_subscriber();
         let max = match level {
-            // Nobody is told anything, at whichever level.
+            // Without a callback the level is unused, so any value is accepted.
             _ if callback.is_none() => ReplinkLogLevel::Error,
             1 => ReplinkLogLevel::Error,
             2 => ReplinkLogLevel::Warn,
             3 => ReplinkLogLevel::Info,
             4 => ReplinkLogLevel::Debug,
             5 => ReplinkLogLevel::Trace,
-            _ => return Err(Failure::new(ReplinkStatus::InvalidArgument, "a level is 1 to 5")),
+            _ => return Err(Failure::new(ReplinkStatus::InvalidArgument, "the log level must be 1 to 5")),
         };
         if IN_HOOK.get() {
-            return Err(Failure::new(ReplinkStatus::Busy, "the log is being told of a line"));
+            return Err(Failure::new(
+                ReplinkStatus::Busy,
+                "replink_set_log cannot be called from the log callback",
+            ));
         }
         let hook = callback.map(|call| Hook { max, call, user });
         *HOOK.write().unwrap_or_else(PoisonError::into_inner) = hook;
@@ -91,20 +97,20 @@ pub unsafe extern "C" fn replink_set_log(
     })
 }
 
-/// From here on, lines are heard. Where a program that has this library within it has a subscriber already, that one
-/// hears them.
-pub(crate) fn be_heard() {
+/// Installs the global `tracing` subscriber, once. If the host program already has one, that one gets the
+/// messages.
+pub(crate) fn install_subscriber() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let _ = tracing::subscriber::set_global_default(Lines);
+        let _ = tracing::subscriber::set_global_default(LogSubscriber);
     });
 }
 
-struct Lines;
+struct LogSubscriber;
 
-impl Subscriber for Lines {
+impl Subscriber for LogSubscriber {
     fn enabled(&self, _: &Metadata<'_>) -> bool {
-        true // which level is heard may change at any time
+        true // The level can change at any time, so filter in `event`.
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -129,8 +135,8 @@ impl Subscriber for Lines {
             Some(hook) if level <= hook.max => {
                 let (target, message) = (c_string(event.metadata().target()), c_string(text(event)));
                 IN_HOOK.set(true);
-                // SAFETY: the caller's promise that it is a function, which holds until another one is set, and that
-                // waits for the lock.
+                // SAFETY: the callback stays valid until it is replaced, and replacing it waits for the lock
+                // held here.
                 unsafe { (hook.call)(hook.user, level, target.as_ptr(), message.as_ptr()) };
                 IN_HOOK.set(false);
             }
@@ -153,7 +159,7 @@ fn level_of(level: Level) -> ReplinkLogLevel {
 fn to_stderr(level: ReplinkLogLevel, event: &Event<'_>) {
     if level <= ReplinkLogLevel::Warn {
         let word = if level == ReplinkLogLevel::Error { "error" } else { "warning" };
-        // Where stderr is closed there is nobody left to tell.
+        // If stderr is closed, there is nowhere else to report.
         let _ = writeln!(std::io::stderr(), "replink: {word}: {}", text(event));
     }
 }
@@ -164,7 +170,7 @@ fn text(event: &Event<'_>) -> String {
     text.message + &text.fields
 }
 
-/// The message, and then each field.
+/// Collects an event's message and its other fields.
 #[derive(Default)]
 struct Text {
     message: String,
@@ -178,7 +184,7 @@ impl Visit for Text {
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         if field.name() == "message" {
-            // A string takes everything.
+            // Writing to a `String` cannot fail.
             let _ = write!(self.message, "{value:?}");
         } else {
             self.field(field, &format_args!("{value:?}"));

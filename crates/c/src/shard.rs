@@ -1,4 +1,4 @@
-//! Shards, each in a loop of C.
+//! Polling a shard from the caller's event loop.
 
 use std::ffi::c_void;
 use std::os::fd::AsRawFd;
@@ -11,34 +11,34 @@ use std::time::Duration;
 use replink_transport::node::Shard;
 
 use crate::event::{ReplinkEventCallback, with_event};
-use crate::handle::{Life, ReplinkHandle};
+use crate::handle::{Health, ReplinkHandle};
 use crate::pointers;
 use crate::status::{Failure, ReplinkStatus, guarded, guarded_or};
 
-/// One thread's part of a node.
+/// The part of a node that one thread polls.
 pub struct ReplinkShard {
-    /// Locked while it is polled. Whoever comes meanwhile, a callback or another thread, is told so. `None` when it has
-    /// failed.
+    /// Locked during a poll, so a callback or another thread that uses the shard gets `BUSY`. `None` after a
+    /// panic.
     shard: Mutex<Option<Shard>>,
-    /// Once it was asked for: a shard that nobody waits for elsewhere waits by itself, as `busy_poll` wants it.
+    /// Set on first request. Until then the shard does its own waiting, which `busy_poll` needs.
     fd: OnceLock<i32>,
     handle: ReplinkHandle,
-    /// Which thread polls it.
+    /// The thread that polls the shard.
     thread: OnceLock<ThreadId>,
-    /// Whether the embedder has had the last event. Who asks for that is in nobody's way.
+    /// Whether the last event has been delivered. A separate flag, so that reading it never takes the lock.
     is_stopped: AtomicBool,
 }
 
 impl ReplinkShard {
-    pub(crate) fn new(shard: Shard, life: Arc<Life>) -> Self {
-        life.add(shard.waker());
-        let handle = ReplinkHandle::new(shard.handle(), shard.waker(), life);
+    pub(crate) fn new(shard: Shard, health: Arc<Health>) -> Self {
+        health.add(shard.waker());
+        let handle = ReplinkHandle::new(shard.handle(), shard.waker(), health);
         let (fd, thread, is_stopped) = (OnceLock::new(), OnceLock::new(), AtomicBool::new(false));
         Self { fd, shard: Mutex::new(Some(shard)), handle, thread, is_stopped }
     }
 
     fn with<T>(&self, work: impl FnOnce(&mut Shard) -> Result<T, Failure>) -> Result<T, Failure> {
-        self.handle.life().check()?;
+        self.handle.health().check()?;
         let mut shard = match self.shard.try_lock() {
             Ok(shard) => shard,
             Err(TryLockError::WouldBlock) => {
@@ -46,7 +46,7 @@ impl ReplinkShard {
             }
             Err(TryLockError::Poisoned(poisoned)) => {
                 drop(poisoned.into_inner());
-                self.die();
+                self.fail();
                 return Err(Failure::new(ReplinkStatus::Dead, "this shard has failed"));
             }
         };
@@ -57,29 +57,30 @@ impl ReplinkShard {
             Ok(result) => result,
             Err(panic) => {
                 drop(shard);
-                self.die();
+                self.fail();
                 resume_unwind(panic)
             }
         }
     }
 
-    /// Whoever polls first is who polls.
-    fn be_mine(&self) -> Result<(), Failure> {
+    /// Binds the shard to the first thread that polls it, and refuses any other.
+    fn check_thread(&self) -> Result<(), Failure> {
         if *self.thread.get_or_init(|| thread::current().id()) == thread::current().id() {
             return Ok(());
         }
         Err(Failure::new(ReplinkStatus::WrongThread, "another thread polls this shard"))
     }
 
-    /// The shard has failed: its links end, so that the peers see it, and whoever asks anything of the node is told.
-    fn die(&self) {
-        self.handle.life().end();
+    /// Tears the shard down after a panic. Its links close, so that peers notice, and further calls on the
+    /// node return `DEAD`.
+    fn fail(&self) {
+        self.handle.health().mark_dead();
         self.handle.node().shutdown();
         let mut shard = self.shard.lock().unwrap_or_else(PoisonError::into_inner);
         let failed = shard.take();
         drop(shard);
         self.is_stopped.store(true, Ordering::Release);
-        // What is left of it may fail once more.
+        // Dropping inconsistent state may panic again.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(failed)));
     }
 }
@@ -90,16 +91,18 @@ impl std::fmt::Debug for ReplinkShard {
     }
 }
 
-/// The file descriptor of a shard, readable when it has something to do besides what `replink_shard_timeout` says: for
-/// `epoll`, `poll` or `select`. It stays the shard's. -1 where `shard` is null or has failed, or is being polled when this is
-/// asked for the first time. Whoever only polls does not ask: `cluster.link.busy_poll` has no effect from then on.
+/// Returns a file descriptor for `epoll`, `poll` or `select` that becomes readable when the shard has work.
+/// Timers are not included; see `replink_shard_timeout`. The shard owns the descriptor.
+///
+/// Returns -1 if `shard` is null or has failed, or if the first call is made during a poll. Calling this
+/// disables `cluster.link.busy_poll`, so avoid it if you only wait in `replink_shard_poll`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_shard_fd(shard: *const ReplinkShard) -> i32 {
     guarded_or(-1, || {
-        // SAFETY: the caller's promise that a shard is one.
+        // SAFETY: the caller passes null or a valid shard.
         let shard = unsafe { pointers::borrowed(shard, "shard") }?;
-        // A number that was closed may soon be somebody else's.
-        shard.handle.life().check()?;
+        // A dead shard's descriptor is closed, and its number may have been reused.
+        shard.handle.health().check()?;
         match shard.fd.get() {
             Some(fd) => Ok(*fd),
             None => shard.with(|inner| Ok(*shard.fd.get_or_init(|| inner.as_raw_fd()))),
@@ -107,31 +110,33 @@ pub unsafe extern "C" fn replink_shard_fd(shard: *const ReplinkShard) -> i32 {
     })
 }
 
-/// For how many milliseconds the shard has nothing to do unless something happens: the timeout for `epoll_wait`. -1 where
-/// that is without end. For the thread that polls it. 0, so that it is polled and says why, where the shard has failed.
+/// Returns the time until the shard's next timer in milliseconds, as a timeout for `epoll_wait`, or -1 if
+/// there is none. Call it from the polling thread. Returns 0 if the shard has failed, so that the next poll
+/// reports the error.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_shard_timeout(shard: *const ReplinkShard) -> i32 {
     guarded_or(0, || {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller passes null or a valid shard.
         let shard = unsafe { pointers::borrowed(shard, "shard") }?;
         shard.with(|shard| {
             let timeout = shard.timeout();
-            // Rounded up: else a loop turns without anything to do for the last part of a millisecond.
+            // Round up, or the loop would spin during the last fraction of a millisecond.
             Ok(timeout
                 .map_or(-1, |due| i32::try_from(due.as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)))
         })
     })
 }
 
-/// Waits until something happens, at most for `timeout_ms` milliseconds (-1: without end), and calls `callback` with
-/// `user` for each event, until there are no more for now or it returns something else than 0. What was not taken comes
-/// next time. In a loop of your own, wait for the file descriptor there, and poll with 0.
+/// Waits up to `timeout_ms` milliseconds (-1 for no limit), then calls `callback` with `user` for each event.
+/// If the callback returns nonzero, the remaining events are delivered by the next call. In your own event
+/// loop, wait on `replink_shard_fd` and poll with a timeout of 0.
 ///
-/// The callback may send and queue, and do whatever else a handle can; what it asks of this shard is refused with `BUSY`.
-/// It must not free the shard, and leave in no way but by returning: no exception, no `longjmp`, no end of the thread. Nor may
-/// a thread be cancelled that is in here; `replink_wake` ends a wait.
+/// The callback may use any handle function. Calls on this shard return `BUSY`. The callback must not free
+/// the shard, and must exit only by returning: no exception, `longjmp` or thread exit. Do not cancel a thread
+/// that is in this function; use `replink_wake`.
 ///
-/// Returns `SYSTEM` where the system's poller has failed; the shard can be polled again. After `DEAD` or `PANIC` it can't.
+/// Returns `SYSTEM` if the OS poller failed, after which the shard can be polled again. After `DEAD` or
+/// `PANIC` it cannot.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_shard_poll(
     shard: *const ReplinkShard,
@@ -140,20 +145,20 @@ pub unsafe extern "C" fn replink_shard_poll(
     user: *mut c_void,
 ) -> ReplinkStatus {
     guarded(|| {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller passes null or a valid shard.
         let shard = unsafe { pointers::borrowed(shard, "shard") }?;
         let callback = callback.ok_or_else(|| Failure::null("callback"))?;
         let timeout = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
-        shard.be_mine()?;
+        shard.check_thread()?;
         let is_stopped = &shard.is_stopped;
         shard.with(|shard| {
             let events = shard.poll(timeout);
             let mut events =
                 events.map_err(|error| Failure::new(ReplinkStatus::System, error.to_string()))?;
             while let Some(event) = events.next() {
-                // SAFETY: `callback` is a function, by the caller's promise, and the event is good until it returns.
-                let go_on = with_event(&event, |event| unsafe { callback(user, event) });
-                if go_on != 0 {
+                // SAFETY: the caller passes a valid function, and the event outlives the call.
+                let stop = with_event(&event, |event| unsafe { callback(user, event) });
+                if stop != 0 {
                     break;
                 }
             }
@@ -163,33 +168,35 @@ pub unsafe extern "C" fn replink_shard_poll(
     })
 }
 
-/// Whether the event `STOPPED` came: the shard has nothing more to do. `true` also where it has failed or is null. Any thread
-/// may ask.
+/// Returns whether the shard has delivered `STOPPED`. Also returns true if it has failed or is null. Any
+/// thread may call this.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_shard_is_stopped(shard: *const ReplinkShard) -> bool {
     guarded_or(true, || {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller passes null or a valid shard.
         let shard = unsafe { pointers::borrowed(shard, "shard") }?;
         Ok(shard.is_stopped.load(Ordering::Acquire))
     })
 }
 
-/// A handle of the shard's node, for any thread, which is the caller's; null where `shard` is. It may be kept for longer
-/// than the shard.
+/// Returns a new handle to the shard's node, which the caller must free. The handle may outlive the shard.
+/// Returns null if `shard` is null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_shard_handle(shard: *const ReplinkShard) -> *mut ReplinkHandle {
     guarded_or(std::ptr::null_mut(), || {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller passes null or a valid shard.
         let shard = unsafe { pointers::borrowed(shard, "shard") }?;
         Ok(Box::into_raw(Box::new(shard.handle.clone_handle())))
     })
 }
 
-/// Frees a shard. Where it has not had the event `STOPPED`, the links that it still has are lost, and the node ends: its
-/// other shards get that event. Null is nothing to free. Best done by the thread that polled it: another one can't wait for the
-/// kernel, and a body that it still sends from is never released then.
+/// Frees a shard. Does nothing if `shard` is null. If the shard has not delivered `STOPPED`, its links are
+/// lost and the node stops; the other shards then deliver `STOPPED`.
 ///
-/// Returns `BUSY`, and frees nothing, from within a callback of that shard.
+/// Call this on the thread that polled the shard. Another thread cannot wait for I/O that the kernel still
+/// has in flight, so a body that is being sent would never be released.
+///
+/// Returns `BUSY` and frees nothing if called from the shard's callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_shard_free(shard: *mut ReplinkShard) -> ReplinkStatus {
     guarded(|| {
@@ -197,14 +204,14 @@ pub unsafe extern "C" fn replink_shard_free(shard: *mut ReplinkShard) -> Replink
             return Ok(());
         }
         let is_busy = {
-            // SAFETY: the caller's promise; the reference ends before the shard is taken back.
+            // SAFETY: the caller passes a valid shard, and this borrow ends before it is freed.
             let shard = unsafe { pointers::borrowed(shard, "shard") }?;
             matches!(shard.shard.try_lock(), Err(TryLockError::WouldBlock))
         };
         if is_busy {
             return Err(Failure::new(ReplinkStatus::Busy, "the shard is being polled"));
         }
-        // SAFETY: it came from this library; that it is not freed twice is the caller's promise.
+        // SAFETY: this library allocated it, and the caller frees it only once.
         drop(unsafe { pointers::owned(shard, "shard") }?);
         Ok(())
     })
@@ -234,34 +241,34 @@ mod tests {
             .unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listener).unwrap();
-        let life = Arc::new(Life::default());
+        let health = Arc::new(Health::default());
         let shards = node.into_shards(count).unwrap().into_iter();
-        shards.map(|shard| ReplinkShard::new(shard, Arc::clone(&life))).collect()
+        shards.map(|shard| ReplinkShard::new(shard, Arc::clone(&health))).collect()
     }
 
-    unsafe extern "C" fn go_on(_: *mut c_void, _: *const ReplinkEvent) -> i32 {
+    unsafe extern "C" fn ignore_event(_: *mut c_void, _: *const ReplinkEvent) -> i32 {
         0
     }
 
     fn poll(shard: &ReplinkShard) -> ReplinkStatus {
-        // SAFETY: both are good.
-        unsafe { replink_shard_poll(shard, 0, Some(go_on), null_mut()) }
+        // SAFETY: the shard and the callback are valid.
+        unsafe { replink_shard_poll(shard, 0, Some(ignore_event), null_mut()) }
     }
 
     #[test]
-    fn a_panic_within_a_shard_ends_there_and_everything_of_its_node_is_dead() {
+    fn panic_in_one_shard_is_caught_and_kills_the_node() {
         watched(|| {
             let shards = shards(2);
             assert_eq!([poll(&shards[0]), poll(&shards[1])], [ReplinkStatus::Ok; 2]);
-            // SAFETY: it is a shard.
+            // SAFETY: the shard is valid.
             let handle = unsafe { Box::from_raw(replink_shard_handle(&raw const shards[0])) };
             let status = guarded(|| shards[1].with(|_| -> Result<(), Failure> { panic!("for the test") }));
             assert_eq!(status, ReplinkStatus::Panic);
             assert_eq!([poll(&shards[0]), poll(&shards[1])], [ReplinkStatus::Dead; 2]);
-            // SAFETY: it is a shard.
+            // SAFETY: the shard is valid.
             assert_eq!(unsafe { replink_shard_fd(&raw const shards[1]) }, -1);
             let handle: *const ReplinkHandle = &raw const *handle;
-            // SAFETY: all pointers are good or null.
+            // SAFETY: all pointers are valid or null.
             unsafe {
                 let mut header = std::mem::zeroed::<ReplinkHeader>();
                 assert_eq!(replink_header_init(handle, &raw mut header, 6, 0), ReplinkStatus::Ok);
@@ -276,20 +283,21 @@ mod tests {
                 assert_eq!(
                     replink_shard_timeout(&raw const shards[1]),
                     0,
-                    "it is to be polled, and says why then"
+                    "a failed shard must be polled at once to report the error"
                 );
             }
         });
     }
 
     #[test]
-    fn whoever_waits_for_another_shard_of_a_dead_node_sees_it() {
+    fn panic_in_one_shard_wakes_the_others() {
         watched(|| {
             let shards = shards(2);
             std::thread::scope(|scope| {
-                // SAFETY: both are good.
-                let wait =
-                    || unsafe { replink_shard_poll(&raw const shards[0], -1, Some(go_on), null_mut()) };
+                // SAFETY: the shard and the callback are valid.
+                let wait = || unsafe {
+                    replink_shard_poll(&raw const shards[0], -1, Some(ignore_event), null_mut())
+                };
                 let waiting = scope.spawn(move || {
                     loop {
                         match wait() {
@@ -305,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_a_panic_has_left_is_a_dead_shard() {
+    fn poisoned_lock_marks_the_shard_dead() {
         watched(|| {
             let shards = shards(1);
             let poison = || {
@@ -318,19 +326,19 @@ mod tests {
     }
 
     #[test]
-    fn only_who_wants_the_descriptor_has_an_outer_loop() {
+    fn descriptor_is_created_only_on_request() {
         watched(|| {
             let shards = shards(1);
             assert_eq!(poll(&shards[0]), ReplinkStatus::Ok);
             assert_eq!(shards[0].fd.get(), None);
-            // SAFETY: it is a shard.
+            // SAFETY: the shard is valid.
             let asked = || unsafe { replink_shard_fd(&raw const shards[0]) };
             assert!(asked() >= 0 && asked() == asked());
         });
     }
 
     #[test]
-    fn a_shard_belongs_to_one_thread_and_one_call_at_a_time() {
+    fn shard_refuses_other_threads_and_reentrant_calls() {
         watched(|| {
             let shards = shards(1);
             assert_eq!(poll(&shards[0]), ReplinkStatus::Ok);

@@ -1,4 +1,4 @@
-//! What a node shows of itself.
+//! Node and link statistics.
 
 use std::ffi::c_void;
 
@@ -10,18 +10,18 @@ use crate::handle::ReplinkHandle;
 use crate::pointers;
 use crate::status::{Failure, ReplinkStatus, guarded};
 
-/// Counts of a node, since it was started; those of links are of all that there were.
+/// A node's statistics since it started. The traffic totals include links that have ended.
 #[repr(C)]
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "C knows its layout")]
+#[expect(clippy::exhaustive_structs, reason = "the C ABI fixes this layout")]
 pub struct ReplinkStats {
     /// Links that are up.
     pub links: u64,
-    /// Those of them that are sealed.
+    /// Links that are up and sealed.
     pub sealed_links: u64,
-    /// Those of them that nobody has proved.
+    /// Links that are up and unauthenticated.
     pub unauthenticated_links: u64,
-    /// Links that were up and are not any more.
+    /// Links that have ended.
     pub links_ended: u64,
     /// Connections that have not authenticated.
     pub pending: u64,
@@ -31,72 +31,72 @@ pub struct ReplinkStats {
     pub received_frames: u64,
     /// Bytes that were received.
     pub received_bytes: u64,
-    /// Frames that were wholly written.
+    /// Frames that were written completely.
     pub sent_frames: u64,
     /// Bytes that were written.
     pub sent_bytes: u64,
-    /// Frames that wait to be written.
+    /// Frames waiting in send queues.
     pub queued_frames: u64,
-    /// Bytes that wait to be written.
+    /// Bytes waiting in send queues.
     pub queued_bytes: u64,
-    /// Frames that were queued when their link ended, and not written.
+    /// Frames that were still queued when their link ended.
     pub dropped_frames: u64,
-    /// How often a frame was refused because a queue was full.
+    /// Frames that were refused because a queue was full.
     pub backpressure: u64,
-    /// Links that ended because of a broken record: someone on the way changes what is sent.
+    /// Links that ended on a broken record, which means that data was modified in transit.
     pub broken_records: u64,
-    /// Links that came up weaker than this end would have had them.
+    /// Links that came up with less protection than this end prefers.
     pub weaker_links: u64,
 }
 
-/// One link that is up.
+/// The statistics of one link that is up.
 #[repr(C)]
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "C knows its layout")]
+#[expect(clippy::exhaustive_structs, reason = "the C ABI fixes this layout")]
 pub struct ReplinkLink {
-    /// Which.
+    /// The link's id.
     pub link: u64,
-    /// Who is at the other end.
+    /// The peer's replica id.
     pub peer: u8,
-    /// Whether what comes over it is encrypted and proved.
+    /// Whether the link's traffic is encrypted and authenticated.
     pub sealed: bool,
-    /// Whether it stays unreadable for someone who gets the key later.
+    /// Whether recorded traffic stays secret even if the key leaks later.
     pub forward_secret: bool,
-    /// Whether the other end has proved who it is.
+    /// Whether the peer is authenticated.
     pub authenticated: bool,
-    /// On which of the pair's lanes.
+    /// The link's lane.
     pub lane: u16,
-    /// The shard that has it.
+    /// The index of the shard that owns the link.
     pub shard: u32,
-    /// How long it has been up, in milliseconds.
+    /// The link's age, in milliseconds.
     pub up_for_ms: u64,
-    /// The round trip of its pings, smoothed, in microseconds; 0 where none was answered yet.
+    /// The smoothed round-trip time of pings, in microseconds; 0 before the first pong.
     pub round_trip_us: u64,
     /// Frames that were received.
     pub received_frames: u64,
     /// Bytes that were received.
     pub received_bytes: u64,
-    /// Frames that were wholly written.
+    /// Frames that were written completely.
     pub sent_frames: u64,
     /// Bytes that were written.
     pub sent_bytes: u64,
-    /// Frames that wait to be written.
+    /// Frames waiting in the send queue.
     pub queued_frames: u64,
-    /// Bytes that wait to be written.
+    /// Bytes waiting in the send queue.
     pub queued_bytes: u64,
 }
 
-/// Is told of a link, which is good until it returns.
+/// Receives the statistics of one link. They are valid until the callback returns.
 pub type ReplinkLinkCallback = Option<unsafe extern "C" fn(user: *mut c_void, link: *const ReplinkLink)>;
 
-/// Writes counts of the node to `*stats`.
+/// Writes the node's statistics to `*stats`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_stats(
     handle: *const ReplinkHandle,
     stats: *mut ReplinkStats,
 ) -> ReplinkStatus {
     guarded(|| {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller passes null or a valid handle.
         let handle = unsafe { pointers::borrowed(handle, "handle") }?;
         pointers::not_null(stats, "stats")?;
         let node = handle.node().stats();
@@ -119,7 +119,7 @@ pub unsafe extern "C" fn replink_stats(
             broken_records: node.broken_records.iter().map(|(_, count)| count).sum(),
             weaker_links: node.weaker_links.iter().map(|(_, count)| count).sum(),
         };
-        // SAFETY: not null, as was checked; the caller's promise besides.
+        // SAFETY: `stats` is not null, and the caller guarantees that it is writable.
         unsafe { pointers::write(stats, counted) };
         Ok(())
     })
@@ -133,19 +133,19 @@ pub unsafe extern "C" fn replink_links(
     user: *mut c_void,
 ) -> ReplinkStatus {
     guarded(|| {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller passes null or a valid handle.
         let handle = unsafe { pointers::borrowed(handle, "handle") }?;
         let callback = callback.ok_or_else(|| Failure::null("callback"))?;
         for link in &handle.node().stats().links {
-            let link = seen(link);
-            // SAFETY: `callback` is a function, by the caller's promise, and `link` is good until it returns.
+            let link = convert_link(link);
+            // SAFETY: the caller passes a valid function, and `link` outlives the call.
             unsafe { callback(user, &raw const link) };
         }
         Ok(())
     })
 }
 
-fn seen(link: &LinkStats) -> ReplinkLink {
+fn convert_link(link: &LinkStats) -> ReplinkLink {
     let micros = |time: std::time::Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     ReplinkLink {
         link: link.link.0,

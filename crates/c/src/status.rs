@@ -1,47 +1,47 @@
-//! What functions return, and the words for it.
+//! Status codes, the per-thread error message, and the guard that keeps panics from unwinding into C.
 
 use std::any::Any;
 use std::cell::RefCell;
 use std::ffi::{CStr, CString, c_char};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// What a function returns: 0, or what went wrong.
+/// The result of a call. 0 means success.
 #[repr(C)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ReplinkStatus {
-    /// It is done.
+    /// Success.
     Ok = 0,
-    /// An argument is null that must not be.
+    /// A required argument is null.
     NullArgument = 1,
-    /// An argument is no good.
+    /// An argument is invalid.
     InvalidArgument = 2,
-    /// The configuration has mistakes, can't be read, or can't be put in force.
+    /// The configuration is invalid, unreadable, or cannot be applied.
     Config = 3,
-    /// The address can't be listened on.
+    /// The address could not be bound.
     Listen = 4,
-    /// The system failed.
+    /// A system call failed.
     System = 5,
-    /// The queue of the link is full: the frame is not queued. An event of the kind `DRAINED` says when it is empty.
+    /// The link's send queue is full, and the frame was not queued. A `DRAINED` event follows when the queue
+    /// is empty.
     Backpressure = 6,
-    /// No such link is up, or it is being left: the frame is not queued.
+    /// The link is not up or is closing, and the frame was not queued.
     NotConnected = 7,
-    /// No link carries such a frame: it is too large, its header is not valid, or the role of this replica does not
-    /// permit it.
+    /// The frame is too large, its header is invalid, or this replica's role may not send its command.
     Refused = 8,
-    /// The node is being shut down.
+    /// The node is shutting down.
     Stopping = 9,
-    /// The shard is at work: a callback, or another thread, is within `replink_shard_poll`.
+    /// The shard is in use: `replink_shard_poll` is running, on this thread or another.
     Busy = 10,
     /// The shard belongs to the thread that polled it first.
     WrongThread = 11,
-    /// A shard of this node has failed. All that is left to do is to free what there is.
+    /// A shard of this node has failed. The only thing left to do is to free its objects.
     Dead = 12,
-    /// A mistake of this library. Where it is about a shard, that is dead.
+    /// A bug in this library. If the call was on a shard, that shard is now dead.
     Panic = 13,
 }
 
-/// Why a function does not return [`ReplinkStatus::Ok`].
+/// An error status and its message for [`replink_last_error`].
 #[derive(Debug)]
 pub(crate) struct Failure {
     status: ReplinkStatus,
@@ -53,8 +53,8 @@ impl Failure {
         Self { status, message: message.into() }
     }
 
-    pub(crate) fn null(what: &str) -> Self {
-        Self::new(ReplinkStatus::NullArgument, format!("{what} is null"))
+    pub(crate) fn null(name: &str) -> Self {
+        Self::new(ReplinkStatus::NullArgument, format!("{name} is null"))
     }
 }
 
@@ -62,9 +62,9 @@ thread_local! {
     static LAST_ERROR: RefCell<CString> = RefCell::default();
 }
 
-/// Runs `work`; what went wrong is kept for [`replink_last_error`]. A panic ends here.
+/// Runs `work`, catches any panic, and stores the error message for [`replink_last_error`].
 pub(crate) fn guarded(work: impl FnOnce() -> Result<(), Failure>) -> ReplinkStatus {
-    // Whatever a panic has left half done is not used again: a shard is dead then, and all else is a copy.
+    // Unwind safety: a shard that panicked is never used again, and other calls work on copies.
     let failure = match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(())) => return ReplinkStatus::Ok,
         Ok(Err(failure)) => failure,
@@ -75,47 +75,47 @@ pub(crate) fn guarded(work: impl FnOnce() -> Result<(), Failure>) -> ReplinkStat
     status
 }
 
-/// The same for what returns a value.
-pub(crate) fn guarded_or<T>(instead: T, work: impl FnOnce() -> Result<T, Failure>) -> T {
+/// Like [`guarded`], for functions that return a value. Returns `fallback` on error.
+pub(crate) fn guarded_or<T>(fallback: T, work: impl FnOnce() -> Result<T, Failure>) -> T {
     let mut result = None;
     guarded(|| {
         result = Some(work()?);
         Ok(())
     });
-    result.unwrap_or(instead)
+    result.unwrap_or(fallback)
 }
 
 fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("of an unknown kind");
-    format!("this is a mistake of the library: panic {text}")
+    let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("(no message)");
+    format!("internal error in replink: panic: {text}")
 }
 
 fn set_last_error(message: String) {
     let message = c_string(message);
-    // Where the thread is at its end there is nobody to read it.
+    // This fails only while the thread is exiting, when the message has no reader.
     let _ = LAST_ERROR.try_with(|last| *last.borrow_mut() = message);
 }
 
-/// Text for C, which ends at the first zero byte.
+/// Converts `text` to a C string, truncating it at the first NUL.
 pub(crate) fn c_string(text: impl Into<String>) -> CString {
     let mut text = text.into();
     text.truncate(text.find('\0').unwrap_or(text.len()));
     CString::new(text).unwrap_or_default()
 }
 
-/// What went wrong on this thread last, in words; never null, and empty where nothing has.
+/// Returns the message of the last error on this thread. It is never null, and is empty if there has been no
+/// error.
 ///
-/// The text is good until the next function of this library is called on this thread.
+/// The string is valid until the next call into this library on this thread.
 #[unsafe(no_mangle)]
 pub extern "C" fn replink_last_error() -> *const c_char {
     let empty: &CStr = c"";
     LAST_ERROR.try_with(|last| last.borrow().as_ptr()).unwrap_or(empty.as_ptr())
 }
 
-/// One word for a status, such as `backpressure`. The text is good for ever.
-///
-/// `status` is a number of `ReplinkStatus`; another one is `unknown`.
+/// Returns the name of a `ReplinkStatus` value, such as `backpressure`, or `unknown` for any other number.
+/// The string is static.
 #[unsafe(no_mangle)]
 pub extern "C" fn replink_status_name(status: i32) -> *const c_char {
     const NAMES: [&CStr; 14] = [
@@ -138,7 +138,7 @@ pub extern "C" fn replink_status_name(status: i32) -> *const c_char {
     name.copied().unwrap_or(c"unknown").as_ptr()
 }
 
-/// The version of this library, such as `0.1.0`. The text is good for ever.
+/// Returns the version of this library, such as `0.1.0`. The string is static.
 #[unsafe(no_mangle)]
 pub extern "C" fn replink_version() -> *const c_char {
     const VERSION: &CStr =

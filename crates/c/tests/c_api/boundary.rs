@@ -1,5 +1,5 @@
-//! The border itself: null and nonsense are errors, bodies come back, lines are heard.
-#![allow(unsafe_code, reason = "this is how C calls")]
+//! The C API called from Rust: invalid arguments, error messages, body ownership and logging.
+#![allow(unsafe_code, reason = "the tests call the C API")]
 
 use std::ffi::{CStr, c_char, c_void};
 use std::net::{SocketAddr, TcpListener};
@@ -18,25 +18,25 @@ const TEXT: &str = "[cluster]\nname = \"orders\"\nlisten = \"127.0.0.1:0\"\n[clu
                     [[cluster.nodes]]\nid = 0\naddress = \"127.0.0.1:2\"\n[[cluster.nodes]]\nid = 1\naddress = \"127.0.0.1:1\"\n";
 
 fn last_error() -> String {
-    // SAFETY: it is never null, and nothing else is called meanwhile.
+    // SAFETY: the string is never null, and no other call invalidates it meanwhile.
     unsafe { CStr::from_ptr(replink_last_error()) }.to_str().unwrap().to_owned()
 }
 
 fn parse(text: &str) -> Result<*mut ReplinkConfig, (ReplinkStatus, String)> {
     let mut config = null_mut();
-    // SAFETY: all pointers are good.
+    // SAFETY: all pointers are valid.
     let status = unsafe {
         replink_config_parse(text.as_ptr(), text.len(), c"/cluster.toml".as_ptr(), &raw mut config)
     };
     if status == ReplinkStatus::Ok { Ok(config) } else { Err((status, last_error())) }
 }
 
-/// A node on a port that the system chose, with its one shard and a handle.
+/// Starts a one-shard node on an ephemeral port.
 fn start(text: &str) -> (*mut ReplinkShard, *mut ReplinkHandle) {
     let config = parse(text).unwrap();
     let (mut node, mut shard) = (null_mut(), null_mut());
     let mut address: [c_char; 64] = [0; 64];
-    // SAFETY: all pointers are good.
+    // SAFETY: all pointers are valid.
     unsafe {
         assert_eq!(replink_node_bind(config, 0, &raw mut node), ReplinkStatus::Ok, "{}", last_error());
         replink_config_free(config);
@@ -49,13 +49,13 @@ fn start(text: &str) -> (*mut ReplinkShard, *mut ReplinkHandle) {
 }
 
 #[test]
-fn null_is_an_error_everywhere_and_no_crash() {
+fn null_pointers_return_errors() {
     let (shard, handle) = start(TEXT);
     let config = parse(TEXT).unwrap();
     let mut header = [0_u8; 256];
     let header: *mut ReplinkHeader = header.as_mut_ptr().cast();
     let (mut no_config, mut no_node) = (null_mut(), null_mut());
-    // SAFETY: every pointer is null or good.
+    // SAFETY: every pointer is null or valid.
     let outcomes = unsafe {
         [
             replink_config_load(null(), &raw mut no_config),
@@ -88,7 +88,7 @@ fn null_is_an_error_everywhere_and_no_crash() {
     };
     assert_eq!(outcomes, [ReplinkStatus::NullArgument; 26]);
     assert_eq!(last_error(), "callback is null");
-    // SAFETY: null is nothing, and the others are freed once.
+    // SAFETY: every pointer is null or valid, and each object is freed once.
     unsafe {
         assert_eq!(
             (replink_shard_fd(null()), replink_shard_timeout(null()), replink_replica(null())),
@@ -109,13 +109,13 @@ fn null_is_an_error_everywhere_and_no_crash() {
 }
 
 #[test]
-fn what_is_wrong_is_said_in_words() {
-    let (status, said) = parse(&TEXT.replace("32 bytes or more", "short")).unwrap_err();
+fn errors_have_descriptive_messages() {
+    let (status, message) = parse(&TEXT.replace("32 bytes or more", "short")).unwrap_err();
     assert_eq!(status, ReplinkStatus::Config);
-    assert!(said.contains("/cluster.toml") && said.contains("shared_secret"), "{said}");
-    assert!(!said.contains("a secret for tests"), "secrets are never said: {said}");
+    assert!(message.contains("/cluster.toml") && message.contains("shared_secret"), "{message}");
+    assert!(!message.contains("a secret for tests"), "the message leaks the secret: {message}");
     let mut config = null_mut();
-    // SAFETY: all pointers are good.
+    // SAFETY: all pointers are valid.
     let status = unsafe { replink_config_load(c"/no/such/cluster.toml".as_ptr(), &raw mut config) };
     assert_eq!((status, config), (ReplinkStatus::Config, null_mut()));
     assert!(last_error().contains("/no/such/cluster.toml"), "{}", last_error());
@@ -126,38 +126,38 @@ fn what_is_wrong_is_said_in_words() {
         (9, ReplinkStatus::Config),
     ] {
         let mut node = null_mut();
-        // SAFETY: all pointers are good.
+        // SAFETY: all pointers are valid.
         assert_eq!(unsafe { replink_node_bind(config, replica, &raw mut node) }, expected);
         assert!(node.is_null() && !last_error().is_empty());
     }
-    // SAFETY: it is freed once.
+    // SAFETY: the object is freed once.
     unsafe { replink_config_free(config) };
     let name = |status| {
-        // SAFETY: it is never null.
+        // SAFETY: the string is static.
         unsafe { CStr::from_ptr(replink_status_name(status)) }.to_str().unwrap()
     };
     assert_eq!(
         [name(0), name(6), name(13), name(14), name(-1)],
         ["ok", "backpressure", "panic", "unknown", "unknown"]
     );
-    // SAFETY: it is never null.
+    // SAFETY: the string is static.
     let version = unsafe { CStr::from_ptr(replink_version()) };
     assert_eq!(version.to_str().unwrap(), env!("CARGO_PKG_VERSION"));
 }
 
 unsafe extern "C" fn count(user: *mut c_void) {
-    // SAFETY: that is what is given with it.
+    // SAFETY: the tests pass an `AtomicU32` as `user`.
     unsafe { &*user.cast::<AtomicU32>() }.fetch_add(1, Ordering::SeqCst);
 }
 
 #[test]
-fn a_body_that_is_not_sent_stays_the_callers() {
+fn refused_body_is_not_released() {
     let (shard, handle) = start(TEXT);
     let (body, released) = (vec![1_u8; 5000], AtomicU32::new(0));
     let user: *mut c_void = (&raw const released).cast_mut().cast();
     let mut header = [0_u8; 256];
     let header: *mut ReplinkHeader = header.as_mut_ptr().cast();
-    // SAFETY: all pointers are good.
+    // SAFETY: all pointers are valid.
     unsafe {
         assert_eq!(replink_header_init(handle, header, 6, body.len()), ReplinkStatus::Ok);
         assert_eq!(replink_header_size(header), 5256);
@@ -174,33 +174,37 @@ fn a_body_that_is_not_sent_stays_the_callers() {
 
 static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-unsafe extern "C" fn keep(
+unsafe extern "C" fn record_log(
     _: *mut c_void,
     level: ReplinkLogLevel,
     target: *const c_char,
     line: *const c_char,
 ) {
-    // SAFETY: they are never null.
+    // SAFETY: the library passes valid strings.
     let [target, line] =
         unsafe { [CStr::from_ptr(target), CStr::from_ptr(line)] }.map(|text| text.to_str().unwrap());
     LINES.lock().unwrap().push(format!("{level:?} {target} {line}"));
-    // SAFETY: nothing is given.
-    assert_eq!(unsafe { replink_set_log(3, None, null_mut()) }, ReplinkStatus::Busy, "from within");
+    // SAFETY: no pointers are passed.
+    assert_eq!(
+        unsafe { replink_set_log(3, None, null_mut()) },
+        ReplinkStatus::Busy,
+        "called from the log callback"
+    );
 }
 
-unsafe extern "C" fn pass_by(_: *mut c_void, _: *const ReplinkEvent) -> i32 {
+unsafe extern "C" fn ignore_event(_: *mut c_void, _: *const ReplinkEvent) -> i32 {
     0
 }
 
-/// Whoever gets less protection than there could be is told so, whatever the way to it.
+/// The warning must appear at start, after a reload, and when a weaker link comes up.
 #[test]
-fn what_is_less_protected_than_it_could_be_is_in_the_log() {
+fn reduced_protection_is_logged() {
     // SAFETY: the function may be called by any thread.
     unsafe {
-        assert_eq!(replink_set_log(9, Some(keep), null_mut()), ReplinkStatus::InvalidArgument);
-        assert_eq!(replink_set_log(2, Some(keep), null_mut()), ReplinkStatus::Ok);
+        assert_eq!(replink_set_log(9, Some(record_log), null_mut()), ReplinkStatus::InvalidArgument);
+        assert_eq!(replink_set_log(2, Some(record_log), null_mut()), ReplinkStatus::Ok);
     }
-    let heard = |what: &str| {
+    let assert_warned = |what: &str| {
         let lines = std::mem::take(&mut *LINES.lock().unwrap());
         assert!(
             lines.iter().any(|line| line.starts_with("Warn ") && line.contains(what)),
@@ -224,20 +228,20 @@ fn what_is_less_protected_than_it_could_be_is_in_the_log() {
     };
     let open = TEXT.replace("shared_secret = \"a secret for tests, 32 bytes or more\"", "enabled = false");
     let (shard, handle) = start(&open);
-    heard("authentication");
+    assert_warned("authentication");
     stop(shard, handle);
     let (shard, handle) = start(&with("", "forward_secrecy = \"off\""));
-    heard("forward");
-    // And by way of a changed configuration.
+    assert_warned("forward");
+    // After a reload.
     let config = parse(&with("min_version = 1", "")).unwrap();
-    // SAFETY: all pointers are good.
+    // SAFETY: all pointers are valid.
     unsafe {
         assert_eq!(replink_reload(handle, config), ReplinkStatus::Ok, "{}", last_error());
         replink_config_free(config);
     }
-    heard("version 1");
+    assert_warned("version 1");
     stop(shard, handle);
-    // And of a link whose peer would have none of it.
+    // When the peer has sealing off.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let (shard, handle) = start(&TEXT.replace("127.0.0.1:1", &address.to_string()));
@@ -248,36 +252,39 @@ fn what_is_less_protected_than_it_could_be_is_in_the_log() {
     let peer = Node::with_listener(peers.unwrap(), NodeOptions::new(ReplicaId(1)), listener).unwrap();
     let mut peer = peer.into_shards(1).unwrap();
     let deadline = Instant::now() + Duration::from_secs(20);
-    let is_told = || LINES.lock().unwrap().iter().any(|line| line.contains("not sealed"));
-    while !is_told() {
-        assert!(Instant::now() < deadline, "not told: {:?}", LINES.lock().unwrap());
+    let is_logged = || LINES.lock().unwrap().iter().any(|line| line.contains("not sealed"));
+    while !is_logged() {
+        assert!(Instant::now() < deadline, "no warning: {:?}", LINES.lock().unwrap());
         while peer[0].poll(Some(Duration::from_millis(1))).unwrap().next().is_some() {}
-        // SAFETY: all pointers are good.
-        assert_eq!(unsafe { replink_shard_poll(shard, 1, Some(pass_by), null_mut()) }, ReplinkStatus::Ok);
+        // SAFETY: all pointers are valid.
+        assert_eq!(
+            unsafe { replink_shard_poll(shard, 1, Some(ignore_event), null_mut()) },
+            ReplinkStatus::Ok
+        );
     }
     stop(shard, handle);
-    // SAFETY: nothing is given.
+    // SAFETY: no pointers are passed.
     assert_eq!(unsafe { replink_set_log(2, None, null_mut()) }, ReplinkStatus::Ok);
 }
 
-/// What came, as C sees it.
+/// The events that the callback has received.
 #[derive(Default)]
-struct Came {
+struct Received {
     up: Option<(u32, u64)>,
     frames: usize,
     down: Option<String>,
 }
 
-unsafe extern "C" fn note(user: *mut c_void, event: *const ReplinkEvent) -> i32 {
-    // SAFETY: that is what is given with it, and the event is good.
-    let (came, event) = unsafe { (&mut *user.cast::<Came>(), &*event) };
+unsafe extern "C" fn record_event(user: *mut c_void, event: *const ReplinkEvent) -> i32 {
+    // SAFETY: the test passes a `Received` as `user`, and the event is valid.
+    let (received, event) = unsafe { (&mut *user.cast::<Received>(), &*event) };
     match event.kind {
-        ReplinkEventKind::Up => came.up = Some((event.release, event.incarnation)),
-        ReplinkEventKind::Frame => came.frames += 1,
+        ReplinkEventKind::Up => received.up = Some((event.release, event.incarnation)),
+        ReplinkEventKind::Frame => received.frames += 1,
         ReplinkEventKind::Down => {
-            // SAFETY: it has a reason.
+            // SAFETY: a `Down` event has a reason.
             let reason = unsafe { CStr::from_ptr(event.reason) };
-            came.down = Some(reason.to_str().unwrap().to_owned());
+            received.down = Some(reason.to_str().unwrap().to_owned());
         }
         _ => {}
     }
@@ -285,7 +292,7 @@ unsafe extern "C" fn note(user: *mut c_void, event: *const ReplinkEvent) -> i32 
 }
 
 #[test]
-fn a_standby_may_not_send_what_is_denied() {
+fn denied_command_from_a_standby_closes_the_link() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let text = TEXT.replace("127.0.0.1:1\"", &format!("{address}\"\nrole = \"standby\""));
@@ -293,8 +300,8 @@ fn a_standby_may_not_send_what_is_denied() {
     let options = NodeOptions::new(ReplicaId(1)).release(7);
     let mut peer = Node::with_listener(peer, options, listener).unwrap().into_shards(1).unwrap();
     let (config, mut node, mut shard) = (parse(&text).unwrap(), null_mut(), null_mut());
-    let mut came = Came::default();
-    // SAFETY: all pointers are good.
+    let mut received = Received::default();
+    // SAFETY: all pointers are valid.
     unsafe {
         assert_eq!(replink_config_deny(null_mut(), true, 6), ReplinkStatus::NullArgument);
         assert_eq!(replink_config_deny(config, true, 6), ReplinkStatus::Ok);
@@ -304,19 +311,19 @@ fn a_standby_may_not_send_what_is_denied() {
     }
     let deadline = Instant::now() + Duration::from_secs(20);
     let mut sent = 0;
-    while came.down.is_none() {
-        assert!(Instant::now() < deadline, "it is not refused");
+    while received.down.is_none() {
+        assert!(Instant::now() < deadline, "the link was not closed");
         while peer[0].poll(Some(Duration::from_millis(1))).unwrap().next().is_some() {}
-        // SAFETY: all pointers are good.
-        unsafe { replink_shard_poll(shard, 1, Some(note), (&raw mut came).cast()) };
-        // First what it may send.
+        // SAFETY: all pointers are valid.
+        unsafe { replink_shard_poll(shard, 1, Some(record_event), (&raw mut received).cast()) };
+        // Send a permitted command first, then the denied one.
         for command in [Command::PREPARE_OK, Command::PREPARE].into_iter().skip(sent).take(1) {
             let header = GenericHeader::new(cluster_id("orders"), command, 0);
             sent += usize::from(peer[0].queue(ReplicaId(0), &header, "").is_ok());
         }
     }
-    assert!(matches!(came.up, Some((7, incarnation)) if incarnation != 0), "{:?}", came.up);
-    assert_eq!((came.frames, came.down.as_deref()), (1, Some("not_permitted")));
-    // SAFETY: it is freed once.
+    assert!(matches!(received.up, Some((7, incarnation)) if incarnation != 0), "{:?}", received.up);
+    assert_eq!((received.frames, received.down.as_deref()), (1, Some("not_permitted")));
+    // SAFETY: the object is freed once.
     assert_eq!(unsafe { replink_shard_free(shard) }, ReplinkStatus::Ok);
 }

@@ -1,36 +1,36 @@
-//! The header in `include` says what the sources say.
+//! Checks that `include/replink.h` matches the Rust sources.
 
 use std::fs;
 use std::path::Path;
 
-/// Set to write the header anew, after a deliberate change.
+/// Set this variable to regenerate the header.
 const UPDATE_VARIABLE: &str = "UPDATE_HEADER";
 
-/// In the order in which someone reads them for the first time.
+/// The source files, in the order in which their items appear in the header.
 const SOURCES: [&str; 9] =
     ["status", "config", "node", "shard", "event", "header", "body", "handle", "stats"];
 
 #[test]
-fn it_is_what_the_sources_say() {
+fn header_is_up_to_date() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     let config = cbindgen::Config::from_file(package.join("cbindgen.toml")).unwrap();
     let mut builder = cbindgen::Builder::new().with_config(config);
     for source in SOURCES.into_iter().chain(["log"]) {
         builder = builder.with_src(package.join("src").join(source).with_extension("rs"));
     }
-    let mut made = Vec::new();
-    builder.generate().unwrap().write(&mut made);
-    let (made, path) = (String::from_utf8(made).unwrap(), package.join("include/replink.h"));
+    let mut generated = Vec::new();
+    builder.generate().unwrap().write(&mut generated);
+    let (generated, path) = (String::from_utf8(generated).unwrap(), package.join("include/replink.h"));
     if std::env::var_os(UPDATE_VARIABLE).is_some() {
-        fs::write(&path, &made).unwrap();
+        fs::write(&path, &generated).unwrap();
     }
     let found = fs::read_to_string(&path).unwrap_or_default();
-    assert!(found == made, "{} is not up to date: {UPDATE_VARIABLE}=1 writes it", path.display());
+    assert!(found == generated, "{} is not up to date: {UPDATE_VARIABLE}=1 writes it", path.display());
 }
 
-/// A source that is not among them would be missing in the header.
+/// Catches a source file that is missing from `SOURCES`.
 #[test]
-fn every_function_and_every_struct_is_in_it() {
+fn header_declares_every_function_and_struct() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     let header = fs::read_to_string(package.join("include/replink.h")).unwrap();
     let mut functions = 0;
@@ -53,5 +53,5 @@ fn every_function_and_every_struct_is_in_it() {
             );
         }
     }
-    assert!(functions > 25, "looked in the wrong place");
+    assert!(functions > 25, "too few functions were found in src");
 }

@@ -1,4 +1,4 @@
-//! Programs in C and C++ with loops of their own, against each other.
+//! Compiles the C and C++ test programs and runs them against each other.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -11,12 +11,12 @@ use replink_tests::free_addresses::free_addresses;
 use replink_tests::watchdog::watched;
 use tempfile::TempDir;
 
-/// A folder with a `cluster.toml` for two replicas on loopback, and their key.
+/// Creates a directory with a key file and a `cluster.toml` for two replicas on loopback.
 fn cluster() -> TempDir {
     cluster_with("shared_secret_file = \"cluster.key\"")
 }
 
-/// The same with these lines in `[cluster.auth]`.
+/// Like [`cluster`], with these lines in `[cluster.auth]`.
 fn cluster_with(auth: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let addresses = free_addresses(2);
@@ -33,7 +33,7 @@ fn cluster_with(auth: &str) -> TempDir {
     folder
 }
 
-/// A process that does not outlive the test.
+/// A child process that is killed on drop.
 struct Running(Option<Child>);
 
 impl Running {
@@ -43,7 +43,7 @@ impl Running {
         Self(Some(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()))
     }
 
-    /// What it printed, once it has come to a good end.
+    /// Waits for a successful exit and returns stdout.
     fn finish(mut self) -> String {
         let output = self.0.take().unwrap().wait_with_output().unwrap();
         let [out, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
@@ -65,7 +65,7 @@ fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs").join(name)
 }
 
-/// The programs in both languages, or `None` where this machine can't compile them.
+/// Compiles both programs. Returns `None` if a compiler is missing.
 fn programs(folder: &Path, linked: Linked) -> Option<[PathBuf; 2]> {
     let both = [(Language::C, "replica.c"), (Language::Cpp, "replica.cpp")];
     let mut programs = Vec::new();
@@ -85,23 +85,23 @@ fn against_each_other(linked: Linked) {
     for [leads, follows] in [[&c, &cpp], [&cpp, &c]] {
         let follower = Running::start(follows, folder.path(), &["1", "follow"]);
         let leader = Running::start(leads, folder.path(), &["0", "lead", "100"]);
-        let (leader_said, follower_said) = (leader.finish(), follower.finish());
-        assert!(leader_said.contains("done: 100 acknowledged, 0 answered"), "{leader_said}");
-        assert!(follower_said.contains("done: 0 acknowledged, 100 answered"), "{follower_said}");
+        let (leader_output, follower_output) = (leader.finish(), follower.finish());
+        assert!(leader_output.contains("done: 100 acknowledged, 0 answered"), "{leader_output}");
+        assert!(follower_output.contains("done: 0 acknowledged, 100 answered"), "{follower_output}");
     }
 }
 
 #[test]
-fn c_and_cpp_work_with_each_other() {
+fn c_and_cpp_interoperate_when_linked_dynamically() {
     watched(|| against_each_other(Linked::Dynamically));
 }
 
 #[test]
-fn c_and_cpp_work_with_each_other_with_the_library_in_them() {
+fn c_and_cpp_interoperate_when_linked_statically() {
     watched(|| against_each_other(Linked::Statically));
 }
 
-/// The example in the README, or `None` where this machine can't compile it.
+/// Compiles the README's example. Returns `None` if there is no C compiler.
 fn example(folder: &Path) -> Option<PathBuf> {
     let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
     let (file, program) = (folder.join("example.c"), folder.join("example"));
@@ -110,7 +110,7 @@ fn example(folder: &Path) -> Option<PathBuf> {
 }
 
 #[test]
-fn the_example_of_the_readme_works() {
+fn readme_example_works() {
     watched(|| {
         let folder = cluster();
         let Some(example) = example(folder.path()) else { return };
@@ -118,13 +118,13 @@ fn the_example_of_the_readme_works() {
         let example = Running::start(&example, folder.path(), &["1"]);
         let led = Running::start(&cpp, folder.path(), &["0", "lead", "20"]).finish();
         assert!(led.contains("done: 20 acknowledged"), "{led}");
-        let said = example.finish();
-        assert!(said.contains("replica 0 proved itself"), "{said}");
+        let output = example.finish();
+        assert!(output.contains("replica 0 authenticated"), "{output}");
     });
 }
 
 #[test]
-fn without_a_log_of_its_own_a_program_is_warned_on_stderr() {
+fn warnings_go_to_stderr_without_a_log_callback() {
     watched(|| {
         let folder = cluster_with("enabled = false");
         let Some(example) = example(folder.path()) else { return };

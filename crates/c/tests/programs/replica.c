@@ -1,10 +1,10 @@
 /*
- * A replica in C, in an epoll loop of its own.
+ * A test replica in C with its own epoll loop.
  *
  *   replica CONFIG ID lead COUNT    sends COUNT Prepares to replica 1 - ID, and waits until each is acknowledged
- *   replica CONFIG ID follow        acknowledges Prepares until the other one leaves
+ *   replica CONFIG ID follow        acknowledges Prepares until the peer disconnects
  *
- * Besides the shard, the loop waits for an eventfd that a thread writes to: what else a server waits for.
+ * The loop also waits on an eventfd that another thread signals, which stands in for a server's other work.
  */
 #include <errno.h>
 #include <pthread.h>
@@ -31,7 +31,7 @@ struct replica {
     uint8_t peer;
     bool leads, is_up, is_leaving, has_left;
     uint32_t count, sent, acknowledged, answered;
-    /* Bodies that were lent, and came back. */
+    /* The number of bodies sent in place, and of those released again. */
     uint32_t lent, released;
     uint32_t full;
 };
@@ -45,7 +45,7 @@ static void check(enum ReplinkStatus status, const char *what) {
 
 static void require(bool holds, const char *what) {
     if (!holds) {
-        fprintf(stderr, "this does not hold: %s\n", what);
+        fprintf(stderr, "check failed: %s\n", what);
         exit(1);
     }
 }
@@ -57,30 +57,30 @@ static void release(void *user) {
     free(body);
 }
 
-/* Every third body is large, and sent from where it is. */
+/* Every third body is large, and sent in place. */
 static enum ReplinkStatus send_prepare(struct replica *replica, uint32_t view) {
     size_t len = view % 3 == 0 ? LARGE : view % 1000;
     struct ReplinkHeader header;
     check(replink_header_init(replica->handle, &header, PREPARE, len), "header");
     replink_header_set_view(&header, view);
-    require(replink_header_size(&header) == 256 + len, "the header has the size in it");
+    require(replink_header_size(&header) == 256 + len, "the header holds the frame size");
     if (len != LARGE) {
         unsigned char small[1000];
         memset(small, (int)view, sizeof small);
         return replink_queue(replica->handle, replica->peer, 0, &header, small, len, NULL, NULL);
     }
     struct body *body = malloc(sizeof *body);
-    require(body != NULL, "there is memory");
+    require(body != NULL, "malloc succeeds");
     *body = (struct body){ malloc(len), len, replica };
-    require(body->memory != NULL, "there is memory");
+    require(body->memory != NULL, "malloc succeeds");
     memset(body->memory, (int)view, len);
     enum ReplinkStatus status =
         replink_queue(replica->handle, replica->peer, 0, &header, body->memory, len, release, body);
     if (status == REPLINK_STATUS_OK) {
         replica->lent++;
     } else {
-        /* It is ours as before. */
-        require(body->memory[len - 1] == (unsigned char)view, "a body that is given back is not released");
+        /* The frame was refused, so we still own the body. */
+        require(body->memory[len - 1] == (unsigned char)view, "a refused body is not released");
         free(body->memory);
         free(body);
     }
@@ -92,7 +92,7 @@ static void send_more(struct replica *replica) {
         enum ReplinkStatus status = send_prepare(replica, replica->sent);
         if (status == REPLINK_STATUS_BACKPRESSURE) {
             replica->full++;
-            return; /* the event DRAINED comes */
+            return; /* resume on DRAINED */
         }
         check(status, "queue");
         replica->sent++;
@@ -111,8 +111,8 @@ static int on_event(void *user, const struct ReplinkEvent *event) {
     struct replica *replica = user;
     switch (event->kind) {
     case REPLINK_EVENT_KIND_UP:
-        require(event->sealed && event->forward_secret && event->authenticated, "the link is as safe as can be");
-        require(event->peer == replica->peer && event->address != NULL, "it is the other one");
+        require(event->sealed && event->forward_secret && event->authenticated, "the link is fully protected");
+        require(event->peer == replica->peer && event->address != NULL, "the event names the peer");
         replica->is_up = true;
         send_more(replica);
         break;
@@ -121,14 +121,14 @@ static int on_event(void *user, const struct ReplinkEvent *event) {
         break;
     case REPLINK_EVENT_KIND_FRAME:
         if (event->header->command == PREPARE_OK) {
-            require(replink_header_view(event->header) == replica->acknowledged, "they come in order");
+            require(replink_header_view(event->header) == replica->acknowledged, "acknowledgements arrive in order");
             replica->acknowledged++;
         } else {
-            require(event->header->command == PREPARE, "it is a Prepare");
+            require(event->header->command == PREPARE, "the frame is a Prepare");
             uint32_t view = replink_header_view(event->header);
             size_t len = view % 3 == 0 ? LARGE : view % 1000;
-            require(event->body_len == len && replink_header_size(event->header) == 256 + len, "it is whole");
-            require(len == 0 || event->body[len - 1] == (unsigned char)view, "it is what was sent");
+            require(event->body_len == len && replink_header_size(event->header) == 256 + len, "the frame has the expected size");
+            require(len == 0 || event->body[len - 1] == (unsigned char)view, "the body is intact");
             acknowledge(replica, event);
         }
         break;
@@ -144,7 +144,7 @@ static int on_event(void *user, const struct ReplinkEvent *event) {
 }
 
 static void on_line(void *user, enum ReplinkLogLevel level, const char *target, const char *message) {
-    require(user == NULL && target != NULL, "it is our own log");
+    require(user == NULL && target != NULL, "the log callback gets its arguments");
     if (level <= REPLINK_LOG_LEVEL_INFO) {
         fprintf(stderr, "log %d %s: %s\n", (int)level, target, message);
     }
@@ -155,10 +155,10 @@ static void count_link(void *user, const struct ReplinkLink *link) {
     ++*(int *)user;
 }
 
-/* Rings now and then, as a client of a server would. */
-static void *ring(void *user) {
+/* Signals the eventfd five times, as a server's clients would. */
+static void *signal_eventfd(void *user) {
     uint64_t one = 1;
-    for (int rings = 0; rings < 5; rings++) {
+    for (int signals = 0; signals < 5; signals++) {
         usleep(1000);
         if (write(*(int *)user, &one, sizeof one) != sizeof one) {
             return NULL;
@@ -167,51 +167,51 @@ static void *ring(void *user) {
     return NULL;
 }
 
-int main(int arguments, char **argument) {
-    if (arguments < 4) {
+int main(int argc, char **argv) {
+    if (argc < 4) {
         fprintf(stderr, "usage: replica CONFIG ID lead COUNT | replica CONFIG ID follow\n");
         return 2;
     }
-    int id = atoi(argument[2]);
-    struct replica replica = { .peer = (uint8_t)(1 - id), .leads = strcmp(argument[3], "lead") == 0 };
-    replica.count = arguments > 4 ? (uint32_t)atoi(argument[4]) : 0;
+    int id = atoi(argv[2]);
+    struct replica replica = { .peer = (uint8_t)(1 - id), .leads = strcmp(argv[3], "lead") == 0 };
+    replica.count = argc > 4 ? (uint32_t)atoi(argv[4]) : 0;
 
     struct ReplinkConfig *config = NULL;
     struct ReplinkNode *node = NULL;
     struct ReplinkShard *shard = NULL;
     char address[64];
     check(replink_set_log(REPLINK_LOG_LEVEL_INFO, on_line, NULL), "log");
-    check(replink_config_load(argument[1], &config), "configuration");
+    check(replink_config_load(argv[1], &config), "configuration");
     check(replink_node_bind(config, id, &node), "bind");
     check(replink_node_address(node, address, sizeof address), "address");
     replink_config_free(config);
     check(replink_node_start(node, 1, &shard), "start");
     replica.handle = replink_shard_handle(shard);
-    require(replink_replica(replica.handle) == id, "it is who it is");
+    require(replink_replica(replica.handle) == id, "the node has the requested id");
     printf("listening %s\n", address);
     fflush(stdout);
 
-    int loop = epoll_create1(EPOLL_CLOEXEC), bell = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    struct epoll_event of_shard = { .events = EPOLLIN, .data.fd = replink_shard_fd(shard) };
-    struct epoll_event of_bell = { .events = EPOLLIN, .data.fd = bell };
-    require(epoll_ctl(loop, EPOLL_CTL_ADD, of_shard.data.fd, &of_shard) == 0, "the loop takes the shard");
-    require(epoll_ctl(loop, EPOLL_CTL_ADD, bell, &of_bell) == 0, "the loop takes the bell");
+    int loop = epoll_create1(EPOLL_CLOEXEC), wakeup_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    struct epoll_event shard_event = { .events = EPOLLIN, .data.fd = replink_shard_fd(shard) };
+    struct epoll_event wakeup_event = { .events = EPOLLIN, .data.fd = wakeup_fd };
+    require(epoll_ctl(loop, EPOLL_CTL_ADD, shard_event.data.fd, &shard_event) == 0, "epoll accepts the shard");
+    require(epoll_ctl(loop, EPOLL_CTL_ADD, wakeup_fd, &wakeup_event) == 0, "epoll accepts the eventfd");
     pthread_t thread;
-    require(pthread_create(&thread, NULL, ring, &bell) == 0, "there is a thread");
+    require(pthread_create(&thread, NULL, signal_eventfd, &wakeup_fd) == 0, "the thread starts");
 
-    uint64_t rings = 0;
+    uint64_t signals = 0;
     while (!replink_shard_is_stopped(shard)) {
         struct epoll_event ready[4];
         int count = epoll_wait(loop, ready, 4, replink_shard_timeout(shard));
-        require(count >= 0 || errno == EINTR, "the loop can wait");
+        require(count >= 0 || errno == EINTR, "epoll_wait succeeds");
         for (int i = 0; i < count; i++) {
             uint64_t more = 0;
-            if (ready[i].data.fd == bell && read(bell, &more, sizeof more) == sizeof more) {
-                rings += more;
+            if (ready[i].data.fd == wakeup_fd && read(wakeup_fd, &more, sizeof more) == sizeof more) {
+                signals += more;
             }
         }
         check(replink_shard_poll(shard, 0, on_event, &replica), "poll");
-        bool is_done = replica.leads ? replica.acknowledged == replica.count && rings == 5 : replica.has_left;
+        bool is_done = replica.leads ? replica.acknowledged == replica.count && signals == 5 : replica.has_left;
         if (is_done && !replica.is_leaving) {
             struct ReplinkStats stats;
             int links = 0;
@@ -223,18 +223,18 @@ int main(int arguments, char **argument) {
             replica.is_leaving = true;
         }
     }
-    require(replink_is_stopped(replica.handle), "it has stopped");
+    require(replink_is_stopped(replica.handle), "the node has stopped");
     pthread_join(thread, NULL);
     check(replink_shard_free(shard), "free");
-    require(replica.lent == replica.released, "every body came back");
-    require(!replica.leads || replica.lent == (replica.count + 2) / 3, "large ones were lent");
-    /* The node is gone, and its handle says so. */
+    require(replica.lent == replica.released, "every borrowed body was released");
+    require(!replica.leads || replica.lent == (replica.count + 2) / 3, "large bodies were sent in place");
+    /* The handle outlives the node and reports that there is no link. */
     struct ReplinkHeader header;
     check(replink_header_init(replica.handle, &header, PREPARE, 0), "header");
     enum ReplinkStatus gone = replink_queue(replica.handle, replica.peer, 0, &header, NULL, 0, NULL, NULL);
-    require(gone == REPLINK_STATUS_NOT_CONNECTED && replink_last_error()[0] != '\0', "nothing is sent any more");
+    require(gone == REPLINK_STATUS_NOT_CONNECTED && replink_last_error()[0] != '\0', "a stopped node refuses frames");
     replink_handle_free(replica.handle);
-    close(bell);
+    close(wakeup_fd);
     close(loop);
     printf("done: %u acknowledged, %u answered, %u lent, %u times full\n", replica.acknowledged, replica.answered,
            replica.lent, replica.full);

@@ -1,4 +1,4 @@
-// A replica in C++, in an epoll loop of its own. Used as replica.c is, with two shards: both are polled by this thread.
+// A test replica in C++ with its own epoll loop. It takes the same command line as replica.c, and polls two shards.
 #include <sys/epoll.h>
 #include <unistd.h>
 
@@ -25,20 +25,20 @@ void check(ReplinkStatus status, const std::string &what) {
 
 void require(bool holds, const char *what) {
     if (!holds) {
-        throw std::runtime_error(std::string("this does not hold: ") + what);
+        throw std::runtime_error(std::string("check failed: ") + what);
     }
 }
 
-struct Freed {
+struct Deleter {
     void operator()(ReplinkConfig *config) const { replink_config_free(config); }
     void operator()(ReplinkShard *shard) const { replink_shard_free(shard); }
     void operator()(ReplinkHandle *handle) const { replink_handle_free(handle); }
 };
 
 template <typename T>
-using Owned = std::unique_ptr<T, Freed>;
+using Owned = std::unique_ptr<T, Deleter>;
 
-// What is sent from where it is, and given back when nobody needs it any more.
+// A body that is sent in place and freed by the release callback.
 using Memory = std::vector<std::uint8_t>;
 
 std::size_t length_of(std::uint32_t view) { return view % 3 == 0 ? 300000 : view % 1000; }
@@ -70,7 +70,7 @@ public:
             epoll_event event{};
             event.events = EPOLLIN;
             int fd = replink_shard_fd(shard.get());
-            require(epoll_ctl(loop, EPOLL_CTL_ADD, fd, &event) == 0, "the loop takes the shard");
+            require(epoll_ctl(loop, EPOLL_CTL_ADD, fd, &event) == 0, "epoll accepts the shard");
         }
         while (!replink_is_stopped(handle.get())) {
             int wait = -1;
@@ -82,7 +82,7 @@ public:
             epoll_wait(loop, ready, 4, wait);
             for (const auto &shard : shards) {
                 check(replink_shard_poll(shard.get(), 0, &Replica::on_event, this), "poll");
-                // Exceptions must not leave a callback: they go on from here.
+                // An exception must not escape the callback, so it is rethrown here.
                 if (!failure.empty()) {
                     throw std::runtime_error(failure);
                 }
@@ -97,7 +97,7 @@ public:
 
     void finish() {
         shards.clear();
-        require(lent == released, "every body came back");
+        require(lent == released, "every borrowed body was released");
         std::printf("done: %u acknowledged, %u answered, %u lent\n", acknowledged, answered, lent);
     }
 
@@ -110,7 +110,7 @@ private:
     static int on_event(void *user, const ReplinkEvent *event) {
         auto *replica = static_cast<Replica *>(user);
         try {
-            replica->take(*event);
+            replica->handle_event(*event);
             return 0;
         } catch (const std::exception &error) {
             replica->failure = error.what();
@@ -123,10 +123,10 @@ private:
         lent->owner->released++;
     }
 
-    void take(const ReplinkEvent &event) {
+    void handle_event(const ReplinkEvent &event) {
         switch (event.kind) {
         case REPLINK_EVENT_KIND_UP:
-            require(event.sealed && event.forward_secret && event.authenticated, "the link is as safe as can be");
+            require(event.sealed && event.forward_secret && event.authenticated, "the link is fully protected");
             is_up = true;
             send_more();
             break;
@@ -136,13 +136,13 @@ private:
         case REPLINK_EVENT_KIND_FRAME: {
             std::uint32_t view = replink_header_view(event.header);
             if (event.header->command == prepare_ok) {
-                require(view == acknowledged, "they come in order");
+                require(view == acknowledged, "acknowledgements arrive in order");
                 acknowledged++;
                 break;
             }
-            require(event.body_len == length_of(view), "it is whole");
+            require(event.body_len == length_of(view), "the frame has the expected size");
             Memory expected(event.body_len, static_cast<std::uint8_t>(view));
-            require(expected == Memory(event.body, event.body + event.body_len), "it is what was sent");
+            require(expected == Memory(event.body, event.body + event.body_len), "the body is intact");
             ReplinkHeader header;
             check(replink_header_init(handle.get(), &header, prepare_ok, 0), "header");
             replink_header_set_view(&header, view);
@@ -169,7 +169,7 @@ private:
             ReplinkStatus status = replink_queue(handle.get(), peer, 0, &header, body->memory.data(),
                                                  body->memory.size(), &Replica::release, body.get());
             if (status == REPLINK_STATUS_BACKPRESSURE) {
-                return; // the body is ours as before
+                return; // we still own the body
             }
             check(status, "queue");
             body.release();
@@ -188,15 +188,15 @@ private:
 
 } // namespace
 
-int main(int arguments, char **argument) {
-    if (arguments < 4) {
+int main(int argc, char **argv) {
+    if (argc < 4) {
         std::fprintf(stderr, "usage: replica CONFIG ID lead COUNT | replica CONFIG ID follow\n");
         return 2;
     }
     try {
-        bool leads = std::string(argument[3]) == "lead";
-        auto count = static_cast<std::uint32_t>(arguments > 4 ? std::atoi(argument[4]) : 0);
-        Replica replica(argument[1], std::atoi(argument[2]), leads, count);
+        bool leads = std::string(argv[3]) == "lead";
+        auto count = static_cast<std::uint32_t>(argc > 4 ? std::atoi(argv[4]) : 0);
+        Replica replica(argv[1], std::atoi(argv[2]), leads, count);
         replica.run();
         replica.finish();
         return 0;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use replink_transport::driver::Waker;
-use replink_transport::frame::{ClusterId, GenericHeader, ReplicaId};
+use replink_transport::frame::{ClusterId, Command, GenericHeader, HEADER_SIZE, ReplicaId};
 use replink_transport::node::{Handle, ReloadError};
 use replink_transport::{SendCause, SendError};
 
@@ -102,6 +102,29 @@ pub unsafe extern "C" fn replink_handle_free(handle: *mut ReplinkHandle) {
         }
         Ok(())
     });
+}
+
+/// Initializes `header` with the node's cluster id, `command`, and the size for a body of `body_len` bytes.
+/// All other fields are zeroed. Returns `INVALID_ARGUMENT` if the frame would reach 4 GiB.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn replink_header_init(
+    handle: *const ReplinkHandle,
+    header: *mut ReplinkHeader,
+    command: u8,
+    body_len: usize,
+) -> ReplinkStatus {
+    guarded(|| {
+        // SAFETY: the caller passes null or a valid handle.
+        let handle = unsafe { pointers::borrowed(handle, "handle") }?;
+        pointers::not_null(header, "header")?;
+        if body_len.checked_add(HEADER_SIZE).is_none_or(|size| u32::try_from(size).is_err()) {
+            return Err(Failure::new(ReplinkStatus::InvalidArgument, "a frame must be smaller than 4 GiB"));
+        }
+        let initialized = GenericHeader::new(handle.cluster(), Command(command), body_len);
+        // SAFETY: `header` is not null, the caller guarantees that it is writable, and the layouts are equal.
+        unsafe { pointers::write(header.cast(), initialized) };
+        Ok(())
+    })
 }
 
 /// Queues a frame for `peer` on `lane`. Queued frames are written together when the link's shard is next

@@ -1,10 +1,9 @@
 //! The frame header and its accessors.
 
-use replink_transport::frame::{Command, GenericHeader, HEADER_SIZE};
+use replink_transport::frame::{GenericHeader, HEADER_SIZE};
 
-use crate::handle::ReplinkHandle;
 use crate::pointers;
-use crate::status::{Failure, ReplinkStatus, guarded, guarded_or};
+use crate::status::{Failure, guarded, guarded_or};
 
 /// A frame header in wire format. Multi-byte numbers are little-endian, and the struct needs no alignment.
 /// Application fields are sent unchanged.
@@ -45,29 +44,6 @@ impl ReplinkHeader {
         // SAFETY: both types are 256 bytes with alignment 1, and every bit pattern is valid.
         unsafe { &*std::ptr::from_ref(self).cast() }
     }
-}
-
-/// Initializes `header` with the node's cluster id, `command`, and the size for a body of `body_len` bytes.
-/// All other fields are zeroed. Returns `INVALID_ARGUMENT` if the frame would reach 4 GiB.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn replink_header_init(
-    handle: *const ReplinkHandle,
-    header: *mut ReplinkHeader,
-    command: u8,
-    body_len: usize,
-) -> ReplinkStatus {
-    guarded(|| {
-        // SAFETY: the caller passes null or a valid handle.
-        let handle = unsafe { pointers::borrowed(handle, "handle") }?;
-        pointers::not_null(header, "header")?;
-        if body_len.checked_add(HEADER_SIZE).is_none_or(|size| u32::try_from(size).is_err()) {
-            return Err(Failure::new(ReplinkStatus::InvalidArgument, "a frame must be smaller than 4 GiB"));
-        }
-        let initialized = GenericHeader::new(handle.cluster(), Command(command), body_len);
-        // SAFETY: `header` is not null, the caller guarantees that it is writable, and the layouts are equal.
-        unsafe { pointers::write(header.cast(), initialized) };
-        Ok(())
-    })
 }
 
 /// Returns the size of header plus body in bytes, or 0 if `header` is null.

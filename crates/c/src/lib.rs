@@ -30,12 +30,10 @@ pub use config::{
 };
 pub use event::{ReplinkEvent, ReplinkEventCallback, ReplinkEventKind};
 pub use handle::{
-    ReplinkHandle, replink_handle_clone, replink_handle_free, replink_is_stopped, replink_queue,
-    replink_reload, replink_replica, replink_send, replink_shutdown, replink_wake,
+    ReplinkHandle, replink_handle_clone, replink_handle_free, replink_header_init, replink_is_stopped,
+    replink_queue, replink_reload, replink_replica, replink_send, replink_shutdown, replink_wake,
 };
-pub use header::{
-    ReplinkHeader, replink_header_init, replink_header_set_view, replink_header_size, replink_header_view,
-};
+pub use header::{ReplinkHeader, replink_header_set_view, replink_header_size, replink_header_view};
 pub use log::{ReplinkLogCallback, ReplinkLogLevel, replink_set_log};
 pub use node::{
     ReplinkNode, replink_node_address, replink_node_bind, replink_node_bind_listener, replink_node_free,

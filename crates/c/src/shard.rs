@@ -229,8 +229,11 @@ mod tests {
 
     use super::*;
     use crate::event::ReplinkEvent;
-    use crate::handle::{replink_is_stopped, replink_queue, replink_reload, replink_shutdown, replink_wake};
-    use crate::header::{ReplinkHeader, replink_header_init};
+    use crate::handle::{
+        replink_header_init, replink_is_stopped, replink_queue, replink_reload, replink_shutdown,
+        replink_wake,
+    };
+    use crate::header::ReplinkHeader;
 
     fn shards(count: usize) -> Vec<ReplinkShard> {
         let config = Config::builder("orders")

@@ -6,8 +6,8 @@ use core::mem::{offset_of, size_of};
 use zerocopy::little_endian::U64;
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+use crate::application::{check_cluster, check_size};
 use crate::header::{HEADER_SIZE, HEADER_SIZE_U32, RESERVED_COMMAND_OFFSET, RESERVED_FRAME_OFFSET};
-use crate::replicated::{check_cluster, check_size};
 use crate::{ClusterId, Command, CommandClass, FrameError, GenericHeader, ReplicaId};
 
 /// The layout of `reserved_command` in a control frame (section 4).

@@ -31,6 +31,7 @@
 #![forbid(unsafe_code)]
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
+mod application;
 mod cluster;
 mod command;
 mod control;
@@ -38,7 +39,6 @@ mod error;
 mod flags;
 mod handshake;
 mod header;
-mod replicated;
 mod status;
 mod version;
 
@@ -46,6 +46,7 @@ mod version;
 #[allow(clippy::doc_markdown, reason = "the specification is language-neutral Markdown, not rustdoc")]
 pub mod protocol {}
 
+pub use application::ReplicatedHeader;
 pub use cluster::{ClusterId, ReplicaId};
 pub use command::{Command, CommandClass};
 pub use control::{ControlFields, ControlFrame, GoodbyeReason};
@@ -53,7 +54,6 @@ pub use error::{FrameError, HandshakeFrameError};
 pub use flags::Flags;
 pub use handshake::{Challenge, Finish, HandshakeFields, Hello, KeyId};
 pub use header::{GenericHeader, HEADER_SIZE, RESERVED_COMMAND_OFFSET, RESERVED_FRAME_OFFSET};
-pub use replicated::ReplicatedHeader;
 pub use status::Status;
 pub use version::Version;
 

@@ -10,11 +10,11 @@ use replink_frame::{
     Version,
 };
 
-use crate::authenticated::{Authentication, Peer, Side};
 use crate::dialer_reject::{self, DialerRejectContext};
-use crate::fresh::has_low_order;
 use crate::key_bytes::{KeyBytes, with_stack_wipe};
 use crate::mac::{Direction, TranscriptV1, acceptor_v2, dialer_v2, session_key};
+use crate::peer::{Authentication, Peer, Side};
+use crate::randomness::has_low_order;
 use crate::reject_frame::{RejectAuth, RejectReason, reject};
 use crate::secret::Pair;
 use crate::{

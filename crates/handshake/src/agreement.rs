@@ -4,10 +4,10 @@ use alloc::sync::Arc;
 
 use replink_frame::{Challenge, Finish, Version};
 
-use crate::authenticated::Peer;
 use crate::key_bytes::{KeyBytes, with_stack_wipe};
 use crate::late_reject::{LateRejectVerifier, RejectContext, VerifiedAcceptor};
 use crate::mac::session_key;
+use crate::peer::Peer;
 use crate::{DialerConfig, EphemeralSecret, Key, Session};
 
 /// The inputs to the dialer's session key, available once the Challenge is verified and the Finish is built.
@@ -22,7 +22,7 @@ pub(crate) struct Agreement {
     pub(crate) challenge: Challenge,
     pub(crate) finish: Finish,
     /// Set if forward secrecy was selected. The acceptor's share has then been checked for [low
-    /// order](crate::fresh::has_low_order).
+    /// order](crate::randomness::has_low_order).
     pub(crate) secret: Option<EphemeralSecret>,
 }
 

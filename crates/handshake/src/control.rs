@@ -1,14 +1,11 @@
 //! Signing and verification of control frames on an established version 2 link (section 4).
 
-use replink_frame::{
-    ClusterId, Command, ControlFrame, FrameError, GenericHeader, GoodbyeReason, ReplicaId, Version,
-};
+use replink_frame::{ClusterId, Command, ControlFrame, FrameError, GoodbyeReason, ReplicaId, Version};
 use thiserror::Error;
 
 use crate::Local;
+use crate::hash::{Mac, keyed_mac};
 use crate::key_bytes::{KeyBytes, with_stack_wipe};
-use crate::mac::{Mac, keyed_mac};
-use crate::session::{ReceivingControl, SendingControl};
 
 /// A control frame from the peer whose MAC and counter have been verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,7 +89,7 @@ impl ControlSigner {
         self.last_counter
     }
 
-    fn sign(
+    pub(crate) fn sign(
         &mut self,
         cluster: ClusterId,
         command: Command,
@@ -134,61 +131,22 @@ impl ControlVerifier {
     pub(crate) fn last_counter(&self) -> u64 {
         self.last_counter
     }
-}
 
-fn control_mac(key: &[u8; 32], frame: &ControlFrame) -> Mac {
-    with_stack_wipe(|| keyed_mac(key, &[frame.authenticated_header().bytes()]))
-}
-
-impl SendingControl {
-    /// Builds a `LinkPing`. Returns the counter that the pong will echo, and the frame. Returns `None` on a
-    /// version 1 link ([H-13](crate::protocol#h-13)).
-    pub fn ping(&mut self) -> Option<(u64, ControlFrame)> {
-        let cluster = self.cluster;
-        self.signer.as_mut().map(|control| control.sign(cluster, Command::LINK_PING, 0, GoodbyeReason(0)))
-    }
-
-    /// Builds the `LinkPong` for the ping with counter `echo`. Returns `None` on a version 1 link
-    /// ([H-13](crate::protocol#h-13)).
-    pub fn pong(&mut self, echo: u64) -> Option<ControlFrame> {
-        self.control(Command::LINK_PONG, echo, GoodbyeReason(0))
-    }
-
-    /// Builds a `LinkGoodbye`. Returns `None` on a version 1 link ([H-13](crate::protocol#h-13)), which
-    /// closes without one.
-    pub fn goodbye(&mut self, reason: GoodbyeReason) -> Option<ControlFrame> {
-        self.control(Command::LINK_GOODBYE, 0, reason)
-    }
-
-    fn control(&mut self, command: Command, echo: u64, reason: GoodbyeReason) -> Option<ControlFrame> {
-        let cluster = self.cluster;
-        self.signer.as_mut().map(|control| control.sign(cluster, command, echo, reason).1)
-    }
-}
-
-impl ReceivingControl {
-    /// Verifies a control frame from the peer and returns its message.
-    ///
-    /// # Errors
-    ///
-    /// Every [`ControlError`] is a protocol violation that ends the link (section 4).
-    pub fn open_control(&mut self, header: &GenericHeader) -> Result<ControlMessage, ControlError> {
-        let frame = ControlFrame::parse(header, self.cluster)?;
-        let version = self.peer.version;
-        let control = self.opener.as_mut().ok_or(ControlError::NotOnThisLink { version })?; // H-13
+    /// Checks the sender, MAC and counter of a well-formed frame.
+    pub(crate) fn verify(&mut self, frame: &ControlFrame) -> Result<ControlMessage, ControlError> {
         let sender = frame.header().replica;
-        if sender != control.peer {
-            return Err(ControlError::Sender { expected: control.peer, found: sender });
+        if sender != self.peer {
+            return Err(ControlError::Sender { expected: self.peer, found: sender });
         }
         let fields = frame.fields();
-        if !control_mac(&control.key, &frame).matches(&fields.mac) {
+        if !control_mac(&self.key, frame).matches(&fields.mac) {
             return Err(ControlError::Mac);
         }
-        let (found, last) = (fields.counter.get(), control.last_counter);
+        let (found, last) = (fields.counter.get(), self.last_counter);
         if found <= last {
             return Err(ControlError::Counter { last, found });
         }
-        control.last_counter = found;
+        self.last_counter = found;
         Ok(match frame.header().command {
             Command::LINK_PING => ControlMessage::Ping { counter: found },
             Command::LINK_PONG => ControlMessage::Pong { echo: fields.echo.get() },
@@ -196,4 +154,8 @@ impl ReceivingControl {
             _ => ControlMessage::Goodbye(fields.reason),
         })
     }
+}
+
+fn control_mac(key: &[u8; 32], frame: &ControlFrame) -> Mac {
+    with_stack_wipe(|| keyed_mac(key, &[frame.authenticated_header().bytes()]))
 }

@@ -9,13 +9,13 @@ use replink_frame::{
 use thiserror::Error;
 
 use crate::agreement::Agreement;
-use crate::authenticated::{Authentication, Peer, Side};
 use crate::dialer_reject::DialerRejectContext;
-use crate::fresh::has_low_order;
 use crate::key_bytes::with_stack_wipe;
 use crate::late_reject::{PeerReject, RejectContext};
 use crate::mac::{Direction, TranscriptV1, acceptor_v2, dialer_v2};
+use crate::peer::{Authentication, Peer, Side};
 use crate::policy::settings_of;
+use crate::randomness::has_low_order;
 use crate::secret::Pair;
 use crate::{Authenticated, ChannelBinding, DialTarget, DialerConfig, EphemeralSecret, Fresh, Key};
 

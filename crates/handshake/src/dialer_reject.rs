@@ -7,7 +7,8 @@ use replink_frame::{
     Status, Version,
 };
 
-use crate::mac::{Mac, dialer_reject_v2};
+use crate::hash::Mac;
+use crate::mac::dialer_reject_v2;
 use crate::reject_frame::RejectReason;
 use crate::{ChannelBinding, Key, Local, PeerReject};
 

@@ -9,8 +9,8 @@ use core::fmt;
 use replink_frame::{Flags, Hello, ReplicaId, Status, Version};
 
 use crate::acceptor::check_dialer;
-use crate::authenticated::{Authentication, Peer, Side};
 use crate::late_reject::{LateRejectVerifier, RejectContext};
+use crate::peer::{Authentication, Peer, Side};
 use crate::reject_frame::{RejectReason, reject};
 use crate::ticket::{self, IssueError, Redemption, Ticket, TicketBinding, TicketError, TicketIssuer};
 use crate::{

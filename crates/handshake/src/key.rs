@@ -4,10 +4,9 @@ use core::fmt;
 
 use replink_frame::KeyId;
 
+use crate::hash::{derive_secret, keyed_secret};
 use crate::key_bytes::{KeyBytes, with_stack_wipe};
-use crate::mac::{derive_secret, keyed_secret};
 use crate::secret::Pair;
-use crate::session::ExportedKey;
 use crate::{App, Secret};
 
 /// The keys derived from one secret: MAC keys for both protocol versions and for hand-offs, and a public id.
@@ -99,6 +98,27 @@ impl Key {
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Key({}, redacted)", self.id)
+    }
+}
+
+/// A 32-byte key for the embedder's own use ([K-5](crate::protocol#k-5), `export`). It is wiped on drop and
+/// redacted in `Debug`.
+pub struct ExportedKey(KeyBytes);
+
+impl ExportedKey {
+    pub(crate) fn new(key: KeyBytes) -> Self {
+        Self(key)
+    }
+
+    /// Returns the key bytes.
+    pub fn bytes(&self) -> &[u8; 32] {
+        &self.0
+    }
+}
+
+impl fmt::Debug for ExportedKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ExportedKey(redacted)")
     }
 }
 

@@ -74,7 +74,6 @@ extern crate alloc;
 mod acceptor;
 mod agreement;
 mod app;
-mod authenticated;
 mod binding;
 mod cluster;
 mod control;
@@ -82,16 +81,19 @@ mod dialer;
 mod dialer_config;
 mod dialer_reject;
 pub mod disabled;
-mod fresh;
+mod hash;
 mod key;
 mod key_bytes;
 mod late_reject;
 mod local;
 mod mac;
+mod outcome;
+mod peer;
 mod policy;
+mod randomness;
 mod records;
 mod reject_frame;
-mod rejected;
+mod rejection;
 mod ring;
 mod roster;
 mod secret;
@@ -100,26 +102,27 @@ mod ticket;
 
 pub use acceptor::{Acceptor, AcceptorConfig, Availability, AwaitFinish, AwaitHello, Verified};
 pub use app::{App, InvalidApp};
-pub use authenticated::{Authenticated, Authentication, Peer, Side};
 pub use binding::ChannelBinding;
 pub use cluster::cluster_id;
 pub use control::{ControlError, ControlMessage};
 pub use dialer::{AwaitChallenge, DialError, DialFailed, Dialer};
 pub use dialer_config::{DialTarget, DialerConfig};
-pub use fresh::{EphemeralSecret, Fresh, Nonce};
-pub use key::Key;
+pub use key::{ExportedKey, Key};
 pub use late_reject::PeerReject;
 pub use local::Local;
+pub use outcome::Authenticated;
+pub use peer::{Authentication, Peer, Side};
 pub use policy::{FlagPolicy, settings_of};
+pub use randomness::{EphemeralSecret, Fresh, Nonce};
 pub use records::{
     RECORD_CIPHERTEXT_MAX, RECORD_HEAD_LEN, RECORD_OVERHEAD, RECORD_TAG_LEN, RecordError, RecordOpener,
     RecordSealer,
 };
-pub use rejected::{AcceptFailed, Rejected, Rejection};
+pub use rejection::{AcceptFailed, Rejected, Rejection};
 pub use ring::KeyRing;
 pub use roster::Roster;
 pub use secret::{SECRET_LEN_MIN, Secret, SecretTooShort};
-pub use session::{ExportedKey, NoSessionKey, Receiving, ReceivingControl, Sending, SendingControl, Session};
+pub use session::{NoSessionKey, Receiving, ReceivingControl, Sending, SendingControl, Session};
 pub use ticket::{
     IssueError, Redemption, TICKET_LEN, Ticket, TicketBinding, TicketError, TicketIssuer, TicketRedeemer,
     TicketTerms,

@@ -2,71 +2,18 @@
 //!
 //! These functions leave copies of keys on the stack. Call them inside [`with_stack_wipe`](crate::key_bytes::with_stack_wipe).
 
-use alloc::format;
-
-use blake3::{Hash, Hasher};
+use blake3::Hasher;
 use replink_frame::{Challenge, ClusterId, Finish, Hello, ReplicaId};
-use zeroize::Zeroize;
 
+use crate::hash::{Mac, derive_secret, finish, keyed_mac};
 use crate::key_bytes::KeyBytes;
 use crate::{App, ChannelBinding, Key};
-
-/// A computed MAC, which is compared in constant time (H-3).
-pub(crate) struct Mac(Hash);
-
-impl Mac {
-    pub(crate) fn matches(&self, received: &[u8; 32]) -> bool {
-        // H-3: `blake3::Hash` compares in constant time.
-        self.0 == Hash::from_bytes(*received)
-    }
-
-    pub(crate) fn into_bytes(self) -> [u8; 32] {
-        self.0.into()
-    }
-}
 
 /// The end that computes a MAC: `dir` in section 3.
 #[derive(Clone, Copy)]
 pub(crate) enum Direction {
     Dialer = 1,
     Acceptor = 2,
-}
-
-/// Computes `derive(app || purpose, parts…)`.
-pub(crate) fn derive_secret(app: &App, purpose: &str, parts: &[&[u8]]) -> KeyBytes {
-    finish_secret(&mut Hasher::new_derive_key(&format!("{app}{purpose}")), parts)
-}
-
-/// Computes `keyed(key, parts…)` for use as a key.
-pub(crate) fn keyed_secret(key: &[u8; 32], parts: &[&[u8]]) -> KeyBytes {
-    finish_secret(&mut Hasher::new_keyed(key), parts)
-}
-
-/// Computes `keyed(key, label)` into an existing key, without allocating.
-pub(crate) fn keyed_in_place(key: &[u8; 32], label: &[u8], into: &mut KeyBytes) {
-    let mut hash = finish(&mut Hasher::new_keyed(key), &[label]);
-    into.replace(hash.as_bytes());
-    hash.zeroize();
-}
-
-/// Computes `keyed(key, parts…)` for use as a MAC.
-pub(crate) fn keyed_mac(key: &[u8; 32], parts: &[&[u8]]) -> Mac {
-    Mac(finish(&mut Hasher::new_keyed(key), parts))
-}
-
-fn finish_secret(hasher: &mut Hasher, parts: &[&[u8]]) -> KeyBytes {
-    let mut hash = finish(hasher, parts);
-    let secret = KeyBytes::new(hash.as_bytes());
-    hash.zeroize();
-    secret
-}
-
-/// Takes the hasher by reference: it holds the key, and must stay on the part of the stack that is wiped.
-fn finish(hasher: &mut Hasher, parts: &[&[u8]]) -> Hash {
-    for part in parts {
-        hasher.update(part);
-    }
-    hasher.finalize()
 }
 
 /// The inputs to a version 1 MAC, other than the direction (H-4).

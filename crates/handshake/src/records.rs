@@ -1,14 +1,12 @@
 //! Record encryption for sealed links (section 5). Each direction has its own secret and record number.
 
-mod direction;
-
 use core::fmt;
 
 use aegis::aegis128x2::Aegis128X2;
 use thiserror::Error;
 
-use crate::key_bytes::{KeyBytes, with_record_stack_wipe};
-use direction::Ratchet;
+use crate::hash::{keyed_in_place, keyed_secret};
+use crate::key_bytes::{KeyBytes, with_record_stack_wipe, with_stack_wipe};
 
 /// The maximum ciphertext length of one record ([S-3](crate::protocol#s-3)). The plaintext has the same
 /// length.
@@ -193,6 +191,68 @@ impl fmt::Debug for RecordSealer {
 impl fmt::Debug for RecordOpener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RecordOpener").field("number", &self.number()).finish_non_exhaustive()
+    }
+}
+
+/// The number of records between two steps of the key ratchet.
+const STEP_RECORDS: u64 = 1 << 10;
+
+/// The first invalid record number.
+const NUMBERS_END: u64 = 1 << 63;
+
+/// The label that derives the cipher key and nonce base from a secret.
+const RECORD_KEY: &[u8] = b"record key";
+
+/// The ratchet secret and record number of one direction (S-4). It is not `Clone`, so only its owner can use
+/// a record number.
+struct Ratchet {
+    secret: KeyBytes,
+    /// `key_k || base_k`: the cipher key and the nonce base.
+    key: KeyBytes,
+    number: u64,
+}
+
+impl Ratchet {
+    fn new(secret: KeyBytes, number: u64) -> Self {
+        let key = with_stack_wipe(|| keyed_secret(&secret, &[RECORD_KEY]));
+        Self { secret, key, number }
+    }
+
+    fn number(&self) -> u64 {
+        self.number
+    }
+
+    fn into_state(self) -> (KeyBytes, u64) {
+        (self.secret, self.number)
+    }
+
+    /// Returns the cipher for the next record. The cipher is not wiped on drop, so the caller must wipe the
+    /// stack.
+    fn cipher(&self) -> Result<Cipher, RecordError> {
+        if self.number >= NUMBERS_END {
+            return Err(RecordError::Numbers); // S-4
+        }
+        let (key, base) = self.key.split_first_chunk().expect("the first 16 of 32 bytes are the key");
+        let mut nonce: [u8; 16] = base.try_into().expect("the last 16 of 32 bytes are the nonce base");
+        for (byte, number) in nonce.iter_mut().zip(self.number.to_le_bytes()) {
+            *byte ^= number;
+        }
+        Ok(Cipher::new(key, &nonce))
+    }
+
+    /// Consumes the current record number. At a step boundary it ratchets the secret immediately, so that the
+    /// remaining state cannot decrypt earlier records (S-4, S-5).
+    fn advance(&mut self) {
+        self.number += 1;
+        if self.number.is_multiple_of(STEP_RECORDS) {
+            with_stack_wipe(|| {
+                // `self.key` serves as scratch space, because the next secret is derived from the current
+                // one.
+                keyed_in_place(&self.secret, b"record next", &mut self.key);
+                self.secret.replace(&self.key);
+                keyed_in_place(&self.secret, RECORD_KEY, &mut self.key);
+            });
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use replink_frame::{KeyId, ReplicaId};
 
 use crate::Key;
-use crate::mac::Mac;
+use crate::hash::Mac;
 use crate::secret::Pair;
 
 /// The keys that a node holds ([K-2](crate::protocol#k-2)): one that it offers when it dials, and others that

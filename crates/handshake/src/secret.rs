@@ -8,8 +8,8 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 use crate::App;
+use crate::hash::derive_secret;
 use crate::key_bytes::with_stack_wipe;
-use crate::mac::derive_secret;
 
 /// The minimum length of a secret, in bytes ([K-1](crate::protocol#k-1)).
 pub const SECRET_LEN_MIN: usize = 32;

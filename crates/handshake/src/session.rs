@@ -2,15 +2,15 @@
 
 use core::fmt;
 
-use replink_frame::{ClusterId, Flags, Version};
+use replink_frame::{ClusterId, Command, ControlFrame, Flags, GenericHeader, GoodbyeReason, Version};
 use thiserror::Error;
 
-use crate::authenticated::{Peer, Side};
-use crate::control::{ControlSigner, ControlVerifier};
+use crate::control::{ControlError, ControlMessage, ControlSigner, ControlVerifier};
+use crate::hash::keyed_secret;
 use crate::key_bytes::{KeyBytes, with_stack_wipe};
 use crate::late_reject::LateRejectVerifier;
-use crate::mac::keyed_secret;
-use crate::{Local, PeerReject, RecordOpener, RecordSealer};
+use crate::peer::{Peer, Side};
+use crate::{ExportedKey, Local, PeerReject, RecordOpener, RecordSealer};
 
 /// The state that each end holds after the handshake: the peer and, in version 2, the session key
 /// ([K-4](crate::protocol#k-4)) from which all subkeys are derived ([K-5](crate::protocol#k-5)).
@@ -57,27 +57,6 @@ pub struct SendingControl {
     pub(crate) cluster: ClusterId,
     pub(crate) peer: Peer,
     pub(crate) signer: Option<ControlSigner>,
-}
-
-/// A 32-byte key for the embedder's own use ([K-5](crate::protocol#k-5), `export`). It is wiped on drop and
-/// redacted in `Debug`.
-pub struct ExportedKey(KeyBytes);
-
-impl ExportedKey {
-    pub(crate) fn new(key: KeyBytes) -> Self {
-        Self(key)
-    }
-
-    /// Returns the key bytes.
-    pub fn bytes(&self) -> &[u8; 32] {
-        &self.0
-    }
-}
-
-impl fmt::Debug for ExportedKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ExportedKey(redacted)")
-    }
 }
 
 /// The link has no session key, because it uses version 1 ([H-13](crate::protocol#h-13)) or authentication is
@@ -238,6 +217,18 @@ impl ReceivingControl {
         let verifier = self.late_reject.as_ref()?;
         with_stack_wipe(|| verifier.verify(frame))
     }
+
+    /// Verifies a control frame from the peer and returns its message.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ControlError`] is a protocol violation that ends the link (section 4).
+    pub fn open_control(&mut self, header: &GenericHeader) -> Result<ControlMessage, ControlError> {
+        let frame = ControlFrame::parse(header, self.cluster)?;
+        let version = self.peer.version;
+        let control = self.opener.as_mut().ok_or(ControlError::NotOnThisLink { version })?; // H-13
+        control.verify(&frame)
+    }
 }
 
 impl Sending {
@@ -287,6 +278,30 @@ impl SendingControl {
     /// Returns the cluster id that every frame must carry ([F-3](crate::protocol#f-3)).
     pub fn cluster(&self) -> ClusterId {
         self.cluster
+    }
+
+    /// Builds a `LinkPing`. Returns the counter that the pong will echo, and the frame. Returns `None` on a
+    /// version 1 link ([H-13](crate::protocol#h-13)).
+    pub fn ping(&mut self) -> Option<(u64, ControlFrame)> {
+        let cluster = self.cluster;
+        self.signer.as_mut().map(|control| control.sign(cluster, Command::LINK_PING, 0, GoodbyeReason(0)))
+    }
+
+    /// Builds the `LinkPong` for the ping with counter `echo`. Returns `None` on a version 1 link
+    /// ([H-13](crate::protocol#h-13)).
+    pub fn pong(&mut self, echo: u64) -> Option<ControlFrame> {
+        self.control(Command::LINK_PONG, echo, GoodbyeReason(0))
+    }
+
+    /// Builds a `LinkGoodbye`. Returns `None` on a version 1 link ([H-13](crate::protocol#h-13)), which
+    /// closes without one.
+    pub fn goodbye(&mut self, reason: GoodbyeReason) -> Option<ControlFrame> {
+        self.control(Command::LINK_GOODBYE, 0, reason)
+    }
+
+    fn control(&mut self, command: Command, echo: u64, reason: GoodbyeReason) -> Option<ControlFrame> {
+        let cluster = self.cluster;
+        self.signer.as_mut().map(|control| control.sign(cluster, command, echo, reason).1)
     }
 }
 

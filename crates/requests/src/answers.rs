@@ -1,6 +1,6 @@
 //! The responding side: [`Answers`].
 
-mod kept;
+mod backlog;
 mod outcome;
 mod streams;
 
@@ -13,7 +13,7 @@ use replink_transport::mesh::LinkId;
 
 use crate::mark::{LAST, MORE, Mark, NEW_REQUEST, PART, REFUSED, STOP, WHOLE};
 use crate::{Commands, Route, Stray, Unsent};
-use kept::Backlog;
+use backlog::Backlog;
 use streams::Streams;
 
 pub use outcome::{

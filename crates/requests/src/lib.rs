@@ -114,22 +114,20 @@
 
 mod answers;
 mod commands;
+mod error;
 mod mark;
 mod requests;
 mod route;
-mod stray;
-mod unsent;
 
 pub use answers::{
     AnswerLimits, AnswerStats, Answered, Answers, Asked, PartError, Question, StreamId, Unanswered,
     UnansweredCause,
 };
 pub use commands::Commands;
+pub use error::{Stray, Unsent};
 pub use mark::MARK_OFFSET;
 pub use requests::{Reply, RequestId, RequestStats, Requests, Terms, TooMany};
 pub use route::Route;
-pub use stray::Stray;
-pub use unsent::Unsent;
 
 /// Runs the README's example as a doctest.
 #[cfg(doctest)]

@@ -1,7 +1,7 @@
 //! The requesting side: [`Requests`].
 
+mod flow_control;
 mod outcome;
-mod owed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,9 +11,9 @@ use bytes::Bytes;
 use replink_frame::{ClusterId, GenericHeader};
 use replink_transport::mesh::LinkId;
 
-use crate::mark::{Key, LAST, MORE, Mark, NEW_REQUEST, PART, REFUSED, STOP, WHOLE};
+use crate::mark::{Key, LAST, Mark, NEW_REQUEST, PART, REFUSED, WHOLE};
 use crate::{Commands, Route, Stray, Unsent};
-use owed::{FlowControl, FlowControlQueue};
+use flow_control::FlowControlQueue;
 
 pub use outcome::{Reply, RequestId, RequestStats, Terms, TooMany};
 
@@ -348,14 +348,5 @@ impl<T> fmt::Debug for Requests<T> {
             .field("pending", &self.pending.len())
             .field("flow_control", &self.flow_control)
             .finish_non_exhaustive()
-    }
-}
-
-impl FlowControl {
-    fn kind_and_value(self) -> (u8, u32) {
-        match self {
-            Self::More(consumed) => (MORE, consumed),
-            Self::Stop | Self::StopLate => (STOP, 0),
-        }
     }
 }

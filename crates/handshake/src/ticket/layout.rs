@@ -5,18 +5,14 @@ use alloc::vec::Vec;
 use replink_frame::{ClusterId, Flags, KeyId, ReplicaId, Version};
 use zeroize::Zeroizing;
 
-use super::TicketError;
+use super::error::TicketError;
 use super::session::{ControlState, RecordState, TicketState};
-use crate::authenticated::{Authentication, Peer, Side};
+use super::size::{MAC_LEN, STATE_LEN, TICKET_LEN};
 use crate::key_bytes::KeyBytes;
+use crate::peer::{Authentication, Peer, Side};
 
 /// The format version. Version 1 carried state for an older seal format and is refused.
 const FORMAT: u8 = 2;
-const STATE_LEN: usize = 224;
-const MAC_LEN: usize = 32;
-
-/// The size of a ticket, in bytes.
-pub const TICKET_LEN: usize = STATE_LEN + MAC_LEN;
 
 /// The highest accepted counter: unreachable in practice, yet far from overflow.
 const COUNTER_MAX: u64 = u64::MAX / 2;

@@ -6,6 +6,7 @@
 mod error;
 mod layout;
 mod session;
+mod size;
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -14,16 +15,16 @@ use core::fmt;
 use replink_frame::{Flags, Version};
 use zeroize::Zeroizing;
 
-use crate::authenticated::{Authentication, Side};
 use crate::key_bytes::with_stack_wipe;
 use crate::mac::{disabled_hand_off_key, ticket_mac};
+use crate::peer::Authentication;
 use crate::secret::Pair;
 use crate::{App, KeyRing, Local, Nonce, Receiving, Roster, Sending};
 
 pub use error::{IssueError, TicketError};
 use layout::ParsedTicket;
-pub use layout::TICKET_LEN;
 use session::TicketState;
+pub use size::TICKET_LEN;
 
 /// Both halves of a session, serialized into [`TICKET_LEN`] bytes that another process can redeem once.
 ///
@@ -258,9 +259,4 @@ pub(crate) fn redeem_disabled(
     }
     redemption.verify(&parsed, &local.app, &disabled_hand_off_key(&local.app), binding)?;
     parsed.session.open(local, roster)
-}
-
-/// H-1: the replica with the lower id is the dialer.
-fn side_of(local: &Local, peer: replink_frame::ReplicaId) -> Side {
-    if local.replica < peer { Side::Dialer } else { Side::Acceptor }
 }

@@ -2,10 +2,10 @@
 
 use replink_frame::{ClusterId, Flags, ReplicaId, Version};
 
-use super::{IssueError, TicketError, side_of};
-use crate::authenticated::Peer;
+use super::error::{IssueError, TicketError};
 use crate::control::{ControlSigner, ControlVerifier};
 use crate::key_bytes::KeyBytes;
+use crate::peer::{Peer, Side};
 use crate::session::SendingControl;
 use crate::{Local, Receiving, RecordOpener, RecordSealer, Roster, Sending};
 
@@ -115,4 +115,9 @@ impl TicketState {
         let receiving = Receiving::resume(cluster, peer, Some(control_opener), opener);
         Ok((receiving, SendingControl { cluster, peer, signer: Some(signer) }.with_sealer(sealer)))
     }
+}
+
+/// H-1: the replica with the lower id is the dialer.
+fn side_of(local: &Local, peer: ReplicaId) -> Side {
+    if local.replica < peer { Side::Dialer } else { Side::Acceptor }
 }

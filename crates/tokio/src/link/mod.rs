@@ -4,34 +4,101 @@
 //! and [`SendState`]. `poll_frame` drives the receive side and also writes, so that pongs and queued frames go
 //! out. `poll_outgoing` drives the send side.
 
-mod as_stream;
 mod end;
 mod heartbeat;
-mod receiving;
-mod sending;
 mod wakers;
 
 use std::fmt;
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Waker;
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
-use replink_transport::frame::{ClusterId, Flags, GenericHeader};
-use replink_transport::handshake::{Authenticated, Peer};
+use futures_core::{FusedStream, Stream};
+use futures_sink::Sink;
+use replink_transport::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX};
+use replink_transport::frame::{ClusterId, Flags, GenericHeader, GoodbyeReason, Version};
+use replink_transport::handshake::{Authenticated, ControlMessage, Peer};
 use replink_transport::memory::FrameMemory;
-use replink_transport::{Inbound, Lack, Outbound, OutboundLimits};
+use replink_transport::mesh::{DownReason, Loss};
+use replink_transport::{
+    Admitted, Found, Inbound, InboundError, Lack, Outbound, OutboundLimits, OwnedFrame, Received, SendCause,
+    SendError,
+};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use crate::StreamEndpoint;
-use heartbeat::Heartbeat;
-use receiving::ReceiveState;
-use sending::SendState;
+use heartbeat::{Due, Heartbeat};
 use wakers::TaskWakers;
 
 pub use end::{LinkEnd, SendFailure};
 
+/// The size of the stack buffer for reads on an idle link, which holds no receive buffer. It fits a few
+/// control frames.
+const IDLE_READ_LEN: usize = 1024;
+
+/// The number of frames between two checks for a due ping. Reading the clock costs about a tenth as much as a
+/// small frame.
+const PING_CHECK_FRAMES: u8 = 4;
+
+/// The state of the receive side.
+enum ReceiveState {
+    Open,
+    /// The peer's goodbye has arrived. Until `until`, the link writes its queued frames and its own goodbye,
+    /// then reads the stream to its end. The stream may have trailing bytes, such as a TLS `close_notify`,
+    /// and closing a socket with unread bytes resets it and discards unsent data.
+    Left {
+        reason: GoodbyeReason,
+        until: Instant,
+        discarded: usize,
+    },
+    /// The peer violated the protocol and is being sent a goodbye. Its input is discarded, so that a reset
+    /// does not destroy the goodbye.
+    Violation {
+        error: InboundError,
+        until: Instant,
+        discarded: usize,
+    },
+    /// The link's end has been returned to the caller.
+    Ended,
+}
+
+/// The maximum number of slices in one vectored write.
+const SLICES: usize = 64;
+
+/// The state of the send side.
+enum SendState {
+    Open,
+    /// The link is closing: it writes the queued frames, then the goodbye, then shuts the stream down.
+    /// `goodbye` is `None` once it is queued. The peer must answer by `until`.
+    Leaving {
+        goodbye: Option<GoodbyeReason>,
+        until: Instant,
+    },
+    /// Everything is written and the stream is shut down. The peer must answer by `until`.
+    Finished {
+        until: Instant,
+    },
+    /// Writing has failed. The peer's frames are still delivered until `until`.
+    Failed {
+        kind: io::ErrorKind,
+        until: Instant,
+    },
+}
+
+/// The task that is driving the writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    Receiver,
+    Sender,
+}
+
 /// An authenticated link that sends and receives frames over a stream.
 ///
-/// It implements [`Stream`](futures_core::Stream) and [`Sink`](futures_sink::Sink), and has equivalent
+/// It implements [`Stream`] and [`Sink`], and has equivalent
 /// methods. [`receive`](Self::receive) borrows a frame from the receive buffer, and [`next`](Self::next)
 /// returns an owned one. [`queue`](Self::queue) batches frames, and [`send`](Self::send) waits until a frame
 /// is written.
@@ -174,6 +241,527 @@ impl<S> FramedLink<S> {
     /// Returns the underlying stream.
     pub fn stream(&self) -> &S {
         &self.stream
+    }
+
+    /// Queues a frame without writing it, so that frames are batched. It is written by
+    /// [`flush`](Self::flush), or during the next [`receive`](Self::receive).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`SendFailure::Refused`] with the frame. If the cause is [`SendCause::Backpressure`], the
+    /// queue is full: await [`ready`](Self::ready), after which one frame of any valid size is accepted.
+    pub fn queue(&mut self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendFailure> {
+        let body = body.into();
+        let cause = match self.send_state {
+            SendState::Open => {
+                self.queue_overflow();
+                if self.overflow.is_none() {
+                    let has_capacity = self.has_capacity();
+                    self.active = true;
+                    return match self.outbound.push(header, body) {
+                        // `ready` promised capacity without knowing the frame's size.
+                        Err(full) if has_capacity && full.is_backpressure() => {
+                            self.overflow = Some(full.into_frame());
+                            Ok(())
+                        }
+                        pushed => Ok(pushed?),
+                    };
+                }
+                let (frames, bytes) = (self.outbound.queued_frames(), self.outbound.queued_bytes());
+                SendCause::Backpressure { frames, bytes }
+            }
+            SendState::Leaving { .. } | SendState::Finished { .. } => SendCause::Leaving,
+            SendState::Failed { kind, .. } => SendCause::Failed(kind),
+        };
+        Err(SendError::new(*header, body, cause).into())
+    }
+
+    /// Begins a graceful close ([C-3](crate::transport::protocol#c-3)). The link sends its queued frames and
+    /// then a goodbye with `reason`, and accepts no more frames.
+    ///
+    /// The peer's frames keep arriving until its own goodbye, so keep receiving until the link ends.
+    pub fn leave(&mut self, reason: GoodbyeReason) {
+        if let SendState::Open = self.send_state {
+            let until = Instant::now() + self.heartbeat.leave_max();
+            self.send_state = SendState::Leaving { goodbye: Some(reason), until };
+            self.write_waker.wake_by_ref(); // Waiting tasks must pick up the new deadline.
+        }
+    }
+
+    /// Queues a frame, using the overflow slot if the queue is full. A `Sink` reports readiness before it
+    /// knows the frame's size.
+    fn queue_or_overflow(&mut self, header: &GenericHeader, body: Bytes) -> Result<(), SendFailure> {
+        match self.queue(header, body) {
+            Err(SendFailure::Refused(full))
+                if matches!(full.cause(), SendCause::Backpressure { .. }) && self.overflow.is_none() =>
+            {
+                self.overflow = Some(full.into_frame());
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Moves the overflow frame into the queue, if it fits by now.
+    fn queue_overflow(&mut self) {
+        if let Some((header, body)) = self.overflow.take()
+            && let Err(refused) = self.outbound.push(&header, body)
+        {
+            self.overflow = Some(refused.into_frame());
+        }
+    }
+
+    fn has_capacity(&self) -> bool {
+        let (limits, outbound) = (&self.limits, &self.outbound);
+        let few = outbound.queued_frames() < limits.queue_frames as usize;
+        self.overflow.is_none()
+            && (outbound.is_empty() || few && outbound.queued_bytes() < limits.queue_bytes)
+    }
+
+    fn failed(&self) -> Option<SendFailure> {
+        match self.send_state {
+            SendState::Failed { kind, .. } => Some(SendFailure::Failed(kind)),
+            _ => None,
+        }
+    }
+}
+
+impl<S: AsyncWrite + Unpin> FramedLink<S> {
+    /// Waits until the queue can take a frame. Cancel safe.
+    ///
+    /// Like [`send`](Self::send) and [`flush`](Self::flush), this does not read. Two ends that both send more
+    /// than the streams can buffer before they receive will deadlock, so receive in another task.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`SendFailure::Failed`] if the connection failed. On a closing link this may succeed, and
+    /// `queue` then refuses the frame.
+    pub async fn ready(&mut self) -> Result<(), SendFailure> {
+        poll_fn(|context| self.poll_capacity(context)).await
+    }
+
+    /// Queues a frame, waiting for capacity, and then waits until the stream has accepted all queued frames.
+    /// If that is more than the stream can buffer, the peer must read, and another local task must receive
+    /// meanwhile.
+    ///
+    /// If the future is dropped early, the frame is queued whole or not at all. To know which, use
+    /// [`ready`](Self::ready), [`queue`](Self::queue) and [`flush`](Self::flush) instead.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`SendFailure`] if the frame is refused or the connection fails.
+    pub async fn send(&mut self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendFailure> {
+        self.ready().await?;
+        self.queue_or_overflow(header, body.into())?;
+        self.flush().await
+    }
+
+    /// Waits until the stream has accepted all queued frames. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`SendFailure::Failed`] if the connection failed.
+    pub async fn flush(&mut self) -> Result<(), SendFailure> {
+        poll_fn(|context| self.poll_flushed(context)).await
+    }
+
+    fn poll_capacity(&mut self, context: &Context<'_>) -> Poll<Result<(), SendFailure>> {
+        if !self.has_capacity() {
+            self.wakers.set_sender(context.waker());
+            if self.poll_outgoing(Caller::Sender).is_pending() && !self.has_capacity() {
+                return Poll::Pending;
+            }
+            self.wakers.forget_sender();
+        }
+        Poll::Ready(self.failed().map_or(Ok(()), Err))
+    }
+
+    fn poll_flushed(&mut self, context: &Context<'_>) -> Poll<Result<(), SendFailure>> {
+        self.wakers.set_sender(context.waker());
+        ready!(self.poll_outgoing(Caller::Sender));
+        self.wakers.forget_sender();
+        Poll::Ready(self.failed().map_or(Ok(()), Err))
+    }
+
+    /// Writes the queued frames and, on a closing link, the goodbye and the stream shutdown. Ready once that
+    /// is done or has failed.
+    ///
+    /// The stream wakes the tasks registered in [`TaskWakers`], so the caller must register first.
+    fn poll_outgoing(&mut self, caller: Caller) -> Poll<()> {
+        let before = self.outbound.queued_frames();
+        let result = self.poll_write();
+        if caller == Caller::Receiver && (result.is_ready() || self.outbound.queued_frames() < before) {
+            self.wakers.wake_sender();
+        }
+        if let Err(error) = ready!(result) {
+            let (kind, until) = (error.kind(), Instant::now() + LINGER_TIME_MAX);
+            self.send_state = SendState::Failed { kind, until };
+            self.write_waker.wake_by_ref();
+        }
+        Poll::Ready(())
+    }
+
+    fn poll_write(&mut self) -> Poll<io::Result<()>> {
+        if matches!(self.send_state, SendState::Failed { .. }) {
+            return Poll::Ready(Ok(()));
+        }
+        let write_waker = self.write_waker.clone();
+        let mut context = Context::from_waker(&write_waker);
+        loop {
+            self.queue_overflow();
+            if let (None, SendState::Leaving { goodbye, .. }) = (&self.overflow, &mut self.send_state)
+                && let Some(reason) = goodbye.take()
+            {
+                self.outbound.goodbye(reason);
+            }
+            if self.outbound.is_empty() {
+                break;
+            }
+            let written = ready!(self.poll_write_once(&mut context))?;
+            let before = self.outbound.queued_frames();
+            self.outbound.advance(written);
+            let whole = before - self.outbound.queued_frames();
+            self.unflushed = Some(self.unflushed.unwrap_or(0) + whole);
+        }
+        if self.unflushed.is_some() {
+            ready!(Pin::new(&mut self.stream).poll_flush(&mut context))?;
+            self.unflushed = None;
+        }
+        if let SendState::Leaving { until, .. } = self.send_state {
+            ready!(Pin::new(&mut self.stream).poll_shutdown(&mut context))?;
+            self.send_state = SendState::Finished { until };
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Makes one write call with the front of the queue.
+    fn poll_write_once(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let mut slices = [IoSlice::new(&[]); SLICES];
+        let count = self.outbound.slices(&mut slices);
+        let slices = &slices[..count];
+        let stream = Pin::new(&mut self.stream);
+        let written = match slices {
+            // S-4: the record numbers are exhausted.
+            [] => Ok(0),
+            [only] => ready!(stream.poll_write(context, only)),
+            [first, ..] if !stream.is_write_vectored() => ready!(stream.poll_write(context, first)),
+            slices => ready!(stream.poll_write_vectored(context, slices)),
+        };
+        Poll::Ready(match written {
+            Ok(0) => Err(io::ErrorKind::WriteZero.into()),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                // The stream registered no waker, so schedule the retry here.
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            written => written,
+        })
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
+    /// Waits for the next frame and borrows it from the receive buffer. Cancel safe.
+    ///
+    /// The link keeps pinging the peer while the caller works through a backlog, but only from within this
+    /// method. Move work on one frame that takes longer than a sixth of `heartbeat_timeout` to another task,
+    /// or the peer may consider this end dead.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`LinkEnd`] when there are no more frames. Later calls return [`LinkEnd::Over`].
+    pub async fn receive(&mut self) -> Result<Admitted<'_>, LinkEnd> {
+        poll_fn(|context| self.poll_frame(context)).await?;
+        match self.inbound.take() {
+            Some(Received::Frame(frame)) => Ok(frame),
+            _ => Err(LinkEnd::Over), // Unreachable: `poll_frame` just found a frame.
+        }
+    }
+
+    /// Waits for the next frame and returns it as an owned value. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Yields a [`LinkEnd`] once when there are no more frames. Later calls return `None`.
+    pub async fn next(&mut self) -> Option<Result<OwnedFrame, LinkEnd>> {
+        match self.receive().await {
+            Err(LinkEnd::Over) => None,
+            received => Some(received.map(Admitted::into_owned)),
+        }
+    }
+
+    /// Closes the link gracefully and waits for the peer's goodbye, for at most `heartbeat_timeout`
+    /// ([C-3](crate::transport::protocol#c-3)).
+    ///
+    /// Queued frames are sent first. Frames that still arrive are discarded; to get them, call
+    /// [`FramedLink::leave`] and receive until the link ends.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`LinkEnd`] if the close was not graceful. Queued frames may then have been lost.
+    pub async fn close(mut self) -> Result<(), LinkEnd> {
+        let version = self.peer().version;
+        self.leave(GoodbyeReason::SHUTDOWN);
+        let says_goodbye = version == Version::V2 && !matches!(self.send_state, SendState::Failed { .. });
+        let end = loop {
+            if let Err(end) = self.receive().await {
+                break end;
+            }
+        };
+        match end {
+            LinkEnd::Left(_) | LinkEnd::Over => {}
+            // H-13: version 1 has no goodbye.
+            LinkEnd::Closed if version == Version::V1 => {}
+            end => return Err(end),
+        }
+        // An unsent goodbye is harmless. Any other unsent frame is a loss.
+        let waiting = self.outbound.queued_frames() + self.unflushed.unwrap_or(0);
+        if self.overflow.is_some() || waiting > usize::from(says_goodbye) {
+            return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
+        }
+        Ok(())
+    }
+
+    /// Drives the link until `inbound` holds a complete application frame, or the link ends.
+    fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkEnd>> {
+        loop {
+            match self.receive_state {
+                ReceiveState::Open => {}
+                ReceiveState::Left { reason, until, .. } => {
+                    ready!(self.poll_goodbye_sent(until, context));
+                    ready!(self.poll_discard(until, context));
+                    return self.end(LinkEnd::Left(reason));
+                }
+                ReceiveState::Violation { error, until, .. } => {
+                    ready!(self.poll_discard(until, context));
+                    return self.end(error.into());
+                }
+                ReceiveState::Ended => return Poll::Ready(Err(LinkEnd::Over)),
+            }
+            match self.inbound.find() {
+                Ok(Some(Found::Frame(_))) => {
+                    self.active = true;
+                    self.frame_count = self.frame_count.wrapping_add(1);
+                    if self.frame_count.is_multiple_of(PING_CHECK_FRAMES) {
+                        self.ping_if_due(context);
+                    }
+                    return Poll::Ready(Ok(()));
+                }
+                Ok(Some(Found::Control)) => self.handle_control(),
+                Ok(None) => match self.poll_write_then_read(context) {
+                    Poll::Ready(Ok(0)) if self.inbound.is_at_frame_boundary() => {
+                        return self.end(LinkEnd::Closed);
+                    }
+                    Poll::Ready(Ok(0)) => return self.end(LinkEnd::Truncated),
+                    Poll::Ready(Ok(_)) => {}
+                    Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Poll::Ready(Err(error)) => return self.end(error.into()),
+                    Poll::Pending => {
+                        let end = ready!(self.poll_idle(context));
+                        return self.end(end);
+                    }
+                },
+                Err(error @ InboundError::LateReject(_)) => return self.end(error.into()), // H-9
+                Err(error) => self.close_for_violation(error),
+            }
+        }
+    }
+
+    /// Sends a due ping, and any queued frames, while the caller works through buffered frames. Nothing is
+    /// read meanwhile, so the peer's pings go unanswered.
+    fn ping_if_due(&mut self, context: &Context<'_>) {
+        if matches!(self.send_state, SendState::Open) && self.heartbeat.take_ping() {
+            self.outbound.ping();
+            self.wakers.set_receiver(context.waker());
+            // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
+            let _ = self.poll_outgoing(Caller::Receiver);
+        }
+    }
+
+    /// Ends both directions and wakes the sending task.
+    fn end(&mut self, end: LinkEnd) -> Poll<Result<(), LinkEnd>> {
+        self.receive_state = ReceiveState::Ended;
+        if matches!(self.send_state, SendState::Open | SendState::Leaving { .. }) {
+            let kind = match &end {
+                LinkEnd::Io(error) => error.kind(),
+                _ => io::ErrorKind::NotConnected,
+            };
+            self.send_state = SendState::Failed { kind, until: Instant::now() };
+        }
+        self.wakers.wake_sender();
+        Poll::Ready(Err(end))
+    }
+
+    /// C-3: sends the peer a goodbye that names its violation.
+    fn close_for_violation(&mut self, error: InboundError) {
+        let until = Instant::now() + LINGER_TIME_MAX;
+        if let Some(owed) = DownReason::Lost(Loss::Violation(error)).owed() {
+            self.leave(owed);
+        }
+        self.receive_state = ReceiveState::Violation { error, until, discarded: 0 };
+    }
+
+    fn handle_control(&mut self) {
+        let Some(Received::Control(control)) = self.inbound.take() else { return };
+        if !std::mem::take(&mut self.active) {
+            self.inbound.relax();
+            self.outbound.relax();
+            self.idle = self.inbound.holds_nothing();
+        }
+        match control {
+            ControlMessage::Ping { counter } => {
+                if let SendState::Open = self.send_state {
+                    self.outbound.pong(counter);
+                }
+            }
+            ControlMessage::Pong { .. } => {}
+            ControlMessage::Goodbye(reason) => {
+                self.leave(reason);
+                let until = Instant::now() + self.heartbeat.leave_max();
+                self.receive_state = ReceiveState::Left { reason, until, discarded: 0 };
+            }
+        }
+    }
+
+    /// Writes pending output, then reads. Under constant inbound traffic this is the only chance to write,
+    /// and the peer closes a link that does not answer its pings.
+    fn poll_write_then_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if !self.outbound.is_empty()
+            || self.unflushed.is_some()
+            || matches!(self.send_state, SendState::Leaving { .. })
+        {
+            self.wakers.set_receiver(context.waker());
+            // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
+            let _ = self.poll_outgoing(Caller::Receiver);
+        }
+        self.poll_read(context)
+    }
+
+    /// Reads once, directly into the receive buffer unless the link is idle.
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let stream = Pin::new(&mut self.stream);
+        if self.idle {
+            let mut bytes = [0; IDLE_READ_LEN];
+            let mut buffer = ReadBuf::new(&mut bytes);
+            ready!(stream.poll_read(context, &mut buffer))?;
+            self.idle = false;
+            let taken = self.inbound.push(buffer.filled());
+            debug_assert_eq!(taken, buffer.filled().len(), "an empty receive buffer takes a whole idle read");
+            return Poll::Ready(Ok(taken));
+        }
+        let [body, ahead] = self.inbound.room();
+        let room = if body.is_empty() { ahead } else { body };
+        if room.is_empty() {
+            // A read into an empty buffer returns 0, which would look like the end of the stream.
+            return Poll::Ready(Err(io::ErrorKind::ResourceBusy.into()));
+        }
+        let mut buffer = ReadBuf::new(room);
+        ready!(stream.poll_read(context, &mut buffer))?;
+        let received = buffer.filled().len();
+        self.inbound.received(received);
+        Poll::Ready(Ok(received))
+    }
+
+    /// Runs when there is nothing to read: writes pending output, pings the peer, and waits for the next
+    /// deadline.
+    fn poll_idle(&mut self, context: &mut Context<'_>) -> Poll<LinkEnd> {
+        self.wakers.set_receiver(context.waker());
+        let (saw_activity, mid_frame) = (self.inbound.take_life(), !self.inbound.is_at_frame_boundary());
+        loop {
+            // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
+            let _ = self.poll_outgoing(Caller::Receiver);
+            match self.send_state {
+                SendState::Open => match ready!(self.heartbeat.poll(saw_activity, mid_frame, context)) {
+                    Due::Ping => {
+                        self.outbound.ping();
+                    }
+                    Due::Silent(silence) => return Poll::Ready(LinkEnd::Silent(silence)),
+                },
+                SendState::Leaving { until, .. } | SendState::Finished { until } => {
+                    ready!(self.heartbeat.poll_until(until, context));
+                    return Poll::Ready(LinkEnd::Unanswered(self.heartbeat.leave_max()));
+                }
+                SendState::Failed { kind, until } => {
+                    ready!(self.heartbeat.poll_until(until, context));
+                    return Poll::Ready(LinkEnd::Io(kind.into()));
+                }
+            }
+        }
+    }
+
+    /// Waits until the queued frames and our goodbye are written, writing has failed, or `until` has passed.
+    fn poll_goodbye_sent(&mut self, until: Instant, context: &mut Context<'_>) -> Poll<()> {
+        self.wakers.set_receiver(context.waker());
+        if self.poll_outgoing(Caller::Receiver).is_ready() {
+            return Poll::Ready(());
+        }
+        self.heartbeat.poll_until(until, context)
+    }
+
+    /// Discards input until the stream ends, `until` passes, or [`LINGER_BYTES_MAX`] bytes are read.
+    fn poll_discard(&mut self, until: Instant, context: &mut Context<'_>) -> Poll<()> {
+        self.wakers.set_receiver(context.waker());
+        let _ = self.poll_outgoing(Caller::Receiver);
+        let mut bytes = [0; IDLE_READ_LEN];
+        while let ReceiveState::Left { discarded, .. } | ReceiveState::Violation { discarded, .. } =
+            &mut self.receive_state
+        {
+            let mut buffer = ReadBuf::new(&mut bytes);
+            match Pin::new(&mut self.stream).poll_read(context, &mut buffer) {
+                Poll::Pending => return self.heartbeat.poll_until(until, context),
+                Poll::Ready(Ok(())) if !buffer.filled().is_empty() && *discarded < LINGER_BYTES_MAX => {
+                    *discarded += buffer.filled().len();
+                }
+                Poll::Ready(_) => return Poll::Ready(()),
+            }
+        }
+        Poll::Ready(())
+    }
+}
+
+/// Yields owned frames. The last item is the error that says how the link ended.
+impl<S: AsyncRead + AsyncWrite + Unpin> Stream for FramedLink<S> {
+    type Item = Result<OwnedFrame, LinkEnd>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let link = self.get_mut();
+        match ready!(link.poll_frame(context)) {
+            Ok(()) => match link.inbound.take() {
+                Some(Received::Frame(frame)) => Poll::Ready(Some(Ok(Admitted::into_owned(frame)))),
+                _ => Poll::Ready(None), // Unreachable: `poll_frame` just found a frame.
+            },
+            Err(LinkEnd::Over) => Poll::Ready(None),
+            Err(end) => Poll::Ready(Some(Err(end))),
+        }
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> FusedStream for FramedLink<S> {
+    fn is_terminated(&self) -> bool {
+        matches!(self.receive_state, ReceiveState::Ended)
+    }
+}
+
+/// Accepts frames while the send queue has capacity. Closing the sink calls [`leave`](FramedLink::leave); the
+/// peer's frames keep arriving until its own goodbye.
+impl<S: AsyncWrite + Unpin> Sink<(GenericHeader, Bytes)> for FramedLink<S> {
+    type Error = SendFailure;
+
+    fn poll_ready(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), SendFailure>> {
+        self.get_mut().poll_capacity(context)
+    }
+
+    fn start_send(self: Pin<&mut Self>, (header, body): (GenericHeader, Bytes)) -> Result<(), SendFailure> {
+        self.get_mut().queue_or_overflow(&header, body)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), SendFailure>> {
+        self.get_mut().poll_flushed(context)
+    }
+
+    fn poll_close(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), SendFailure>> {
+        let link = self.get_mut();
+        link.leave(GoodbyeReason::SHUTDOWN);
+        link.poll_flushed(context)
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use replink_transport::mesh::LinkId;
 
 use crate::Route;
-use crate::mark::Key;
+use crate::mark::{Key, MORE, STOP};
 
 /// The flow-control frames that wait for a flush. There is at most one per request; a newer one replaces an
 /// older one.
@@ -27,6 +27,16 @@ pub(super) enum FlowControl {
     Stop,
     /// Stops the stream of a request that had already ended when a part arrived.
     StopLate,
+}
+
+impl FlowControl {
+    /// Returns the `kind` and `value` of the frame's mark.
+    pub(super) fn kind_and_value(self) -> (u8, u32) {
+        match self {
+            Self::More(consumed) => (MORE, consumed),
+            Self::Stop | Self::StopLate => (STOP, 0),
+        }
+    }
 }
 
 /// The limit of `StopLate` frames per link. The table's capacity is used instead if it is larger, since every

@@ -81,7 +81,7 @@ impl Target {
         let text = failure.to_string();
         let AcceptFailure::Rejected(rejection) = failure else { panic!("{failure:?}") };
         assert_eq!(rejection.status, status);
-        assert!(text.starts_with("turned away a peer"), "{text}");
+        assert!(text.starts_with("rejected a peer"), "{text}");
         assert!(text.contains(&status.to_string()), "{text}");
         rejection
     }

@@ -470,7 +470,7 @@ fn a_busy_replica_says_when_to_come_back() {
             blocking::dial(Link::new(ours).unwrap(), &endpoint(0, AUTH), target, soon()).unwrap_err();
         let DialFailure::Handshake(DialError::Rejected(reject)) = &failed else { panic!("{failed:?}") };
         assert_eq!((reject.status, reject.retry_after_ms, reject.authenticated), (Status::BUSY, 250, true));
-        assert!(failed.to_string().contains("come back in 250 ms"), "{failed}");
+        assert!(failed.to_string().contains("a retry in 250 ms"), "{failed}");
         assert!(matches!(accepting.join().unwrap(), AcceptFailure::Rejected(_)));
     });
 }

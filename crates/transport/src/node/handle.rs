@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::driver::Socket;
 use crate::mesh::LinkId;
 use crate::security::{KeyStats, SecurityStatus};
-use crate::{Link, SendError, Sent};
+use crate::{Link, SendCause, SendError, Sent};
 
 /// A running node, for any thread: sends on every link, shows what the node does, and changes its
 /// configuration. Clones are the same node. Things that are asked of the node are done when its
@@ -107,6 +107,22 @@ impl<S: Socket> Handle<S> {
         body: impl Into<Bytes>,
     ) -> Result<Sent, SendError> {
         self.shared.send(to.into(), self.lane, header, body.into())
+    }
+
+    /// Checks whether [`Handle::queue`] would accept a frame with a body of `body_len` bytes, so that the
+    /// caller can avoid building a large body in vain. Nothing is reserved: `queue` may still fail.
+    ///
+    /// # Errors
+    ///
+    /// Returns the cause that `queue` would return now. As with `queue`, backpressure is counted and is
+    /// followed by [`Event::Drained`](super::Event::Drained).
+    pub fn check_send(
+        &self,
+        to: impl Into<To>,
+        header: &GenericHeader,
+        body_len: usize,
+    ) -> Result<(), SendCause> {
+        self.shared.check_send(to.into(), self.lane, header, body_len)
     }
 
     /// A sender for the link to `peer` on `lane`, if it is up.

@@ -274,6 +274,22 @@ impl<S: Socket> Shared<S> {
         peer == self.replica || lane >= self.settings().mesh.lanes
     }
 
+    /// Runs the checks of [`Shared::queue`] without queueing anything.
+    pub(super) fn check_send(
+        &self,
+        to: To,
+        lane: u16,
+        header: &GenericHeader,
+        body_len: usize,
+    ) -> Result<(), SendCause> {
+        let check = |link: Option<&SharedLink<S>>, header: &GenericHeader, no_body| {
+            self.give(link, header, no_body, |link, no_body| {
+                link.outbound.check(header, body_len).map_err(|cause| SendError::new(*header, no_body, cause))
+            })
+        };
+        self.on_found(to, lane, header, Bytes::new(), check).map_err(|error| error.cause())
+    }
+
     /// Gives a frame to the link that is found; or to the one that has just taken its place.
     #[inline]
     fn on_found<T>(

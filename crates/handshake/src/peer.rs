@@ -12,6 +12,10 @@ pub enum Side {
     Acceptor,
 }
 
+/// The former name of [`Side`].
+#[deprecated(note = "renamed to `Side`")]
+pub type Role = Side;
+
 /// How the peer was authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]

@@ -14,6 +14,10 @@ use crate::key_bytes::with_stack_wipe;
 /// The minimum length of a secret, in bytes ([K-1](crate::protocol#k-1)).
 pub const SECRET_LEN_MIN: usize = 32;
 
+/// The former name of [`SECRET_LEN_MIN`].
+#[deprecated(note = "renamed to `SECRET_LEN_MIN`")]
+pub const MIN_SECRET_LEN: usize = SECRET_LEN_MIN;
+
 /// A pre-shared secret: the exact bytes of the configured string ([K-1](crate::protocol#k-1)).
 ///
 /// A secret is wiped on drop, and cannot be cloned, compared, printed or serialized. Drop it as soon as the

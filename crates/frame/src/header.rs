@@ -81,7 +81,8 @@ impl GenericHeader {
     ///
     /// Panics if the frame size does not fit in 32 bits. No link can carry such a frame.
     pub fn new(cluster: ClusterId, command: Command, body_len: usize) -> Self {
-        let size = u32::try_from(HEADER_SIZE + body_len).expect("a frame is smaller than 4 GiB");
+        let size =
+            u32::try_from(body_len.saturating_add(HEADER_SIZE)).expect("a frame must be smaller than 4 GiB");
         let mut header = Self::new_zeroed();
         header.cluster = cluster;
         header.command = command;
@@ -137,5 +138,17 @@ impl fmt::Debug for GenericHeader {
             .field("release", &self.release.get())
             .field("replica", &self.replica)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The sum must not wrap around to a small, valid size.
+    #[test]
+    #[should_panic(expected = "smaller than 4 GiB")]
+    fn body_length_near_usize_max_is_refused() {
+        GenericHeader::new(ClusterId([7; 16]), Command::PREPARE, usize::MAX);
     }
 }

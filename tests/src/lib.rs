@@ -24,17 +24,17 @@ pub mod vectors;
 pub mod warnings;
 pub mod watchdog;
 
-/// The README's program, compiled and run.
+/// Runs the program in the README as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 pub struct Readme;
 
-/// The programs of docs/configuration.md, compiled.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/configuration.md")]
-pub struct Configuration;
-
-/// The programs of docs/embedding.md, compiled.
+/// Runs the examples in `docs/embedding.md` as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/embedding.md")]
 pub struct Embedding;
+
+/// Runs the examples in `docs/integrating.md` as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/integrating.md")]
+pub struct Integrating;

@@ -1,19 +1,22 @@
-//! The documents tell of every option, key, event and metric, and of none that there is not.
+//! Checks the manual against the code: it lists every option, configuration key, event and metric, and names
+//! none that does not exist.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command};
-use replink_tests::snapshot;
-use replink_transport::config::{Config, SystemSources};
+use replink_transport::config::{Config, SecretFileError, Sources, SystemSources};
 use replink_transport::exchange::UnreachableReason;
 use replink_transport::frame::Status;
 use replink_transport::mesh::DownReason;
+use zeroize::Zeroizing;
 
 use crate::completions::shown;
 use crate::metrics;
+
+/// Long options that the manual mentions but that belong to other programs, or to every command.
+const FOREIGN_OPTIONS: [&str; 1] = ["help"];
 
 fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
@@ -23,266 +26,254 @@ fn document(name: &str) -> String {
     fs::read_to_string(root().join(name)).unwrap()
 }
 
-/// What people read who run replicas.
-fn documents() -> Vec<(PathBuf, String)> {
+/// Returns the path and text of each page of the manual, and of the READMEs that describe the CLI.
+fn manual() -> Vec<(PathBuf, String)> {
     let docs = fs::read_dir(root().join("docs")).unwrap().map(|entry| entry.unwrap().path());
     let pages = docs.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     let readmes = ["README.md", "crates/cli/README.md"].map(|name| root().join(name));
     let all: Vec<_> =
         pages.chain(readmes).map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect();
-    assert!(all.len() > 8, "looked in the wrong place");
+    assert!(all.len() > 8, "found only {} documents", all.len());
     all
 }
 
-/// The lines of a document from this heading up to the next of the same depth or above.
-fn section<'a>(document: &'a str, heading: &str) -> Vec<&'a str> {
-    let depth = heading.split(' ').next().unwrap().len();
-    let is_next = |line: &&str| {
-        let hashes = line.len() - line.trim_start_matches('#').len();
-        hashes > 0 && hashes <= depth
-    };
-    let mut lines = document.lines().skip_while(|line| *line != heading);
-    assert!(lines.next().is_some(), "no {heading}");
-    lines.take_while(|line| !is_next(line)).collect()
+/// Returns the rows of the first table after the line that starts with `start`. That line may be a heading
+/// or the table's own header.
+fn table<'a>(document: &'a str, start: &str) -> Vec<&'a str> {
+    let lines = document.lines().skip_while(|line| !line.starts_with(start));
+    let rows = lines.skip_while(|line| !line.starts_with("|---")).skip(1);
+    let rows: Vec<_> = rows.take_while(|line| line.starts_with('|')).collect();
+    assert!(!rows.is_empty(), "no table after {start}");
+    rows
 }
 
-/// The pieces of code in a line.
-fn code(line: &str) -> impl Iterator<Item = &str> {
+/// Returns the inline code spans of a line.
+fn code_spans(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
 
-/// The code in the column `index` of the rows of all tables in `lines`.
-fn column<'a>(lines: &[&'a str], index: usize) -> Vec<&'a str> {
-    let cells =
-        lines.iter().filter(|line| line.starts_with('|')).filter_map(|line| line.split('|').nth(index + 1));
-    cells.flat_map(code).collect()
+/// Returns the code spans in one column of a table.
+fn column<'a>(rows: &[&'a str], index: usize) -> Vec<&'a str> {
+    rows.iter().filter_map(|row| row.split('|').nth(index + 1)).flat_map(code_spans).collect()
 }
 
-fn assert_same<'t, 'k>(
-    what: &str,
-    told: impl IntoIterator<Item = &'t str>,
-    known: impl IntoIterator<Item = &'k str>,
+/// Returns the contents of a document's code blocks in this language.
+fn code_blocks<'a>(document: &'a str, language: &str) -> Vec<&'a str> {
+    let blocks = document.split("```").skip(1).step_by(2);
+    blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+}
+
+#[track_caller]
+fn assert_same<'d, 'a>(
+    subject: &str,
+    documented: impl IntoIterator<Item = &'d str>,
+    actual: impl IntoIterator<Item = &'a str>,
 ) {
-    let told: BTreeSet<_> = told.into_iter().map(str::to_owned).collect();
-    let known: BTreeSet<_> = known.into_iter().map(str::to_owned).collect();
-    let found: [Vec<_>; 2] = [known.difference(&told).collect(), told.difference(&known).collect()];
-    assert_eq!(found, [[""; 0]; 2], "{what}: those that nobody is told of, and those that there are not");
+    let documented: BTreeSet<_> = documented.into_iter().map(str::to_owned).collect();
+    let actual: BTreeSet<_> = actual.into_iter().map(str::to_owned).collect();
+    let missing: Vec<_> = actual.difference(&documented).collect();
+    let unknown: Vec<_> = documented.difference(&actual).collect();
+    assert!(
+        missing.is_empty() && unknown.is_empty(),
+        "{subject}: the manual omits {missing:?} and wrongly lists {unknown:?}"
+    );
 }
 
-/// `docs/command.md` is what `--help` says; `just command-reference` writes it anew.
 #[test]
-fn every_option_has_its_row() {
-    let mut page =
-        "# Options of the command\n\nWhat `replink COMMAND --help` says. What the commands are for is in \
-                    [operations.md](operations.md#the-command).\n"
-            .to_owned();
-    for command in shown().get_subcommands() {
-        describe(command, &mut page);
-    }
-    snapshot::check("../../docs/command.md", &page);
+fn the_reference_has_the_synopsis_of_every_command() {
+    let reference = document("docs/reference.md");
+    let cli = shown();
+    let expected: Vec<_> = cli.get_subcommands().map(synopsis).collect();
+    assert_same("synopses", code_blocks(&reference, "text")[0].lines(), expected.iter().map(String::as_str));
+    let names = cli.get_subcommands().map(Command::get_name);
+    assert_same("commands", column(&table(&reference, "| Command |"), 0), names);
 }
 
-fn describe(command: &Command, page: &mut String) {
-    let about = command.get_about().unwrap();
-    writeln!(page, "\n## `replink {}`\n\n{about}.\n", command.get_name()).unwrap();
-    page.push_str("| option | default | means |\n|---|---|---|\n");
-    for argument in command.get_arguments().filter(|argument| !argument.is_hide_set()) {
-        let defaults =
-            argument.get_default_values().iter().map(|value| format!("`{}`", value.to_string_lossy()));
-        let default = match defaults.collect::<Vec<_>>().join(" ") {
-            _ if argument.is_required_set() => "*must be given*".to_owned(),
-            // A switch is off unless it is there.
-            _ if !argument.get_action().takes_values() => String::new(),
-            default => default,
-        };
-        // What depends on something is said in words.
-        let meaning = meaning(argument);
-        let (meaning, default) = match meaning.split_once(" [default: ") {
-            Some((meaning, default)) => (meaning, default.trim_end_matches(']').to_owned()),
-            None => (meaning.as_str(), default),
-        };
-        writeln!(page, "| `{}` | {default} | {meaning} |", usage(argument)).unwrap();
-    }
-    if let Some(more) = command.get_after_help() {
-        writeln!(page, "\n{more}").unwrap();
-    }
+fn synopsis(command: &Command) -> String {
+    let arguments = command.get_arguments().filter(|argument| !argument.is_hide_set()).map(usage);
+    format!("replink {} {}", command.get_name(), arguments.collect::<Vec<_>>().join(" "))
 }
 
+/// Formats an argument for the synopsis, with its default value in place of the value name if it has one.
 fn usage(argument: &Arg) -> String {
-    let values = argument.get_value_names().filter(|_| argument.get_action().takes_values());
-    let value = values.map(|names| names.join(" ")).unwrap_or_default();
-    let many = argument.get_num_args().is_some_and(|count| count.max_values() > 1);
-    let value = value + if many { "…" } else { "" };
-    match argument.get_long() {
-        Some(long) => format!("--{long} {value}").trim_end().to_owned(),
-        None => value,
+    let mut words: Vec<_> = argument.get_long().map(|long| format!("--{long}")).into_iter().collect();
+    if argument.get_action().takes_values() {
+        let repeats = argument.get_num_args().is_some_and(|count| count.max_values() > 1);
+        let value = match argument.get_default_values() {
+            [default] => default.to_string_lossy().into_owned(),
+            _ => argument.get_value_names().unwrap().join(" "),
+        };
+        words.push(value + if repeats { "..." } else { "" });
     }
+    let usage = words.join(" ");
+    if argument.is_required_set() { usage } else { format!("[{usage}]") }
 }
 
-fn meaning(argument: &Arg) -> String {
-    let mut meaning = argument.get_help().unwrap().to_string();
-    let values = argument.get_possible_values();
-    if argument.get_action().takes_values() && !values.is_empty() {
-        let told = values.iter().map(|value| {
-            let help = value.get_help().map(|help| format!(" ({help})")).unwrap_or_default();
-            format!("`{}`{help}", value.get_name())
-        });
-        write!(meaning, ": {}", told.collect::<Vec<_>>().join(", ")).unwrap();
-    }
-    meaning
-}
-
-/// Options that documents name by themselves, and that other programs have.
-const OF_OTHERS: [&str; 6] = ["health-cmd", "help", "network", "tmpfs", "ulimit", "workspace"];
-
-/// Whoever types what a document has finds that it is there.
 #[test]
-fn the_documents_name_no_other_command_or_option() {
-    let command = shown();
-    let mut found = 0;
-    for (path, text) in documents() {
-        for piece in pieces(&text) {
-            if let Some(option) = piece.strip_prefix("--").and_then(|option| option.split([' ', '=']).next())
-            {
-                let known = command.get_subcommands().flat_map(Command::get_arguments);
-                let is_known = known.into_iter().any(|argument| argument.get_long() == Some(option));
-                assert!(
-                    is_known || OF_OTHERS.contains(&option),
-                    "{}: nothing has --{option}",
-                    path.display()
-                );
+fn the_manual_names_no_unknown_command_or_option() {
+    let cli = shown();
+    let has_option = |command: &Command, option: &str| {
+        FOREIGN_OPTIONS.contains(&option)
+            || command.get_arguments().any(|argument| argument.get_long() == Some(option))
+    };
+    let mut checked = 0;
+    for (path, text) in manual() {
+        for code in code_fragments(&text) {
+            let context = format!("{}: {code}", path.display());
+            if let Some(option) = long_option(code.split(' ').next().unwrap()) {
+                let exists = cli.get_subcommands().any(|command| has_option(command, option));
+                assert!(exists, "no command has --{option} in {context}");
             }
-            for words in calls(&piece, &command) {
-                let told = format!("{}: {piece}", path.display());
+            for words in invocations(&code, &cli) {
                 let name = words[0];
-                let subcommand =
-                    command.find_subcommand(name).unwrap_or_else(|| panic!("no {name} in {told}"));
-                for option in words.iter().filter_map(|word| word.strip_prefix("--")) {
-                    let option = option.split(['=', ']', ')', ',']).next().unwrap();
-                    let known =
-                        subcommand.get_arguments().any(|argument| argument.get_long() == Some(option));
-                    assert!(known || option == "help", "{name} has no --{option}: {told}");
-                    found += 1;
+                let command =
+                    cli.find_subcommand(name).unwrap_or_else(|| panic!("no command {name} in {context}"));
+                for option in words.iter().filter_map(|word| long_option(word)) {
+                    assert!(has_option(command, option), "{name} has no --{option} in {context}");
+                    checked += 1;
                 }
             }
         }
     }
-    assert!(found > 40, "only {found} options were found");
+    assert!(checked > 40, "found only {checked} options");
 }
 
-/// All code of a document: what is between backticks, and the lines of blocks, with those that go on put together.
-fn pieces(text: &str) -> Vec<String> {
+/// Returns the option name in a word such as `--peer=2` or `[--json]`.
+fn long_option(word: &str) -> Option<&str> {
+    word.trim_start_matches('[').strip_prefix("--")?.split(['=', ']', ')', ',']).next()
+}
+
+/// Returns a document's inline code spans and the lines of its code blocks, with continued lines joined.
+fn code_fragments(text: &str) -> Vec<String> {
     let text = text.replace("\\\n", " ");
-    let (mut is_block, mut pieces) = (false, Vec::new());
+    let (mut in_block, mut fragments) = (false, Vec::new());
     for line in text.lines() {
         if line.trim_start().starts_with("```") {
-            is_block = !is_block;
-        } else if is_block {
-            pieces.push(line.to_owned());
+            in_block = !in_block;
+        } else if in_block {
+            fragments.push(line.to_owned());
         } else {
-            pieces.extend(code(line).map(str::to_owned));
+            fragments.extend(code_spans(line).map(str::to_owned));
         }
     }
-    pieces
+    fragments
 }
 
-/// The calls of `replink` in a piece of code, each from its subcommand to its end. Where that is plain, the name of the
-/// command may be left out.
-fn calls<'a>(piece: &'a str, command: &Command) -> Vec<Vec<&'a str>> {
-    let ends = |word: &&&str| !["|", "&&", ">", "||", "#"].contains(*word) && !word.ends_with([';', ')']);
-    let words: Vec<_> = piece.split_whitespace().collect();
+/// Returns the words of each `replink` invocation in `code`, starting at the subcommand. A fragment such as
+/// `serve --metrics` counts as an invocation too.
+fn invocations<'a>(code: &'a str, cli: &Command) -> Vec<Vec<&'a str>> {
+    let continues =
+        |word: &&&str| !["|", "&&", ">", "||", "#"].contains(*word) && !word.ends_with([';', ')']);
+    let words: Vec<_> = code.split_whitespace().collect();
     let is_name = |word: &str| word.chars().all(|character| character.is_ascii_lowercase());
-    let called = |at: usize| words[at..].iter().take_while(ends).copied().collect::<Vec<_>>();
-    let short = words.first().is_some_and(|first| command.find_subcommand(first).is_some());
-    let is_short = short && words.get(1).is_some_and(|second| second.starts_with("--"));
-    let named = (1..words.len()).filter(|&at| {
-        let before = words[at - 1].trim_start_matches(['(', '$']);
-        let is_call = before == "replink" || before.ends_with("/replink");
-        // What follows an option is its value, and not the command.
-        let is_value = at > 1 && words[at - 2].starts_with('-');
-        is_call && !is_value && is_name(words[at]) && !words[..at].contains(&"cargo")
+    let invocation = |start: usize| words[start..].iter().take_while(continues).copied().collect::<Vec<_>>();
+    let starts_with_subcommand = words.first().is_some_and(|first| cli.find_subcommand(first).is_some())
+        && words.get(1).is_some_and(|second| second.starts_with("--"));
+    let starts = (1..words.len()).filter(|&index| {
+        let program = words[index - 1].trim_start_matches(['(', '$']);
+        let is_replink = program == "replink" || program.ends_with("/replink");
+        // In `--namespace replink`, the word is an option's value and not the program.
+        let is_value = index > 1 && words[index - 2].starts_with('-');
+        is_replink && !is_value && is_name(words[index]) && !words[..index].contains(&"cargo")
     });
-    named.map(called).chain(is_short.then(|| called(0))).filter(|call| !call.is_empty()).collect()
+    let starts = starts.chain(starts_with_subcommand.then_some(0));
+    starts.map(invocation).filter(|words| !words.is_empty()).collect()
 }
 
-/// The keys that a file may have are those that its errors name.
 #[test]
-fn every_key_of_the_configuration_has_its_row() {
+fn every_configuration_key_is_documented() {
+    // The error for an unknown key lists the valid keys of its table.
     let text =
         "[cluster]\nzz = 1\n[cluster.auth]\nzz = 1\n[cluster.link]\nzz = 1\n[[cluster.nodes]]\nzz = 1\n";
     let errors = Config::parse(text, Path::new("cluster.toml"), &SystemSources).unwrap_err();
     let configuration = document("docs/configuration.md");
-    let mut all = BTreeSet::new();
-    let mut sections = 0;
-    for cure in errors.iter().map(|error| &error.cure) {
-        let Some((header, keys)) = cure.split_once(" takes ") else { continue };
+    let mut valid_names = BTreeSet::new();
+    let mut tables = 0;
+    for hint in errors.iter().map(|error| &error.cure) {
+        let Some((header, keys)) = hint.split_once(" takes ") else { continue };
         let keys: Vec<_> = keys.split(", ").filter(|key| !["auth", "link", "nodes"].contains(key)).collect();
-        let lines = section(&configuration, &format!("## `{header}`"));
-        let first_table =
-            lines.iter().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
-        assert_same(header, column(&first_table.copied().collect::<Vec<_>>(), 0), keys.iter().copied());
-        let table = header.trim_matches(['[', ']']);
-        all.extend(keys.iter().map(|key| format!("{table}.{key}")));
-        sections += 1;
+        let rows = table(&configuration, &format!("## `{header}`"));
+        assert_same(header, column(&rows, 0), keys.iter().copied());
+        let prefix = header.trim_matches(['[', ']']);
+        valid_names.extend(keys.iter().map(|key| format!("{prefix}.{key}")));
+        tables += 1;
     }
-    assert_eq!(sections, 4, "{errors}");
-    all.extend(
-        ["cluster.auth", "cluster.link", "cluster.nodes", "cluster.toml", "cluster.key", "cluster.rs"]
-            .map(str::to_owned),
+    assert_eq!(tables, 4, "{errors}");
+    valid_names.extend(
+        ["cluster.auth", "cluster.link", "cluster.nodes", "cluster.toml", "cluster.key"].map(str::to_owned),
     );
-    for (path, text) in documents() {
-        for piece in text.lines().flat_map(code).filter(|piece| piece.starts_with("cluster.")) {
-            let key = piece.split([' ', '[', '=']).next().unwrap();
-            assert!(all.contains(key), "{}: there is no {piece}", path.display());
+    for (path, text) in manual() {
+        for code in text.lines().flat_map(code_spans).filter(|code| code.starts_with("cluster.")) {
+            let key = code.split([' ', '[', '=']).next().unwrap();
+            assert!(valid_names.contains(key), "{}: unknown key {code}", path.display());
+        }
+    }
+}
+
+/// Supplies a valid secret for every path, and an empty environment.
+struct AnySecretFile;
+
+impl Sources for AnySecretFile {
+    fn environment(&self, _name: &str) -> Option<Zeroizing<Vec<u8>>> {
+        None
+    }
+
+    fn secret_file(&self, _path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
+        Ok(Zeroizing::new(b"0123456789abcdef0123456789abcdef".to_vec()))
+    }
+}
+
+/// The examples in the tutorial and in the procedures are run by their own tests.
+#[test]
+fn the_configuration_examples_load() {
+    for name in ["README.md", "docs/configuration.md", "docs/integrating.md"] {
+        let page = document(name);
+        let examples = code_blocks(&page, "toml");
+        assert!(!examples.is_empty(), "{name} has no example");
+        for example in examples {
+            let text = if example.starts_with("[cluster]") {
+                example.to_owned()
+            } else {
+                format!(
+                    "[cluster]\nname = \"a\"\n{example}[[cluster.nodes]]\nid = 0\naddress = \"10.0.0.1:1\"\n"
+                )
+            };
+            if let Err(errors) = Config::parse(&text, Path::new("cluster.toml"), &AnySecretFile) {
+                panic!("{name}: {errors}");
+            }
         }
     }
 }
 
 #[test]
-fn every_event_and_every_reason_has_its_row() {
-    let operations = document("docs/operations.md");
+fn every_event_reason_and_status_is_documented() {
+    let reference = document("docs/reference.md");
+    let listed = |header, index| column(&table(&reference, header), index);
+
+    // The event names are the string literals in `name`.
     let source = include_str!("serve/event.rs");
-    let names = source.split("fn name(").nth(1).unwrap().split("fn ").next().unwrap();
-    let events = section(&operations, "## Events");
-    let table = |head: &str| {
-        let rows = events.iter().skip_while(|line| !line.starts_with(head)).skip(1);
-        rows.take_while(|line| line.starts_with('|')).copied().collect::<Vec<_>>()
-    };
-    assert_same("events", column(&table("| event |"), 0), names.split('"').skip(1).step_by(2));
-    assert_same("reasons of down", column(&table("| `reason` of `down` |"), 0), DownReason::NAMES);
-
-    let told = section(&operations, "## What is told where");
-    let unreachable: Vec<_> = told.iter().filter(|line| line.contains("`unreachable`")).copied().collect();
-    let reasons = column(&unreachable, 1)
-        .into_iter()
-        .filter(|word| !["unreachable", "warning", "accept", "peer"].contains(word));
-    assert_same("reasons of unreachable", reasons, UnreachableReason::ALL.map(UnreachableReason::name));
-
-    let known = (1..=u8::MAX).map(Status).filter_map(Status::name);
-    let rows = section(&operations, "## Statuses");
-    let statuses =
-        rows.iter().filter(|line| line.starts_with("| ")).filter_map(|line| line.split('|').nth(2));
-    let statuses = statuses
-        .map(str::trim)
-        .filter(|status| !["status", "unknown"].contains(status) && !status.contains(' '));
-    assert_same("statuses", statuses.filter(|status| !status.starts_with("at the")), known);
+    let name_function = source.split("fn name(").nth(1).unwrap().split("fn ").next().unwrap();
+    assert_same("events", listed("| Event |", 0), name_function.split('"').skip(1).step_by(2));
+    assert_same("down reasons", listed("| `down` reason |", 0), DownReason::NAMES);
+    let unreachable = UnreachableReason::ALL.map(UnreachableReason::name);
+    assert_same("unreachable reasons", listed("| `unreachable` reason |", 0), unreachable);
+    assert_same("statuses", listed("## Statuses", 1), (1..=u8::MAX).map(Status).filter_map(Status::name));
 }
 
 #[test]
-fn every_metric_has_its_row_and_there_is_no_other() {
+fn every_metric_is_documented_and_no_other_is_named() {
     let page = metrics::example_page();
-    let known: BTreeSet<&str> =
+    let exported: BTreeSet<&str> =
         page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
-    let operations = document("docs/operations.md");
-    let rows = section(&operations, "## Metrics");
-    let told = column(&rows, 0).into_iter().filter(|name| name.starts_with("replink_"));
-    assert_same("metrics", told, known.iter().copied().filter(|name| name.starts_with("replink_")));
-
-    for name in known.iter().filter(|name| !name.starts_with("replink_")) {
-        assert!(operations.contains(&format!("`{name}`")), "{name} is not in docs/operations.md");
+    let (own, process): (Vec<&str>, Vec<&str>) =
+        exported.iter().partition(|name| name.starts_with("replink_"));
+    let reference = document("docs/reference.md");
+    assert_same("metrics", column(&table(&reference, "| Metric |"), 0), own);
+    for name in process {
+        assert!(reference.contains(&format!("`{name}`")), "{name} is not in docs/reference.md");
     }
 
-    let of_crates = [
+    let crates = [
         "replink_transport",
         "replink_frame",
         "replink_handshake",
@@ -292,18 +283,12 @@ fn every_metric_has_its_row_and_there_is_no_other() {
     ];
     let rules = ["alerts.yml", "alerts_test.yml"].map(|name| root().join("deploy/observability").join(name));
     let rules = rules.map(|path| (path.clone(), fs::read_to_string(path).unwrap()));
-    for (path, text) in documents().into_iter().chain(rules) {
+    for (path, text) in manual().into_iter().chain(rules) {
         let words = text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
         for word in words.filter(|word| word.starts_with("replink_") && !word.ends_with('_')) {
-            let ends = ["_bucket", "_sum", "_count"].into_iter().find_map(|end| word.strip_suffix(end));
-            let is_known = known.contains(word) || ends.is_some_and(|name| known.contains(name));
-            assert!(is_known || of_crates.contains(&word), "{}: there is no {word}", path.display());
+            let histogram = ["_bucket", "_sum", "_count"].into_iter().find_map(|end| word.strip_suffix(end));
+            let exists = exported.contains(word) || histogram.is_some_and(|name| exported.contains(name));
+            assert!(exists || crates.contains(&word), "{}: unknown metric {word}", path.display());
         }
-    }
-    // There their prefix is left out.
-    for name in column(&section(&operations, "## What is told where"), 3) {
-        let name = name.split(['{', ' ']).next().unwrap();
-        let is_known = known.contains(name) || known.contains(format!("replink_{name}").as_str());
-        assert!(is_known || name.starts_with('/'), "there is no {name}");
     }
 }

@@ -1,4 +1,4 @@
-//! The membership of docs/embedding.md, as it stands there.
+//! Tests the membership example of `docs/embedding.md`, which must match the code below.
 
 use std::error::Error;
 use std::path::Path;
@@ -6,27 +6,27 @@ use std::path::Path;
 use replink_transport::config::{Config, NodeConfig};
 use replink_transport::node::Handle;
 
-/// What the configuration in force is made of. Either part changes without the other.
+/// The two sources of the active configuration.
 struct Membership {
-    /// The file, as it was read last.
+    /// The file, as last loaded.
     file: Config,
-    /// Whom the log names, each as `NodeConfig::new(id, address, Role::Voter)`.
+    /// The members in the log, each a `NodeConfig::new(id, address, role)`.
     members: Vec<NodeConfig>,
 }
 
 impl Membership {
-    /// An entry of the log has changed who is a member. Links to whoever is none any more are left.
+    /// Applies a membership change from the log. Links to removed members close.
     fn apply(&mut self, handle: &Handle, members: Vec<NodeConfig>) -> Result<(), Box<dyn Error>> {
         self.members = members;
         handle.reload(self.file.clone().with_nodes(self.members.clone())?)?;
         Ok(())
     }
 
-    /// The operator has changed the file, to rotate a key for instance.
-    fn read(&mut self, handle: &Handle, path: &Path) -> Result<(), Box<dyn Error>> {
+    /// Reloads the file, for example during a key rotation.
+    fn reload(&mut self, handle: &Handle, path: &Path) -> Result<(), Box<dyn Error>> {
         let file = Config::load(path)?;
         handle.reload(file.clone().with_nodes(self.members.clone())?)?;
-        self.file = file; // not one that was refused
+        self.file = file; // only once the node has accepted it
         Ok(())
     }
 }
@@ -45,17 +45,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_has_it() {
+    fn the_manual_shows_this_code() {
         let source =
             fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/membership.rs")).unwrap();
         let (_, source) = source.split_once("\n\n").unwrap();
         let (program, _) = source.split_once("\n#[allow").unwrap();
         let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/embedding.md"))
             .unwrap();
-        assert!(page.contains(&format!("\n{program}```\n")), "docs/embedding.md has another membership");
+        assert!(
+            page.contains(&format!("\n{program}```\n")),
+            "docs/embedding.md shows different membership code"
+        );
     }
 
-    /// What a reload has changed.
+    /// Waits for the next reload and returns the keys that it changed.
     fn changed(shard: &mut Shard) -> Vec<&'static str> {
         loop {
             let mut events = shard.poll(None).unwrap();
@@ -68,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_the_log_nor_the_file_undoes_what_the_other_has_changed() {
+    fn log_changes_and_file_changes_do_not_undo_each_other() {
         watched(|| {
             let folder = tempfile::tempdir().unwrap();
             let (file, key) = (folder.path().join("cluster.toml"), folder.path().join("key"));
@@ -87,13 +90,13 @@ mod tests {
             let mut membership = Membership { members: config.nodes.clone(), file: config };
 
             fs::write(&key, "the secret after, of 32 bytes or more").unwrap();
-            membership.read(&handle, &file).unwrap();
+            membership.reload(&handle, &file).unwrap();
             assert_eq!(changed(&mut shard), ["cluster.auth secrets"]);
             let mut members = membership.members.clone();
             members.push(NodeConfig::new(ReplicaId(1), free_addresses(1)[0], Role::Voter));
             membership.apply(&handle, members).unwrap();
             assert_eq!(changed(&mut shard), ["cluster.nodes"]);
-            membership.read(&handle, &file).unwrap();
+            membership.reload(&handle, &file).unwrap();
             assert_eq!(changed(&mut shard), [""; 0]);
         });
     }

@@ -1,4 +1,4 @@
-//! Three upgrades in a row under load: the peer sees one link, and every Prepare once and in order.
+//! Tests hot upgrades of real processes, started with the commands in `docs/operating.md`.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::fs;
@@ -21,7 +21,7 @@ use replink_transport::frame::{Command, ReplicaId};
 use replink_transport::hand_off::Successor;
 use replink_transport::node::{Event, Node, NodeOptions};
 
-/// A process that does not outlive the test.
+/// A replica process, killed on drop.
 struct Replica(Child);
 
 impl Replica {
@@ -29,12 +29,14 @@ impl Replica {
         Self(Self::command(folder, takes_over).spawn().unwrap())
     }
 
-    /// As docs/procedures.md says it.
+    /// Builds the command that the manual gives for the first process, or for its successor.
     fn command(folder: &Path, takes_over: bool) -> Process {
-        let page = fs::read_to_string(root().join("docs/procedures.md")).unwrap();
-        let (_, steps) = page.split_once("\n## Hot upgrade\n").unwrap();
+        let page = fs::read_to_string(root().join("docs/operating.md")).unwrap();
+        let (_, steps) = page.split_once("\n### Hot upgrade\n").unwrap();
         let commands = steps.lines().map(str::trim).filter(|line| line.starts_with("hot-upgrade "));
-        let [first, next] = commands.collect::<Vec<_>>()[..] else { panic!("two commands: {steps}") };
+        let [first, next] = commands.collect::<Vec<_>>()[..] else {
+            panic!("expected two commands: {steps}")
+        };
         let command = if takes_over { next } else { first };
         let programs = Path::new(env!("CARGO_BIN_EXE_hot-upgrade")).parent().unwrap();
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
@@ -62,7 +64,7 @@ impl Drop for Replica {
     }
 }
 
-/// The files of a cluster whose other replica is at `other`.
+/// Writes the key and configuration of a two-replica cluster in which replica 0 is at `other`.
 fn configure(folder: &Path, other: SocketAddr) {
     let key = folder.join("cluster.key");
     fs::write(&key, "a secret for this test, 32 bytes or more").unwrap();
@@ -82,14 +84,14 @@ fn a_replica_that_was_killed_starts_again() {
         let folder = tempfile::tempdir().unwrap();
         configure(folder.path(), free_addresses(1)[0]);
         for _ in 0..2 {
-            Replica::start(folder.path(), false).wait_until_running(); // and is killed
+            Replica::start(folder.path(), false).wait_until_running(); // dropping it kills it
         }
     });
 }
 
-/// The links of a successor with another key are lost, and the peers make new ones: who upgrades has to learn it.
+/// A successor with a different key cannot take the links, and the operator must be told.
 #[test]
-fn links_that_are_lost_are_told() {
+fn lost_links_are_reported() {
     watched(|| {
         let folder = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -100,13 +102,13 @@ fn links_that_are_lost_are_told() {
         let mut running = Replica::command(folder.path(), false);
         let mut running = Replica(running.stderr(Stdio::piped()).spawn().unwrap());
         running.wait_until_running();
-        let (handle, mut is_up_there) = (shard.handle(), false);
-        while !is_up_there {
+        let (handle, mut has_answered) = (shard.handle(), false);
+        while !has_answered {
             let mut events = shard.poll(Some(Duration::from_millis(5))).unwrap();
             while let Some(event) = events.next() {
                 match event {
                     Event::Up(_) => drop(handle.send(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap()),
-                    Event::Frame { .. } => is_up_there = true,
+                    Event::Frame { .. } => has_answered = true,
                     _ => {}
                 }
             }
@@ -114,23 +116,23 @@ fn links_that_are_lost_are_told() {
         fs::write(folder.path().join("cluster.key"), "another secret for this test, 32 bytes or more")
             .unwrap();
         Replica::start(folder.path(), true).wait_until_running();
-        let mut said = String::new();
-        running.0.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-        assert_eq!(said, "hot-upgrade: 0 links handed over, 1 lost\n");
+        let mut stderr = String::new();
+        running.0.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
+        assert_eq!(stderr, "hot-upgrade: 0 links handed over, 1 lost\n");
         assert!(running.0.wait().unwrap().success());
     });
 }
 
-/// It has no node any more: whoever looks after it has to see that it ended, and start it again.
+/// The predecessor has given up its node, so it must exit with an error for its supervisor to restart it.
 #[test]
-fn a_process_whose_successor_dies_meanwhile_ends() {
+fn the_predecessor_exits_if_its_successor_dies_during_the_hand_off() {
     watched(|| {
         let folder = tempfile::tempdir().unwrap();
         configure(folder.path(), free_addresses(1)[0]);
         let mut running = Replica::start(folder.path(), false);
         running.wait_until_running();
         let mut stream = UnixStream::connect(folder.path().join("upgrade.sock")).unwrap();
-        // It answers the node, and then the listener (docs/hand-off.md).
+        // Accept the node message and the listener message (docs/internals/hand-off.md), then disconnect.
         Successor::begin(&stream, soon()).unwrap();
         stream.write_all(&[0; 8]).unwrap();
         stream.read_exact(&mut [0; 16]).unwrap();
@@ -138,13 +140,14 @@ fn a_process_whose_successor_dies_meanwhile_ends() {
         drop(stream);
         let deadline = soon();
         while running.is_running() {
-            assert!(Instant::now() < deadline, "it goes on without a node");
+            assert!(Instant::now() < deadline, "the process keeps running without a node");
             thread::sleep(Duration::from_millis(10));
         }
         assert!(!running.0.wait().unwrap().success());
     });
 }
 
+/// Under load, the peer sees a single link, and each Prepare is acknowledged once and in order.
 #[test]
 fn the_peer_does_not_notice_three_upgrades() {
     watched(|| {
@@ -168,7 +171,7 @@ fn the_peer_does_not_notice_three_upgrades() {
                 Instant::now() < deadline,
                 "sent {sent}, acknowledged {acknowledged}, upgrades {upgrades}"
             );
-            // Up to 256 under way, without a pause.
+            // Keep up to 256 frames in flight.
             while ups == 1 && sent - acknowledged < 256 && (upgrades < 3 || sent < enough) {
                 let body = vec![u8::try_from(sent % 256).unwrap(); (sent as usize * 31) % 20_000];
                 let header = prepare(sent + 1, body.len());
@@ -198,7 +201,7 @@ fn the_peer_does_not_notice_three_upgrades() {
                     _ => {}
                 }
             }
-            assert!(ups <= 1, "the link was made anew");
+            assert!(ups <= 1, "the link was replaced");
             match &mut next {
                 None if upgrades < 3 && acknowledged > 500 * (upgrades + 1) => {
                     next = Some(Replica::start(folder, true));

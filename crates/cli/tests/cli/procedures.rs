@@ -1,22 +1,21 @@
-//! What docs/procedures.md tells an operator to do, done as it stands there: with shells on machines of the test, and
-//! replicas that run.
-#![allow(clippy::float_cmp, reason = "whole numbers")]
+//! Runs each procedure in `docs/operating.md` as written, and checks its effect on real replicas.
+#![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
 use std::collections::BTreeSet;
 use std::fs;
 
 use crate::support::operator::Operator;
 
-/// A cluster as the page begins it.
+/// Starts a cluster by following "First start".
 fn started() -> Operator {
     let mut operator = Operator::new();
-    operator.follow("## First start");
+    operator.follow("First start");
     assert_linked(&operator, 3);
-    // What is to be compared is the same, and is there.
+    // The ids that the manual asks the operator to compare are printed, and are equal.
     for shown in ["\n  id = ", "\n  offered_key_id = "] {
         let values = [0, 1, 2].map(|replica| {
-            let said = operator.said(&format!("replica {replica}"));
-            let value = said.split(shown).nth(1).unwrap_or_else(|| panic!("no {shown}in {said}"));
+            let transcript = operator.transcript(&format!("replica {replica}"));
+            let value = transcript.split(shown).nth(1).unwrap_or_else(|| panic!("no {shown}in {transcript}"));
             value.lines().next().unwrap().to_owned()
         });
         assert!(values.iter().all(|value| *value == values[0]), "{values:?}");
@@ -24,7 +23,7 @@ fn started() -> Operator {
     operator
 }
 
-/// Every replica has a sealed link to each other one, and misses none.
+/// Asserts that every replica has a sealed link to each of the others, and expects no further peer.
 #[track_caller]
 fn assert_linked(operator: &Operator, replicas: u8) {
     for replica in 0..replicas {
@@ -33,11 +32,11 @@ fn assert_linked(operator: &Operator, replicas: u8) {
         let found = ["replink_links", "replink_sealed_links", "replink_ready"].map(|name| samples.get(name));
         assert!(found == [others, others, 1.0], "replica {replica} of {replicas}: {found:?}");
         let ups = samples.all("replink_peer_up").count();
-        assert_eq!(ups, usize::from(replicas) - 1, "replica {replica} knows whom it should");
+        assert_eq!(ups, usize::from(replicas) - 1, "replica {replica} has the wrong roster");
     }
 }
 
-/// The keys that links of the first replicas have.
+/// Returns the key ids used by the links of the first `replicas` replicas.
 fn key_ids(operator: &Operator, replicas: u8) -> BTreeSet<String> {
     let ids = (0..replicas).flat_map(|replica| {
         let samples = operator.scrape(&format!("replica {replica}"));
@@ -47,7 +46,7 @@ fn key_ids(operator: &Operator, replicas: u8) -> BTreeSet<String> {
     ids.collect()
 }
 
-/// Replica 0 has its last link with a peer at 10.0.0.`last`.
+/// Asserts that replica 0's most recent link goes to 10.0.0.`last`.
 #[track_caller]
 fn assert_linked_to(operator: &Operator, last: u8) {
     let events = fs::read_to_string(operator.path("replica 0", "events.json")).unwrap();
@@ -55,7 +54,7 @@ fn assert_linked_to(operator: &Operator, last: u8) {
     assert!(up.contains(&format!("\"{}\"", operator.address(last))), "{up}");
 }
 
-/// No replica has this file any more.
+/// Asserts that no replica has this file.
 #[track_caller]
 fn assert_deleted(operator: &Operator, file: &str) {
     for replica in 0..3 {
@@ -63,21 +62,21 @@ fn assert_deleted(operator: &Operator, file: &str) {
     }
 }
 
-/// How many links of a replica are gone for good.
+/// Returns how many of a replica's links have ended, excluding renewals.
 fn ended(operator: &Operator, replica: u8) -> f64 {
     operator.scrape(&format!("replica {replica}")).sum("replink_links_ended_total")
 }
 
-/// What replica 1 says to somebody with this `[cluster.auth]` who claims to be replica 0.
+/// Probes replica 1 as replica 0, with this `[cluster.auth]` table, and returns the handshake status.
 fn probe(operator: &mut Operator, auth: &str) -> String {
     let toml = fs::read_to_string(operator.path("replica 0", "cluster.toml")).unwrap();
     let (before, rest) = toml.split_once("[cluster.auth]\n").unwrap();
     let nodes = rest.split_once("[[").unwrap().1;
     let other = format!("{before}[cluster.auth]\n{auth}\n[[{nodes}");
     fs::write(operator.path("replica 0", "thief.toml"), other).unwrap();
-    let said = operator
+    let transcript = operator
         .run("replica 0", "replink probe --json --config thief.toml --replica-id 0 --peer 1 || true\n");
-    let status = said.split("\"status\":").nth(1).unwrap_or_else(|| panic!("{said}"));
+    let status = transcript.split("\"status\":").nth(1).unwrap_or_else(|| panic!("{transcript}"));
     status.split('"').nth(1).unwrap().to_owned()
 }
 
@@ -85,14 +84,14 @@ fn probe(operator: &mut Operator, auth: &str) -> String {
 fn a_replica_is_added_and_removed() {
     let mut operator = started();
     operator.machine("replica 3", 3, 4);
-    operator.follow("## Add a replica");
+    operator.follow("Add a replica");
     assert_linked(&operator, 4);
-    assert!((0..3).all(|replica| ended(&operator, replica) == 0.0), "no other link was touched");
+    assert!((0..3).all(|replica| ended(&operator, replica) == 0.0), "an unrelated link ended");
 
-    operator.follow("## Remove a replica");
+    operator.follow("Remove a replica");
     assert_linked(&operator, 3);
     assert!(!operator.path("replica 3", "cluster.key").exists());
-    assert!((0..3).all(|replica| ended(&operator, replica) == 1.0), "no other link was touched");
+    assert!((0..3).all(|replica| ended(&operator, replica) == 1.0), "an unrelated link ended");
 }
 
 #[test]
@@ -100,7 +99,7 @@ fn a_machine_is_replaced() {
     let mut operator = started();
     operator.rename("replica 2", "the old machine");
     operator.machine("the new machine", 2, 4);
-    operator.follow("## Replace a machine");
+    operator.follow("Replace a machine");
     assert!(!operator.path("the old machine", "cluster.key").exists());
     operator.rename("the new machine", "replica 2");
     assert_linked(&operator, 3);
@@ -110,20 +109,20 @@ fn a_machine_is_replaced() {
 #[test]
 fn a_replica_moves_to_another_address() {
     let mut operator = started();
-    // The links and their keys are looked at in one and the same answer.
+    // `linked` must read the links and their keys from a single status report.
     let count = "replink() { [ \"$1\" != status ] || echo >> asked; command replink \"$@\"; }";
     operator.run("replica 0", &format!("({count}; linked 2)\n[ \"$(wc -l < asked)\" = 1 ]\n"));
-    // A replica that does not run takes nothing in, and nobody waits for it.
+    // `reload` fails at once if the replica is not running.
     operator.run("replica 2", "stop\nif reload; then exit 1; fi\nstart\nlinked 2\n");
-    operator.follow("## Change an address");
-    operator.metrics_move("replica 2", 5);
+    operator.follow("Change an address");
+    operator.move_metrics("replica 2", 5);
     assert_linked(&operator, 3);
     assert_linked_to(&operator, 5);
 }
 
-/// Its key is a credential of the service, which an operator's shell has not.
+/// Under systemd the key is a service credential, which the operator's shell cannot read directly.
 #[test]
-fn links_of_a_systemd_unit_are_waited_for() {
+fn linked_works_with_systemd_credentials() {
     let mut operator = started();
     operator.run("replica 2", "stop\n");
     let as_service = r#"
@@ -135,7 +134,7 @@ fn links_of_a_systemd_unit_are_waited_for() {
         (export CREDENTIALS_DIRECTORY="$PWD"; start)
     "#;
     operator.run("replica 0", as_service);
-    operator.as_unit("replica 0", "check");
+    operator.use_systemd_helper("replica 0", "check");
     let wait = r#"
         replink() { [ "$1" != status ] || echo >> asked; command replink "$@"; }
         touch asked
@@ -151,62 +150,68 @@ fn links_of_a_systemd_unit_are_waited_for() {
 }
 
 #[test]
-fn a_lost_key_file_is_brought_back() {
+fn lost_key_files_are_restored() {
     let mut operator = started();
     operator.run("replica 2", "rm cluster.key\nif reload; then exit 1; fi\n");
-    // Nobody knows then which keys are accepted.
+    // Without the key file, `linked` cannot tell which keys are valid.
     operator.run("replica 2", "if linked 2; then exit 1; fi\n");
     assert_linked(&operator, 3);
-    operator.follow("## A key file is lost");
+    operator.follow("A key file is lost");
     assert_linked(&operator, 3);
     assert_eq!(operator.scrape("replica 2").get("replink_reloads_total{result=\"ok\"}"), 1.0);
-    assert!((0..3).all(|replica| ended(&operator, replica) == 0.0), "no link was touched");
+    assert!((0..3).all(|replica| ended(&operator, replica) == 0.0), "a link ended");
 
-    // And of all.
+    // Now lose the file on every replica.
     let before = key_ids(&operator, 3);
     for replica in 0..3 {
         operator.run(&format!("replica {replica}"), "rm cluster.key\n");
     }
-    operator.follow("## All key files are lost");
+    operator.follow("All key files are lost");
     assert_linked(&operator, 3);
     let after = key_ids(&operator, 3);
     assert!(after.len() == 1 && after != before, "{before:?} {after:?}");
 }
 
 #[test]
-fn a_key_that_leaked_is_retired() {
+fn a_leaked_key_is_retired() {
     let mut operator = started();
     let before = key_ids(&operator, 3);
     operator.run("replica 0", "cp -p cluster.key stolen.key\n");
     let stolen = "shared_secret_file = \"stolen.key\"";
     assert_eq!(probe(&mut operator, stolen), "ok");
-    operator.follow("## Rotate the key");
-    operator.follow("## A key leaked");
-    // What an operator is to look at is there to be seen.
-    let (_, said) = operator.said("replica 0").split_once("|| echo \"none\"\n").unwrap();
-    assert!(said.starts_with("none\n"), "no link could be read: {said}");
+    operator.follow("Rotate the key");
+    operator.follow("A key leaked");
+    // The output contains everything that the manual asks the operator to inspect.
+    let (_, transcript) = operator.transcript("replica 0").split_once("|| echo \"none\"\n").unwrap();
+    assert!(transcript.starts_with("none\n"), "a link was not forward-secret: {transcript}");
     for last in [2, 3] {
-        assert!(said.contains(&format!(" \"address\":\"{}\"", operator.address(last))), "{said}");
+        assert!(transcript.contains(&format!(" \"address\":\"{}\"", operator.address(last))), "{transcript}");
     }
-    let (_, status) = said.split_once("$ replink status").unwrap();
+    let (_, status) = transcript.split_once("$ replink status").unwrap();
     let new = key_ids(&operator, 3);
     assert_eq!(status.matches(new.first().unwrap()).count(), 2, "{status}");
     assert_linked(&operator, 3);
     assert!(key_ids(&operator, 3).is_disjoint(&before));
     assert_eq!(probe(&mut operator, stolen), "unknown_key");
-    assert!((0..3).all(|replica| ended(&operator, replica) == 0.0), "no link was lost");
+    assert!((0..3).all(|replica| ended(&operator, replica) == 0.0), "a link ended");
     assert_deleted(&operator, "cluster.key");
 
-    // The next time the names are the other way round.
+    // A second rotation swaps the two file names.
     let before = key_ids(&operator, 3);
-    operator.follow("## Rotate the key");
+    operator.follow("Rotate the key");
     assert_linked(&operator, 3);
     assert!(key_ids(&operator, 3).is_disjoint(&before));
     assert_deleted(&operator, "new.key");
-    // Where no key was drawn, none is brought to others.
+    // If generating the key fails, nothing is copied to the other replicas.
     operator.run("replica 1", "mv cluster.key aside.key\n");
-    operator.fail("replica 0", "## Rotate the key", 2);
+    operator.expect_failure("replica 0", "Rotate the key", 2);
     assert!(!operator.path("replica 1", "cluster.key").exists());
+}
+
+/// Runs the first `steps` steps of the manual rotation, after the two that it shares with the automatic one.
+fn rotate_by_hand(operator: &mut Operator, steps: usize) {
+    operator.follow_some("Rotate the key", ..2);
+    operator.follow_some("Rotate the key by hand", ..steps);
 }
 
 #[test]
@@ -214,32 +219,36 @@ fn a_key_is_rotated_by_hand() {
     let mut operator = started();
     let before = key_ids(&operator, 3);
     operator.run("replica 0", "cp -p cluster.key old.key\n");
-    operator.follow("## Rotate the key by hand");
+    rotate_by_hand(&mut operator, 3);
     assert_linked(&operator, 3);
     assert!(key_ids(&operator, 3).is_disjoint(&before));
     assert_eq!(probe(&mut operator, "shared_secret_file = \"old.key\""), "unknown_key");
     assert_deleted(&operator, "cluster.key");
 
     let before = key_ids(&operator, 3);
-    operator.follow("## Rotate the key by hand");
+    rotate_by_hand(&mut operator, 3);
     assert_linked(&operator, 3);
     assert!(key_ids(&operator, 3).is_disjoint(&before));
     assert_deleted(&operator, "new.key");
-    assert!((0..3).all(|replica| ended(&operator, replica) == 0.0), "no link was lost");
+    assert!((0..3).all(|replica| ended(&operator, replica) == 0.0), "a link ended");
 
-    // The key in use is not deleted, whoever takes it for the old one.
+    // `retire` refuses to delete the key in use.
     operator.run("replica 0", "if retire cluster.key; then exit 1; fi\n");
     assert!(operator.path("replica 0", "cluster.key").exists());
 
-    // One that was not ended leaves the old key accepted, also where no link has it any more.
+    // An unfinished rotation leaves the old key accepted. `status` must show it even if no link uses it.
     let before = key_ids(&operator, 3);
-    operator.follow_some("## Rotate the key by hand", ..4);
+    rotate_by_hand(&mut operator, 1);
     for replica in 0..3 {
         operator.run(&format!("replica {replica}"), "stop\nstart\nlinked 2\n");
     }
     assert!(key_ids(&operator, 3).is_disjoint(&before));
-    operator.follow_some("## A key leaked", 2..);
-    assert!(operator.said("replica 0").contains(before.first().unwrap()), "{}", operator.said("replica 0"));
+    operator.follow_some("A key leaked", 2..);
+    assert!(
+        operator.transcript("replica 0").contains(before.first().unwrap()),
+        "{}",
+        operator.transcript("replica 0")
+    );
 }
 
 #[test]
@@ -259,45 +268,53 @@ fn a_cluster_without_authentication_gets_a_key_and_is_upgraded() {
         })
     };
     assert!(unauthenticated(&operator) == [2.0; 3]);
-    operator.follow("## From no authentication to a key");
+    operator.follow("Enable authentication");
     assert_linked(&operator, 3);
     assert!(unauthenticated(&operator) == [0.0; 3]);
     assert_eq!(probe(&mut operator, "enabled = false"), "auth_required");
-    operator.follow("## Upgrade");
+    operator.follow("Rolling upgrade");
     assert_linked(&operator, 3);
 }
 
 #[test]
-fn pair_secrets_come_change_and_go() {
+fn pair_secrets_are_introduced_restored_and_rotated() {
     let mut operator = started();
     operator.run("replica 0", "cp -p cluster.key old.key\n");
-    operator.follow("## From a shared key to pair secrets");
+    operator.follow("Switch to pair secrets");
     assert_linked(&operator, 3);
     assert_eq!(key_ids(&operator, 3).len(), 3, "one for each pair");
     assert_eq!(probe(&mut operator, "shared_secret_file = \"old.key\""), "unknown_key");
     assert_deleted(&operator, "cluster.key");
 
     operator.machine("replica 3", 3, 4);
-    operator.follow("## Add a replica with pair secrets");
+    operator.follow("Add a replica with pair secrets");
+    operator.follow_some("Add a replica", 1..);
     assert_linked(&operator, 4);
     assert_eq!(key_ids(&operator, 4).len(), 6);
-    operator.follow("## Remove a replica with pair secrets");
+    operator.follow("Remove a replica with pair secrets");
     operator.rename("replica 3", "the removed machine");
     assert!(!operator.path("the removed machine", "pairs.keys").exists());
     assert_linked(&operator, 3);
 
     operator.run("replica 2", "cp -p pairs.keys stolen.keys\nrm pairs.keys\nif reload; then exit 1; fi\n");
-    operator.follow("## A file of pair secrets is lost");
+    operator.follow("A file of pair secrets is lost");
     assert_linked(&operator, 3);
     let before = key_ids(&operator, 3);
-    // Somebody has begun with it before, and not come far.
+    // Leave a file behind, as an interrupted earlier attempt would.
     operator.run("replica 0", "for peer in 0 1; do echo \"$peer $(replink keygen)\"; done > of-2\n");
     operator.run("replica 1", "cp pairs.keys before\n");
-    operator.fail("replica 1", "## A file of pair secrets leaked", 2);
+    operator.expect_failure("replica 1", "A file of pair secrets leaked", 2);
     operator.run("replica 1", "cmp pairs.keys before\n");
-    operator.follow("## A file of pair secrets leaked");
+    operator.follow("A file of pair secrets leaked");
     assert_linked(&operator, 3);
     let after = key_ids(&operator, 3);
-    assert_eq!(after.intersection(&before).count(), 1, "that of replicas 0 and 1: {before:?} {after:?}");
-    assert!((0..3).all(|replica| ended(&operator, replica) == 1.0), "that of replica 3, and no other");
+    assert_eq!(
+        after.intersection(&before).count(),
+        1,
+        "only the key of replicas 0 and 1 should remain: {before:?} {after:?}"
+    );
+    assert!(
+        (0..3).all(|replica| ended(&operator, replica) == 1.0),
+        "only the link to replica 3 should have ended"
+    );
 }

@@ -1,4 +1,4 @@
-//! Somebody who follows the steps of docs/procedures.md: a shell on each machine, and nothing but what the page says.
+//! Runs the procedures in `docs/operating.md` against real replicas, with one shell per simulated machine.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,13 +20,13 @@ use super::procedure::{Action, Procedures, Step};
 use super::process::PATIENCE;
 use super::scrape::Samples;
 
-/// The folder of a replica on its machine, as the page has it.
+/// A replica's directory in the manual.
 const FOLDER: &str = "/etc/replink";
 
-/// It copies to where a machine's folder is.
+/// A stand-in for `scp`. [`Operator::localize`] has already turned the remote path into a local one.
 const SCP: &str = "exec cp \"$@\"\n";
 
-/// What it does with the options of the page: the files of a folder become credentials.
+/// A stand-in for `systemd-run`, which passes the files of a directory to the command as credentials.
 const SYSTEMD_RUN: &str = r#"
 [ "$1 $2 $3 $4" = "--pipe --wait -q -p" ] || exit
 from=${5#LoadCredential=keys:}
@@ -37,16 +37,17 @@ export CREDENTIALS_DIRECTORY
 cd / && exec "$@"
 "#;
 
-/// Said by a shell that has done what it was told.
+/// The line that a shell prints when it has finished a script.
 const DONE: &str = "@@ done";
 
-/// Machines with the addresses of the page, 10.0.0.1 and on, each a folder and an address of loopback.
+/// A set of simulated machines. Each maps one of the manual's 10.0.0.x addresses to a temporary directory and
+/// loopback ports.
 pub struct Operator {
     page: Procedures,
     folder: tempfile::TempDir,
-    /// By the last number of the page's address: where the replica listens, and its metrics.
+    /// The replica address and the metrics address, by the last octet of the manual's address.
     addresses: BTreeMap<u8, [SocketAddr; 2]>,
-    /// By what the page calls them.
+    /// Keyed by the name that the manual uses, such as "replica 0".
     machines: BTreeMap<String, Machine>,
 }
 
@@ -57,12 +58,12 @@ struct Machine {
 }
 
 impl Operator {
-    /// Machines for replicas 0, 1 and 2.
+    /// Creates the machines of replicas 0, 1 and 2.
     pub fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        for (name, does) in [("scp", SCP), ("systemd-run", SYSTEMD_RUN)] {
+        for (name, script) in [("scp", SCP), ("systemd-run", SYSTEMD_RUN)] {
             let program = folder.path().join(name);
-            fs::write(&program, format!("#!/bin/sh\n{does}")).unwrap();
+            fs::write(&program, format!("#!/bin/sh\n{script}")).unwrap();
             fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
         }
         let addresses = (1..=5).map(|last| (last, free_addresses(2).try_into().unwrap())).collect();
@@ -73,59 +74,59 @@ impl Operator {
         operator
     }
 
-    /// One more machine, at 10.0.0.`last`, for this replica.
+    /// Adds a machine for `replica` at 10.0.0.`last`.
     pub fn machine(&mut self, name: &str, replica: u8, last: u8) {
         let folder = self.folder_of(last);
         fs::create_dir(&folder).unwrap();
         let metrics = self.addresses[&last][1];
         let mut machine = Machine { folder, metrics, shell: Shell::start(self.folder.path()) };
-        let preparation = self.page.preparation("## Before each of them");
-        let own = preparation.replace("id=0", &format!("id={replica}"));
+        let helpers = self.page.shell_helpers();
+        let own = helpers.replace("id=0", &format!("id={replica}"));
         assert!(own.contains("metrics=10.0.0.1:9400") && own.contains(&format!("id={replica}")), "{own}");
         let own = own.replace("metrics=10.0.0.1:", &format!("metrics=10.0.0.{last}:"));
-        machine.shell.run(&self.here(&own, &machine.folder));
+        machine.shell.run(&self.localize(&own, &machine.folder));
         self.machines.insert(name.to_owned(), machine);
     }
 
-    /// From now on a machine is called `name`.
+    /// Changes the name by which steps refer to a machine.
     pub fn rename(&mut self, from: &str, name: &str) {
         let machine = self.machines.remove(from).unwrap();
         self.machines.insert(name.to_owned(), machine);
     }
 
-    /// From now on a machine shows its metrics at 10.0.0.`last`.
-    pub fn metrics_move(&mut self, name: &str, last: u8) {
+    /// Records that a machine's metrics have moved to 10.0.0.`last`.
+    pub fn move_metrics(&mut self, name: &str, last: u8) {
         self.machines.get_mut(name).unwrap().metrics = self.addresses[&last][1];
     }
 
-    /// Follows the steps below a heading.
+    /// Runs the procedure with this heading.
     pub fn follow(&mut self, heading: &str) {
         self.follow_some(heading, ..);
     }
 
-    /// Follows some of them, counted from 0.
+    /// Runs a range of a procedure's steps, counted from 0.
     pub fn follow_some(&mut self, heading: &str, steps: impl RangeBounds<usize>) {
         for (_, step) in (0..).zip(self.page.steps(heading)).filter(|(number, _)| steps.contains(number)) {
-            self.take(&step);
+            self.run_step(&step);
         }
     }
 
-    /// From now on a machine does this as the page has it for the systemd unit.
-    pub fn as_unit(&mut self, name: &str, function: &str) {
-        let own = self.here(&self.page.of_unit(function), &self.machines[name].folder);
+    /// Replaces a machine's shell helper with the manual's variant for systemd.
+    pub fn use_systemd_helper(&mut self, name: &str, function: &str) {
+        let own = self.localize(&self.page.systemd_helper(function), &self.machines[name].folder);
         self.run(name, &own);
     }
 
-    fn take(&mut self, step: &Step) {
-        let names = self.places(&step.place);
-        let at_once = step.place.ends_with(", at the same time");
+    fn run_step(&mut self, step: &Step) {
+        let names = self.machine_names(&step.machines);
+        let at_once = step.machines.ends_with(", at the same time");
         for name in &names {
             for action in &step.actions {
                 match action {
                     Action::Run(script) => {
-                        let script = self.here(script, &self.machines[name].folder);
+                        let script = self.localize(script, &self.machines[name].folder);
                         let shell = &mut self.machines.get_mut(name).unwrap().shell;
-                        shell.tell(&script);
+                        shell.submit(&script);
                         if !at_once {
                             shell.wait();
                         }
@@ -134,7 +135,7 @@ impl Operator {
                         let folder = &self.machines[name].folder;
                         let file = folder.join("cluster.toml");
                         let before = fs::read_to_string(&file).unwrap_or_default();
-                        fs::write(file, edit.apply(&before, &self.here(fragment, folder))).unwrap();
+                        fs::write(file, edit.apply(&before, &self.localize(fragment, folder))).unwrap();
                     }
                 }
             }
@@ -146,19 +147,21 @@ impl Operator {
         }
     }
 
-    /// Does what a step says on one machine, in a shell that goes on after a command that failed, as a person's does.
-    /// The step has to fail as a whole.
-    pub fn fail(&mut self, name: &str, heading: &str, step: usize) {
+    /// Runs one step (counted from 1) on one machine, and requires it to fail. As in an interactive shell, a failed
+    /// command does not stop the commands after it.
+    pub fn expect_failure(&mut self, name: &str, heading: &str, step: usize) {
         let actions = &self.page.steps(heading)[step - 1].actions;
-        let [Action::Run(script)] = &actions[..] else { panic!("{heading}: step {step} is no script") };
-        let script = self.here(script, &self.machines[name].folder);
+        let [Action::Run(script)] = &actions[..] else {
+            panic!("{heading}: step {step} is not a single script")
+        };
+        let script = self.localize(script, &self.machines[name].folder);
         self.run(name, &format!("if\n{script}\nthen exit 1; fi\n"));
     }
 
-    /// The machines that a step names.
-    fn places(&self, place: &str) -> Vec<String> {
+    /// Returns the names of the machines that a step runs on.
+    fn machine_names(&self, place: &str) -> Vec<String> {
         let place = place.split(", at the same time").next().unwrap();
-        let place = place.split(", one after the other").next().unwrap();
+        let place = place.split(", one at a time").next().unwrap();
         let replicas = self.machines.keys().filter(|name| name.starts_with("replica "));
         if place == "every replica" {
             return replicas.cloned().collect();
@@ -175,8 +178,8 @@ impl Operator {
         names
     }
 
-    /// The page's text with the addresses and folders of this test, on the machine with this folder.
-    fn here(&self, text: &str, folder: &Path) -> String {
+    /// Replaces the manual's addresses and paths with this test's, for the machine that owns `folder`.
+    fn localize(&self, text: &str, folder: &Path) -> String {
         let mut text = text.to_owned();
         for (last, [replica, metrics]) in &self.addresses {
             let address = format!("10.0.0.{last}");
@@ -185,7 +188,7 @@ impl Operator {
                 .replace(&format!("{address}:9400"), &metrics.to_string())
                 .replace(&format!("{address}:{FOLDER}"), self.folder_of(*last).to_str().unwrap());
         }
-        assert!(!text.contains("10.0.0."), "an address that this test does not have: {text}");
+        assert!(!text.contains("10.0.0."), "an address with no mapping: {text}");
         text.replace(FOLDER, folder.to_str().unwrap())
     }
 
@@ -193,7 +196,7 @@ impl Operator {
         self.folder.path().join(format!("machine-{last}"))
     }
 
-    /// What a machine's replica shows.
+    /// Fetches the metrics of a machine's replica.
     pub fn scrape(&self, name: &str) -> Samples {
         Samples::scrape(self.machines[name].metrics)
     }
@@ -202,32 +205,32 @@ impl Operator {
         self.machines[name].folder.join(file)
     }
 
-    /// Where the replica at 10.0.0.`last` listens.
+    /// Returns the real address of the replica at 10.0.0.`last`.
     pub fn address(&self, last: u8) -> SocketAddr {
         self.addresses[&last][0]
     }
 
-    /// What was typed on a machine, and what it answered.
-    pub fn said(&self, name: &str) -> &str {
-        &self.machines[name].shell.said
+    /// Returns the commands and output of a machine's shell.
+    pub fn transcript(&self, name: &str) -> &str {
+        &self.machines[name].shell.transcript
     }
 
-    /// Something that the page does not say: a disaster, or a look from outside.
+    /// Runs a script that is not in the manual, to inject a fault or inspect state. Restarts the transcript.
     pub fn run(&mut self, name: &str, script: &str) -> String {
         let shell = &mut self.machines.get_mut(name).unwrap().shell;
-        shell.said.clear();
+        shell.transcript.clear();
         shell.run(script);
-        shell.said.clone()
+        shell.transcript.clone()
     }
 }
 
-/// A shell that ends at the first command that fails.
+/// A shell that exits at the first failed command.
 struct Shell {
-    /// Never waited for before all of its group is ended, so that the group's number is its own.
+    /// Not reaped until its process group has been killed, so that the group id cannot be reused.
     child: Child,
     stdin: ChildStdin,
     lines: Receiver<String>,
-    said: String,
+    transcript: String,
 }
 
 impl Shell {
@@ -251,29 +254,30 @@ impl Shell {
                 let _ = sender.send(line);
             }
         });
-        Self { child, stdin, lines, said: String::new() }
+        Self { child, stdin, lines, transcript: String::new() }
     }
 
     fn run(&mut self, script: &str) {
-        self.tell(script);
+        self.submit(script);
         self.wait();
     }
 
-    fn tell(&mut self, script: &str) {
-        self.said.extend(["$ ", script]);
-        // What it starts does not read what comes next. A list with && that fails does not end a shell by itself.
+    fn submit(&mut self, script: &str) {
+        self.transcript.extend(["$ ", script]);
+        // The redirection keeps commands from reading the next script. The status check is needed because
+        // `set -e` ignores a failed `&&` list.
         write!(self.stdin, "{{\n{script}\n}} </dev/null\n[ $? = 0 ]\necho '{DONE}'\n").unwrap();
     }
 
     fn wait(&mut self) {
-        // A rotation waits for several things, one after the other.
+        // A rotation has several waits in sequence.
         let deadline = Instant::now() + PATIENCE * 2;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.lines.recv_timeout(left) {
                 Ok(line) if line == DONE => return,
-                Ok(line) => self.said.extend([&line, "\n"]),
-                Err(error) => panic!("a step failed or did not end ({error}):\n{}", self.said),
+                Ok(line) => self.transcript.extend([&line, "\n"]),
+                Err(error) => panic!("a step failed or timed out ({error}):\n{}", self.transcript),
             }
         }
     }
@@ -281,7 +285,7 @@ impl Shell {
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // It and the replicas that it started.
+        // Kill the shell and the replicas that it started.
         let _ = Command::new("kill").args(["-KILL", "--", &format!("-{}", self.child.id())]).status();
         let _ = self.child.wait();
     }

@@ -1,7 +1,11 @@
-//! The steps of docs/procedures.md, as they stand there.
+//! Parses the procedures in `docs/operating.md`, so that tests can run them as written.
 //!
-//! A step begins with where it is done, `1. **On replica 0**`, and has blocks: `sh` is run there, `toml` is an edit of
-//! `cluster.toml`, and the word before the file's name says which.
+//! A step is a numbered item that starts with the machines to run it on, such as `1. **On replica 0**`.
+//! Its actions take three forms:
+//!
+//! - the word "run" followed by inline code, on the step's first line;
+//! - an `sh` block;
+//! - a `toml` block, which edits `cluster.toml`. The phrase before the file name selects the [`Edit`].
 
 use std::fs;
 
@@ -10,15 +14,16 @@ use replink_tests::packages::root;
 /// One numbered step.
 #[derive(Debug)]
 pub struct Step {
-    /// What stands in bold at its beginning, without `On`.
-    pub place: String,
+    /// The bold text at the start of the step, without the word "On".
+    pub machines: String,
     pub actions: Vec<Action>,
 }
 
 #[derive(Debug)]
 pub enum Action {
+    /// Runs a shell script.
     Run(String),
-    /// The tables of `cluster.toml`, and what is done with them.
+    /// Applies these TOML tables to `cluster.toml`.
     Edit(Edit, String),
 }
 
@@ -26,118 +31,122 @@ pub enum Action {
 pub enum Edit {
     Write,
     Add,
-    Change,
+    Replace,
     Remove,
 }
 
-/// The page, section by section.
+/// The text of `docs/operating.md`.
 pub struct Procedures(String);
 
 impl Procedures {
     pub fn read() -> Self {
-        Self(fs::read_to_string(root().join("docs/procedures.md")).unwrap())
+        Self(fs::read_to_string(root().join("docs/operating.md")).unwrap())
     }
 
-    /// The first block below a heading: what every shell is told before any step.
-    pub fn preparation(&self, heading: &str) -> String {
-        let section = self.section(heading);
-        let (_, block) = section.split_once("```sh\n").unwrap();
+    /// Returns the script that every shell runs before its first step.
+    pub fn shell_helpers(&self) -> String {
+        let (_, block) = self.section("Shell helpers").split_once("```sh\n").unwrap();
         block.split("```").next().unwrap().to_owned()
     }
 
-    /// What the table of the systemd unit has in the place of a function.
-    pub fn of_unit(&self, function: &str) -> String {
-        let head = format!("`{function}() {{");
-        let (_, rest) = self.0.split_once(&head).unwrap_or_else(|| panic!("no {head}"));
-        format!("{}{}\n", &head[1..], rest.split('`').next().unwrap())
+    /// Returns the systemd table's replacement for a shell helper.
+    pub fn systemd_helper(&self, function: &str) -> String {
+        let start = format!("`{function}() {{");
+        let (_, rest) = self.section("systemd").split_once(&start).unwrap_or_else(|| panic!("no {start}"));
+        format!("{}{}\n", &start[1..], rest.split('`').next().unwrap())
     }
 
-    /// The steps below a heading.
+    /// Returns the steps of the procedure with this heading.
     pub fn steps(&self, heading: &str) -> Vec<Step> {
         let mut steps: Vec<Step> = Vec::new();
         let mut lines = self.section(heading).lines();
-        let mut words = String::new();
+        // The prose since the start of the step or the previous block.
+        let mut prose = String::new();
         while let Some(line) = lines.next() {
-            if let Some(text) = numbered(line) {
-                let (place, _) = text
+            if let Some(text) = list_item(line) {
+                let (machines, rest) = text
                     .strip_prefix("**On ")
                     .and_then(|text| text.split_once("**"))
-                    .unwrap_or_else(|| panic!("{heading}: where is this done? {line}"));
-                steps.push(Step { place: place.to_owned(), actions: Vec::new() });
-                words.clear();
+                    .unwrap_or_else(|| panic!("{heading}: the step names no machine: {line}"));
+                let inline = rest.split_once(" run `").and_then(|(_, code)| code.split_once('`'));
+                let actions = inline.map(|(script, _)| Action::Run(format!("{script}\n")));
+                steps.push(Step { machines: machines.to_owned(), actions: actions.into_iter().collect() });
+                prose.clear();
             }
-            if let Some(kind) = line.trim_start().strip_prefix("```") {
+            if let Some(language) = line.trim_start().strip_prefix("```") {
                 let indent = line.len() - line.trim_start().len();
                 let block: Vec<_> = lines.by_ref().take_while(|line| line.trim() != "```").collect();
                 let block = block.iter().map(|line| line.get(indent..).unwrap_or_default());
                 let block = block.collect::<Vec<_>>().join("\n") + "\n";
-                let action = match kind {
+                let action = match language {
                     "sh" => Action::Run(block),
-                    "toml" => Action::Edit(edit(&words), block),
+                    "toml" => Action::Edit(Edit::described_by(&prose), block),
                     _ => continue,
                 };
-                let step = steps.last_mut().unwrap_or_else(|| panic!("{heading}: a block without a step"));
+                let step = steps.last_mut().unwrap_or_else(|| panic!("{heading}: a block outside any step"));
                 step.actions.push(action);
-                words.clear();
+                prose.clear();
             } else {
-                words += line;
-                words.push(' ');
+                prose += line;
+                prose.push(' ');
             }
         }
         assert!(!steps.is_empty(), "{heading} has no steps");
         for step in &steps {
-            assert!(!step.actions.is_empty(), "{heading}: a step that says nothing exactly: {}", step.place);
+            assert!(!step.actions.is_empty(), "{heading}: the step on {} has no action", step.machines);
         }
         steps
     }
 
-    /// What is below a heading, up to the next one.
+    /// Returns the text between this third-level heading and the next heading.
     fn section(&self, heading: &str) -> &str {
-        let (_, rest) =
-            self.0.split_once(&format!("\n{heading}\n")).unwrap_or_else(|| panic!("no {heading}"));
-        // In a block a line may begin so as well, but none does with two.
+        let (_, rest) = self
+            .0
+            .split_once(&format!("\n### {heading}\n"))
+            .unwrap_or_else(|| panic!("no heading {heading}"));
+        // A shell comment starts with a single `#`, so it does not end the section.
         rest.split("\n##").next().unwrap()
     }
 }
 
-/// The text of a line that begins a step.
-fn numbered(line: &str) -> Option<&str> {
+/// Returns the text of a numbered list item.
+fn list_item(line: &str) -> Option<&str> {
     let (number, text) = line.split_once(". ")?;
     number.parse::<u8>().ok().map(|_| text)
 }
 
-fn edit(words: &str) -> Edit {
-    let before = words.rsplit_once("`cluster.toml`").unwrap_or_else(|| panic!("which file? {words}")).0;
-    let known = [
-        ("write", Edit::Write),
-        ("add to", Edit::Add),
-        ("change in", Edit::Change),
-        ("remove from", Edit::Remove),
-    ];
-    let before = before.trim_end().to_lowercase();
-    let found = known.iter().find(|(verb, _)| before.ends_with(verb));
-    found.unwrap_or_else(|| panic!("what is done with the file? {words}")).1
-}
-
 impl Edit {
-    /// What a person makes of `file`.
+    fn described_by(prose: &str) -> Self {
+        let (before, _) =
+            prose.rsplit_once(" `cluster.toml`").unwrap_or_else(|| panic!("no file in: {prose}"));
+        let phrases = [
+            ("write", Self::Write),
+            ("add this to", Self::Add),
+            ("replace this table in", Self::Replace),
+            ("remove this from", Self::Remove),
+        ];
+        let found = phrases.iter().find(|(phrase, _)| before.ends_with(phrase));
+        found.unwrap_or_else(|| panic!("unknown kind of edit: {prose}")).1
+    }
+
+    /// Returns `file` with the tables in `fragment` applied.
     pub fn apply(self, file: &str, fragment: &str) -> String {
-        let mut tables = split(file);
-        for table in split(fragment) {
-            let found = tables.iter().position(|other| name(other) == name(&table));
+        let mut tables = split_tables(file);
+        for table in split_tables(fragment) {
+            let found = tables.iter().position(|other| identity(other) == identity(&table));
             match (self, found) {
                 (Self::Write | Self::Add, None) => tables.push(table),
-                (Self::Change, Some(at)) => tables[at] = table,
-                (Self::Remove, Some(at)) => drop(tables.remove(at)),
-                _ => panic!("{self:?} of\n{table}\nin\n{file}"),
+                (Self::Replace, Some(index)) => tables[index] = table,
+                (Self::Remove, Some(index)) => drop(tables.remove(index)),
+                _ => panic!("cannot apply {self:?} of\n{table}\nto\n{file}"),
             }
         }
         tables.concat()
     }
 }
 
-/// The tables of a file, each with its header.
-fn split(toml: &str) -> Vec<String> {
+/// Splits TOML text into tables, each with its header.
+fn split_tables(toml: &str) -> Vec<String> {
     let mut tables: Vec<String> = Vec::new();
     for line in toml.lines().filter(|line| !line.is_empty()) {
         if line.starts_with('[') {
@@ -148,8 +157,8 @@ fn split(toml: &str) -> Vec<String> {
     tables
 }
 
-/// What tells a table from the others: its header, and the id that a replica's begins with.
-fn name(table: &str) -> Vec<&str> {
+/// Returns the lines that identify a table: its header and, for a replica, the `id` line after it.
+fn identity(table: &str) -> Vec<&str> {
     let lines = if table.starts_with("[[") { 2 } else { 1 };
     table.lines().take(lines).collect()
 }

@@ -1,5 +1,5 @@
-//! The first node of docs/embedding.md.
-#![allow(clippy::print_stdout, reason = "that is how it shows that it works")]
+//! The threaded node of `docs/embedding.md`. A test keeps the two identical.
+#![allow(clippy::print_stdout, reason = "the program reports its events on stdout")]
 
 use std::thread;
 
@@ -12,23 +12,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let threads: Vec<_> =
         node.into_shards(2)?.into_iter().map(|shard| thread::spawn(move || serve(shard))).collect();
     for thread in threads {
-        thread.join().map_err(|_| "a shard's thread has panicked")??;
+        thread.join().map_err(|_| "a shard thread panicked")??;
     }
     Ok(())
 }
 
-/// What happens on one shard.
 fn serve(mut shard: Shard) -> std::io::Result<()> {
-    let _handle = shard.handle(); // for any thread; clones are the same node
     while !shard.is_stopped() {
         let mut events = shard.poll(None)?;
         while let Some(event) = events.next() {
             match event {
-                // The time to send again what it has not confirmed.
-                Event::Up(up) => println!("replica {} is there", up.peer.replica),
+                Event::Up(up) => println!("replica {} is up", up.peer.replica),
                 Event::Frame { peer, frame, .. } => println!("replica {peer}: {} bytes", frame.body().len()),
-                // What was on its way is lost.
-                Event::Down(down) => println!("replica {} is gone: {}", down.peer.replica, down.reason),
+                Event::Down(down) => println!("replica {} is down: {}", down.peer.replica, down.reason),
                 _ => {}
             }
         }

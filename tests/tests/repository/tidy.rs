@@ -192,56 +192,6 @@ fn circles_are_found() {
     assert_eq!(circle_from("b", &circle).unwrap(), ["b", "c", "b"]);
 }
 
-/// What a page says of a test that is not there any more shows nothing.
-#[test]
-fn tests_that_pages_name_are_there() {
-    let mut files = Vec::new();
-    for folder in ["crates", "tests", "fuzz"] {
-        files_under(&root().join(folder), "rs", &mut files);
-    }
-    let mut found = 0;
-    for page in ["faults.md", "security.md"] {
-        let text = fs::read_to_string(root().join("docs").join(page)).unwrap();
-        let pieces: Vec<&str> = text.split('`').collect();
-        let mut named = None;
-        // What is between two of them, and the second one: a file, or what is in the file before it.
-        for piece in pieces.chunks_exact(2) {
-            let (between, name) = (piece[0], piece[1]);
-            if Path::new(name).extension().is_some_and(|extension| extension == "rs") {
-                named = Some(name);
-            } else if let Some(file) =
-                named.filter(|_| [": ", ", "].contains(&between) && !name.contains("::"))
-            {
-                let has = |path: &&PathBuf| {
-                    path.ends_with(file) && fs::read_to_string(path).unwrap().contains(&format!("fn {name}("))
-                };
-                assert!(files.iter().any(|path| has(&path)), "{page} names {name}, which is not in {file}");
-                found += 1;
-            } else {
-                named = None;
-            }
-        }
-    }
-    assert!(found > 150, "only {found} were found");
-}
-
-#[test]
-fn links_in_the_documents_lead_somewhere() {
-    let mut documents = Vec::new();
-    files_under(root(), "md", &mut documents);
-    for document in documents {
-        let text = fs::read_to_string(&document).unwrap();
-        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let target = link.split('#').next().unwrap();
-            if target.is_empty() || target.contains("://") || target.contains(' ') {
-                continue;
-            }
-            let path = document.parent().unwrap().join(target);
-            assert!(path.exists(), "{} links to {target}", document.display());
-        }
-    }
-}
-
 /// Profiles, databases and programs that somebody's tools left behind are no part of the house.
 #[test]
 fn what_is_committed_is_text_but_for_the_corpora() {

@@ -1,0 +1,102 @@
+//! Checks that the links and test names in the Markdown documents refer to things that exist.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use replink_tests::packages::root;
+
+fn markdown_files(directory: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() && !path.ends_with("target") && !path.ends_with(".git") {
+            files.extend(markdown_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            files.push(path);
+        }
+    }
+    files
+}
+
+/// Returns a document's text without its code blocks.
+fn prose(document: &Path) -> String {
+    fs::read_to_string(document).unwrap().split("```").step_by(2).collect()
+}
+
+/// Returns the targets of the inline links that point into the repository.
+fn local_links(prose: &str) -> impl Iterator<Item = &str> {
+    let targets = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    // A target with `::` is a rustdoc link.
+    targets.filter(|target| !target.contains("://") && !target.contains("::") && !target.contains(' '))
+}
+
+/// Returns the explicit anchors, and those that GitHub derives from the headings.
+fn anchors(prose: &str) -> BTreeSet<String> {
+    let headings = prose.lines().filter(|line| line.starts_with('#')).map(|line| {
+        let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.chars().filter(|&c| c.is_alphanumeric() || c == '-' || c == '_').collect()
+    });
+    let explicit = prose.split("<a id=\"").skip(1).filter_map(|rest| rest.split('"').next());
+    headings.chain(explicit.map(str::to_owned)).collect()
+}
+
+#[test]
+fn anchors_are_derived_from_headings() {
+    let found = anchors("## `[cluster.auth]`\n### 1.1 Hand-off\n- <a id=\"h-7\"></a>**H-7**");
+    assert_eq!(Vec::from_iter(found), ["11-hand-off", "clusterauth", "h-7"]);
+}
+
+#[test]
+fn every_link_and_anchor_resolves() {
+    let mut broken = Vec::new();
+    for document in markdown_files(root()) {
+        for link in local_links(&prose(&document)) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { document.clone() } else { document.with_file_name(file) };
+            if !target.exists() || !(anchor.is_empty() || anchors(&prose(&target)).contains(anchor)) {
+                broken.push(format!("{}: {link}", document.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "broken links: {broken:#?}");
+}
+
+/// A published package contains only its own directory.
+#[test]
+fn documents_in_a_crate_link_only_within_it() {
+    for package in fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path()) {
+        for document in markdown_files(&package) {
+            let depth = document.strip_prefix(&package).unwrap().components().count();
+            for link in local_links(&prose(&document)) {
+                assert!(link.matches("../").count() < depth, "{} links to {link}", document.display());
+            }
+        }
+    }
+}
+
+/// The document cites tests as a file in code quotes, a colon, and a comma-separated list of test names.
+#[test]
+fn every_test_in_the_security_claims_exists() {
+    let claims = prose(&root().join("docs/internals/security-claims.md"));
+    let pieces: Vec<&str> = claims.split('`').collect();
+    let (mut cited, mut missing) = (0, Vec::new());
+    let mut file = None;
+    for pair in pieces.chunks_exact(2) {
+        let (separator, code) = (pair[0], pair[1]);
+        if Path::new(code).extension().is_some_and(|extension| extension == "rs") {
+            file = Some(code);
+            if !root().join(code).exists() {
+                missing.push(code.to_owned());
+            }
+        } else if let Some(file) = file.filter(|_| [": ", ", "].contains(&separator)) {
+            cited += 1;
+            if !fs::read_to_string(root().join(file)).unwrap_or_default().contains(&format!("fn {code}(")) {
+                missing.push(format!("{file}: {code}"));
+            }
+        } else {
+            file = None;
+        }
+    }
+    assert!(missing.is_empty(), "the security claims cite missing tests: {missing:#?}");
+    assert!(cited > 80, "found only {cited} test names");
+}

@@ -13,11 +13,12 @@
 //! process then exits.
 
 mod ledger;
+mod socket;
 
 use std::error::Error;
 use std::fs;
 use std::io::Write;
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::process;
@@ -51,7 +52,7 @@ fn main() -> Result<(), Failure> {
 
     let (node, ledger) =
         if takes_over { take_over(config, options, socket)? } else { start(config, options, socket)? };
-    let listener = UnixListener::bind(socket)?;
+    let listener = socket::listen(socket)?;
     let ledger = Arc::new(Mutex::new(ledger));
     let shards = node.into_shards(SHARDS)?;
     let handle = shards.first().ok_or("the node has no shard")?.handle();
@@ -73,7 +74,7 @@ fn main() -> Result<(), Failure> {
     print_line("running")?;
 
     let mut stream = loop {
-        let (stream, _) = listener.accept()?;
+        let stream = socket::accept(&listener);
         match handle.hand_over(&stream, Instant::now() + HAND_OFF_TIMEOUT) {
             Ok(handed) => {
                 log(&format!("{} links handed over, {} lost", handed.links, handed.lost.len()));

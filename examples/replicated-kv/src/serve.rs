@@ -97,7 +97,8 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
     // Validate first, before `storage::open` recreates missing files and before the running process is asked
     // to stop.
     storage::is_claimed(&options.directory, &roster::check(&options.config)?, replica)?;
-    let mut predecessor = if options.take_over { Some(upgrade::connect(&options.directory)?) } else { None };
+    let mut predecessor =
+        if options.take_over { Some(upgrade::connect(&options.directory).await?) } else { None };
     let open = async || storage::open(&options.directory, Medium::Disk);
     let (log, state) = retry_while_connected(predecessor.as_mut(), open).await?;
     let stored = match log.last_membership(state.applied()?.0)? {
@@ -209,6 +210,8 @@ enum StopReason {
 }
 
 fn raft_config(name: String, snapshot_entries: u64) -> Result<Arc<openraft::Config>, Failure> {
+    // openraft adds this number to log indexes without checking for overflow.
+    let snapshot_entries = snapshot_entries.min(u64::MAX / 4);
     let config = openraft::Config {
         cluster_name: name,
         heartbeat_interval: HEARTBEAT_INTERVAL_MS,

@@ -4,14 +4,19 @@
 //! The successor connects to `upgrade.sock` in the data directory. The predecessor then stops Raft and closes
 //! its databases. The successor opens them and receives the links, with any frames that arrived in the
 //! meantime.
+//!
+//! A connection alone stops the replica, so the socket has mode 0600 and both ends check the other's user first.
 
+use std::fs::{self, Permissions};
 use std::io::{self, Read};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use replink_transport::node::Handle;
-use tokio::net::UnixListener;
+use rustix::process::geteuid;
+use tokio::net::{UnixListener, UnixSocket};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -24,39 +29,74 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The pause after a failed `accept`, for example when the process is out of descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The socket on which the running process waits for a successor. Holds `None` if it could not be bound.
-pub(crate) struct UpgradeListener(Option<UnixListener>);
+/// The listen backlog of the upgrade socket.
+const BACKLOG: u32 = 16;
 
-fn socket_path(directory: &Path) -> PathBuf {
-    directory.join("upgrade.sock")
+/// The socket on which the running process waits for a successor.
+pub(crate) struct UpgradeListener {
+    /// `None` if the socket could not be bound.
+    listener: Option<UnixListener>,
+    /// The only user ID that may take over.
+    user: u32,
 }
 
 impl UpgradeListener {
     /// Listens in `directory`. The caller holds the database locks there, so any existing socket is stale.
     pub(crate) fn listen(directory: &Path) -> Self {
         let path = socket_path(directory);
-        let _ = std::fs::remove_file(&path);
-        let listener = UnixListener::bind(&path);
+        let _ = fs::remove_file(&path);
+        let listener = bind_private(&path);
         if let Err(error) = &listener {
             tracing::warn!("hot upgrade is unavailable: cannot listen on {}: {error}", path.display());
         }
-        Self(listener.ok())
+        Self { listener: listener.ok(), user: geteuid().as_raw() }
     }
 
-    /// Waits for a successor to connect.
+    /// Waits for a successor to connect. Connections from other users are closed.
     pub(crate) async fn accept(&self) -> tokio::net::UnixStream {
-        let Some(listener) = &self.0 else { return std::future::pending().await };
+        let Some(listener) = &self.listener else { return std::future::pending().await };
         loop {
-            match listener.accept().await {
-                Ok((stream, _)) if is_connected(&stream).await => return stream,
-                Ok(_) => tracing::warn!("a new process disconnected before it could take over"),
+            let stream = match listener.accept().await {
+                Ok((stream, _)) => stream,
                 Err(error) => {
                     tracing::warn!("cannot accept on the upgrade socket: {error}");
                     sleep(ACCEPT_BACKOFF).await;
+                    continue;
                 }
+            };
+            if let Err(error) = stream.peer_cred().and_then(|peer| check_user(peer.uid(), self.user)) {
+                tracing::warn!("refused a connection to the upgrade socket: {error}");
+            } else if is_connected(&stream).await {
+                return stream;
+            } else {
+                tracing::warn!("a new process disconnected before it could take over");
             }
         }
     }
+}
+
+fn socket_path(directory: &Path) -> PathBuf {
+    directory.join("upgrade.sock")
+}
+
+/// Listens at `path` with mode 0600.
+fn bind_private(path: &Path) -> io::Result<UnixListener> {
+    let socket = UnixSocket::new_stream()?;
+    socket.bind(path)?;
+    // Connections are refused until `listen`, so none can get in before the mode is set.
+    fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    socket.listen(BACKLOG)
+}
+
+/// Fails unless both processes run as the same user. Root is no exception: replink hands links only to the same
+/// user, so the upgrade would fail after the replica had already stopped.
+fn check_user(other: u32, own: u32) -> io::Result<()> {
+    if other == own {
+        return Ok(());
+    }
+    let problem =
+        format!("the other process runs as user {other} and this one as user {own}; they must match");
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, problem))
 }
 
 /// Returns whether the successor is still connected. It sends nothing until it has opened the databases, so a
@@ -80,14 +120,24 @@ fn check_connected(predecessor: &mut UnixStream) -> io::Result<()> {
 }
 
 /// Connects to the process running in `directory`, which makes that process stop and release its data.
-pub(crate) fn connect(directory: &Path) -> io::Result<UnixStream> {
+pub(crate) async fn connect(directory: &Path) -> io::Result<UnixStream> {
     let path = socket_path(directory);
-    UnixStream::connect(&path).map_err(|error| {
+    connect_as(&path, geteuid().as_raw()).await.map_err(|error| {
         io::Error::new(
             error.kind(),
-            format!("cannot take over: no replica is listening at {}: {error}", path.display()),
+            format!("cannot take over from a replica at {}: {error}", path.display()),
         )
     })
+}
+
+async fn connect_as(path: &Path, user: u32) -> io::Result<UnixStream> {
+    // Check the socket's owner before connecting: older releases stop for a connection from any user.
+    check_user(fs::metadata(path)?.uid(), user)?;
+    let stream = tokio::net::UnixStream::connect(path).await?;
+    check_user(stream.peer_cred()?.uid(), user)?;
+    let stream = stream.into_std()?;
+    stream.set_nonblocking(false)?;
+    Ok(stream)
 }
 
 /// Retries `attempt` until the predecessor has released the resource, for at most [`UPGRADE_TIMEOUT`].
@@ -139,4 +189,39 @@ pub(crate) async fn hand_over(stream: tokio::net::UnixStream, handle: Handle) ->
     }
     tracing::info!("handed {} links to the new process", handed.links);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_same_user_can_start_an_upgrade() {
+        let directory = TempDir::new().unwrap();
+        let mut listener = UpgradeListener::listen(directory.path());
+        // Changing the expected user stands in for connecting as another one, which would need root.
+        listener.user ^= 1;
+        let mut other = tokio::net::UnixStream::connect(socket_path(directory.path())).await.unwrap();
+        tokio::select! {
+            _ = listener.accept() => panic!("another user's connection started an upgrade"),
+            read = other.read_u8() => assert_eq!(read.unwrap_err().kind(), io::ErrorKind::UnexpectedEof),
+        }
+        listener.user ^= 1;
+        let _successor = connect(directory.path()).await.unwrap();
+        timeout(UPGRADE_TIMEOUT, listener.accept()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn successor_does_not_connect_to_another_user_s_socket() {
+        let directory = TempDir::new().unwrap();
+        let path = socket_path(directory.path());
+        let predecessor = std::os::unix::net::UnixListener::bind(&path).unwrap();
+        predecessor.set_nonblocking(true).unwrap();
+        let error = connect_as(&path, geteuid().as_raw() ^ 1).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
+        assert_eq!(predecessor.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
 }

@@ -1,8 +1,7 @@
 //! The `/cluster` routes: cluster status and membership changes.
 
 use axum::Json;
-use axum::body::Bytes;
-use axum::extract::rejection::{BytesRejection, PathRejection};
+use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CACHE_CONTROL, HOST, ORIGIN};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -10,6 +9,7 @@ use axum::response::IntoResponse;
 use serde::Deserialize;
 
 use super::Http;
+use super::body::LimitedBody;
 use super::failure::Failure;
 
 /// The body of `POST /cluster/replicas`.
@@ -29,12 +29,11 @@ pub(super) async fn show(State(http): State<Http>) -> impl IntoResponse {
 pub(super) async fn add(
     State(http): State<Http>,
     headers: HeaderMap,
-    body: Result<Bytes, BytesRejection>,
+    LimitedBody(body): LimitedBody,
 ) -> Result<StatusCode, Failure> {
     if is_cross_origin(&headers) {
         return Err(Failure::forbidden("cross-origin requests cannot change the membership"));
     }
-    let body = body.map_err(|error| Failure::bad_request(error.to_string()))?;
     let new: NewReplica = serde_json::from_slice(&body).map_err(|error| {
         Failure::bad_request(format!(
             "{error}; expected a body like {{\"id\": 3, \"address\": \"10.0.0.4:7400\"}}"

@@ -17,6 +17,10 @@ impl Failure {
         Self(StatusCode::FORBIDDEN, problem.into())
     }
 
+    pub(super) fn request_timeout(problem: impl Into<String>) -> Self {
+        Self(StatusCode::REQUEST_TIMEOUT, problem.into())
+    }
+
     pub(super) fn not_found(problem: impl Into<String>) -> Self {
         Self(StatusCode::NOT_FOUND, problem.into())
     }

@@ -1,14 +1,14 @@
 //! The `/kv` routes: list, get, put and delete keys.
 
 use axum::Json;
-use axum::body::Bytes;
-use axum::extract::rejection::{BytesRejection, PathRejection};
+use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 
 use super::Http;
+use super::body::LimitedBody;
 use super::failure::Failure;
 use crate::types::Write;
 
@@ -33,10 +33,9 @@ pub(super) async fn get(State(http): State<Http>, path: Key) -> Result<impl Into
 pub(super) async fn put(
     State(http): State<Http>,
     path: Key,
-    body: Result<Bytes, BytesRejection>,
+    LimitedBody(value): LimitedBody,
 ) -> Result<StatusCode, Failure> {
     let key = key(path)?;
-    let value = body.map_err(|error| Failure::bad_request(error.to_string()))?;
     http.store.write(Write::Put { key, value }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

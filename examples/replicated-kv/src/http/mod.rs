@@ -1,22 +1,23 @@
 //! The HTTP server: the key-value API, the cluster API and the status page.
 
+mod body;
 mod cluster;
+mod connections;
 mod failure;
 mod host;
 mod keys;
 
 use std::io;
 
-use axum::extract::DefaultBodyLimit;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY};
 use axum::response::{Html, IntoResponse};
 use axum::routing::{delete, get, post};
 use axum::{Router, middleware};
 use tokio::net::TcpListener;
 
+use self::connections::Limits;
 use crate::status::StatusObserver;
 use crate::store::Store;
-use crate::types::VALUE_BYTES_MAX;
 
 /// The status page served at `/`. It loads no external resources.
 const PAGE: &str = include_str!("page.html");
@@ -32,11 +33,11 @@ pub(crate) struct Http {
     pub(crate) observer: StatusObserver,
 }
 
-/// Serves clients until `end` completes, then finishes the requests in flight.
+/// Serves clients until `stop` completes, then finishes the requests in flight.
 pub(crate) async fn run(
     listener: TcpListener,
     http: Http,
-    end: impl Future<Output = ()> + Send + 'static,
+    stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let router = Router::new()
         .route("/", get(page))
@@ -46,11 +47,11 @@ pub(crate) async fn run(
         .route("/cluster", get(cluster::show))
         .route("/cluster/replicas", post(cluster::add))
         .route("/cluster/replicas/{id}", delete(cluster::remove))
-        .layer(DefaultBodyLimit::max(VALUE_BYTES_MAX))
         .with_state(http);
     let is_local = listener.local_addr()?.ip().is_loopback();
     let router = if is_local { router.layer(middleware::from_fn(host::only_local)) } else { router };
-    axum::serve(listener, router).with_graceful_shutdown(end).await
+    connections::serve(listener, router, Limits::for_this_process(), stop).await;
+    Ok(())
 }
 
 async fn page() -> impl IntoResponse {

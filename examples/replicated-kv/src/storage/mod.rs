@@ -5,6 +5,7 @@
 //! never purged beyond the point up to which the state machine is durable.
 
 mod deferred_jobs;
+mod descriptors;
 mod disk;
 mod disk_full;
 mod log;
@@ -14,12 +15,13 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
+use std::fs::{DirBuilder, File};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use openraft::{AnyError, StorageIOError};
+use replink_transport::config::open_file;
 use replink_transport::frame::ReplicaId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -32,6 +34,8 @@ use crate::types::StorageError;
 
 /// The file that names the cluster and the replica that own the directory.
 const OWNER: &str = "owner";
+/// How far `OWNER` is read beyond its expected length, so that an error can quote another owner's name.
+const OWNER_SLACK_BYTES: usize = 256;
 /// The database that holds the log and the vote.
 const LOG: &str = "log.redb";
 /// The database that holds the state machine.
@@ -77,7 +81,7 @@ pub fn claim(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Result<
 /// vote twice in one term.
 pub fn is_claimed(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Result<bool> {
     let owner = owner(cluster, replica);
-    match fs::read_to_string(directory.join(OWNER)) {
+    match read_owner(directory, owner.len() + OWNER_SLACK_BYTES) {
         Ok(found) if found == owner => {
             for file in [LOG, STATE].map(|name| directory.join(name)) {
                 if !file.try_exists()? {
@@ -93,12 +97,21 @@ pub fn is_claimed(directory: &Path, cluster: &str, replica: ReplicaId) -> io::Re
         Ok(found) => Err(io::Error::other(format!(
             "{} has the data of {}, but this is {}; start a new replica with an empty directory",
             directory.display(),
-            found.trim_end(),
+            found.trim_end().escape_debug(),
             owner.trim_end()
         ))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
+}
+
+/// Reads at most `limit` bytes of the `OWNER` file.
+fn read_owner(directory: &Path, limit: usize) -> io::Result<String> {
+    let (path, mut bytes) = (directory.join(OWNER), Vec::new());
+    open_file(&path)
+        .and_then(|file| file.take(limit as u64).read_to_end(&mut bytes))
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display())))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the contents of the `OWNER` file. This text is a stored format and must not change.

@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 use super::disk::{METADATA, Medium, db_error, get_meta, remove, remove_temp_files, set_meta};
 use super::disk_full::retry_while_disk_full;
 use super::snapshot::{SnapshotReader, SnapshotWriter};
-use super::{STATE, cannot_read_state, cannot_write_state, disk};
+use super::{STATE, cannot_read_state, cannot_write_state, descriptors, disk};
 use crate::types::{Entry, LogId, SnapshotMeta, StorageError, StoredMembership, TypeConfig, Write, Written};
 
 const PAIRS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("pairs");
@@ -259,8 +259,9 @@ impl Store {
         let index = last_log_id.map_or(0, |last| last.index);
         let snapshot_id = format!("{index}-{}", now.as_nanos());
         let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id };
-        let temp_file = disk::temp_file(&self.directory)?;
-        let mut writer = SnapshotWriter::new(temp_file.as_file().try_clone()?, &meta)?;
+        let temp_file = descriptors::temp_file(&self.directory, &self.ending)?;
+        let mut writer =
+            SnapshotWriter::new(descriptors::duplicate(temp_file.as_file(), &self.ending)?, &meta)?;
         let pairs = transaction.open_table(PAIRS).map_err(db_error)?;
         for pair in pairs.iter().map_err(db_error)? {
             self.ending.check()?;
@@ -275,12 +276,15 @@ impl Store {
     /// lock.
     fn keep(&self, meta: &SnapshotMeta, temp_file: NamedTempFile) -> io::Result<File> {
         // An unreadable snapshot counts as none.
-        let last = File::open(self.directory.join(SNAPSHOT)).and_then(SnapshotReader::new);
+        let last =
+            descriptors::open(&self.directory.join(SNAPSHOT), &self.ending).and_then(SnapshotReader::new);
+        // Unless it was not read because shutdown ended the wait for a descriptor.
+        self.ending.check()?;
         if last.is_ok_and(|(last, _)| last.last_log_id > meta.last_log_id) {
-            return temp_file.reopen();
+            return Ok(temp_file.into_file());
         }
         let file = temp_file.persist(self.directory.join(SNAPSHOT))?;
-        File::open(&self.directory)?.sync_all()?;
+        descriptors::sync_directory(&self.directory, &self.ending)?;
         // This process has just written the whole file, so it needs no verification.
         *self.verified_snapshot.lock().unwrap_or_else(PoisonError::into_inner) = Some(identity(&file)?);
         Ok(file)
@@ -290,7 +294,7 @@ impl Store {
     fn install(&self, mut file: File) -> io::Result<()> {
         // Verify the file before changing anything.
         let meta = self.verify(&mut file)?;
-        let mut temp_file = disk::temp_file(&self.directory)?;
+        let mut temp_file = descriptors::temp_file(&self.directory, &self.ending)?;
         io::copy(&mut file, temp_file.as_file_mut())?;
         temp_file.as_file().sync_all()?;
         let mut transaction = self.database.begin_write().map_err(db_error)?;
@@ -311,33 +315,33 @@ impl Store {
         // and builds one from the state. The old one would be useless, because the log that follows it gets
         // purged.
         remove(&self.directory.join(SNAPSHOT))?;
-        File::open(&self.directory)?.sync_all()?;
+        descriptors::sync_directory(&self.directory, &self.ending)?;
         transaction.commit().map_err(db_error)?;
         self.keep(&meta, temp_file).map(drop)
     }
 
     fn current(&self) -> io::Result<Option<(SnapshotMeta, File)>> {
-        let mut file = match File::open(self.directory.join(SNAPSHOT)) {
+        let mut file = match descriptors::open(&self.directory.join(SNAPSHOT), &self.ending) {
             Ok(file) => file,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        let name = Some(identity(&file)?);
-        let known = || self.verified_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-        let meta = if *known() == name {
-            let (meta, _) = SnapshotReader::new(file.try_clone()?)?;
+        let identity = Some(identity(&file)?);
+        let verified = || self.verified_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let meta = if *verified() == identity {
+            let (meta, _) = SnapshotReader::new(descriptors::duplicate(&file, &self.ending)?)?;
             file.rewind()?;
             meta
         } else {
             self.verify(&mut file)?
         };
-        *known() = name;
+        *verified() = identity;
         Ok(Some((meta, file)))
     }
 
     /// Reads the whole snapshot to verify its hash, rewinds the file, and returns the metadata.
     fn verify(&self, file: &mut File) -> io::Result<SnapshotMeta> {
-        let (meta, mut reader) = SnapshotReader::new(file.try_clone()?)?;
+        let (meta, mut reader) = SnapshotReader::new(descriptors::duplicate(file, &self.ending)?)?;
         while reader.pair()?.is_some() {
             self.ending.check()?;
         }
@@ -414,10 +418,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<tokio::fs::File>, StorageError> {
-        // An unnamed file leaves nothing behind if the transfer is abandoned.
-        let directory = self.store.directory.clone();
-        let file = blocking(move || tempfile::tempfile_in(directory)).await;
-        let file = file.map_err(|error| cannot_write_state(&error))?;
+        // `into_file` unlinks the file, so that an abandoned transfer leaves nothing behind.
+        let (directory, ending) = (self.store.directory.clone(), self.ending());
+        let file = blocking(move || descriptors::temp_file(&directory, &ending)).await;
+        let file = file.map_err(|error| cannot_write_state(&error))?.into_file();
         Ok(Box::new(tokio::fs::File::from_std(file)))
     }
 

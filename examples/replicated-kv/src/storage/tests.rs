@@ -353,3 +353,12 @@ fn missing_log_or_state_is_an_error() {
         assert!(refused.contains("add a replica with a new id"), "{refused}");
     }
 }
+
+#[test]
+fn damaged_owner_file_gets_a_short_printable_error() {
+    let directory = TempDir::new().unwrap();
+    fs::write(directory.path().join("owner"), "\x1b[2J".repeat(1_000_000)).unwrap();
+    let error = is_claimed(directory.path(), "orders", ReplicaId(3)).unwrap_err().to_string();
+    assert!(error.len() < 2000, "{} bytes", error.len());
+    assert!(!error.contains(char::is_control), "{error:?}");
+}

@@ -1,0 +1,54 @@
+//! The Unix socket on which the running process waits for its successor.
+//!
+//! Only the process's own user can connect to it. `Handle::hand_over` checks the peer's credentials as well,
+//! before it changes anything.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use socket2::{Domain, SockAddr, Socket, Type};
+
+/// The pause after a failed `accept`.
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Listens at `path` with mode 0600.
+pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.bind(&SockAddr::unix(path)?)?;
+    // Connections are refused until `listen`, so none can get in before the mode is set.
+    fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    socket.listen(16)?;
+    Ok(OwnedFd::from(socket).into())
+}
+
+/// Waits for a connection. An error, such as running out of descriptors, must not stop the replica.
+pub(crate) fn accept(listener: &UnixListener) -> UnixStream {
+    loop {
+        match listener.accept() {
+            Ok((stream, _)) => return stream,
+            Err(error) => crate::log(&format!("cannot accept on the upgrade socket: {error}")),
+        }
+        thread::sleep(ACCEPT_BACKOFF);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn socket_is_private_to_its_user() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("upgrade.sock");
+        let listener = listen(&path).unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        let _successor = UnixStream::connect(&path).unwrap();
+        accept(&listener);
+    }
+}

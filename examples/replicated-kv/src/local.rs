@@ -99,7 +99,11 @@ fn free_ports() -> io::Result<Vec<u16>> {
     // Start at a random port, so that concurrent runs do not pick the same ones.
     let offset = incarnation().map_err(io::Error::other)? % u64::from(PORTS);
     let start = FIRST_PORT + u16::try_from(offset).unwrap_or(0);
-    Ok((start..).filter(is_free).take(REPLICAS.into()).collect())
+    let ports: Vec<u16> = (start..=u16::MAX).filter(is_free).take(REPLICAS.into()).collect();
+    if ports.len() < REPLICAS.into() {
+        return Err(io::Error::other(format!("cannot find {REPLICAS} free ports on 127.0.0.1")));
+    }
+    Ok(ports)
 }
 
 async fn run(root: &Path, config: &Path, is_temporary: bool) -> Result<(), Failure> {

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use openraft::BasicNode;
 use replink_transport::config::{
-    Address, Config, ConfigErrors, DriverChoice, NodeConfig, SystemSources, open_file,
+    Address, CONFIG_FILE_BYTES_MAX, Config, ConfigErrors, DriverChoice, NodeConfig, SecretSource, Sources,
+    SystemSources, open_file,
 };
 use replink_transport::frame::ReplicaId;
 use replink_transport::mesh::Role;
@@ -150,7 +151,7 @@ fn nodes(members: &Members) -> Vec<NodeConfig> {
     let known = members.iter().filter_map(|member| {
         let node = node(member);
         if node.is_none() {
-            tracing::warn!("not connecting to replica {} at {}: invalid ID or address", member.0, member.1);
+            tracing::warn!("not connecting to replica {} at {:?}: invalid ID or address", member.0, member.1);
         }
         node
     });
@@ -197,7 +198,7 @@ fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
 /// Loads a file that failed with `errors` again, with `nodes` appended, if only its roster was missing.
 fn read_with_roster(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) -> Result<Config, RosterError> {
     let file = || path.display().to_string();
-    // `errors` would also include any problem with the file's permissions, which `Config::parse` does not
+    // `errors` would also include any error about the file's permissions, which `Config::parse` does not
     // check.
     let lacks_roster = errors.iter().all(|error| error.key == "cluster.nodes");
     if !lacks_roster {
@@ -214,16 +215,26 @@ fn read_with_roster(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) ->
     let text = read_with_spare_capacity(path, roster.len());
     let mut text = text.map_err(|error| RosterError::Config(format!("{}: {error}", file())))?;
     text.push_str(&roster);
-    Config::parse(&text, path, &SystemSources).map_err(|errors| RosterError::Config(errors.to_string()))
+    let mut config = Config::parse(&text, path, &SystemSources)
+        .map_err(|errors| RosterError::Config(errors.to_string()))?;
+    // `Config::parse` sees only text, so add the warnings that `Config::load` gives about a secret in the file.
+    if matches!(config.auth.secret_source, Some(SecretSource::Inline)) {
+        config.auth.secret_remarks.extend(SystemSources.file_permissions(path));
+    }
+    Ok(config)
 }
 
 /// Reads a file into a string with `spare` bytes of extra capacity. The file may hold a secret, and a
 /// reallocation would leave an unwiped copy of it in memory.
 fn read_with_spare_capacity(path: &Path, spare: usize) -> io::Result<Zeroizing<String>> {
-    let mut file = open_file(path)?;
-    let length = usize::try_from(file.metadata()?.len()).unwrap_or(0);
+    let file = open_file(path)?;
+    let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+    // `Config::load` has checked the size, but the file may have been replaced since.
+    if length > CONFIG_FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("the file is larger than {CONFIG_FILE_BYTES_MAX} bytes")));
+    }
     let mut text = Zeroizing::new(String::with_capacity(length + spare + 1));
-    file.read_to_string(&mut text)?;
+    file.take(length as u64).read_to_string(&mut text)?;
     Ok(text)
 }
 
@@ -344,6 +355,8 @@ impl RecentMembers {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     fn members(ids: &[u64]) -> Members {
@@ -381,7 +394,7 @@ mod tests {
     }
 
     fn make_private(path: &Path) {
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
+        let mode = PermissionsExt::from_mode(0o600);
         std::fs::set_permissions(path, mode).unwrap();
     }
 
@@ -460,10 +473,17 @@ mod tests {
         let inline = text("", "").replace("shared_secret_file = \"cluster.key\"", "shared_secret = \"KEY\"");
         let (_directory, path) = file(&inline.replace("KEY", &"k".repeat(32)));
         let mut roster = Roster::new(path.clone(), ReplicaId(1));
-        let reload_error = roster.load(&members(&[0, 1, 2])).unwrap_err().to_string();
-        assert!(reload_error.contains("open to every user"), "{reload_error}");
-        make_private(&path);
-        assert_eq!(ids(&roster.load(&members(&[0, 1, 2])).unwrap().0), [0, 1, 2]);
+        let set_mode = |mode| std::fs::set_permissions(&path, PermissionsExt::from_mode(mode)).unwrap();
+        set_mode(0o666);
+        assert!(roster.load(&members(&[0, 1, 2])).is_err(), "a world-writable secret was accepted");
+        for (mode, is_warned_about) in [(0o644, true), (0o600, false)] {
+            set_mode(mode);
+            let (config, _) = roster.load(&members(&[0, 1, 2])).unwrap();
+            assert_eq!(ids(&config), [0, 1, 2]);
+            let warnings = &config.auth.secret_remarks;
+            let warns = warnings.iter().any(|warning| warning.to_string().contains(&format!("{mode:04o}")));
+            assert_eq!(warns, is_warned_about, "{warnings:?}");
+        }
     }
 
     /// A replica that refused to start because of a bad member would never see the entry that removes it.

@@ -113,9 +113,9 @@ impl Dispatcher {
     }
 
     fn handle_reply(&self, route: Route, header: &GenericHeader, body: &[u8]) {
-        let (waiter, answer) = match self.peers.table().take(route, header) {
+        let (waiter, response) = match self.peers.table().take(route, header) {
             Ok(Reply::Whole(waiter)) => {
-                (waiter, postcard::from_bytes::<PeerResponse>(body).map_err(|_| CallError::Malformed))
+                (waiter, PeerResponse::decode(body).map_err(|_| CallError::Malformed))
             }
             Ok(Reply::Refused { waiter, .. } | Reply::Last { waiter, .. } | Reply::Broken { waiter }) => {
                 (waiter, Err(CallError::Lost))
@@ -123,7 +123,7 @@ impl Dispatcher {
             // The request has expired, or the reply is unsolicited.
             Ok(_) | Err(_) => return,
         };
-        let _ = waiter.send(answer);
+        let _ = waiter.send(response);
     }
 }
 

@@ -14,8 +14,8 @@ data:
   cluster.toml: |
     [cluster]
     name = "orders"
-    # Where pods have IPv6 addresses: "[::]:7400"
-    listen = "0.0.0.0:7400"
+    # Listens on IPv6 and IPv4, or on IPv4 alone if the node has no IPv6.
+    listen = "[::]:7400"
 
     [cluster.auth]
     shared_secret_file = "/run/replink/keys/cluster.key"

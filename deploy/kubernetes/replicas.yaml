@@ -88,16 +88,14 @@ spec:
             - --replica-id=$(REPLICA_ID)
             - --events=json
             - --log=json
-            # Where pods have IPv6 addresses: [$(POD_IP)]:9400
-            - --metrics=$(POD_IP):9400
+            # All addresses of both families, including loopback for `kubectl exec replink-0 -- /replink status`.
+            # `serve` warns about the wildcard address; network.yaml restricts who can reach the port.
+            - "--metrics=[::]:9400"
           env:
             - name: REPLICA_ID
               valueFrom:
                 # The ordinal at the end of the pod's name. Requires Kubernetes 1.28 or later.
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
-            - name: POD_IP
-              valueFrom:
-                fieldRef: {fieldPath: status.podIP}
           ports:
             - {name: replica, containerPort: 7400}
             - {name: metrics, containerPort: 9400}

@@ -1,14 +1,14 @@
 //! deploy/firewall: the rules let a replica through and drop a stranger, on machines that the test makes.
 
 use std::fs;
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use crate::support::cluster::Cluster;
-use crate::support::hosts::{Host, Router};
+use crate::support::hosts::{Host, Router, ip};
 use crate::support::process::{Running, finish, replink, serve_command};
 use replink_tests::alone::in_own_network;
 use replink_tests::packages::root;
@@ -101,4 +101,31 @@ fn firewalld_takes_the_rules() {
         );
     }
     assert_eq!(zone.matches("<accept/>").count(), zone.matches("<source address=").count(), "{zone}");
+}
+
+#[test]
+fn nftables_admits_listed_ipv6_addresses_only() {
+    in_own_network(|| {
+        let Some(router) = Router::new() else { return };
+        let host = router.host(2);
+        let run = |command: &mut Command| host.command(command).status().is_ok_and(|status| status.success());
+        if !run(Command::new("nft").arg("--version"))
+            || !run(Command::new("ip").args("address add 2001:db8::2/64 dev eth0 nodad".split(' ')))
+        {
+            return skipped("needs nft and IPv6");
+        }
+        assert!(run(Command::new("nft").arg("-f").arg(rules("replink.nft"))));
+        let listeners =
+            host.run(|| [7400, 9400].map(|port| TcpListener::bind(("2001:db8::2", port)).unwrap()));
+        // Another replica, Prometheus and an unlisted host; whether each reaches the replica and metrics ports.
+        for (source, expected) in [("1", [true, true]), ("10", [false, true]), ("99", [false, false])] {
+            let address = format!("2001:db8::{source}/64 dev {}", host.port);
+            assert!(ip(&format!("address add {address} nodad")));
+            let reached = listeners.each_ref().map(|listener| {
+                TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_secs(3)).is_ok()
+            });
+            assert_eq!(reached, expected, "from {address}");
+            assert!(ip(&format!("address delete {address}")));
+        }
+    });
 }

@@ -136,7 +136,7 @@ fn pods_of_a_first_start_get_ready() {
 
     let (peers, metrics) = (free_addresses(count.into()), free_addresses(count.into()));
     let cluster = Cluster::of(peers.clone());
-    let mut toml = configuration().replace("listen = \"0.0.0.0:7400\"\n", "");
+    let mut toml = configuration().replace("listen = \"[::]:7400\"\n", "");
     toml = toml.replace("/run/replink/keys", cluster.path("").to_str().unwrap());
     for (id, address) in peers.iter().enumerate() {
         let name = format!("{0}-{id}.{0}:7400", service["metadata"]["name"].as_str().unwrap());
@@ -154,7 +154,7 @@ fn pods_of_a_first_start_get_ready() {
     for id in 0..count {
         let arguments = container["args"].as_vec().unwrap().iter().map(|argument| {
             let argument = argument.as_str().unwrap().replace("$(REPLICA_ID)", &id.to_string());
-            let argument = argument.replace("$(POD_IP):9400", &metrics[usize::from(id)].to_string());
+            let argument = argument.replace("[::]:9400", &metrics[usize::from(id)].to_string());
             let argument = argument.replace("/etc/replink/cluster.toml", cluster.config().to_str().unwrap());
             assert!(!argument.contains('$'), "{argument}");
             argument
@@ -170,4 +170,51 @@ fn pods_of_a_first_start_get_ready() {
         pod.event("up");
         assert!(page(id, "readinessProbe").starts_with("HTTP/1.1 200"));
     }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn pod_works_on_an_ipv6_only_cluster() {
+    replink_tests::alone::in_own_network(|| assert_pod_is_reachable(["fd00::1", "fd00::2", "fd00::3"]));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn pod_works_on_an_ipv4_only_cluster() {
+    replink_tests::alone::in_own_network(|| assert_pod_is_reachable(["10.0.0.1", "10.0.0.2", "10.0.0.3"]));
+}
+
+/// Runs the last pod with the manifests' own listen addresses, and connects as a peer, as the kubelet and as
+/// `replink status` inside the pod. `pod_ips` replace the DNS names, and are added to the test's loopback interface.
+#[cfg(target_os = "linux")]
+fn assert_pod_is_reachable(pod_ips: [&str; 3]) {
+    use std::net::SocketAddr;
+
+    let address = |id: usize, port| SocketAddr::new(pod_ips[id].parse().unwrap(), port);
+    let cluster = Cluster::new("", "");
+    let mut toml = configuration().replace("/run/replink/keys", cluster.path("").to_str().unwrap());
+    for (id, pod_ip) in pod_ips.iter().enumerate() {
+        let flags = if pod_ip.contains(':') { " nodad" } else { "" };
+        if !crate::support::hosts::ip(&format!("address add {pod_ip} dev lo{flags}")) {
+            return skipped(format_args!("cannot add the address {pod_ip}"));
+        }
+        toml = toml.replace(&format!("replink-{id}.replink:7400"), &address(id, 7400).to_string());
+    }
+    fs::write(cluster.config(), toml).unwrap();
+    let set = object("StatefulSet");
+    let arguments = set["spec"]["template"]["spec"]["containers"][0]["args"].as_vec().unwrap();
+    let arguments = arguments.iter().map(|argument| {
+        let argument = argument.as_str().unwrap().replace("$(REPLICA_ID)", "2");
+        argument.replace("/etc/replink/cluster.toml", cluster.config().to_str().unwrap())
+    });
+    let _pod = Running::listening(replink().args(arguments));
+
+    let peer = finish(
+        replink().args(["probe", "--replica-id", "0", "--peer", "2", "--config"]).arg(cluster.config()),
+    );
+    assert!(peer.status.success(), "{}{}", peer.stdout, peer.stderr);
+    let liveness = http(address(2, 9400), "GET /healthz HTTP/1.1\r\nHost: replink\r\n\r\n");
+    assert!(liveness.starts_with("HTTP/1.1 200"), "{liveness}");
+    let status = finish(replink().arg("status"));
+    assert!(status.status.success(), "{}{}", status.stdout, status.stderr);
 }

@@ -123,3 +123,14 @@ fn what_the_unit_starts_tells_systemd_how_it_is() {
     let mut problems = finished.stderr.lines().filter(|line| line.contains("not permitted"));
     assert!(problems.all(|line| line.contains("io_uring can't be used")), "{}", finished.stderr);
 }
+
+/// journald reads 0 in either setting as "use the default", which drops events after 10,000 in 30 seconds.
+#[test]
+fn log_rate_limit_is_far_above_the_default() {
+    let number = |name: &str| -> u64 {
+        let [value] = &unit::settings(&unit::text(), name)[..] else { panic!("expected one {name}") };
+        value.trim_end_matches('s').parse().unwrap()
+    };
+    let (seconds, burst) = (number("LogRateLimitIntervalSec"), number("LogRateLimitBurst"));
+    assert!(seconds > 0 && burst / seconds >= 10_000, "{burst} lines in {seconds} s");
+}

@@ -18,6 +18,7 @@ mod tests;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use openraft::{AnyError, StorageIOError};
@@ -49,9 +50,20 @@ const STATE: &str = "state.redb";
 pub fn open(directory: &Path, medium: Medium) -> io::Result<(LogStore, StateMachine)> {
     // Mode 0700 keeps other users away from the data and the upgrade socket.
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let state = StateMachine::open(directory, medium)?;
-    let log = LogStore::open(directory, medium, state.durable())?;
+    let state = catch_corruption(&directory.join(STATE), || StateMachine::open(directory, medium))?;
+    let log = catch_corruption(&directory.join(LOG), || LogStore::open(directory, medium, state.durable()))?;
     Ok((log, state))
+}
+
+/// Runs `open` and turns a panic into an error that names the file. redb panics on some damaged pages.
+fn catch_corruption<T>(path: &Path, open: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| {
+        let problem = format!(
+            "{} is corrupt; remove this replica from the cluster and add a replica with a new id",
+            path.display()
+        );
+        Err(io::Error::new(io::ErrorKind::InvalidData, problem))
+    })
 }
 
 /// Records the owner of `directory` on the first start.

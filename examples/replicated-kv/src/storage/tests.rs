@@ -362,3 +362,18 @@ fn damaged_owner_file_gets_a_short_printable_error() {
     assert!(error.len() < 2000, "{} bytes", error.len());
     assert!(!error.contains(char::is_control), "{error:?}");
 }
+
+#[test]
+fn database_with_damaged_pages_gets_an_error_that_names_it() {
+    for name in [LOG, STATE] {
+        let directory = TempDir::new().unwrap();
+        drop(open(directory.path(), Medium::Disk).unwrap());
+        let path = directory.path().join(name);
+        let mut bytes = fs::read(&path).unwrap();
+        // Keep the header page, which redb does validate.
+        bytes[4096..].fill(0xa5);
+        fs::write(&path, bytes).unwrap();
+        let error = open(directory.path(), Medium::Disk).unwrap_err().to_string();
+        assert!(error.contains(name), "{error}");
+    }
+}

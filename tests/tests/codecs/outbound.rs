@@ -256,7 +256,7 @@ fn the_queue_has_a_limit_of_frames() {
     }
     let refused = outbound.push(&header, body.clone()).unwrap_err();
     assert_eq!(refused.cause(), SendCause::Backpressure { frames: 3, bytes: 798 });
-    assert!(refused.to_string().contains("backpressure: 3 frames and 798 bytes wait"), "{refused}");
+    assert!(refused.to_string().contains("backpressure: 3 frames and 798 bytes are already"), "{refused}");
     assert_eq!(refused.into_frame(), (header, body.clone()));
     // A frame that is partly written still waits.
     outbound.advance(265);

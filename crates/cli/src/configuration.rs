@@ -6,6 +6,8 @@ use std::sync::OnceLock;
 
 use replink_transport::config::{Config, ConfigErrors, Sources, SystemSources, TakenVariable};
 
+use crate::output::Text;
+
 /// The secret taken from the environment. It is kept for the life of the process because every reload needs
 /// it.
 static ENVIRONMENT: OnceLock<TakenVariable> = OnceLock::new();
@@ -19,6 +21,15 @@ pub(crate) fn take_environment() -> io::Result<()> {
     let taken = TakenVariable::take()?;
     let _ = ENVIRONMENT.set(taken);
     Ok(())
+}
+
+/// Formats `errors` with one error per line.
+pub(crate) fn describe(errors: &ConfigErrors) -> Text {
+    // A newline inside an error comes from a path or a value, and must not start a line of its own.
+    if errors.iter().any(|error| error.to_string().contains('\n')) {
+        return Text::line(errors);
+    }
+    Text::lines(errors.to_string().split('\n'))
 }
 
 /// Loads and validates the configuration at `path`.

@@ -4,20 +4,25 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use crate::{log, output};
+use crate::log;
+use crate::output::{self, Text};
 
-/// Reports `problem` on stderr and returns exit code 1. Write errors are ignored.
+/// Reports a one-line `problem` on stderr and returns exit code 1.
 pub(crate) fn fail(problem: impl Display) -> ExitCode {
-    let problem = problem.to_string();
+    fail_with(Text::line(problem))
+}
+
+/// Reports a `problem` of any number of lines on stderr and returns exit code 1. Write errors are ignored.
+pub(crate) fn fail_with(problem: Text) -> ExitCode {
     if !log::fail(&problem) {
-        drop(writeln!(io::stderr(), "replink: {problem}"));
+        drop(writeln!(io::stderr(), "{}", problem.prefixed("replink: ")));
     }
     ExitCode::FAILURE
 }
 
 /// Prints a command's report and returns `code`, or a failure if the report could not be written.
-pub(crate) fn report(text: &str, code: ExitCode) -> ExitCode {
-    match output::print_line(text) {
+pub(crate) fn report(text: &Text, code: ExitCode) -> ExitCode {
+    match output::print(text) {
         Ok(()) => code,
         Err(error) => fail(format_args!("can't write the report: {error}")),
     }

@@ -2,7 +2,7 @@
 
 use std::env;
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{OnceLock, mpsc};
 
 use thiserror::Error;
 use tracing::Subscriber;
@@ -16,7 +16,7 @@ use tracing_subscriber::{Layer, Registry, fmt};
 pub(crate) use tracing_subscriber::filter::LevelFilter;
 
 use crate::arguments::LogFormat;
-use crate::output::{FLUSH_MAX, Output, in_one_line, is_colored};
+use crate::output::{Color, FLUSH_MAX, Output, Text, in_one_line, is_colored};
 
 /// The variables that set the log filter. The first non-empty one wins.
 const VARIABLES: [&str; 2] = ["REPLINK_LOG", RUST_LOG];
@@ -28,7 +28,7 @@ const RUST_LOG: &str = "RUST_LOG";
 static OUTPUT: OnceLock<(Output, LogFormat)> = OnceLock::new();
 
 #[derive(Error, Debug)]
-pub(crate) enum LoggingError {
+pub(crate) enum LogError {
     #[error(
         "{variable}: {value:?} is not a log level; use off, error, warn, info, debug or trace, optionally per \
          target, as in warn,replink_transport=debug"
@@ -40,18 +40,18 @@ pub(crate) enum LoggingError {
 
 /// Installs the global subscriber and the panic hook. `REPLINK_LOG` or `RUST_LOG` overrides the `default`
 /// level.
-pub(crate) fn start(format: LogFormat, default: LevelFilter) -> Result<(), LoggingError> {
+pub(crate) fn start(format: LogFormat, default: LevelFilter) -> Result<(), LogError> {
     let (filter, ignored) = match filter_from_environment(default) {
-        Err(error @ LoggingError::Level { variable: RUST_LOG, .. }) => {
+        Err(error @ LogError::Level { variable: RUST_LOG, .. }) => {
             (Targets::new().with_default(default), Some(error))
         }
         filter => (filter?, None),
     };
-    let colored = is_colored(&io::stderr());
-    let output = Output::stderr(move |count| notice(format, colored, count))?;
+    let colored = format == LogFormat::Text && is_colored(&io::stderr());
+    let output = Output::stderr(move |count| color_level(notice(format, count), colored))?;
     let (output, _) = OUTPUT.get_or_init(|| (output, format));
-    let to_output = || LineWriter(|lines: &[u8]| output.lines(lines));
-    tracing_subscriber::registry().with(layer(format, colored, to_output)).with(filter).init();
+    let to_output = move || LineWriter(move |line| output.write(&color_level(line, colored)));
+    tracing_subscriber::registry().with(layer(format, to_output)).with(filter).init();
     std::panic::set_hook(Box::new(|panic| {
         tracing::error!("{panic}");
         output.flush(FLUSH_MAX);
@@ -68,16 +68,16 @@ pub(crate) fn output() -> Option<&'static Output> {
 }
 
 /// Writes the reason for a failed command, regardless of the log level. Returns `false` before [`start`].
-pub(crate) fn fail(problem: &str) -> bool {
+pub(crate) fn fail(problem: &Text) -> bool {
     let Some((output, format)) = OUTPUT.get() else { return false };
     match format {
-        LogFormat::Text => output.line(&format!("replink: {problem}")),
-        LogFormat::Json => output.lines(capture(*format, false, || tracing::error!("{problem}")).as_bytes()),
+        LogFormat::Text => output.write(&problem.clone().prefixed("replink: ")),
+        LogFormat::Json => output.write(&capture(*format, || tracing::error!("{problem}"))),
     }
     true
 }
 
-fn filter_from_environment(default: LevelFilter) -> Result<Targets, LoggingError> {
+fn filter_from_environment(default: LevelFilter) -> Result<Targets, LogError> {
     for variable in VARIABLES {
         let value = env::var_os(variable).unwrap_or_default();
         if value.is_empty() {
@@ -85,7 +85,7 @@ fn filter_from_environment(default: LevelFilter) -> Result<Targets, LoggingError
         }
         let filter = value.to_str().and_then(|text| parse(text, default));
         let value = || value.to_string_lossy().into_owned();
-        return filter.ok_or_else(|| LoggingError::Level { variable, value: value() });
+        return filter.ok_or_else(|| LogError::Level { variable, value: value() });
     }
     Ok(Targets::new().with_default(default))
 }
@@ -102,51 +102,58 @@ fn parse(text: &str, default: LevelFilter) -> Option<Targets> {
     })
 }
 
-fn layer<S, W>(format: LogFormat, colored: bool, writer: W) -> Box<dyn Layer<S> + Send + Sync>
+fn layer<S, W>(format: LogFormat, writer: W) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
     let layer = fmt::layer().with_target(false).with_writer(writer).log_internal_errors(false);
     match format {
-        LogFormat::Text => layer.with_ansi(colored).boxed(),
+        LogFormat::Text => layer.with_ansi(false).boxed(),
         LogFormat::Json => layer.json().boxed(),
     }
 }
 
+/// Colours the level of a text log line. The formatter's own colours are turned off, because they could not be
+/// told apart from escape sequences in the logged values.
+fn color_level(line: Text, colored: bool) -> Text {
+    let (level, color) = match line.as_str().split_whitespace().nth(1).filter(|_| colored) {
+        Some("ERROR") => ("ERROR", Color::Red),
+        Some("WARN") => ("WARN", Color::Yellow),
+        Some("INFO") => ("INFO", Color::Green),
+        Some("DEBUG") => ("DEBUG", Color::Blue),
+        _ => return line,
+    };
+    line.highlight(level, color)
+}
+
 /// Formats the warning that `count` log lines were dropped.
-fn notice(format: LogFormat, colored: bool, count: u64) -> String {
-    capture(format, colored, || {
+fn notice(format: LogFormat, count: u64) -> Text {
+    capture(format, || {
         tracing::warn!(
             "{count} log lines were dropped because stderr was not read in time or could not be written"
         );
     })
 }
 
-/// Returns the formatted text of the events that `emit` logs, bypassing the global subscriber and its filter.
-fn capture(format: LogFormat, colored: bool, emit: impl FnOnce()) -> String {
-    let line = Arc::new(Mutex::new(Vec::new()));
-    let to_line = {
-        let line = Arc::clone(&line);
-        move || {
-            let line = Arc::clone(&line);
-            LineWriter(move |lines: &[u8]| {
-                line.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(lines);
-            })
-        }
+/// Returns the formatted event that `emit` logs, bypassing the global subscriber and its filter.
+fn capture(format: LogFormat, emit: impl FnOnce()) -> Text {
+    let (sender, lines) = mpsc::channel();
+    let to_channel = move || {
+        let sender = sender.clone();
+        LineWriter(move |line: Text| drop(sender.send(line)))
     };
-    tracing::subscriber::with_default(Registry::default().with(layer(format, colored, to_line)), emit);
-    let line = line.lock().unwrap_or_else(PoisonError::into_inner);
-    String::from_utf8_lossy(&line).into_owned()
+    tracing::subscriber::with_default(Registry::default().with(layer(format, to_channel)), emit);
+    Text::lines(lines.try_iter())
 }
 
 /// A writer that passes each event to a callback as a single line. The formatter makes one write per event.
 struct LineWriter<F>(F);
 
-impl<F: Fn(&[u8])> Write for LineWriter<F> {
+impl<F: Fn(Text)> Write for LineWriter<F> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
-        (self.0)((in_one_line(text.trim_end_matches('\n')) + "\n").as_bytes());
+        (self.0)(Text::line(in_one_line(text.trim_end_matches('\n'))));
         Ok(event.len())
     }
 
@@ -178,17 +185,26 @@ mod tests {
 
     #[test]
     fn multi_line_message_is_logged_as_one_line() {
-        let text =
-            capture(LogFormat::Text, false, || tracing::warn!("not reloaded:\nline 3: what\nline 4: where"));
-        assert!(text.ends_with("not reloaded: line 3: what; line 4: where\n"), "{text:?}");
+        let text = capture(LogFormat::Text, || tracing::warn!("not reloaded:\nline 3: what\nline 4: where"))
+            .to_string();
+        assert!(text.ends_with("not reloaded: line 3: what; line 4: where"), "{text:?}");
+    }
+
+    #[test]
+    fn control_characters_in_messages_and_fields_are_escaped() {
+        let hostile = "\r\x1b[8m\u{9b}\x0b\u{202e}";
+        for format in [LogFormat::Text, LogFormat::Json] {
+            let text = capture(format, || tracing::warn!(path = %hostile, "{hostile}"));
+            assert!(!text.as_str().contains(crate::output::is_control), "{text:?}");
+        }
     }
 
     #[test]
     fn dropped_lines_notice_uses_the_log_format() {
-        let text = notice(LogFormat::Text, false, 7);
+        let text = notice(LogFormat::Text, 7).to_string();
         assert!(text.contains("WARN") && text.contains("7 log lines were dropped"), "{text}");
-        assert!(text.ends_with('\n') && text.lines().count() == 1);
-        let json: serde_json::Value = serde_json::from_str(&notice(LogFormat::Json, true, 7)).unwrap();
+        assert!(!text.contains('\n'));
+        let json: serde_json::Value = serde_json::from_str(&notice(LogFormat::Json, 7).to_string()).unwrap();
         assert_eq!(json["level"], "WARN");
     }
 }

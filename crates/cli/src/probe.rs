@@ -16,8 +16,9 @@ use serde_json::{Value, json};
 use crate::arguments::ProbeOptions;
 use crate::configuration;
 use crate::dns::look_up;
-use crate::exit::{self, fail};
+use crate::exit::{self, fail, fail_with};
 use crate::labels::{incarnation_text, status_name};
+use crate::output::Text;
 
 /// Exit codes other than 0 (up) and 1 (invalid configuration).
 const REJECTED: u8 = 2;
@@ -33,7 +34,7 @@ enum Outcome {
 pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
     let config = match configuration::load(&options.config) {
         Ok(config) => config,
-        Err(errors) => return fail(errors),
+        Err(errors) => return fail_with(configuration::describe(&errors)),
     };
     let peer = ReplicaId(options.peer);
     let Some(node) = config.node(peer) else {
@@ -69,7 +70,7 @@ pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
         }
     };
     let report = outcome.report(peer, address);
-    let text = if options.json { report.to_string() } else { text(&report) };
+    let text = if options.json { Text::line(report) } else { text(&report) };
     exit::report(&text, outcome.exit_code())
 }
 
@@ -232,8 +233,8 @@ fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// Formats the report as text, one field per line.
-fn text(report: &Value) -> String {
-    let Value::Object(fields) = report else { return report.to_string() };
+fn text(report: &Value) -> Text {
+    let Value::Object(fields) = report else { return Text::line(report) };
     let lines = fields.iter().map(|(key, value)| match value {
         Value::String(text) => format!("{key:>14}  {text}"),
         Value::Null => format!("{key:>14}  -"),
@@ -242,7 +243,7 @@ fn text(report: &Value) -> String {
         }
         other => format!("{key:>14}  {other}"),
     });
-    lines.collect::<Vec<_>>().join("\n")
+    Text::lines(lines)
 }
 
 #[cfg(test)]

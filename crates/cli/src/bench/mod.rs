@@ -13,6 +13,7 @@ use replink_transport::config;
 
 use crate::arguments::{BenchOptions, MeasuredDriver};
 use crate::exit::{self, fail};
+use crate::output::Text;
 
 pub(crate) fn run(options: &BenchOptions) -> ExitCode {
     let link = measured_link(options);
@@ -22,11 +23,11 @@ pub(crate) fn run(options: &BenchOptions) -> ExitCode {
     match measure(link, plan) {
         Ok(results) => {
             let text = if options.json {
-                report::json(&link, plan, &results).to_string()
+                Text::line(report::json(&link, plan, &results))
             } else {
-                report::table(&link, plan, reason.as_ref(), &results)
+                Text::lines(report::table(&link, plan, reason.as_ref(), &results).lines())
             };
-            exit::report(text.trim_end(), ExitCode::SUCCESS)
+            exit::report(&text, ExitCode::SUCCESS)
         }
         Err(failure) => fail(format_args!("bench with driver {}: {failure}", link.driver)),
     }

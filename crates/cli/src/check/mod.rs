@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use self::names::Names;
 use crate::arguments::CheckOptions;
-use crate::exit::{self, fail};
+use crate::exit::{self, fail, fail_with};
+use crate::output::Text;
 use crate::{configuration, hex};
 
 pub(crate) fn run(options: &CheckOptions) -> ExitCode {
@@ -22,7 +23,7 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
         Err(errors) if options.json => {
             return invalid(&json_errors(&errors));
         }
-        Err(errors) => return fail(errors),
+        Err(errors) => return fail_with(configuration::describe(&errors)),
     };
     // A file of pair secrets belongs to one replica, which implies the replica ID.
     let holder = config.auth.pairwise.as_ref().map(|pairwise| pairwise.replica);
@@ -40,7 +41,7 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
     }
     let names = options.resolve.then(|| Names::look_up(&config, replica));
     let report = report::report(&config, replica, names.as_ref(), CipherSpeed::measure(Instant::now));
-    let text = if options.json { report.to_string() } else { report::text(&report) };
+    let text = if options.json { Text::line(report) } else { report::text(&report) };
     exit::report(&text, ExitCode::SUCCESS)
 }
 
@@ -57,7 +58,7 @@ pub(crate) fn configuration_hash(config: &Config) -> String {
 }
 
 fn invalid(errors: &[Value]) -> ExitCode {
-    exit::report(&json!({"valid": false, "errors": errors}).to_string(), ExitCode::FAILURE)
+    exit::report(&Text::line(json!({"valid": false, "errors": errors})), ExitCode::FAILURE)
 }
 
 fn json_errors(errors: &ConfigErrors) -> Vec<Value> {

@@ -7,6 +7,7 @@ use replink_transport::security::SecurityStatus;
 use serde_json::{Value, json};
 
 use super::names::Names;
+use crate::output::Text;
 
 /// Builds the full report: effective settings, security summary and warnings. Secrets appear only as key IDs.
 ///
@@ -169,9 +170,9 @@ fn warnings(
 }
 
 /// Renders the report as text.
-pub(super) fn text(report: &Value) -> String {
+pub(super) fn text(report: &Value) -> Text {
     let mut lines = Vec::new();
-    let Value::Object(sections) = report else { return report.to_string() };
+    let Value::Object(sections) = report else { return Text::line(report) };
     for (name, section) in sections {
         match section {
             Value::Object(fields) => {
@@ -199,7 +200,7 @@ pub(super) fn text(report: &Value) -> String {
             other => lines.push(format!("{name} = {}", scalar(other))),
         }
     }
-    lines.join("\n")
+    Text::lines(lines)
 }
 
 fn scalar(value: &Value) -> String {

@@ -21,6 +21,7 @@ use replink_transport::config::open_file;
 use crate::arguments::DemoOptions;
 use crate::exit::{self, fail};
 use crate::hex;
+use crate::output::Text;
 use capture::Capture;
 use cluster::{Cluster, NAME};
 use error::DemoError;
@@ -28,7 +29,7 @@ use progress::print;
 
 pub(crate) fn run(options: &DemoOptions) -> ExitCode {
     match demonstrate(options) {
-        Ok(()) => exit::report("all checks passed", ExitCode::SUCCESS),
+        Ok(()) => exit::report(&Text::line("all checks passed"), ExitCode::SUCCESS),
         Err(error) => fail(format_args!("demo failed: {error}")),
     }
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::cluster::{Cluster, Report};
 use super::error::DemoError;
-use crate::output;
+use crate::output::{self, Text};
 
 /// The longest time without progress. It is generous because a backup syncs its file before the last
 /// acknowledgement.
@@ -79,7 +79,7 @@ pub(super) fn watch(cluster: &mut Cluster, size: u64) -> Result<(), DemoError> {
 
 /// Prints one line of the demo's narration.
 pub(super) fn print(line: &str) -> Result<(), DemoError> {
-    output::print_line(line).map_err(DemoError::io("can't write to stdout"))
+    output::print(&Text::line(line)).map_err(DemoError::io("can't write to stdout"))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the value is only displayed")]

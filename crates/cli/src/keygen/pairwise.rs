@@ -13,8 +13,9 @@ use replink_transport::{EntropyError, secret_bytes};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use crate::exit::fail;
-use crate::output;
+use crate::configuration;
+use crate::exit::{fail, fail_with};
+use crate::output::{self, Text};
 
 #[derive(Error, Debug)]
 enum PairwiseError {
@@ -31,13 +32,13 @@ enum PairwiseError {
 pub(super) fn run(config: &Path, out: &Path) -> ExitCode {
     let outline = match Outline::load(config) {
         Ok(outline) => outline,
-        Err(errors) => return fail(errors),
+        Err(errors) => return fail_with(configuration::describe(&errors)),
     };
     let report = match write_files(&outline, out) {
         Ok(report) => report,
         Err(error) => return fail(error),
     };
-    match output::print_line(&report) {
+    match output::print(&report) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             fail(format_args!("the files were written, but their key IDs can't be printed: {error}"))
@@ -47,7 +48,7 @@ pub(super) fn run(config: &Path, out: &Path) -> ExitCode {
 
 /// Writes the files of all replicas, or none, and returns the report lines with the file names and key IDs.
 /// The root secret is wiped on return.
-fn write_files(outline: &Outline, out: &Path) -> Result<String, PairwiseError> {
+fn write_files(outline: &Outline, out: &Path) -> Result<Text, PairwiseError> {
     let mut replicas: Vec<_> = outline.nodes.iter().map(|node| node.id).collect();
     replicas.sort_unstable();
     if replicas.len() < 2 {
@@ -81,7 +82,7 @@ fn write_files(outline: &Outline, out: &Path) -> Result<String, PairwiseError> {
             report.push(format!("  with replica {peer}: key {key}"));
         }
     }
-    Ok(report.join("\n"))
+    Ok(Text::lines(report))
 }
 
 /// Generates the random 256-bit root secret from which all pair secrets are derived.

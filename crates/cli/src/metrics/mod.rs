@@ -183,7 +183,7 @@ mod tests {
         let (mut shard, shared_config) = fixtures::lone_shard();
         let metrics = MetricsServer::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = metrics.0.local_address().unwrap();
-        let events = Output::stdout(|_| String::new()).unwrap();
+        let events = Output::stdout(crate::output::Text::line).unwrap();
         metrics.start(shard.handle(), shared_config, FailureLog::default(), events).unwrap();
         for _ in 0..2 {
             while shard.poll(Some(Duration::ZERO)).unwrap().next().is_some() {}

@@ -1,6 +1,10 @@
 //! Writes to stdout and stderr.
+//!
+//! One-shot commands use [`print`], which blocks until the text is written. A replica must never block on its
+//! output, so it uses an [`Output`]. Both accept only [`Text`], in which control characters are escaped.
 
 mod queue;
+mod text;
 mod writer;
 
 use std::fs::File;
@@ -11,6 +15,7 @@ use std::thread;
 use std::time::Duration;
 
 use queue::Queue;
+pub(crate) use text::{Color, Text, is_control};
 
 /// How long an exiting replica waits for its queued lines to be written.
 pub(crate) const FLUSH_MAX: Duration = Duration::from_millis(500);
@@ -25,36 +30,31 @@ pub(crate) struct Output(Arc<Queue>);
 
 impl Output {
     /// Starts a writer for stdout. `notice` formats the line that reports the number of dropped lines.
-    pub(crate) fn stdout(notice: impl Fn(u64) -> String + Send + 'static) -> io::Result<Self> {
+    pub(crate) fn stdout(notice: impl Fn(u64) -> Text + Send + 'static) -> io::Result<Self> {
         Self::start("events", duplicate(&io::stdout())?, notice)
     }
 
     /// Starts a writer for stderr. `notice` formats the line that reports the number of dropped lines.
-    pub(crate) fn stderr(notice: impl Fn(u64) -> String + Send + 'static) -> io::Result<Self> {
+    pub(crate) fn stderr(notice: impl Fn(u64) -> Text + Send + 'static) -> io::Result<Self> {
         Self::start("log", duplicate(&io::stderr())?, notice)
     }
 
     fn start(
         name: &str,
         to: impl Write + Send + 'static,
-        notice: impl Fn(u64) -> String + Send + 'static,
+        notice: impl Fn(u64) -> Text + Send + 'static,
     ) -> io::Result<Self> {
         let queue = Arc::new(Queue::default());
         let output = Self(Arc::clone(&queue));
         thread::Builder::new()
             .name(format!("write-{name}"))
-            .spawn(move || writer::run(&queue, to, notice))?;
+            .spawn(move || writer::run(&queue, to, |count| format!("{}\n", notice(count))))?;
         Ok(output)
     }
 
-    /// Queues `line` with a trailing newline, or drops and counts it.
-    pub(crate) fn line(&self, line: &str) {
-        self.0.push(&[line.as_bytes(), b"\n"].concat());
-    }
-
-    /// The same with whole lines.
-    pub(crate) fn lines(&self, lines: &[u8]) {
-        self.0.push(lines);
+    /// Queues `text` with a trailing newline, or drops and counts it.
+    pub(crate) fn write(&self, text: &Text) {
+        self.0.push(&[text.as_str().as_bytes(), b"\n"].concat());
     }
 
     /// Returns the total number of dropped lines.
@@ -83,13 +83,14 @@ pub(crate) fn in_one_line(text: &str) -> String {
     text.replace(":\n", ": ").replace('\n', "; ")
 }
 
-/// Writes a line to stdout, blocking until it is written.
-pub(crate) fn print_line(line: &str) -> io::Result<()> {
+/// Writes `text` and a newline to stdout, blocking until they are written.
+pub(crate) fn print(text: &Text) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
-    writeln!(stdout, "{line}").and_then(|()| stdout.flush())
+    writeln!(stdout, "{text}").and_then(|()| stdout.flush())
 }
 
 /// Writes `bytes` to stdout unchanged and unbuffered, so that no copy of a secret stays in memory.
+/// Use it only for bytes that this program generated.
 pub(crate) fn print_unbuffered(bytes: &[u8]) -> io::Result<()> {
     duplicate(&io::stdout())?.write_all(bytes)
 }

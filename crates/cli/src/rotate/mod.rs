@@ -272,6 +272,6 @@ impl Rotation {
     }
 
     fn say(&mut self, line: &str) {
-        self.is_untold |= output::print_line(line).is_err();
+        self.is_untold |= output::print(&output::Text::line(line)).is_err();
     }
 }

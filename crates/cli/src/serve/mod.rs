@@ -17,7 +17,7 @@ use replink_transport::node::{BindError, Node, NodeOptions, Placement, Shard};
 
 use crate::arguments::ServeOptions;
 use crate::command_policy::command_policy;
-use crate::exit::fail;
+use crate::exit::{fail, fail_with};
 use crate::metrics::{ActiveConfig, FailureLog, MetricsServer, SharedConfig};
 use crate::output::FLUSH_MAX;
 use crate::shard_threads::ShardThreads;
@@ -43,7 +43,7 @@ pub(crate) fn run(options: &ServeOptions) -> ExitCode {
     }
     let config = match configuration::load(&options.config) {
         Ok(config) => config,
-        Err(errors) => return fail(errors),
+        Err(errors) => return fail_with(configuration::describe(&errors)),
     };
     let Some(replica) = options.replica_id.map(ReplicaId).or(config.replica_id) else {
         return fail("no replica ID; pass --replica-id or set cluster.replica_id");

@@ -9,7 +9,7 @@ use replink_transport::security::SecurityWarning;
 
 use super::event::Line;
 use crate::arguments::EventFormat;
-use crate::output::Output;
+use crate::output::{Output, Text};
 
 /// Writes events to stdout from any thread, without blocking.
 #[derive(Clone)]
@@ -27,13 +27,13 @@ impl Printer {
                  metrics still count them"
             );
             let warning = Line::Warning { kind: "events_dropped", message: &message };
-            format_line(&warning, format, replica) + "\n"
+            format_line(&warning, format, replica)
         })?;
         Ok(Self { output, format, replica })
     }
 
     pub(super) fn print(&self, line: &Line<'_>) {
-        self.output.line(&format_line(line, self.format, self.replica));
+        self.output.write(&format_line(line, self.format, self.replica));
     }
 
     /// Logs and prints a warning. Use this for warnings that the node has not logged itself.
@@ -59,10 +59,10 @@ impl Printer {
     }
 }
 
-fn format_line(line: &Line<'_>, format: EventFormat, replica: ReplicaId) -> String {
+fn format_line(line: &Line<'_>, format: EventFormat, replica: ReplicaId) -> Text {
     let time = humantime::format_rfc3339_micros(SystemTime::now());
     match format {
-        EventFormat::Json => line.json(&time, replica).to_string(),
-        EventFormat::Text => line.text(&time, replica),
+        EventFormat::Json => Text::line(line.json(&time, replica)),
+        EventFormat::Text => Text::line(line.text(&time, replica)),
     }
 }

@@ -14,7 +14,7 @@ use replink_transport::node::Handle;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::metrics::{SharedConfig, healthy};
-use crate::output::in_one_line;
+use crate::output::{Text, in_one_line};
 
 /// The notification socket of the service manager. Without one, every method does nothing.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ impl Supervisor {
 
     /// Reports that a reload failed. The status text is the only way for `systemctl` to show the `problem`.
     pub(super) fn not_reloaded(&self, problem: &str) {
-        self.notify(&format!("READY=1\nSTATUS={}", in_one_line(problem)));
+        self.notify(&format!("READY=1\nSTATUS={}", Text::line(in_one_line(problem))));
     }
 
     /// Reports that a reload has begun.

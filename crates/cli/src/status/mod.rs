@@ -15,7 +15,7 @@ use self::report::Report;
 use self::table::Style;
 use crate::arguments::{Expected, StatusOptions};
 use crate::exit::{self, fail};
-use crate::output;
+use crate::output::{self, Text};
 use crate::scrape::{ScrapeError, scrape};
 
 /// How long a replica has for its answer.
@@ -66,11 +66,11 @@ impl Answer {
         if self.0.is_ok() { ExitCode::SUCCESS } else { ExitCode::from(NOT_REACHABLE) }
     }
 
-    fn text(&self, is_json: bool, style: Style) -> String {
+    fn text(&self, is_json: bool, style: Style) -> Text {
         match &self.0 {
-            Ok(report) if is_json => report.json(SystemTime::now()).to_string(),
+            Ok(report) if is_json => Text::line(report.json(SystemTime::now())),
             Ok(report) => table::text(report, style),
-            Err(problem) if is_json => json!({"answered": false, "problem": problem}).to_string(),
+            Err(problem) if is_json => Text::line(json!({"answered": false, "problem": problem})),
             Err(problem) => style.lines([(problem.clone(), Some(comfy_table::Color::Red))]),
         }
     }

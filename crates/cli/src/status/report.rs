@@ -145,7 +145,8 @@ fn link(samples: &Samples, up: &Sample) -> Option<Link> {
 /// What a label says. Whoever answers decides what that is: it must not reach into the terminal.
 fn text(sample: &Sample, label: &str) -> Option<String> {
     const LENGTH_MAX: usize = 64;
-    let shown = |found: char| if found.is_control() { char::REPLACEMENT_CHARACTER } else { found };
+    let shown =
+        |found: char| if crate::output::is_control(found) { char::REPLACEMENT_CHARACTER } else { found };
     Some(sample.label(label)?.chars().take(LENGTH_MAX).map(shown).collect())
 }
 

@@ -1,5 +1,6 @@
 //! Renders a replica's status as text for a terminal.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use comfy_table::presets::NOTHING;
@@ -9,6 +10,7 @@ use replink_transport::frame::Status;
 use replink_transport::mesh::Loss;
 
 use super::report::{Link, Report, Trouble};
+use crate::output::Text;
 
 const HEADER: [&str; 9] =
     ["PEER", "LANE", "LINK", "UP SINCE", "ROUND TRIP", "SEALED", "KEY ID", "QUEUE", "LAST REFUSAL"];
@@ -42,17 +44,17 @@ impl Style {
     }
 
     /// Wraps plain lines to the terminal width.
-    pub(super) fn lines(self, lines: impl IntoIterator<Item = (String, Option<Color>)>) -> String {
+    pub(super) fn lines(self, lines: impl IntoIterator<Item = (String, Option<Color>)>) -> Text {
         let mut table = self.table();
         for (line, color) in lines {
-            table.add_row([colored(line, color)]);
+            table.add_row([cell(line, color)]);
         }
         finish(&mut table)
     }
 }
 
 /// Renders a summary line, the problems, and the table of links.
-pub(super) fn text(report: &Report, style: Style) -> String {
+pub(super) fn text(report: &Report, style: Style) -> Text {
     let mut table = style.table();
     table.set_header(HEADER);
     for link in &report.links {
@@ -67,7 +69,7 @@ pub(super) fn text(report: &Report, style: Style) -> String {
         .chain(forward_secrecy_warning(&report.links))
         .chain(accepted_keys_note(report));
     let head = std::iter::once(summary(report)).chain(problems.map(|problem| (problem, None)));
-    format!("{}\n\n{}", style.lines(head), finish(&mut table))
+    style.lines(head).then(&Text::line("")).then(&finish(&mut table))
 }
 
 /// Returns the widths of all columns but the last.
@@ -141,14 +143,14 @@ fn summary(report: &Report) -> (String, Option<Color>) {
 }
 
 fn row(link: &Link) -> Vec<Cell> {
-    let shown = |text: Option<String>| Cell::new(text.unwrap_or_else(|| "-".to_owned()));
+    let shown = |text: Option<String>| cell(text.as_deref().unwrap_or("-"), None);
     let state = if link.is_up { ("up", Color::Green) } else { ("down", Color::Red) };
     let sealed = link.is_sealed.map(|is_sealed| if is_sealed { "yes" } else { "no" }.to_owned());
     let is_unsealed = link.is_sealed == Some(false);
     vec![
         Cell::new(link.peer),
         Cell::new(link.lane),
-        colored(state.0.to_owned(), Some(state.1)),
+        cell(state.0, Some(state.1)),
         shown(link.up_for.map(ago)),
         shown(link.round_trip.map(|time| format!("{:.2} ms", time.as_secs_f64() * 1e3))),
         if is_unsealed { shown(sealed).fg(Color::Yellow) } else { shown(sealed) },
@@ -225,9 +227,13 @@ fn ago(time: Duration) -> String {
     }
 }
 
-fn colored(text: String, color: Option<Color>) -> Cell {
-    let cell = Cell::new(text);
-    color.map_or(cell.clone(), |color| cell.fg(color))
+/// Creates a cell. All text enters a table through here, so that it is escaped before it is laid out.
+fn cell(content: impl Display, color: Option<Color>) -> Cell {
+    let cell = Cell::new(Text::line(content));
+    match color {
+        Some(color) => cell.fg(color),
+        None => cell,
+    }
 }
 
 /// Returns the number of spaces between columns: two on a wide terminal, otherwise one.
@@ -236,10 +242,10 @@ fn padding(columns: u16) -> u16 {
 }
 
 /// Renders `table` without left padding.
-fn finish(table: &mut Table) -> String {
+fn finish(table: &mut Table) -> Text {
     let padding = table.width().map_or(2, padding);
     for column in table.column_iter_mut() {
         column.set_padding((0, padding));
     }
-    table.trim_fmt()
+    Text::from_layout(table.trim_fmt())
 }

@@ -15,7 +15,7 @@ use super::Answer;
 use super::table::Style;
 use crate::arguments::StatusOptions;
 use crate::exit::fail;
-use crate::output;
+use crate::output::{self, Text};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -74,7 +74,11 @@ fn line_by_line(messages: &Receiver<Message>, is_json: bool) -> io::Result<ExitC
         match message {
             Message::Answer(answer) => {
                 let text = answer.text(is_json, Style::of_stdout());
-                output::print_line(&if is_json { text } else { format!("{}\n{text}\n", time()) })?;
+                output::print(&if is_json {
+                    text
+                } else {
+                    Text::line(time()).then(&text).then(&Text::line(""))
+                })?;
                 code = answer.exit_code();
             }
             Message::Resized => {}
@@ -95,17 +99,17 @@ fn on_screen(messages: &Receiver<Message>) -> io::Result<ExitCode> {
             Message::Stop => break,
         }
         if let Some((answer, time)) = &last {
-            write(&frame(&text(answer, time), rows()))?;
+            write(&frame(text(answer, time).as_str(), rows()))?;
         }
     }
     write(LEAVE)?;
     let Some((answer, time)) = last else { return Ok(ExitCode::SUCCESS) };
-    output::print_line(&text(&answer, &time))?;
+    output::print(&text(&answer, &time))?;
     Ok(answer.exit_code())
 }
 
-fn text(answer: &Answer, time: &str) -> String {
-    format!("{time}, press ctrl-c to exit\n{}", answer.text(false, Style::of_stdout()))
+fn text(answer: &Answer, time: &str) -> Text {
+    Text::line(format_args!("{time}, press ctrl-c to exit")).then(&answer.text(false, Style::of_stdout()))
 }
 
 fn time() -> String {

@@ -10,14 +10,14 @@ use std::process::ExitCode;
 
 use crate::arguments::DemoReplicaOptions;
 use crate::configuration;
-use crate::exit::fail;
+use crate::exit::{fail, fail_with};
 use crate::signals::Signals;
 use parent::{failed, report};
 
 pub(crate) fn run(options: &DemoReplicaOptions) -> ExitCode {
     let config = match configuration::load(&options.config) {
         Ok(config) => config,
-        Err(errors) => return fail(errors),
+        Err(errors) => return fail_with(configuration::describe(&errors)),
     };
     let signals = match Signals::new() {
         Ok(signals) => signals,

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use crate::output::print_line;
+use crate::output::{Text, print};
 
 /// Sends `event` to the parent process as a JSON line. Write errors are ignored, because the parent reads
 /// until it kills this process.
 pub(super) fn report(event: &Value) {
-    let _ = print_line(&event.to_string());
+    let _ = print(&Text::line(event));
 }
 
 /// Builds the report of a fatal error.

@@ -11,6 +11,7 @@ mod command_policy;
 mod completions;
 mod configuration;
 mod demo;
+mod descriptors;
 mod dns;
 #[cfg(test)]
 mod documented;
@@ -94,6 +95,7 @@ fn run(command: Command) -> ExitCode {
     if has_secrets && let Err(problem) = process_memory::disable_core_dumps() {
         return fail(problem);
     }
+    descriptors::raise_limit();
     match command {
         Command::Demo(options) => demo::run(&options),
         Command::DemoReplica(options) => demo::replica::run(&options),

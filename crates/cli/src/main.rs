@@ -48,6 +48,9 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 fn main() -> ExitCode {
     // This modifies the environment, so it must run before any thread starts or anything copies the secret.
     let taken = configuration::take_environment();
+    if let Err(error) = signals::emulate_default_actions() {
+        return fail(format_args!("can't listen for signals: {error}"));
+    }
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => {

@@ -1,36 +1,66 @@
+//! Signal handling: every command must end on SIGINT and SIGTERM.
+
+use std::ffi::c_int;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::flag;
+use signal_hook::{flag, iterator};
 
-/// The signals that a server obeys.
+/// Whether the handlers of [`emulate_default_actions`] are in effect.
+static IS_DEFAULT_ACTION: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
+
+/// Makes SIGINT and SIGTERM end this process if it is process 1, as a container's entry point is. The kernel
+/// does not apply default signal actions to process 1, so it would ignore both.
+pub(crate) fn emulate_default_actions() -> io::Result<()> {
+    if std::process::id() == 1 {
+        for signal in [SIGINT, SIGTERM] {
+            flag::register_conditional_shutdown(signal, exit_code(signal), Arc::clone(&IS_DEFAULT_ACTION))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the exit code that a shell reports for a process that `signal` killed.
+pub(crate) fn exit_code(signal: c_int) -> c_int {
+    128 + signal
+}
+
+/// Delivers SIGINT, SIGTERM and `others` to the returned iterator. From then on the caller is responsible for
+/// ending the process.
+pub(crate) fn intercept(others: &[c_int]) -> io::Result<iterator::Signals> {
+    let signals = iterator::Signals::new([SIGINT, SIGTERM].iter().chain(others))?;
+    IS_DEFAULT_ACTION.store(false, Ordering::SeqCst);
+    Ok(signals)
+}
+
+/// The signals of a replica: SIGHUP reloads it, and SIGINT and SIGTERM stop it.
 pub(crate) struct Signals {
-    waiting: signal_hook::iterator::Signals,
-    /// There is nobody yet to say goodbye to.
-    starting: Arc<AtomicBool>,
+    pending: iterator::Signals,
+    /// Set during startup, when there are no links to close gracefully.
+    is_starting: Arc<AtomicBool>,
 }
 
 impl Signals {
-    /// From here on the signals wait to be handled; but until it was [started](Signals::started), one that ends the
-    /// server does so at once: what it waits for may be a name server that never answers.
+    /// Starts to queue signals. Until [`Self::started`], SIGINT and SIGTERM exit at once with code 0, because
+    /// startup can block on a DNS server that never answers.
     pub(crate) fn new() -> io::Result<Self> {
-        let starting = Arc::new(AtomicBool::new(true));
+        let is_starting = Arc::new(AtomicBool::new(true));
         for signal in [SIGINT, SIGTERM] {
-            flag::register_conditional_shutdown(signal, 0, Arc::clone(&starting))?;
+            flag::register_conditional_shutdown(signal, 0, Arc::clone(&is_starting))?;
         }
-        Ok(Self { waiting: signal_hook::iterator::Signals::new([SIGHUP, SIGINT, SIGTERM])?, starting })
+        Ok(Self { pending: intercept(&[SIGHUP])?, is_starting })
     }
 
-    /// From here on all signals wait to be handled.
+    /// Ends startup. From now on SIGINT and SIGTERM are queued for [`Self::until_stopped`].
     pub(crate) fn started(&self) {
-        self.starting.store(false, Ordering::SeqCst);
+        self.is_starting.store(false, Ordering::SeqCst);
     }
 
     /// Calls `reload` on every SIGHUP, and returns on the first SIGTERM or SIGINT.
     pub(crate) fn until_stopped(mut self, mut reload: impl FnMut()) {
-        for signal in self.waiting.forever() {
+        for signal in self.pending.forever() {
             match signal {
                 SIGHUP => reload(),
                 _ => return,

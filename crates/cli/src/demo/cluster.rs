@@ -17,14 +17,12 @@ use std::time::{Duration, Instant};
 use replink_transport::config::Config;
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use tempfile::TempDir;
 
 use super::capture::{Capture, Relay};
 use super::error::DemoError;
 use crate::arguments::{DemoOptions, Driver, Sealed};
-use crate::keygen;
+use crate::{keygen, signals};
 
 /// The name of the demo's cluster.
 pub(super) const NAME: &str = "demo";
@@ -162,7 +160,7 @@ impl Cluster {
     /// Turns SIGINT and SIGTERM into [`Report::Interrupted`], so that the demo kills its children and removes
     /// its directory before it exits.
     fn forward_signals(&self) -> std::io::Result<()> {
-        let (mut signals, reporter) = (Signals::new([SIGINT, SIGTERM])?, self.reporter.clone());
+        let (mut signals, reporter) = (signals::intercept(&[])?, self.reporter.clone());
         thread::Builder::new().spawn(move || {
             for _ in signals.forever() {
                 let _ = reporter.send((0, Report::Interrupted));

@@ -1,5 +1,6 @@
 //! `replink status --watch`: refreshes the status every second until interrupted.
 
+use std::ffi::c_int;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
@@ -8,16 +9,19 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use replink_transport::config::Address;
-use signal_hook::consts::{SIGINT, SIGTERM, SIGWINCH};
-use signal_hook::iterator::Signals;
+use signal_hook::consts::SIGWINCH;
 
 use super::Answer;
 use super::table::Style;
 use crate::arguments::StatusOptions;
 use crate::exit::fail;
 use crate::output::{self, Text};
+use crate::signals;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the drawing thread has to restore the terminal after SIGINT or SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Escape sequences that enter the alternate screen and hide the cursor, and that undo both.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
@@ -43,21 +47,38 @@ pub(super) fn run(options: &StatusOptions) -> ExitCode {
     }
 }
 
+/// Starts the signal thread and the scraping thread.
 fn start(address: Address) -> io::Result<Receiver<Message>> {
-    let (asks, messages) = sync_channel(1);
-    let told = asks.clone();
-    let mut signals = Signals::new([SIGINT, SIGTERM, SIGWINCH])?;
+    let (sender, messages) = sync_channel(1);
+    let signal_sender = sender.clone();
+    let mut signals = signals::intercept(&[SIGWINCH])?;
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
         for signal in signals.forever() {
-            let _ = told.send(if signal == SIGWINCH { Message::Resized } else { Message::Stop });
+            if signal == SIGWINCH {
+                // If the channel is full, a redraw is already pending.
+                let _ = signal_sender.try_send(Message::Resized);
+            } else {
+                stop(&signal_sender, signal);
+            }
         }
     })?;
-    thread::Builder::new().name("ask".to_owned()).spawn(move || ask(&address, &asks))?;
+    thread::Builder::new().name("scrape".to_owned()).spawn(move || scrape_forever(&address, &sender))?;
     Ok(messages)
 }
 
+/// Asks the drawing thread to stop. If the process is still alive after [`STOP_TIMEOUT`], that thread is blocked
+/// on a stdout that is not being read, and the process exits without it.
+fn stop(sender: &SyncSender<Message>, signal: c_int) -> ! {
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    while Instant::now() < deadline && sender.try_send(Message::Stop).is_err() {
+        thread::sleep(Duration::from_millis(10));
+    }
+    thread::sleep(deadline.saturating_duration_since(Instant::now()));
+    signal_hook::low_level::exit(signals::exit_code(signal))
+}
+
 /// Scrapes once per interval, or back to back if a scrape takes longer.
-fn ask(address: &Address, answers: &SyncSender<Message>) {
+fn scrape_forever(address: &Address, answers: &SyncSender<Message>) {
     loop {
         let next = Instant::now() + INTERVAL;
         if answers.send(Message::Answer(Answer::ask(address))).is_err() {

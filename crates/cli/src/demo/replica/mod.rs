@@ -23,7 +23,6 @@ pub(crate) fn run(options: &DemoReplicaOptions) -> ExitCode {
         Ok(signals) => signals,
         Err(error) => return fail(format_args!("can't listen for signals: {error}")),
     };
-    signals.started();
     let started = match (&options.input, &options.output) {
         (Some(input), None) => primary::send(options, config, input),
         (None, Some(output)) => backup::receive(options, config, output),
@@ -31,6 +30,8 @@ pub(crate) fn run(options: &DemoReplicaOptions) -> ExitCode {
     };
     match started {
         Ok(threads) => {
+            // Not earlier: the primary blocks until it has sent the whole file, and must stay killable.
+            signals.started();
             signals.until_stopped(|| ());
             threads.stop();
             ExitCode::SUCCESS

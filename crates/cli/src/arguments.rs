@@ -1,6 +1,5 @@
 //! The command-line definition. Doc comments on commands and options become the `--help` text.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use replink_transport::config::Address;
 
-use crate::scrape::DEFAULT_ADDRESS;
+use crate::address::{DEFAULT_ADDRESS, MetricsUrl, parse_listen_address};
 
 /// Run and operate authenticated, encrypted links between the replicas of a cluster
 #[derive(Parser)]
@@ -172,8 +171,8 @@ pub(crate) struct ServeOptions {
     pub(crate) print_frames: bool,
     /// Serve /metrics, /healthz and /readyz on this address, such as 127.0.0.1:9400, localhost:9400, or :9400
     /// for all interfaces
-    #[arg(long, value_name = "ADDR")]
-    pub(crate) metrics: Option<SocketAddr>,
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen_address)]
+    pub(crate) metrics: Option<Address>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -242,7 +241,7 @@ pub(crate) struct ProbeOptions {
 pub(crate) struct StatusOptions {
     /// The replica's `serve --metrics` address: HOST:PORT, :PORT or an http:// URL
     #[arg(long, value_name = "ADDR", default_value = DEFAULT_ADDRESS)]
-    pub(crate) metrics: Address,
+    pub(crate) metrics: MetricsUrl,
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,
@@ -273,7 +272,7 @@ pub(crate) struct RotateOptions {
     pub(crate) new_key: PathBuf,
     /// The `serve --metrics` address of every replica in the cluster: HOST:PORT, :PORT or an http:// URL
     #[arg(long, value_name = "ADDR", num_args = 1.., default_value = DEFAULT_ADDRESS)]
-    pub(crate) metrics: Vec<Address>,
+    pub(crate) metrics: Vec<MetricsUrl>,
     /// Seconds to wait for replicas that run on other machines or need a manual reload
     #[arg(long, value_name = "S", default_value = "300", value_parser = seconds)]
     pub(crate) wait: Duration,

@@ -4,6 +4,7 @@
 //! that is printed goes through `output`.
 
 mod acknowledgements;
+mod address;
 mod arguments;
 mod bench;
 mod check;

@@ -1,6 +1,5 @@
 //! `replink probe`: performs one handshake with a peer and reports the outcome.
 
-use std::io;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -15,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::arguments::ProbeOptions;
 use crate::configuration;
-use crate::dns::look_up;
+use crate::dns;
 use crate::exit::{self, fail, fail_with};
 use crate::labels::{incarnation_text, status_name};
 use crate::output::Text;
@@ -58,8 +57,7 @@ pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
         Err(error) => return fail(error),
     };
     // Resolve first, so that DNS time does not count against the handshake timeout.
-    let answer = look_up(std::slice::from_ref(&node.address)).pop().flatten();
-    let (outcome, address) = match answer.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
+    let (outcome, address) = match dns::resolve(&node.address) {
         Ok(addresses) => {
             let deadline = Instant::now() + config.auth.handshake_timeout;
             probe(&endpoint, peer, &addresses, deadline)

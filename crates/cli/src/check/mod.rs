@@ -39,7 +39,7 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
             return fail(error);
         }
     }
-    let names = options.resolve.then(|| Names::look_up(&config, replica));
+    let names = options.resolve.then(|| Names::resolve(&config, replica));
     let report = report::report(&config, replica, names.as_ref(), CipherSpeed::measure(Instant::now));
     let text = if options.json { Text::line(report) } else { report::text(&report) };
     exit::report(&text, ExitCode::SUCCESS)

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use replink_transport::config::{Address, Config};
 use replink_transport::frame::ReplicaId;
 
-use crate::dns::{LOOK_UP_MAX, look_up};
+use crate::dns;
 
 /// Each host name with its addresses, or with the reason why the lookup failed.
 #[derive(Default)]
@@ -13,7 +13,7 @@ pub(super) struct Names(Vec<(Address, Result<Vec<SocketAddr>, String>)>);
 
 impl Names {
     /// Resolves all host names in `config` concurrently.
-    pub(super) fn look_up(config: &Config, replica: Option<ReplicaId>) -> Self {
+    pub(super) fn resolve(config: &Config, replica: Option<ReplicaId>) -> Self {
         let listen = replica.and_then(|replica| config.listen_address(replica));
         let addresses = config.nodes.iter().map(|node| &node.address).chain(listen);
         let mut names: Vec<Address> = Vec::new();
@@ -22,10 +22,8 @@ impl Names {
                 names.push(name.clone());
             }
         }
-        let found = look_up(&names).into_iter().map(|answer| match answer {
-            Some(found) => found.map_err(|error| error.to_string()),
-            None => Err(format!("no answer within {} s", LOOK_UP_MAX.as_secs())),
-        });
+        let found =
+            dns::resolve_all(&names).into_iter().map(|found| found.map_err(|error| error.to_string()));
         Self(names.into_iter().zip(found).collect())
     }
 
@@ -36,10 +34,7 @@ impl Names {
 
     /// Returns a warning for each name that did not resolve.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.0.iter().filter_map(|(name, found)| match found {
-            Err(error) => Some(format!("{name} can't be resolved: {error}")),
-            Ok(found) if found.is_empty() => Some(format!("{name} resolves to no address")),
-            Ok(_) => None,
-        })
+        let errors = self.0.iter().filter_map(|(name, found)| Some((name, found.as_ref().err()?)));
+        errors.map(|(name, error)| format!("{name} can't be resolved: {error}"))
     }
 }

@@ -59,8 +59,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
-        let listener = StandardListener::bind(address)?;
+    pub(super) fn new(listener: StandardListener) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
         let listener = {
@@ -198,7 +197,7 @@ mod tests {
     }
 
     fn start_server() -> SocketAddr {
-        let server = Server::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let server = Server::new(StandardListener::bind("127.0.0.1:0").unwrap()).unwrap();
         let address = server.local_address().unwrap();
         thread::spawn(move || server.serve(&Arc::new(FixedPages)));
         address

@@ -8,6 +8,7 @@ mod exposition;
 mod failures;
 mod health;
 mod http;
+mod listener;
 mod page;
 mod process;
 
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
+use replink_transport::config::Address;
 use replink_transport::node::Handle;
 use replink_transport::security::is_public;
 
@@ -34,8 +36,8 @@ use http::{Pages, Server};
 pub(crate) struct MetricsServer(Server);
 
 impl MetricsServer {
-    pub(crate) fn bind(address: SocketAddr) -> io::Result<Self> {
-        Server::bind(address).map(Self)
+    pub(crate) fn bind(address: &Address) -> io::Result<Self> {
+        Server::new(listener::bind(address)?).map(Self)
     }
 
     /// Returns a warning if the address may be reachable from untrusted networks.
@@ -181,7 +183,7 @@ mod tests {
     #[test]
     fn healthz_reports_a_stalled_shard_and_its_recovery() {
         let (mut shard, shared_config) = fixtures::lone_shard();
-        let metrics = MetricsServer::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let metrics = MetricsServer::bind(&"127.0.0.1:0".parse().unwrap()).unwrap();
         let address = metrics.0.local_address().unwrap();
         let events = Output::stdout(crate::output::Text::line).unwrap();
         metrics.start(shard.handle(), shared_config, FailureLog::default(), events).unwrap();

@@ -1,39 +1,49 @@
-//! Secret files that a service manager gives to a replica. This command is no service of it: it has the files that they
-//! are made of, in the folder of the new key.
+//! Resolves systemd credentials to their source files.
+//!
+//! A replica started by systemd reads its keys from `$CREDENTIALS_DIRECTORY`. This command runs outside the
+//! unit and has no such directory. It looks for the source files in the directory of the new key instead.
 
 use std::path::{Path, PathBuf};
 
-use replink_transport::config::{SecretFileError, Sources};
+use replink_transport::config::{SecretFileError, SecretRemark, Sources};
 use zeroize::Zeroizing;
 
 const VARIABLE: &str = "CREDENTIALS_DIRECTORY";
 
-/// Takes credentials for the files in a folder, and leaves all else to other sources.
+/// A [`Sources`] that maps credentials to the files in `key_directory` and passes all else to `others`.
 pub(super) struct Credentials<'a> {
-    pub(super) folder: PathBuf,
+    pub(super) key_directory: PathBuf,
     pub(super) others: &'a dyn Sources,
 }
 
 impl Credentials<'_> {
-    /// A folder that there is not, so that nothing but a credential is in it.
+    /// Returns the stand-in for `$CREDENTIALS_DIRECTORY`. It does not exist, so any path in it is a
+    /// credential.
     fn directory(&self) -> PathBuf {
-        self.folder.join(format!("${VARIABLE}"))
+        self.key_directory.join(format!("${VARIABLE}"))
     }
 
-    /// The file that a credential is made of. One of `LoadCredential=keys:FOLDER` has `keys_` before its name.
+    /// Returns the source file of `credential`. `LoadCredential=keys:DIR` prefixes each file name with
+    /// `keys_`, so the part after each underscore is tried too.
     fn file(&self, credential: &Path) -> PathBuf {
         let name = credential.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let ends = name.match_indices('_').map(|(at, _)| self.folder.join(&name[at + 1..]));
-        let found = std::iter::once(self.folder.join(name)).chain(ends).find(|file| file.exists());
+        let suffixes = name.match_indices('_').map(|(at, _)| self.key_directory.join(&name[at + 1..]));
+        let found = std::iter::once(self.key_directory.join(name)).chain(suffixes).find(|file| file.exists());
         found.unwrap_or_else(|| credential.to_owned())
     }
 
-    /// How a configuration names the new key that has the old one from `text`, if that is a credential.
-    pub(super) fn name_beside(&self, text: &str, new_key: &Path) -> Option<String> {
-        let name = text.strip_prefix(&format!("${VARIABLE}/"))?;
+    /// Returns the source file if `path` is a credential, and otherwise `path` itself.
+    fn resolve(&self, path: &Path) -> PathBuf {
+        if path.parent() == Some(&self.directory()) { self.file(path) } else { path.to_owned() }
+    }
+
+    /// If the configured path `old` is a credential, returns the path of the credential for `new_key`.
+    pub(super) fn name_beside(&self, old: &str, new_key: &Path) -> Option<String> {
+        let prefixes = [format!("${VARIABLE}/"), format!("${{{VARIABLE}}}/")];
+        let name = prefixes.iter().find_map(|prefix| old.strip_prefix(prefix))?;
         let file = self.file(&self.directory().join(name));
-        let before = name.strip_suffix(file.file_name()?.to_str()?)?;
-        Some(format!("${VARIABLE}/{before}{}", new_key.file_name()?.to_str()?))
+        let before = old.strip_suffix(file.file_name()?.to_str()?)?;
+        Some(format!("{before}{}", new_key.file_name()?.to_str()?))
     }
 }
 
@@ -46,8 +56,11 @@ impl Sources for Credentials<'_> {
     }
 
     fn secret_file(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
-        let is_credential = path.parent() == Some(&self.directory());
-        self.others.secret_file(&if is_credential { self.file(path) } else { path.to_owned() })
+        self.others.secret_file(&self.resolve(path))
+    }
+
+    fn file_permissions(&self, path: &Path) -> Vec<SecretRemark> {
+        self.others.file_permissions(&self.resolve(path))
     }
 
     fn open_directories(&self, path: &Path) -> Vec<PathBuf> {
@@ -62,15 +75,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_credential_has_the_name_that_its_unit_gives_it() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("cluster.key"), "").unwrap();
-        let credentials = Credentials { folder: folder.path().to_owned(), others: &SystemSources };
-        let new = folder.path().join("new_2.key");
+    fn new_credential_keeps_the_prefix_of_the_old_one() {
+        let key_directory = tempfile::tempdir().unwrap();
+        std::fs::write(key_directory.path().join("cluster.key"), "").unwrap();
+        let credentials =
+            Credentials { key_directory: key_directory.path().to_owned(), others: &SystemSources };
+        let new = key_directory.path().join("new_2.key");
         for (old, expected) in [
             ("$CREDENTIALS_DIRECTORY/keys_cluster.key", Some("$CREDENTIALS_DIRECTORY/keys_new_2.key")),
             ("$CREDENTIALS_DIRECTORY/my_keys_cluster.key", Some("$CREDENTIALS_DIRECTORY/my_keys_new_2.key")),
             ("$CREDENTIALS_DIRECTORY/cluster.key", Some("$CREDENTIALS_DIRECTORY/new_2.key")),
+            ("${CREDENTIALS_DIRECTORY}/keys_cluster.key", Some("${CREDENTIALS_DIRECTORY}/keys_new_2.key")),
             ("cluster.key", None),
         ] {
             assert_eq!(credentials.name_beside(old, &new).as_deref(), expected, "{old}");

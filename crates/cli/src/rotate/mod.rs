@@ -1,277 +1,373 @@
-//! `replink rotate`: a cluster gets a new key in two steps. What was done before, by this command or by hand, shows in
-//! the files and in the replicas' metrics, so that it goes on wherever it was stopped.
+//! `replink rotate`: moves a running cluster to a new key in two steps.
+//!
+//! 1. Every replica offers the new key and still accepts the old one.
+//! 2. Every replica accepts only the new key.
+//!
+//! The command keeps no state of its own. It reads the progress from the files and from the replicas' metrics,
+//! so it resumes a rotation that was interrupted or begun by hand. If a replica refuses a step, the command
+//! restores that replica's file.
 
+mod config_file;
 mod credentials;
+mod disk;
 mod edit;
-mod files;
+mod process;
 mod replica;
+mod settings;
+#[cfg(target_os = "linux")]
+mod xattrs;
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use replink_transport::config::Address;
 use replink_transport::frame::{KeyId, ReplicaId};
 
-use self::files::{ConfigFile, Stage};
-use self::replica::{GONE, Obstacle, Replica};
+use self::config_file::{ConfigFile, Stage};
+use self::replica::{Blocker, REMOVE_HINT, Replica};
+use crate::address::MetricsUrl;
 use crate::arguments::RotateOptions;
-use crate::exit::fail;
-use crate::output;
+use crate::exit::{fail, fail_with};
+use crate::output::{self, Text};
 
-/// The exit code of a rotation that is not over.
-const STOPPED: u8 = 4;
+/// The exit code of a rotation that stopped before it was complete.
+const INCOMPLETE: u8 = 4;
 
-/// How long a replica may take to read its configuration again.
-const RELOAD_MAX: Duration = Duration::from_secs(30);
+/// How long a replica may take to reload after SIGHUP.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long to wait without a word.
-const QUIET_MAX: Duration = Duration::from_secs(2);
+/// How long to wait before printing the reason for the wait.
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) fn run(options: &RotateOptions) -> ExitCode {
-    let mut rotation = match Rotation::read(options) {
+    let mut rotation = match Rotation::prepare(options) {
         Ok(rotation) => rotation,
-        Err(problem) => return fail(problem),
+        Err(problem) => return fail_with(problem),
     };
-    match rotation.run() {
-        Ok(()) if rotation.is_untold => fail("the rotation is done, but its report can't be written"),
+    match rotation.run(&options.metrics) {
+        Ok(()) if rotation.output_failed => fail("the rotation is done, but its report can't be written"),
         Ok(()) => ExitCode::SUCCESS,
-        Err(Obstacle { problem, cure }) => {
-            let state = if rotation.has_begun() { "stopped" } else { "nothing was changed" };
-            fail(format_args!(
-                "{state}: {problem}\n{cure}\nThen run this command again: it goes on from here."
-            ));
-            ExitCode::from(STOPPED)
+        Err(Blocker { problem, hint }) => {
+            let state = if rotation.has_begun() { "stopped: " } else { "nothing was changed: " };
+            let restored = rotation.restore_refused_files();
+            let message = restored.iter().fold(problem.prefixed(state), Text::then);
+            fail_with(message.then(&hint).then(&Text::line("Then run this command again to resume.")));
+            ExitCode::from(INCOMPLETE)
         }
     }
 }
 
+/// One run of the command.
 struct Rotation {
     files: Vec<ConfigFile>,
-    metrics: Vec<Address>,
     new: KeyId,
+    /// The replicas that the files list.
     roster: BTreeSet<ReplicaId>,
-    /// Every replica that was asked, by its id, with the one of the files that it has its configuration from.
-    members: Vec<(ReplicaId, Address, Option<usize>)>,
+    /// The replicas behind `--metrics`, ordered by ID.
+    members: Vec<Member>,
+    /// The value of `--wait`.
     wait: Duration,
-    /// Nobody reads what this command says. That stops nothing half-way.
-    is_untold: bool,
+    /// Whether a write to stdout failed. That is no reason to stop halfway, so it is reported at the end.
+    output_failed: bool,
+}
+
+/// A replica that the rotation watches.
+struct Member {
+    id: ReplicaId,
+    url: MetricsUrl,
+    /// The index of its configuration in `Rotation::files`, or `None` if this run does not have its file.
+    file: Option<usize>,
+    /// Set from the edit of its file until its metrics show the new stage.
+    pending: Option<PendingReload>,
+}
+
+/// A step that is in a replica's file, but that the replica has not loaded yet.
+#[derive(Clone, Copy)]
+struct PendingReload {
+    stage: Stage,
+    /// The replica's count of failed reloads before the edit. A higher count means that it refused the step.
+    failed_before: u64,
+    /// Whether this command sent SIGHUP. If not, the operator must reload or restart the replica.
+    is_signalled: bool,
+}
+
+/// The condition that [`Rotation::wait_for`] waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Until {
+    /// The replica's active configuration has reached the stage.
+    Loaded,
+    /// In addition, all its links are up with a key that the stage allows.
+    Linked,
 }
 
 impl Rotation {
-    /// Reads all files, and changes none.
-    fn read(options: &RotateOptions) -> Result<Self, String> {
-        let read = |path: &std::path::PathBuf| ConfigFile::read(path, &options.new_key);
-        let files = options.config.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-        let first = files.first().ok_or("no file to change: give --config")?;
+    /// Reads and checks all files without changing any.
+    fn prepare(options: &RotateOptions) -> Result<Self, Text> {
+        let files = options.config.iter().map(|path| ConfigFile::read(path, &options.new_key));
+        let files = files.collect::<Result<Vec<_>, _>>()?;
+        let first = files.first().ok_or_else(|| Text::line("no file to change; pass --config"))?;
+        let conflict = |other: &ConfigFile, problem: &str| {
+            Text::line(format_args!("{} and {} {problem}", first.path.display(), other.path.display()))
+        };
         if let Some(other) = files.iter().find(|file| file.config.cluster != first.config.cluster) {
-            return Err(format!("{} and {} are of two clusters", first.path.display(), other.path.display()));
+            return Err(conflict(other, "belong to different clusters"));
         }
         if let Some(other) = files.iter().find(|file| file.new != first.new) {
-            let (first, other) = (first.path.display(), other.path.display());
-            return Err(format!("{first} and {other} make two keys of one secret: compare cluster.auth.app"));
+            return Err(conflict(
+                other,
+                "derive different keys from the new secret; compare cluster.auth.app",
+            ));
         }
-        let nodes = files.iter().flat_map(|file| &file.config.nodes);
         Ok(Self {
-            metrics: options.metrics.clone(),
             new: first.new,
-            roster: nodes.map(|node| node.id).collect(),
+            roster: files.iter().flat_map(|file| &file.config.nodes).map(|node| node.id).collect(),
             members: Vec::new(),
             wait: options.wait,
-            is_untold: false,
+            output_failed: false,
             files,
         })
     }
 
-    /// Whether any file is in the middle of a rotation, or behind it.
+    /// Returns whether any file has passed step 1.
     fn has_begun(&self) -> bool {
         self.files.iter().any(|file| file.stage() > Stage::Old)
     }
 
-    fn run(&mut self) -> Result<(), Obstacle> {
-        let mut replicas = self.metrics.iter().map(Replica::ask).collect::<Result<Vec<_>, _>>()?;
-        let asked: BTreeSet<_> = replicas.iter().map(|replica| replica.id).collect();
-        if asked.len() < replicas.len() || !asked.is_subset(&self.roster) {
-            let found = replicas.iter().map(|found| format!("{} is replica {}", found.address, found.id));
-            return Err(Obstacle::new(
-                found.collect::<Vec<_>>().join(", "),
-                "Give --metrics once for each replica of cluster.nodes.",
-            ));
+    fn run(&mut self, urls: &[MetricsUrl]) -> Result<(), Blocker> {
+        let mut was_done = self.files.iter().all(|file| file.stage() == Stage::New);
+        for url in urls {
+            let replica = Replica::scrape(url)?;
+            was_done &= replica.config_blocker(Stage::New, self.new).is_none();
+            self.add_member(&replica)?;
         }
-        // H-1: the lower id dials, and makes links anew at once. Where the other end is first, that one waits two seconds
-        // for it, and then can't send for a moment.
-        replicas.sort_by_key(|replica| replica.id);
-        let file_of = |replica: &Replica| self.files.iter().position(|file| replica.has(file));
-        self.members =
-            replicas.iter().map(|replica| (replica.id, replica.address.clone(), file_of(replica))).collect();
-        for replica in &replicas {
-            let file = file_of(replica).map(|index| &self.files[index]);
-            if let Some(file) = file.filter(|file| file.stage() == Stage::New && !replica.knows(self.new)) {
-                return Err(Obstacle::new(
-                    format!(
-                        "{} has the new key as its only one, and replica {} runs with another: most likely the new key \
-                         was written over that one, which is on no disk then",
-                        file.path.display(),
-                        replica.id
-                    ),
-                    "Put the old key back, from a backup or another machine, and draw the new one into a file of its own. \
-                     Restart no replica before that.",
-                ));
-            }
-        }
-        let was_done = self.files.iter().all(|file| file.stage() == Stage::New)
-            && replicas.iter().all(|replica| replica.lacks(Stage::New, self.new).is_none());
-        self.say(&format!("the new key is {}", self.new));
+        // H-1: the lower ID dials, and renews its links at once. If the accepting end reloads first, it waits two
+        // seconds for the dialer and is then briefly unable to send.
+        self.members.sort_by_key(|member| member.id);
+        self.print(format!("the new key is {}", self.new));
         self.step(Stage::Both)?;
-        let unknown: Vec<_> = self.roster.difference(&asked).map(ToString::to_string).collect();
-        if !unknown.is_empty() {
-            return Err(Obstacle::new(
-                format!("nobody was asked whether replica {} offers the new key", unknown.join(", ")),
-                format!(
-                    "The old key can go once all do. Run this command on their machines too, and give --metrics for \
-                     every replica. {GONE}"
-                ),
-            ));
-        }
-        self.wait_for_all_links(Stage::Both)?;
+        self.check_all_are_watched()?;
+        self.wait_for_all(Stage::Both, Until::Linked)?;
         self.step(Stage::New)?;
-        self.wait_for_all_links(Stage::New)?;
-        self.report_end(was_done);
+        self.wait_for_all(Stage::New, Until::Linked)?;
+        self.print_summary(was_done);
         Ok(())
     }
 
-    fn report_end(&mut self, was_done: bool) {
-        self.say(if was_done {
-            // Whoever runs this again after a rotation expects it. Whoever gave the old key by mistake has to hear it.
-            "done: this key was the only one on every replica already, and nothing was rotated"
+    /// Matches `replica` to its file, and checks that the two are consistent.
+    fn add_member(&mut self, replica: &Replica) -> Result<(), Blocker> {
+        const HINT: &str = "Pass one --metrics address for each replica in cluster.nodes.";
+
+        let (id, url) = (replica.id, replica.url.clone());
+        if let Some(same) = self.members.iter().find(|member| member.id == id) {
+            return Err(Blocker::new(format!("{} and {url} are both replica {id}", same.url), HINT));
+        }
+        if !self.roster.contains(&id) {
+            return Err(Blocker::new(format!("{url} is replica {id}, which is not in cluster.nodes"), HINT));
+        }
+        let index = self.files.iter().position(|file| replica.uses(file));
+        if let Some(file) = index.map(|index| &mut self.files[index]) {
+            if file.stage() == Stage::New && !replica.has_key(self.new) {
+                return Err(Blocker::new(
+                    format!(
+                        "{} has only the new key, but replica {id} is running with another one; the new key has \
+                         probably overwritten the key in use, which now exists only in memory",
+                        file.path.display()
+                    ),
+                    "Do not restart any replica. Restore the old key from a backup or another machine, and write \
+                     the new key to a separate file.",
+                ));
+            }
+            if let Some(path) = replica.path_to(file) {
+                file.add_reader(path);
+            }
+        }
+        self.members.push(Member { id, url, file: index, pending: None });
+        Ok(())
+    }
+
+    /// Fails if `--metrics` omits a replica of the roster. That replica could still depend on the old key.
+    fn check_all_are_watched(&self) -> Result<(), Blocker> {
+        let watched = self.members.iter().map(|member| member.id).collect();
+        let missing: Vec<_> = self.roster.difference(&watched).map(ToString::to_string).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(Blocker::new(
+            format!("can't check whether replica {} offers the new key", missing.join(", ")),
+            format!(
+                "The old key can be removed only when all replicas offer the new one. Run this command on their \
+                 machines too, and pass --metrics for every replica. {REMOVE_HINT}"
+            ),
+        ))
+    }
+
+    fn print_summary(&mut self, was_done: bool) {
+        self.print(if was_done {
+            // This is expected on a second run, but an operator who passed the old key by mistake must notice.
+            "done: this key was already the only one on every replica, so nothing was rotated"
         } else {
             "done: the new key is the only one on every replica"
         });
         let retired: BTreeSet<_> = self.files.iter().flat_map(|file| file.retired.clone()).collect();
         if !retired.is_empty() {
             let files = retired.into_iter().collect::<Vec<_>>().join(", ");
-            self.say(&format!("the key in {files} is retired: delete the file, on every machine"));
+            self.print(format!("the key in {files} is retired: delete the file on every machine"));
         }
     }
 
-    /// Brings one replica after the other to `stage`, with its file where that is one of ours.
-    fn step(&mut self, stage: Stage) -> Result<(), Obstacle> {
-        self.say(match stage {
+    /// Brings the replicas to `stage` one at a time, editing the files that this run has.
+    fn step(&mut self, stage: Stage) -> Result<(), Blocker> {
+        self.print(match stage {
             Stage::New => "step 2 of 2: accept no other key",
             Stage::Old | Stage::Both => "step 1 of 2: offer the new key, and still accept the old one",
         });
-        let members = self.members.clone();
-        // Nobody says that he has these. They may be on their way to other machines.
-        for index in 0..self.files.len() {
-            if members.iter().all(|(.., file)| *file != Some(index)) {
-                self.change(index, stage)?;
+        // Files that no replica claims may be copies for other machines.
+        for file in 0..self.files.len() {
+            if self.members.iter().all(|member| member.file != Some(file)) {
+                self.edit(file, stage)?;
             }
         }
-        for (_, address, file) in &members {
-            if let Some(index) = *file {
-                self.change(index, stage)?;
-                self.reload(address, index, stage)?;
+        // Step 1 leaves existing links alone, so all replicas can take it at once. Step 2 and restarts replace
+        // links, so each replica must have its links back before the next one starts, on any machine.
+        let replaces_links = stage == Stage::New || self.files.iter().any(|file| file.is_credential);
+        for member in 0..self.members.len() {
+            if let Some(file) = self.members[member].file {
+                self.edit_and_reload(member, file, stage)?;
             }
-            // Where nothing but the configuration changes, all may take step 1 at once. In step 2, and where replicas are
-            // restarted, this one has its links anew before the next has its turn: on this machine or another.
-            if stage == Stage::New || self.files.iter().any(|file| file.is_credential) {
-                self.wait_for_links(address, stage)?;
+            if replaces_links {
+                self.wait_for(member, stage, Until::Linked, self.wait)?;
             }
         }
-        let new = self.new;
-        members.iter().try_for_each(|(_, address, _)| {
-            self.wait_for(address, self.wait, |replica| replica.lacks(stage, new))
-        })
+        self.wait_for_all(stage, Until::Loaded)
     }
 
-    fn wait_for_all_links(&mut self, stage: Stage) -> Result<(), Obstacle> {
-        self.members.clone().iter().try_for_each(|(_, address, _)| self.wait_for_links(address, stage))
-    }
-
-    fn wait_for_links(&mut self, address: &Address, stage: Stage) -> Result<(), Obstacle> {
-        let new = self.new;
-        self.wait_for(address, self.wait, |replica| {
-            replica.lacks(stage, new).or_else(|| replica.links_lack(stage, new))
-        })
-    }
-
-    fn change(&mut self, index: usize, stage: Stage) -> Result<(), Obstacle> {
-        const CURE: &str =
-            "Mend that. Whoever runs this has to be allowed to write the file and the folder that it is in.";
-
-        let file = &mut self.files[index];
-        let path = file.path.display().to_string();
-        if file.bring_to(stage).map_err(|problem| Obstacle::new(problem, CURE))? {
-            self.say(&format!("  {path}: changed"));
+    fn edit(&mut self, file: usize, stage: Stage) -> Result<(), Blocker> {
+        let hint = Text::line("Fix that. This command needs write access to the file and to its directory.");
+        if self.files[file].advance_to(stage).map_err(|problem| Blocker { problem, hint })? {
+            self.print(format!("  {}: changed", self.files[file].path.display()));
         }
         Ok(())
     }
 
-    /// Has a replica take its file in, where it does not run with it yet.
-    fn reload(&mut self, address: &Address, index: usize, stage: Stage) -> Result<(), Obstacle> {
-        let (new, replica) = (self.new, Replica::ask(address)?);
+    /// Edits the file of `member`, and then reloads the replica or asks the operator to.
+    fn edit_and_reload(&mut self, member: usize, file: usize, stage: Stage) -> Result<(), Blocker> {
+        // Scrape before the edit: a replica that watches its file could refuse it immediately.
+        let replica = Replica::scrape(&self.members[member].url)?;
         let id = replica.id;
-        if replica.lacks(stage, new).is_none() {
-            self.say(&format!("  replica {id}: has it"));
+        self.edit(file, stage)?;
+        if replica.config_blocker(stage, self.new).is_none() {
+            self.print(format!("  replica {id}: already up to date"));
             return Ok(());
         }
-        let path = self.files[index].path.display().to_string();
-        if self.files[index].is_credential {
+        let pending = PendingReload { stage, failed_before: replica.failed_reloads(), is_signalled: false };
+        self.members[member].pending = Some(pending);
+        if self.files[file].is_credential {
             if stage < Stage::New {
-                // Without it the replica would not come back: its configuration names the new key by now.
-                let setting = self.files[index].credential_setting();
-                self.say(&format!("  replica {id}: if its unit names each key, first add to it: {setting}"));
+                // The file already names the new credential, so the replica would not start without it.
+                let setting = self.files[file].credential_setting();
+                self.print(format!("  replica {id}: if its unit lists each key, first add: {setting}"));
             }
-            self.say(&format!("  replica {id}: restart it now; it is given its keys when it starts"));
-            return Ok(());
+            self.print(format!("  replica {id}: restart it now; it receives its keys only at startup"));
+        } else if let Err(error) = replica.reload() {
+            // The other replicas can proceed. The end of the step waits for this one.
+            let path = self.files[file].path.display();
+            self.print(format!("  replica {id}: {error}. Make it reload {path}, by SIGHUP or a restart"));
+        } else {
+            self.members[member].pending = Some(PendingReload { is_signalled: true, ..pending });
+            self.wait_for(member, stage, Until::Loaded, RELOAD_TIMEOUT)?;
+            self.print(format!("  replica {id}: reloaded"));
         }
-        if let Err(error) = replica.reload() {
-            // The others need not wait for that, and it is waited for in the end.
-            self.say(&format!("  replica {id}: {error}. Have it read {path} again: SIGHUP, or a restart"));
-            return Ok(());
-        }
-        let (failed, mut is_refused) = (replica.failed_reloads(), false);
-        self.wait_for(address, RELOAD_MAX, |replica| {
-            is_refused = replica.failed_reloads() > failed;
-            replica.lacks(stage, new).filter(|_| !is_refused)
-        })?;
-        if is_refused {
-            let problem = format!("replica {id} can't take in {path}, and goes on as before");
-            return Err(Obstacle::new(problem, "Its log says why: mend that."));
-        }
-        self.say(&format!("  replica {id}: has it now"));
         Ok(())
     }
 
-    /// Asks a replica until it lacks nothing, for this long at most.
+    fn wait_for_all(&mut self, stage: Stage, until: Until) -> Result<(), Blocker> {
+        (0..self.members.len()).try_for_each(|member| self.wait_for(member, stage, until, self.wait))
+    }
+
+    /// Polls a replica until the condition holds. Fails after `timeout`, or at once if the replica refuses its file.
     fn wait_for(
         &mut self,
-        address: &Address,
-        wait: Duration,
-        mut lacks: impl FnMut(&Replica) -> Option<Obstacle>,
-    ) -> Result<(), Obstacle> {
-        let (began, mut told) = (Instant::now(), None);
-        loop {
-            let obstacle = match Replica::ask(address) {
-                Ok(replica) => lacks(&replica),
-                Err(obstacle) => Some(obstacle),
-            };
-            let Some(obstacle) = obstacle else { return Ok(()) };
-            if began.elapsed() >= wait {
-                return Err(obstacle);
+        member: usize,
+        stage: Stage,
+        until: Until,
+        timeout: Duration,
+    ) -> Result<(), Blocker> {
+        let (started, mut printed) = (Instant::now(), None);
+        while let Some(blocker) = self.poll(member, stage, until)? {
+            if started.elapsed() >= timeout {
+                return Err(blocker);
             }
-            if began.elapsed() >= QUIET_MAX && told.as_ref() != Some(&obstacle) {
-                self.say(&format!("  waiting: {}\n    {}", obstacle.problem, obstacle.cure));
-                told = Some(obstacle);
+            if started.elapsed() >= QUIET_PERIOD && printed.as_ref() != Some(&blocker) {
+                self.print(format!("  waiting: {}", blocker.problem));
+                self.print(format!("    {}", blocker.hint));
+                printed = Some(blocker);
             }
-            thread::sleep(ASK_AGAIN);
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Scrapes a replica once. Returns a blocker that waiting may resolve, or an error if it refused its file.
+    fn poll(&mut self, member: usize, stage: Stage, until: Until) -> Result<Option<Blocker>, Blocker> {
+        let member = &mut self.members[member];
+        let replica = match Replica::scrape(&member.url) {
+            Ok(replica) => replica,
+            Err(blocker) => return Ok(Some(blocker)),
+        };
+        let Some(blocker) = replica.config_blocker(stage, self.new) else {
+            member.pending = None;
+            return Ok(replica.link_blocker(stage, self.new).filter(|_| until == Until::Linked));
+        };
+        match (member.pending, member.file) {
+            (Some(pending), Some(file)) if replica.failed_reloads() > pending.failed_before => {
+                let (id, path) = (member.id, self.files[file].path.display());
+                let problem = format!("replica {id} refused {path} and keeps its previous configuration");
+                Err(Blocker::new(problem, "The replica's log has the reason. Fix that."))
+            }
+            _ => Ok(Some(blocker)),
         }
     }
 
-    fn say(&mut self, line: &str) {
-        self.is_untold |= output::print(&output::Text::line(line)).is_err();
+    /// Undoes the last step in the file of each replica that failed to load it, so that the replica can still be
+    /// restarted. Returns one message per file.
+    ///
+    /// A replica has failed if it refused the file, ignored SIGHUP, or is no longer reachable. The file of a
+    /// replica that is only waiting for the operator stays as it is.
+    fn restore_refused_files(&mut self) -> Vec<Text> {
+        let has_failed = |member: &&Member| {
+            let Some(pending) = member.pending else { return false };
+            let Ok(replica) = Replica::scrape(&member.url) else { return true };
+            replica.config_blocker(pending.stage, self.new).is_some()
+                && (pending.is_signalled || replica.failed_reloads() > pending.failed_before)
+        };
+        let refused: BTreeSet<_> =
+            self.members.iter().filter(has_failed).filter_map(|member| member.file).collect();
+        refused.into_iter().map(|file| self.restore(file)).collect()
+    }
+
+    fn restore(&mut self, file: usize) -> Text {
+        let outcome = match self.files[file].undo() {
+            Ok(true) => "was restored to its previous text.",
+            Ok(false) => "was not changed by this run. Check it before you restart the replica.",
+            Err(problem) => return problem,
+        };
+        // Other replicas that share the file may have loaded the step already. Bring them back in line with it.
+        let others =
+            self.members.iter().filter(|member| member.file == Some(file) && member.pending.is_none());
+        for replica in others.filter_map(|member| Replica::scrape(&member.url).ok()) {
+            if replica.stage(self.new) > self.files[file].stage() && !self.files[file].is_credential {
+                // A replica that cannot be signalled accepts both keys or the new one, and its links keep working.
+                let _ = replica.reload();
+            }
+        }
+        Text::line(format_args!("{} {outcome}", self.files[file].path.display()))
+    }
+
+    fn print(&mut self, line: impl Display) {
+        self.output_failed |= output::print(&Text::line(line)).is_err();
     }
 }

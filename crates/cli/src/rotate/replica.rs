@@ -1,173 +1,125 @@
-//! What a replica's metrics say of its keys, and how it is made to read its configuration again.
+//! A running replica as a rotation sees it: its keys and links, read from its metrics.
 
 use std::fs;
 use std::io;
-use std::time::Duration;
+use std::path::Path;
 
-use replink_transport::config::Address;
 use replink_transport::frame::{KeyId, ReplicaId};
 
-use super::files::{ConfigFile, Stage};
-use crate::scrape::{Sample, Samples, scrape};
+use super::config_file::{ConfigFile, Stage};
+use super::process::Process;
+use crate::address::MetricsUrl;
+use crate::output::Text;
+use crate::scrape::{ReplicaMetrics, scrape};
 
-/// How long a replica has for one answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The hint for a replica that will never come back.
+pub(super) const REMOVE_HINT: &str =
+    "If a replica is gone for good, remove it from cluster.nodes, reload, and leave it out of --metrics.";
 
-/// The way out where a replica never comes back.
-pub(super) const GONE: &str =
-    "Take a replica that is gone for good out of cluster.nodes, reload, and leave it out of --metrics.";
-
-/// Why a rotation can't go on, and what would let it.
+/// The reason why a rotation cannot continue, and how to remove it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Obstacle {
-    pub(super) problem: String,
-    pub(super) cure: String,
+pub(super) struct Blocker {
+    pub(super) problem: Text,
+    pub(super) hint: Text,
 }
 
-impl Obstacle {
-    pub(super) fn new(problem: impl Into<String>, cure: impl Into<String>) -> Self {
-        Self { problem: problem.into(), cure: cure.into() }
+impl Blocker {
+    pub(super) fn new(problem: impl AsRef<str>, hint: impl AsRef<str>) -> Self {
+        Self { problem: Text::line(problem.as_ref()), hint: Text::line(hint.as_ref()) }
     }
 }
 
-/// A replica, as it was when it was asked last.
+/// The state of a replica at the time of one scrape.
 pub(super) struct Replica {
-    pub(super) address: Address,
+    pub(super) url: MetricsUrl,
     pub(super) id: ReplicaId,
-    samples: Samples,
+    metrics: ReplicaMetrics,
 }
 
 impl Replica {
-    pub(super) fn ask(address: &Address) -> Result<Self, Obstacle> {
-        let cure = format!("Start that replica, or correct --metrics. {GONE}");
-        let told = |problem: String| Obstacle::new(problem, &cure);
-        let samples = scrape(address, PATIENCE)
-            .map_err(|error| told(format!("the replica at {address} can't be asked: {error}")))?;
-        let build = samples.all("replink_build_info").next();
-        let id = build.and_then(|build| build.parsed("replica")).map(ReplicaId);
-        let id = id.ok_or_else(|| told(format!("{address} does not say which replica it is")))?;
-        Ok(Self { address: address.clone(), id, samples })
+    pub(super) fn scrape(url: &MetricsUrl) -> Result<Self, Blocker> {
+        let blocker = |problem| {
+            Blocker::new(problem, format!("Start that replica, or correct --metrics. {REMOVE_HINT}"))
+        };
+        let metrics =
+            scrape(url).map_err(|error| blocker(format!("can't query the replica at {url}: {error}")))?;
+        let id = metrics.replica.ok_or_else(|| blocker(format!("{url} does not report a replica ID")))?;
+        Ok(Self { url: url.clone(), id: ReplicaId(id), metrics })
     }
 
-    /// Whether it offers or accepts this key.
-    pub(super) fn knows(&self, key: KeyId) -> bool {
-        self.samples.value("replink_key_links", &[("key_id", &key.to_string())]).is_some()
+    /// Returns whether the replica offers or accepts `key`.
+    pub(super) fn has_key(&self, key: KeyId) -> bool {
+        let key = key.to_string();
+        self.metrics.keys.iter().any(|known| known.id == key)
     }
 
-    /// How far the configuration is that the replica runs with.
-    fn stage(&self, new: &str) -> Stage {
-        let mut keys = self.samples.all("replink_key_links");
-        if self.samples.value("replink_key_links", &[("key_id", new), ("offered", "true")]).is_none() {
+    /// Returns the stage of the replica's active configuration.
+    pub(super) fn stage(&self, new: KeyId) -> Stage {
+        let (keys, new) = (&self.metrics.keys, new.to_string());
+        if !keys.iter().any(|key| key.id == new && key.is_offered == Some(true)) {
             Stage::Old
-        } else if keys.any(|key| key.label("key_id") != Some(new)) {
+        } else if keys.iter().any(|key| key.id != new) {
             Stage::Both
         } else {
             Stage::New
         }
     }
 
-    /// What its configuration lacks of `stage`.
-    pub(super) fn lacks(&self, stage: Stage, new: KeyId) -> Option<Obstacle> {
-        let lacks = match stage {
-            Stage::New => "still accepts another key than the new one",
+    /// Returns a blocker if the replica's active configuration has not reached `stage`.
+    pub(super) fn config_blocker(&self, stage: Stage, new: KeyId) -> Option<Blocker> {
+        let problem = match stage {
+            Stage::New => "still accepts a key other than the new one",
             Stage::Old | Stage::Both => "does not offer the new key yet",
         };
-        (self.stage(&new.to_string()) < stage).then(|| {
-            Obstacle::new(
-                format!("replica {} at {} {lacks}", self.id, self.address),
-                "Run this command on its machine too; or change its configuration, and have it read that again (SIGHUP, or \
-                 a restart).",
+        (self.stage(new) < stage).then(|| {
+            Blocker::new(
+                format!("replica {} at {} {problem}", self.id, self.url),
+                "Run this command on its machine too, or edit its configuration and reload it (SIGHUP or a restart).",
             )
         })
     }
 
-    /// What its links lack, once its configuration is in `stage`.
-    pub(super) fn links_lack(&self, stage: Stage, new: KeyId) -> Option<Obstacle> {
-        let (id, address) = (self.id, &self.address);
-        let cure = format!("See why: replink status --metrics {address}. {GONE}");
-        if let Some(down) = self.samples.all("replink_peer_up").find(|link| link.value == 0.0) {
-            let (peer, lane) = (down.label("peer").unwrap_or("?"), down.label("lane").unwrap_or("?"));
-            return Some(Obstacle::new(
-                format!("replica {id} has no link to replica {peer} on lane {lane}"),
-                cure,
-            ));
-        }
-        let with_new = self.samples.value("replink_key_links", &[("key_id", &new.to_string())]);
-        let is_new = stage < Stage::New || with_new == self.samples.value("replink_links", &[]);
-        (!is_new)
-            .then(|| Obstacle::new(format!("replica {id} has links that were made with another key"), cure))
+    /// Returns a blocker if a link is down or, for [`Stage::New`], still uses an old key.
+    pub(super) fn link_blocker(&self, stage: Stage, new: KeyId) -> Option<Blocker> {
+        let (id, metrics, new) = (self.id, &self.metrics, new.to_string());
+        let with_new_key = metrics.keys.iter().find(|key| key.id == new).and_then(|key| key.links);
+        let problem = if let Some(down) = metrics.links.iter().find(|link| !link.is_up) {
+            format!("replica {id} has no link to replica {} on lane {}", down.peer, down.lane)
+        } else if metrics.has_unidentified_link {
+            format!("replica {id} reports a link with an invalid peer or lane label")
+        } else if stage == Stage::New && (with_new_key.is_none() || with_new_key != metrics.link_count) {
+            format!("replica {id} still has links that use another key")
+        } else {
+            return None;
+        };
+        let hint = format!("To see why, run: replink status --metrics {}. {REMOVE_HINT}", self.url);
+        Some(Blocker::new(problem, hint))
     }
 
-    /// How often it could not take a configuration in.
-    pub(super) fn failed_reloads(&self) -> f64 {
-        self.samples.value("replink_reloads_total", &[("result", "failed")]).unwrap_or_default()
+    /// Returns the number of reloads that the replica has refused since it started.
+    pub(super) fn failed_reloads(&self) -> u64 {
+        self.metrics.failed_reloads.unwrap_or_default()
     }
 
-    /// Whether it has its configuration from this file: one says so, or it runs on this machine and reads it.
-    pub(super) fn has(&self, file: &ConfigFile) -> bool {
-        let read = self.reload_info().and_then(|info| fs::canonicalize(info.label("config")?).ok());
-        let is_read = read.is_some() && read == fs::canonicalize(&file.path).ok() && self.process().is_some();
-        is_read || file.config.replica_id == Some(self.id)
+    /// Returns whether `file` is this replica's configuration. Either the file names the replica in
+    /// `cluster.replica_id`, or the replica runs on this machine and reads the file.
+    pub(super) fn uses(&self, file: &ConfigFile) -> bool {
+        self.path_to(file).is_some() || file.config.replica_id == Some(self.id)
     }
 
-    /// Sends it SIGHUP, if it is a process of this machine that says that it reads its file again then.
+    /// Returns the path by which the replica opens `file`, if it runs on this machine and reads that file.
+    pub(super) fn path_to(&self, file: &ConfigFile) -> Option<&Path> {
+        let path = self.metrics.config_path.as_deref()?;
+        let is_same = fs::canonicalize(path).ok()? == fs::canonicalize(&file.path).ok()?;
+        (is_same && self.process().is_some()).then_some(path)
+    }
+
+    /// Sends SIGHUP to the replica. Fails unless it is a `replink serve` process on this machine.
     pub(super) fn reload(&self) -> io::Result<()> {
-        let process = self
-            .process()
-            .ok_or_else(|| io::Error::other("no process of this machine that can be sent SIGHUP"));
-        process?.hang_up()
-    }
-
-    fn reload_info(&self) -> Option<&Sample> {
-        self.samples.all("replink_reload_info").next()
+        self.process().ok_or_else(|| io::Error::other("not a local replink serve process"))?.send_sighup()
     }
 
     fn process(&self) -> Option<Process> {
-        let started = self.samples.value("process_start_time_seconds", &[])?;
-        Process::find(self.reload_info()?.parsed("pid")?, started)
-    }
-}
-
-/// A process of this machine that can't become another one.
-struct Process {
-    #[cfg(target_os = "linux")]
-    descriptor: std::os::fd::OwnedFd,
-}
-
-#[cfg(target_os = "linux")]
-impl Process {
-    /// The process with this number if it is a `replink serve` that started at this time. On another machine, or in
-    /// another container, the same number is somebody else; and whoever answers in a replica's place must not choose
-    /// who gets a signal that ends most programs.
-    fn find(pid: i32, started: f64) -> Option<Self> {
-        use rustix::process::{Pid, PidfdFlags, pidfd_open};
-
-        /// How exactly the system knows when it was started itself, which all times begin with.
-        const SECONDS_APART_MAX: f64 = 1.5;
-
-        let descriptor = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
-        let process = procfs::process::Process::new(pid).ok()?;
-        if process.cmdline().ok()?.get(1).is_none_or(|command| command != "serve") {
-            return None;
-        }
-        let found = crate::metrics::started_seconds(&process)?;
-        ((found - started).abs() < SECONDS_APART_MAX).then_some(Self { descriptor })
-    }
-
-    fn hang_up(&self) -> io::Result<()> {
-        use rustix::process::{Signal, pidfd_send_signal};
-        Ok(pidfd_send_signal(&self.descriptor, Signal::HUP)?)
-    }
-}
-
-/// Nothing here says when a process was started.
-#[cfg(not(target_os = "linux"))]
-impl Process {
-    fn find(_pid: i32, _started: f64) -> Option<Self> {
-        None
-    }
-
-    fn hang_up(&self) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
+        Process::find(self.metrics.pid?, self.metrics.start_time?)
     }
 }

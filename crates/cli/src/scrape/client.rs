@@ -1,96 +1,117 @@
-//! One request for `/metrics`, with a limit for all that it takes.
+//! Fetches a metrics page over HTTP, within limits on time and size.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Bytes;
+use http_body_util::{BodyExt, Empty};
+use hyper::body::{Body, Bytes, Incoming};
 use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, CONNECTION, HOST};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use replink_transport::config::Address;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
-use super::Samples;
-use super::text_format::InvalidLine;
-use crate::dns::look_up;
+use super::replica_metrics::{Collector, ReplicaMetrics, TooMany};
+use super::text_format::{FormatError, Parser};
+use crate::address::MetricsUrl;
+use crate::dns;
 
-/// Longest page that is read: that of a replica with more links than there are.
-const PAGE_BYTES_MAX: usize = 64 << 20;
+/// The time limit for connecting and reading the page. DNS resolution has a separate limit.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a page of ours is, and what others who know the format give for it.
+/// The size limit of a page, which is enough for tens of thousands of links.
+const PAGE_BYTES_MAX: u64 = 64 << 20;
+
+/// The media type of the Prometheus text format.
 const TEXT_FORMAT: &str = "text/plain;version=0.0.4";
 
-/// Why there is no answer. Each says what to look at.
+/// The reason why a scrape failed.
 #[derive(Error, Debug)]
 pub(crate) enum ScrapeError {
-    #[error("its name can't be looked up: {0}")]
+    #[error("can't resolve the host name: {0}")]
     Name(io::Error),
-    #[error("nobody answers ({0}): is the replica running, and with serve --metrics at this address?")]
+    #[error("can't connect ({0}); is the replica running with serve --metrics on this address?")]
     Connect(io::Error),
-    #[error("no answer within {}s: the process hangs, or a firewall is in between", .0.as_secs_f64())]
-    TimedOut(Duration),
-    #[error("what answers is no replica's metrics: {0}")]
+    #[error("no answer within {}s; the process is stalled, or a firewall drops the traffic", TIMEOUT.as_secs())]
+    TimedOut,
+    #[error("not a replica's metrics: {0}")]
     NotHttp(hyper::Error),
-    #[error("what answers is no replica's metrics: /metrics is {0}")]
-    Status(StatusCode),
-    #[error("what answers is no replica's metrics: {0}")]
-    Format(#[from] InvalidLine),
-    #[error("what answers is no replica's metrics: the page is not UTF-8 text")]
-    NotText,
-    #[error("what answers is no replica's metrics: there is no replink_build_info")]
+    #[error("not a replica's metrics: {path} is {status}")]
+    Status { path: String, status: StatusCode },
+    #[error("not a replica's metrics: {0}")]
+    Format(#[from] FormatError),
+    #[error("not a replica's metrics: there is no replink_build_info")]
     Foreign,
-    #[error("the answer broke off or is above {max} MiB: {0}", max = PAGE_BYTES_MAX >> 20)]
-    Page(Box<dyn std::error::Error + Send + Sync>),
-    #[error("can't ask: {0}")]
+    #[error("the response was cut off: {0}")]
+    Truncated(hyper::Error),
+    #[error("the page is larger than {max} MiB", max = PAGE_BYTES_MAX >> 20)]
+    TooLarge,
+    #[error(transparent)]
+    TooMany(#[from] TooMany),
+    #[error("can't send the request: {0}")]
     System(io::Error),
 }
 
-/// What the replica at `address` says of itself, within `patience`; the look-up of a name has its own time.
-pub(crate) fn scrape(address: &Address, patience: Duration) -> Result<Samples, ScrapeError> {
-    let addresses = match look_up(std::slice::from_ref(address)).pop().flatten() {
-        Some(Ok(addresses)) if !addresses.is_empty() => addresses,
-        Some(Ok(_)) => return Err(ScrapeError::Name(io::Error::other("it stands for no address"))),
-        Some(Err(error)) => return Err(ScrapeError::Name(error)),
-        None => return Err(ScrapeError::Name(io::ErrorKind::TimedOut.into())),
-    };
+/// Fetches the metrics of the replica at `url`.
+pub(crate) fn scrape(url: &MetricsUrl) -> Result<ReplicaMetrics, ScrapeError> {
+    let mut addresses = dns::resolve(&url.address).map_err(ScrapeError::Name)?;
+    // A wildcard is the listen address of a replica on this machine.
+    if addresses.iter().all(|address| address.ip().is_unspecified()) {
+        let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
+        addresses = loopback.map(|ip| SocketAddr::new(ip, url.address.port())).into();
+    }
     let runtime = Builder::new_current_thread().enable_io().enable_time().build();
-    let runtime = runtime.map_err(ScrapeError::System)?;
-    let page = runtime.block_on(async {
-        timeout(patience, page(address, &addresses, patience))
-            .await
-            .unwrap_or(Err(ScrapeError::TimedOut(patience)))
-    })?;
-    let samples = std::str::from_utf8(&page).map_err(|_| ScrapeError::NotText)?.parse::<Samples>()?;
-    let is_replica = samples.all("replink_build_info").next().is_some();
-    is_replica.then_some(samples).ok_or(ScrapeError::Foreign)
+    runtime.map_err(ScrapeError::System)?.block_on(async {
+        let fetch = async { read_page(request(url, &addresses).await?).await };
+        timeout(TIMEOUT, fetch).await.unwrap_or(Err(ScrapeError::TimedOut))
+    })
 }
 
-async fn page(name: &Address, addresses: &[SocketAddr], patience: Duration) -> Result<Bytes, ScrapeError> {
-    let stream = connect(addresses, Instant::now() + patience).await?;
+/// Sends the request and returns the body of a successful response.
+async fn request(url: &MetricsUrl, addresses: &[SocketAddr]) -> Result<Incoming, ScrapeError> {
+    let stream = connect(addresses, Instant::now() + TIMEOUT).await?;
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(ScrapeError::NotHttp)?;
     tokio::spawn(connection);
-    let request = Request::get("/metrics")
-        .header(HOST, name.to_string())
+    let request = Request::get(url.path.as_str())
+        .header(HOST, url.address.to_string())
         .header(ACCEPT, TEXT_FORMAT)
         .header(CONNECTION, "close")
         .body(Empty::<Bytes>::new())
         .map_err(|error| ScrapeError::System(io::Error::other(error)))?;
     let response = sender.send_request(request).await.map_err(ScrapeError::NotHttp)?;
-    if response.status() != StatusCode::OK {
-        return Err(ScrapeError::Status(response.status()));
+    match response.status() {
+        StatusCode::OK => Ok(response.into_body()),
+        status => Err(ScrapeError::Status { path: url.path.to_string(), status }),
     }
-    let body = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect().await;
-    body.map(http_body_util::Collected::to_bytes).map_err(ScrapeError::Page)
 }
 
-/// The first of the addresses that takes a connection; each has its share of the time.
+/// Parses `body` as it arrives.
+async fn read_page(mut body: Incoming) -> Result<ReplicaMetrics, ScrapeError> {
+    if body.size_hint().lower() > PAGE_BYTES_MAX {
+        return Err(ScrapeError::TooLarge);
+    }
+    let (mut parser, mut collector, mut size) = (Parser::default(), Collector::default(), 0);
+    let mut feed =
+        |chunk: &[u8]| parser.feed(chunk, |sample| collector.add(sample).map_err(ScrapeError::from));
+    while let Some(frame) = body.frame().await {
+        // The other kind of frame is HTTP trailers.
+        let Ok(chunk) = frame.map_err(ScrapeError::Truncated)?.into_data() else { continue };
+        size += chunk.len() as u64;
+        if size > PAGE_BYTES_MAX {
+            return Err(ScrapeError::TooLarge);
+        }
+        feed(&chunk)?;
+    }
+    feed(b"\n")?;
+    collector.finish().ok_or(ScrapeError::Foreign)
+}
+
+/// Connects to the first address that accepts. Each attempt gets an equal share of the remaining time.
 async fn connect(addresses: &[SocketAddr], deadline: Instant) -> Result<TcpStream, ScrapeError> {
     let mut failure = io::Error::from(io::ErrorKind::TimedOut);
     for (tried, &address) in addresses.iter().enumerate() {

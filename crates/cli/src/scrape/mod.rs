@@ -1,10 +1,11 @@
-//! The metrics of a replica that runs, asked for as Prometheus does: no key is needed.
+//! Fetches and parses the metrics of a running replica, as Prometheus does. No key is needed.
+//!
+//! The page is untrusted. `client` streams it through `text_format`, and `replica_metrics` keeps only the values
+//! that `status` and `rotate` use, so time is linear in the size of the page and memory is bounded.
 
 mod client;
+mod replica_metrics;
 mod text_format;
 
-pub(crate) use client::{ScrapeError, scrape};
-pub(crate) use text_format::{Sample, Samples};
-
-/// Where `serve --metrics` is in the documentation, and where it is looked for unless told otherwise.
-pub(crate) const DEFAULT_ADDRESS: &str = "127.0.0.1:9400";
+pub(crate) use client::scrape;
+pub(crate) use replica_metrics::{Failure, Link, ReplicaMetrics};

@@ -1,88 +1,108 @@
-//! The text format 0.0.4 of Prometheus, as whoever writes it may write it: names in any order, white space, escapes,
-//! times.
+//! A streaming parser for the Prometheus text format 0.0.4.
+//!
+//! It accepts the whole format, not only what `serve` writes, because a server that embeds the library may use
+//! another encoder: labels in any order, extra white space, escapes, timestamps and exemplars.
 
 use std::borrow::Cow;
 use std::str::FromStr;
 
 use thiserror::Error;
 
-/// What a page says.
-#[derive(Debug, Default)]
-pub(crate) struct Samples(Vec<Sample>);
+/// The longest line that holds a sample. Comments are skipped without buffering, and have no limit.
+const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// One line of it.
+/// One sample. It borrows from its line.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Sample {
-    name: String,
-    labels: Vec<(String, String)>,
-    pub(crate) value: f64,
+pub(super) struct Sample<'a> {
+    pub(super) name: &'a str,
+    labels: Vec<(&'a str, Cow<'a, str>)>,
+    pub(super) value: f64,
 }
 
-/// The first line that is not of the format, counted from 1.
+/// A line that cannot be parsed, with its number counted from 1.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
-#[error("line {0} is not in the text format of Prometheus")]
-pub(crate) struct InvalidLine(usize);
-
-impl Samples {
-    /// All samples of this name.
-    pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Sample> {
-        self.0.iter().filter(move |sample| sample.name == name)
-    }
-
-    /// The value of the first sample of this name that has these labels, and maybe others.
-    pub(crate) fn value(&self, name: &str, labels: &[(&str, &str)]) -> Option<f64> {
-        self.all(name).find(|sample| sample.has(labels)).map(|sample| sample.value)
-    }
+pub(crate) enum FormatError {
+    #[error("line {0} is not in the text format of Prometheus")]
+    Invalid(usize),
+    #[error("line {0} is not UTF-8 text")]
+    NotText(usize),
+    #[error("line {0} is longer than {max} KiB", max = LINE_BYTES_MAX >> 10)]
+    TooLong(usize),
 }
 
-impl Sample {
-    /// The value of a label. One that is missing and one that is empty are the same in this format.
-    pub(crate) fn label(&self, name: &str) -> Option<&str> {
-        let label = self.labels.iter().find(|(known, _)| known == name);
-        label.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+impl Sample<'_> {
+    /// Returns the value of a label. The format treats an empty label as a missing one.
+    pub(super) fn label(&self, name: &str) -> Option<&str> {
+        let label = self.labels.iter().find(|(known, _)| *known == name);
+        label.map(|(_, value)| value.as_ref()).filter(|value| !value.is_empty())
     }
 
-    pub(crate) fn has(&self, labels: &[(&str, &str)]) -> bool {
-        labels.iter().all(|&(name, value)| self.label(name) == Some(value))
-    }
-
-    /// What a label says, as a number or something else that it has to be.
-    pub(crate) fn parsed<T: FromStr>(&self, name: &str) -> Option<T> {
+    /// Parses the value of a label.
+    pub(super) fn parsed<T: FromStr>(&self, name: &str) -> Option<T> {
         self.label(name)?.parse().ok()
     }
 }
 
-impl FromStr for Samples {
-    type Err = InvalidLine;
+/// Splits a page into samples as its chunks arrive. It buffers at most one line.
+#[derive(Default)]
+pub(super) struct Parser {
+    /// The part of the current line that has arrived, without leading blanks. Of a comment, only the `#`.
+    line: Vec<u8>,
+    completed_lines: usize,
+}
 
-    fn from_str(text: &str) -> Result<Self, InvalidLine> {
-        let mut samples = Vec::new();
-        for (index, line) in text.split('\n').enumerate() {
-            let line = trim(line);
-            if !line.is_empty() && !line.starts_with('#') {
-                samples.push(sample(line).ok_or(InvalidLine(index + 1))?);
+impl Parser {
+    /// Parses the next `chunk` of the page, and calls `visit` for each sample that it completes. The last line
+    /// may lack its newline, so feed one more at the end of the page.
+    pub(super) fn feed<E: From<FormatError>>(
+        &mut self,
+        mut chunk: &[u8],
+        mut visit: impl FnMut(&Sample<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        while let Some(end) = memchr::memchr(b'\n', chunk) {
+            self.append(&chunk[..end])?;
+            chunk = &chunk[end + 1..];
+            self.completed_lines += 1;
+            if !matches!(self.line[..], [] | [b'#']) {
+                let number = self.completed_lines;
+                let line = std::str::from_utf8(&self.line).map_err(|_| FormatError::NotText(number))?;
+                visit(&sample(trim(line)).ok_or(FormatError::Invalid(number))?)?;
             }
+            self.line.clear();
         }
-        Ok(Self(samples))
+        Ok(self.append(chunk)?)
+    }
+
+    fn append(&mut self, part: &[u8]) -> Result<(), FormatError> {
+        let part = if self.line.is_empty() { part.trim_ascii_start() } else { part };
+        if self.line.first().or(part.first()) == Some(&b'#') {
+            self.line.resize(1, b'#');
+        } else if self.line.len() + part.len() > LINE_BYTES_MAX {
+            return Err(FormatError::TooLong(self.completed_lines + 1));
+        } else {
+            self.line.extend_from_slice(part);
+        }
+        Ok(())
     }
 }
 
-fn sample(line: &str) -> Option<Sample> {
+/// Parses `name{label="value",…} value [timestamp]`.
+fn sample(line: &str) -> Option<Sample<'_>> {
     let (name, mut rest) = name(line, ':')?;
     let mut labels = Vec::new();
     if let Some(inside) = rest.strip_prefix('{') {
         rest = trim(inside);
         loop {
-            if let Some(behind) = rest.strip_prefix('}') {
-                rest = trim(behind);
+            if let Some(after) = rest.strip_prefix('}') {
+                rest = trim(after);
                 break;
             }
-            let (label, behind) = self::name(rest, '_')?;
-            let (value, behind) = quoted(trim(behind.strip_prefix('=')?).strip_prefix('"')?)?;
-            labels.push((label.to_owned(), value.into_owned()));
-            rest = trim(behind);
+            let (label, after) = self::name(rest, '_')?;
+            let (value, after) = quoted(trim(after.strip_prefix('=')?).strip_prefix('"')?)?;
+            labels.push((label, value));
+            rest = trim(after);
             match rest.strip_prefix(',') {
-                Some(behind) => rest = trim(behind),
+                Some(after) => rest = trim(after),
                 None if rest.starts_with('}') => {}
                 None => return None,
             }
@@ -90,22 +110,22 @@ fn sample(line: &str) -> Option<Sample> {
     }
     let mut words = rest.split([' ', '\t']).filter(|word| !word.is_empty());
     let value = words.next()?.parse().ok()?;
-    // A time may follow, and where OpenMetrics is written an example, which begins with a hash.
+    // A timestamp may follow, and in OpenMetrics an exemplar, which starts with `#`.
     let next = words.next();
-    let behind = if next.is_some_and(|word| word.parse::<f64>().is_ok()) { words.next() } else { next };
-    behind.is_none_or(|word| word.starts_with('#')).then(|| Sample { name: name.to_owned(), labels, value })
+    let after = if next.is_some_and(|word| word.parse::<f64>().is_ok()) { words.next() } else { next };
+    after.is_none_or(|word| word.starts_with('#')).then(|| Sample { name, labels, value })
 }
 
-/// A name, in which one more character may be than letters, digits and underscores, and what follows.
-fn name(text: &str, further: char) -> Option<(&str, &str)> {
-    let is_in_name = |found: char| found.is_ascii_alphanumeric() || found == '_' || found == further;
+/// Splits a name off `text`. A name consists of letters, digits, underscores and the character `extra`.
+fn name(text: &str, extra: char) -> Option<(&str, &str)> {
+    let is_in_name = |found: char| found.is_ascii_alphanumeric() || found == '_' || found == extra;
     let end = text.find(|found| !is_in_name(found)).unwrap_or(text.len());
     let (name, rest) = text.split_at(end);
-    let begins = name.starts_with(|first: char| !first.is_ascii_digit());
-    begins.then(|| (name, trim(rest)))
+    let is_valid = name.starts_with(|first: char| !first.is_ascii_digit());
+    is_valid.then(|| (name, trim(rest)))
 }
 
-/// What is before the closing quote, without its escapes, and what is behind it.
+/// Splits `text` at the closing quote. Returns the unescaped value and the rest.
 fn quoted(text: &str) -> Option<(Cow<'_, str>, &str)> {
     let end = text.find(['"', '\\'])?;
     if text[end..].starts_with('"') {
@@ -125,7 +145,7 @@ fn quoted(text: &str) -> Option<(Cow<'_, str>, &str)> {
     }
 }
 
-/// White space of this format is blanks and tabs; a line may end as on Windows.
+/// Trims spaces and tabs, and the carriage return of a CRLF line ending.
 fn trim(text: &str) -> &str {
     text.trim_matches([' ', '\t', '\r'])
 }
@@ -134,14 +154,29 @@ fn trim(text: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn samples(text: &str) -> Samples {
-        text.parse().unwrap()
+    /// A sample that owns its name, its non-empty labels and its value.
+    type Owned = (String, Vec<(String, String)>, f64);
+
+    fn parse(text: &str, chunk_len: usize) -> Result<Vec<Owned>, FormatError> {
+        let (mut parser, mut samples) = (Parser::default(), Vec::new());
+        for chunk in text.as_bytes().chunks(chunk_len).chain([&b"\n"[..]]) {
+            parser.feed(chunk, |sample| {
+                let label = |&(name, _): &(&str, _)| Some((name.to_owned(), sample.label(name)?.to_owned()));
+                samples.push((
+                    sample.name.to_owned(),
+                    sample.labels.iter().filter_map(label).collect(),
+                    sample.value,
+                ));
+                Ok::<_, FormatError>(())
+            })?;
+        }
+        Ok(samples)
     }
 
-    /// The example of the format's own description, and what else it allows.
+    /// The example from the format's specification, plus the other forms that it allows.
     #[test]
-    fn all_that_is_well_formed_is_understood() {
-        let page = samples(concat!(
+    fn well_formed_page_is_parsed_in_chunks_of_any_size() {
+        let page = concat!(
             "# HELP http_requests_total The total number of HTTP requests.\n",
             "# TYPE http_requests_total counter\n",
             "http_requests_total{method=\"post\",code=\"200\"} 1027 1395066363000\n",
@@ -153,25 +188,36 @@ mod tests {
             "\t spaced \t { a = \"1, }{ = #\" , b=\"é\" , } \t NaN \r\n",
             "job:rate5m{} -1e3 # {trace=\"x\"} 1\n",
             "empty{none=\"\"} 0"
-        ));
-        assert_eq!(page.0.len(), 8);
-        let requests = "http_requests_total";
-        assert_eq!(page.value(requests, &[("code", "400"), ("method", "post")]), Some(3.0));
-        assert_eq!(page.value(requests, &[("code", "404")]), None);
-        let escaped = page.all("msdos_file_access_time_seconds").next().unwrap();
-        assert_eq!(escaped.label("path"), Some("C:\\DIR\\FILE.TXT"));
-        assert_eq!(escaped.label("error"), Some("Cannot find file:\n\"FILE.TXT\""));
-        assert_eq!(page.value("msdos_file_access_time_seconds", &[]), Some(1.458_255_915e9));
-        assert_eq!(page.value("metric_without_timestamp_and_labels", &[]), Some(12.47));
-        assert_eq!(page.value("something_weird", &[]), Some(f64::INFINITY));
-        let spaced = page.all("spaced").next().unwrap();
-        assert!(spaced.value.is_nan() && spaced.has(&[("a", "1, }{ = #"), ("b", "é")]), "{spaced:?}");
-        assert_eq!(page.value("job:rate5m", &[]), Some(-1000.0));
-        assert_eq!(page.all("empty").next().unwrap().label("none"), None, "the same as one that is missing");
+        );
+        let expected: [(&str, &[(&str, &str)], f64); 8] = [
+            ("http_requests_total", &[("method", "post"), ("code", "200")], 1027.0),
+            ("http_requests_total", &[("method", "post"), ("code", "400")], 3.0),
+            (
+                "msdos_file_access_time_seconds",
+                &[("path", "C:\\DIR\\FILE.TXT"), ("error", "Cannot find file:\n\"FILE.TXT\"")],
+                1.458_255_915e9,
+            ),
+            ("metric_without_timestamp_and_labels", &[], 12.47),
+            ("something_weird", &[("problem", "division by zero")], f64::INFINITY),
+            ("spaced", &[("a", "1, }{ = #"), ("b", "é")], f64::NAN),
+            ("job:rate5m", &[], -1000.0),
+            ("empty", &[], 0.0),
+        ];
+        for chunk_len in [1, 2, 7, page.len()] {
+            // Compare the `Debug` text, because NaN is not equal to itself.
+            assert_eq!(format!("{:?}", parse(page, chunk_len).unwrap()), format!("{expected:?}"));
+        }
     }
 
     #[test]
-    fn what_is_not_says_in_which_line() {
+    fn long_sample_is_refused_and_long_comment_is_skipped() {
+        let long = "x".repeat(LINE_BYTES_MAX);
+        assert_eq!(parse(&format!("a 1\n{long} 1"), 1000), Err(FormatError::TooLong(2)));
+        assert_eq!(parse(&format!(" # {long}\na 1"), 1000).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn malformed_line_is_reported_by_number() {
         for line in [
             "<html>",
             "name",
@@ -190,8 +236,8 @@ mod tests {
             "é 1",
             "{} 1",
         ] {
-            let found = format!("fine 1\n{line}\nfine 2\n").parse::<Samples>();
-            assert_eq!(found.unwrap_err(), InvalidLine(2), "{line}");
+            let found = parse(&format!("fine 1\n{line}\nfine 2\n"), 5);
+            assert_eq!(found.unwrap_err(), FormatError::Invalid(2), "{line}");
         }
     }
 }

@@ -65,7 +65,7 @@ fn serve(
     signals: Signals,
 ) -> ExitCode {
     let supervisor = Supervisor::from_environment();
-    let metrics = match options.metrics.map(|address| (address, MetricsServer::bind(address))) {
+    let metrics = match options.metrics.as_ref().map(|address| (address, MetricsServer::bind(address))) {
         Some((_, Ok(server))) => Some(server),
         Some((address, Err(error))) => {
             fail(format_args!("can't serve metrics on {address}: {error}"));

@@ -1,6 +1,7 @@
 //! Renders a replica's status as text for a terminal.
 
 use std::fmt::Display;
+use std::io;
 use std::time::Duration;
 
 use comfy_table::presets::NOTHING;
@@ -9,8 +10,8 @@ use replink_transport::exchange::UnreachableReason;
 use replink_transport::frame::Status;
 use replink_transport::mesh::Loss;
 
-use super::report::{Link, Report, Trouble};
-use crate::output::Text;
+use crate::output::{Text, is_colored};
+use crate::scrape::{Failure, Link, ReplicaMetrics};
 
 const HEADER: [&str; 9] =
     ["PEER", "LANE", "LINK", "UP SINCE", "ROUND TRIP", "SEALED", "KEY ID", "QUEUE", "LAST REFUSAL"];
@@ -18,15 +19,24 @@ const HEADER: [&str; 9] =
 /// The terminal width from which the table never breaks a word.
 const WIDE_ENOUGH: u16 = 80;
 
+/// The most rows per table. The layout needs kilobytes per row, so more links are split over several tables.
+const ROWS_MAX: usize = 4096;
+
 /// The width and colour settings of the output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Style {
     /// The terminal width, or `None` for no limit.
-    pub(super) columns: Option<u16>,
-    pub(super) is_colored: bool,
+    columns: Option<u16>,
+    is_colored: bool,
 }
 
 impl Style {
+    /// Returns the style for stdout: the width of the terminal if it is one.
+    pub(super) fn for_stdout() -> Self {
+        let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_col > 0);
+        Self { columns: size.map(|size| size.ws_col), is_colored: is_colored(&io::stdout()) }
+    }
+
     fn table(self) -> Table {
         let mut table = Table::new();
         table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
@@ -54,22 +64,28 @@ impl Style {
 }
 
 /// Renders a summary line, the problems, and the table of links.
-pub(super) fn text(report: &Report, style: Style) -> Text {
+pub(super) fn text(metrics: &ReplicaMetrics, style: Style) -> Text {
+    // Problems come first, so that they are visible in a small window.
+    let notes =
+        problems(metrics).chain(forward_secrecy_warning(&metrics.links)).chain(accepted_keys_note(metrics));
+    let head = style.lines(std::iter::once(summary(metrics)).chain(notes.map(|note| (note, None))));
+    let no_links = metrics.links.is_empty().then_some(&[][..]);
+    let tables =
+        metrics.links.chunks(ROWS_MAX).chain(no_links).map(|links| links_table(metrics, links, style));
+    tables.fold(head, |text, table| text.then(&Text::line("")).then(&table))
+}
+
+fn links_table(metrics: &ReplicaMetrics, links: &[Link], style: Style) -> Text {
     let mut table = style.table();
     table.set_header(HEADER);
-    for link in &report.links {
-        table.add_row(row(link));
+    for link in links {
+        table.add_row(row(link, metrics.last_refusals.get(&link.peer)));
     }
     if let Some(columns) = style.columns.filter(|columns| *columns >= WIDE_ENOUGH) {
         let widths = widths(&table, columns).map(Width::Fixed).map(ColumnConstraint::Absolute);
         table.set_constraints(widths);
     }
-    // Problems come first, so that they are visible in a small window.
-    let problems = problems(&report.links)
-        .chain(forward_secrecy_warning(&report.links))
-        .chain(accepted_keys_note(report));
-    let head = std::iter::once(summary(report)).chain(problems.map(|problem| (problem, None)));
-    style.lines(head).then(&Text::line("")).then(&finish(&mut table))
+    finish(&mut table)
 }
 
 /// Returns the widths of all columns but the last.
@@ -109,40 +125,44 @@ fn forward_secrecy_warning(links: &[Link]) -> Option<String> {
 }
 
 /// Lists the keys that the replica accepts but does not offer. They still grant access.
-fn accepted_keys_note(report: &Report) -> Option<String> {
-    let keys = &report.keys_not_offered;
+fn accepted_keys_note(metrics: &ReplicaMetrics) -> Option<String> {
+    let keys = metrics.keys_not_offered();
     (!keys.is_empty()).then(|| format!("keys accepted, but not offered: {}", keys.join(", ")))
 }
 
 /// Returns one line per peer that has a link down. Several lanes usually fail for the same reason.
-fn problems(links: &[Link]) -> impl Iterator<Item = String> {
-    links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
+fn problems(metrics: &ReplicaMetrics) -> impl Iterator<Item = String> {
+    metrics.links.chunk_by(|one, other| one.peer == other.peer).filter_map(|lanes| {
         let down = lanes.iter().find(|link| !link.is_up)?;
         let is_one_of_several = lanes.iter().any(|link| link.is_up);
         let lane = if is_one_of_several { format!(" on lane {}", down.lane) } else { String::new() };
-        Some(format!("no link to replica {}{lane}: {}", down.peer, problem(down)))
+        Some(format!(
+            "no link to replica {}{lane}: {}",
+            down.peer,
+            problem(down, metrics.last_refusals.get(&down.peer))
+        ))
     })
 }
 
-fn summary(report: &Report) -> (String, Option<Color>) {
+fn summary(metrics: &ReplicaMetrics) -> (String, Option<Color>) {
     let replica =
-        report.replica.map_or_else(|| "replica ?".to_owned(), |replica| format!("replica {replica}"));
-    let version = report.version.as_ref().map(|version| format!(" (replink {version})")).unwrap_or_default();
-    let (up, all) = (report.links_up(), report.links.len());
+        metrics.replica.map_or_else(|| "replica ?".to_owned(), |replica| format!("replica {replica}"));
+    let version = metrics.version.as_ref().map(|version| format!(" (replink {version})")).unwrap_or_default();
+    let (up, all) = (metrics.links.iter().filter(|link| link.is_up).count(), metrics.links.len());
     let mut states = vec![format!("{up} of {all} links up")];
-    match report.ready {
+    match metrics.ready {
         Some(true) => states.push("linked with a majority".to_owned()),
         Some(false) => states.push("NOT linked with a majority of the voters".to_owned()),
         None => {}
     }
-    if report.healthy == Some(false) {
+    if metrics.healthy == Some(false) {
         states.push("a shard is STALLED: see /healthz".to_owned());
     }
-    let is_bad = report.ready == Some(false) || report.healthy == Some(false);
+    let is_bad = metrics.ready == Some(false) || metrics.healthy == Some(false);
     (format!("{replica}{version}: {}", states.join(", ")), is_bad.then_some(Color::Red))
 }
 
-fn row(link: &Link) -> Vec<Cell> {
+fn row(link: &Link, last_refusal: Option<&Failure>) -> Vec<Cell> {
     let shown = |text: Option<String>| cell(text.as_deref().unwrap_or("-"), None);
     let state = if link.is_up { ("up", Color::Green) } else { ("down", Color::Red) };
     let sealed = link.is_sealed.map(|is_sealed| if is_sealed { "yes" } else { "no" }.to_owned());
@@ -156,7 +176,7 @@ fn row(link: &Link) -> Vec<Cell> {
         if is_unsealed { shown(sealed).fg(Color::Yellow) } else { shown(sealed) },
         shown(link.key_id.clone()),
         shown(link.queue_frames.map(|frames| queue(frames, link.queue_bytes))),
-        shown(link.last_refusal.as_ref().map(refusal)),
+        shown(last_refusal.map(refusal)),
     ]
 }
 
@@ -167,21 +187,21 @@ fn queue(frames: u64, bytes: Option<u64>) -> String {
     }
 }
 
-fn refusal(trouble: &Trouble) -> String {
-    let by = trouble.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
-    format!("{}{by}, {}", trouble.reason, ago(trouble.ago))
+fn refusal(failure: &Failure) -> String {
+    let by = failure.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
+    format!("{}{by}, {}", failure.reason, ago(failure.ago))
 }
 
 /// Explains why a link is down, with a hint where one is known.
-fn problem(link: &Link) -> String {
-    let Link { last_refusal, last_down, .. } = link;
+fn problem(link: &Link, last_refusal: Option<&Failure>) -> String {
+    let last_down = &link.last_down;
     let ended = last_down.as_ref().map(|down| {
         let meaning = meaning(&down.reason).map(|meaning| format!(" ({meaning})")).unwrap_or_default();
         format!("the last one went down {}: {}{meaning}", ago(down.ago), down.reason)
     });
     // A failed attempt from before the last link is out of date.
-    let after = |refused: &&Trouble| last_down.as_ref().is_none_or(|down| refused.ago <= down.ago);
-    let refused = last_refusal.as_ref().filter(after).map(|refused| {
+    let after = |refused: &&Failure| last_down.as_ref().is_none_or(|down| refused.ago <= down.ago);
+    let refused = last_refusal.filter(after).map(|refused| {
         let who = match refused.by.as_deref() {
             Some("us") => "this replica rejects it",
             Some(_) => "it rejects this replica",

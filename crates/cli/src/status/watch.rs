@@ -8,11 +8,10 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use replink_transport::config::Address;
 use signal_hook::consts::SIGWINCH;
 
-use super::Answer;
-use super::table::Style;
+use super::answer::Answer;
+use crate::address::MetricsUrl;
 use crate::arguments::StatusOptions;
 use crate::exit::fail;
 use crate::output::{self, Text};
@@ -48,7 +47,7 @@ pub(super) fn run(options: &StatusOptions) -> ExitCode {
 }
 
 /// Starts the signal thread and the scraping thread.
-fn start(address: Address) -> io::Result<Receiver<Message>> {
+fn start(url: MetricsUrl) -> io::Result<Receiver<Message>> {
     let (sender, messages) = sync_channel(1);
     let signal_sender = sender.clone();
     let mut signals = signals::intercept(&[SIGWINCH])?;
@@ -62,7 +61,7 @@ fn start(address: Address) -> io::Result<Receiver<Message>> {
             }
         }
     })?;
-    thread::Builder::new().name("scrape".to_owned()).spawn(move || scrape_forever(&address, &sender))?;
+    thread::Builder::new().name("scrape".to_owned()).spawn(move || scrape_forever(&url, &sender))?;
     Ok(messages)
 }
 
@@ -78,10 +77,10 @@ fn stop(sender: &SyncSender<Message>, signal: c_int) -> ! {
 }
 
 /// Scrapes once per interval, or back to back if a scrape takes longer.
-fn scrape_forever(address: &Address, answers: &SyncSender<Message>) {
+fn scrape_forever(url: &MetricsUrl, answers: &SyncSender<Message>) {
     loop {
         let next = Instant::now() + INTERVAL;
-        if answers.send(Message::Answer(Answer::ask(address))).is_err() {
+        if answers.send(Message::Answer(Answer::fetch(url))).is_err() {
             return;
         }
         thread::sleep(next.saturating_duration_since(Instant::now()));
@@ -94,13 +93,13 @@ fn line_by_line(messages: &Receiver<Message>, is_json: bool) -> io::Result<ExitC
     for message in messages {
         match message {
             Message::Answer(answer) => {
-                let text = answer.text(is_json, Style::of_stdout());
+                let text = answer.text(is_json);
                 output::print(&if is_json {
                     text
                 } else {
                     Text::line(time()).then(&text).then(&Text::line(""))
                 })?;
-                code = answer.exit_code();
+                code = answer.exit_code(None);
             }
             Message::Resized => {}
             Message::Stop => break,
@@ -126,11 +125,11 @@ fn on_screen(messages: &Receiver<Message>) -> io::Result<ExitCode> {
     write(LEAVE)?;
     let Some((answer, time)) = last else { return Ok(ExitCode::SUCCESS) };
     output::print(&text(&answer, &time))?;
-    Ok(answer.exit_code())
+    Ok(answer.exit_code(None))
 }
 
 fn text(answer: &Answer, time: &str) -> Text {
-    Text::line(format_args!("{time}, press ctrl-c to exit")).then(&answer.text(false, Style::of_stdout()))
+    Text::line(format_args!("{time}, press ctrl-c to exit")).then(&answer.text(false))
 }
 
 fn time() -> String {

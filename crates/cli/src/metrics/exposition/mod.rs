@@ -119,10 +119,10 @@ impl Snapshot {
     fn encode_peers(&self, page: &mut Page<'_>) -> fmt::Result {
         let stats = &self.stats;
         // H-13: a version 1 peer has a single link, whatever the number of lanes.
-        let has_one = |peer| {
-            stats.links.iter().any(|link| link.peer.replica == peer && link.peer.version == Version::V1)
-        };
-        let links: Vec<_> = stats.peers.iter().filter(|link| link.lane == 0 || !has_one(link.peer)).collect();
+        let version_1 = stats.links.iter().filter(|link| link.peer.version == Version::V1);
+        let version_1: BTreeSet<_> = version_1.map(|link| link.peer.replica).collect();
+        let links: Vec<_> =
+            stats.peers.iter().filter(|link| link.lane == 0 || !version_1.contains(&link.peer)).collect();
         page.gauge(
             "replink_peer_up",
             "1 if the link to this peer on this lane is up.",

@@ -1,0 +1,106 @@
+//! Parses the values of `--metrics`, in the forms that Prometheus and its exporters accept.
+
+use std::fmt;
+use std::str::FromStr;
+
+use hyper::http::uri::PathAndQuery;
+use replink_transport::config::Address;
+
+/// The address that the documentation uses for `serve --metrics`, and the default of the commands that scrape.
+pub(crate) const DEFAULT_ADDRESS: &str = "127.0.0.1:9400";
+
+const DEFAULT_PORT: u16 = 9400;
+const HTTP_PORT: u16 = 80;
+const DEFAULT_PATH: &str = "/metrics";
+
+/// The location of a replica's metrics page.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct MetricsUrl {
+    /// The host and port. An empty host is stored as `[::]`.
+    pub(crate) address: Address,
+    pub(crate) path: PathAndQuery,
+}
+
+impl FromStr for MetricsUrl {
+    type Err = &'static str;
+
+    /// Parses `[http://][HOST][:PORT][/PATH]`.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (rest, default_port) = match text.trim().split_once("://") {
+            None => (text.trim(), DEFAULT_PORT),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (rest, HTTP_PORT),
+            Some(_) => return Err("only http:// is supported; replicas serve their metrics without TLS"),
+        };
+        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        if authority.contains('@') {
+            return Err("a user name or password is not supported");
+        }
+        let address = match authority.strip_prefix(':').or_else(|| authority.strip_prefix("*:")) {
+            Some(port) => format!("[::]:{port}").parse(),
+            None => authority.parse().or_else(|_| format!("{authority}:{default_port}").parse()),
+        };
+        let address = address.map_err(
+            |_| "must be HOST:PORT or :PORT, such as 127.0.0.1:9400, [::1]:9400, localhost:9400 or :9400",
+        )?;
+        let path = if matches!(path, "" | "/") { DEFAULT_PATH } else { path };
+        Ok(Self { address, path: path.parse().map_err(|_| "the path is not valid in a URL")? })
+    }
+}
+
+impl fmt::Display for MetricsUrl {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.path == DEFAULT_PATH {
+            write!(formatter, "{}", self.address)
+        } else {
+            write!(formatter, "http://{}{}", self.address, self.path)
+        }
+    }
+}
+
+/// Parses the address that `serve --metrics` listens on. It takes the same forms, but the path is fixed.
+pub(crate) fn parse_listen_address(text: &str) -> Result<Address, &'static str> {
+    let url: MetricsUrl = text.parse()?;
+    if url.path == DEFAULT_PATH { Ok(url.address) } else { Err("the path is always /metrics") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exporter_addresses_and_urls_are_accepted() {
+        for (text, expected) in [
+            ("127.0.0.1:9100", "127.0.0.1:9100"),
+            (":9100", "[::]:9100"),
+            ("*:9100", "[::]:9100"),
+            ("[::]:9100", "[::]:9100"),
+            ("0.0.0.0:9100", "0.0.0.0:9100"),
+            ("LocalHost:9100", "localhost:9100"),
+            ("replica-0.orders", "replica-0.orders:9400"),
+            ("[::1]", "[::1]:9400"),
+            ("localhost:9100/metrics", "localhost:9100"),
+            ("HTTP://[::1]:9100/", "[::1]:9100"),
+            ("http://localhost/metrics", "localhost:80"),
+            ("http://localhost:8001/proxy/metrics?x=1", "http://localhost:8001/proxy/metrics?x=1"),
+        ] {
+            assert_eq!(text.parse::<MetricsUrl>().unwrap().to_string(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn ambiguous_and_unsupported_forms_name_the_problem() {
+        for (text, problem) in [
+            ("", "HOST:PORT"),
+            ("9100", "HOST:PORT"),
+            (":", "HOST:PORT"),
+            ("::1:9100", "HOST:PORT"),
+            ("localhost:65536", "HOST:PORT"),
+            ("https://localhost:9100", "TLS"),
+            ("http://user:word@localhost", "password"),
+            ("localhost:9100/a b", "path"),
+        ] {
+            assert!(text.parse::<MetricsUrl>().unwrap_err().contains(problem), "{text}");
+        }
+        assert!(parse_listen_address("localhost:9100/other").is_err());
+    }
+}

@@ -1,0 +1,46 @@
+//! Binds the metrics port.
+
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+
+use replink_transport::config::Address;
+use socket2::{Domain, Socket, Type};
+
+use crate::dns;
+
+/// The length of the accept queue.
+const BACKLOG: i32 = 1024;
+
+/// Listens on `address`.
+///
+/// `[::]` accepts both IPv4 and IPv6, and falls back to `0.0.0.0` on a host without IPv6. For a host name, the
+/// first address that this host has is used. IPv4 comes first, as in the Prometheus exporters, so that
+/// `localhost` is reachable at the default address of `replink status`.
+pub(super) fn bind(address: &Address) -> io::Result<TcpListener> {
+    let mut candidates = dns::resolve(address)?;
+    candidates.sort_by_key(SocketAddr::is_ipv6);
+    if candidates.iter().any(|address| address.is_ipv6() && address.ip().is_unspecified()) {
+        candidates.push((Ipv4Addr::UNSPECIFIED, address.port()).into());
+    }
+    let mut result = Err(ErrorKind::AddrNotAvailable.into());
+    for candidate in candidates {
+        result = bind_one(candidate);
+        // A port that is taken is an error. With another address, scrapers would reach the wrong process.
+        if !result.as_ref().is_err_and(|error| error.kind() != ErrorKind::AddrInUse) {
+            break;
+        }
+    }
+    result
+}
+
+fn bind_one(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    if address.is_ipv6() {
+        // The default depends on the system, and on Linux on `net.ipv6.bindv6only`.
+        socket.set_only_v6(false)?;
+    }
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}

@@ -1,0 +1,298 @@
+//! A cluster.toml under rotation: its stage, the steps that advance it, and their undo.
+
+use std::fmt::Display;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use replink_transport::config::{Config, SecretSource};
+use replink_transport::frame::KeyId;
+use zeroize::Zeroizing;
+
+use super::credentials::Credentials;
+use super::settings::Key;
+use super::{disk, edit};
+use crate::configuration::{self, describe};
+use crate::output::Text;
+
+/// How far a file or a running replica is in the rotation.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Stage {
+    /// It offers a key other than the new one.
+    Old,
+    /// It offers the new key and also accepts others.
+    Both,
+    /// It accepts only the new key.
+    New,
+}
+
+/// A cluster.toml that is to get the new key.
+pub(super) struct ConfigFile {
+    pub(super) path: PathBuf,
+    /// The absolute path of the new key.
+    key_file: PathBuf,
+    /// The path of the new key as it is written into this file.
+    key_name: String,
+    /// The ID of the new key.
+    pub(super) new: KeyId,
+    /// Whether the keys are systemd credentials. Those are fixed at startup, so the replica needs a restart.
+    pub(super) is_credential: bool,
+    credentials: Credentials<'static>,
+    /// The accept lists that were already present and empty. Step 2 leaves them in the file.
+    empty_lists: Vec<Key>,
+    /// The file's current configuration.
+    pub(super) config: Config,
+    /// The key files that this run has removed from the configuration.
+    pub(super) retired: Vec<String>,
+    last_step: Option<Undo>,
+}
+
+/// The data needed to undo a step.
+struct Undo {
+    before: Zeroizing<String>,
+    after: Zeroizing<String>,
+    config_before: Config,
+}
+
+impl ConfigFile {
+    /// Reads the file and checks, without changing anything, that it can be rotated to `new_key`.
+    pub(super) fn read(path: &Path, new_key: &Path) -> Result<Self, Text> {
+        let key_file = std::path::absolute(new_key).map_err(|error| problem(new_key, error))?;
+        let key_directory = key_file.parent().unwrap_or(Path::new("/")).to_owned();
+        let credentials = Credentials { key_directory, others: configuration::sources() };
+        let text = disk::read_text(path).map_err(|error| problem(path, error))?;
+        let config = Config::load_with(path, &credentials).map_err(|errors| describe(&errors))?;
+        if let Some(reason) = unsupported(&config) {
+            return Err(problem(path, reason));
+        }
+        disk::check_single_link(path).map_err(|error| problem(path, error))?;
+        let credential = edit::offered_file(&text).and_then(|old| credentials.name_beside(&old, &key_file));
+        let is_credential = credential.is_some();
+        match &config.auth.secret_source {
+            _ if is_credential => {}
+            Some(SecretSource::File(old)) => disk::check_readers(old, new_key).map_err(Text::line)?,
+            Some(SecretSource::Inline) => disk::check_readers(path, new_key).map_err(Text::line)?,
+            _ => {}
+        }
+        let key_name = credential.or_else(|| key_name(&key_file, path));
+        let key_name = key_name.ok_or_else(|| problem(&key_file, "the path is not valid UTF-8"))?;
+        // Try step 1 in memory. That validates the new key and yields its ID.
+        let next = edit::offer(&text, &key_name).map_err(|error| problem(path, error))?;
+        let next = Config::parse(&next, path, &credentials).map_err(|errors| {
+            let context = format!("with {key_name} as cluster.auth.shared_secret_file:");
+            Text::line(context).then(&describe(&errors))
+        })?;
+        Ok(Self {
+            path: path.to_owned(),
+            key_file,
+            key_name,
+            new: offered(&next).ok_or_else(|| problem(path, "the new key can't be read"))?,
+            is_credential,
+            credentials,
+            empty_lists: edit::empty_lists(&text),
+            config,
+            retired: Vec::new(),
+            last_step: None,
+        })
+    }
+
+    /// Takes into account that a replica opens this file as `path`, which may be a symlink in another
+    /// directory. The replica resolves a relative key path against that directory.
+    pub(super) fn add_reader(&mut self, path: &Path) {
+        if !self.is_credential
+            && !is_beside(&self.key_file, path)
+            && let Some(absolute) = self.key_file.to_str()
+        {
+            absolute.clone_into(&mut self.key_name);
+        }
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        self.stage_of(&self.config)
+    }
+
+    fn stage_of(&self, config: &Config) -> Stage {
+        let keys = config.auth.keys.iter().flat_map(|ring| ring.ids());
+        match (offered(config) == Some(self.new), keys.count()) {
+            (false, _) => Stage::Old,
+            (true, 1) => Stage::New,
+            (true, _) => Stage::Both,
+        }
+    }
+
+    /// Returns the line to add to a systemd unit that loads each key by name instead of a whole directory.
+    pub(super) fn credential_setting(&self) -> String {
+        let name = Path::new(&self.key_name).file_name().unwrap_or_default();
+        format!("LoadCredential={}:{}", name.display(), self.key_file.display())
+    }
+
+    /// Edits the file until it has reached `stage`. Returns whether it was changed.
+    pub(super) fn advance_to(&mut self, stage: Stage) -> Result<bool, Text> {
+        let is_behind = self.stage() < stage;
+        while self.stage() < stage {
+            self.step()?;
+        }
+        Ok(is_behind)
+    }
+
+    /// Restores the text from before the last step. Returns `false` if this run has not changed the file.
+    pub(super) fn undo(&mut self) -> Result<bool, Text> {
+        let Some(undo) = self.last_step.take() else { return Ok(false) };
+        disk::replace(&self.path, &undo.after, &undo.before)
+            .map_err(|error| problem(&self.path, format_args!("can't be restored: {error}")))?;
+        self.config = undo.config_before;
+        Ok(true)
+    }
+
+    fn step(&mut self) -> Result<(), Text> {
+        let path = &self.path;
+        let before = disk::read_text(path).map_err(|error| problem(path, error))?;
+        let after = match self.stage() {
+            Stage::Old => edit::offer(&before, &self.key_name),
+            Stage::Both | Stage::New => edit::accept_no_other(&before, &self.empty_lists),
+        };
+        let after = after.map_err(|error| problem(path, error))?;
+        let config = Config::parse(&after, path, &self.credentials).map_err(|errors| describe(&errors))?;
+        // The file or the key can have changed while this command waited for other machines.
+        if self.stage_of(&config) <= self.stage() {
+            return Err(problem(
+                path,
+                "left unchanged, because the edited file would not offer the new key; the file or the key changed \
+                 while this command ran. Is another rotation in progress?",
+            ));
+        }
+        disk::sync_key(&self.key_file)
+            .map_err(|error| problem(&self.key_file, format_args!("can't be synced to disk: {error}")))?;
+        disk::replace(path, &before, &after)
+            .map_err(|error| problem(path, format_args!("can't be changed: {error}")))?;
+        let still_accepted = edit::accepted_files(&after);
+        let mut retired = edit::accepted_files(&before);
+        retired.retain(|file| !still_accepted.contains(file) && self.holds_another_key(&after, file));
+        self.retired.extend(retired);
+        let config_before = std::mem::replace(&mut self.config, config);
+        self.last_step = Some(Undo { before, after, config_before });
+        Ok(())
+    }
+
+    /// Returns whether `file`, a path relative to the configuration `text`, holds a key other than the new one.
+    ///
+    /// Comparing paths is not enough, because one file can have several. An unreadable file yields `false`, so
+    /// the operator is never told to delete a key that might be in use.
+    fn holds_another_key(&self, text: &str, file: &str) -> bool {
+        let text = edit::offer(text, file).ok();
+        let config = text.and_then(|text| Config::parse(&text, &self.path, &self.credentials).ok());
+        config.and_then(|config| offered(&config)).is_some_and(|key| key != self.new)
+    }
+}
+
+fn problem(path: &Path, message: impl Display) -> Text {
+    Text::line(format_args!("{}: {message}", path.display()))
+}
+
+/// Returns the reason why this command cannot rotate the secret of `config`, if there is one.
+fn unsupported(config: &Config) -> Option<&'static str> {
+    match (&config.auth.secret_source, &config.auth.pairwise) {
+        (_, Some(_)) => {
+            Some("uses pair secrets; rotate them one pair at a time, with secrets from replink keygen")
+        }
+        (None, _) => Some("has no secret to rotate: cluster.auth.enabled is false"),
+        (Some(SecretSource::Environment), _) => Some(
+            "takes its secret from the environment, which this command can't change; first put the same secret in a \
+             file, set cluster.auth.shared_secret_file, unset the variable, and restart the replicas one at a time",
+        ),
+        _ => None,
+    }
+}
+
+fn offered(config: &Config) -> Option<KeyId> {
+    config.auth.keys.as_ref().map(|ring| ring.offered().id())
+}
+
+/// Returns the path to write into `config` for the absolute path `key`, or `None` if it is not UTF-8.
+///
+/// A key beside the configuration is named without a directory, so that both can be copied to another machine.
+/// If `config` is a symlink, the key must be beside both the link and its target, since a replica may open either.
+fn key_name(key: &Path, config: &Path) -> Option<String> {
+    let is_local = is_beside(key, config) && fs::canonicalize(config).is_ok_and(|real| is_beside(key, &real));
+    let name = key.file_name().filter(|_| is_local).map_or(key, Path::new);
+    name.to_str().map(str::to_owned)
+}
+
+/// Returns whether two paths are entries of the same directory.
+fn is_beside(one: &Path, other: &Path) -> bool {
+    let directory = |path: &Path| fs::canonicalize(std::path::absolute(path).ok()?.parent()?).ok();
+    directory(one).is_some_and(|found| Some(found) == directory(other))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
+
+    use replink_tests::fixtures::{OTHER_SECRET, SECRET};
+    use tempfile::TempDir;
+
+    use super::*;
+
+    const BETWEEN: &str = "shared_secret_file = \"new.key\"\naccept_secret_files = [\"old.key\"]\n";
+
+    /// Creates a directory with two keys and a configuration that has these `[cluster.auth]` lines.
+    fn directory(auth: &str) -> TempDir {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, secret) in [("old.key", SECRET), ("new.key", OTHER_SECRET)] {
+            fs::write(directory.path().join(name), secret).unwrap();
+            fs::set_permissions(directory.path().join(name), Permissions::from_mode(0o600)).unwrap();
+        }
+        write(&directory, auth);
+        directory
+    }
+
+    fn write(directory: &TempDir, auth: &str) {
+        let node = "[[cluster.nodes]]\nid = 0\naddress = \"127.0.0.1:7400\"\n";
+        let text = format!("[cluster]\nname = \"orders\"\n[cluster.auth]\n{auth}{node}");
+        fs::write(directory.path().join("cluster.toml"), text).unwrap();
+    }
+
+    fn read(directory: &TempDir, new_key: &Path) -> ConfigFile {
+        ConfigFile::read(&directory.path().join("cluster.toml"), new_key).unwrap()
+    }
+
+    /// While one command waits for other machines, another can rotate the file back to the old key.
+    #[test]
+    fn file_that_was_rotated_back_meanwhile_is_left_alone() {
+        let directory = directory(BETWEEN);
+        let mut file = read(&directory, &directory.path().join("new.key"));
+        assert_eq!(file.stage(), Stage::Both);
+        write(&directory, "shared_secret_file = \"old.key\"\naccept_secret_files = [\"new.key\"]\n");
+        let before = fs::read(&file.path).unwrap();
+        let problem = file.advance_to(Stage::New).unwrap_err().to_string();
+        assert!(problem.contains("would not offer the new key"), "{problem}");
+        assert_eq!(fs::read(&file.path).unwrap(), before);
+    }
+
+    /// A power failure cannot be simulated, so this checks that a failed sync leaves the file unchanged.
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn key_that_cannot_be_synced_changes_nothing() {
+        let directory = directory("shared_secret_file = \"old.key\"\n");
+        // This file is readable as a key, but does not support `fsync`.
+        let mut file = read(&directory, Path::new("/proc/self/auxv"));
+        let before = fs::read(&file.path).unwrap();
+        let problem = file.advance_to(Stage::Both).unwrap_err().to_string();
+        assert!(problem.contains("/proc/self/auxv: can't be synced to disk"), "{problem}");
+        assert_eq!(fs::read(&file.path).unwrap(), before);
+
+        let mut file = read(&directory, &directory.path().join("new.key"));
+        fs::remove_file(directory.path().join("new.key")).unwrap();
+        assert!(file.advance_to(Stage::Both).is_err());
+        assert_eq!(fs::read(&file.path).unwrap(), before);
+    }
+
+    #[test]
+    fn file_with_other_hard_links_is_refused() {
+        let directory = directory("shared_secret_file = \"old.key\"\n");
+        let path = directory.path().join("cluster.toml");
+        fs::hard_link(&path, directory.path().join("other.toml")).unwrap();
+        let problem = ConfigFile::read(&path, &directory.path().join("new.key")).err().unwrap();
+        assert!(problem.as_str().contains("2 hard links"), "{problem}");
+    }
+}

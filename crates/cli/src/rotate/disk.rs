@@ -1,0 +1,126 @@
+//! The file operations of a rotation: bounded reads, and replacement that is atomic, durable and keeps access
+//! rights.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::Path;
+
+use replink_transport::config::{CONFIG_FILE_BYTES_MAX, open_file};
+use zeroize::Zeroizing;
+
+/// Reads a configuration file, which must be a regular file within the size limit.
+pub(super) fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
+    // Reserve enough up front: a reallocation would leave a copy of an inline secret behind.
+    let mut text = Zeroizing::new(String::with_capacity(CONFIG_FILE_BYTES_MAX + 2));
+    open_file(path)?.take(CONFIG_FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
+    if text.len() > CONFIG_FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("has more than {CONFIG_FILE_BYTES_MAX} bytes")));
+    }
+    Ok(Zeroizing::new(text.as_str().to_owned()))
+}
+
+/// Syncs the new key and its directory entry. The program that wrote the key probably did not, and after a
+/// power failure the configuration would name an empty file.
+pub(super) fn sync_key(path: &Path) -> io::Result<()> {
+    open_file(path)?.sync_all()?;
+    // A symlink and its target can be in different directories.
+    for entry in [path, &fs::canonicalize(path)?] {
+        File::open(entry.parent().ok_or(io::ErrorKind::NotFound)?)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Fails if `path` has other hard links. [`replace`] would leave those with the old text.
+pub(super) fn check_single_link(path: &Path) -> io::Result<()> {
+    match fs::metadata(path)?.nlink() {
+        0 | 1 => Ok(()),
+        count => Err(io::Error::other(format!(
+            "has {count} hard links, and only this one would get the new key; use symbolic links or copies"
+        ))),
+    }
+}
+
+/// Atomically replaces the text `before` of the file at `path` with `after`, and syncs it.
+///
+/// The owner, group and mode are kept. So are ACLs and extended attributes, on Linux and macOS. If one of
+/// them cannot be kept, the file is left unchanged.
+pub(super) fn replace(path: &Path, before: &str, after: &str) -> io::Result<()> {
+    // Replace the target of a symlink, not the link.
+    let path = fs::canonicalize(path)?;
+    let directory = path.parent().ok_or(io::ErrorKind::NotFound)?;
+    let (metadata, private) = (fs::metadata(&path)?, Permissions::from_mode(0o600));
+    let next = tempfile::Builder::new().prefix(".cluster-").permissions(private).tempfile_in(directory)?;
+    let mut file = next.as_file();
+    let own = file.metadata()?;
+    if (own.uid(), own.gid()) != (metadata.uid(), metadata.gid()) {
+        fchown(file, Some(metadata.uid()), Some(metadata.gid()))?;
+    }
+    // On macOS, ACLs are not extended attributes. `fs::copy` is the only safe function that copies them.
+    #[cfg(target_os = "macos")]
+    fs::copy(&path, next.path()).and_then(|_| file.set_len(0))?;
+    file.write_all(after.as_bytes())?;
+    #[cfg(target_os = "linux")]
+    super::xattrs::copy(&open_file(&path)?, file)?;
+    file.set_permissions(metadata.permissions())?;
+    file.sync_all()?;
+    if *read_text(&path)? != before {
+        return Err(io::Error::other("another process has just changed it"));
+    }
+    next.persist(&path)?;
+    File::open(directory)?.sync_all()
+}
+
+/// Checks that every user who can read `old` can also read `new`. Otherwise a replica that runs as a different
+/// user than this command could neither reload nor restart.
+pub(super) fn check_readers(old: &Path, new: &Path) -> Result<(), String> {
+    let metadata = |path: &Path| fs::metadata(path).map_err(|error| format!("{}: {error}", path.display()));
+    let (before, after) = (metadata(old)?, metadata(new)?);
+    let group_reads = |file: &fs::Metadata| file.mode() & 0o040 != 0;
+    let loses_owner = before.uid() != 0 && before.uid() != after.uid();
+    let loses_group = group_reads(&before) && !(group_reads(&after) && before.gid() == after.gid());
+    let (had_acl, loses_acl) = (has_acl(old), has_acl(old) && !has_acl(new));
+    if !(loses_owner || loses_group || loses_acl) {
+        return Ok(());
+    }
+    let (old, new) = (old.display(), new.display());
+    // With an ACL, the group bits of the mode are its mask. `chmod --reference` would grant them to the group.
+    let copy_mode = if had_acl {
+        format!("getfacl {old} | setfacl --set-file=- {new}")
+    } else {
+        format!("chmod --reference={old} {new}")
+    };
+    Err(format!(
+        "{new} is not readable by every user who can read {old}; give it the same owner and permissions: \
+         chown --reference={old} {new} && {copy_mode}"
+    ))
+}
+
+#[cfg(target_os = "linux")]
+use super::xattrs::has_acl;
+
+#[cfg(not(target_os = "linux"))]
+fn has_acl(_path: &Path) -> bool {
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oversized_and_special_files_are_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(1 << 32).unwrap();
+        assert!(read_text(file.path()).unwrap_err().to_string().contains("more than"));
+        assert!(read_text(Path::new("/dev/zero")).is_err());
+    }
+
+    #[test]
+    fn concurrent_change_is_not_overwritten() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "theirs").unwrap();
+        assert!(replace(file.path(), "before", "after").is_err());
+        assert_eq!(fs::read_to_string(&file).unwrap(), "theirs");
+    }
+}

@@ -1,0 +1,50 @@
+//! Finds the local process of a replica, so that a rotation can send it SIGHUP.
+
+use std::io;
+
+/// A process on this machine. The pidfd keeps referring to it even if its process ID is reused.
+pub(super) struct Process {
+    #[cfg(target_os = "linux")]
+    pidfd: std::os::fd::OwnedFd,
+}
+
+#[cfg(target_os = "linux")]
+impl Process {
+    /// Returns process `pid` if it is a `replink serve` that started at `start_time`.
+    ///
+    /// Both values come from a metrics page. On another machine or in a container, the same ID is an unrelated
+    /// process. SIGHUP kills most programs, so a forged page must not be able to choose who receives it.
+    pub(super) fn find(pid: i32, start_time: f64) -> Option<Self> {
+        use rustix::process::{Pid, PidfdFlags, pidfd_open};
+
+        /// Start times are relative to the boot time, which the kernel reports only to the second.
+        const TOLERANCE_SECONDS: f64 = 1.5;
+
+        // `Pid::from_raw` requires a positive value.
+        let pidfd = pidfd_open(Pid::from_raw(pid.max(0))?, PidfdFlags::empty()).ok()?;
+        let process = procfs::process::Process::new(pid).ok()?;
+        if process.cmdline().ok()?.get(1).is_none_or(|command| command != "serve") {
+            return None;
+        }
+        let actual = crate::metrics::started_seconds(&process)?;
+        ((actual - start_time).abs() < TOLERANCE_SECONDS).then_some(Self { pidfd })
+    }
+
+    pub(super) fn send_sighup(&self) -> io::Result<()> {
+        use rustix::process::{Signal, pidfd_send_signal};
+        Ok(pidfd_send_signal(&self.pidfd, Signal::HUP)?)
+    }
+}
+
+/// Without /proc a process cannot be verified, so the operator reloads the replica by hand.
+#[cfg(not(target_os = "linux"))]
+impl Process {
+    pub(super) fn find(_pid: i32, _start_time: f64) -> Option<Self> {
+        None
+    }
+
+    #[expect(clippy::unused_self, reason = "the signature is the same as on Linux")]
+    pub(super) fn send_sighup(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}

@@ -1,0 +1,220 @@
+//! The state of a replica, collected from the samples of its metrics page.
+//!
+//! A value outside its plausible range is treated as missing. It is never taken to mean "up" or "healthy".
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use thiserror::Error;
+
+use super::text_format::Sample;
+use crate::output::is_control;
+
+/// The most links on a page. A real replica reaches the size limit of the page first.
+const LINKS_MAX: usize = 100_000;
+
+/// The most keys on a page. A replica with 255 peers and the most pair secrets has 2,040.
+const KEYS_MAX: usize = 4096;
+
+/// The most bytes kept of a label that is displayed.
+const LABEL_BYTES_MAX: usize = 64;
+
+/// The longest plausible duration, about a century.
+const SECONDS_MAX: f64 = 3.2e9;
+
+/// The page has more entries of one kind than this program keeps.
+#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[error("the page lists more than {limit} {what}")]
+pub(crate) struct TooMany {
+    what: &'static str,
+    limit: usize,
+}
+
+/// The state of a replica. A field is `None` if the page has no valid value for it.
+#[derive(Default, Debug)]
+pub(crate) struct ReplicaMetrics {
+    pub(crate) replica: Option<u8>,
+    pub(crate) version: Option<String>,
+    pub(crate) healthy: Option<bool>,
+    pub(crate) ready: Option<bool>,
+    /// Every link that the replica should have, ordered by peer and lane.
+    pub(crate) links: Vec<Link>,
+    /// Whether a link is missing from `links` because its peer or lane label is invalid.
+    pub(crate) has_unidentified_link: bool,
+    /// The number of links that are up.
+    pub(crate) link_count: Option<u64>,
+    /// The last failed connection attempt, by peer.
+    pub(crate) last_refusals: BTreeMap<u8, Failure>,
+    pub(crate) keys: Vec<Key>,
+    pub(crate) failed_reloads: Option<u64>,
+    pub(crate) pid: Option<i32>,
+    /// The start of the process, in seconds since the Unix epoch.
+    pub(crate) start_time: Option<f64>,
+    /// The file that the process reloads on SIGHUP.
+    pub(crate) config_path: Option<PathBuf>,
+}
+
+/// A link that the replica should have.
+#[derive(Default, Debug)]
+pub(crate) struct Link {
+    pub(crate) peer: u8,
+    pub(crate) lane: u16,
+    pub(crate) is_up: bool,
+    pub(crate) up_for: Option<Duration>,
+    pub(crate) round_trip: Option<Duration>,
+    pub(crate) is_sealed: Option<bool>,
+    pub(crate) is_forward_secret: Option<bool>,
+    pub(crate) key_id: Option<String>,
+    pub(crate) queue_frames: Option<u64>,
+    pub(crate) queue_bytes: Option<u64>,
+    /// How the previous link to this peer on this lane ended.
+    pub(crate) last_down: Option<Failure>,
+    /// Whether the page has `replink_peer_up` for this link. Samples of other links are discarded at the end.
+    is_listed: bool,
+}
+
+/// A failed connection attempt, or the end of a link.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    /// The side that rejected the handshake, `us` or `peer`.
+    pub(crate) by: Option<String>,
+    pub(crate) reason: String,
+    pub(crate) ago: Duration,
+}
+
+/// A key in the replica's active configuration.
+#[derive(Debug)]
+pub(crate) struct Key {
+    pub(crate) id: String,
+    pub(crate) is_offered: Option<bool>,
+    /// The number of links that were authenticated with this key.
+    pub(crate) links: Option<u64>,
+}
+
+impl ReplicaMetrics {
+    /// Returns the IDs of the keys that the replica accepts but does not offer.
+    pub(crate) fn keys_not_offered(&self) -> Vec<&str> {
+        self.keys.iter().filter(|key| key.is_offered == Some(false)).map(|key| key.id.as_str()).collect()
+    }
+}
+
+/// Builds a [`ReplicaMetrics`] from samples in any order.
+#[derive(Default)]
+pub(super) struct Collector {
+    metrics: ReplicaMetrics,
+    links: BTreeMap<(u8, u16), Link>,
+    has_build_info: bool,
+}
+
+impl Collector {
+    /// Records `sample`, or ignores it if no command uses it.
+    pub(super) fn add(&mut self, sample: &Sample<'_>) -> Result<(), TooMany> {
+        let (metrics, value) = (&mut self.metrics, sample.value);
+        match sample.name {
+            "replink_build_info" if !self.has_build_info => {
+                self.has_build_info = true;
+                (metrics.replica, metrics.version) = (sample.parsed("replica"), label(sample, "version"));
+            }
+            "replink_healthy" => metrics.healthy = boolean(value),
+            "replink_ready" => metrics.ready = boolean(value),
+            "replink_links" => metrics.link_count = count(value),
+            "process_start_time_seconds" => metrics.start_time = Some(value),
+            "replink_reloads_total" if sample.label("result") == Some("failed") => {
+                metrics.failed_reloads = count(value);
+            }
+            "replink_reload_info" => {
+                (metrics.pid, metrics.config_path) = (sample.parsed("pid"), sample.parsed("config"));
+            }
+            "replink_key_links" => {
+                if metrics.keys.len() == KEYS_MAX {
+                    return Err(TooMany { what: "keys", limit: KEYS_MAX });
+                }
+                let id = label(sample, "key_id").unwrap_or_else(|| "?".to_owned());
+                metrics.keys.push(Key { id, is_offered: sample.parsed("offered"), links: count(value) });
+            }
+            "replink_peer_last_refusal_seconds" => {
+                if let Some(peer) = sample.parsed("peer")
+                    && let Some(latest) = latest(metrics.last_refusals.remove(&peer), sample)
+                {
+                    metrics.last_refusals.insert(peer, latest);
+                }
+            }
+            _ => return self.add_to_link(sample),
+        }
+        Ok(())
+    }
+
+    fn add_to_link(&mut self, sample: &Sample<'_>) -> Result<(), TooMany> {
+        let update: fn(&mut Link, &Sample<'_>) = match sample.name {
+            "replink_peer_up" => |link, sample| {
+                (link.is_listed, link.is_up) = (true, boolean(sample.value) == Some(true));
+            },
+            "replink_link_info" => |link, sample| {
+                link.is_sealed = sample.parsed("sealed");
+                link.is_forward_secret = sample.parsed("forward_secret");
+                link.key_id = label(sample, "key_id");
+            },
+            "replink_link_up_seconds" => |link, sample| link.up_for = duration(sample.value),
+            "replink_link_round_trip_seconds" => |link, sample| link.round_trip = duration(sample.value),
+            "replink_link_queue_frames" => |link, sample| link.queue_frames = count(sample.value),
+            "replink_link_queue_bytes" => |link, sample| link.queue_bytes = count(sample.value),
+            "replink_peer_last_down_seconds" => {
+                |link, sample| link.last_down = latest(link.last_down.take(), sample)
+            }
+            _ => return Ok(()),
+        };
+        let (Some(peer), Some(lane)) = (sample.parsed("peer"), sample.parsed("lane")) else {
+            self.metrics.has_unidentified_link |= sample.name == "replink_peer_up";
+            return Ok(());
+        };
+        update(
+            self.links.entry((peer, lane)).or_insert_with(|| Link { peer, lane, ..Link::default() }),
+            sample,
+        );
+        if self.links.len() > LINKS_MAX { Err(TooMany { what: "links", limit: LINKS_MAX }) } else { Ok(()) }
+    }
+
+    /// Returns the result, or `None` if the page is not from a replica.
+    pub(super) fn finish(self) -> Option<ReplicaMetrics> {
+        let links = self.links.into_values().filter(|link| link.is_listed).collect();
+        self.has_build_info.then_some(ReplicaMetrics { links, ..self.metrics })
+    }
+}
+
+/// Returns the more recent of `known` and the failure in `sample`.
+fn latest(known: Option<Failure>, sample: &Sample<'_>) -> Option<Failure> {
+    let failure = label(sample, "reason").zip(duration(sample.value));
+    let failure = failure.map(|(reason, ago)| Failure { by: label(sample, "by"), reason, ago });
+    known.into_iter().chain(failure).min_by_key(|failure| failure.ago)
+}
+
+/// Returns a label for display, truncated to [`LABEL_BYTES_MAX`].
+///
+/// Control characters become U+FFFD here, ahead of the escaping on output, because scripts decode `status --json`
+/// and print its strings.
+fn label(sample: &Sample<'_>, name: &str) -> Option<String> {
+    let mut text = String::new();
+    for character in sample.label(name)?.chars() {
+        let character = if is_control(character) { char::REPLACEMENT_CHARACTER } else { character };
+        if text.len() + character.len_utf8() > LABEL_BYTES_MAX {
+            break;
+        }
+        text.push(character);
+    }
+    Some(text)
+}
+
+#[expect(clippy::float_cmp, reason = "a boolean gauge is exactly 0 or 1")]
+fn boolean(value: f64) -> Option<bool> {
+    (value == 0.0 || value == 1.0).then_some(value == 1.0)
+}
+
+fn duration(seconds: f64) -> Option<Duration> {
+    Duration::try_from_secs_f64(seconds).ok().filter(|_| seconds <= SECONDS_MAX)
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range is checked")]
+fn count(value: f64) -> Option<u64> {
+    (0.0..1e18).contains(&value).then_some(value as u64)
+}

@@ -1,0 +1,49 @@
+//! The result of one scrape, and its exit code and text.
+
+use std::process::ExitCode;
+use std::time::SystemTime;
+
+use serde_json::json;
+
+use super::json::Json;
+use super::table::{self, Style};
+use crate::address::MetricsUrl;
+use crate::arguments::Expected;
+use crate::output::Text;
+use crate::scrape::{ReplicaMetrics, scrape};
+
+/// The exit code when the replica responds but does not meet `--expect`.
+const NOT_AS_EXPECTED: u8 = 2;
+
+/// The exit code when nothing responds, or the response is not from a replica.
+const NOT_REACHABLE: u8 = 3;
+
+/// A replica's metrics, or the reason why there are none.
+pub(super) struct Answer(pub(super) Result<Box<ReplicaMetrics>, String>);
+
+impl Answer {
+    pub(super) fn fetch(url: &MetricsUrl) -> Self {
+        Self(scrape(url).map(Box::new).map_err(|error| format!("no status from {url}: {error}")))
+    }
+
+    pub(super) fn exit_code(&self, expected: Option<Expected>) -> ExitCode {
+        let Ok(metrics) = &self.0 else { return ExitCode::from(NOT_REACHABLE) };
+        let (is_healthy, is_ready) = (metrics.healthy == Some(true), metrics.ready == Some(true));
+        let is_met = match expected {
+            None => true,
+            Some(Expected::Healthy) => is_healthy,
+            Some(Expected::Ready) => is_healthy && is_ready,
+        };
+        if is_met { ExitCode::SUCCESS } else { ExitCode::from(NOT_AS_EXPECTED) }
+    }
+
+    /// Renders the answer for stdout.
+    pub(super) fn text(&self, is_json: bool) -> Text {
+        match &self.0 {
+            Ok(metrics) if is_json => Text::line(Json { metrics, now: SystemTime::now() }),
+            Ok(metrics) => table::text(metrics, Style::for_stdout()),
+            Err(problem) if is_json => Text::line(json!({"answered": false, "problem": problem})),
+            Err(problem) => Style::for_stdout().lines([(problem.clone(), Some(comfy_table::Color::Red))]),
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Renders a replica's status as JSON. The field names are a public interface.
+
+use std::fmt::{self, Display};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use crate::scrape::{Failure, Link, ReplicaMetrics};
+
+/// Displays the status as one JSON object.
+///
+/// The links are serialized one at a time. A `Value` that held all of them would take many times the memory of
+/// its text.
+pub(super) struct Json<'a> {
+    pub(super) metrics: &'a ReplicaMetrics,
+    pub(super) now: SystemTime,
+}
+
+impl Display for Json<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let metrics = self.metrics;
+        write!(
+            formatter,
+            r#"{{"answered":true,"replica":{},"version":{},"healthy":{},"ready":{},"links":["#,
+            json!(metrics.replica),
+            json!(metrics.version),
+            json!(metrics.healthy),
+            json!(metrics.ready),
+        )?;
+        for (index, link) in metrics.links.iter().enumerate() {
+            write!(formatter, "{}{}", if index == 0 { "" } else { "," }, self.link(link))?;
+        }
+        write!(formatter, r#"],"keys_not_offered":{}}}"#, json!(metrics.keys_not_offered()))
+    }
+}
+
+impl Json<'_> {
+    #[expect(clippy::cast_precision_loss, reason = "milliseconds are shown as floating-point numbers")]
+    fn link(&self, link: &Link) -> Value {
+        // `humantime` panics on a time before the epoch.
+        let up_since =
+            link.up_for.and_then(|up_for| self.now.checked_sub(up_for)).filter(|time| *time >= UNIX_EPOCH);
+        json!({
+            "peer": link.peer,
+            "lane": link.lane,
+            "up": link.is_up,
+            "up_since": up_since.map(|since| humantime::format_rfc3339_millis(since).to_string()),
+            "round_trip_ms": link.round_trip.map(|time| time.as_micros() as f64 / 1e3),
+            "sealed": link.is_sealed,
+            "forward_secret": link.is_forward_secret,
+            "key_id": link.key_id,
+            "queue_frames": link.queue_frames,
+            "queue_bytes": link.queue_bytes,
+            "last_refusal": self.metrics.last_refusals.get(&link.peer).map(failure),
+            "last_down": link.last_down.as_ref().map(failure),
+        })
+    }
+}
+
+fn failure(failure: &Failure) -> Value {
+    json!({"by": failure.by, "reason": failure.reason, "seconds_ago": failure.ago.as_secs_f64()})
+}

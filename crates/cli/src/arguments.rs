@@ -296,6 +296,9 @@ pub(crate) struct BenchOptions {
     /// I/O driver of the measured links
     #[arg(long, value_enum, default_value_t = MeasuredDriver::Auto)]
     pub(crate) driver: MeasuredDriver,
+    /// Report only the sealed link, under the names without a `_sealed` suffix [default: report both links]
+    #[arg(long)]
+    pub(crate) sealed: bool,
     /// Shards per end, each a thread with its own link; raw TCP uses as many threads
     #[arg(long, value_name = "K", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) shards: u16,

@@ -23,7 +23,7 @@ pub(super) fn report(
         "file": config.path.as_ref().map(|file| file.display().to_string()),
         "cluster": cluster(config, replica),
         "auth": auth(config),
-        "link": link(config),
+        "link": link_with_deprecated(config),
         "nodes": nodes(config, replica, names),
         "security": security(config, replica),
         "cipher": {"name": CipherSpeed::CIPHER, "measured": cipher.to_string()},
@@ -94,6 +94,15 @@ fn link(config: &Config) -> Value {
     })
 }
 
+/// Adds the deprecated link settings. They have no effect, so they are not part of the configuration's hash.
+#[expect(deprecated, reason = "released JSON fields stay")]
+fn link_with_deprecated(config: &Config) -> Value {
+    let mut link = link(config);
+    link["encryption"] = config.link.encryption.as_str().into();
+    link["renew_after"] = size_text(config.link.renew_after).into();
+    link
+}
+
 fn nodes(config: &Config, replica: Option<ReplicaId>, names: Option<&Names>) -> Value {
     let nodes = config.nodes.iter().map(|node| {
         // H-1
@@ -145,6 +154,7 @@ fn security(config: &Config, replica: Option<ReplicaId>) -> Value {
     json!({
         "authenticated_at_connection": connection,
         "sealed": sealed(config),
+        "encrypted": encrypted(config),
         "forward_secret": forward_secret(config),
         "reachable": reachable,
     })
@@ -227,6 +237,15 @@ fn sealed(config: &Config) -> String {
                 negotiating_links(config, "sealed")
             )
         }
+    }
+}
+
+/// Describes which links are encrypted: exactly those that are sealed.
+fn encrypted(config: &Config) -> String {
+    match config.link.sealed {
+        Policy::Required if config.auth.enabled => "every link".to_owned(),
+        Policy::Optional if config.auth.enabled => negotiating_links(config, "sealed"),
+        _ => "no".to_owned(),
     }
 }
 

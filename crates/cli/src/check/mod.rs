@@ -3,6 +3,7 @@
 mod names;
 mod report;
 
+use std::io;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 use self::names::Names;
 use crate::arguments::CheckOptions;
 use crate::exit::{self, fail, fail_with};
-use crate::output::Text;
+use crate::output::{Text, is_colored};
 use crate::{configuration, hex};
 
 pub(crate) fn run(options: &CheckOptions) -> ExitCode {
@@ -39,9 +40,10 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
             return fail(error);
         }
     }
-    let names = options.resolve.then(|| Names::resolve(&config, replica));
+    let names = options.resolve.then(|| Names::resolve(&config));
     let report = report::report(&config, replica, names.as_ref(), CipherSpeed::measure(Instant::now));
-    let text = if options.json { Text::line(report) } else { report::text(&report) };
+    let text =
+        if options.json { Text::line(report) } else { report::text(&report, is_colored(&io::stdout())) };
     exit::report(&text, ExitCode::SUCCESS)
 }
 

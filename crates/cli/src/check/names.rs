@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use replink_transport::config::{Address, Config};
-use replink_transport::frame::ReplicaId;
 
 use crate::dns;
 
@@ -13,9 +12,8 @@ pub(super) struct Names(Vec<(Address, Result<Vec<SocketAddr>, String>)>);
 
 impl Names {
     /// Resolves all host names in `config` concurrently.
-    pub(super) fn resolve(config: &Config, replica: Option<ReplicaId>) -> Self {
-        let listen = replica.and_then(|replica| config.listen_address(replica));
-        let addresses = config.nodes.iter().map(|node| &node.address).chain(listen);
+    pub(super) fn resolve(config: &Config) -> Self {
+        let addresses = config.nodes.iter().map(|node| &node.address).chain(&config.listen);
         let mut names: Vec<Address> = Vec::new();
         for name in addresses.filter(|address| matches!(address, Address::Name { .. })) {
             if !names.contains(name) {

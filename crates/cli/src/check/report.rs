@@ -3,11 +3,12 @@
 use replink_transport::CipherSpeed;
 use replink_transport::config::{Config, Policy, duration_text, releases_text, size_text};
 use replink_transport::frame::{ReplicaId, Version};
+use replink_transport::node::check_own_address;
 use replink_transport::security::SecurityStatus;
 use serde_json::{Value, json};
 
 use super::names::Names;
-use crate::output::Text;
+use crate::output::{Color, Text};
 
 /// Builds the full report: effective settings, security summary and warnings. Secrets appear only as key IDs.
 ///
@@ -172,16 +173,33 @@ fn warnings(
         status.add_names(config, replica, &|name| names.found(name));
     }
     let mut warnings: Vec<_> = status.warnings().iter().map(ToString::to_string).collect();
-    warnings.extend(names.into_iter().flat_map(Names::warnings));
+    if let Some(names) = names {
+        warnings.extend(listen_warning(config, replica, names));
+        warnings.extend(names.warnings());
+    }
     if config.can_seal() {
         warnings.extend(cipher.warning().map(|slow| slow.to_string()));
     }
     warnings
 }
 
-/// Renders the report as text.
-pub(super) fn text(report: &Value) -> Text {
+/// Returns a warning if the replica would not listen where its peers dial it.
+///
+/// Without a replica ID the file may be meant for any replica, so it warns only if it suits none of them.
+fn listen_warning(config: &Config, replica: Option<ReplicaId>, names: &Names) -> Option<String> {
+    let check = |replica| check_own_address(config, replica, &|name| names.found(name));
+    if let Some(replica) = replica {
+        return check(replica).map(|mismatch| mismatch.to_string());
+    }
+    let all: Vec<_> =
+        config.nodes.iter().map(|node| Some((node.id, check(node.id)?))).collect::<Option<_>>()?;
+    all.first().map(|(id, mismatch)| format!("cluster.listen suits no replica; as replica {id}, {mismatch}"))
+}
+
+/// Renders the report as text. The first line counts the warnings, which come last so that they stay on screen.
+pub(super) fn text(report: &Value, is_colored: bool) -> Text {
     let mut lines = Vec::new();
+    let warnings = report["warnings"].as_array().map(Vec::as_slice).unwrap_or_default();
     let Value::Object(sections) = report else { return Text::line(report) };
     for (name, section) in sections {
         match section {
@@ -191,9 +209,7 @@ pub(super) fn text(report: &Value) -> Text {
                     lines.push(format!("  {key} = {}", scalar(value)));
                 }
             }
-            Value::Array(items) if name == "warnings" => {
-                lines.extend(items.iter().map(|warning| format!("warning: {}", scalar(warning))));
-            }
+            Value::Array(_) if name == "warnings" => {}
             Value::Array(items) => {
                 lines.push(format!("[{name}]"));
                 for item in items {
@@ -206,11 +222,21 @@ pub(super) fn text(report: &Value) -> Text {
                     lines.push(format!("  {}", fields.join(", ")));
                 }
             }
-            Value::Bool(true) => lines.push("valid".to_owned()),
+            Value::Bool(true) => lines.push(match warnings.len() {
+                0 => "valid".to_owned(),
+                1 => "valid, with 1 warning (see the end)".to_owned(),
+                count => format!("valid, with {count} warnings (see the end)"),
+            }),
             other => lines.push(format!("{name} = {}", scalar(other))),
         }
     }
-    Text::lines(lines)
+    if !warnings.is_empty() {
+        lines.push(String::new());
+    }
+    warnings.iter().fold(Text::lines(lines), |text, warning| {
+        let line = Text::line(scalar(warning)).prefixed("warning: ");
+        text.then(&if is_colored { line.highlight("warning:", Color::Yellow) } else { line })
+    })
 }
 
 fn scalar(value: &Value) -> String {

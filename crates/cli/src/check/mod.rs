@@ -52,7 +52,12 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
 /// Replicas with the same file get the same hash. Secrets enter only as key IDs, so the hash reveals no more
 /// about a secret than its key ID does.
 pub(crate) fn configuration_hash(config: &Config) -> String {
-    let mut settings = report::configuration(config, None);
+    // The order of these lists has no meaning. The order of keys does, and is kept.
+    let mut config = config.clone();
+    config.nodes.sort_by_key(|node| node.id);
+    config.auth.allow.sort();
+    config.auth.allow.dedup();
+    let mut settings = report::configuration(&config, None);
     // The path of the secret can differ between machines.
     settings["auth"]["offered_key_from"].take();
     let settings = settings.to_string();
@@ -96,5 +101,20 @@ mod tests {
         let one = "a secret for tests, 32 bytes or more";
         assert_eq!(hash(one), hash(one));
         assert_ne!(hash(one), hash("another secret for tests, as long"));
+    }
+
+    #[test]
+    fn hash_ignores_the_order_of_nodes_and_allow() {
+        let hash = |ids: [u8; 2], allow: &str| {
+            let nodes = ids.map(|id| format!("[[cluster.nodes]]\nid = {id}\naddress = '10.0.0.{id}:7400'\n"));
+            let auth = format!("shared_secret = 'a secret for tests, 32 bytes or more'\nallow = [{allow}]");
+            let text = format!("[cluster]\nname = 'orders'\n[cluster.auth]\n{auth}\n{}", nodes.concat());
+            configuration_hash(
+                &Config::parse(&text, "cluster.toml".as_ref(), configuration::sources()).unwrap(),
+            )
+        };
+        let sorted = hash([1, 2], "'10.0.0.0/8', '::1'");
+        assert_eq!(hash([2, 1], "'::1', '10.0.0.0/8', '::1'"), sorted);
+        assert_ne!(hash([1, 2], "'10.0.0.0/8'"), sorted);
     }
 }

@@ -103,3 +103,15 @@ fn a_driver_is_measured_or_said_to_be_unavailable() {
         assert!(bench.stderr.contains("bench with driver io_uring: "), "{}", bench.stderr);
     }
 }
+
+#[test]
+fn sealed_flag_reports_the_sealed_link_under_the_plain_names() {
+    let bench =
+        finish(replink().args(["bench", "--driver", "blocking", "--sealed", "--json", "--seconds", "0.1"]));
+    assert!(bench.status.success(), "{}", bench.stderr);
+    let found: Value = serde_json::from_str(&bench.stdout).unwrap();
+    assert_eq!(found["sealed"], true);
+    let results = found["results"].as_array().unwrap();
+    assert_eq!(results.iter().map(|result| result["name"].as_str().unwrap()).collect::<Vec<_>>(), NAMES[..7]);
+    assert!(results.iter().all(|result| result["to_unsealed"].is_object()), "{found}");
+}

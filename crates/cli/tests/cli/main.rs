@@ -1,6 +1,8 @@
 //! Tests of the `replink` binary as an operator runs it, on loopback.
 #![allow(clippy::unwrap_used, unreachable_pub, reason = "tests fail by panicking and share support code")]
 
+#[cfg(target_os = "linux")]
+mod addresses;
 mod bench;
 mod c_programs;
 mod check;
@@ -17,6 +19,8 @@ mod policy;
 mod probe;
 #[cfg(target_os = "linux")]
 mod procedures;
+#[cfg(target_os = "linux")]
+mod process_limits;
 mod proxy;
 mod readme;
 #[cfg(target_os = "linux")]
@@ -30,3 +34,5 @@ mod shards;
 mod status;
 #[path = "../support/mod.rs"]
 mod support;
+#[cfg(target_os = "linux")]
+mod untrusted_input;

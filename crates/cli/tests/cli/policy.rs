@@ -113,9 +113,12 @@ fn check_says_which_links_are_sealed_and_forward_secret() {
             let shown = report["security"][key].as_str().unwrap();
             assert!(shown.starts_with(expected), "{shown}");
         }
-        for (section, key) in [("security", "encrypted"), ("link", "encryption"), ("link", "renew_after")] {
-            assert_eq!(report[section][key], Value::Null, "{section}.{key}");
-        }
+        let encrypted = report["security"]["encrypted"].as_str().unwrap();
+        assert!(sealed.starts_with(&format!("{encrypted}:")), "{encrypted}");
+        assert_eq!(
+            (&report["link"]["encryption"], &report["link"]["renew_after"]),
+            (&"off".into(), &"0B".into())
+        );
     }
 }
 

@@ -20,7 +20,7 @@ use replink_transport::config::Config;
 use replink_transport::frame::KeyId;
 
 const OLD: &str = "shared_secret_file = \"cluster.key\" # the key\naccept_secret_files = []";
-const GONE: &str = "Take a replica that is gone for good out of cluster.nodes";
+const GONE: &str = "If a replica is gone for good, remove it from cluster.nodes";
 const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
 
 /// Three processes, and replica 0 in this test, which sends to all of them without a pause.
@@ -236,7 +236,7 @@ fn nothing_is_changed_while_a_replica_can_not_be_reached() {
     assert_code(
         &stopped,
         4,
-        &format!("nothing was changed: the replica at {} can't be asked", operated.metrics[3]),
+        &format!("nothing was changed: can't query the replica at {}", operated.metrics[3]),
     );
     assert_code(&stopped, 4, GONE);
     assert_eq!(texts(&operated), before);
@@ -268,7 +268,11 @@ fn a_replica_that_can_not_take_its_file_in_stops_the_rotation() {
         command.arg("rotate").arg("--config").arg(&config).arg("--new-key").arg(cluster.path("new.key"));
         finish(command.args(["--metrics", &metrics]))
     };
-    assert_code(&rotate(), 4, "replica 0 can't take in");
+    let before = fs::read_to_string(&config).unwrap();
+    let refused = rotate();
+    assert_code(&refused, 4, "replica 0 refused");
+    assert_code(&refused, 4, "was restored");
+    assert_eq!(fs::read_to_string(&config).unwrap(), before);
     fs::write(&config, fs::read_to_string(&config).unwrap().replace("release = 5", "")).unwrap();
     assert_code(&rotate(), 0, "done");
 }
@@ -283,7 +287,7 @@ fn a_key_that_was_written_over_the_one_in_use_is_not_taken_in() {
     cluster.write_secret("cluster.key", OTHER_SECRET);
     let mut command = replink();
     command.arg("rotate").arg("--config").arg(&config).arg("--new-key").arg(cluster.path("cluster.key"));
-    assert_code(&finish(command.args(["--metrics", &metrics])), 4, "was written over that one");
+    assert_code(&finish(command.args(["--metrics", &metrics])), 4, "has probably overwritten the key in use");
     serve.signal("TERM");
     serve.wait();
     assert_eq!(serve.events("reloaded"), [] as [serde_json::Value; 0]);
@@ -366,4 +370,86 @@ fn what_can_not_be_rotated_is_said_and_stays_as_it_is() {
     let config = cluster.write_config_of(0, &inline, "");
     fs::set_permissions(&config, Permissions::from_mode(0o640)).unwrap();
     assert_code(&rotate(&config, "new.key"), 1, "chmod --reference=");
+}
+
+/// Returns a rotation of the one-replica cluster in `config` to `key`.
+fn rotation(config: &Path, key: &Path, metrics: &str) -> Command {
+    let mut command = replink();
+    command.arg("rotate").arg("--config").arg(config).arg("--new-key").arg(key).args(["--metrics", metrics]);
+    command
+}
+
+#[test]
+fn comments_and_line_endings_survive_a_rotation() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_secret("new.key", OTHER_SECRET);
+    let old = format!("shared_secret = '{}'", std::str::from_utf8(SECRET).unwrap());
+    cluster.write_config(&format!("# ticket 17\n{old} # since May"), LINK);
+    let (config, metrics) = (cluster.config(), free_addresses(1)[0].to_string());
+    let text = fs::read_to_string(&config).unwrap().replace('\n', "\r\n");
+    fs::write(&config, &text).unwrap();
+    let _serve = Running::serve(&config, 0, &["--metrics", &metrics]);
+    assert_code(&finish(&mut rotation(&config, &cluster.path("new.key"), &metrics)), 0, "done");
+    assert_eq!(fs::read_to_string(&config).unwrap(), text.replace(&old, "shared_secret_file = \"new.key\""));
+}
+
+/// The replica resolves a relative key path against the path that it was given, which may differ from ours.
+#[test]
+fn key_beside_only_one_path_of_a_symlinked_file_is_found_by_the_replica() {
+    for (served, rotated) in [("cluster.toml", "admin/link.toml"), ("admin/link.toml", "cluster.toml")] {
+        let cluster = Cluster::of(free_addresses(1));
+        cluster
+            .write_config(&format!("shared_secret_file = '{}'", cluster.path("cluster.key").display()), LINK);
+        fs::create_dir(cluster.path("admin")).unwrap();
+        symlink(cluster.config(), cluster.path("admin/link.toml")).unwrap();
+        let key = rotated.replace("link.toml", "new.key").replace("cluster.toml", "new.key");
+        cluster.write_secret(&key, OTHER_SECRET);
+        let metrics = free_addresses(1)[0].to_string();
+        let _serve = Running::serve(&cluster.path(served), 0, &["--metrics", &metrics]);
+        assert_code(&finish(&mut rotation(&cluster.path(rotated), &cluster.path(&key), &metrics)), 0, "done");
+        Config::load(cluster.path(served)).unwrap();
+    }
+}
+
+/// These replicas cannot be signalled. One counts a failed reload after the edit, and the other one disappears.
+#[test]
+fn file_is_restored_when_a_manual_reload_or_restart_fails() {
+    for after_edit in
+        ["replink_build_info{replica=\"0\"} 1\nreplink_reloads_total{result=\"failed\"} 1\n", ""]
+    {
+        let cluster = Cluster::of(free_addresses(1));
+        cluster.write_secret("new.key", OTHER_SECRET);
+        cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
+        let (config, metrics) = (cluster.config(), free_addresses(1)[0]);
+        let before =
+            fs::read_to_string(&config).unwrap().replace("[cluster]\n", "[cluster]\nreplica_id = 0\n");
+        fs::write(&config, &before).unwrap();
+        let watched = config.clone();
+        serve_page(metrics, move || {
+            let is_edited = fs::read_to_string(&watched).unwrap_or_default().contains("new.key");
+            if is_edited { after_edit } else { "replink_build_info{replica=\"0\"} 1\n" }.to_owned()
+        });
+        let mut command = rotation(&config, &cluster.path("new.key"), &metrics.to_string());
+        assert_code(&finish(command.args(["--wait", "0.3"])), 4, "was restored");
+        assert_eq!(fs::read_to_string(&config).unwrap(), before);
+    }
+}
+
+#[test]
+fn replicas_that_share_a_restored_file_return_to_it() {
+    let cluster = Cluster::of(free_addresses(2));
+    cluster.write_secret("new.key", OTHER_SECRET);
+    cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
+    let (config, metrics) = (cluster.config(), [0, 1].map(|_| free_addresses(1)[0].to_string()));
+    // Replica 1 starts with a release that the file then loses, so it refuses every reload.
+    let before = fs::read_to_string(&config).unwrap();
+    fs::write(&config, before.replace("[cluster]\n", "[cluster]\nrelease = 5\n")).unwrap();
+    let _one = Running::serve(&config, 1, &["--metrics", &metrics[1]]);
+    fs::write(&config, &before).unwrap();
+    let mut zero = Running::serve(&config, 0, &["--metrics", &metrics[0]]);
+    let mut command = rotation(&config, &cluster.path("new.key"), &metrics[0]);
+    assert_code(&finish(command.arg(&metrics[1])), 4, "replica 1 refused");
+    assert_eq!(fs::read_to_string(&config).unwrap(), before);
+    // Once for step 1, and once for its undo.
+    (0..2).for_each(|_| drop(zero.event("reloaded")));
 }

@@ -118,7 +118,7 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
     let gone = finish(&mut status(metrics[0]));
     assert_eq!((gone.status.code(), gone.stdout.as_str()), (Some(3), ""));
     assert!(
-        gone.stderr.contains("nobody answers") && gone.stderr.contains("serve --metrics"),
+        gone.stderr.contains("can't connect") && gone.stderr.contains("serve --metrics"),
         "{}",
         gone.stderr
     );
@@ -140,7 +140,7 @@ fn what_is_no_replica_is_told_and_never_waited_for() {
         (page("404 Not Found", ""), "/metrics is 404"),
         (page("200 OK", "<html>"), "line 1 is not in the text format"),
         (page("200 OK", "up 1\n"), "there is no replink_build_info"),
-        (answering(|stream| stream.write_all(b"SSH-2.0\r\n")), "no replica's metrics"),
+        (answering(|stream| stream.write_all(b"SSH-2.0\r\n")), "not a replica's metrics"),
         (endless, "64 MiB"),
         (
             answering(|_| {

@@ -1,0 +1,80 @@
+//! The address forms of `--metrics`, and the check that a replica listens where its peers dial it.
+
+use std::fs;
+use std::net::TcpListener;
+use std::process::{Command, Stdio};
+
+use replink_tests::skipped::skipped;
+
+use crate::support::cluster::Cluster;
+use crate::support::process::{Running, finish, replink};
+
+/// Runs `script` in a new network namespace, with `$0` as the binary and `$1` as a configuration. Listening on
+/// all addresses is then private to the test. Returns `None` where namespaces are not permitted.
+fn in_namespace(script: &str) -> Option<String> {
+    let cluster = Cluster::new("", "");
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--net", "--pid", "--fork", "--kill-child", "sh", "-c"]);
+    command.arg(format!("ip link set lo up || exit 99\n{script}"));
+    command.arg(env!("CARGO_BIN_EXE_replink")).arg(cluster.config());
+    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().ok()?;
+    let ended = Running::new(child).finish();
+    if ended.status.code() == Some(99) || ended.stderr.starts_with("unshare:") {
+        return None;
+    }
+    assert!(ended.status.success(), "{script}\n{}{}", ended.stdout, ended.stderr);
+    Some(ended.stdout)
+}
+
+/// This is how the Kubernetes manifest starts a replica, and how an operator runs `status` in its pod.
+#[test]
+fn wildcard_address_is_reachable_by_default_with_and_without_ipv6() {
+    for setup in [
+        "true",
+        "echo 1 > /proc/sys/net/ipv6/bindv6only",
+        "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6",
+    ] {
+        for address in ["[::]:9400", ":9400"] {
+            let script = format!(
+                "{setup} || exit 99
+                 \"$0\" serve --config \"$1\" --replica-id 0 --metrics '{address}' > /dev/null &
+                 for _ in $(seq 200); do \"$0\" status 2> /dev/null && break; sleep 0.1; done
+                 \"$0\" status --metrics '{address}'"
+            );
+            let Some(stdout) = in_namespace(&script) else { return skipped("no network namespace") };
+            assert_eq!(stdout.matches("0 of 2 links up").count(), 2, "{setup}, {address}: {stdout}");
+        }
+    }
+}
+
+#[test]
+fn host_names_and_urls_are_accepted() {
+    let cluster = Cluster::new("", "");
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &format!("localhost:{port}")]);
+    for form in
+        [":PORT", "0.0.0.0:PORT", "localhost:PORT", "http://localhost:PORT", "http://127.0.0.1:PORT/metrics"]
+    {
+        let status =
+            finish(replink().args(["status", "--metrics", &form.replace("PORT", &port.to_string())]));
+        assert!(status.stdout.starts_with("replica 0"), "{form}: {}", status.stderr);
+    }
+}
+
+#[test]
+fn check_resolve_warns_of_a_listener_of_the_wrong_family() {
+    let cluster = Cluster::of(vec!["[fd99::1]:7400".parse().unwrap(), "[fd99::2]:7400".parse().unwrap()]);
+    for (listen, is_wrong) in [("0.0.0.0:7400", true), ("[::]:7400", false)] {
+        let text = cluster.toml("orders", "shared_secret_file = 'cluster.key'", "");
+        let text = text.replace("source = \"fd99::1\"", &format!("listen = '{listen}'"));
+        fs::write(cluster.config(), text).unwrap();
+        for replica in [&["--replica-id", "1"][..], &[]] {
+            let check = finish(
+                replink().args(["check", "--resolve", "--config"]).arg(cluster.config()).args(replica),
+            );
+            assert!(check.status.success(), "{}", check.stderr);
+            assert_eq!(check.stdout.contains("cluster.listen"), is_wrong, "{}", check.stdout);
+            assert!(!is_wrong || check.stdout.starts_with("valid, with "), "{}", check.stdout);
+        }
+    }
+}

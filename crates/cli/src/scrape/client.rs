@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Body, Bytes, Incoming};
@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::replica_metrics::{Collector, ReplicaMetrics, TooMany};
 use super::text_format::{FormatError, Parser};
@@ -66,14 +66,19 @@ pub(crate) fn scrape(url: &MetricsUrl) -> Result<ReplicaMetrics, ScrapeError> {
     }
     let runtime = Builder::new_current_thread().enable_io().enable_time().build();
     runtime.map_err(ScrapeError::System)?.block_on(async {
-        let fetch = async { read_page(request(url, &addresses).await?).await };
-        timeout(TIMEOUT, fetch).await.unwrap_or(Err(ScrapeError::TimedOut))
+        let deadline = Instant::now() + TIMEOUT;
+        let body = timeout_at(deadline, request(url, &addresses, deadline)).await;
+        read_page(body.map_err(|_| ScrapeError::TimedOut)??, deadline).await
     })
 }
 
 /// Sends the request and returns the body of a successful response.
-async fn request(url: &MetricsUrl, addresses: &[SocketAddr]) -> Result<Incoming, ScrapeError> {
-    let stream = connect(addresses, Instant::now() + TIMEOUT).await?;
+async fn request(
+    url: &MetricsUrl,
+    addresses: &[SocketAddr],
+    deadline: Instant,
+) -> Result<Incoming, ScrapeError> {
+    let stream = connect(addresses, deadline).await?;
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(ScrapeError::NotHttp)?;
     tokio::spawn(connection);
@@ -91,21 +96,24 @@ async fn request(url: &MetricsUrl, addresses: &[SocketAddr]) -> Result<Incoming,
 }
 
 /// Parses `body` as it arrives.
-async fn read_page(mut body: Incoming) -> Result<ReplicaMetrics, ScrapeError> {
+async fn read_page(mut body: Incoming, mut deadline: Instant) -> Result<ReplicaMetrics, ScrapeError> {
     if body.size_hint().lower() > PAGE_BYTES_MAX {
         return Err(ScrapeError::TooLarge);
     }
     let (mut parser, mut collector, mut size) = (Parser::default(), Collector::default(), 0);
     let mut feed =
         |chunk: &[u8]| parser.feed(chunk, |sample| collector.add(sample).map_err(ScrapeError::from));
-    while let Some(frame) = body.frame().await {
+    while let Some(frame) = timeout_at(deadline, body.frame()).await.map_err(|_| ScrapeError::TimedOut)? {
         // The other kind of frame is HTTP trailers.
         let Ok(chunk) = frame.map_err(ScrapeError::Truncated)?.into_data() else { continue };
         size += chunk.len() as u64;
         if size > PAGE_BYTES_MAX {
             return Err(ScrapeError::TooLarge);
         }
+        // Parsing time is not the replica's fault. The size limit bounds it.
+        let started = Instant::now();
         feed(&chunk)?;
+        deadline += started.elapsed();
     }
     feed(b"\n")?;
     collector.finish().ok_or(ScrapeError::Foreign)

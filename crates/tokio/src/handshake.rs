@@ -287,7 +287,8 @@ where
         match done {
             Ok(Ok(Progress::Written(count))) => exchange.written(count, now()),
             Ok(Ok(Progress::Read(count))) => exchange.received(&buffer[..count], now()),
-            Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
+            // Retry, unless the deadline has passed: `timeout_at` does not fire for a ready future.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => exchange.timed_out(now()),
             Ok(Err(error)) => exchange.failed(error, now()),
             Err(_) => exchange.timed_out(now()),
         }

@@ -12,6 +12,13 @@ use tokio::time::{Instant, Sleep, sleep_until};
 pub(crate) struct Timer(Option<Pin<Box<Sleep>>>);
 
 impl Timer {
+    /// Like [`Timer::poll`], but reads the clock first. A tokio timer stays pending while the task is out of
+    /// cooperative budget, which constant traffic can use up on every poll.
+    #[cfg(feature = "stream")]
+    pub(crate) fn poll_deadline(&mut self, due: Instant, context: &mut Context<'_>) -> Poll<()> {
+        if Instant::now() >= due { Poll::Ready(()) } else { self.poll(due, context) }
+    }
+
     /// Waits until `due`.
     pub(crate) fn poll(&mut self, due: Instant, context: &mut Context<'_>) -> Poll<()> {
         let sleep = self.0.get_or_insert_with(|| Box::pin(sleep_until(due)));

@@ -56,7 +56,7 @@ impl Heartbeat {
 
     /// Waits until `until`, reusing the heartbeat's timer.
     pub(super) fn poll_until(&mut self, until: Instant, context: &mut Context<'_>) -> Poll<()> {
-        self.timer.poll(until, context)
+        self.timer.poll_deadline(until, context)
     }
 
     /// Waits until a ping is due or the peer has timed out. Call this only after all received bytes are

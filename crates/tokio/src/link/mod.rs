@@ -31,6 +31,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use crate::StreamEndpoint;
+use crate::timer::Timer;
 use heartbeat::{Due, Heartbeat};
 use wakers::TaskWakers;
 
@@ -43,6 +44,10 @@ const IDLE_READ_LEN: usize = 1024;
 /// The number of frames between two checks for a due ping. Reading the clock costs about a tenth as much as a
 /// small frame.
 const PING_CHECK_FRAMES: u8 = 4;
+
+/// The number of reads without a frame after which `poll_frame` checks the heartbeat and yields, as if the
+/// stream were pending. A stream that is always ready would otherwise keep every timer from firing.
+const READS_BEFORE_YIELD: u32 = 128;
 
 /// The state of the receive side.
 enum ReceiveState {
@@ -87,6 +92,18 @@ enum SendState {
         kind: io::ErrorKind,
         until: Instant,
     },
+}
+
+impl SendState {
+    /// Returns when the link must end, or `None` while it is open.
+    fn deadline(&self) -> Option<Instant> {
+        match *self {
+            Self::Open => None,
+            Self::Leaving { until, .. } | Self::Finished { until } | Self::Failed { until, .. } => {
+                Some(until)
+            }
+        }
+    }
 }
 
 /// The task that is driving the writes.
@@ -167,6 +184,11 @@ pub struct FramedLink<S> {
     wakers: Arc<TaskWakers>,
     write_waker: Waker,
     heartbeat: Heartbeat,
+    /// Wakes the sending task at the deadline of a graceful close. The receiving task uses the heartbeat's
+    /// timer.
+    close_timer: Timer,
+    /// Set by the first receive after the send side has closed; see `is_past_deadline`.
+    grace_until: Option<Instant>,
     /// Whether any frame was sent or received since the last control frame arrived.
     active: bool,
     /// Whether the link is idle and has released its receive buffer.
@@ -205,6 +227,8 @@ impl<S> FramedLink<S> {
             write_waker: Waker::from(Arc::clone(&wakers)),
             wakers,
             heartbeat: Heartbeat::new(endpoint, peer.version),
+            close_timer: Timer::default(),
+            grace_until: None,
             active: false,
             idle: false,
             frame_count: 0,
@@ -280,6 +304,8 @@ impl<S> FramedLink<S> {
     /// then a goodbye with `reason`, and accepts no more frames.
     ///
     /// The peer's frames keep arriving until its own goodbye, so keep receiving until the link ends.
+    /// It ends after `heartbeat_timeout` at the latest, with [`LinkEnd::Unanswered`], even if the peer is still
+    /// sending. From then on a [`flush`](Self::flush) that cannot finish fails with [`io::ErrorKind::TimedOut`].
     pub fn leave(&mut self, reason: GoodbyeReason) {
         if let SendState::Open = self.send_state {
             let until = Instant::now() + self.heartbeat.leave_max();
@@ -369,7 +395,7 @@ impl<S: AsyncWrite + Unpin> FramedLink<S> {
         if !self.has_capacity() {
             self.wakers.set_sender(context.waker());
             if self.poll_outgoing(Caller::Sender).is_pending() && !self.has_capacity() {
-                return Poll::Pending;
+                return self.poll_close_deadline().map(Err);
             }
             self.wakers.forget_sender();
         }
@@ -378,9 +404,25 @@ impl<S: AsyncWrite + Unpin> FramedLink<S> {
 
     fn poll_flushed(&mut self, context: &Context<'_>) -> Poll<Result<(), SendFailure>> {
         self.wakers.set_sender(context.waker());
-        ready!(self.poll_outgoing(Caller::Sender));
+        if self.poll_outgoing(Caller::Sender).is_pending() {
+            return self.poll_close_deadline().map(Err);
+        }
         self.wakers.forget_sender();
         Poll::Ready(self.failed().map_or(Ok(()), Err))
+    }
+
+    /// Fails the sender's wait once a graceful close has run out of time (C-3). Stays pending on an open link.
+    fn poll_close_deadline(&mut self) -> Poll<SendFailure> {
+        let Some(until) = self.send_state.deadline() else { return Poll::Pending };
+        ready!(self.close_timer.poll_deadline(until, &mut Context::from_waker(&self.write_waker)));
+        self.wakers.forget_sender();
+        Poll::Ready(SendFailure::Failed(io::ErrorKind::TimedOut))
+    }
+
+    /// Returns the end of a short wait for the peer's last bytes. It never extends a graceful close.
+    fn linger_deadline(&self) -> Instant {
+        let until = Instant::now() + LINGER_TIME_MAX;
+        self.send_state.deadline().map_or(until, |deadline| deadline.min(until))
     }
 
     /// Writes the queued frames and, on a closing link, the goodbye and the stream shutdown. Ready once that
@@ -394,8 +436,7 @@ impl<S: AsyncWrite + Unpin> FramedLink<S> {
             self.wakers.wake_sender();
         }
         if let Err(error) = ready!(result) {
-            let (kind, until) = (error.kind(), Instant::now() + LINGER_TIME_MAX);
-            self.send_state = SendState::Failed { kind, until };
+            self.send_state = SendState::Failed { kind: error.kind(), until: self.linger_deadline() };
             self.write_waker.wake_by_ref();
         }
         Poll::Ready(())
@@ -523,9 +564,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
 
     /// Drives the link until `inbound` holds a complete application frame, or the link ends.
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkEnd>> {
+        let mut reads = 0;
         loop {
             match self.receive_state {
-                ReceiveState::Open => {}
+                ReceiveState::Open => {
+                    if let Some(until) = self.send_state.deadline()
+                        && self.is_past_deadline(until)
+                    {
+                        return self.end(self.timeout_reason());
+                    }
+                }
                 ReceiveState::Left { reason, until, .. } => {
                     ready!(self.poll_goodbye_sent(until, context));
                     ready!(self.poll_discard(until, context));
@@ -547,13 +595,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
                     return Poll::Ready(Ok(()));
                 }
                 Ok(Some(Found::Control)) => self.handle_control(),
+                Ok(None) if reads == READS_BEFORE_YIELD => {
+                    context.waker().wake_by_ref();
+                    let end = ready!(self.poll_idle(context));
+                    return self.end(end);
+                }
                 Ok(None) => match self.poll_write_then_read(context) {
                     Poll::Ready(Ok(0)) if self.inbound.is_at_frame_boundary() => {
                         return self.end(LinkEnd::Closed);
                     }
                     Poll::Ready(Ok(0)) => return self.end(LinkEnd::Truncated),
-                    Poll::Ready(Ok(_)) => {}
-                    Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Poll::Ready(Ok(_)) => reads += 1,
+                    Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => reads += 1,
                     Poll::Ready(Err(error)) => return self.end(error.into()),
                     Poll::Pending => {
                         let end = ready!(self.poll_idle(context));
@@ -563,6 +616,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
                 Err(error @ InboundError::LateReject(_)) => return self.end(error.into()), // H-9
                 Err(error) => self.close_for_violation(error),
             }
+        }
+    }
+
+    /// Returns whether a closing link, whose deadline is `until`, must stop delivering frames (C-3).
+    ///
+    /// A caller that only starts to receive after the deadline gets [`LINGER_TIME_MAX`] to take what has
+    /// already arrived, which may include the peer's goodbye.
+    #[cold]
+    fn is_past_deadline(&mut self, until: Instant) -> bool {
+        let now = Instant::now();
+        let grace_until =
+            *self.grace_until.get_or_insert(if now < until { now } else { now + LINGER_TIME_MAX });
+        now >= until.max(grace_until)
+    }
+
+    /// Returns how the link ends when the send side's deadline passes.
+    fn timeout_reason(&self) -> LinkEnd {
+        match self.send_state {
+            SendState::Failed { kind, .. } => LinkEnd::Io(kind.into()),
+            _ => LinkEnd::Unanswered(self.heartbeat.leave_max()),
         }
     }
 
@@ -593,7 +666,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
 
     /// C-3: sends the peer a goodbye that names its violation.
     fn close_for_violation(&mut self, error: InboundError) {
-        let until = Instant::now() + LINGER_TIME_MAX;
+        let until = self.linger_deadline();
         if let Some(owed) = DownReason::Lost(Loss::Violation(error)).owed() {
             self.leave(owed);
         }
@@ -616,7 +689,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
             ControlMessage::Pong { .. } => {}
             ControlMessage::Goodbye(reason) => {
                 self.leave(reason);
-                let until = Instant::now() + self.heartbeat.leave_max();
+                // C-3: one deadline covers the whole close, whichever end began it. `leave` has set it.
+                let until = self.send_state.deadline().unwrap_or_else(Instant::now);
                 self.receive_state = ReceiveState::Left { reason, until, discarded: 0 };
             }
         }
@@ -669,21 +743,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
         loop {
             // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
             let _ = self.poll_outgoing(Caller::Receiver);
-            match self.send_state {
-                SendState::Open => match ready!(self.heartbeat.poll(saw_activity, mid_frame, context)) {
-                    Due::Ping => {
-                        self.outbound.ping();
-                    }
-                    Due::Silent(silence) => return Poll::Ready(LinkEnd::Silent(silence)),
-                },
-                SendState::Leaving { until, .. } | SendState::Finished { until } => {
-                    ready!(self.heartbeat.poll_until(until, context));
-                    return Poll::Ready(LinkEnd::Unanswered(self.heartbeat.leave_max()));
+            if let Some(until) = self.send_state.deadline() {
+                ready!(self.heartbeat.poll_until(until, context));
+                return Poll::Ready(self.timeout_reason());
+            }
+            match ready!(self.heartbeat.poll(saw_activity, mid_frame, context)) {
+                Due::Ping => {
+                    self.outbound.ping();
                 }
-                SendState::Failed { kind, until } => {
-                    ready!(self.heartbeat.poll_until(until, context));
-                    return Poll::Ready(LinkEnd::Io(kind.into()));
-                }
+                Due::Silent(silence) => return Poll::Ready(LinkEnd::Silent(silence)),
             }
         }
     }
@@ -710,6 +778,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
                 Poll::Pending => return self.heartbeat.poll_until(until, context),
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() && *discarded < LINGER_BYTES_MAX => {
                     *discarded += buffer.filled().len();
+                    if Instant::now() >= until {
+                        break;
+                    }
                 }
                 Poll::Ready(_) => return Poll::Ready(()),
             }

@@ -39,7 +39,7 @@ typedef enum ReplinkStatus {
      */
     REPLINK_STATUS_LISTEN = 4,
     /**
-     * A system call failed.
+     * A system call or an allocation failed.
      */
     REPLINK_STATUS_SYSTEM = 5,
     /**
@@ -527,7 +527,7 @@ enum ReplinkStatus replink_config_load(const char *path, struct ReplinkConfig **
  * Like `replink_config_load`, but parses the `text_len` bytes at `text`. Relative paths in the text are
  * resolved against the directory of `path`, and errors name `path`. That file need not exist.
  *
- * The text is not kept. If it contains a secret, wipe it afterwards.
+ * Like a file, the text is limited to 1 MiB. It is not kept. If it contains a secret, wipe it afterwards.
  */
 enum ReplinkStatus replink_config_parse(const uint8_t *text,
                                         size_t text_len,
@@ -578,11 +578,16 @@ enum ReplinkStatus replink_node_address(const struct ReplinkNode *node, char *te
  * Starts the node with `count` shards, and writes them to the array `shards`. The caller owns the shards,
  * and must poll each one, always from the same thread. This consumes `node`, even on failure.
  *
- * It starts a keepalive thread, with all signals blocked, that pings peers while shard 0 is not polled. A
+ * Returns `INVALID_ARGUMENT` unless `count` is 1 to 65535, and `SYSTEM` if the process lacks the memory or the
+ * file descriptors for that many shards.
+ *
+ * The node starts a keepalive thread, with all signals blocked, that pings peers while shard 0 is not polled. A
  * daemon must therefore fork before this call. A child that is forked later must not use or free the node,
  * whose links belong to the parent, and must end with `exec` or `_exit`.
  */
-enum ReplinkStatus replink_node_start(struct ReplinkNode *node, size_t count, struct ReplinkShard **shards);
+enum ReplinkStatus replink_node_start(struct ReplinkNode *node,
+                                      size_t count,
+                                      struct ReplinkShard **shards);
 
 /**
  * Frees a node that was not started, and closes its port. Does nothing if `node` is null.
@@ -695,6 +700,7 @@ enum ReplinkStatus replink_header_init(const struct ReplinkHandle *handle,
  *
  * Returns `BACKPRESSURE` if the queue is full, `NOT_CONNECTED` if the link is not up, and `REFUSED` if the
  * frame is invalid or too large.
+ * A body above 1 KiB is copied only after these checks. Returns `SYSTEM` if there is no memory for the copy.
  */
 enum ReplinkStatus replink_queue(const struct ReplinkHandle *handle,
                                  uint8_t peer,

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 
 use crate::pointers;
-use crate::status::Failure;
+use crate::status::{Failure, ReplinkStatus};
 
 /// Called when the library no longer needs a borrowed body. It must not call any function of this library.
 ///
@@ -49,21 +49,22 @@ impl Drop for BorrowedBody {
     }
 }
 
-/// A body that is about to be sent.
-pub(crate) struct Body {
-    bytes: Bytes,
-    should_release: Option<Arc<AtomicBool>>,
+/// A body that the caller has passed. Its bytes have not been read yet.
+pub(crate) struct Body<'a> {
+    memory: &'a [u8],
+    release: ReplinkRelease,
+    user: *mut c_void,
 }
 
 /// Cancels the release callback if the frame is refused.
 pub(crate) struct ReleaseGuard(Option<Arc<AtomicBool>>);
 
-impl Body {
-    /// Copies the body if `release` is null, and borrows it otherwise.
+impl Body<'_> {
+    /// Checks the pointer and the length.
     ///
     /// # Safety
     ///
-    /// `memory` must be null or point to `len` bytes. They must stay unchanged until this returns or, if
+    /// `memory` must be null or point to `len` bytes. They must stay unchanged while this value exists and, if
     /// there is a `release`, until that is called. `release` must be callable from any thread.
     pub(crate) unsafe fn new(
         memory: *const u8,
@@ -72,22 +73,41 @@ impl Body {
         user: *mut c_void,
     ) -> Result<Self, Failure> {
         // SAFETY: guaranteed by this function's contract.
-        let given = unsafe { pointers::bytes(memory, len, "body") }?;
-        let Some(release) = release else {
-            return Ok(Self { bytes: Bytes::copy_from_slice(given), should_release: None });
-        };
+        let memory = unsafe { pointers::bytes(memory, len, "body") }?;
+        Ok(Self { memory, release, user })
+    }
+
+    /// Returns how many bytes [`Body::into_parts`] will copy.
+    pub(crate) fn copy_len(&self) -> usize {
+        if self.release.is_none() { self.memory.len() } else { 0 }
+    }
+
+    /// Borrows the body if it has a release callback, and copies it otherwise.
+    pub(crate) fn into_parts(self) -> Result<(Bytes, ReleaseGuard), Failure> {
+        let Self { memory, release, user } = self;
+        let Some(release) = release else { return Ok((copy(memory)?, ReleaseGuard(None))) };
         // Armed from the start, because another thread may write and drop the body before the send call
         // returns.
         let should_release = Arc::new(AtomicBool::new(true));
-        let memory = if len == 0 { std::ptr::NonNull::dangling().as_ptr() } else { memory };
+        let guard = ReleaseGuard(Some(Arc::clone(&should_release)));
         let borrowed =
-            BorrowedBody { memory, len, release, user, should_release: Arc::clone(&should_release) };
-        Ok(Self { bytes: Bytes::from_owner(borrowed), should_release: Some(should_release) })
+            BorrowedBody { memory: memory.as_ptr(), len: memory.len(), release, user, should_release };
+        Ok((Bytes::from_owner(borrowed), guard))
     }
+}
 
-    pub(crate) fn into_parts(self) -> (Bytes, ReleaseGuard) {
-        (self.bytes, ReleaseGuard(self.should_release))
-    }
+/// Copies `body`. A failed allocation is an error, where `Bytes::copy_from_slice` would abort the process.
+fn copy(body: &[u8]) -> Result<Bytes, Failure> {
+    let mut copy = Vec::new();
+    copy.try_reserve_exact(body.len()).map_err(|_| {
+        let message = format!(
+            "cannot allocate {} bytes to copy the body; pass a release function to send it in place",
+            body.len()
+        );
+        Failure::new(ReplinkStatus::System, message)
+    })?;
+    copy.extend_from_slice(body);
+    Ok(copy.into())
 }
 
 impl ReleaseGuard {

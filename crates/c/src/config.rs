@@ -1,15 +1,18 @@
 //! Loading and freeing configurations.
 
-use std::ffi::{OsStr, c_char};
+use std::ffi::{CStr, OsStr, c_char};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use replink_transport::config::{Config, SystemSources};
+use replink_transport::config::{CONFIG_FILE_BYTES_MAX, Config, SystemSources};
 use replink_transport::frame::Command;
 use replink_transport::mesh::{CommandPolicy, Role};
 
 use crate::pointers;
 use crate::status::{Failure, ReplinkStatus, guarded};
+
+/// The longest accepted path, in bytes: Linux's `PATH_MAX`. Every configuration error holds a copy of the path.
+const PATH_LEN_MAX: usize = 4096;
 
 /// A validated configuration, including its secrets.
 #[derive(Debug)]
@@ -22,6 +25,16 @@ impl ReplinkConfig {
     fn new(config: Config) -> Self {
         Self { config, commands: CommandPolicy::default() }
     }
+}
+
+/// Converts a path from C, and refuses one that is too long.
+fn to_path(path: &CStr) -> Result<&Path, Failure> {
+    let path = path.to_bytes();
+    if path.len() > PATH_LEN_MAX {
+        let message = format!("the path has {} bytes; the limit is {PATH_LEN_MAX}", path.len());
+        return Err(Failure::new(ReplinkStatus::Config, message));
+    }
+    Ok(Path::new(OsStr::from_bytes(path)))
 }
 
 /// Loads a `cluster.toml`, the secret files that it names, and the secret from the environment, if set.
@@ -40,7 +53,7 @@ pub unsafe extern "C" fn replink_config_load(
         pointers::not_null(config, "config")?;
         // SAFETY: the caller passes null or a NUL-terminated string.
         let path = unsafe { pointers::text(path, "path") }?;
-        let read = Config::load(Path::new(OsStr::from_bytes(path.to_bytes())));
+        let read = Config::load(to_path(path)?);
         let read = read.map_err(|errors| Failure::new(ReplinkStatus::Config, errors.to_string()))?;
         // SAFETY: `config` is not null, and the caller guarantees that it is writable.
         unsafe { pointers::write(config, Box::into_raw(Box::new(ReplinkConfig::new(read)))) };
@@ -51,7 +64,7 @@ pub unsafe extern "C" fn replink_config_load(
 /// Like `replink_config_load`, but parses the `text_len` bytes at `text`. Relative paths in the text are
 /// resolved against the directory of `path`, and errors name `path`. That file need not exist.
 ///
-/// The text is not kept. If it contains a secret, wipe it afterwards.
+/// Like a file, the text is limited to 1 MiB. It is not kept. If it contains a secret, wipe it afterwards.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_config_parse(
     text: *const u8,
@@ -64,10 +77,15 @@ pub unsafe extern "C" fn replink_config_parse(
         // SAFETY: the caller passes null, or `text_len` readable bytes and a NUL-terminated string.
         let (text, path) =
             unsafe { (pointers::bytes(text, text_len, "text")?, pointers::text(path, "path")?) };
+        if text.len() > CONFIG_FILE_BYTES_MAX {
+            let message =
+                format!("the configuration has {text_len} bytes; the limit is {CONFIG_FILE_BYTES_MAX}");
+            return Err(Failure::new(ReplinkStatus::Config, message));
+        }
         let text = std::str::from_utf8(text).map_err(|error| {
             Failure::new(ReplinkStatus::Config, format!("the text is not valid UTF-8: {error}"))
         })?;
-        let read = Config::parse(text, Path::new(OsStr::from_bytes(path.to_bytes())), &SystemSources);
+        let read = Config::parse(text, to_path(path)?, &SystemSources);
         let read = read.map_err(|errors| Failure::new(ReplinkStatus::Config, errors.to_string()))?;
         // SAFETY: `config` is not null, and the caller guarantees that it is writable.
         unsafe { pointers::write(config, Box::into_raw(Box::new(ReplinkConfig::new(read)))) };

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use replink_transport::driver::Waker;
 use replink_transport::frame::{ClusterId, Command, GenericHeader, HEADER_SIZE, ReplicaId};
-use replink_transport::node::{Handle, ReloadError};
+use replink_transport::node::{Handle, ReloadError, To};
 use replink_transport::{SendCause, SendError};
 
 use crate::body::{Body, ReplinkRelease};
@@ -15,6 +15,10 @@ use crate::config::ReplinkConfig;
 use crate::header::ReplinkHeader;
 use crate::pointers;
 use crate::status::{Failure, ReplinkStatus, guarded, guarded_or};
+
+/// The largest body that is copied without checking the link first. The check takes the queue's lock a second
+/// time, which costs more than a wasted copy of this size.
+const UNCHECKED_COPY_MAX: usize = 1024;
 
 /// A handle to a running node. Any thread may use it.
 pub struct ReplinkHandle {
@@ -141,6 +145,7 @@ pub unsafe extern "C" fn replink_header_init(
 ///
 /// Returns `BACKPRESSURE` if the queue is full, `NOT_CONNECTED` if the link is not up, and `REFUSED` if the
 /// frame is invalid or too large.
+/// A body above 1 KiB is copied only after these checks. Returns `SYSTEM` if there is no memory for the copy.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_queue(
     handle: *const ReplinkHandle,
@@ -155,7 +160,9 @@ pub unsafe extern "C" fn replink_queue(
     guarded(|| {
         // SAFETY: the caller upholds the contract documented above.
         let (handle, header, body) = unsafe { frame(handle, header, body, body_len, release, release_user) }?;
-        submit(body, |body| handle.node.queue((ReplicaId(peer), lane), header, body))
+        let to = To::from((ReplicaId(peer), lane));
+        check_before_copy(handle, to, header, &body)?;
+        submit(body, |body| handle.node.queue(to, header, body))
     })
 }
 
@@ -175,7 +182,9 @@ pub unsafe extern "C" fn replink_send(
     guarded(|| {
         // SAFETY: the caller upholds the contract of `replink_queue`.
         let (handle, header, body) = unsafe { frame(handle, header, body, body_len, release, release_user) }?;
-        submit(body, |body| handle.node.send((ReplicaId(peer), lane), header, body))
+        let to = To::from((ReplicaId(peer), lane));
+        check_before_copy(handle, to, header, &body)?;
+        submit(body, |body| handle.node.send(to, header, body))
     })
 }
 
@@ -191,7 +200,7 @@ unsafe fn frame<'a>(
     body_len: usize,
     release: ReplinkRelease,
     release_user: *mut c_void,
-) -> Result<(&'a ReplinkHandle, &'a GenericHeader, Body), Failure> {
+) -> Result<(&'a ReplinkHandle, &'a GenericHeader, Body<'a>), Failure> {
     // SAFETY: guaranteed by this function's contract.
     let handle = unsafe { pointers::borrowed(handle, "handle") }?;
     handle.health.check()?;
@@ -202,8 +211,23 @@ unsafe fn frame<'a>(
     Ok((handle, header, body))
 }
 
-fn submit<T>(body: Body, send: impl FnOnce(Bytes) -> Result<T, SendError>) -> Result<(), Failure> {
-    let (bytes, guard) = body.into_parts();
+/// Refuses a frame that the link would not take now, before its body is copied.
+fn check_before_copy(
+    handle: &ReplinkHandle,
+    to: To,
+    header: &GenericHeader,
+    body: &Body<'_>,
+) -> Result<(), Failure> {
+    if body.copy_len() <= UNCHECKED_COPY_MAX {
+        return Ok(());
+    }
+    let checked = handle.node.check_send(to, header, body.copy_len());
+    checked.map_err(|cause| Failure::new(status_of(cause), cause.to_string()))
+}
+
+/// Passes the body to `send`. If that refuses the frame, the caller keeps a borrowed body.
+fn submit<T>(body: Body<'_>, send: impl FnOnce(Bytes) -> Result<T, SendError>) -> Result<(), Failure> {
+    let (bytes, guard) = body.into_parts()?;
     send(bytes).map(drop).map_err(|error| {
         let failure = Failure::new(status_of(error.cause()), error.to_string());
         guard.discard(error.into_frame().1);

@@ -16,6 +16,9 @@ use crate::pointers;
 use crate::shard::ReplinkShard;
 use crate::status::{Failure, ReplinkStatus, c_string, guarded};
 
+/// A generous estimate of the memory that one shard allocates when it starts, in bytes.
+const SHARD_START_BYTES: usize = 128 * 1024;
+
 /// A node whose port is bound but which has not started.
 #[derive(Debug)]
 pub struct ReplinkNode(Node);
@@ -136,7 +139,10 @@ pub unsafe extern "C" fn replink_node_address(
 /// Starts the node with `count` shards, and writes them to the array `shards`. The caller owns the shards,
 /// and must poll each one, always from the same thread. This consumes `node`, even on failure.
 ///
-/// It starts a keepalive thread, with all signals blocked, that pings peers while shard 0 is not polled. A
+/// Returns `INVALID_ARGUMENT` unless `count` is 1 to 65535, and `SYSTEM` if the process lacks the memory or the
+/// file descriptors for that many shards.
+///
+/// The node starts a keepalive thread, with all signals blocked, that pings peers while shard 0 is not polled. A
 /// daemon must therefore fork before this call. A child that is forked later must not use or free the node,
 /// whose links belong to the parent, and must end with `exec` or `_exit`.
 #[unsafe(no_mangle)]
@@ -155,6 +161,7 @@ pub unsafe extern "C" fn replink_node_start(
                 "the number of shards must be 1 to 65535",
             ));
         }
+        check_memory_for_shards(count)?;
         let started = node.0.into_shards(count);
         let started = started.map_err(|error| Failure::new(ReplinkStatus::System, error.to_string()))?;
         let health = Arc::new(Health::default());
@@ -165,6 +172,15 @@ pub unsafe extern "C" fn replink_node_start(
         }
         Ok(())
     })
+}
+
+/// Fails unless the memory for `count` shards is available now. Starting a shard allocates infallibly, so too
+/// large a count would abort the process. The trial allocation is never touched, and is freed at once.
+fn check_memory_for_shards(count: usize) -> Result<(), Failure> {
+    let mut trial = Vec::<u8>::new();
+    let reserved = trial.try_reserve_exact(count.saturating_mul(SHARD_START_BYTES));
+    std::hint::black_box(&trial); // Keeps the optimizer from removing the allocation.
+    reserved.map_err(|_| Failure::new(ReplinkStatus::System, format!("not enough memory for {count} shards")))
 }
 
 /// Frees a node that was not started, and closes its port. Does nothing if `node` is null.

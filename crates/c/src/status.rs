@@ -20,7 +20,7 @@ pub enum ReplinkStatus {
     Config = 3,
     /// The address could not be bound.
     Listen = 4,
-    /// A system call failed.
+    /// A system call or an allocation failed.
     System = 5,
     /// The link's send queue is full, and the frame was not queued. A `DRAINED` event follows when the queue
     /// is empty.

@@ -135,3 +135,49 @@ fn warnings_go_to_stderr_without_a_log_callback() {
         assert!(BufReader::new(stderr).lines().map_while(Result::ok).any(|line| is_warned(&line)));
     });
 }
+
+/// Runs one case of `limits.c`. Each has its own process, because a failure is a crash.
+fn run_limits_case(case: &'static str) {
+    watched(move || {
+        let folder = cluster();
+        let program = folder.path().join("limits");
+        if Language::C.compile(&source("limits.c"), Linked::Dynamically, &program) {
+            Running::start(&program, folder.path(), &[case]).finish();
+        }
+    });
+}
+
+#[test]
+fn body_is_not_copied_without_a_link() {
+    run_limits_case("no_link");
+}
+
+#[test]
+fn oversized_body_is_refused_unread() {
+    run_limits_case("large_body");
+}
+
+#[test]
+fn body_is_not_copied_for_a_full_queue() {
+    run_limits_case("full_queue");
+}
+
+#[test]
+fn failure_to_allocate_a_body_is_an_error() {
+    run_limits_case("no_memory");
+}
+
+#[test]
+fn oversized_configuration_is_refused_unread() {
+    run_limits_case("large_text");
+}
+
+#[test]
+fn overlong_path_is_refused() {
+    run_limits_case("long_path");
+}
+
+#[test]
+fn too_many_shards_for_the_memory_is_an_error() {
+    run_limits_case("many_shards");
+}

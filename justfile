@@ -86,10 +86,6 @@ compile-fail:
 public-api:
     UPDATE_SNAPSHOTS=1 cargo test --test packaging public_api
 
-# Update the CLI reference in the manual from the `--help` text.
-command-reference:
-    UPDATE_SNAPSHOTS=1 cargo test -p replink --bin replink documented::
-
 # Measure the cost of connections that never authenticate. `nice` is the priority of the flooding threads.
 flood connections="10000" nice="19":
     cargo run --release -p replink-tests --example flood -- {{connections}} {{nice}}

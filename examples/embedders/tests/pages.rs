@@ -24,7 +24,7 @@ const PROGRAMS: [(&str, &str, &str, &str); 4] = [
         "crates/transport/README.md",
         "page-transport",
         env!("CARGO_BIN_EXE_page-transport"),
-        "replica 1: 2 bytes",
+        "replica 1 sent 2 bytes",
     ),
     (
         "crates/tokio/README.md",

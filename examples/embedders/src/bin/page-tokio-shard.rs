@@ -14,7 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let _handle = shard.handle(); // sends from any task, on any thread
         shard
             .run(|event| match event {
-                Event::Up(up) => println!("replica {} proved itself", up.peer.replica),
+                Event::Up(up) => println!("replica {} authenticated", up.peer.replica),
                 Event::Frame { peer, frame, .. } => {
                     println!("{} from replica {peer}", frame.header().command);
                 }

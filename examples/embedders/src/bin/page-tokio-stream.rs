@@ -18,7 +18,7 @@ async fn ask(config: &Config, peer: ReplicaId) -> Result<(), Box<dyn std::error:
     let mut link = dial(&endpoint, peer, addresses, |address| connect_tcp(&endpoint, address)).await?;
     let header = GenericHeader::new(link.cluster(), Command::PREPARE, 5);
     link.send(&header, "hello").await?;
-    let answer = link.receive().await?; // lent where it lies; `next` gives it to keep
+    let answer = link.receive().await?; // borrowed; `next` returns an owned frame
     println!("{}", answer.header().command);
     Ok(())
 }

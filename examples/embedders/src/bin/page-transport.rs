@@ -3,29 +3,31 @@
 
 use std::time::Duration;
 
-use replink_transport::config::Config;
-use replink_transport::frame::{Command, GenericHeader, ReplicaId};
-use replink_transport::node::{Event, Node, NodeOptions};
+use replink_transport::{Command, Config, Event, GenericHeader, Node, NodeOptions, ReplicaId};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::bind(Config::load("cluster.toml")?, NodeOptions::new(ReplicaId(0)))?;
-    let mut shards = node.into_shards(1)?; // one for each of your threads
+    let mut shards = node.into_shards(1)?; // one shard per event loop thread
     let shard = &mut shards[0];
     let handle = shard.handle(); // sends from any thread
-    loop {
+
+    while !shard.is_stopped() {
         let mut events = shard.poll(Some(Duration::from_secs(1)))?;
         while let Some(event) = events.next() {
             match event {
                 Event::Up(up) => {
-                    let hello = GenericHeader::new(handle.cluster(), Command::PREPARE, 5);
-                    match handle.queue((up.peer.replica, up.peer.lane), &hello, "hello") {
+                    let header = GenericHeader::new(handle.cluster(), Command::PREPARE, 5);
+                    match handle.queue((up.peer.replica, up.peer.lane), &header, "hello") {
                         Err(error) if !error.is_gone() => return Err(error.into()),
-                        _ => {} // where the link is gone there will be another one
+                        _ => {} // if the link has already failed, the node reconnects
                     }
                 }
-                Event::Frame { peer, frame, .. } => println!("replica {peer}: {} bytes", frame.body().len()),
+                Event::Frame { peer, frame, .. } => {
+                    println!("replica {peer} sent {} bytes", frame.body().len());
+                }
                 _ => {}
             }
         }
     }
+    Ok(())
 }

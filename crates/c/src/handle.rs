@@ -144,8 +144,8 @@ pub unsafe extern "C" fn replink_header_init(
 /// returns. After any other status, `release` is not called and you still own the body.
 ///
 /// Returns `BACKPRESSURE` if the queue is full, `NOT_CONNECTED` if the link is not up, and `REFUSED` if the
-/// frame is invalid or too large.
-/// A body above 1 KiB is copied only after these checks. Returns `SYSTEM` if there is no memory for the copy.
+/// frame is invalid or too large. A body above 1 KiB is copied only after these checks. Returns `SYSTEM` if
+/// there is no memory for the copy.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn replink_queue(
     handle: *const ReplinkHandle,

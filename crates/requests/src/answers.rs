@@ -31,8 +31,8 @@ const RENEWED_MAX: usize = 1024;
 /// lane)`, or pushes to an `Outbound`.
 ///
 /// The caller must report every request frame and every `Drained`, `Down` and `Renewed` event. A replacement
-/// link may come up on another shard. Either share active `Answers` among all shards behind a mutex, or keep
-/// each peer on active shard with [`Placement::ByPeer`](replink_transport::node::Placement::ByPeer).
+/// link may come up on another shard. Either share one `Answers` among all shards behind a mutex, or keep
+/// each peer on one shard with [`Placement::ByPeer`](replink_transport::node::Placement::ByPeer).
 ///
 /// ```
 /// use bytes::Bytes;
@@ -127,7 +127,7 @@ impl Answers {
         Ok(Asked::Stopped(stream))
     }
 
-    /// Answers a question with active frame. This sets the command and the mark in `header`, and leaves its
+    /// Answers a question with one frame. This sets the command and the mark in `header`, and leaves its
     /// other fields unchanged.
     ///
     /// If the link's send queue is full, the answer joins the link's backlog and is sent in order later.

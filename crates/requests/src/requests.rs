@@ -54,7 +54,7 @@ impl<T> Requests<T> {
     ///
     /// `life` identifies the table. It must differ from that of every other table on this replica, including
     /// those before a restart. Use a random number, such as `replink_transport::incarnation()` if the process
-    /// has only pending table.
+    /// has only one table.
     pub fn new(commands: Commands, cluster: ClusterId, life: u64, pending_max: usize) -> Self {
         Self {
             commands,
@@ -230,7 +230,7 @@ impl<T> Requests<T> {
         waiter.map(|waiter| Reply::Part { request: RequestId(number), index, waiter }).ok_or(Stray::Late)
     }
 
-    /// Reports that the caller has processed pending more part, which opens the window. Window updates are
+    /// Reports that the caller has processed one more part, which opens the window. Window updates are
     /// batched, and sent by [`Requests::flush`].
     pub fn consumed(&mut self, request: RequestId) {
         let Some(pending) = self.pending.get_mut(&request.0) else { return };

@@ -185,11 +185,8 @@ unsafe extern "C" fn record_log(
         unsafe { [CStr::from_ptr(target), CStr::from_ptr(line)] }.map(|text| text.to_str().unwrap());
     LINES.lock().unwrap().push(format!("{level:?} {target} {line}"));
     // SAFETY: no pointers are passed.
-    assert_eq!(
-        unsafe { replink_set_log(3, None, null_mut()) },
-        ReplinkStatus::Busy,
-        "called from the log callback"
-    );
+    let status = unsafe { replink_set_log(3, None, null_mut()) };
+    assert_eq!(status, ReplinkStatus::Busy, "called from the log callback");
 }
 
 unsafe extern "C" fn ignore_event(_: *mut c_void, _: *const ReplinkEvent) -> i32 {
@@ -257,10 +254,8 @@ fn reduced_protection_is_logged() {
         assert!(Instant::now() < deadline, "no warning: {:?}", LINES.lock().unwrap());
         while peer[0].poll(Some(Duration::from_millis(1))).unwrap().next().is_some() {}
         // SAFETY: all pointers are valid.
-        assert_eq!(
-            unsafe { replink_shard_poll(shard, 1, Some(ignore_event), null_mut()) },
-            ReplinkStatus::Ok
-        );
+        let status = unsafe { replink_shard_poll(shard, 1, Some(ignore_event), null_mut()) };
+        assert_eq!(status, ReplinkStatus::Ok);
     }
     stop(shard, handle);
     // SAFETY: no pointers are passed.

@@ -42,7 +42,7 @@ impl FlowControl {
 /// The limit of `StopLate` frames per link. The table's capacity is used instead if it is larger, since every
 /// request may be cancelled before its first part.
 ///
-/// They do not recount toward the table's capacity, so a peer that sends late parts cannot block new requests.
+/// They do not count toward the table's capacity, so a peer that sends late parts cannot block new requests.
 const LATE_MAX: usize = 64;
 
 impl FlowControlQueue {

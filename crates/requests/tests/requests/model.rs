@@ -12,7 +12,7 @@ const LIFE: u64 = 9;
 const PENDING_MAX: usize = 12;
 const STEPS: usize = 600;
 
-/// The model's record of request outstanding request.
+/// The model's record of one outstanding request.
 #[derive(Clone, Debug)]
 struct Waiting {
     id: RequestId,

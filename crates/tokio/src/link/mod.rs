@@ -667,8 +667,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
     /// C-3: sends the peer a goodbye that names its violation.
     fn close_for_violation(&mut self, error: InboundError) {
         let until = self.linger_deadline();
-        if let Some(owed) = DownReason::Lost(Loss::Violation(error)).owed() {
-            self.leave(owed);
+        if let Some(reason) = DownReason::Lost(Loss::Violation(error)).owed() {
+            self.leave(reason);
         }
         self.receive_state = ReceiveState::Violation { error, until, discarded: 0 };
     }

@@ -6,28 +6,33 @@
 //! 1. [`Masked`] uses the low-level `toml_parser` to decode each string into a buffer that is wiped on drop,
 //!    and makes a copy of the text in which strings and comments are blanked out.
 //! 2. [`Document`] lets `toml` build the tree from that copy, then puts the decoded strings into the tree.
+//!
+//! The first pass also enforces the limits in [`TreeSize`], before the tree takes any stack or heap.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 
 use replink_handshake::SECRET_LEN_MIN;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use toml_parser::decoder::{ScalarKind, StringBuilder};
+use toml_parser::lexer::{Token, TokenKind};
 use toml_parser::parser::{Event, EventKind, RecursionGuard, ValidateWhitespace, parse_document};
-use toml_parser::{Expected, ParseError, Raw, Source};
+use toml_parser::{ErrorSink, Expected, ParseError, Raw, Source};
 use zeroize::{Zeroize, Zeroizing};
 
+use super::error::ERRORS_MAX;
 use super::keys;
 use super::reader::{Collector, key_text};
+use super::text::{first_non_ascii, is_code_fence};
 
 /// The parsed tree. Its strings may be secrets, so they are wiped on drop.
 pub(super) struct Document<'masked>(DeTable<'masked>);
 
 /// Runs the first pass. Reports the syntax errors and returns `None` if there are any.
 pub(super) fn mask(text: &str, collector: &Collector<'_>) -> Option<Masked> {
-    Masked::of(text).map_err(|errors| report_all(text, collector, &errors)).ok()
+    Masked::of(text, collector).map_err(|errors| report_all(text, collector, &errors)).ok()
 }
 
 impl<'masked> Document<'masked> {
@@ -69,20 +74,15 @@ fn report_all(text: &str, collector: &Collector<'_>, errors: &[SyntaxError]) {
 
 fn report(text: &str, collector: &Collector<'_>, error: &SyntaxError, line: Option<u32>) {
     let raw = error.span.as_ref().and_then(|span| text.get(span.clone())).unwrap_or_default();
-    if error.description == "duplicate key" {
+    if error.is_duplicate_key {
         let hint = "remove one of the definitions".to_owned();
         collector.report(line, key_text(raw), "is defined twice".to_owned(), hint);
         return;
     }
-    let hint = match &error.expected {
-        Some(expected) => format!("expected {expected}"),
-        None => "see https://toml.io for the syntax".to_owned(),
-    };
     // Name the line's key only if it is a known key. Any other text could be a misplaced secret.
     let start = error.span.as_ref().map_or(0, |span| span.start);
     let key = text.get(..start).and_then(|before| before.rsplit('\n').next()).and_then(key_of);
-    let problem = format!("is not valid TOML: {}", error.description);
-    collector.report(line, key.unwrap_or_default().to_owned(), problem, hint);
+    collector.report(line, key.unwrap_or_default().to_owned(), error.problem.clone(), error.hint.clone());
 }
 
 fn key_of(line: &str) -> Option<&'static str> {
@@ -118,8 +118,92 @@ fn wipe_value(value: &mut Spanned<DeValue<'_>>) {
     }
 }
 
-/// The maximum nesting depth of tables and arrays.
-const DEPTH_MAX: u32 = 80;
+/// The maximum depth of a value. Every part of a header or dotted key counts, and every array. Building and
+/// dropping the tree recurse this deep.
+const DEPTH_MAX: u32 = 32;
+
+/// The maximum number of keys, counting each part of a header or dotted key. Each may allocate a table. A
+/// roster of 256 replicas has about 1,300.
+const KEYS_MAX: usize = 16 * 1024;
+
+/// The maximum number of values. It is above the longest `allow` list that fits in a file.
+const VALUES_MAX: usize = 256 * 1024;
+
+/// Measures the tree that a stream of parser events describes, without building it.
+#[derive(Default)]
+struct TreeSize {
+    /// The depth of the latest table header.
+    header_depth: u32,
+    /// The depth of each open array or inline table, innermost last.
+    open: Vec<u32>,
+    /// The number of parts read so far of the current key or header.
+    key_parts: u32,
+    keys: usize,
+    values: usize,
+}
+
+impl TreeSize {
+    /// Accounts for one event, and returns the problem if that exceeds a limit.
+    fn add(&mut self, event: EventKind) -> Result<(), String> {
+        match event {
+            EventKind::SimpleKey => {
+                self.keys += 1;
+                self.key_parts += 1;
+            }
+            EventKind::StdTableOpen | EventKind::ArrayTableOpen => {
+                (self.header_depth, self.key_parts) = (0, 0)
+            }
+            EventKind::StdTableClose | EventKind::ArrayTableClose => {
+                self.header_depth = std::mem::take(&mut self.key_parts);
+            }
+            EventKind::ArrayOpen | EventKind::InlineTableOpen => {
+                self.values += 1;
+                // An element of an array has no key, and is one level below the array.
+                let levels = std::mem::take(&mut self.key_parts).max(1);
+                self.open.push(self.parent_depth() + levels);
+            }
+            EventKind::ArrayClose | EventKind::InlineTableClose => {
+                self.open.pop();
+                self.key_parts = 0;
+            }
+            EventKind::Scalar => {
+                self.values += 1;
+                self.key_parts = 0;
+            }
+            // Drops the key of a line that has no value.
+            EventKind::Newline if self.open.is_empty() => self.key_parts = 0,
+            _ => {}
+        }
+        if self.parent_depth() + self.key_parts > DEPTH_MAX {
+            Err(format!("is nested more than {DEPTH_MAX} levels deep"))
+        } else if self.keys > KEYS_MAX {
+            Err(format!("has more than {KEYS_MAX} keys"))
+        } else if self.values > VALUES_MAX {
+            Err(format!("has more than {VALUES_MAX} values"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn parent_depth(&self) -> u32 {
+        self.open.last().copied().unwrap_or(self.header_depth)
+    }
+}
+
+/// Keeps the first parser error of each line, for a bounded number of lines.
+struct LineErrors<'a> {
+    collector: &'a Collector<'a>,
+    by_line: BTreeMap<Option<u32>, ParseError>,
+}
+
+impl ErrorSink for LineErrors<'_> {
+    fn report_error(&mut self, error: ParseError) {
+        if self.by_line.len() <= ERRORS_MAX {
+            let line = error.unexpected().map(|span| self.collector.line(span.start()));
+            self.by_line.entry(line).or_insert(error);
+        }
+    }
+}
 
 /// Syntactically valid TOML whose string values have been moved out of the text.
 pub(super) struct Masked {
@@ -129,34 +213,87 @@ pub(super) struct Masked {
     strings: Vec<(usize, Zeroizing<String>)>,
 }
 
-/// A TOML error. It contains no text from the file.
-pub(super) struct SyntaxError {
+/// A TOML error or an exceeded limit. It contains no text from the file.
+struct SyntaxError {
     /// The byte range of the error.
-    pub(super) span: Option<Range<usize>>,
-    /// The parser's description of the error.
-    pub(super) description: String,
-    /// The tokens that the parser expected, if it named any.
-    pub(super) expected: Option<String>,
+    span: Option<Range<usize>>,
+    problem: String,
+    hint: String,
+    is_duplicate_key: bool,
+}
+
+impl SyntaxError {
+    fn from_parser(span: Option<Range<usize>>, description: &str, expected: Option<String>) -> Self {
+        let hint = expected.map(|expected| format!("expected {expected}"));
+        Self {
+            span,
+            problem: format!("is not valid TOML: {description}"),
+            hint: hint.unwrap_or_else(|| "see https://toml.io for the syntax".to_owned()),
+            is_duplicate_key: description == "duplicate key",
+        }
+    }
+
+    /// Replaces the parser's description if the line shows damage from copying or saving the file. The parser
+    /// reports only the symptom, and the cause is often invisible in an editor.
+    fn with_cause(mut self, text: &str, tokens: &[Token]) -> Self {
+        let cause = self.span.as_ref().and_then(|span| line_damage(text, tokens, span.start));
+        if let Some((cause, hint)) = cause {
+            self.problem = format!("is not valid TOML: {cause}");
+            hint.clone_into(&mut self.hint);
+        }
+        self
+    }
+}
+
+/// Returns the cause and the remedy if the line around `offset` has a kind of damage that we recognize.
+fn line_damage(text: &str, tokens: &[Token], offset: usize) -> Option<(String, &'static str)> {
+    let (before, after) = text.split_at_checked(offset)?;
+    let start = before.rfind('\n').map_or(0, |newline| newline + 1);
+    let end = after.find('\n').map_or(text.len(), |newline| offset + newline);
+    if is_code_fence(&text[start..end]) {
+        return Some(("the line is a Markdown code fence".to_owned(), "remove it"));
+    }
+    let first = tokens.partition_point(|token| token.span().start() < start);
+    tokens[first..].iter().take_while(|token| token.span().start() < end).find_map(|token| {
+        let raw = text.get(token.span().start()..token.span().end())?;
+        match token.kind() {
+            TokenKind::Newline if raw == "\r" => {
+                let cause = "the line ends with a carriage return alone".to_owned();
+                Some((cause, "save the file with LF or CRLF line endings"))
+            }
+            // An atom is text outside strings and comments.
+            TokenKind::Atom => {
+                let cause = format!("the line has {} outside a string", first_non_ascii(raw)?);
+                Some((cause, "retype it with plain ASCII spaces and quotes"))
+            }
+            _ => None,
+        }
+    })
 }
 
 impl Masked {
-    /// Masks `text`, or returns its syntax errors.
-    pub(super) fn of(text: &str) -> Result<Self, Vec<SyntaxError>> {
+    /// Masks `text`, or returns its syntax errors. `collector` supplies the line numbers.
+    fn of(text: &str, collector: &Collector<'_>) -> Result<Self, Vec<SyntaxError>> {
         let source = Source::new(text);
         let tokens = source.lex().into_vec();
-        let (mut events, mut errors) = (Vec::<Event>::with_capacity(tokens.len()), Vec::new());
-        let mut receiver = ValidateWhitespace::new(&mut events, source);
-        parse_document(&tokens, &mut RecursionGuard::new(&mut receiver, DEPTH_MAX), &mut errors);
-
+        let [mut parse_errors, mut decode_errors] =
+            std::array::from_fn(|_| LineErrors { collector, by_line: BTreeMap::new() });
         let mut masked = Zeroizing::new(text.as_bytes().to_vec());
         let mut strings = Vec::new();
-        for event in events {
-            let Some(raw) = source.get(event) else { continue };
+        let (mut size, mut too_large) = (TreeSize::default(), None);
+
+        let mut on_event = |event: Event| {
+            // The parser cannot be stopped, so the events after an exceeded limit are skipped.
+            if too_large.is_some() {
+                return;
+            }
             let span = event.span().start()..event.span().end();
+            too_large = size.add(event.kind()).err().map(|problem| (span.clone(), problem));
+            let Some(raw) = source.get(event) else { return };
             match event.kind() {
-                EventKind::SimpleKey => raw.decode_key(&mut (), &mut errors),
+                EventKind::SimpleKey => raw.decode_key(&mut (), &mut decode_errors),
                 EventKind::Comment => masked[span][1..].fill(b'.'),
-                EventKind::Scalar => match decode(raw, &mut errors) {
+                EventKind::Scalar => match decode(raw, &mut decode_errors) {
                     Scalar::String(string) => {
                         strings.push((span.start, string));
                         mask_string(&mut masked[span]);
@@ -167,9 +304,19 @@ impl Masked {
                 },
                 _ => {}
             }
+        };
+        let mut receiver = ValidateWhitespace::new(&mut on_event, source);
+        // The guard bounds the parser's own recursion. `TreeSize` reports the depth one level earlier.
+        parse_document(&tokens, &mut RecursionGuard::new(&mut receiver, DEPTH_MAX + 1), &mut parse_errors);
+
+        if let Some((span, problem)) = too_large {
+            let hint = "check that the path names a cluster.toml".to_owned();
+            return Err(vec![SyntaxError { span: Some(span), problem, hint, is_duplicate_key: false }]);
         }
+        let errors = parse_errors.by_line.values().chain(decode_errors.by_line.values());
+        let errors: Vec<_> = errors.map(|error| SyntaxError::from(error).with_cause(text, &tokens)).collect();
         if !errors.is_empty() {
-            return Err(errors.iter().map(SyntaxError::from).collect());
+            return Err(errors);
         }
         // Masking replaces whole characters with ASCII, so the bytes are still UTF-8.
         let masked = String::from_utf8(std::mem::take(&mut *masked)).unwrap_or_default();
@@ -191,7 +338,7 @@ enum Scalar {
     Boolean,
 }
 
-fn decode(raw: Raw<'_>, errors: &mut Vec<ParseError>) -> Scalar {
+fn decode(raw: Raw<'_>, errors: &mut dyn ErrorSink) -> Scalar {
     let mut decoded = FixedBuffer(Zeroizing::new(String::with_capacity(raw.len())));
     match raw.decode_scalar(&mut decoded, errors) {
         // An unquoted word also arrives here, after the decoder has reported it.
@@ -269,7 +416,7 @@ impl From<&ParseError> for SyntaxError {
             let words: Vec<String> = expected.iter().map(expected_text).collect();
             if words.is_empty() { "nothing".to_owned() } else { words.join(", ") }
         });
-        Self { span, description: error.description().to_owned(), expected }
+        Self::from_parser(span, error.description(), expected)
     }
 }
 
@@ -280,7 +427,7 @@ impl From<&toml::de::Error> for SyntaxError {
             Some((description, expected)) => (description, Some(expected.to_owned())),
             None => (error.message(), None),
         };
-        Self { span: error.span(), description: description.to_owned(), expected }
+        Self::from_parser(error.span(), description, expected)
     }
 }
 
@@ -301,12 +448,16 @@ fn expected_text(expected: &Expected) -> String {
 mod tests {
     use super::*;
 
+    fn masked(text: &str) -> Result<Masked, Vec<SyntaxError>> {
+        Masked::of(text, &Collector::new("cluster.toml".as_ref(), text))
+    }
+
     #[test]
     fn masking_blanks_strings_and_comments_and_keeps_the_decoded_values() {
         let text = "a = \"x\\u0041y\" # secret\n\"b c\" = ['''\nd'e''', \"\"\"f\\\n   \"g\"\"\"\"]\nh = '' # \n\
                     i = 0x415926535897932384626433832795abc\nj = 1979-05-27T07:32:00Z\nk = -1.5\n\
                     l = 1979-05-27T07:32:00.123456789012+07:00\n";
-        let masked = Masked::of(text).ok().unwrap();
+        let masked = masked(text).ok().unwrap();
         let expected = "a = \"........\" #.......\n\"b c\" = [\"........\", \".............\"]\nh = \"\" #.\n\
                         i = 11111111111111111111111111111111111\nj = 1979-05-27T07:32:00Z\nk = -1.5\n\
                         l = 07:32:00.11111111111111111111111111111\n";
@@ -320,16 +471,16 @@ mod tests {
     #[test]
     fn every_escape_fits_the_fixed_buffer() {
         let text = r#"a = "\n\t\"\\\b\f\r\e\x41\u00e9\U0001F600é😀""#;
-        let masked = Masked::of(text).ok().unwrap();
+        let masked = masked(text).ok().unwrap();
         let (_, string) = &masked.strings[0];
         assert_eq!(string.as_str(), "\n\t\"\\\u{8}\u{c}\r\u{1b}Aé😀é😀");
     }
 
     #[test]
     fn parsing_continues_after_an_error() {
-        let errors = Masked::of("a = b\nc = \"\\q\"\nd = 1__0\n\"f\\q\" = [\n").err().unwrap();
+        let errors = masked("a = b\nc = \"\\q\"\nd = 1__0\n\"f\\q\" = [\n").err().unwrap();
         assert!(errors.len() >= 5, "{}", errors.len());
         let depth = "[".repeat(100);
-        assert!(Masked::of(&format!("a = {depth}")).is_err());
+        assert!(masked(&format!("a = {depth}")).is_err());
     }
 }

@@ -6,6 +6,7 @@ use std::{fmt, slice};
 use replink_frame::ReplicaId;
 use thiserror::Error;
 
+use super::text::path_text;
 use crate::EndpointError;
 
 /// One error in a configuration: its location, the problem and the remedy.
@@ -32,7 +33,7 @@ pub struct ConfigError {
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(file) = &self.file {
-            write!(f, "{}:", file.display())?;
+            write!(f, "{}:", path_text(file))?;
             if let Some(line) = self.line {
                 write!(f, "{line}:")?;
             }
@@ -49,27 +50,38 @@ impl std::error::Error for ConfigError {}
 
 /// The errors of a configuration in line order, followed by those of its pair file. Never empty.
 ///
+/// At most 1,000 errors are kept.
+///
 /// `Display` prints one per line: `cluster.toml:12: cluster.auth.min_version: is 3; must be 1 or 2`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ConfigErrors(Vec<ConfigError>);
+pub struct ConfigErrors {
+    errors: Vec<ConfigError>,
+    /// Whether errors beyond [`ERRORS_MAX`] were dropped.
+    truncated: bool,
+}
+
+/// The number of errors that are kept, which bounds the memory that an invalid file can take.
+pub(super) const ERRORS_MAX: usize = 1000;
 
 impl ConfigErrors {
     /// Sorts `errors`, with those of `file` before those of other files. Returns `None` if there are none.
     pub(super) fn new(mut errors: Vec<ConfigError>, file: Option<&Path>) -> Option<Self> {
+        let truncated = errors.len() > ERRORS_MAX;
+        errors.truncate(ERRORS_MAX);
         // The sort is stable, so the errors of one line stay in the order in which they were found.
         errors.sort_by_key(|error| (error.file.as_deref() != file, error.line.unwrap_or(u32::MAX)));
-        (!errors.is_empty()).then_some(Self(errors))
+        (!errors.is_empty()).then_some(Self { errors, truncated })
     }
 
     /// Iterates over the errors. There is at least one.
     pub fn iter(&self) -> slice::Iter<'_, ConfigError> {
-        self.0.iter()
+        self.errors.iter()
     }
 }
 
 impl From<ConfigError> for ConfigErrors {
     fn from(error: ConfigError) -> Self {
-        Self(vec![error])
+        Self { errors: vec![error], truncated: false }
     }
 }
 
@@ -93,6 +105,7 @@ impl fmt::Display for ConfigErrors {
         }
         match self.iter().count().saturating_sub(SHOWN_MAX) {
             0 => Ok(()),
+            more if self.truncated => write!(f, "\nand over {more} more"),
             more => write!(f, "\nand {more} more"),
         }
     }

@@ -97,8 +97,8 @@ impl Policy {
         }
     }
 
-    fn from_keyword(parse_string: &str) -> Option<Self> {
-        [Self::Off, Self::Optional, Self::Required].into_iter().find(|policy| policy.as_str() == parse_string)
+    fn from_keyword(keyword: &str) -> Option<Self> {
+        [Self::Off, Self::Optional, Self::Required].into_iter().find(|policy| policy.as_str() == keyword)
     }
 }
 
@@ -124,8 +124,8 @@ impl DriverChoice {
         }
     }
 
-    fn from_keyword(parse_string: &str) -> Option<Self> {
-        [Self::Auto, Self::IoUring, Self::Poll].into_iter().find(|driver| driver.as_str() == parse_string)
+    fn from_keyword(keyword: &str) -> Option<Self> {
+        [Self::Auto, Self::IoUring, Self::Poll].into_iter().find(|driver| driver.as_str() == keyword)
     }
 }
 

@@ -21,6 +21,7 @@ mod reader;
 mod remarks;
 mod secrets;
 mod sources;
+mod text;
 mod units;
 
 use std::collections::HashMap;
@@ -341,6 +342,9 @@ fn parse_with<T>(
     path: &Path,
     read: impl FnOnce(&Table<'_>) -> Option<T>,
 ) -> Result<T, ConfigErrors> {
+    if text.len() > CONFIG_FILE_BYTES_MAX {
+        return Err(sources::config_file_too_long(path));
+    }
     let collector = Collector::new(path, text);
     let masked = mask(text, &collector);
     let document = masked.as_ref().and_then(|masked| Document::of(masked, &collector));

@@ -66,6 +66,9 @@ impl Members<'_> {
     }
 }
 
+/// The largest roster: one entry for each possible replica id.
+const NODES_MAX: usize = 256;
+
 const NODES_HINT: &str = "must be one [[cluster.nodes]] with id and address for each replica";
 
 /// Reads `[[cluster.nodes]]`. An invalid value is reported and treated as absent.
@@ -75,6 +78,10 @@ pub(super) fn read(cluster: &Table<'_>) -> Vec<NodeDraft> {
         return Vec::new();
     };
     let entries = list.list(NODES_HINT).unwrap_or_default();
+    if entries.len() > NODES_MAX {
+        list.report(format!("has {} entries", entries.len()), format!("must have at most {NODES_MAX}"));
+        return Vec::new();
+    }
     let read = |node: Option<Table<'_>>| node.map(|node| read_node(&node)).unwrap_or_default();
     entries.iter().map(|entry| read(entry.table(&keys::NODE))).collect()
 }
@@ -96,8 +103,8 @@ fn read_node(node: &Table<'_>) -> NodeDraft {
 }
 
 /// Parses the keyword of a role.
-fn role(parse_string: &str) -> Option<Role> {
-    [Role::Voter, Role::Standby].into_iter().find(|role| role.as_str() == parse_string)
+fn role(keyword: &str) -> Option<Role> {
+    [Role::Voter, Role::Standby].into_iter().find(|role| role.as_str() == keyword)
 }
 
 /// Validates the roster: it is not empty, ids and addresses are unique, addresses are dialable, and it

@@ -15,9 +15,11 @@ use replink_frame::ReplicaId;
 use replink_handshake::{App, Key, KeyRing, Secret};
 use zeroize::Zeroizing;
 
+use super::error::ERRORS_MAX;
 use super::nodes::{Members, NodeConfig};
 use super::reader::Reporter;
 use super::secrets::{KeyLoader, LoadedKeys, SecretSource};
+use super::text::{self, path_text, quoted};
 
 /// Details of the pair file that a configuration's keys came from.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -78,7 +80,7 @@ pub(super) fn check(
     if let Some(replica) = members.replica.filter(|&replica| replica != owner) {
         let hint = match source {
             Some(SecretSource::Pairwise(path)) => {
-                format!("replace {} with this replica's own file", path.display())
+                format!("replace {} with this replica's own file", path_text(path))
             }
             _ => "must name this replica's own file".to_owned(),
         };
@@ -197,8 +199,12 @@ impl PairFile {
         let replica = read_header(lines.next(), app).map_err(|error| vec![error])?;
         let (mut file, mut errors) = (Self { replica, keys: Vec::new() }, Vec::new());
         for (line, text) in lines {
-            let read = read_line(line, text, app, replica);
+            let read = read_line(line, text, app, replica)
+                .map_err(|error| paste_damage(line, text).unwrap_or(error));
             errors.extend(read.and_then(|key| file.add(key)).err());
+            if errors.len() > ERRORS_MAX {
+                break;
+            }
         }
         if errors.is_empty() { Ok(file) } else { Err(errors) }
     }
@@ -226,13 +232,25 @@ fn read_header(line: Option<(u32, &str)>, app: &App) -> Result<ReplicaId, LineEr
     let named = line.and_then(|(_, text)| text.strip_prefix(HEADER_PREFIX)?.split_once(HEADER_APP));
     let read = named.and_then(|(replica, found)| Some((read_replica(replica)?, found)));
     match read {
-        None => Err(line_error(number, "has no valid header", hint)),
+        None => {
+            let damage = line.and_then(|(number, text)| paste_damage(number, text));
+            Err(damage.unwrap_or_else(|| line_error(number, "has no valid header", hint)))
+        }
         Some((_, found)) if found != app.as_str() => {
-            let problem = format!("has pair secrets for an app other than \"{app}\"");
+            let problem = format!("has pair secrets for an app other than {}", quoted(app.as_str()));
             Err(line_error(number, problem, "the header must name the app in cluster.auth.app"))
         }
         Some((replica, _)) => Ok(replica),
     }
+}
+
+/// Explains an invalid line by what copying it from a web page or a chat has added, if anything.
+fn paste_damage(number: u32, line: &str) -> Option<LineError> {
+    if text::is_code_fence(line) {
+        return Some(line_error(Some(number), "is a Markdown code fence", "remove the line"));
+    }
+    let character = text::first_non_ascii(line.split('#').next()?)?;
+    Some(line_error(Some(number), format!("contains {character}"), "retype the line in plain ASCII"))
 }
 
 /// Parses a replica id. Unlike `str::parse`, it refuses a sign.

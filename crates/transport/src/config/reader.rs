@@ -13,8 +13,9 @@ use replink_handshake::SECRET_LEN_MIN;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::error::{ConfigError, ConfigErrors};
+use super::error::{ConfigError, ConfigErrors, ERRORS_MAX};
 use super::keys::{self, Section};
+use super::text::quoted;
 use super::units;
 use crate::DURATION_MAX;
 
@@ -47,13 +48,24 @@ impl<'a> Collector<'a> {
 
     pub(super) fn report(&self, line: Option<u32>, key: String, problem: String, hint: String) {
         let file = self.file.map(Path::to_owned);
-        self.errors.borrow_mut().push(ConfigError { file, line, key, problem, cure: hint });
+        self.push(ConfigError { file, line, key, problem, cure: hint });
     }
 
     /// Reports an error in a pair file. Such errors have no key.
     pub(super) fn report_in_pair_file(&self, file: &Path, line: Option<u32>, problem: String, hint: String) {
         let (file, key) = (Some(file.to_owned()), String::new());
-        self.errors.borrow_mut().push(ConfigError { file, line, key, problem, cure: hint });
+        self.push(ConfigError { file, line, key, problem, cure: hint });
+    }
+
+    fn push(&self, error: ConfigError) {
+        if !self.is_full() {
+            self.errors.borrow_mut().push(error);
+        }
+    }
+
+    /// Returns whether further errors are dropped. One error beyond the limit is kept, to show that there are more.
+    fn is_full(&self) -> bool {
+        self.errors.borrow().len() > ERRORS_MAX
     }
 
     pub(super) fn is_reported(&self, key: &str) -> bool {
@@ -175,6 +187,9 @@ impl<'a> Table<'a> {
     fn report_unknown(&self) {
         let entries = self.entries.into_iter().flat_map(DeTable::keys);
         for name in entries.filter(|name| !self.section.accepts(name.get_ref())) {
+            if self.collector.is_full() {
+                break;
+            }
             let key = self.key_of(&key_text(name.get_ref()));
             let line = self.collector.line(name.span().start);
             let hint = keys::hint(self.section, name.get_ref());
@@ -241,7 +256,7 @@ impl<'a> Entry<'a> {
         let text = self.string(hint)?;
         let read = read(text);
         if read.is_none() {
-            self.report(describe_value(text, &format_args!("{text:?}")), hint);
+            self.report(describe_value(text, &quoted(text)), hint);
         }
         read
     }
@@ -291,7 +306,7 @@ impl<'a> Entry<'a> {
     /// types.
     pub(super) fn describe(&self) -> Option<String> {
         match self.value.get_ref() {
-            DeValue::String(text) => Some(describe_value(text, &format_args!("{text:?}"))),
+            DeValue::String(text) => Some(describe_value(text, &quoted(text))),
             DeValue::Integer(number) => Some(describe_value(number.as_str(), &number.as_str())),
             _ => None,
         }
@@ -306,7 +321,7 @@ pub(super) fn key_text(key: &str) -> String {
     } else if !key.is_empty() && key.bytes().all(bare) {
         key.to_owned()
     } else {
-        format!("{key:?}")
+        quoted(key)
     }
 }
 
@@ -365,11 +380,7 @@ impl<'a> Reporter<'a> {
     pub(super) fn invalid_string(&self, key: &str, text: &str, hint: impl Into<String>) {
         let path = self.path(key);
         let problem = self.entry(&path).and_then(|entry| entry.describe());
-        self.report(
-            &path,
-            problem.unwrap_or_else(|| describe_value(text, &format_args!("{text:?}"))),
-            hint.into(),
-        );
+        self.report(&path, problem.unwrap_or_else(|| describe_value(text, &quoted(text))), hint.into());
     }
 
     /// Reports that `key` has an invalid number. `number` is shown if the file does not set the key.

@@ -4,6 +4,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use super::text::{is_invisible, path_text};
+
 /// A warning about a secret or about its file. The secret is still used unchanged.
 ///
 /// A remark contains nothing of the secret, except for the single byte in [`Self::OddByte`].
@@ -103,12 +105,7 @@ pub(super) fn inspect_secret(source: &str, secret: &[u8]) -> Vec<SecretRemark> {
         return vec![remark(*first, OddPlace::Beginning)];
     }
     let Ok(text) = std::str::from_utf8(secret) else { return Vec::new() };
-    // Includes the no-break space and zero-width characters.
-    let odd = |char: char| {
-        char.is_whitespace()
-            || char.is_control()
-            || matches!(char, '\u{200B}'..='\u{200F}' | '\u{2060}' | '\u{FEFF}')
-    };
+    let odd = is_invisible;
     let beginning = secret.first().copied().filter(|_| text.starts_with(odd));
     let end = secret.last().copied().filter(|_| text.ends_with(odd));
     let inner = text.trim_matches(odd);
@@ -160,17 +157,17 @@ impl fmt::Display for SecretRemark {
             Self::OpenDirectory { source, directory } => write!(
                 f,
                 "all users can write to {}, and could replace {source}; run chmod o-w {}",
-                directory.display(),
-                directory.display()
+                path_text(directory),
+                path_text(directory)
             ),
             Self::OpenConfiguration { file } => write!(
                 f,
                 "all users can write to {}, and could disable authentication; run chmod o-w {}",
-                file.display(),
-                file.display()
+                path_text(file),
+                path_text(file)
             ),
             Self::LoosePermissions { file, mode, read_only_mount } => {
-                let (file, access) = (file.display(), access_text(*mode));
+                let (file, access) = (path_text(file), access_text(*mode));
                 write!(f, "{file} holds a secret and is {access} (mode {mode:04o}); ")?;
                 if *read_only_mount {
                     f.write_str(
@@ -185,7 +182,7 @@ impl fmt::Display for SecretRemark {
                 f,
                 "{file} holds a secret and belongs to user {owner}, who can read and replace it; unless that is \
                  intended, give it to root or to the user that runs the replica: chown USER {file}",
-                file = file.display()
+                file = path_text(file)
             ),
         }
     }

@@ -13,6 +13,7 @@ use super::pairwise::{self, Pairwise};
 use super::reader::{Entry, Reporter, Table};
 use super::remarks::{self, SecretRemark};
 use super::sources::{Access, SECRET_FILE_BYTES_MAX, SecretFileError, Sources};
+use super::text::path_text;
 
 /// The environment variable that may hold the secret.
 pub const SECRET_VARIABLE: &str = "REPLINK_CLUSTER_AUTH_SHARED_SECRET";
@@ -48,9 +49,9 @@ impl fmt::Display for SecretSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Inline => f.write_str("shared_secret"),
-            Self::File(path) => write!(f, "file {}", path.display()),
+            Self::File(path) => write!(f, "file {}", path_text(path)),
             Self::Environment => write!(f, "environment variable {SECRET_VARIABLE}"),
-            Self::Pairwise(path) => write!(f, "pair secrets in file {}", path.display()),
+            Self::Pairwise(path) => write!(f, "pair secrets in file {}", path_text(path)),
         }
     }
 }
@@ -142,7 +143,7 @@ fn check_config_file(
 }
 
 fn check_directories(path: &Path, sources: &dyn Sources, remarks: &RefCell<Vec<SecretRemark>>) {
-    let source = format!("file {}", path.display());
+    let source = format!("file {}", path_text(path));
     let open = sources.open_directories(path).into_iter();
     let open = open.map(|directory| SecretRemark::OpenDirectory { source: source.clone(), directory });
     remarks.borrow_mut().extend(open);
@@ -152,9 +153,9 @@ fn check_directories(path: &Path, sources: &dyn Sources, remarks: &RefCell<Vec<S
 fn access_hint(error: &SecretFileError, path: &Path) -> String {
     match error {
         SecretFileError::ForeignOwner { .. } => {
-            format!("give it to root or to the user that runs the replica: chown USER {}", path.display())
+            format!("give it to root or to the user that runs the replica: chown USER {}", path_text(path))
         }
-        _ => format!("run chmod g-w,o= {}", path.display()),
+        _ => format!("run chmod g-w,o= {}", path_text(path)),
     }
 }
 
@@ -278,7 +279,7 @@ impl KeyLoader<'_> {
                 secret.pop();
             }
         }
-        let source = format!("file {}", path.display());
+        let source = format!("file {}", path_text(&path));
         self.remarks.borrow_mut().extend(remarks::inspect_secret(&source, &secret));
         match Secret::new(secret) {
             Ok(secret) => Some((secret, path)),
@@ -306,7 +307,11 @@ impl KeyLoader<'_> {
             return None;
         }
         let path = self.directory.join(self.credential(key, path)?);
-        match self.sources.secret_file(&path) {
+        // `SystemSources` enforces the limit while reading, but other sources may not.
+        let within_limit = |bytes: Zeroizing<Vec<u8>>| {
+            if bytes.len() > SECRET_FILE_BYTES_MAX { Err(SecretFileError::TooLong) } else { Ok(bytes) }
+        };
+        match self.sources.secret_file(&path).and_then(within_limit) {
             Ok(bytes) => {
                 self.remarks.borrow_mut().extend(self.sources.file_permissions(&path));
                 check_directories(&path, self.sources, &self.remarks);
@@ -344,7 +349,7 @@ impl KeyLoader<'_> {
                     if self.directory.as_os_str().is_empty() { ".".as_ref() } else { self.directory };
                 format!(
                     "must be a file that this process can read; relative paths start at {}",
-                    directory.display()
+                    path_text(directory)
                 )
             }
             SecretFileError::TooLong => {

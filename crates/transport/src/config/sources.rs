@@ -120,10 +120,7 @@ pub(super) fn read_config_file(path: &Path) -> Result<(Zeroizing<Vec<u8>>, Acces
     };
     match read() {
         Ok((Some(bytes), access)) => Ok((bytes, access)),
-        Ok((None, _)) => {
-            let problem = format!("has more than {CONFIG_FILE_BYTES_MAX} bytes");
-            Err(error(path, None, problem, "check that the path names a cluster.toml"))
-        }
+        Ok((None, _)) => Err(config_file_too_long(path)),
         Err(cause) => {
             let cause: io::Error = cause;
             let problem = format!("can't be read: {cause}");
@@ -132,8 +129,20 @@ pub(super) fn read_config_file(path: &Path) -> Result<(Zeroizing<Vec<u8>>, Acces
     }
 }
 
+/// Returns the error for a `cluster.toml` above [`CONFIG_FILE_BYTES_MAX`].
+pub(super) fn config_file_too_long(path: &Path) -> ConfigErrors {
+    let problem = format!("has more than {CONFIG_FILE_BYTES_MAX} bytes");
+    error(path, None, problem, "check that the path names a cluster.toml")
+}
+
 /// Decodes the content of the file at `path` as UTF-8.
 pub(super) fn as_text<'bytes>(path: &Path, bytes: &'bytes [u8]) -> Result<&'bytes str, ConfigErrors> {
+    // ASCII text in UTF-16 has a zero in every other byte.
+    if let [0xFE, 0xFF, ..] | [0xFF, 0xFE, ..] | [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..] =
+        bytes
+    {
+        return Err(error(path, Some(1), "is UTF-16 text".to_owned(), "must be saved as UTF-8"));
+    }
     std::str::from_utf8(bytes).map_err(|cause| {
         let before = bytes.iter().take(cause.valid_up_to());
         let line = u32::try_from(before.filter(|&&byte| byte == b'\n').count()).unwrap_or(u32::MAX);

@@ -214,7 +214,12 @@ fn invalid_lines_are_reported_by_number() {
         (format!("-1 {secret}"), &no_id),
         (format!("1 {}", &secret[1..]), &short),
         (format!("1 {}g", &secret[1..]), &not_hex),
-        (format!("1 {}\u{e9}", &secret[2..]), &not_hex),
+        (
+            format!("1 {}\u{e9}", &secret[2..]),
+            "contains a non-ASCII character; retype the line in plain ASCII",
+        ),
+        (format!("1\u{a0}{secret}"), "contains a no-break space; retype the line in plain ASCII"),
+        ("```".to_owned(), "is a Markdown code fence; remove the line"),
         (format!("1 +{}", &secret[1..]), &not_hex),
         (format!("0 {secret}"), own),
         (format!("2 {secret}"), same),

@@ -737,7 +737,7 @@ fn an_unusable_secret_file_is_refused() {
     // Control characters in a path are escaped, so the error stays on one line and cannot drive the terminal.
     let fake = Fake::default().file("/etc/orders/a\u{1b}[31m\nk", SECRET.as_bytes());
     let path = "\"a\\u001b[31m\\nk\"";
-    let shown = "is \"a\\u{1b}[31m\\nk\"; must be a path without control characters";
+    let shown = "is \"a\\u001B[31m\\nk\"; must be a path without control characters";
     let file = text("", &format!("shared_secret_file = {path}"), "", "");
     assert_errors(&fake, &file, &[&format!("5: cluster.auth.shared_secret_file: {shown}")]);
     assert_auth(&format!("accept_secret_files = [{path}]"), &format!("accept_secret_files[0]: {shown}"));

@@ -112,7 +112,7 @@ impl AuthDraft {
         let secret_remarks = loader.remarks.into_inner();
         // An empty list reads as "allow none", but `AuthConfig::allow` would treat it as "allow all".
         if self.allow.as_ref().is_some_and(Vec::is_empty) {
-            let hint = "must name who may connect; leave the key out to let any address in";
+            let hint = "list the addresses and networks that may connect";
             auth.error("allow", "is an empty list", hint);
         }
         let derived = keys.clone().map(|keys| (keys, app.clone()));
@@ -194,10 +194,7 @@ fn check_migrating(config: &AuthConfig, link: &LinkConfig, auth: &Reporter<'_>) 
     for (key, _) in policies.into_iter().filter(|&(_, policy)| policy == Policy::Required) {
         let problem =
             format!("is true, but cluster.link.{key} = \"required\" rules out unauthenticated links");
-        let hint = format!(
-            "set cluster.link.{key} to \"optional\" until all replicas have a key, or leave migrating out"
-        );
-        auth.error("migrating", problem, hint);
+        auth.error("migrating", problem, "remove migrating once all replicas have a key");
     }
 }
 

@@ -13,6 +13,11 @@ impl Section {
     pub(super) fn accepts(&self, key: &str) -> bool {
         self.keys.contains(&key) || self.deprecated.contains(&key)
     }
+
+    /// Returns the hint that lists all keys of this table.
+    fn key_list(&self) -> String {
+        format!("{} takes {}", self.header, self.keys.join(", "))
+    }
 }
 
 pub(super) static ROOT: Section =
@@ -78,24 +83,66 @@ pub(super) fn known(text: &str) -> Option<&'static str> {
     ALL.into_iter().flat_map(|section| section.keys).copied().find(|&key| key == text)
 }
 
-/// Returns the hint for the unknown `key` in `section`.
-pub(super) fn hint(section: &Section, key: &str) -> String {
-    if key == "encryption" {
-        return "remove it; cluster.link.sealed = \"required\" encrypts every link".to_owned();
+/// Returns the hint for the unknown `key` in `section`. `value` is the key's value if it is a scalar.
+///
+/// A hint never tells the operator to move or rename a key if its value would then weaken security. The key
+/// may come from another product, where it means something else.
+pub(super) fn hint(section: &Section, key: &str, value: Option<&str>) -> String {
+    if key.len() > TYPO_LEN_MAX {
+        return section.key_list();
     }
-    if let Some(other) = ALL.into_iter().find(|other| other.keys.contains(&key)) {
-        return format!("belongs in {}", other.header);
+    let key = key.to_ascii_lowercase();
+    if let Some(hint) = foreign_key_hint(section, &key) {
+        return hint.to_owned();
     }
-    match closest(section, key) {
-        Some(close) => format!("did you mean {close}?"),
-        None => format!("{} takes {}", section.header, section.keys.join(", ")),
+    let home = ALL.into_iter().find(|other| other.header != section.header && other.keys.contains(&&*key));
+    let (meant, hint) = match (home, closest(section, &key)) {
+        (Some(home), _) => (&*key, format!("belongs in {}", home.header)),
+        (None, Some(close)) => (close, format!("did you mean {close}?")),
+        (None, None) => return section.key_list(),
+    };
+    if value.is_some_and(|value| weakens(meant, value)) {
+        return format!("remove it; as replink's {meant} setting, this value would weaken security");
+    }
+    hint
+}
+
+/// Returns whether `key = value` is less secure than the default.
+fn weakens(key: &str, value: &str) -> bool {
+    let is_any_of = |values: &[&str]| values.iter().any(|weak| value.trim().eq_ignore_ascii_case(weak));
+    match key {
+        "enabled" | "sealed" | "forward_secrecy" => is_any_of(&["false", "off", "no", "0"]),
+        "migrating" => is_any_of(&["true", "on", "yes", "1"]),
+        "min_version" | "version" => is_any_of(&["1", "1.0"]),
+        _ => false,
     }
 }
 
+/// Returns the hint for a key that other products use, Apache Iggy in particular.
+fn foreign_key_hint(section: &Section, key: &str) -> Option<&'static str> {
+    let is = |other: &Section| section.header == other.header;
+    Some(match key {
+        "enabled" if !is(&AUTH) => {
+            "remove it; there is no such switch here, and a single replica is a cluster of one node"
+        }
+        "previous_shared_secret" | "previous_secret" | "old_secret" => {
+            "to accept an old key during a rotation, list it in cluster.auth.accept_secrets or \
+             cluster.auth.accept_secret_files"
+        }
+        "secret" | "key" | "password" | "token" => {
+            "use cluster.auth.shared_secret_file or cluster.auth.shared_secret"
+        }
+        "encryption" | "tls" | "ssl" => "remove it; cluster.link.sealed = \"required\" encrypts every link",
+        "replica_id" | "node_id" if is(&NODE) => "use id for the id of a node",
+        "ip" | "host" | "hostname" | "port" | "ports" if is(&NODE) => {
+            "use address for the host and port of a node, such as address = \"10.0.0.1:7400\""
+        }
+        "name" if is(&NODE) => "remove it; a node has no name, only an id",
+        _ => return None,
+    })
+}
+
 fn closest(section: &Section, key: &str) -> Option<&'static str> {
-    if key.len() > TYPO_LEN_MAX {
-        return None;
-    }
     let guesses = section.keys.iter().map(|&known| (distance(known, key), known));
     let (distance, close) = guesses.min_by_key(|&(distance, _)| distance)?;
     // Scale the limit with the length, because a short key is a few edits away from almost anything.
@@ -145,13 +192,13 @@ mod tests {
 
     #[test]
     fn hints_name_the_closest_key_or_the_right_table() {
-        assert_eq!(hint(&LINK, "heartbeat_intervall"), "did you mean heartbeat_interval?");
-        assert_eq!(hint(&LINK, "heartbeat-interval"), "did you mean heartbeat_interval?");
-        assert_eq!(hint(&LINK, "heartbeatinterval"), "did you mean heartbeat_interval?");
-        assert_eq!(hint(&AUTH, "seald"), "[cluster.auth] takes ".to_owned() + &AUTH.keys.join(", "));
-        assert_eq!(hint(&AUTH, "sealed"), "belongs in [cluster.link]");
-        assert_eq!(hint(&ROOT, "auth"), "belongs in [cluster]");
-        assert_eq!(hint(&NODE, "x"), "[[cluster.nodes]] takes id, address, role");
-        assert_eq!(hint(&NODE, &"id".repeat(40)), "[[cluster.nodes]] takes id, address, role");
+        assert_eq!(hint(&LINK, "heartbeat_intervall", None), "did you mean heartbeat_interval?");
+        assert_eq!(hint(&LINK, "heartbeat-interval", None), "did you mean heartbeat_interval?");
+        assert_eq!(hint(&LINK, "heartbeatinterval", None), "did you mean heartbeat_interval?");
+        assert_eq!(hint(&AUTH, "seald", None), "[cluster.auth] takes ".to_owned() + &AUTH.keys.join(", "));
+        assert_eq!(hint(&AUTH, "sealed", None), "belongs in [cluster.link]");
+        assert_eq!(hint(&ROOT, "auth", None), "belongs in [cluster]");
+        assert_eq!(hint(&NODE, "x", None), "[[cluster.nodes]] takes id, address, role");
+        assert_eq!(hint(&NODE, &"id".repeat(40), None), "[[cluster.nodes]] takes id, address, role");
     }
 }

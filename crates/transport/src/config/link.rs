@@ -317,14 +317,11 @@ fn check_deprecated(config: &LinkConfig, link: &Reporter<'_>) {
 /// links (H-12) have neither sealing nor forward secrecy.
 fn check_required(config: &LinkConfig, auth: &AuthConfig, link: &Reporter<'_>) {
     let (problem, hint) = if !auth.enabled {
-        ("cluster.auth.enabled = false", "enable authentication, or set it to \"off\"")
+        ("cluster.auth.enabled = false", "enable authentication")
     } else if auth.min_version == Version::V1 {
-        (
-            "version 1, and cluster.auth.min_version is 1",
-            "set min_version and version to 2, or set it to \"optional\"",
-        )
+        ("version 1, and cluster.auth.min_version is 1", "set min_version and version to 2")
     } else if auth.version == Version::V1 {
-        ("version 1, and cluster.auth.version is 1", "set version to 2, or set it to \"optional\"")
+        ("version 1, and cluster.auth.version is 1", "set version to 2")
     } else {
         return;
     };

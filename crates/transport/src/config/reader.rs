@@ -185,14 +185,14 @@ impl<'a> Table<'a> {
     }
 
     fn report_unknown(&self) {
-        let entries = self.entries.into_iter().flat_map(DeTable::keys);
-        for name in entries.filter(|name| !self.section.accepts(name.get_ref())) {
+        let entries = self.entries.into_iter().flatten();
+        for (name, value) in entries.filter(|(name, _)| !self.section.accepts(name.get_ref())) {
             if self.collector.is_full() {
                 break;
             }
             let key = self.key_of(&key_text(name.get_ref()));
             let line = self.collector.line(name.span().start);
-            let hint = keys::hint(self.section, name.get_ref());
+            let hint = keys::hint(self.section, name.get_ref(), scalar_text(value.get_ref()));
             self.collector.report(Some(line), key, "is not a known key".to_owned(), hint);
         }
     }
@@ -313,10 +313,31 @@ impl<'a> Entry<'a> {
     }
 }
 
+/// Returns the text of a string, a number or a boolean.
+fn scalar_text<'a>(value: &'a DeValue<'_>) -> Option<&'a str> {
+    match value {
+        DeValue::String(text) => Some(text),
+        DeValue::Integer(number) => Some(number.as_str()),
+        DeValue::Float(number) => Some(number.as_str()),
+        DeValue::Boolean(value) => Some(if *value { "true" } else { "false" }),
+        _ => None,
+    }
+}
+
+/// Returns whether `key` is lowercase words joined by underscores, as settings are and generated secrets are not.
+fn is_setting_name(key: &str) -> bool {
+    const KEY_LEN_MAX: usize = 128;
+    const WORD_LEN_MAX: usize = 20;
+    let is_word = |word: &str| {
+        (1..=WORD_LEN_MAX).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_lowercase())
+    };
+    key.len() <= KEY_LEN_MAX && key.split('_').all(is_word)
+}
+
 /// Formats an unknown key for an error message, hiding it if it may be a secret.
 pub(super) fn key_text(key: &str) -> String {
     let bare = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-';
-    if may_be_secret(key) {
+    if may_be_secret(key) && !is_setting_name(key) {
         format!("({} bytes, not shown because it may be a secret)", key.len())
     } else if !key.is_empty() && key.bytes().all(bare) {
         key.to_owned()

@@ -193,7 +193,7 @@ fn variable() -> String {
 pub(super) fn report_no_secret(auth: &Reporter<'_>) {
     let hint = format!(
         "set shared_secret_file, or shared_secret, or pairwise, or the environment variable \
-         {SECRET_VARIABLE}; enabled = false would let anyone in"
+         {SECRET_VARIABLE}"
     );
     auth.section_error("has no secret", hint);
 }

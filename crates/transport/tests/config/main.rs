@@ -5,6 +5,7 @@ mod builder;
 mod deprecated;
 #[cfg(unix)]
 mod files;
+mod hints;
 mod limits;
 mod pairwise;
 mod secrets;

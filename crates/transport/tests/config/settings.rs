@@ -283,8 +283,8 @@ fn unknown_keys_are_refused_with_a_hint() {
     assert_errors(&with_secret(), &text, &[expected]);
     assert_cluster("listn = \"\"", "listn: is not a known key; did you mean listen?");
     assert_cluster("\"replica id\" = 1", "\"replica id\": is not a known key; did you mean replica_id?");
-    assert_cluster("sealed = \"off\"", "sealed: is not a known key; belongs in [cluster.link]");
-    assert_auth("min_verison = 1", "min_verison: is not a known key; did you mean min_version?");
+    assert_cluster("sealed = \"required\"", "sealed: is not a known key; belongs in [cluster.link]");
+    assert_auth("min_verison = 2", "min_verison: is not a known key; did you mean min_version?");
     assert_link("app = \"a\"", "app: is not a known key; belongs in [cluster.auth]");
     let node = self::text("", "", "", "adress = \"\"");
     let expected = "11: cluster.nodes[0].adress: is not a known key; did you mean address?";
@@ -450,8 +450,7 @@ fn migrating_needs_a_secret_and_no_required_policy() {
     );
     for key in ["sealed", "forward_secrecy"] {
         let expected = format!(
-            "5: cluster.auth.migrating: is true, but cluster.link.{key} = \"required\" rules out unauthenticated links; set cluster.link.{key} to \"optional\" until all replicas have a key, or leave \
-             migrating out"
+            "5: cluster.auth.migrating: is true, but cluster.link.{key} = \"required\" rules out unauthenticated links; remove migrating once all replicas have a key"
         );
         let link = format!("{key} = \"required\"");
         assert_errors(&with_secret(), &text("", "migrating = true", &link, ""), &[&expected]);
@@ -489,17 +488,17 @@ fn version_1_has_no_forward_secrecy() -> TestResult {
     for (auth, line) in [("min_version = 1", 7), ("min_version = 1\nversion = 1", 8)] {
         let expected = format!(
             "{line}: cluster.link.forward_secrecy: is \"required\", which is impossible in version 1, and \
-             cluster.auth.min_version is 1; set min_version and version to 2, or set it to \"optional\""
+             cluster.auth.min_version is 1; set min_version and version to 2"
         );
         assert_errors(&with_secret(), &text("", auth, required, ""), &[&expected]);
         with_secret().parse(&text("", auth, "forward_secrecy = \"optional\"", ""))?;
     }
     let expected =
         ["7: cluster.link.forward_secrecy: is \"required\", which is impossible in version 1, and \
-         cluster.auth.version is 1; set version to 2, or set it to \"optional\""];
+         cluster.auth.version is 1; set version to 2"];
     assert_errors(&with_secret(), &text("", "version = 1", required, ""), &expected);
     let expected = "7: cluster.link.forward_secrecy: is \"required\", which is impossible with \
-                    cluster.auth.enabled = false; enable authentication, or set it to \"off\"";
+                    cluster.auth.enabled = false; enable authentication";
     assert_errors(&with_secret(), &text("", "enabled = false", required, ""), &[expected]);
     assert_eq!(with_secret().parse(&text("", "", required, ""))?.link.forward_secrecy, Policy::Required);
     Ok(())
@@ -512,7 +511,7 @@ fn invalid_allow_lists_are_refused() {
         assert_auth(&line, &format!("allow[1]: is \"{bad}\"; {NETWORK}"));
     }
     assert_auth("allow = [\"\"]", &format!("allow[0]: is an empty string; {NETWORK}"));
-    let hint = "must name who may connect; leave the key out to let any address in";
+    let hint = "list the addresses and networks that may connect";
     assert_auth("allow = []", &format!("allow: is an empty list; {hint}"));
     let lines = text("", "allow = [\n\"::1\",\n\n\"x\",\n]", "", "");
     assert_errors(&with_secret(), &lines, &[&format!("8: cluster.auth.allow[1]: is \"x\"; {NETWORK}")]);
@@ -671,7 +670,7 @@ fn two_sources_for_the_secret_are_refused() {
 fn a_secret_is_required_unless_authentication_is_disabled() -> TestResult {
     let expected = format!(
         "4: cluster.auth: has no secret; set shared_secret_file, or shared_secret, or pairwise, or the \
-         environment variable {SECRET_VARIABLE}; enabled = false would let anyone in"
+         environment variable {SECRET_VARIABLE}"
     );
     assert_errors(&Fake::default(), &text("", "", "", ""), &[&expected]);
     let config = Fake::default().parse(&text("", "enabled = false", "", ""))?;

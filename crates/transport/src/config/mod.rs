@@ -24,7 +24,7 @@ mod sources;
 mod text;
 mod units;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -218,10 +218,16 @@ impl Config {
 
     /// Returns the keys whose values differ in `new`. All secrets, offered or accepted, are reported together
     /// as `cluster.auth secrets`.
+    ///
+    /// The order of `nodes` and of `allow` has no effect and is ignored. The order of secrets does count.
     pub fn changed(&self, new: &Self) -> Vec<&'static str> {
         let (auth, link) = (&self.auth, &self.link);
         let (new_auth, new_link) = (&new.auth, &new.link);
         let ids = |config: &Self| config.auth.keys.as_ref().map(|ring| ring.ids().collect::<Vec<_>>());
+        let allow = |config: &Self| config.auth.allow.iter().copied().collect::<BTreeSet<_>>();
+        let nodes = |config: &Self| -> BTreeMap<_, _> {
+            config.nodes.iter().map(|node| (node.id, node.clone())).collect()
+        };
         let keys = [
             ("cluster.name", self.cluster != new.cluster),
             ("cluster.listen", self.listen != new.listen),
@@ -234,7 +240,7 @@ impl Config {
             ("cluster.auth secrets", ids(self) != ids(new)),
             ("cluster.auth.min_version", auth.min_version != new_auth.min_version),
             ("cluster.auth.version", auth.version != new_auth.version),
-            ("cluster.auth.allow", auth.allow != new_auth.allow),
+            ("cluster.auth.allow", allow(self) != allow(new)),
             ("cluster.auth.handshake_timeout", auth.handshake_timeout != new_auth.handshake_timeout),
             ("cluster.auth.max_pending", auth.max_pending != new_auth.max_pending),
             (
@@ -254,7 +260,7 @@ impl Config {
             ("cluster.link.reconnect_min", link.reconnect_min != new_link.reconnect_min),
             ("cluster.link.reconnect_max", link.reconnect_max != new_link.reconnect_max),
             ("cluster.link.link_max_age", link.link_max_age != new_link.link_max_age),
-            ("cluster.nodes", self.nodes != new.nodes),
+            ("cluster.nodes", nodes(self) != nodes(new)),
         ];
         keys.into_iter().filter(|&(_, differs)| differs).map(|(key, _)| key).collect()
     }

@@ -862,3 +862,19 @@ fn a_missing_binary_or_oversized_file_is_refused() -> TestResult {
     assert_eq!(shown(), format!("{prefix}:1: cluster: is missing; start with [cluster] and its name"));
     Ok(())
 }
+
+#[test]
+fn reordering_counts_as_a_change_only_for_secrets() -> TestResult {
+    let parse = |auth: &str| with_secret().parse(&text("", auth, "", ""));
+    let config = parse("allow = ['10.0.0.0/8', '::1']")?;
+    let mut reordered = parse("allow = ['::1', '10.0.0.0/8', '::1']")?;
+    reordered.nodes.reverse();
+    assert_eq!(config.changed(&reordered), [""; 0]);
+    reordered.nodes[0].role = Role::Standby;
+    reordered.auth.allow.truncate(1);
+    assert_eq!(config.changed(&reordered), ["cluster.auth.allow", "cluster.nodes"]);
+
+    let accepting = |a, b| parse(&format!("accept_secrets = ['{SECRET}{a}', '{SECRET}{b}']"));
+    assert_eq!(accepting(1, 2)?.changed(&accepting(2, 1)?), ["cluster.auth secrets"]);
+    Ok(())
+}

@@ -19,7 +19,7 @@ const SCOPE_HINT: &str =
 /// Parses `entry` as an address, and reports an error if it is not one.
 pub(super) fn read(entry: &Entry<'_>) -> Option<Address> {
     let text = entry.string(HINT)?;
-    entry.parse_string(hint(text), Address::from_text)
+    entry.parse_string(hint(text.trim()), Address::from_text)
 }
 
 /// Returns the hint for `text`, which failed to parse as an address.

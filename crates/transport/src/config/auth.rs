@@ -153,7 +153,7 @@ pub(super) fn read(auth: &Table<'_>, config_file: &ConfigFile<'_>, sources: &dyn
         allow: auth.entry("allow").and_then(|entry| read_allow(&entry)),
         handshake_timeout: auth
             .entry("handshake_timeout")
-            .and_then(|entry| entry.parse_string(units::POSITIVE_DURATION_HINT, units::duration)),
+            .and_then(|entry| entry.quantity(units::POSITIVE_DURATION_HINT, units::duration)),
         max_pending: count("max_pending"),
         max_pending_per_address: count("max_pending_per_address"),
     }
@@ -222,7 +222,8 @@ pub(super) fn check_keys(config: &AuthConfig, members: &Members<'_>, reporter: &
 
 pub(super) fn read_app(auth: &Table<'_>) -> Option<App> {
     let hint = "must be the embedding product's name, of 1 to 64 bytes without control characters";
-    auth.entry("app")?.parse_string(hint, |name| App::new(name).ok())
+    let entry = auth.entry("app")?;
+    App::new(entry.string(hint)?).ok().or_else(|| entry.invalid("", hint))
 }
 
 fn read_version(entry: &Entry<'_>) -> Option<Version> {

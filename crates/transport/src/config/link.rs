@@ -9,7 +9,7 @@ use replink_handshake::FlagPolicy;
 use super::auth::AuthConfig;
 use super::reader::{Reporter, Table, check_count, check_duration, check_positive_duration, integer_hint};
 use super::remarks::Deprecation;
-use super::units;
+use super::units::{self, UnitError};
 use crate::mesh::MeshSettings;
 use crate::{DURATION_MAX, OutboundLimits};
 
@@ -98,7 +98,9 @@ impl Policy {
     }
 
     fn from_keyword(keyword: &str) -> Option<Self> {
-        [Self::Off, Self::Optional, Self::Required].into_iter().find(|policy| policy.as_str() == keyword)
+        [Self::Off, Self::Optional, Self::Required]
+            .into_iter()
+            .find(|policy| policy.as_str().eq_ignore_ascii_case(keyword))
     }
 }
 
@@ -125,7 +127,10 @@ impl DriverChoice {
     }
 
     fn from_keyword(keyword: &str) -> Option<Self> {
-        [Self::Auto, Self::IoUring, Self::Poll].into_iter().find(|driver| driver.as_str() == keyword)
+        let keyword = keyword.replace('-', "_");
+        [Self::Auto, Self::IoUring, Self::Poll]
+            .into_iter()
+            .find(|driver| driver.as_str().eq_ignore_ascii_case(&keyword))
     }
 }
 
@@ -236,11 +241,10 @@ const FRAME_SIZE_HINT: &str = "must be a size from \"256B\" to \"1GiB\", such as
 pub(super) fn read(link: &Table<'_>) -> LinkDraft {
     let hint = "must be \"off\", \"optional\" or \"required\"";
     let policy = |key| link.entry(key)?.parse_string(hint, Policy::from_keyword);
-    let duration = |key| link.entry(key)?.parse_string(units::DURATION_HINT, units::duration);
-    let positive_duration =
-        |key| link.entry(key)?.parse_string(units::POSITIVE_DURATION_HINT, units::duration);
-    let size = |key| link.entry(key)?.parse_string(units::SIZE_HINT, units::parse_size);
-    let frame_size = |text: &str| u32::try_from(units::parse_size(text)?).ok();
+    let duration = |key| link.entry(key)?.quantity(units::DURATION_HINT, units::duration);
+    let positive_duration = |key| link.entry(key)?.quantity(units::POSITIVE_DURATION_HINT, units::duration);
+    let size = |key| link.entry(key)?.quantity(units::SIZE_HINT, units::size);
+    let frame_size = |text: &str| u32::try_from(units::size(text)?).map_err(|_| UnitError::Invalid);
     let driver = "must be \"auto\", \"io_uring\" or \"poll\"";
     let mut draft = LinkDraft {
         sealed: policy("sealed"),
@@ -250,7 +254,7 @@ pub(super) fn read(link: &Table<'_>) -> LinkDraft {
         driver: link.entry("driver").and_then(|entry| entry.parse_string(driver, DriverChoice::from_keyword)),
         max_frame_size: link
             .entry("max_frame_size")
-            .and_then(|entry| entry.parse_string(FRAME_SIZE_HINT, frame_size)),
+            .and_then(|entry| entry.quantity(FRAME_SIZE_HINT, frame_size)),
         send_queue_frames: link
             .entry("send_queue_frames")
             .and_then(|entry| entry.integer(&integer_hint(1, u32::MAX))),

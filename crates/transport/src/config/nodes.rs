@@ -104,7 +104,7 @@ fn read_node(node: &Table<'_>) -> NodeDraft {
 
 /// Parses the keyword of a role.
 fn role(keyword: &str) -> Option<Role> {
-    [Role::Voter, Role::Standby].into_iter().find(|role| role.as_str() == keyword)
+    [Role::Voter, Role::Standby].into_iter().find(|role| role.as_str().eq_ignore_ascii_case(keyword))
 }
 
 /// Validates the roster: it is not empty, ids and addresses are unique, addresses are dialable, and it

@@ -229,14 +229,18 @@ impl PairFile {
 fn read_header(line: Option<(u32, &str)>, app: &App) -> Result<ReplicaId, LineError> {
     let hint = format!("must begin with \"{HEADER_PREFIX}N{HEADER_APP}{app}\", where N is this replica's id");
     let number = line.map(|(number, _)| number);
-    let named = line.and_then(|(_, text)| text.strip_prefix(HEADER_PREFIX)?.split_once(HEADER_APP));
+    let named =
+        line.and_then(|(_, text)| text.trim_start().strip_prefix(HEADER_PREFIX)?.split_once(HEADER_APP));
     let read = named.and_then(|(replica, found)| Some((read_replica(replica)?, found)));
+    // The app's own name may end in a space, so only what follows the name is trimmed.
+    let is_our_app =
+        |found: &str| found.strip_prefix(app.as_str()).is_some_and(|rest| rest.trim().is_empty());
     match read {
         None => {
             let damage = line.and_then(|(number, text)| paste_damage(number, text));
             Err(damage.unwrap_or_else(|| line_error(number, "has no valid header", hint)))
         }
-        Some((_, found)) if found != app.as_str() => {
+        Some((_, found)) if !is_our_app(found) => {
             let problem = format!("has pair secrets for an app other than {}", quoted(app.as_str()));
             Err(line_error(number, problem, "the header must name the app in cluster.auth.app"))
         }

@@ -15,8 +15,8 @@ use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, ConfigErrors, ERRORS_MAX};
 use super::keys::{self, Section};
-use super::text::quoted;
-use super::units;
+use super::text::{first_non_ascii, quoted};
+use super::units::{self, UnitError};
 use crate::DURATION_MAX;
 
 /// Collects the errors of one configuration, and maps byte offsets to line numbers.
@@ -222,28 +222,58 @@ impl<'a> Entry<'a> {
         self.collector.report(Some(self.line), self.key.clone(), problem.into(), hint.into());
     }
 
+    /// Reads a boolean. Templates often quote every value, so `"true"` and `"false"` are accepted too.
     pub(super) fn boolean(&self) -> Option<bool> {
         match self.value.get_ref() {
             DeValue::Boolean(value) => Some(*value),
-            _ => self.wrong_type("must be true or false"),
+            DeValue::String(text) if text.trim().eq_ignore_ascii_case("true") => Some(true),
+            DeValue::String(text) if text.trim().eq_ignore_ascii_case("false") => Some(false),
+            _ => self.invalid("", "must be true or false"),
         }
     }
 
-    /// Reads an integer that fits in `T`.
+    /// Reads a whole number that fits in `T`.
     pub(super) fn integer<T: TryFrom<i128>>(&self, hint: &str) -> Option<T> {
         self.number(hint, |number| T::try_from(number).ok())
     }
 
-    /// Reads an integer and converts it with `read`.
+    /// Reads a whole number and converts it with `read`.
     pub(super) fn number<T>(&self, hint: &str, read: impl FnOnce(i128) -> Option<T>) -> Option<T> {
-        let DeValue::Integer(number) = self.value.get_ref() else { return self.wrong_type(hint) };
-        let read = i128::from_str_radix(number.as_str(), number.radix()).ok().and_then(read);
-        if read.is_none() {
-            self.report(describe_value(number.as_str(), &number.as_str()), hint);
-        }
-        read
+        self.whole_number().and_then(read).or_else(|| self.invalid("", hint))
     }
 
+    /// Returns the value if it is a whole number. Besides `2`, that may be `2.0` or `"2"`, as Helm and other
+    /// templates write it.
+    fn whole_number(&self) -> Option<i128> {
+        match self.value.get_ref() {
+            DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix()).ok(),
+            DeValue::Float(number) => {
+                // Above 2^53 a float may have been rounded. Below, `Display` prints a whole one as an integer.
+                let float =
+                    number.as_str().parse().ok().filter(|float: &f64| float.abs() < 2_f64.powi(53))?;
+                float.to_string().parse().ok()
+            }
+            DeValue::String(text) => text.trim().parse().ok(),
+            _ => None,
+        }
+    }
+
+    /// Reads a duration or a size with `parse`. A TOML number is passed on as a value without a unit.
+    pub(super) fn quantity<T>(
+        &self,
+        hint: &str,
+        parse: impl FnOnce(&str) -> Result<T, UnitError>,
+    ) -> Option<T> {
+        let parsed = match (self.value.get_ref(), self.whole_number()) {
+            (DeValue::String(text), _) => parse(text),
+            (_, Some(number)) => parse(&number.to_string()),
+            (DeValue::Float(_), None) => Err(UnitError::MissingUnit),
+            _ => Err(UnitError::Invalid),
+        };
+        parsed.map_or_else(|error| self.invalid(error.cause(), hint), Some)
+    }
+
+    /// Reads a string exactly as written.
     pub(super) fn string(&self, hint: &str) -> Option<&'a str> {
         match self.value.get_ref() {
             DeValue::String(text) => Some(text),
@@ -251,14 +281,21 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Reads a string and converts it with `read`.
+    /// Reads a string, trims surrounding whitespace and converts it with `read`. Not for names, paths or
+    /// secrets, where every byte counts.
     pub(super) fn parse_string<T>(&self, hint: &str, read: impl FnOnce(&str) -> Option<T>) -> Option<T> {
-        let text = self.string(hint)?;
-        let read = read(text);
-        if read.is_none() {
-            self.report(describe_value(text, &quoted(text)), hint);
+        read(self.string(hint)?.trim()).or_else(|| self.invalid("", hint))
+    }
+
+    /// Reports the value as invalid, followed by the clause `cause`. Without one, a non-ASCII character in the
+    /// value is named as the likely cause.
+    pub(super) fn invalid<T>(&self, cause: &str, hint: &str) -> Option<T> {
+        let Some(problem) = self.describe() else { return self.wrong_type(hint) };
+        match scalar_text(self.value.get_ref()).and_then(first_non_ascii).filter(|_| cause.is_empty()) {
+            Some(character) => self.report(format!("{problem}, which contains {character}"), hint),
+            None => self.report(format!("{problem}{cause}"), hint),
         }
-        read
+        None
     }
 
     pub(super) fn is_empty_list(&self) -> bool {
@@ -302,12 +339,13 @@ impl<'a> Entry<'a> {
         None
     }
 
-    /// Describes a string or an integer as the file spells it, such as `is 3`. Returns `None` for other
+    /// Describes a string or a number as the file spells it, such as `is 3`. Returns `None` for other
     /// types.
     pub(super) fn describe(&self) -> Option<String> {
         match self.value.get_ref() {
             DeValue::String(text) => Some(describe_value(text, &quoted(text))),
-            DeValue::Integer(number) => Some(describe_value(number.as_str(), &number.as_str())),
+            DeValue::Integer(number) => Some(describe_value(number.as_str(), number)),
+            DeValue::Float(number) => Some(describe_value(number.as_str(), number)),
             _ => None,
         }
     }

@@ -13,7 +13,7 @@ use super::pairwise::{self, Pairwise};
 use super::reader::{Entry, Reporter, Table};
 use super::remarks::{self, SecretRemark};
 use super::sources::{Access, SECRET_FILE_BYTES_MAX, SecretFileError, Sources};
-use super::text::path_text;
+use super::text::{is_invisible, path_text};
 
 /// The environment variable that may hold the secret.
 pub const SECRET_VARIABLE: &str = "REPLINK_CLUSTER_AUTH_SHARED_SECRET";
@@ -25,8 +25,8 @@ pub(super) const SECRET_VARIABLE_C: &std::ffi::CStr = c"REPLINK_CLUSTER_AUTH_SHA
 /// The environment variable in which systemd passes the directory of a service's credentials.
 const CREDENTIALS_VARIABLE: &str = "CREDENTIALS_DIRECTORY";
 
-/// The path prefix that stands for that directory.
-const CREDENTIALS: &str = "$CREDENTIALS_DIRECTORY/";
+/// The path prefixes that stand for that directory.
+const CREDENTIALS_PREFIXES: [&str; 2] = ["$CREDENTIALS_DIRECTORY/", "${CREDENTIALS_DIRECTORY}/"];
 
 /// The maximum number of entries in `accept_secrets`, and separately in `accept_secret_files`.
 pub const ACCEPTED_SECRETS_MAX: usize = 64;
@@ -318,7 +318,7 @@ impl KeyLoader<'_> {
                 Some((bytes, path))
             }
             Err(error) => {
-                self.report_file(key, &path, &error);
+                self.report_file(key, &text, &path, &error);
                 None
             }
         }
@@ -326,7 +326,8 @@ impl KeyLoader<'_> {
 
     /// Expands a leading `$CREDENTIALS_DIRECTORY`. Other paths are returned unchanged.
     fn credential(&self, key: &str, path: &Path) -> Option<PathBuf> {
-        let Some(name) = path.to_str().and_then(|text| text.strip_prefix(CREDENTIALS)) else {
+        let strip = |prefix| path.to_str()?.strip_prefix(prefix);
+        let Some(name) = CREDENTIALS_PREFIXES.into_iter().find_map(strip) else {
             return Some(path.to_owned());
         };
         let variable = self.sources.environment(CREDENTIALS_VARIABLE);
@@ -341,8 +342,15 @@ impl KeyLoader<'_> {
         directory.map(|directory| Path::new(directory).join(name.trim_start_matches('/')))
     }
 
-    fn report_file(&self, key: &str, path: &Path, error: &SecretFileError) {
+    /// Reports that the file at `path` was refused. `written` is the path as the configuration spells it.
+    fn report_file(&self, key: &str, written: &str, path: &Path, error: &SecretFileError) {
         let hint = match error {
+            SecretFileError::Unreadable(_) if written.trim_matches(is_invisible) != written => {
+                "remove the space or invisible character at the start or end of the path".to_owned()
+            }
+            SecretFileError::Unreadable(_) if written.starts_with(['~', '%']) || written.contains('$') => {
+                format!("use a literal path; only a leading ${CREDENTIALS_VARIABLE}/ is expanded")
+            }
             // Do not show the path: it may be the secret itself, pasted in place of a file name.
             SecretFileError::Unreadable(_) => {
                 let directory =

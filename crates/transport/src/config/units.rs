@@ -4,11 +4,10 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub(super) const DURATION_HINT: &str =
-    "must be a whole number with a unit (us, ms, s, m or h), such as \"5s\", up to \"24h\"";
-pub(super) const POSITIVE_DURATION_HINT: &str =
-    "must be above zero: a whole number with a unit (us, ms, s, m or h), such as \"5s\", up to \"24h\"";
+    "must be a number with a unit (us, ms, s, m or h), such as \"5s\" or \"1m30s\", up to \"24h\"";
+pub(super) const POSITIVE_DURATION_HINT: &str = "must be above zero: a number with a unit (us, ms, s, m or h), such as \"5s\" or \"1m30s\", up to \"24h\"";
 pub(super) const SIZE_HINT: &str =
-    "must be a whole number with a unit (B, KiB, MiB, GiB or TiB), such as \"64MiB\"";
+    "must be a number with a unit (B, kB, MB, GB, KiB, MiB or GiB), such as \"64MiB\"";
 
 const DURATION_UNITS: [(&str, u64); 5] =
     [("h", 3_600_000_000), ("m", 60_000_000), ("s", 1_000_000), ("ms", 1_000), ("us", 1)];
@@ -27,23 +26,151 @@ pub fn size_text(bytes: u64) -> String {
     if bytes == 0 { "0B".to_owned() } else { text(bytes, &SIZE_UNITS) }
 }
 
-/// Parses a duration. The caller checks its range.
-pub(super) fn duration(text: &str) -> Option<Duration> {
-    number(text, &DURATION_UNITS).map(Duration::from_micros)
+/// The most terms in a compound value such as `1h 30m`.
+const TERMS_MAX: usize = 8;
+
+/// The reason why a duration or a size did not parse.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum UnitError {
+    /// Malformed or out of range. The setting's hint explains this well enough.
+    Invalid,
+    MissingUnit,
+    Comma,
+    SpaceInNumber,
+    MinutesOrMonths,
+    DecimalOrBinary,
+    FractionOfMicrosecond,
 }
 
-/// Parses a size, such as `64MiB`, into bytes.
+impl UnitError {
+    /// Returns a clause that explains the error after `is "<value>"`.
+    pub(super) fn cause(self) -> &'static str {
+        match self {
+            Self::Invalid => "",
+            Self::MissingUnit => ", which has no unit",
+            Self::Comma => ", whose comma could be a decimal point or a thousands separator",
+            Self::SpaceInNumber => ", which has a space between digits",
+            Self::MinutesOrMonths => ", where M could mean minutes (m) or months",
+            Self::DecimalOrBinary => ", whose unit could be decimal (such as MB) or binary (such as MiB)",
+            Self::FractionOfMicrosecond => ", which is not a whole number of microseconds",
+        }
+    }
+}
+
+/// Parses a duration such as `5s`, `1.5 Minutes` or `1m30s`. The caller checks its range.
+pub(super) fn duration(text: &str) -> Result<Duration, UnitError> {
+    let terms = terms(text)?;
+    let mut total = Duration::ZERO;
+    for (number, unit) in &terms {
+        let lowercase = unit.to_lowercase();
+        let unit = match (*unit, lowercase.as_str()) {
+            // Zero is the same in every unit.
+            ("", _) if number.bytes().all(|byte| matches!(byte, b'0' | b'.')) => "s",
+            ("", _) => return Err(UnitError::MissingUnit),
+            ("M", _) if terms.len() == 1 => return Err(UnitError::MinutesOrMonths),
+            // Names that `humantime` lacks. U+03BC is the Greek letter that looks like the micro sign.
+            (_, "millisecond" | "milliseconds" | "msecs") => "ms",
+            (_, "microsecond" | "microseconds" | "micros" | "usecs" | "\u{3BC}s") => "us",
+            (_, "nanosecond" | "nanoseconds") => "ns",
+            (_, unit) => unit,
+        };
+        let term = humantime::parse_duration(&format!("{number}{unit}")).ok();
+        total = term.and_then(|term| total.checked_add(term)).ok_or(UnitError::Invalid)?;
+    }
+    // `duration_text` must be able to show the exact value.
+    if !total.subsec_nanos().is_multiple_of(1000) {
+        return Err(UnitError::FractionOfMicrosecond);
+    }
+    u64::try_from(total.as_micros()).map(Duration::from_micros).map_err(|_| UnitError::Invalid)
+}
+
+/// Parses a size such as `64MiB`, `1.5 GB` or `65536` into bytes.
+///
+/// `MB` is decimal and `MiB` or `Mi` is binary, in any letter case. A fraction is rounded to the nearest byte.
+/// Returns `None` for an invalid size, or an ambiguous one such as `64M`.
 pub fn parse_size(text: &str) -> Option<u64> {
-    number(text, &SIZE_UNITS)
+    size(text).ok()
 }
 
-fn number(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digits = text.find(|char: char| !char.is_ascii_digit())?;
-    let (number, unit) = text.split_at_checked(digits)?;
-    let &(_, factor) = units.iter().find(|&&(name, _)| name == unit)?;
-    number.parse::<u64>().ok()?.checked_mul(factor)
+/// Like [`parse_size`], but returns the reason for a failure.
+pub(super) fn size(text: &str) -> Result<u64, UnitError> {
+    let terms = terms(text)?;
+    terms.iter().try_fold(0_u64, |total, (number, unit)| {
+        let lowercase = unit.to_lowercase();
+        let unit = match lowercase.as_str() {
+            "" if terms.len() > 1 => return Err(UnitError::MissingUnit),
+            "k" | "m" | "g" | "t" => return Err(UnitError::DecimalOrBinary),
+            unit => size_symbol(unit).ok_or(UnitError::Invalid)?,
+        };
+        let has_fraction =
+            number.split_once('.').is_some_and(|(_, digits)| digits.bytes().any(|digit| digit != b'0'));
+        if unit == "B" && has_fraction {
+            return Err(UnitError::Invalid);
+        }
+        let term = parse_size::parse_size(format!("{number}{unit}")).ok();
+        term.and_then(|term| total.checked_add(term)).ok_or(UnitError::Invalid)
+    })
 }
 
+/// Maps the lowercase name of a size unit to its symbol.
+fn size_symbol(unit: &str) -> Option<&'static str> {
+    Some(
+        match unit
+            .strip_suffix("bytes")
+            .or_else(|| unit.strip_suffix("byte"))
+            .or_else(|| unit.strip_suffix('b'))
+            .unwrap_or(unit)
+        {
+            "" => "B",
+            "k" | "kilo" => "kB",
+            "m" | "mega" => "MB",
+            "g" | "giga" => "GB",
+            "t" | "tera" => "TB",
+            "ki" | "kibi" => "KiB",
+            "mi" | "mebi" => "MiB",
+            "gi" | "gibi" => "GiB",
+            "ti" | "tebi" => "TiB",
+            _ => return None,
+        },
+    )
+}
+
+/// Splits a value into pairs of a decimal number and a unit, which may be empty.
+///
+/// The parsing crates get one checked term at a time, because on their own they are too lenient: both would
+/// read `1 5` as 15.
+fn terms(text: &str) -> Result<Vec<(String, &str)>, UnitError> {
+    let split = |text, belongs: fn(char) -> bool| {
+        let (head, tail) =
+            str::split_at(text, str::find(text, |next| !belongs(next)).unwrap_or(str::len(text)));
+        (head, tail.trim_start())
+    };
+    let mut terms = Vec::new();
+    let mut rest = text.trim();
+    loop {
+        let (number, tail) = split(rest, |next| next.is_ascii_digit() || matches!(next, '.' | '_'));
+        if !number.ends_with(|last: char| last.is_ascii_digit())
+            || number.starts_with('_')
+            || terms.len() == TERMS_MAX
+        {
+            return Err(UnitError::Invalid);
+        }
+        match tail.chars().next() {
+            Some(',') => return Err(UnitError::Comma),
+            Some('0'..='9' | '.') => return Err(UnitError::SpaceInNumber),
+            _ => {}
+        }
+        let (unit, tail) = split(tail, char::is_alphabetic);
+        // The added zero completes a number such as `.5`.
+        terms.push((format!("0{}", number.replace('_', "")), unit));
+        rest = tail;
+        if rest.is_empty() {
+            return Ok(terms);
+        }
+    }
+}
+
+/// Formats `number` in the largest of `units` that divides it.
 fn text(number: u64, units: &[(&str, u64)]) -> String {
     let exact = units.iter().find(|&&(_, factor)| number.is_multiple_of(factor));
     exact.map_or_else(|| number.to_string(), |(name, factor)| format!("{}{name}", number / factor))
@@ -64,7 +191,7 @@ pub fn releases_text(releases: &RangeInclusive<u32>) -> String {
 
 /// Parses a range of releases. A reversed range parses, and fails validation later.
 pub(super) fn releases(text: &str) -> Option<RangeInclusive<u32>> {
-    if text == "any" {
+    if text.eq_ignore_ascii_case("any") {
         return Some(ANY_RELEASE);
     }
     let (lowest, highest) = text.split_once("..=")?;
@@ -73,6 +200,7 @@ pub(super) fn releases(text: &str) -> Option<RangeInclusive<u32>> {
 
 /// Parses a release number. Unlike `str::parse`, it refuses a sign.
 fn release(text: &str) -> Option<u32> {
+    let text = text.trim();
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| digits)
 }
@@ -93,15 +221,13 @@ mod tests {
             ("24h", 86_400_000_000),
             ("007s", 7_000_000),
         ] {
-            assert_eq!(duration(text), Some(Duration::from_micros(micros)), "{text}");
+            assert_eq!(duration(text), Ok(Duration::from_micros(micros)), "{text}");
         }
-        for text in
-            ["", "0", "5", "s", "5 s", " 5s", "5s ", "-5s", "+5s", "1.5s", "5S", "5sec", "5d", "5ns", "５s"]
-        {
-            assert_eq!(duration(text), None, "{text}");
+        for text in ["", "s", "-5s", "+5s", "5.s", "1.2.3s", "5x", "5 m s", "５s", "1s1s1s1s1s1s1s1s1s"] {
+            assert_eq!(duration(text), Err(UnitError::Invalid), "{text}");
         }
-        for text in ["18446744073709551615s", "18446744073709551616us"] {
-            assert_eq!(duration(text), None, "{text}");
+        for text in ["18446744073709551615s", "18446744073709551616us", "18446744073709551615s 1000ms"] {
+            assert_eq!(duration(text), Err(UnitError::Invalid), "{text}");
         }
     }
 
@@ -118,7 +244,8 @@ mod tests {
         ] {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
         }
-        for text in ["", "64", "MiB", "64 MiB", "64MB", "64mib", "-1B", "1.5MiB", "16777216TiB", "64MiBs"] {
+        for text in ["", "MiB", "64M", "64Mbit", "-1B", "1.5B", "1.2.3MB", "16777216TiB", "64MiBs", "1MiB 5"]
+        {
             assert_eq!(parse_size(text), None, "{text}");
         }
     }
@@ -126,7 +253,7 @@ mod tests {
     #[test]
     fn durations_and_sizes_round_trip() {
         for text in ["0s", "1us", "1500us", "50ms", "5s", "90s", "2m", "24h"] {
-            assert_eq!(duration(text).map(duration_text).as_deref(), Some(text));
+            assert_eq!(duration(text).map(duration_text).as_deref(), Ok(text));
         }
         for text in ["0B", "1B", "1025B", "64KiB", "64MiB", "3GiB", "5TiB"] {
             assert_eq!(parse_size(text).map(size_text).as_deref(), Some(text));
@@ -142,22 +269,9 @@ mod tests {
             assert_eq!(releases_text(&expected), text);
         }
         assert_eq!(releases("0..=4294967295"), Some(ANY_RELEASE));
-        for text in [
-            "",
-            "all",
-            "Any",
-            "3",
-            "3..5",
-            "3..",
-            "..=5",
-            "3..=",
-            "3 ..= 5",
-            "3..=+5",
-            "-3..=5",
-            "3..=5..=7",
-            "0..=4294967296",
-            " any",
-        ] {
+        for text in
+            ["", "all", "3", "3..5", "3..", "..=5", "3..=", "3..=+5", "-3..=5", "3..=5..=7", "0..=4294967296"]
+        {
             assert_eq!(releases(text), None, "{text}");
         }
     }

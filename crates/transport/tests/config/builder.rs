@@ -240,7 +240,7 @@ const BAD: &[Bad] = &[
         "cluster.auth.max_pending_per_address: max_pending_per_address (257) is above max_pending (256); ",
     ),
     (|config| config.link.lanes = 0, "cluster.link.lanes: is 0; must be a whole number from 1 to 65535"),
-    (|config| config.link.busy_poll = OVER, "cluster.link.busy_poll: is \"86400000001us\"; must be a whole"),
+    (|config| config.link.busy_poll = OVER, "cluster.link.busy_poll: is \"86400000001us\"; must be a number"),
     (|config| config.link.max_frame_size = 0, "cluster.link.max_frame_size: is \"0B\"; must be a size from"),
     (|config| config.link.max_frame_size = 255, "cluster.link.max_frame_size: is \"255B\"; must be a size"),
     (
@@ -254,11 +254,11 @@ const BAD: &[Bad] = &[
     ),
     (
         |config| config.link.heartbeat_interval = OVER,
-        "cluster.link.heartbeat_interval: is \"86400000001us\"; must be a whole number with a unit",
+        "cluster.link.heartbeat_interval: is \"86400000001us\"; must be a number with a unit",
     ),
     (
         |config| config.link.heartbeat_timeout = Duration::MAX,
-        "cluster.link.heartbeat_timeout: is \"18446744073709551615us\"; must be a whole number with a unit",
+        "cluster.link.heartbeat_timeout: is \"18446744073709551615us\"; must be a number with a unit",
     ),
     (
         |config| config.link.heartbeat_timeout = Duration::from_secs(1),

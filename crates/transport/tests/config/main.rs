@@ -10,4 +10,5 @@ mod limits;
 mod pairwise;
 mod secrets;
 mod settings;
+mod spellings;
 mod support;

@@ -173,7 +173,6 @@ fn an_invalid_header_is_refused() {
         "pair secrets of replica +0, app replink",
         "pair secrets of replica 256, app replink",
         "pair secrets of replica , app replink",
-        " pair secrets of replica 0, app replink",
     ] {
         assert_file(&format!("{wrong}\n{line}\n"), &[(1, &nothing)]);
     }
@@ -186,7 +185,7 @@ fn an_invalid_header_is_refused() {
     assert_eq!(errors_of(&not_text, &three_nodes("", PAIRWISE)), [expected]);
     let other_app = "has pair secrets for an app other than \"replink\"; the header must name the app in cluster.auth.app";
     assert_file(&complete_file().replace("app replink", "app other"), &[(1, other_app)]);
-    assert_file(&complete_file().replace("app replink", "app replink "), &[(1, other_app)]);
+    assert_file(&complete_file().replace("app replink", "app replink 2"), &[(1, other_app)]);
 }
 
 #[test]

@@ -291,11 +291,17 @@ fn credentials_directory_is_expanded() {
     assert_eq!(config.auth.secret_source, Some(SecretSource::File(path.into())));
     let config = fake.parse(&text("", &auth.replace("Y/", "Y//"), "", "")).unwrap();
     assert_eq!(config.auth.secret_source, Some(SecretSource::File(path.into())), "not from the root");
+    let braces = auth.replace("$CREDENTIALS_DIRECTORY", "${CREDENTIALS_DIRECTORY}");
+    let config = fake.parse(&text("", &braces, "", "")).unwrap();
+    assert_eq!(config.auth.secret_source, Some(SecretSource::File(path.into())));
     // No other variable is expanded, and this one only as the first component.
     for other in
-        ["$HOME/k", "x$CREDENTIALS_DIRECTORY/k", "${CREDENTIALS_DIRECTORY}/k", "$CREDENTIALS_DIRECTORY"]
+        ["$HOME/k", "x$CREDENTIALS_DIRECTORY/k", "${CREDENTIALS_DIRECTORY/k", "$CREDENTIALS_DIRECTORY"]
     {
         let shown = fake.parse(&text("", &format!("shared_secret_file = \"{other}\""), "", "")).unwrap_err();
-        assert!(shown.to_string().contains("names a file that can't be read: no such file"), "{shown}");
+        assert!(
+            shown.to_string().contains("names a file that can't be read: no such file; use a literal path"),
+            "{shown}"
+        );
     }
 }

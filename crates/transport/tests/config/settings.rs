@@ -68,10 +68,9 @@ fn assert_keys(config: &Config, offered: &str, accepted: &[&str]) -> TestResult 
 }
 
 const DURATION: &str =
-    "must be a whole number with a unit (us, ms, s, m or h), such as \"5s\", up to \"24h\"";
-const POSITIVE: &str =
-    "must be above zero: a whole number with a unit (us, ms, s, m or h), such as \"5s\", up to \"24h\"";
-const SIZE: &str = "must be a whole number with a unit (B, KiB, MiB, GiB or TiB), such as \"64MiB\"";
+    "must be a number with a unit (us, ms, s, m or h), such as \"5s\" or \"1m30s\", up to \"24h\"";
+const POSITIVE: &str = "must be above zero: a number with a unit (us, ms, s, m or h), such as \"5s\" or \"1m30s\", up to \"24h\"";
+const SIZE: &str = "must be a number with a unit (B, kB, MB, GB, KiB, MiB or GiB), such as \"64MiB\"";
 #[cfg(not(target_pointer_width = "32"))]
 const FRAME_SIZE: &str = "must be a size from \"256B\" to \"4294967295B\", such as \"64MiB\"";
 /// On 32-bit targets the limit is lower, because an allocation cannot exceed 2 GiB.
@@ -241,7 +240,7 @@ min_version = 3
 shared_secret = "short"
 
 [cluster.link]
-lanes = "1"
+lanes = "one"
 sealed = "maybe"
 
 [[cluster.nodes]]
@@ -256,7 +255,7 @@ id = 1
         "3: cluster.replica_id: is 300; must be a whole number from 0 to 255",
         "6: cluster.auth.min_version: is 3; must be 1 or 2",
         "7: cluster.auth.shared_secret: has a secret of 5 bytes; must have at least 32 bytes",
-        "10: cluster.link.lanes: is a string; must be a whole number from 1 to 65535",
+        "10: cluster.link.lanes: is \"one\"; must be a whole number from 1 to 65535",
         "11: cluster.link.sealed: is \"maybe\"; must be \"off\", \"optional\" or \"required\"",
         &format!("13: cluster.nodes[0].address: is missing; {ADDRESS}"),
         "16: cluster.node: is not a known key; did you mean nodes?",
@@ -301,16 +300,16 @@ fn values_of_the_wrong_type_are_refused() {
     let text = text("", "", "", "").replace("\"orders\"", "7");
     assert_errors(&with_secret(), &text, &[&format!("2: cluster.name: is an integer; {name}")]);
     assert_cluster("listen = 7400", &format!("listen: is an integer; {ADDRESS}"));
-    assert_cluster("replica_id = \"0\"", "replica_id: is a string; must be a whole number from 0 to 255");
-    assert_cluster("replica_id = 0.0", "replica_id: is a float; must be a whole number from 0 to 255");
-    assert_auth("enabled = \"true\"", "enabled: is a string; must be true or false");
-    assert_auth("enabled = 1", "enabled: is an integer; must be true or false");
+    assert_cluster("replica_id = \"a\"", "replica_id: is \"a\"; must be a whole number from 0 to 255");
+    assert_cluster("replica_id = 0.5", "replica_id: is 0.5; must be a whole number from 0 to 255");
+    assert_auth("enabled = \"maybe\"", "enabled: is \"maybe\"; must be true or false");
+    assert_auth("enabled = 1", "enabled: is 1; must be true or false");
     assert_auth("app = true", &format!("app: is a boolean; {APP}"));
-    assert_auth("min_version = \"2\"", "min_version: is a string; must be 1 or 2");
+    assert_auth("min_version = true", "min_version: is a boolean; must be 1 or 2");
     let networks = "must be an array of addresses and networks, such as [\"10.0.0.0/8\"]";
     assert_auth("allow = \"10.0.0.0/8\"", &format!("allow: is a string; {networks}"));
     assert_auth("allow = [\"::1\", 7]", &format!("allow[1]: is an integer; {NETWORK}"));
-    assert_auth("handshake_timeout = 5", &format!("handshake_timeout: is an integer; {POSITIVE}"));
+    assert_auth("handshake_timeout = 5", &format!("handshake_timeout: is 5, which has no unit; {POSITIVE}"));
     assert_auth("handshake_timeout = 07:32:00", &format!("handshake_timeout: is a date or time; {POSITIVE}"));
     assert_auth("accept_secrets = 7", "accept_secrets: is an integer; must be an array of secrets");
     assert_auth(
@@ -319,12 +318,12 @@ fn values_of_the_wrong_type_are_refused() {
     );
     let file = "must be a string with the path of a file that holds the secret";
     assert_auth("accept_secret_files = [[]]", &format!("accept_secret_files[0]: is an array; {file}"));
-    assert_link("max_frame_size = 65536", &format!("max_frame_size: is an integer; {FRAME_SIZE}"));
+    assert_link("max_frame_size = true", &format!("max_frame_size: is a boolean; {FRAME_SIZE}"));
     assert_link("sealed = true", &format!("sealed: is a boolean; {POLICY}"));
     assert_link("driver = {}", "driver: is a table; must be \"auto\", \"io_uring\" or \"poll\"");
     assert_link(
-        "send_queue_frames = \"1\"",
-        "send_queue_frames: is a string; must be a whole number from 1 to 4294967295",
+        "send_queue_frames = [1]",
+        "send_queue_frames: is an array; must be a whole number from 1 to 4294967295",
     );
 
     let nodes = "[cluster]\nname = \"orders\"\nnodes = [\n7]";
@@ -381,7 +380,7 @@ fn invalid_nodes_are_refused() {
                         use the address that peers dial, and put the bind address in cluster.listen";
         expect("10.0.0.2:7400", undialable, expected);
     }
-    for role in ["leader", "Voter"] {
+    for role in ["leader", "voter."] {
         let text = text("", "", "", &format!("role = \"{role}\""));
         let expected = format!("11: cluster.nodes[0].role: is \"{role}\"; must be \"voter\" or \"standby\"");
         assert_errors(&with_secret(), &text, &[&expected]);
@@ -442,7 +441,7 @@ fn invalid_releases_are_refused() -> TestResult {
 /// H-12
 #[test]
 fn migrating_needs_a_secret_and_no_required_policy() {
-    assert_auth("migrating = 1", "migrating: is an integer; must be true or false");
+    assert_auth("migrating = 1", "migrating: is 1; must be true or false");
     assert_errors(&with_secret(), &text("", "migrating = true", "", ""), &[]);
     assert_auth(
         "migrating = true\nenabled = false",
@@ -519,7 +518,7 @@ fn invalid_allow_lists_are_refused() {
 
 #[test]
 fn invalid_handshake_limits_are_refused() {
-    for bad in ["", "5", "5 s", "0s", "25h", "-1s"] {
+    for bad in ["", "5x", "0", "0s", "25h", "-1s"] {
         let is = if bad.is_empty() { "is an empty string".to_owned() } else { format!("is \"{bad}\"") };
         let expected = format!("handshake_timeout: {is}; {POSITIVE}");
         assert_auth(&format!("handshake_timeout = \"{bad}\""), &expected);
@@ -552,14 +551,14 @@ fn invalid_link_values_are_refused() {
         assert_link(&format!("lanes = {bad}"), &expected);
     }
     for key in ["busy_poll", "heartbeat_interval", "heartbeat_timeout"] {
-        assert_link(&format!("{key} = \"1 s\""), &format!("{key}: is \"1 s\"; {DURATION}"));
+        assert_link(&format!("{key} = \"1 x\""), &format!("{key}: is \"1 x\"; {DURATION}"));
     }
     for key in ["reconnect_min", "reconnect_max"] {
-        for bad in ["0s", "1.5s"] {
+        for bad in ["0s", "1.5x"] {
             assert_link(&format!("{key} = \"{bad}\""), &format!("{key}: is \"{bad}\"; {POSITIVE}"));
         }
     }
-    assert_link("send_queue_bytes = \"64MB\"", &format!("send_queue_bytes: is \"64MB\"; {SIZE}"));
+    assert_link("send_queue_bytes = \"64XB\"", &format!("send_queue_bytes: is \"64XB\"; {SIZE}"));
     let too_long = if cfg!(target_pointer_width = "32") { "1073741825B" } else { "4GiB" };
     for bad in ["0B", "255B", too_long, "64"] {
         let expected = format!("max_frame_size: is \"{bad}\"; {FRAME_SIZE}");

@@ -1,0 +1,110 @@
+//! Tests that an unambiguous spelling of a value means the same as the documented one, and that an ambiguous
+//! one is refused with its cause.
+
+use replink_transport::config::{Config, ConfigErrors};
+
+use crate::support::{Fake, SECRET, text};
+
+fn parse(text: &str) -> Result<Config, ConfigErrors> {
+    Fake::default().variable(SECRET.as_bytes()).parse(text)
+}
+
+fn parse_link(key: &str, value: &str) -> Result<Config, ConfigErrors> {
+    parse(&text("", "", &format!("{key} = {value}"), ""))
+}
+
+#[track_caller]
+fn assert_same(key: &str, documented: &str, spellings: &[&str]) {
+    let expected = parse_link(key, documented).unwrap().link;
+    for spelling in spellings {
+        assert_eq!(parse_link(key, spelling).map(|config| config.link).as_ref(), Ok(&expected), "{spelling}");
+    }
+}
+
+#[test]
+fn durations_take_spaces_unit_names_fractions_and_several_terms() {
+    let same = |documented, spellings| assert_same("link_max_age", documented, spellings);
+    same("'90s'", &["'90 s'", "' 90s '", "'90S'", "'90 Seconds'", "'90sec'", "'90\u{A0}s'", "'90_000ms'"]);
+    same("'90s'", &["'1m30s'", "'1 min 30 secs'", "'1M30S'", "'1.5m'", "'0.025h'", "'90.0s'"]);
+    same("'500ms'", &["'0.5s'", "'.5s'", "'500 MS'", "'500 milliseconds'", "'500000000ns'"]);
+    same("'50us'", &["'50\u{B5}s'", "'50\u{3BC}s'", "'50 microseconds'", "'0.05ms'"]);
+    same("'24h'", &["'1d'", "'1 day'", "'24 hours'"]);
+    same("'0s'", &["0", "0.0", "'0'"]);
+}
+
+#[test]
+fn sizes_take_decimal_and_binary_units_in_any_case() {
+    for key in ["max_frame_size", "send_queue_bytes"] {
+        let same = |documented, spellings| assert_same(key, documented, spellings);
+        same(
+            "'64MiB'",
+            &["'64 MiB'", "'64mib'", "'64Mi'", "'64 mebibytes'", "'0.0625GiB'", "'63MiB 1024KiB'"],
+        );
+        same("'64MiB'", &["67108864", "'67108864'", "6.7108864e+07", "'67_108_864 bytes'", "0x4000000"]);
+        same("'100000000B'", &["'100MB'", "'100 mb'", "'0.1GB'", "'100000kB'", "'100 Megabytes'"]);
+    }
+}
+
+#[test]
+fn keywords_ignore_case_and_numbers_may_be_floats_or_strings() {
+    assert_same("sealed", "'required'", &["'Required'", "'REQUIRED'", "' required '"]);
+    assert_same("driver", "'io_uring'", &["'IO_URING'", "'io-uring'"]);
+    assert_same("lanes", "20", &["20.0", "2e1", "'20'", "' 20 '"]);
+
+    let documented = text(
+        "replica_id = 1\nlisten = '[::]:1'\nsource = '10.0.0.2'\nreleases = '0..=5'",
+        "migrating = true\nmin_version = 1\nallow = ['10.0.0.0/8']",
+        "",
+        "role = 'standby'",
+    );
+    let typed = text(
+        "replica_id = 1.0\nlisten = ' [::]:1 '\nsource = '10.0.0.2 '\nreleases = '0 ..= 5'",
+        "migrating = 'True'\nmin_version = '1'\nallow = [' 10.0.0.0/8']",
+        "",
+        "role = 'Standby'",
+    );
+    assert_eq!(format!("{:?}", parse(&typed).unwrap()), format!("{:?}", parse(&documented).unwrap()));
+}
+
+#[test]
+fn an_ambiguous_value_is_refused_with_its_cause() {
+    for (key, value, cause) in [
+        ("link_max_age", "5", "has no unit"),
+        ("link_max_age", "1.5", "has no unit"),
+        ("link_max_age", "'1m30'", "has no unit"),
+        ("link_max_age", "'5M'", "minutes (m) or months"),
+        ("link_max_age", "'1,500ms'", "comma"),
+        ("link_max_age", "'1 5s'", "space between digits"),
+        ("link_max_age", "'500ns'", "whole number of microseconds"),
+        ("max_frame_size", "'64M'", "decimal (such as MB) or binary"),
+        ("max_frame_size", "'1,5MB'", "comma"),
+        ("max_frame_size", "'6 4MB'", "space between digits"),
+        ("lanes", "2.5", "is 2.5; must be a whole number"),
+        ("lanes", "inf", "is inf; must be a whole number"),
+        ("lanes", "nan", "is nan; must be a whole number"),
+        ("sealed", "'\u{FF4F}\u{FF46}\u{FF46}'", "a full-width character"),
+        ("sealed", "'off\u{200B}'", "\"off\\u200B\", which contains an invisible character"),
+    ] {
+        let errors = parse_link(key, value).unwrap_err().to_string();
+        assert!(errors.contains(cause), "{value}: {errors}");
+    }
+}
+
+#[test]
+fn a_pair_file_may_have_blanks_around_its_lines() {
+    let load = |before: &str, after: &str| {
+        let header = "pair secrets of replica 0, app replink";
+        let file = format!("{before}{header}{after}\n{before}1 {}{after}\n", "5e".repeat(32));
+        Fake::default().file("/k", file.as_bytes()).parse(&text("", "pairwise = '/k'", "", "")).unwrap()
+    };
+    for (before, after) in [("", " "), ("", " \t\r"), ("  ", "")] {
+        assert_eq!(load(before, after).changed(&load("", "")), [""; 0]);
+    }
+}
+
+#[test]
+fn a_blank_around_a_path_is_named() {
+    let sources = Fake::default().file("/k", SECRET.as_bytes());
+    let errors = sources.parse(&text("", "shared_secret_file = '/k '", "", "")).unwrap_err().to_string();
+    assert!(errors.contains("remove the space"), "{errors}");
+}

@@ -49,7 +49,7 @@ pub use self::error::{ConfigError, ConfigErrors, UnusableConfig};
 pub use self::link::{DriverChoice, LinkConfig, Policy};
 pub use self::nodes::NodeConfig;
 pub use self::pairwise::{PAIR_SECRETS_MAX, Pairwise, pair_file};
-pub use self::remarks::{Deprecation, OddPlace, SecretRemark};
+pub use self::remarks::{Deprecation, OddPlace, Placeholder, SecretRemark, TextFlaw};
 pub use self::secrets::{ACCEPTED_SECRETS_MAX, SECRET_VARIABLE, SecretSource};
 pub use self::sources::{
     CONFIG_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX, SecretFileError, Sources, SystemSources, TakenVariable,

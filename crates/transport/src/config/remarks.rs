@@ -4,7 +4,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::text::{is_invisible, path_text};
+use super::text::{is_code_fence, is_invisible, is_no_break_space, path_text};
 
 /// A warning about a secret or about its file. The secret is still used unchanged.
 ///
@@ -51,6 +51,270 @@ pub enum SecretRemark {
         /// The user id of the owner.
         owner: u32,
     },
+    /// The secret looks like text that a tool should have replaced with the real secret. Such text is usually
+    /// in version control or easy to guess.
+    Placeholder {
+        /// The key, file or environment variable that holds the secret.
+        source: String,
+        /// What the secret looks like.
+        kind: Placeholder,
+    },
+    /// The secret probably differs from the intended one, and so gives a different key.
+    Flawed {
+        /// The key, file or environment variable that holds the secret.
+        source: String,
+        /// The probable difference.
+        flaw: TextFlaw,
+    },
+}
+
+/// A kind of text that stands in for a secret.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Placeholder {
+    /// A variable or a command substitution, such as `${SECRET}` or `$(cat key)`.
+    Variable,
+    /// A template tag, such as `{{ secret }}`.
+    TemplateTag,
+    /// A reference into a secret store, such as `op://vault/item/field`.
+    StoreReference,
+    /// The path of a file.
+    FilePath,
+    /// Sample text, such as `CHANGE_ME`.
+    SampleText,
+}
+
+impl Placeholder {
+    /// Classifies `secret`, without copying it. The patterns are narrow enough that hexadecimal and Base64
+    /// secrets do not match by chance.
+    pub(super) fn detect(secret: &[u8]) -> Option<Self> {
+        const SAMPLE_WORDS: [&str; 8] = [
+            "changeme",
+            "change_me",
+            "change-me",
+            "replaceme",
+            "replace_me",
+            "replace-me",
+            "replace-with",
+            "placeholder",
+        ];
+        let text = std::str::from_utf8(secret).ok()?.trim_matches(is_invisible);
+        let text = unquote(text).unwrap_or(text);
+        if is_store_reference(text) {
+            Some(Self::StoreReference)
+        } else if has_template_tag(text) {
+            Some(Self::TemplateTag)
+        } else if has_variable(text) || is_variable_name(text) {
+            Some(Self::Variable)
+        } else if is_path(text) {
+            Some(Self::FilePath)
+        } else {
+            SAMPLE_WORDS.iter().any(|word| contains_ignoring_case(text, word)).then_some(Self::SampleText)
+        }
+    }
+}
+
+impl fmt::Display for Placeholder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Variable => "an unexpanded variable or command",
+            Self::TemplateTag => "an unrendered template tag",
+            Self::StoreReference => "a reference to a secret store",
+            Self::FilePath => "a file path",
+            Self::SampleText => "a placeholder",
+        })
+    }
+}
+
+/// A way in which a name or a secret may differ from what the operator intended, without being obvious.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum TextFlaw {
+    /// It begins or ends with whitespace.
+    SurroundingWhitespace,
+    /// It contains a no-break space.
+    NoBreakSpace,
+    /// It contains a control character or another invisible character.
+    InvisibleCharacter,
+    /// It is not in Unicode normalization form C, for example because an accent is a separate character.
+    DecomposedAccents,
+    /// It includes surrounding quotes.
+    Quotes,
+    /// It begins with a variable assignment, such as `KEY=`.
+    Assignment,
+    /// It includes a Markdown code fence.
+    CodeFence,
+    /// It contains an unexpanded variable or a template tag.
+    Unexpanded,
+}
+
+impl TextFlaw {
+    /// Returns the flaws of a cluster name or an app name.
+    pub(crate) fn of_name(name: &str) -> impl Iterator<Item = Self> {
+        let invisible = if name.contains(is_no_break_space) {
+            Some(Self::NoBreakSpace)
+        } else if name.trim() != name {
+            Some(Self::SurroundingWhitespace)
+        } else {
+            name.contains(|character| character != ' ' && is_invisible(character))
+                .then_some(Self::InvisibleCharacter)
+        };
+        let unexpanded = (has_variable(name) || has_template_tag(name)).then_some(Self::Unexpanded);
+        invisible.into_iter().chain(unexpanded).chain(Self::of_text(name))
+    }
+
+    /// Returns the flaws that names and secrets have in common.
+    fn of_text(text: &str) -> impl Iterator<Item = Self> {
+        let text = text.trim_matches(is_invisible);
+        let fenced = text.lines().any(is_code_fence);
+        let checks = [
+            (Self::CodeFence, fenced),
+            (Self::Quotes, !fenced && unquote(text).is_some()),
+            (Self::Assignment, is_assignment(text)),
+            (Self::DecomposedAccents, !unicode_normalization::is_nfc(text)),
+        ];
+        checks.into_iter().filter_map(|(flaw, found)| found.then_some(flaw))
+    }
+}
+
+impl fmt::Display for TextFlaw {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::SurroundingWhitespace => "begins or ends with a space or a newline",
+            Self::NoBreakSpace => "contains a no-break space",
+            Self::InvisibleCharacter => "contains an invisible character",
+            Self::DecomposedAccents => "has decomposed accents or is otherwise not in Unicode form NFC",
+            Self::Quotes => "includes surrounding quotes",
+            Self::Assignment => "begins with an assignment such as KEY=",
+            Self::CodeFence => "includes a Markdown code fence",
+            Self::Unexpanded => "contains an unexpanded variable or template tag",
+        })
+    }
+}
+
+/// Returns the text between a pair of surrounding quotes, if there is such a pair.
+fn unquote(text: &str) -> Option<&str> {
+    const QUOTES: [(&str, &str); 8] = [
+        ("\"", "\""),
+        ("'", "'"),
+        ("`", "`"),
+        ("\\\"", "\\\""),
+        ("\u{201C}", "\u{201D}"),
+        ("\u{2018}", "\u{2019}"),
+        ("\u{201E}", "\u{201C}"),
+        ("\u{AB}", "\u{BB}"),
+    ];
+    QUOTES.into_iter().find_map(|(open, close)| between(text, open, close))
+}
+
+/// Returns the rest of `text` if it starts with `open` and ends with `close`.
+fn between<'a>(text: &'a str, open: &str, close: &str) -> Option<&'a str> {
+    text.strip_prefix(open)?.strip_suffix(close)
+}
+
+fn contains_ignoring_case(text: &str, word: &str) -> bool {
+    text.as_bytes().windows(word.len()).any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Returns whether `text` is not empty and has only ASCII letters, digits and the bytes in `punctuation`.
+fn consists_of_words(text: &str, punctuation: &[u8]) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte))
+}
+
+/// Returns whether `text` has `open`, directly followed by a word, and later `close`.
+fn has_tag(text: &str, open: &str, close: &str) -> bool {
+    text.split_once(open).is_some_and(|(_, rest)| {
+        let word = rest.trim_start_matches([' ', '-', '=', '.', '$', '<', '/', '"']);
+        word.get(..2).is_some_and(|start| consists_of_words(start, b"_")) && rest.contains(close)
+    })
+}
+
+/// Matches the variable syntax of shells, `cmd.exe`, PowerShell, Ruby and common build tools.
+fn has_variable(text: &str) -> bool {
+    let surrounding = [("$", ""), ("$env:", ""), ("%", "%"), ("@", "@"), ("__", "__")];
+    [("${", "}"), ("$(", ")"), ("%{", "}"), ("#{", "}")]
+        .iter()
+        .any(|(open, close)| has_tag(text, open, close))
+        || surrounding
+            .iter()
+            .filter_map(|(open, close)| between(text, open, close))
+            .any(|name| consists_of_words(name, b"_."))
+}
+
+/// Matches a bare name such as `REPLINK_CLUSTER_SECRET`.
+fn is_variable_name(text: &str) -> bool {
+    text.contains('_') && consists_of_words(text, b"_") && !text.contains(char::is_lowercase)
+}
+
+/// Matches the tags of Go templates, Jinja, ERB and BOSH, and a whole value such as `<your secret>`.
+fn has_template_tag(text: &str) -> bool {
+    let whole = between(text, "<", ">").or_else(|| between(text, "{", "}"));
+    [("{{", "}}"), ("{%", "%}"), ("<%", "%>"), ("((", "))")]
+        .iter()
+        .any(|(open, close)| has_tag(text, open, close))
+        || whole.is_some_and(|inner| consists_of_words(inner, b" _-.,:/#"))
+}
+
+/// Matches a URL, and the reference or ciphertext syntax of common secret stores.
+fn is_store_reference(text: &str) -> bool {
+    const PREFIXES: [&str; 16] = [
+        "vault:",
+        "arn:",
+        "ssm:",
+        "kms:",
+        "sops:",
+        "env:",
+        "file:",
+        "secret:/",
+        "secretref:",
+        "secretsmanager:",
+        "ENC[",
+        "ENC(",
+        "$ANSIBLE_VAULT",
+        "!vault",
+        "!secret",
+        "@Microsoft.KeyVault(",
+    ];
+    let has_prefix =
+        |prefix: &&str| text.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
+    PREFIXES.iter().any(has_prefix)
+        || text.split_once("://").is_some_and(|(scheme, _)| consists_of_words(scheme, b"+-."))
+        || ["secret/", "kv/data/", "projects/"].iter().any(|prefix| text.starts_with(prefix))
+}
+
+/// Matches a file path. Base64 has slashes too and may start with one, so a slash alone proves nothing.
+fn is_path(text: &str) -> bool {
+    const PREFIXES: [&str; 12] = [
+        "./", "../", "~/", "/etc/", "/run/", "/var/", "/opt/", "/srv/", "/mnt/", "/tmp/", "/home/", "/Users/",
+    ];
+    const EXTENSIONS: [&str; 6] = [".key", ".keys", ".pem", ".secret", ".txt", ".env"];
+    // Some tools mark a path with `@`.
+    let text = text.strip_prefix('@').unwrap_or(text);
+    let is_windows = text.get(1..3) == Some(":\\") || text.starts_with("\\\\");
+    // Base64 of 24 bytes or more all but certainly has a capital letter.
+    let is_lowercase = text.contains('/') && !text.contains(char::is_uppercase);
+    consists_of_words(text, b"/\\:._-~@ ")
+        && (is_windows
+            || is_lowercase
+            || PREFIXES.iter().any(|prefix| text.starts_with(prefix))
+            || EXTENSIONS.iter().any(|extension| text.ends_with(extension)))
+}
+
+/// Matches a line copied from an environment, TOML or YAML file, such as `KEY=value`.
+fn is_assignment(text: &str) -> bool {
+    let text = text.strip_prefix("export ").unwrap_or(text);
+    let Some((name, value)) =
+        text.split_once('=').into_iter().chain(text.split_once(": ")).min_by_key(|(name, _)| name.len())
+    else {
+        return false;
+    };
+    let name = name.trim_end();
+    let is_named = (name.len() >= 3 && !name.contains(char::is_lowercase))
+        || ["key", "secret", "pass", "token", "name", "psk"]
+            .iter()
+            .any(|word| contains_ignoring_case(name, word));
+    // Base64 and Base32 end in `=` padding, which has no value after it.
+    consists_of_words(name, b"_.-") && is_named && value.contains(|character| character != '=')
 }
 
 /// A setting from an earlier release that still loads, with a warning.
@@ -96,8 +360,8 @@ pub enum OddPlace {
     End,
 }
 
-/// Returns remarks about invisible bytes in the secret from `source`, at most one for each [`OddPlace`]. A
-/// secret that is not UTF-8 is taken to be random bytes and is not examined.
+/// Returns the remarks about the content of the secret from `source`: placeholders, flaws, and at most one
+/// invisible byte for each [`OddPlace`]. A secret that is not UTF-8 is taken to be random bytes.
 pub(super) fn inspect_secret(source: &str, secret: &[u8]) -> Vec<SecretRemark> {
     let remark = |byte, place| SecretRemark::OddByte { source: source.to_owned(), byte, place };
     // A UTF-16 byte order mark.
@@ -105,13 +369,17 @@ pub(super) fn inspect_secret(source: &str, secret: &[u8]) -> Vec<SecretRemark> {
         return vec![remark(*first, OddPlace::Beginning)];
     }
     let Ok(text) = std::str::from_utf8(secret) else { return Vec::new() };
-    let odd = is_invisible;
-    let beginning = secret.first().copied().filter(|_| text.starts_with(odd));
-    let end = secret.last().copied().filter(|_| text.ends_with(odd));
-    let inner = text.trim_matches(odd);
-    let within = inner.bytes().find(u8::is_ascii_control);
+    let beginning = secret.first().copied().filter(|_| text.starts_with(is_invisible));
+    let end = secret.last().copied().filter(|_| text.ends_with(is_invisible));
+    let inner = text.trim_matches(is_invisible);
+    let within =
+        inner.find(|character| character != ' ' && is_invisible(character)).map(|at| inner.as_bytes()[at]);
     let found = [(beginning, OddPlace::Beginning), (within, OddPlace::Within), (end, OddPlace::End)];
-    found.into_iter().filter_map(|(byte, place)| Some(remark(byte?, place))).collect()
+    let odd_bytes = found.into_iter().filter_map(|(byte, place)| Some(remark(byte?, place)));
+    let placeholder =
+        Placeholder::detect(secret).map(|kind| SecretRemark::Placeholder { source: source.to_owned(), kind });
+    let flaws = TextFlaw::of_text(text).map(|flaw| SecretRemark::Flawed { source: source.to_owned(), flaw });
+    placeholder.into_iter().chain(flaws).chain(odd_bytes).collect()
 }
 
 /// Names the widest access that `mode` grants to users other than the owner.
@@ -132,6 +400,8 @@ fn byte_text(byte: u8) -> &'static str {
         b' ' => "a space",
         0 => "a zero byte",
         0xEF | 0xFE | 0xFF => "a byte order mark",
+        // The first and last byte of U+00A0. Other invisible characters share them.
+        0xC2 | 0xA0 => "a no-break space or another invisible character",
         0x80.. => "an invisible character",
         _ => "a control character",
     }
@@ -165,6 +435,24 @@ impl fmt::Display for SecretRemark {
                 "all users can write to {}, and could disable authentication; run chmod o-w {}",
                 path_text(file),
                 path_text(file)
+            ),
+            Self::Placeholder { source, kind } => {
+                let remedy = match kind {
+                    Placeholder::FilePath => {
+                        "to load a key file, name it in shared_secret_file or accept_secret_files"
+                    }
+                    _ => "replace it with a secret from replink keygen",
+                };
+                write!(
+                    f,
+                    "INSECURE: the secret of {source} looks like {kind}, and that text itself is used as the \
+                     secret, so anyone who sees or guesses it can impersonate a replica; {remedy}"
+                )
+            }
+            Self::Flawed { source, flaw } => write!(
+                f,
+                "the secret of {source} {flaw}, which changes the key; correct it, unless it is the same on all \
+                 replicas"
             ),
             Self::LoosePermissions { file, mode, read_only_mount } => {
                 let (file, access) = (path_text(file), access_text(*mode));

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use super::nodes::Members;
 use super::pairwise::{self, Pairwise};
 use super::reader::{Entry, Reporter, Table};
-use super::remarks::{self, SecretRemark};
+use super::remarks::{self, Placeholder, SecretRemark};
 use super::sources::{Access, SECRET_FILE_BYTES_MAX, SecretFileError, Sources};
 use super::text::{is_invisible, path_text};
 
@@ -163,7 +163,14 @@ fn read_secret(entry: &Entry<'_>, remarks: &RefCell<Vec<SecretRemark>>) -> Optio
     let text = entry.string(SECRET_HINT)?;
     remarks.borrow_mut().extend(remarks::inspect_secret(entry.key(), text.as_bytes()));
     let secret = Secret::new(text.as_bytes().to_vec());
-    secret.map_err(|short| entry.report(format!("has a secret of {} bytes", short.len), length_hint())).ok()
+    let report = |short: SecretTooShort| {
+        let likeness = Placeholder::detect(text.as_bytes()).map(|kind| format!(" that looks like {kind}"));
+        entry.report(
+            format!("has a secret of {} bytes{}", short.len, likeness.unwrap_or_default()),
+            length_hint(),
+        );
+    };
+    secret.map_err(report).ok()
 }
 
 fn read_variable(

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use replink_frame::{KeyId, ReplicaId, Version};
 
-use crate::config::{Address, Config, Policy};
+use crate::config::{Address, Config, Policy, SecretRemark, TextFlaw};
 pub use warning::SecurityWarning;
 
 /// The warnings that an operator should review, most serious first. Empty if there are none.
@@ -19,8 +19,12 @@ impl SecurityStatus {
     /// Collects the warnings for `config`. If `replica` is given, includes the checks specific to that
     /// replica.
     pub fn of(config: &Config, replica: Option<ReplicaId>) -> Self {
-        let mut warnings = Vec::new();
         let auth = &config.auth;
+        // A placeholder secret comes first: authentication appears to work, but keeps no attacker out.
+        let remarks = auth.secret_remarks.iter().cloned().map(SecurityWarning::Secret);
+        let (mut warnings, other_remarks): (Vec<_>, Vec<_>) = remarks.partition(|warning| {
+            matches!(warning, SecurityWarning::Secret(SecretRemark::Placeholder { .. }))
+        });
         if auth.migrating {
             warnings.push(SecurityWarning::Migrating);
         }
@@ -41,7 +45,10 @@ impl SecurityStatus {
         if config.can_seal() && link.forward_secrecy == Policy::Off {
             warnings.push(SecurityWarning::SealedNotForwardSecret);
         }
-        warnings.extend(auth.secret_remarks.iter().cloned().map(SecurityWarning::Secret));
+        warnings.extend(other_remarks);
+        for (key, name) in [("cluster.name", config.name.as_str()), ("cluster.auth.app", auth.app.as_str())] {
+            warnings.extend(TextFlaw::of_name(name).map(|flaw| SecurityWarning::FlawedName { key, flaw }));
+        }
         warnings.extend(allow_warnings(config, replica, &|_| None));
         warnings.extend(lane_warning(config));
         warnings.extend(release_warnings(config));

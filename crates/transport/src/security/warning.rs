@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use replink_frame::{KeyId, ReplicaId};
 
-use crate::config::{Address, Deprecation, SecretRemark};
+use crate::config::{Address, Deprecation, SecretRemark, TextFlaw};
 
 /// A setting or state that is allowed but deserves review. Its `Display` text states the problem and the
 /// remedy.
@@ -91,6 +91,14 @@ pub enum SecurityWarning {
     },
     /// The file uses a deprecated setting.
     Deprecated(Deprecation),
+    /// The cluster name or the app name probably differs from the intended one. Names are compared byte for
+    /// byte, so a replica with the intended name would be rejected.
+    FlawedName {
+        /// `cluster.name` or `cluster.auth.app`.
+        key: &'static str,
+        /// The probable difference.
+        flaw: TextFlaw,
+    },
 }
 
 impl fmt::Display for SecurityWarning {
@@ -163,6 +171,11 @@ impl fmt::Display for SecurityWarning {
                 f,
                 "cluster.link.lanes is {lanes}, but version 1 and unauthenticated links have one lane; set \
                  cluster.auth.version = 2 and enable authentication, or remove lanes"
+            ),
+            Self::FlawedName { key, flaw } => write!(
+                f,
+                "{key} {flaw}, and replicas connect only if it matches byte for byte; correct it, unless it is \
+                 the same on all replicas"
             ),
             Self::Deprecated(deprecation) => deprecation.fmt(f),
             Self::Secret(remark) => remark.fmt(f),

@@ -1,6 +1,6 @@
 //! Tests that secrets never appear in output, and that suspicious secrets raise warnings.
 
-use crate::support::{Fake, FakeFile, SECRET, text};
+use crate::support::{Fake, FakeFile, SECRET, text, warnings};
 use replink_transport::config::{Config, ConfigErrors, SecretSource};
 
 /// A match of this many bytes counts as a leak. Shorter matches could be coincidence.
@@ -303,5 +303,99 @@ fn credentials_directory_is_expanded() {
             shown.to_string().contains("names a file that can't be read: no such file; use a literal path"),
             "{shown}"
         );
+    }
+}
+
+/// Loads `secret` from each possible source, and returns the warnings of each configuration.
+fn warnings_from_every_source(secret: &str) -> [Vec<String>; 5] {
+    let file = || Fake::default().file("/k", secret.as_bytes());
+    let offered = format!("shared_secret = '{SECRET}'");
+    let inline = format!("\"{}\"", secret.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
+    [
+        (Fake::default(), format!("shared_secret = {inline}")),
+        (Fake::default(), format!("{offered}\naccept_secrets = [{inline}]")),
+        (Fake::default().variable(secret.as_bytes()), String::new()),
+        (file(), "shared_secret_file = '/k'".to_owned()),
+        (file(), format!("{offered}\naccept_secret_files = ['/k']")),
+    ]
+    .map(|(sources, auth)| warnings(&sources.parse(&text("", &auth, "", "")).unwrap()))
+}
+
+#[test]
+fn a_placeholder_secret_raises_a_warning() {
+    for (secret, kind) in [
+        ("${REPLINK_CLUSTER_AUTH_SHARED_SECRET}", "variable"),
+        ("$REPLINK_CLUSTER_AUTH_SHARED_SECRET", "variable"),
+        ("%REPLINK_CLUSTER_AUTH_SHARED_SECRET%", "variable"),
+        ("REPLINK_CLUSTER_AUTH_SHARED_SECRET", "variable"),
+        ("\"${ORDERS_KEY:-some default that is long}\"", "variable"),
+        ("orders-production-${REPLINK_SECRET}-1", "variable"),
+        ("$(cat /etc/replink/keys/cluster.key)", "variable"),
+        ("{{ .Values.replink.clusterSharedSecret }}", "template"),
+        ("${{ secrets.REPLINK_CLUSTER_SHARED_KEY }}", "template"),
+        ("<%= @replink_cluster_shared_secret %>", "template"),
+        ("<paste the output of replink keygen here>", "template"),
+        ("op://production/replink/cluster-key/password", "store"),
+        ("vault:kv/data/replink/cluster#shared-key", "store"),
+        ("arn:aws:secretsmanager:eu-west-1:1:secret:replink", "store"),
+        ("ENC[AES256_GCM,data:Tr7o1GdA,iv:1xYz,type:str]", "store"),
+        ("/run/secrets/Replink_Cluster_Shared", "path"),
+        ("/data/orders/replink/shared-material", "path"),
+        ("Orders-Production-Cluster-2026.key", "path"),
+        ("C:\\ProgramData\\Replink\\SharedMaterial", "path"),
+        ("CHANGE-ME-to-32-or-more-random-bytes", "placeholder"),
+    ] {
+        for warnings in warnings_from_every_source(secret) {
+            let first = warnings.first().map_or("", String::as_str);
+            let likeness = first.split_once("looks like").and_then(|(_, rest)| rest.split(',').next());
+            assert!(first.starts_with("INSECURE: ") && likeness.unwrap().contains(kind), "{secret}: {first}");
+            assert!(!first.contains(secret), "{first}");
+        }
+    }
+    let weak = text("", "migrating = true\nshared_secret = '${REPLINK_CLUSTER_AUTH_SHARED_SECRET}'", "", "");
+    assert!(warnings(&Fake::default().parse(&weak).unwrap())[0].starts_with("INSECURE: "));
+    let short = Fake::default().parse(&text("", "shared_secret = '${KEY}'", "", "")).unwrap_err().to_string();
+    assert!(short.contains("6 bytes that looks like an unexpanded variable"), "{short}");
+}
+
+#[test]
+fn generated_secrets_and_passphrases_raise_no_warning() {
+    for secret in [
+        "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
+        "0123456789ABCDEF0123456789ABCDEF",
+        "/83vEjRWeJCr/e8SNFZ4kKvN7xI0Vn/Qq83vEjRWeJA=",
+        "Key3vEjRWeJCrze8SNFZ4kKvN7xI0VniQq83vEjRWw==",
+        "q83v_jRWeJCr-e8SNFZ4kKvN7xI0VniQq83vEj_WeJA",
+        "MFRGGZDFMZTWQ2LKNNWG23TPOBYXE43UOV3HO6DZ====",
+        "9JzK+w/Xq3vV.Hc=7TmP#bY2:Rk,Wd]8Gs'Nf-Lx=$",
+        "7f3c2a10-9b1e-4c55-8a0d-2e6f4b7c9d11",
+        "correct horse battery staple in a caf\u{E9}",
+    ] {
+        assert!(warnings_from_every_source(secret).iter().all(Vec::is_empty), "{secret}");
+    }
+}
+
+#[test]
+fn a_secret_with_leftovers_from_copying_raises_a_warning_and_keeps_its_bytes() {
+    let plain = Fake::default().variable(SECRET.as_bytes()).parse(&text("", "", "", "")).unwrap();
+    for (secret, flaw) in [
+        (format!("\"{SECRET}\""), "surrounding quotes"),
+        (format!("'{SECRET}' "), "surrounding quotes"),
+        (format!("\u{201C}{SECRET}\u{201D}"), "surrounding quotes"),
+        (format!("KEY={SECRET}"), "assignment"),
+        (format!("export REPLINK_PSK=\"{SECRET}==\""), "assignment"),
+        (format!("shared_secret = {SECRET}"), "assignment"),
+        (format!("password: {SECRET}="), "assignment"),
+        (format!("```\n{SECRET}\n```"), "Markdown code fence"),
+        (format!("{SECRET}e\u{301}"), "decomposed accents"),
+        (format!("a\u{A0}{SECRET}"), "no-break space"),
+        (format!("a\u{200B}{SECRET}"), "invisible character"),
+    ] {
+        for warnings in warnings_from_every_source(&secret) {
+            assert!(warnings.first().is_some_and(|first| first.contains(flaw)), "{flaw}: {warnings:?}");
+            assert_no_leak(&warnings.concat(), SECRET, flaw);
+        }
+        let config = Fake::default().variable(secret.as_bytes()).parse(&text("", "", "", "")).unwrap();
+        assert_eq!(config.changed(&plain), ["cluster.auth secrets"]);
     }
 }

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::support::{FILE, Fake, FakeFile, SECRET, text};
+use crate::support::{FILE, Fake, FakeFile, SECRET, text, warnings};
 use replink_frame::{ReplicaId, Version};
 use replink_handshake::{App, Key, KeyRing, Secret, cluster_id};
 use replink_transport::config::{
@@ -875,5 +875,42 @@ fn reordering_counts_as_a_change_only_for_secrets() -> TestResult {
 
     let accepting = |a, b| parse(&format!("accept_secrets = ['{SECRET}{a}', '{SECRET}{b}']"));
     assert_eq!(accepting(1, 2)?.changed(&accepting(2, 1)?), ["cluster.auth secrets"]);
+    Ok(())
+}
+
+#[test]
+fn a_name_that_differs_invisibly_raises_a_warning_and_keeps_its_bytes() -> TestResult {
+    let named = |name: &str| {
+        Config::builder(name)
+            .node(ReplicaId(0), std::net::SocketAddr::from(([10, 0, 0, 1], 1)))
+            .shared_secret_file("k")
+            .build_with(&Fake::default().file("k", SECRET.as_bytes()))
+    };
+    for (name, flaw) in [
+        ("orders ", "begins or ends with a space"),
+        ("orders\n", "begins or ends with a space or a newline"),
+        ("my\u{A0}orders", "contains a no-break space"),
+        ("\u{FEFF}orders", "contains an invisible character"),
+        ("ord\u{AD}ers", "contains an invisible character"),
+        ("cafe\u{301}", "has decomposed accents"),
+        ("\u{1112}\u{1161}\u{11AB}", "has decomposed accents"),
+        ("'orders'", "includes surrounding quotes"),
+        ("NAME=orders", "begins with an assignment"),
+        ("${CLUSTER}", "contains an unexpanded variable"),
+    ] {
+        let config = named(name)?;
+        assert_eq!(config.cluster, cluster_id(name));
+        let warnings = warnings(&config);
+        assert!(
+            warnings.len() == 1 && warnings[0].starts_with(&format!("cluster.name {flaw}")),
+            "{warnings:?}"
+        );
+    }
+    for name in ["orders", "my orders", "caf\u{E9}", "\u{D55C}", "ORDERS_EU", "eu/orders"] {
+        assert_eq!(warnings(&named(name)?), [""; 0], "{name}");
+    }
+    let app = with_secret().parse(&text("", "app = 'acme '", "", ""))?;
+    assert_eq!(app.auth.app.as_str(), "acme ");
+    assert!(warnings(&app)[0].starts_with("cluster.auth.app begins or ends"));
     Ok(())
 }

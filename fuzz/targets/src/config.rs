@@ -181,7 +181,9 @@ fn check_errors(errors: &ConfigErrors, path: &Path, text: &str) {
     let (shown, count) = (errors.to_string(), errors.iter().count());
     let more = count.checked_sub(MISTAKES_SHOWN).filter(|&more| more > 0);
     assert_eq!(shown.split('\n').count(), count.min(MISTAKES_SHOWN + 1), "one mistake per line");
-    assert!(more.is_none_or(|more| shown.ends_with(&format!("\nand {more} more"))), "{shown}");
+    let ends_with =
+        |more| ["and", "and over"].iter().any(|and| shown.ends_with(&format!("\n{and} {more} more")));
+    assert!(more.is_none_or(ends_with), "{shown}");
 }
 
 fn check_config(config: &Config, path: &Path, sources: &Fake, reached: &mut Reached) {

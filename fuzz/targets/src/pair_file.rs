@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use replink_frame::ReplicaId;
-use replink_transport::config::{Config, SecretFileError, Sources};
+use replink_transport::config::{Config, SECRET_FILE_BYTES_MAX, SecretFileError, Sources};
 use zeroize::Zeroizing;
 
 use crate::mac::Keys;
@@ -17,6 +17,8 @@ use crate::mac::Keys;
 const NODES: [u8; 3] = [0, 1, 2];
 /// Most secrets of a pair.
 const OF_A_PAIR_MAX: usize = 8;
+/// The number of errors that the loader keeps.
+const ERRORS_MAX: usize = 1000;
 const PATH: &str = "/etc/replink/pairs";
 /// So many digits of a secret are told from all other text.
 const TELLING_LEN: usize = 12;
@@ -50,6 +52,9 @@ pub fn run(data: &[u8]) -> Reached {
             _ => bytes.push(byte),
         }
     }
+    if bytes.len() > SECRET_FILE_BYTES_MAX {
+        return reached; // refused unread
+    }
     let read = Reading::of(&bytes, &mut reached);
     let result =
         Config::parse(&configuration(replica), Path::new("/etc/replink/cluster.toml"), &Fake(&bytes));
@@ -59,7 +64,8 @@ pub fn run(data: &[u8]) -> Reached {
     };
     check_silence(&shown, raw);
     match read {
-        Err(lines) => {
+        Err(mut lines) => {
+            lines.truncate(ERRORS_MAX);
             let errors = result.expect_err("a line is wrong");
             assert!(errors.iter().all(|error| error.file.as_deref() == Some(Path::new(PATH))), "{errors}");
             assert_eq!(errors.iter().map(|error| error.line).collect::<Vec<_>>(), lines, "{errors}");
@@ -133,7 +139,7 @@ impl Reading {
             .filter(|(_, line)| !matches!(line.trim_start().chars().next(), None | Some('#')));
         let first = lines.next();
         let owner = first.and_then(|(_, line)| {
-            number(line.strip_prefix("pair secrets of replica ")?.strip_suffix(", app replink")?)
+            number(line.trim().strip_prefix("pair secrets of replica ")?.strip_suffix(", app replink")?)
         });
         let Some(owner) = owner else {
             reached.header += 1;

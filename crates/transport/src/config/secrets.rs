@@ -110,13 +110,17 @@ pub(super) fn read(auth: &Table<'_>, config_file: &ConfigFile<'_>, sources: &dyn
     let path = |key, hint| Some(PathBuf::from(auth.entry(key)?.string(hint)?));
     let list = |key, hint: &str| auth.entry(key).and_then(|entry| entry.list(hint)).unwrap_or_default();
     let secrets = list("accept_secrets", "must be an array of secrets");
+    // An overlong list is refused later by its length, so its entries are not read.
+    let within_limit = secrets.len() <= ACCEPTED_SECRETS_MAX;
+    let accepted = |entry| if within_limit { read_secret(entry, &remarks) } else { None };
+    let accept_secrets = secrets.iter().map(accepted).collect();
     let files = list("accept_secret_files", "must be an array of paths");
     SecretsDraft {
         shared_secret: auth.entry("shared_secret").and_then(|entry| read_secret(&entry, &remarks)),
         shared_secret_file: path("shared_secret_file", FILE_HINT),
         variable: sources.environment(SECRET_VARIABLE).and_then(|bytes| read_variable(auth, bytes, &remarks)),
         pairwise: path("pairwise", pairwise::HINT),
-        accept_secrets: secrets.iter().map(|entry| read_secret(entry, &remarks)).collect(),
+        accept_secrets,
         accept_secret_files: files.iter().map(|entry| entry.string(FILE_HINT).map(PathBuf::from)).collect(),
         remarks,
     }

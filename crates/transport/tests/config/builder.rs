@@ -200,7 +200,10 @@ const BAD: &[Bad] = &[
     (|config| config.name.clear(), "cluster.name: is an empty string; must be the name"),
     (|config| config.name = "other".into(), "cluster.name: does not match the cluster id; "),
     (|config| config.nodes.clear(), "cluster.nodes: is an empty list; must be one"),
-    (|config| config.replica_id = Some(ReplicaId(7)), "cluster.replica_id: is 7, which is not the id of any"),
+    (
+        |config| config.replica_id = Some(ReplicaId(7)),
+        "cluster.replica_id: is 7, which is not in cluster.nodes",
+    ),
     (
         |config| config.nodes[1].id = ReplicaId(0),
         "cluster.nodes[1].id: is 0, as in cluster.nodes[0].id; each replica needs a unique id",

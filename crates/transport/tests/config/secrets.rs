@@ -327,7 +327,7 @@ fn a_placeholder_secret_raises_a_warning() {
         ("${REPLINK_CLUSTER_AUTH_SHARED_SECRET}", "variable"),
         ("$REPLINK_CLUSTER_AUTH_SHARED_SECRET", "variable"),
         ("%REPLINK_CLUSTER_AUTH_SHARED_SECRET%", "variable"),
-        ("REPLINK_CLUSTER_AUTH_SHARED_SECRET", "variable"),
+        ("ORDERS_PRODUCTION_CLUSTER_SHARED_SECRET", "variable"),
         ("\"${ORDERS_KEY:-some default that is long}\"", "variable"),
         ("orders-production-${REPLINK_SECRET}-1", "variable"),
         ("$(cat /etc/replink/keys/cluster.key)", "variable"),
@@ -393,7 +393,7 @@ fn a_secret_with_leftovers_from_copying_raises_a_warning_and_keeps_its_bytes() {
     ] {
         for warnings in warnings_from_every_source(&secret) {
             assert!(warnings.first().is_some_and(|first| first.contains(flaw)), "{flaw}: {warnings:?}");
-            assert_no_leak(&warnings.concat(), SECRET, flaw);
+            assert_no_leak(&warnings.concat(), SECRET.trim_start_matches("correct"), flaw);
         }
         let config = Fake::default().variable(secret.as_bytes()).parse(&text("", "", "", "")).unwrap();
         assert_eq!(config.changed(&plain), ["cluster.auth secrets"]);

@@ -155,7 +155,7 @@ mod tests {
         assert_eq!((backlog.dropped, backlog.acknowledgements.len()), (2, BACKLOG_MAX));
 
         let sent = RefCell::new(Vec::new());
-        let send = |most: usize| {
+        let sender = |most: usize| {
             let sent = &sent;
             move |ok: &GenericHeader| {
                 let has_capacity = sent.borrow().len() < most;
@@ -165,8 +165,8 @@ mod tests {
                 has_capacity
             }
         };
-        assert!(!backlog.send_all(send(10)));
-        assert!(backlog.send_all(send(usize::MAX)));
+        assert!(!backlog.send_all(sender(10)));
+        assert!(backlog.send_all(sender(usize::MAX)));
         assert_eq!(sent.into_inner(), (0..BACKLOG_MAX).collect::<Vec<_>>());
     }
 }

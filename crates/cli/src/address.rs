@@ -6,7 +6,8 @@ use std::str::FromStr;
 use hyper::http::uri::PathAndQuery;
 use replink_transport::config::Address;
 
-/// The address that the documentation uses for `serve --metrics`, and the default of the commands that scrape.
+/// The address that the documentation uses for `serve --metrics`, and the default of the commands that
+/// scrape.
 pub(crate) const DEFAULT_ADDRESS: &str = "127.0.0.1:9400";
 
 const DEFAULT_PORT: u16 = 9400;

@@ -114,8 +114,8 @@ where
     }
 }
 
-/// Colours the level of a text log line. The formatter's own colours are turned off, because they could not be
-/// told apart from escape sequences in the logged values.
+/// Colours the level of a text log line. The formatter's own colours are turned off, because they could not
+/// be told apart from escape sequences in the logged values.
 fn color_level(line: Text, colored: bool) -> Text {
     let (level, color) = match line.as_str().split_whitespace().nth(1).filter(|_| colored) {
         Some("ERROR") => ("ERROR", Color::Red),

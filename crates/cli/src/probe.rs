@@ -110,7 +110,8 @@ fn rejected(error: &DialError, endpoint: &Endpoint, target: DialTarget) -> Outco
     // does.
     let has_no_key = !authenticated && matches!(status, Status::POLICY_MISMATCH | Status::AUTH_REQUIRED);
     if endpoint.is_migrating() && target.lane == PROBE_LANE && has_no_key {
-        explanation += "; this replica is migrating, so its real links fall back to no authentication if the peer has no key";
+        explanation += "; this replica is migrating, so its real links fall back to no authentication \
+                        if the peer has no key";
     }
     Outcome::Rejected { status, authenticated, by_us, explanation }
 }

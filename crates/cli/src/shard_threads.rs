@@ -126,7 +126,7 @@ mod tests {
     fn panics() {
         log::start(LogFormat::Json, LevelFilter::INFO).unwrap();
         for line in 0..LINES {
-            tracing::info!("line {line} of those that fill a pipe that nobody reads");
+            tracing::info!("filler line {line}, written to overflow the stderr pipe");
         }
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let config = Config::builder("orders").node(ReplicaId(0), listener.local_addr().unwrap());

@@ -34,7 +34,13 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
         if let Err(error) = config.endpoint(replica, None, 1) {
             if options.json {
                 let file = config.path.as_ref().map(|file| file.display().to_string());
-                let error = json!({"file": file, "line": null, "key": null, "problem": error.to_string(), "cure": null});
+                let error = json!({
+                    "file": file,
+                    "line": null,
+                    "key": null,
+                    "problem": error.to_string(),
+                    "cure": null,
+                });
                 return invalid(&[error]);
             }
             return fail(error);

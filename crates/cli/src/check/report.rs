@@ -196,7 +196,8 @@ fn listen_warning(config: &Config, replica: Option<ReplicaId>, names: &Names) ->
     all.first().map(|(id, mismatch)| format!("cluster.listen suits no replica; as replica {id}, {mismatch}"))
 }
 
-/// Renders the report as text. The first line counts the warnings, which come last so that they stay on screen.
+/// Renders the report as text. The first line counts the warnings, which come last so that they stay on
+/// screen.
 pub(super) fn text(report: &Value, is_colored: bool) -> Text {
     let mut lines = Vec::new();
     let warnings = report["warnings"].as_array().map(Vec::as_slice).unwrap_or_default();

@@ -13,8 +13,8 @@ const BACKLOG: i32 = 1024;
 
 /// Listens on `address`.
 ///
-/// `[::]` accepts both IPv4 and IPv6, and falls back to `0.0.0.0` on a host without IPv6. For a host name, the
-/// first address that this host has is used. IPv4 comes first, as in the Prometheus exporters, so that
+/// `[::]` accepts both IPv4 and IPv6, and falls back to `0.0.0.0` on a host without IPv6. For a host name,
+/// the first address that this host has is used. IPv4 comes first, as in the Prometheus exporters, so that
 /// `localhost` is reachable at the default address of `replink status`.
 pub(super) fn bind(address: &Address) -> io::Result<TcpListener> {
     let mut candidates = dns::resolve(address)?;

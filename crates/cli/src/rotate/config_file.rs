@@ -173,10 +173,11 @@ impl ConfigFile {
         Ok(())
     }
 
-    /// Returns whether `file`, a path relative to the configuration `text`, holds a key other than the new one.
+    /// Returns whether `file`, a path relative to the configuration `text`, holds a key other than the new
+    /// one.
     ///
-    /// Comparing paths is not enough, because one file can have several. An unreadable file yields `false`, so
-    /// the operator is never told to delete a key that might be in use.
+    /// Comparing paths is not enough, because one file can have several. An unreadable file yields `false`,
+    /// so the operator is never told to delete a key that might be in use.
     fn holds_another_key(&self, text: &str, file: &str) -> bool {
         let text = edit::offer(text, file).ok();
         let config = text.and_then(|text| Config::parse(&text, &self.path, &self.credentials).ok());
@@ -209,8 +210,9 @@ fn offered(config: &Config) -> Option<KeyId> {
 
 /// Returns the path to write into `config` for the absolute path `key`, or `None` if it is not UTF-8.
 ///
-/// A key beside the configuration is named without a directory, so that both can be copied to another machine.
-/// If `config` is a symlink, the key must be beside both the link and its target, since a replica may open either.
+/// A key beside the configuration is named without a directory, so that both can be copied to another
+/// machine. If `config` is a symlink, the key must be beside both the link and its target, since a replica
+/// may open either.
 fn key_name(key: &Path, config: &Path) -> Option<String> {
     let is_local = is_beside(key, config) && fs::canonicalize(config).is_ok_and(|real| is_beside(key, &real));
     let name = key.file_name().filter(|_| is_local).map_or(key, Path::new);

@@ -71,8 +71,8 @@ pub(super) fn replace(path: &Path, before: &str, after: &str) -> io::Result<()> 
     File::open(directory)?.sync_all()
 }
 
-/// Checks that every user who can read `old` can also read `new`. Otherwise a replica that runs as a different
-/// user than this command could neither reload nor restart.
+/// Checks that every user who can read `old` can also read `new`. Otherwise a replica that runs as a
+/// different user than this command could neither reload nor restart.
 pub(super) fn check_readers(old: &Path, new: &Path) -> Result<(), String> {
     let metadata = |path: &Path| fs::metadata(path).map_err(|error| format!("{}: {error}", path.display()));
     let (before, after) = (metadata(old)?, metadata(new)?);
@@ -84,7 +84,8 @@ pub(super) fn check_readers(old: &Path, new: &Path) -> Result<(), String> {
         return Ok(());
     }
     let (old, new) = (old.display(), new.display());
-    // With an ACL, the group bits of the mode are its mask. `chmod --reference` would grant them to the group.
+    // With an ACL, the group bits of the mode are its mask. `chmod --reference` would grant them to the
+    // group.
     let copy_mode = if had_acl {
         format!("getfacl {old} | setfacl --set-file=- {new}")
     } else {

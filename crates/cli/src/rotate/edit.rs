@@ -37,7 +37,8 @@ pub(super) fn empty_lists(text: &str) -> Vec<Key> {
     [Key::AcceptSecretFiles, Key::AcceptSecrets].into_iter().filter(is_empty).collect()
 }
 
-/// Step 1: offers the secret in the file `new`, and moves the previous secret to the front of its accept list.
+/// Step 1: offers the secret in the file `new`, and moves the previous secret to the front of its accept
+/// list.
 pub(super) fn offer(text: &str, new: &str) -> Result<Zeroizing<String>, NotEditable> {
     let settings = Settings::locate(text).ok_or(NotEditable)?;
     let (offered, list_key) = match settings.get(Key::SharedSecretFile) {

@@ -3,9 +3,9 @@
 //! 1. Every replica offers the new key and still accepts the old one.
 //! 2. Every replica accepts only the new key.
 //!
-//! The command keeps no state of its own. It reads the progress from the files and from the replicas' metrics,
-//! so it resumes a rotation that was interrupted or begun by hand. If a replica refuses a step, the command
-//! restores that replica's file.
+//! The command keeps no state of its own. It reads the progress from the files and from the replicas'
+//! metrics, so it resumes a rotation that was interrupted or begun by hand. If a replica refuses a step, the
+//! command restores that replica's file.
 
 mod config_file;
 mod credentials;
@@ -144,8 +144,8 @@ impl Rotation {
             was_done &= replica.config_blocker(Stage::New, self.new).is_none();
             self.add_member(&replica)?;
         }
-        // H-1: the lower ID dials, and renews its links at once. If the accepting end reloads first, it waits two
-        // seconds for the dialer and is then briefly unable to send.
+        // H-1: the lower ID dials, and renews its links at once. If the accepting end reloads first, it waits
+        // two seconds for the dialer and is then briefly unable to send.
         self.members.sort_by_key(|member| member.id);
         self.print(format!("the new key is {}", self.new));
         self.step(Stage::Both)?;
@@ -207,7 +207,8 @@ impl Rotation {
 
     fn print_summary(&mut self, was_done: bool) {
         self.print(if was_done {
-            // This is expected on a second run, but an operator who passed the old key by mistake must notice.
+            // This is expected on a second run, but an operator who passed the old key by mistake must
+            // notice.
             "done: this key was already the only one on every replica, so nothing was rotated"
         } else {
             "done: the new key is the only one on every replica"
@@ -231,8 +232,8 @@ impl Rotation {
                 self.edit(file, stage)?;
             }
         }
-        // Step 1 leaves existing links alone, so all replicas can take it at once. Step 2 and restarts replace
-        // links, so each replica must have its links back before the next one starts, on any machine.
+        // Step 1 leaves existing links alone, so all replicas can take it at once. Step 2 and restarts
+        // replace links, so each replica must have its links back before the next one starts, on any machine.
         let replaces_links = stage == Stage::New || self.files.iter().any(|file| file.is_credential);
         for member in 0..self.members.len() {
             if let Some(file) = self.members[member].file {
@@ -288,7 +289,8 @@ impl Rotation {
         (0..self.members.len()).try_for_each(|member| self.wait_for(member, stage, until, self.wait))
     }
 
-    /// Polls a replica until the condition holds. Fails after `timeout`, or at once if the replica refuses its file.
+    /// Polls a replica until the condition holds. Fails after `timeout`, or at once if the replica refuses
+    /// its file.
     fn wait_for(
         &mut self,
         member: usize,
@@ -311,7 +313,8 @@ impl Rotation {
         Ok(())
     }
 
-    /// Scrapes a replica once. Returns a blocker that waiting may resolve, or an error if it refused its file.
+    /// Scrapes a replica once. Returns a blocker that waiting may resolve, or an error if it refused its
+    /// file.
     fn poll(&mut self, member: usize, stage: Stage, until: Until) -> Result<Option<Blocker>, Blocker> {
         let member = &mut self.members[member];
         let replica = match Replica::scrape(&member.url) {
@@ -332,8 +335,8 @@ impl Rotation {
         }
     }
 
-    /// Undoes the last step in the file of each replica that failed to load it, so that the replica can still be
-    /// restarted. Returns one message per file.
+    /// Undoes the last step in the file of each replica that failed to load it, so that the replica can still
+    /// be restarted. Returns one message per file.
     ///
     /// A replica has failed if it refused the file, ignored SIGHUP, or is no longer reachable. The file of a
     /// replica that is only waiting for the operator stays as it is.
@@ -355,12 +358,14 @@ impl Rotation {
             Ok(false) => "was not changed by this run. Check it before you restart the replica.",
             Err(problem) => return problem,
         };
-        // Other replicas that share the file may have loaded the step already. Bring them back in line with it.
+        // Other replicas that share the file may have loaded the step already. Bring them back in line with
+        // it.
         let others =
             self.members.iter().filter(|member| member.file == Some(file) && member.pending.is_none());
         for replica in others.filter_map(|member| Replica::scrape(&member.url).ok()) {
             if replica.stage(self.new) > self.files[file].stage() && !self.files[file].is_credential {
-                // A replica that cannot be signalled accepts both keys or the new one, and its links keep working.
+                // A replica that cannot be signalled accepts both keys or the new one, and its links keep
+                // working.
                 let _ = replica.reload();
             }
         }

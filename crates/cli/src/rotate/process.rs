@@ -12,8 +12,9 @@ pub(super) struct Process {
 impl Process {
     /// Returns process `pid` if it is a `replink serve` that started at `start_time`.
     ///
-    /// Both values come from a metrics page. On another machine or in a container, the same ID is an unrelated
-    /// process. SIGHUP kills most programs, so a forged page must not be able to choose who receives it.
+    /// Both values come from a metrics page. On another machine or in a container, the same ID is an
+    /// unrelated process. SIGHUP kills most programs, so a forged page must not be able to choose who
+    /// receives it.
     pub(super) fn find(pid: i32, start_time: f64) -> Option<Self> {
         use rustix::process::{Pid, PidfdFlags, pidfd_open};
 

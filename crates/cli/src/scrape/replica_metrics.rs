@@ -191,8 +191,8 @@ fn latest(known: Option<Failure>, sample: &Sample<'_>) -> Option<Failure> {
 
 /// Returns a label for display, truncated to [`LABEL_BYTES_MAX`].
 ///
-/// Control characters become U+FFFD here, ahead of the escaping on output, because scripts decode `status --json`
-/// and print its strings.
+/// Control characters become U+FFFD here, ahead of the escaping on output, because scripts decode `status
+/// --json` and print its strings.
 fn label(sample: &Sample<'_>, name: &str) -> Option<String> {
     let mut text = String::new();
     for character in sample.label(name)?.chars() {

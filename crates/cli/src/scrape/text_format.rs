@@ -1,7 +1,7 @@
 //! A streaming parser for the Prometheus text format 0.0.4.
 //!
-//! It accepts the whole format, not only what `serve` writes, because a server that embeds the library may use
-//! another encoder: labels in any order, extra white space, escapes, timestamps and exemplars.
+//! It accepts the whole format, not only what `serve` writes, because a server that embeds the library may
+//! use another encoder: labels in any order, extra white space, escapes, timestamps and exemplars.
 
 use std::borrow::Cow;
 use std::str::FromStr;
@@ -52,8 +52,8 @@ pub(super) struct Parser {
 }
 
 impl Parser {
-    /// Parses the next `chunk` of the page, and calls `visit` for each sample that it completes. The last line
-    /// may lack its newline, so feed one more at the end of the page.
+    /// Parses the next `chunk` of the page, and calls `visit` for each sample that it completes. The last
+    /// line may lack its newline, so feed one more at the end of the page.
     pub(super) fn feed<E: From<FormatError>>(
         &mut self,
         mut chunk: &[u8],
@@ -113,7 +113,7 @@ fn sample(line: &str) -> Option<Sample<'_>> {
     // A timestamp may follow, and in OpenMetrics an exemplar, which starts with `#`.
     let next = words.next();
     let after = if next.is_some_and(|word| word.parse::<f64>().is_ok()) { words.next() } else { next };
-    after.is_none_or(|word| word.starts_with('#')).then(|| Sample { name, labels, value })
+    after.is_none_or(|word| word.starts_with('#')).then_some(Sample { name, labels, value })
 }
 
 /// Splits a name off `text`. A name consists of letters, digits, underscores and the character `extra`.
@@ -157,6 +157,8 @@ mod tests {
     /// A sample that owns its name, its non-empty labels and its value.
     type Owned = (String, Vec<(String, String)>, f64);
 
+    type Borrowed<'a> = (&'a str, &'a [(&'a str, &'a str)], f64);
+
     fn parse(text: &str, chunk_len: usize) -> Result<Vec<Owned>, FormatError> {
         let (mut parser, mut samples) = (Parser::default(), Vec::new());
         for chunk in text.as_bytes().chunks(chunk_len).chain([&b"\n"[..]]) {
@@ -189,7 +191,7 @@ mod tests {
             "job:rate5m{} -1e3 # {trace=\"x\"} 1\n",
             "empty{none=\"\"} 0"
         );
-        let expected: [(&str, &[(&str, &str)], f64); 8] = [
+        let expected: [Borrowed<'_>; 8] = [
             ("http_requests_total", &[("method", "post"), ("code", "200")], 1027.0),
             ("http_requests_total", &[("method", "post"), ("code", "400")], 3.0),
             (

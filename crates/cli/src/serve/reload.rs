@@ -11,6 +11,8 @@ use super::supervisor::Supervisor;
 use crate::configuration;
 use crate::metrics::{ActiveConfig, SharedConfig};
 
+const NOT_RELOADED: &str = "not reloaded, the previous configuration stays active";
+
 /// The file to reload.
 pub(super) struct ConfigurationFile {
     pub(super) path: PathBuf,
@@ -57,13 +59,12 @@ impl Reloader {
 }
 
 fn reload(file: &ConfigurationFile, handle: &Handle) -> Result<ActiveConfig, String> {
-    let config = configuration::load(&file.path)
-        .map_err(|errors| format!("not reloaded, the previous configuration stays active:\n{errors}"))?;
+    let config = configuration::load(&file.path).map_err(|errors| format!("{NOT_RELOADED}:\n{errors}"))?;
     // Refuse the file: the next restart would come up as a different replica.
     if file.sets_replica_id && config.replica_id != Some(handle.replica()) {
-        return Err("not reloaded, the previous configuration stays active: cluster.replica_id can't change while running; is \
-                    this another replica's file?"
-            .to_owned());
+        return Err(format!(
+            "{NOT_RELOADED}: cluster.replica_id can't change while running; is this another replica's file?"
+        ));
     }
     let active = ActiveConfig::new(&config, handle.replica());
     handle.reload(config).map_err(|error| error.to_string())?;

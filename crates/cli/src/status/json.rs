@@ -9,8 +9,8 @@ use crate::scrape::{Failure, Link, ReplicaMetrics};
 
 /// Displays the status as one JSON object.
 ///
-/// The links are serialized one at a time. A `Value` that held all of them would take many times the memory of
-/// its text.
+/// The links are serialized one at a time. A `Value` that held all of them would take many times the memory
+/// of its text.
 pub(super) struct Json<'a> {
     pub(super) metrics: &'a ReplicaMetrics,
     pub(super) now: SystemTime,

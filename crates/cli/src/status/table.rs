@@ -163,7 +163,7 @@ fn summary(metrics: &ReplicaMetrics) -> (String, Option<Color>) {
 }
 
 fn row(link: &Link, last_refusal: Option<&Failure>) -> Vec<Cell> {
-    let shown = |text: Option<String>| cell(text.as_deref().unwrap_or("-"), None);
+    let optional = |text: Option<String>| cell(text.as_deref().unwrap_or("-"), None);
     let state = if link.is_up { ("up", Color::Green) } else { ("down", Color::Red) };
     let sealed = link.is_sealed.map(|is_sealed| if is_sealed { "yes" } else { "no" }.to_owned());
     let is_unsealed = link.is_sealed == Some(false);
@@ -171,12 +171,12 @@ fn row(link: &Link, last_refusal: Option<&Failure>) -> Vec<Cell> {
         Cell::new(link.peer),
         Cell::new(link.lane),
         cell(state.0, Some(state.1)),
-        shown(link.up_for.map(ago)),
-        shown(link.round_trip.map(|time| format!("{:.2} ms", time.as_secs_f64() * 1e3))),
-        if is_unsealed { shown(sealed).fg(Color::Yellow) } else { shown(sealed) },
-        shown(link.key_id.clone()),
-        shown(link.queue_frames.map(|frames| queue(frames, link.queue_bytes))),
-        shown(last_refusal.map(refusal)),
+        optional(link.up_for.map(ago)),
+        optional(link.round_trip.map(|time| format!("{:.2} ms", time.as_secs_f64() * 1e3))),
+        if is_unsealed { optional(sealed).fg(Color::Yellow) } else { optional(sealed) },
+        optional(link.key_id.clone()),
+        optional(link.queue_frames.map(|frames| queue(frames, link.queue_bytes))),
+        optional(last_refusal.map(refusal)),
     ]
 }
 

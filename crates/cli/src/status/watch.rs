@@ -65,8 +65,8 @@ fn start(url: MetricsUrl) -> io::Result<Receiver<Message>> {
     Ok(messages)
 }
 
-/// Asks the drawing thread to stop. If the process is still alive after [`STOP_TIMEOUT`], that thread is blocked
-/// on a stdout that is not being read, and the process exits without it.
+/// Asks the drawing thread to stop. If the process is still alive after [`STOP_TIMEOUT`], that thread is
+/// blocked on a stdout that is not being read, and the process exits without it.
 fn stop(sender: &SyncSender<Message>, signal: c_int) -> ! {
     let deadline = Instant::now() + STOP_TIMEOUT;
     while Instant::now() < deadline && sender.try_send(Message::Stop).is_err() {

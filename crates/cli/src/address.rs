@@ -10,7 +10,6 @@ use replink_transport::config::Address;
 /// scrape.
 pub(crate) const DEFAULT_ADDRESS: &str = "127.0.0.1:9400";
 
-const DEFAULT_PORT: u16 = 9400;
 const HTTP_PORT: u16 = 80;
 const DEFAULT_PATH: &str = "/metrics";
 
@@ -25,11 +24,11 @@ pub(crate) struct MetricsUrl {
 impl FromStr for MetricsUrl {
     type Err = &'static str;
 
-    /// Parses `[http://][HOST][:PORT][/PATH]`.
+    /// Parses `[HOST]:PORT[/PATH]` or `http://HOST[:PORT][/PATH]`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (rest, default_port) = match text.trim().split_once("://") {
-            None => (text.trim(), DEFAULT_PORT),
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (rest, HTTP_PORT),
+        let (rest, is_url) = match text.trim().split_once("://") {
+            None => (text.trim(), false),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (rest, true),
             Some(_) => return Err("only http:// is supported; replicas serve their metrics without TLS"),
         };
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -38,7 +37,8 @@ impl FromStr for MetricsUrl {
         }
         let address = match authority.strip_prefix(':').or_else(|| authority.strip_prefix("*:")) {
             Some(port) => format!("[::]:{port}").parse(),
-            None => authority.parse().or_else(|_| format!("{authority}:{default_port}").parse()),
+            None if is_url => authority.parse().or_else(|_| format!("{authority}:{HTTP_PORT}").parse()),
+            None => authority.parse(),
         };
         let address = address.map_err(
             |_| "must be HOST:PORT or :PORT, such as 127.0.0.1:9400, [::1]:9400, localhost:9400 or :9400",
@@ -77,8 +77,7 @@ mod tests {
             ("[::]:9100", "[::]:9100"),
             ("0.0.0.0:9100", "0.0.0.0:9100"),
             ("LocalHost:9100", "localhost:9100"),
-            ("replica-0.orders", "replica-0.orders:9400"),
-            ("[::1]", "[::1]:9400"),
+            ("http://[::1]", "[::1]:80"),
             ("localhost:9100/metrics", "localhost:9100"),
             ("HTTP://[::1]:9100/", "[::1]:9100"),
             ("http://localhost/metrics", "localhost:80"),
@@ -93,6 +92,7 @@ mod tests {
         for (text, problem) in [
             ("", "HOST:PORT"),
             ("9100", "HOST:PORT"),
+            ("localhost", "HOST:PORT"),
             (":", "HOST:PORT"),
             ("::1:9100", "HOST:PORT"),
             ("localhost:65536", "HOST:PORT"),

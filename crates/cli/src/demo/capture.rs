@@ -186,7 +186,7 @@ impl Relay {
 mod tests {
     use super::*;
 
-    const NAME: &str = "capture_of";
+    const NAME: &str = "captured";
 
     /// Relays a fake handshake and then each of `pieces` as a separate write. Returns the capture.
     fn capture_of(input: &[u8], pieces: &[&[u8]]) -> Arc<Capture> {

@@ -126,7 +126,7 @@ fn keygen_overwrites_nothing() {
     let before = [0, 1, 2].map(|replica| pairs.lines(replica));
     let again = keygen(&pairs.configs[0], &pairs.cluster.path("keys"));
     assert_eq!(again.status.code(), Some(1));
-    assert!(again.stderr.contains("replica-0.keys is there already"), "{}", again.stderr);
+    assert!(again.stderr.contains("replica-0.keys already exists"), "{}", again.stderr);
     // Not even where some are missing: nobody has the root any more.
     fs::remove_file(pairs.file(0)).unwrap();
     assert_eq!(keygen(&pairs.configs[0], &pairs.cluster.path("keys")).status.code(), Some(1));

@@ -402,7 +402,7 @@ fn refuses_to_start_where_it_could_not_do_what_it_is_asked() {
     let taken = other.local_addr().unwrap();
     for (arguments, expected) in [
         (vec!["--metrics", &taken.to_string(), "--replica-id", "1"], "can't serve metrics on"),
-        (vec!["--metrics", "here", "--replica-id", "1"], "invalid socket address"),
+        (vec!["--metrics", "here", "--replica-id", "1"], "must be HOST:PORT"),
         (vec!["--shards", "0", "--replica-id", "1"], "--shards"),
         (vec!["--replica-id", "9"], "not in cluster.nodes"),
         (vec![], "no replica ID"),

@@ -224,7 +224,7 @@ fn consists_of_words(text: &str, punctuation: &[u8]) -> bool {
 /// Returns whether `text` has `open`, directly followed by a word, and later `close`.
 fn has_tag(text: &str, open: &str, close: &str) -> bool {
     text.split_once(open).is_some_and(|(_, rest)| {
-        let word = rest.trim_start_matches([' ', '-', '=', '.', '$', '<', '/', '"']);
+        let word = rest.trim_start_matches([' ', '-', '=', '.', '$', '@', '<', '/', '"']);
         word.get(..2).is_some_and(|start| consists_of_words(start, b"_")) && rest.contains(close)
     })
 }

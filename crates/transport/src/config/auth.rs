@@ -31,8 +31,8 @@ pub struct AuthConfig {
     /// Whether this node is migrating from `enabled = false` to keys. It then dials with its key first and
     /// without one second, and accepts peers with or without a key ([H-12](crate::protocol#h-12)).
     pub migrating: bool,
-    /// The keys of this node ([K-2](crate::protocol#k-2)). `None` only if authentication is disabled and no secret was
-    /// given.
+    /// The keys of this node ([K-2](crate::protocol#k-2)). `None` only if authentication is disabled and no
+    /// secret was given.
     pub keys: Option<Arc<KeyRing>>,
     /// The source of the offered key's secret. `None` exactly when `keys` is `None`.
     pub secret_source: Option<SecretSource>,
@@ -106,7 +106,7 @@ impl AuthDraft {
         let remarks = RefCell::new(self.secrets.remarks.take());
         let loader = KeyLoader { app: &app, members, directory, sources, reporter: &auth, remarks };
         let (keys, secret_source, pairwise) = match self.secrets.ring(&loader, enabled) {
-            Some(loaded) => (Some(loaded.ring), Some(loaded.source), loaded.pairwise),
+            Some(keys) => (Some(keys.ring), Some(keys.source), keys.pairwise),
             None => (None, None, None),
         };
         let secret_remarks = loader.remarks.into_inner();

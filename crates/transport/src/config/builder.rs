@@ -192,8 +192,8 @@ impl ConfigBuilder {
 pub(super) const NAME_HINT: &str =
     "must be the name that all replicas of the cluster share, such as \"orders\"";
 
-pub(super) const SOURCE_HINT: &str = "must be an IP address of this machine without a port, such as \"10.0.0.1\"; leave the key out to let the \
-     system choose";
+pub(super) const SOURCE_HINT: &str = "must be an IP address of this machine without a port, such as \
+    \"10.0.0.1\"; leave the key out to let the system choose";
 
 /// The settings from a file or a builder, before defaults and validation. A value that failed to parse has
 /// been reported and is `None` here.

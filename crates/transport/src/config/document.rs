@@ -151,7 +151,7 @@ impl TreeSize {
                 self.key_parts += 1;
             }
             EventKind::StdTableOpen | EventKind::ArrayTableOpen => {
-                (self.header_depth, self.key_parts) = (0, 0)
+                (self.header_depth, self.key_parts) = (0, 0);
             }
             EventKind::StdTableClose | EventKind::ArrayTableClose => {
                 self.header_depth = std::mem::take(&mut self.key_parts);

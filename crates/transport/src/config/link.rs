@@ -355,7 +355,10 @@ fn check_conflicts(config: &LinkConfig, link: &Reporter<'_>) {
         link.conflict(
             ["heartbeat_timeout", "heartbeat_interval"],
             format!("heartbeat_timeout ({timeout}) is not above heartbeat_interval ({interval})"),
-            format!("set heartbeat_timeout above \"{interval}\", or heartbeat_interval to \"0s\" for no heartbeats"),
+            format!(
+                "set heartbeat_timeout above \"{interval}\", or heartbeat_interval to \"0s\" for no \
+                 heartbeats"
+            ),
         );
     }
     if config.reconnect_min > config.reconnect_max {

@@ -111,8 +111,8 @@ pub struct Config {
     /// The roster, `[[cluster.nodes]]`, in file order. It has at least one replica, and its ids and addresses
     /// are unique.
     pub nodes: Vec<NodeConfig>,
-    /// The deprecated settings that the file uses. [`SecurityStatus`](crate::security::SecurityStatus) reports
-    /// each as a warning.
+    /// The deprecated settings that the file uses. [`SecurityStatus`](crate::security::SecurityStatus)
+    /// reports each as a warning.
     pub deprecations: Vec<Deprecation>,
 }
 

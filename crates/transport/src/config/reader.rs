@@ -1,8 +1,8 @@
 //! Typed access to a parsed `cluster.toml`, with error collection.
 //!
 //! [`Table`] and [`Entry`] read values from the tree. [`Reporter`] reports validation errors by key, for
-//! files and builders alike. All three add their errors to one [`Collector`] and carry on, so that a single run
-//! reports every error.
+//! files and builders alike. All three add their errors to one [`Collector`] and carry on, so that a single
+//! run reports every error.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -63,7 +63,8 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Returns whether further errors are dropped. One error beyond the limit is kept, to show that there are more.
+    /// Returns whether further errors are dropped. One error beyond the limit is kept, to show that there are
+    /// more.
     fn is_full(&self) -> bool {
         self.errors.borrow().len() > ERRORS_MAX
     }
@@ -248,7 +249,8 @@ impl<'a> Entry<'a> {
         match self.value.get_ref() {
             DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix()).ok(),
             DeValue::Float(number) => {
-                // Above 2^53 a float may have been rounded. Below, `Display` prints a whole one as an integer.
+                // Above 2^53 a float may have been rounded. Below, `Display` prints a whole one as an
+                // integer.
                 let float =
                     number.as_str().parse().ok().filter(|float: &f64| float.abs() < 2_f64.powi(53))?;
                 float.to_string().parse().ok()
@@ -287,8 +289,8 @@ impl<'a> Entry<'a> {
         read(self.string(hint)?.trim()).or_else(|| self.invalid("", hint))
     }
 
-    /// Reports the value as invalid, followed by the clause `cause`. Without one, a non-ASCII character in the
-    /// value is named as the likely cause.
+    /// Reports the value as invalid, followed by the clause `cause`. Without one, a non-ASCII character in
+    /// the value is named as the likely cause.
     pub(super) fn invalid<T>(&self, cause: &str, hint: &str) -> Option<T> {
         let Some(problem) = self.describe() else { return self.wrong_type(hint) };
         match scalar_text(self.value.get_ref()).and_then(first_non_ascii).filter(|_| cause.is_empty()) {
@@ -362,7 +364,8 @@ fn scalar_text<'a>(value: &'a DeValue<'_>) -> Option<&'a str> {
     }
 }
 
-/// Returns whether `key` is lowercase words joined by underscores, as settings are and generated secrets are not.
+/// Returns whether `key` is lowercase words joined by underscores, as settings are and generated secrets are
+/// not.
 fn is_setting_name(key: &str) -> bool {
     const KEY_LEN_MAX: usize = 128;
     const WORD_LEN_MAX: usize = 20;

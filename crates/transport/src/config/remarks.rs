@@ -325,7 +325,8 @@ pub enum Deprecation {
     Encryption,
     /// `cluster.link.renew_after = "0B"`, which has no effect.
     RenewAfter,
-    /// `cluster.link.heartbeat_interval = "24h"`, which is lowered to 12 hours because no timeout can exceed it.
+    /// `cluster.link.heartbeat_interval = "24h"`, which is lowered to 12 hours because no timeout can exceed
+    /// it.
     DailyHeartbeat,
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 pub(super) const DURATION_HINT: &str =
     "must be a number with a unit (us, ms, s, m or h), such as \"5s\" or \"1m30s\", up to \"24h\"";
-pub(super) const POSITIVE_DURATION_HINT: &str = "must be above zero: a number with a unit (us, ms, s, m or h), such as \"5s\" or \"1m30s\", up to \"24h\"";
+pub(super) const POSITIVE_DURATION_HINT: &str = "must be above zero: a number with a unit \
+    (us, ms, s, m or h), such as \"5s\" or \"1m30s\", up to \"24h\"";
 pub(super) const SIZE_HINT: &str =
     "must be a number with a unit (B, kB, MB, GB, KiB, MiB or GiB), such as \"64MiB\"";
 
@@ -86,8 +87,8 @@ pub(super) fn duration(text: &str) -> Result<Duration, UnitError> {
 
 /// Parses a size such as `64MiB`, `1.5 GB` or `65536` into bytes.
 ///
-/// `MB` is decimal and `MiB` or `Mi` is binary, in any letter case. A fraction is rounded to the nearest byte.
-/// Returns `None` for an invalid size, or an ambiguous one such as `64M`.
+/// `MB` is decimal and `MiB` or `Mi` is binary, in any letter case. A fraction is rounded to the nearest
+/// byte. Returns `None` for an invalid size, or an ambiguous one such as `64M`.
 pub fn parse_size(text: &str) -> Option<u64> {
     size(text).ok()
 }

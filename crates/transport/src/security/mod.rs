@@ -211,11 +211,11 @@ fn allow_warnings(config: &Config, replica: Option<ReplicaId>, found: Resolver<'
     if !excluded.is_empty() && excluded.len() == known.len() {
         return vec![SecurityWarning::AllowExcludesAll];
     }
-    let excludes = |(replica, addresses): &&(ReplicaId, Vec<SocketAddr>)| {
+    let warning = |(replica, addresses): &&(ReplicaId, Vec<SocketAddr>)| {
         let address = addresses.first()?.ip().to_canonical();
         Some(SecurityWarning::AllowExcludes { replica: *replica, address })
     };
-    excluded.iter().filter_map(excludes).collect()
+    excluded.iter().filter_map(warning).collect()
 }
 
 /// Warns if `listen` is a host name that resolves to loopback, or to both address families. The node binds

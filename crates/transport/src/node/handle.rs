@@ -1,26 +1,29 @@
 //! What any thread may use of a node.
 
+use std::borrow::Borrow;
 use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{ClusterId, GenericHeader, KeyId, ReplicaId};
 use replink_handshake::{Authentication, KeyRing};
 
-use super::inbox::Message;
 use super::link::SharedLink;
-use super::sender::LinkSender;
+use super::mailbox::Message;
 use super::settings::ReloadError;
 use super::shared::{ShardClock, Shared};
 use super::stats::{LinkStats, NodeStats, PeerStats, ShardStats};
-use super::to::To;
+use super::wait::{WaitError, wait};
 use crate::config::Config;
 use crate::driver::Socket;
 use crate::mesh::LinkId;
 use crate::security::{KeyStats, SecurityStatus};
-use crate::{Link, SendCause, SendError, Sent};
+use crate::{Link, QueuedFrame, SendCause, SendError, Sent};
 
 /// A running node, for any thread: sends on every link, shows what the node does, and changes its
 /// configuration. Clones are the same node. Things that are asked of the node are done when its
@@ -287,6 +290,31 @@ impl<S: Socket> Handle<S> {
     pub fn lost_shard(&self) -> Option<usize> {
         self.shared.lost()
     }
+
+    /// Waits in a task until a link to `peer` on `lane` is up, and gives the sender for it. Ready at once if one is. A
+    /// replica that the configuration does not name yet may be in the next one, and is waited for. One that was taken out and
+    /// comes back is waited for from [`Event::Reloaded`](super::Event::Reloaded) on.
+    ///
+    /// # Errors
+    ///
+    /// [`WaitError::Stopped`], [`WaitError::Removed`], [`WaitError::NoSuchLink`].
+    pub fn when_up(&self, peer: ReplicaId, lane: u16) -> WhenUp<S> {
+        WhenUp { shared: Arc::clone(&self.shared), place: (peer, lane), id: None }
+    }
+
+    /// The same in a thread, for `timeout` at most. Not in one that polls a shard: nothing would come up meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// [`WaitError::TimedOut`], [`WaitError::Stopped`], [`WaitError::Removed`], [`WaitError::NoSuchLink`].
+    pub fn wait_until_up(
+        &self,
+        peer: ReplicaId,
+        lane: u16,
+        timeout: Duration,
+    ) -> Result<LinkSender<S>, WaitError> {
+        wait(self.when_up(peer, lane), timeout)
+    }
 }
 
 /// What is counted by two things, each with its count.
@@ -303,5 +331,277 @@ impl<S> Clone for Handle<S> {
 impl<S> fmt::Debug for Handle<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handle").field("lane", &self.lane).finish_non_exhaustive()
+    }
+}
+
+/// Sends on one link, from any thread, without looking for it each time: for those who send many small
+/// frames. When the link is down, frames come back; the next link to the same peer has a sender of its own
+/// ([`Handle::sender`](super::Handle::sender)).
+///
+/// ```no_run
+/// # use replink_transport::frame::{Command, GenericHeader, ReplicaId};
+/// # async fn of(handle: replink_transport::node::Handle) -> Result<(), Box<dyn std::error::Error>> {
+/// let sender = handle.when_up(ReplicaId(1), 0).await?;
+/// let header = GenericHeader::new(handle.cluster(), Command::PREPARE, 5);
+/// while let Err(error) = sender.queue(&header, "hello") {
+///     if !error.is_backpressure() {
+///         return Err(error.into()); // this link has ended, or the frame is at fault
+///     }
+///     sender.when_room().await?;
+/// }
+/// # Ok(())
+/// # }
+/// ```
+pub struct LinkSender<S = Link> {
+    pub(super) shared: Arc<Shared<S>>,
+    pub(super) link: Arc<SharedLink<S>>,
+}
+
+impl<S: Socket> LinkSender<S> {
+    pub(super) fn new(shared: Arc<Shared<S>>, link: Arc<SharedLink<S>>) -> Self {
+        Self { shared, link }
+    }
+
+    /// Which link it is.
+    pub fn link(&self) -> LinkId {
+        self.link.id()
+    }
+
+    /// Where it leads.
+    pub fn peer(&self) -> ReplicaId {
+        self.link.peer().replica
+    }
+
+    /// As [`Handle::queue`](super::Handle::queue), on this link.
+    ///
+    /// # Errors
+    ///
+    /// [`SendError`], as [`Handle::queue`](super::Handle::queue); once the link has ended it says how.
+    #[inline]
+    pub fn queue(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
+        self.shared.queue_on(Some(&self.link), header, body.into())
+    }
+
+    /// Queues a frame whose body lies in several pieces, which make one on the wire: large ones go out from where they
+    /// are, and nothing is joined before.
+    ///
+    /// # Errors
+    ///
+    /// The causes of [`LinkSender::queue`]; nothing is given back, since only what is queued is cloned.
+    pub fn queue_fragments(&self, header: &GenericHeader, body: &[Bytes]) -> Result<(), SendCause> {
+        self.shared.queue_fragments_on(&self.link, header, body)
+    }
+
+    /// Queues a frame that can be [withdrawn](LinkSender::withdraw) while it waits: one that may be overtaken by
+    /// events, as a vote of a view that ends.
+    ///
+    /// # Errors
+    ///
+    /// As [`LinkSender::queue`].
+    pub fn queue_withdrawable(
+        &self,
+        header: &GenericHeader,
+        body: impl Into<Bytes>,
+    ) -> Result<QueuedFrame, SendError> {
+        self.shared.queue_withdrawable_on(&self.link, header, body.into())
+    }
+
+    /// Takes back a frame that was queued on this link, if nobody has begun to write it: see
+    /// [`SharedOutbound::withdraw`](crate::SharedOutbound::withdraw). Whether it was taken back.
+    pub fn withdraw(&self, frame: QueuedFrame) -> bool {
+        let withdrawn = self.link.outbound.withdraw(frame);
+        if withdrawn {
+            self.shared.wrote(&self.link); // there may be room now
+        }
+        withdrawn
+    }
+
+    /// Queues frames on this link, one behind the other, until there are no more or one is refused: the way
+    /// to send many small frames. What comes behind a refused frame is not taken out of `frames`, so pass it
+    /// by reference to go on with it when there is room again.
+    ///
+    /// `frames` is asked for the next one while the link's queue is locked, and whoever else needs that waits meanwhile,
+    /// the node too: it must neither wait for anything nor call anything of this node.
+    ///
+    /// # Errors
+    ///
+    /// As [`LinkSender::queue`]; the frames before the one that is given back are queued.
+    pub fn queue_all<H: Borrow<GenericHeader>, B: Into<Bytes>>(
+        &self,
+        frames: impl IntoIterator<Item = (H, B)>,
+    ) -> Result<(), SendError> {
+        self.shared.queue_all_on(&self.link, frames)
+    }
+
+    /// As [`Handle::send`](super::Handle::send), on this link.
+    ///
+    /// # Errors
+    ///
+    /// As [`LinkSender::queue`].
+    pub fn send(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<Sent, SendError> {
+        self.shared.send_on(Some(&self.link), header, body.into())
+    }
+
+    /// Waits in a task until all that was queued on this link is written: what to do when a frame came back with
+    /// [backpressure](SendCause::is_backpressure). Ready at once if nothing waits. Others may fill the queue again
+    /// before the one who waited has sent, so this belongs into a loop. While others keep the queue from ever being empty it
+    /// is not ready: let all who send much on a link wait, or send by one task.
+    ///
+    /// # Errors
+    ///
+    /// [`WaitError::Gone`].
+    pub fn when_room(&self) -> WhenRoom<S> {
+        WhenRoom { shared: Arc::clone(&self.shared), link: Arc::clone(&self.link), id: None }
+    }
+
+    /// The same in a thread, for `timeout` at most. Not in one that polls a shard: nothing would be written meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// [`WaitError::TimedOut`], [`WaitError::Gone`].
+    pub fn wait_for_room(&self, timeout: Duration) -> Result<(), WaitError> {
+        wait(self.when_room(), timeout)
+    }
+}
+
+impl<S> Clone for LinkSender<S> {
+    fn clone(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), link: Arc::clone(&self.link) }
+    }
+}
+
+impl<S: Socket> fmt::Debug for LinkSender<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LinkSender")
+            .field("link", &self.link())
+            .field("peer", &self.peer())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Where a frame goes: to a replica, on a lane of its own choice or another.
+///
+/// ```
+/// use replink_transport::frame::ReplicaId;
+/// use replink_transport::node::To;
+///
+/// let follower = ReplicaId(1);
+/// let votes: To = follower.into(); // on the lane of the shard, or 0
+/// let snapshots: To = (follower, 1).into();
+/// # let _ = (votes, snapshots);
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct To {
+    pub(super) peer: ReplicaId,
+    /// `None` for the lane of whoever sends.
+    pub(super) lane: Option<u16>,
+    /// The link whose place is meant.
+    pub(super) back: Option<LinkId>,
+}
+
+impl To {
+    /// Back to where a frame came from: the `link`, `peer` and `lane` of an [`Event::Frame`](super::Event::Frame). Where
+    /// a newer link has that place by now it goes out on that one, if it leads to the same process of the peer; not if
+    /// the peer was restarted.
+    pub fn back(link: LinkId, peer: ReplicaId, lane: u16) -> Self {
+        Self { peer, lane: Some(lane), back: Some(link) }
+    }
+}
+
+impl From<ReplicaId> for To {
+    /// On lane 0, or on the shard's lane where a shard or its handle sends.
+    fn from(peer: ReplicaId) -> Self {
+        Self { peer, lane: None, back: None }
+    }
+}
+
+impl From<(ReplicaId, u16)> for To {
+    /// On this lane.
+    fn from((peer, lane): (ReplicaId, u16)) -> Self {
+        Self { peer, lane: Some(lane), back: None }
+    }
+}
+
+/// A link to a replica that is up, once there is one: made by [`Handle::when_up`]. For any runtime; does nothing
+/// unless it is polled, and may be dropped at any time.
+#[must_use = "a future does nothing unless it is awaited"]
+pub struct WhenUp<S = Link> {
+    shared: Arc<Shared<S>>,
+    place: (ReplicaId, u16),
+    id: Option<u64>,
+}
+
+impl<S: Socket> Future for WhenUp<S> {
+    type Output = Result<LinkSender<S>, WaitError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { shared, place, id } = &mut *self;
+        shared.routes.arrivals.add(id, context.waker());
+        if shared.is_stopped() {
+            return Poll::Ready(Err(WaitError::Stopped));
+        }
+        if shared.has_no_such_link(place.0, place.1) {
+            return Poll::Ready(Err(WaitError::NoSuchLink));
+        }
+        if shared.was_taken_out(place.0) {
+            return Poll::Ready(Err(WaitError::Removed));
+        }
+        // One that has ended may still stand there: its shard has yet to see the end.
+        let link = shared.routes.find(place.0, place.1).filter(|link| link.outbound.ended().is_none());
+        match link {
+            Some(link) => Poll::Ready(Ok(LinkSender::new(Arc::clone(shared), link))),
+            None => Poll::Pending,
+        }
+    }
+}
+
+impl<S> Drop for WhenUp<S> {
+    fn drop(&mut self) {
+        self.shared.routes.arrivals.remove(self.id);
+    }
+}
+
+impl<S> fmt::Debug for WhenUp<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WhenUp").field("place", &self.place).finish_non_exhaustive()
+    }
+}
+
+/// Room on a link, once all that was queued on it is written: made by [`LinkSender::when_room`]. For any runtime;
+/// does nothing unless it is polled, and may be dropped at any time.
+#[must_use = "a future does nothing unless it is awaited"]
+pub struct WhenRoom<S: Socket = Link> {
+    shared: Arc<Shared<S>>,
+    link: Arc<SharedLink<S>>,
+    id: Option<u64>,
+}
+
+impl<S: Socket> Future for WhenRoom<S> {
+    type Output = Result<(), WaitError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { shared, link, id } = &mut *self;
+        link.room.add(id, context.waker());
+        if let Some(cause) = link.outbound.ended() {
+            return Poll::Ready(Err(WaitError::Gone(cause)));
+        }
+        if link.outbound.stats().queued_frames == 0 {
+            return Poll::Ready(Ok(()));
+        }
+        // The owner looks, and tells when it is empty.
+        shared.want_room_on(link);
+        Poll::Pending
+    }
+}
+
+impl<S: Socket> Drop for WhenRoom<S> {
+    fn drop(&mut self) {
+        self.link.room.remove(self.id);
+    }
+}
+
+impl<S: Socket> fmt::Debug for WhenRoom<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WhenRoom").field("link", &self.link.id()).finish_non_exhaustive()
     }
 }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use replink_frame::{GoodbyeReason, HEADER_SIZE, Version};
 use replink_handshake::{Authenticated, Authentication, Peer, RECORD_OVERHEAD};
 
-use super::inbox::{Message, Post};
+use super::mailbox::{Message, Post};
 use super::place::Place;
 use super::stats::InboundStats;
-use super::waiting::Waiters;
+use super::wait::Waiters;
 use crate::driver::{Registration, Socket};
 use crate::memory::FrameMemory;
 use crate::mesh::{DownReason, LinkId, PINGS_UNDER_WAY_MAX, RoundTrip};

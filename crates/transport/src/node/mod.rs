@@ -35,7 +35,7 @@
 //! embedder works on an event of shard 0 for longer than `heartbeat_interval` ([`NodeOptions::busy_max`]).
 
 mod addresses;
-mod binding;
+mod bind;
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),
     allow(dead_code, reason = "only a hand-over collects links")
@@ -44,26 +44,19 @@ mod collector;
 mod control;
 mod event;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
-mod hand_over;
+mod hand_off;
 mod handle;
-mod histogram;
+mod lifesign;
+mod link;
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),
     allow(dead_code, reason = "only a hand-over sends all messages")
 )]
-mod inbox;
-mod lifesign;
-mod link;
+mod mailbox;
 #[cfg(all(test, loom))]
 mod orders;
 mod place;
-mod placement;
 mod preflight;
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-mod relay;
-mod roles;
-mod routes;
-mod sender;
 mod settings;
 mod shard;
 #[cfg_attr(
@@ -74,8 +67,7 @@ mod shared;
 mod stats;
 #[cfg(test)]
 mod tests;
-mod to;
-mod waiting;
+mod wait;
 
 use std::fmt;
 use std::io;
@@ -84,23 +76,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
+use replink_handshake::Peer;
 use thiserror::Error;
-
-pub use event::{Event, LinkDown, LinkUp, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub use hand_over::{HandOverError, HandedOver, TakeOverError};
-pub use handle::Handle;
-pub use histogram::Histogram;
-pub use placement::Placement;
-pub use preflight::{AddressMismatch, check_own_address};
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub use relay::{Relay, Surrender};
-pub use sender::LinkSender;
-pub use settings::ReloadError;
-pub use shard::{Events, Shard};
-pub use stats::{EndedStats, InboundStats, LinkStats, NodeStats, PeerStats, ShardStats};
-pub use to::To;
-pub use waiting::{WaitError, WhenRoom, WhenUp};
 
 use crate::config::{Config, DriverChoice, UnusableConfig};
 use crate::driver::poll::{PollDriver, Poller};
@@ -110,13 +87,23 @@ use crate::mesh::CommandPolicy;
 use crate::security::SecurityStatus;
 use crate::{CipherSpeed, EndpointError, EntropyError, Link, incarnation};
 use addresses::system_resolver;
-pub use addresses::{Resolver, ResolverAnswer};
 use collector::TakenLinks;
 use control::Control;
-use inbox::Post;
 use link::OpenLink;
+use mailbox::Post;
 use settings::Settings;
 use shared::Shared;
+
+pub use addresses::{Resolver, ResolverAnswer};
+pub use event::{Event, LinkDown, LinkUp, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+pub use hand_off::{HandOverError, HandedOver, Relay, Surrender, TakeOverError};
+pub use handle::{Handle, LinkSender, To, WhenRoom, WhenUp};
+pub use preflight::{AddressMismatch, check_own_address};
+pub use settings::ReloadError;
+pub use shard::{Events, Shard};
+pub use stats::{EndedStats, Histogram, InboundStats, LinkStats, NodeStats, PeerStats, ShardStats};
+pub use wait::WaitError;
 
 /// What the embedder says of a node, besides its configuration.
 ///
@@ -266,7 +253,7 @@ impl Node {
         for warning in SecurityStatus::of_own_name(&settings.config, listen, &found) {
             tracing::warn!(%replica, "{warning}");
         }
-        let listener = binding::bind(&found, replica).map_err(failed)?;
+        let listener = bind::bind(&found, replica).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         Ok(Self::on(settings, options, listener, address))
     }
@@ -417,4 +404,49 @@ fn assemble<D: Driver>(
     }
     let shards = drivers.into_iter().enumerate();
     Ok(shards.map(|(index, driver)| Shard::new(index, driver, Arc::clone(&shared), control.take())).collect())
+}
+
+/// Which shard gets a new link. It can be moved later.
+///
+/// With more than one lane, lane *i* goes to shard *i* modulo the number of shards, so that each
+/// shard has a link of its own to each peer; only a [`Placement::Function`] overrules that.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub enum Placement {
+    /// To the shard that has the fewest. A link that is made in the place of another one stays on its shard.
+    #[default]
+    Balanced,
+    /// All links of a peer go to the same shard: its id modulo the number of shards.
+    ByPeer,
+    /// What the function says, modulo the number of shards.
+    Function(Arc<dyn Fn(&Peer) -> usize + Send + Sync>),
+}
+
+impl Placement {
+    /// The shard for a link with `peer`, where `balanced` says which one it would be by what there is.
+    pub(super) fn shard(
+        &self,
+        peer: &Peer,
+        lanes: u16,
+        shards: usize,
+        balanced: impl FnOnce() -> usize,
+    ) -> usize {
+        let place = match self {
+            Self::Function(function) => function(peer),
+            _ if lanes > 1 => usize::from(peer.lane),
+            Self::ByPeer => usize::from(peer.replica.0),
+            Self::Balanced => balanced(),
+        };
+        place % shards
+    }
+}
+
+impl fmt::Debug for Placement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Balanced => "Balanced",
+            Self::ByPeer => "ByPeer",
+            Self::Function(_) => "Function",
+        })
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex as StdMutex}; // for what the models are not about
+use std::sync::{Arc, Mutex as StdMutex};
 use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 
@@ -12,8 +12,8 @@ use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_handshake::{App, Local, cluster_id, disabled};
 
 use super::collector::{Collector, Owed, Surrendered};
-use super::inbox::{Message, Post};
 use super::link::{OpenLink, OwnedLink, SharedLink};
+use super::mailbox::{Message, Post};
 use super::place::Place;
 use crate::driver::Socket;
 use crate::mesh::LinkId;

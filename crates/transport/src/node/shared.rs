@@ -4,8 +4,8 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::TcpListener;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,18 +15,16 @@ use replink_handshake::Peer;
 
 use super::addresses::Resolver;
 use super::event::RejectedBy;
-use super::histogram::Times;
-use super::inbox::{Ending, Message, Post, Report};
+use super::handle::To;
 use super::link::SharedLink;
-use super::roles::Roles;
-use super::routes::Routes;
+use super::mailbox::{Ending, Message, Post, Report};
 use super::settings::Settings;
-use super::stats::{Counted, EndedStats};
-use super::to::To;
+use super::stats::{Counted, EndedStats, Times};
+use super::wait::Waiters;
 use crate::driver::Socket;
 use crate::exchange::UnreachableReason;
 use crate::memory::FrameMemory;
-use crate::mesh::{CommandPolicy, DownReason, Loss};
+use crate::mesh::{CommandPolicy, DownReason, LinkId, Loss, MeshSettings, Role};
 use crate::{QueuedFrame, SendCause, SendError, Sent};
 
 /// In the place of the number of a shard that is gone.
@@ -508,4 +506,84 @@ impl Counters {
 /// A thread that panicked has left nothing half done: each lock is held for a plain copy.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The links that are up.
+pub(super) struct Routes<S> {
+    table: RwLock<Table<S>>,
+    /// Who waits for one to come up, or for the end of the node.
+    pub(super) arrivals: Waiters,
+}
+
+/// By peer and lane.
+type Table<S> = BTreeMap<(ReplicaId, u16), Arc<SharedLink<S>>>;
+
+impl<S: Socket> Routes<S> {
+    pub(super) fn new() -> Self {
+        Self { table: RwLock::new(BTreeMap::new()), arrivals: Waiters::default() }
+    }
+
+    pub(super) fn find(&self, peer: ReplicaId, lane: u16) -> Option<Arc<SharedLink<S>>> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner).get(&(peer, lane)).cloned()
+    }
+
+    pub(super) fn with_id(&self, link: LinkId) -> Option<Arc<SharedLink<S>>> {
+        self.all().into_iter().find(|shared| shared.id() == link)
+    }
+
+    pub(super) fn contains(&self, link: &SharedLink<S>) -> bool {
+        self.find(link.peer().replica, link.peer().lane).is_some_and(|found| found.id() == link.id())
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<SharedLink<S>>> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    /// Gives `link` its place, whichever had it. Nobody is woken.
+    pub(super) fn insert(&self, link: &Arc<SharedLink<S>>) {
+        let key = (link.peer().replica, link.peer().lane);
+        self.table.write().unwrap_or_else(PoisonError::into_inner).insert(key, Arc::clone(link));
+    }
+
+    /// Takes `link` out, unless another one has its place already.
+    pub(super) fn remove(&self, link: &SharedLink<S>) {
+        let key = (link.peer().replica, link.peer().lane);
+        let mut routes = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        if routes.get(&key).is_some_and(|current| current.id() == link.id()) {
+            routes.remove(&key);
+        }
+    }
+}
+
+/// By replica id: 0 for one that never was on the roster, else its role there. What one that was taken out has sent before
+/// is delivered as ever; whether there may be a link with it is the mesh's affair.
+pub(super) struct Roles([AtomicU8; 256]);
+
+const VOTER: u8 = 1;
+const STANDBY: u8 = 2;
+
+impl Roles {
+    pub(super) fn new(settings: &MeshSettings) -> Self {
+        let roles = Self([const { AtomicU8::new(0) }; 256]);
+        roles.set(settings);
+        roles
+    }
+
+    pub(super) fn set(&self, settings: &MeshSettings) {
+        for (&ReplicaId(replica), role) in &settings.members {
+            let number = match role {
+                Role::Voter => VOTER,
+                Role::Standby => STANDBY,
+            };
+            self.0[usize::from(replica)].store(number, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn of(&self, replica: ReplicaId) -> Option<Role> {
+        match self.0[usize::from(replica.0)].load(Ordering::Relaxed) {
+            VOTER => Some(Role::Voter),
+            STANDBY => Some(Role::Standby),
+            _ => None,
+        }
+    }
 }

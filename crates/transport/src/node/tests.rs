@@ -15,7 +15,8 @@ use socket2::{Domain, Socket, Type};
 use zeroize::Zeroizing;
 
 use super::addresses::on_threads;
-use super::{Event, Node, NodeOptions};
+use super::event::Event;
+use super::{Node, NodeOptions};
 use crate::config::{Config, SecretFileError, Sources};
 use crate::{Link, blocking};
 

@@ -10,10 +10,11 @@ use replink_handshake::{ChannelBinding, Peer};
 
 use super::handshakes::{Caller, Handshake, Stage};
 use super::refusals::{Attempt, Origin};
-use super::{Control, LISTENER, Refusal, RejectedBy, Turn, Warning};
+use super::{Control, LISTENER, Turn};
 use crate::driver::{Driver, Registration};
 use crate::exchange::{AcceptFailure, Accepted, Accepting, Declined, Leaving, Step, StreamError};
 use crate::mesh::Verdict;
+use crate::node::event::{Refusal, RejectedBy, Warning};
 
 /// Connections that are accepted in one turn; then links have theirs. So many descriptors a stranger can have
 /// us hold beside those that have a slot of the gate, however fast it connects; the system keeps the others

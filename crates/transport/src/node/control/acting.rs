@@ -6,12 +6,13 @@ use std::sync::Arc;
 use replink_frame::Flags;
 use replink_handshake::{Authentication, Peer, Side};
 
-use super::{Control, Known, Message, SharedLink, Standing, Turn, Warning};
+use super::{Control, Known, Standing, Turn};
 use crate::driver::{Driver, Socket};
 use crate::mesh::{Action, DownReason, LinkId, Loss};
 use crate::node::collector::Owed;
-use crate::node::inbox::Ending;
-use crate::node::link::{OwnedLink, Phase};
+use crate::node::event::Warning;
+use crate::node::link::{OwnedLink, Phase, SharedLink};
+use crate::node::mailbox::{Ending, Message};
 use crate::node::place::Place;
 use crate::node::stats::Counted;
 use crate::unanswered::Unanswered;

@@ -7,10 +7,11 @@ use replink_frame::ReplicaId;
 use replink_handshake::{DialError, DialTarget};
 
 use super::handshakes::{Handshake, Stage};
-use super::{Control, Refusal, RejectedBy, Turn};
+use super::{Control, Turn};
 use crate::driver::{Driver, Registration, Token};
 use crate::exchange::{DialFailure, Dialing};
 use crate::mesh::Mesh;
+use crate::node::event::{Refusal, RejectedBy};
 
 impl<D: Driver> Control<D> {
     /// Carries out [`Action::Dial`](crate::mesh::Action::Dial).

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::handshakes::Stage;
-use super::{Collector, Control, Turn};
+use super::{Control, Turn};
 use crate::driver::Driver;
-use crate::node::collector::Owed;
+use crate::node::collector::{Collector, Owed};
 
 /// A link that a peer takes for made has so long to be that, before all links go to another process.
 const YIELD_MAX: Duration = Duration::from_millis(500);

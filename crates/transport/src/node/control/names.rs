@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
 
-use super::{Control, Message, Turn};
+use super::{Control, Turn};
 use crate::config::Address;
 use crate::driver::Driver;
 use crate::mesh::Warned;
-use crate::node::inbox::LookedUp;
+use crate::node::mailbox::{LookedUp, Message};
 
 /// A name is not looked up more often, however often its replica can't be reached.
 const LOOK_UP_AGAIN: Duration = Duration::from_secs(1);

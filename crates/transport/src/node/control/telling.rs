@@ -7,11 +7,11 @@ use replink_handshake::PeerReject;
 
 use super::refusals::{Attempt, Origin};
 use super::unreachable::{Told, Why};
-use super::{Control, Event, Refusal, RejectedBy, Turn, Warning};
+use super::{Control, Turn};
 use crate::driver::Driver;
 use crate::exchange::UnreachableReason;
 use crate::mesh::{DownReason, LinkId};
-use crate::node::event::Unreachable;
+use crate::node::event::{Event, Refusal, RejectedBy, Unreachable, Warning};
 use crate::node::link::SharedLink;
 
 impl<D: Driver> Control<D> {

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use replink_handshake::{Authentication, Peer};
 
-use super::{Control, Standing, Turn, Warning};
+use super::{Control, Standing, Turn};
 use crate::driver::Driver;
+use crate::node::event::Warning;
 
 /// How long nothing is said of it that a node still migrates.
 const SAY_AGAIN: Duration = Duration::from_secs(60 * 60);

@@ -7,10 +7,12 @@ use std::time::Instant;
 use replink_frame::{GoodbyeReason, ReplicaId, Status};
 use replink_handshake::Authenticated;
 
-use super::{Control, Message, RejectedBy, Turn};
+use super::{Control, Turn};
 use crate::driver::{Driver, Socket, Token};
 use crate::mesh::LinkId;
+use crate::node::event::RejectedBy;
 use crate::node::link::{OpenLink, OwnedLink, Phase, SharedLink};
+use crate::node::mailbox::Message;
 use crate::node::place::Place;
 
 /// Probes that are served at once, and those in the name of one replica: it is not to keep out the others'.

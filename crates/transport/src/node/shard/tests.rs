@@ -18,16 +18,16 @@ use crate::exchange::tests::session;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
 use crate::mesh::{DownReason, LinkId, Loss};
 use crate::node::NodeOptions;
-use crate::node::WaitError;
 use crate::node::collector::{Collector, Owed};
 use crate::node::event::Event;
-use crate::node::inbox::{Ending, Message, Post, Report};
 use crate::node::link::{OpenLink, OwnedLink, Phase, SharedLink};
+use crate::node::mailbox::{Ending, Message, Post, Report};
 use crate::node::place::Place;
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::stats::Counted;
 use crate::node::tests::{config, nobody_is_known};
+use crate::node::wait::WaitError;
 use crate::{EntropyError, GatherWrite, Inbound, Loan, Outbound, OutboundLimits, SendCause};
 
 const LIMITS: OutboundLimits = OutboundLimits { frame_size: 4096, queue_frames: 8, queue_bytes: 32_768 };

@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::task;
 
+use replink_frame::{GoodbyeReason, ReplicaId};
+
 use super::collector::{Collector, Owed};
 use super::link::{OwnedLink, SharedLink};
 use super::place::Place;
@@ -15,7 +17,6 @@ use crate::config::Address;
 use crate::driver::Waker;
 use crate::mesh::{DownReason, LinkId};
 use crate::sync::{AtomicUsize, Mutex, MutexGuard, current_thread};
-use replink_frame::{GoodbyeReason, ReplicaId};
 
 /// What a shard is told. Those that are about a link go to its owner; one that has given it away
 /// sends them on, behind the link itself.

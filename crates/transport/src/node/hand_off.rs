@@ -2,21 +2,28 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use replink_handshake::{Nonce, TicketIssuer, TicketRedeemer};
 use thiserror::Error;
+use zeroize::Zeroizing;
 
+use super::addresses::Resolver;
 use super::collector::{Collector, Surrendered, TakenLinks};
-use super::inbox::Message;
+use super::handle::Handle;
 use super::link::{OpenLink, SharedLink};
+use super::mailbox::Message;
 use super::settings::Settings;
-use super::{BindError, Handle, Node, NodeOptions};
+use super::shard::Shard;
+use super::{BindError, Node, NodeOptions, assemble};
 use crate::SendCause;
 use crate::config::{Config, DriverChoice, UnusableConfig};
-use crate::driver::{Socket, SystemDriver};
+use crate::driver::{Driver, Socket, SystemDriver};
+use crate::hand_off::parcel::{self, Body, Failure};
 use crate::hand_off::{HandOffError, Predecessor, RefusedLink, Successor, Taken};
 use crate::mesh::MeshSettings;
 
@@ -90,6 +97,16 @@ impl<S: Socket> Handle<S> {
         let collector = self.shared.begin_to_end().then(|| Arc::new(Collector::new(stop, until)))?;
         self.shared.post.send(0, Message::HandOver(Arc::clone(&collector)));
         Some(collector)
+    }
+
+    /// Begins to do what `hand_over` does: the shards, which have to be polled on, give up all links. `None` where the
+    /// node is stopping.
+    pub fn surrender(&self) -> Option<Surrender<S>> {
+        if self.is_stopped() {
+            return None;
+        }
+        let settings = self.shared.settings();
+        Some(Surrender { collector: self.collect(None)?, settings })
     }
 }
 
@@ -234,4 +251,128 @@ fn patience(mesh: &MeshSettings, deadline: Instant) -> Instant {
 
 fn warn_refused(refused: &RefusedLink) {
     tracing::warn!("a link of the predecessor was not taken over, and is made anew: {refused}");
+}
+
+/// The links of a node that goes, until another process has them: for simulations. Those that are not
+/// [given](Self::give) end when this is dropped.
+pub struct Surrender<S: Socket> {
+    collector: Arc<Collector<S>>,
+    settings: Arc<Settings>,
+}
+
+impl<S: Socket> Surrender<S> {
+    /// Whether every link is there.
+    pub fn is_complete(&self) -> bool {
+        self.collector.is_complete()
+    }
+
+    /// Gives the links that are there, one after the other, to the process that drew `nonce`. `name` names a socket and no
+    /// other, at both ends. Whether the other process has taken it is what `give` says; if not, the link ends.
+    ///
+    /// Returns how many it has, and why it has not the others.
+    pub fn give(
+        self,
+        nonce: &[u8; 32],
+        name: impl Fn(&S) -> Vec<u8>,
+        mut give: impl FnMut(&S, &[u8]) -> Result<(), HandOffError>,
+    ) -> (usize, Vec<HandOffError>) {
+        let (mut issuer, mut given, mut lost) = (TicketIssuer::new(*nonce), 0, Vec::new());
+        for Surrendered { shared, inbound, outbound } in self.collector.take() {
+            let (socket, codecs) = (shared.socket(), (inbound, outbound));
+            let endpoint = &self.settings.endpoint;
+            let taken = parcel::pack(&mut issuer, endpoint, &name(socket), codecs, |parts| {
+                give(socket, &Zeroizing::new(parts.concat()))
+            });
+            match taken {
+                Ok(()) => given += 1,
+                Err(error) => {
+                    socket.shutdown();
+                    lost.push(error);
+                }
+            }
+        }
+        (given, lost)
+    }
+}
+
+/// A node that takes links over from the process before it: for simulations.
+pub struct Relay<S> {
+    settings: Settings,
+    options: NodeOptions,
+    redeemer: TicketRedeemer,
+    taken: Vec<OpenLink<S>>,
+}
+
+impl<S: Socket> Relay<S> {
+    /// A node without a link. `incarnation` is that of the process before it.
+    ///
+    /// # Errors
+    ///
+    /// [`BindError`].
+    pub fn new(
+        config: Config,
+        options: NodeOptions,
+        incarnation: u64,
+        nonce: Nonce,
+    ) -> Result<Self, BindError> {
+        let settings = Settings::new(config, &options, incarnation)?;
+        Ok(Self { settings, options, redeemer: TicketRedeemer::new(nonce), taken: Vec::new() })
+    }
+
+    /// By which the tickets are bound to this transfer.
+    pub fn nonce(&self) -> &[u8; 32] {
+        self.redeemer.nonce()
+    }
+
+    /// Takes the next link: `parcel` is what [`Surrender::give`] gave.
+    ///
+    /// # Errors
+    ///
+    /// [`HandOffError::Refused`], as the process before is told it.
+    pub fn take(&mut self, socket: S, name: &[u8], parcel: &[u8]) -> Result<(), HandOffError> {
+        let redemption = self.redeemer.advance();
+        let mut body = Body::new(parcel, parcel.len() as u64);
+        match parcel::unpack(&mut body, name, redemption, &self.settings.endpoint) {
+            Ok((inbound, outbound)) => {
+                self.taken.push(OpenLink { socket, inbound, outbound });
+                Ok(())
+            }
+            Err(Failure::Transfer(error)) => Err(error),
+            Err(Failure::Link(refused)) => Err(HandOffError::Refused(refused.refusal())),
+        }
+    }
+
+    /// Its shards, as [`with_drivers`](super::with_drivers) makes them. The links come up when they are polled.
+    ///
+    /// # Errors
+    ///
+    /// [`BindError`].
+    pub fn into_shards<D: Driver<Socket = S>>(
+        self,
+        resolver: Resolver,
+        listener: D::Listener,
+        drivers: Vec<D>,
+    ) -> Result<Vec<Shard<D>>, BindError> {
+        let Self { settings, options, taken, .. } = self;
+        assemble(settings, options, resolver, listener, taken, drivers)
+            .map_err(|source| BindError::Listen { address: "the driver's listener".to_owned(), source })
+    }
+}
+
+impl<S: Socket> Drop for Surrender<S> {
+    fn drop(&mut self) {
+        self.collector.take().iter().for_each(|link| link.shared.socket().shutdown());
+    }
+}
+
+impl<S: Socket> fmt::Debug for Surrender<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Surrender").finish_non_exhaustive()
+    }
+}
+
+impl<S> fmt::Debug for Relay<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Relay").field("links", &self.taken.len()).finish_non_exhaustive()
+    }
 }

@@ -18,11 +18,11 @@ pub type ResolverAnswer = Box<dyn FnOnce(io::Result<Vec<SocketAddr>>) + Send>;
 
 /// The operating system's, which waits: each look-up has a thread of its own.
 pub(super) fn system_resolver() -> Resolver {
-    on_threads(|name| Ok(name.to_socket_addrs()?.collect()))
+    threaded_resolver(|name| Ok(name.to_socket_addrs()?.collect()))
 }
 
 /// One that may wait as long as it likes.
-pub(super) fn on_threads(
+pub(super) fn threaded_resolver(
     look_up: impl Fn(&Address) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
 ) -> Resolver {
     let look_up = Arc::new(look_up);

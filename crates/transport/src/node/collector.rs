@@ -11,7 +11,7 @@ use crate::mesh::{DownReason, Loss};
 use crate::{Inbound, Link, Outbound};
 
 /// A link out of its shard's hands.
-pub(super) struct Surrendered<S> {
+pub(super) struct ExportedLink<S> {
     pub(super) shared: Arc<SharedLink<S>>,
     pub(super) inbound: Inbound,
     pub(super) outbound: Outbound,
@@ -19,7 +19,7 @@ pub(super) struct Surrendered<S> {
 
 /// Links that came from another process. Those that nobody takes out end.
 #[derive(Default)]
-pub(super) struct TakenLinks(pub(super) Vec<OpenLink<Link>>);
+pub(super) struct InheritedLinks(pub(super) Vec<OpenLink<Link>>);
 
 /// Where shards put the links that they surrender, until all are there.
 pub(super) struct Collector<S> {
@@ -32,10 +32,10 @@ pub(super) struct Collector<S> {
 }
 
 /// One link that a collector waits for. Whoever drops it gives none: a shard that is gone keeps nobody waiting.
-pub(super) struct Owed<S>(Option<Arc<Collector<S>>>);
+pub(super) struct PendingLink<S>(Option<Arc<Collector<S>>>);
 
 struct Collected<S> {
-    links: Vec<Surrendered<S>>,
+    links: Vec<ExportedLink<S>>,
     /// All links that shards were asked for.
     asked: Vec<Arc<SharedLink<S>>>,
     /// Links that are still to come; `None` until shard 0 has said how many there are.
@@ -44,7 +44,7 @@ struct Collected<S> {
     fetched: bool,
 }
 
-impl<S> Owed<S> {
+impl<S> PendingLink<S> {
     pub(super) fn to(collector: &Arc<Collector<S>>) -> Self {
         Self(Some(Arc::clone(collector)))
     }
@@ -56,16 +56,16 @@ impl<S> Owed<S> {
     }
 }
 
-impl<S: Socket> Owed<S> {
+impl<S: Socket> PendingLink<S> {
     /// Here it is.
-    pub(super) fn give(mut self, link: Surrendered<S>) {
+    pub(super) fn give(mut self, link: ExportedLink<S>) {
         if let Some(collector) = self.0.take() {
             collector.put(link);
         }
     }
 }
 
-impl<S> Drop for Owed<S> {
+impl<S> Drop for PendingLink<S> {
     fn drop(&mut self) {
         if let Some(collector) = self.0.take() {
             collector.count(collector.lock());
@@ -118,7 +118,7 @@ impl<S> Collector<S> {
     }
 
     /// All, once they are there; those that are there, when the time is up. And all that shards were asked for.
-    pub(super) fn wait(&self, deadline: Instant) -> (Vec<Surrendered<S>>, Vec<Arc<SharedLink<S>>>) {
+    pub(super) fn wait(&self, deadline: Instant) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
         let mut state = self.lock();
         while state.missing != Some(0) {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -131,7 +131,7 @@ impl<S> Collector<S> {
     }
 
     /// Those that are there now.
-    pub(super) fn take(&self) -> Vec<Surrendered<S>> {
+    pub(super) fn take(&self) -> Vec<ExportedLink<S>> {
         self.fetch(self.lock()).0
     }
 
@@ -139,7 +139,7 @@ impl<S> Collector<S> {
     fn fetch(
         &self,
         mut state: MutexGuard<'_, Collected<S>>,
-    ) -> (Vec<Surrendered<S>>, Vec<Arc<SharedLink<S>>>) {
+    ) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
         let first = !mem::replace(&mut state.fetched, true);
         let fetched = (mem::take(&mut state.links), mem::take(&mut state.asked));
         let are_all = state.missing == Some(0);
@@ -156,27 +156,27 @@ impl<S> Collector<S> {
 }
 
 impl<S: Socket> Collector<S> {
-    fn put(&self, link: Surrendered<S>) {
+    fn put(&self, link: ExportedLink<S>) {
         let mut state = self.lock();
         if !state.fetched {
             state.links.push(link);
             return self.count(state);
         }
-        let Surrendered { shared, outbound, .. } = link;
-        let _ = shared.ended.set(DownReason::Lost(Loss::Unserved)); // too late
+        let ExportedLink { shared, outbound, .. } = link;
+        let _ = shared.failure.set(DownReason::Lost(Loss::Unserved)); // too late
         shared.socket().shutdown();
         self.count(state);
         shared.outbound.drop_taken(outbound);
     }
 }
 
-impl<S> fmt::Debug for Surrendered<S> {
+impl<S> fmt::Debug for ExportedLink<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Surrendered").field("peer", self.inbound.peer()).finish_non_exhaustive()
     }
 }
 
-impl Drop for TakenLinks {
+impl Drop for InheritedLinks {
     fn drop(&mut self) {
         for link in &self.0 {
             link.socket.shutdown();

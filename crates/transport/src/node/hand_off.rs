@@ -13,7 +13,7 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 use super::addresses::Resolver;
-use super::collector::{Collector, Surrendered, TakenLinks};
+use super::collector::{Collector, ExportedLink, InheritedLinks};
 use super::handle::Handle;
 use super::link::{OpenLink, SharedLink};
 use super::mailbox::Message;
@@ -92,10 +92,10 @@ pub enum TakeOverError {
 impl<S: Socket> Handle<S> {
     /// Has all shards give their links up, `until` then; `None` where that has begun before.
     pub(super) fn collect(&self, until: Option<Instant>) -> Option<Arc<Collector<S>>> {
-        let post = Arc::clone(&self.shared.post);
-        let stop = Arc::new(move || post.wake(0)); // it may stop then
-        let collector = self.shared.begin_to_end().then(|| Arc::new(Collector::new(stop, until)))?;
-        self.shared.post.send(0, Message::HandOver(Arc::clone(&collector)));
+        let mailboxes = Arc::clone(&self.shared.mailboxes);
+        let stop = Arc::new(move || mailboxes.wake(0)); // it may stop then
+        let collector = self.shared.begin_stopping().then(|| Arc::new(Collector::new(stop, until)))?;
+        self.shared.mailboxes.send(0, Message::HandOff(Arc::clone(&collector)));
         Some(collector)
     }
 
@@ -132,7 +132,7 @@ impl Handle {
     ///
     /// [`HandOverError`] says whether this process goes on.
     pub fn hand_over(&self, stream: &UnixStream, deadline: Instant) -> Result<HandedOver, HandOverError> {
-        if self.is_stopped() || self.shared.is_ending() {
+        if self.is_stopped() || self.shared.is_stopping() {
             return Err(HandOverError::Stopping); // the successor would get the listener, and no link
         }
         let (begun, settings) = (self.shared.settings(), OnceCell::new());
@@ -158,11 +158,11 @@ impl Handle {
         let up: BTreeMap<_, _> = up.into_iter().chain(asked).map(|link| (link.id(), link)).collect();
         for late in up.into_values().filter(|link| is_late(link)) {
             // Its shard can't say so, and the successor's link would have to wait for its end.
-            late.sever();
+            late.abort();
             done.lost.push(HandOffError::Late);
         }
         let mut links = links.into_iter();
-        while let Some(Surrendered { shared, inbound, outbound }) = links.next() {
+        while let Some(ExportedLink { shared, inbound, outbound }) = links.next() {
             let given = match shared.socket().try_clone() {
                 Ok(link) => predecessor.link(link, inbound, outbound),
                 Err(error) => {
@@ -211,7 +211,7 @@ impl Node {
         }
         // Links have whatever descriptors there are but these, which the shards will need.
         let reserve: Vec<_> = (0..RESERVE).map_while(|_| stream.try_clone().ok()).collect();
-        let (mut listener, mut taken) = (None, TakenLinks::default());
+        let (mut listener, mut taken) = (None, InheritedLinks::default());
         while let Some(next) = successor.next(&settings.endpoint)? {
             match next {
                 Taken::Listener(found) => listener = Some(found),
@@ -277,7 +277,7 @@ impl<S: Socket> Surrender<S> {
         mut give: impl FnMut(&S, &[u8]) -> Result<(), HandOffError>,
     ) -> (usize, Vec<HandOffError>) {
         let (mut issuer, mut given, mut lost) = (TicketIssuer::new(*nonce), 0, Vec::new());
-        for Surrendered { shared, inbound, outbound } in self.collector.take() {
+        for ExportedLink { shared, inbound, outbound } in self.collector.take() {
             let (socket, codecs) = (shared.socket(), (inbound, outbound));
             let endpoint = &self.settings.endpoint;
             let taken = parcel::pack(&mut issuer, endpoint, &name(socket), codecs, |parts| {

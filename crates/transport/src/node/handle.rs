@@ -71,7 +71,7 @@ impl<S: Socket> Handle<S> {
 
     /// How many shards the node has.
     pub fn shards(&self) -> usize {
-        self.shared.post.shards()
+        self.shared.mailboxes.shard_count()
     }
 
     /// Queues a frame: the natural way to send. It goes out together with all that is queued when the shard that has
@@ -143,7 +143,7 @@ impl<S: Socket> Handle<S> {
     /// out of order. Nothing happens if there is no such link or no such shard.
     pub fn move_link(&self, link: LinkId, to: usize) {
         if let Some(link) = self.shared.routes.with_id(link) {
-            self.shared.post.send(link.place.owner(), Message::Move { link, to });
+            self.shared.mailboxes.send(link.place.owner(), Message::Move { link, to });
         }
     }
 
@@ -162,7 +162,7 @@ impl<S: Socket> Handle<S> {
             round_trip: link.round_trip(),
         };
         let (ended, links) =
-            counters.ended_and(|| self.shared.routes.all().iter().map(look).collect::<Vec<_>>());
+            counters.with_ended(|| self.shared.routes.all().iter().map(look).collect::<Vec<_>>());
         NodeStats {
             keys: self.keys(&links),
             links,
@@ -255,12 +255,12 @@ impl<S: Socket> Handle<S> {
     ///
     /// [`Event::Reloaded`]: super::Event::Reloaded
     pub fn reload(&self, config: Config) -> Result<(), ReloadError> {
-        if self.is_stopped() || self.shared.is_ending() {
+        if self.is_stopped() || self.shared.is_stopping() {
             return Err(ReloadError::Stopping);
         }
         let settings = Arc::new(self.shared.settings().reloaded(config)?);
         SecurityStatus::of(&settings.config, Some(self.shared.replica)).log(self.shared.replica);
-        self.shared.post.send(0, Message::Reload(settings));
+        self.shared.mailboxes.send(0, Message::Reload(settings));
         Ok(())
     }
 
@@ -269,8 +269,8 @@ impl<S: Socket> Handle<S> {
     /// back later. Over when every shard has said [`Event::Stopped`](super::Event::Stopped), within
     /// [`Handle::leave_max`].
     pub fn shutdown(&self) {
-        self.shared.begin_to_shut_down();
-        self.shared.post.send(0, Message::Shutdown);
+        self.shared.begin_shutdown();
+        self.shared.mailboxes.send(0, Message::Shutdown);
     }
 
     /// How long a link may take to leave: `heartbeat_timeout`, or [`LEAVE_MAX`](crate::mesh::LEAVE_MAX) where there
@@ -411,7 +411,7 @@ impl<S: Socket> LinkSender<S> {
     pub fn withdraw(&self, frame: QueuedFrame) -> bool {
         let withdrawn = self.link.outbound.withdraw(frame);
         if withdrawn {
-            self.shared.wrote(&self.link); // there may be room now
+            self.shared.after_write(&self.link); // there may be room now
         }
         withdrawn
     }
@@ -536,14 +536,14 @@ impl<S: Socket> Future for WhenUp<S> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { shared, place, id } = &mut *self;
-        shared.routes.arrivals.add(id, context.waker());
+        shared.routes.link_waiters.add(id, context.waker());
         if shared.is_stopped() {
             return Poll::Ready(Err(WaitError::Stopped));
         }
-        if shared.has_no_such_link(place.0, place.1) {
+        if shared.is_impossible_link(place.0, place.1) {
             return Poll::Ready(Err(WaitError::NoSuchLink));
         }
-        if shared.was_taken_out(place.0) {
+        if shared.was_removed(place.0) {
             return Poll::Ready(Err(WaitError::Removed));
         }
         // One that has ended may still stand there: its shard has yet to see the end.
@@ -557,7 +557,7 @@ impl<S: Socket> Future for WhenUp<S> {
 
 impl<S> Drop for WhenUp<S> {
     fn drop(&mut self) {
-        self.shared.routes.arrivals.remove(self.id);
+        self.shared.routes.link_waiters.remove(self.id);
     }
 }
 
@@ -581,7 +581,7 @@ impl<S: Socket> Future for WhenRoom<S> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { shared, link, id } = &mut *self;
-        link.room.add(id, context.waker());
+        link.capacity_waiters.add(id, context.waker());
         if let Some(cause) = link.outbound.ended() {
             return Poll::Ready(Err(WaitError::Gone(cause)));
         }
@@ -589,14 +589,14 @@ impl<S: Socket> Future for WhenRoom<S> {
             return Poll::Ready(Ok(()));
         }
         // The owner looks, and tells when it is empty.
-        shared.want_room_on(link);
+        shared.request_drained(link);
         Poll::Pending
     }
 }
 
 impl<S: Socket> Drop for WhenRoom<S> {
     fn drop(&mut self) {
-        self.link.room.remove(self.id);
+        self.link.capacity_waiters.remove(self.id);
     }
 }
 

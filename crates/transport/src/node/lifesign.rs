@@ -54,7 +54,7 @@ fn speak_for<S: Socket>(shared: &Shared<S>, interval: Duration, busy_max: Durati
     if (interval..=busy_max).contains(&busy) {
         for link in shared.routes.all() {
             if link.ping(now) {
-                shared.wrote(&link);
+                shared.after_write(&link);
             }
         }
     }

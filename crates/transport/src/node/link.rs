@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use replink_frame::{GoodbyeReason, HEADER_SIZE, Version};
 use replink_handshake::{Authenticated, Authentication, Peer, RECORD_OVERHEAD};
 
-use super::mailbox::{Message, Post};
+use super::mailbox::{Mailboxes, Message};
 use super::place::Place;
 use super::stats::InboundStats;
 use super::wait::Waiters;
@@ -25,17 +25,17 @@ pub(crate) struct SharedLink<S> {
     pub(super) place: Arc<Place>,
     pub(super) since: Instant,
     /// Whether a send was given back, so that the embedder wants to know when there is room.
-    pub(super) wants_room: AtomicBool,
+    pub(super) drain_requested: AtomicBool,
     /// Who waits for room, or for the end of the link.
-    pub(super) room: Waiters,
-    pub(super) received: ReceivedCounts,
+    pub(super) capacity_waiters: Waiters,
+    pub(super) received: ReceiveCounters,
     /// Counters of pings, and when they were sent, until the mesh learns of them.
     pings: Mutex<Vec<(u64, Instant)>>,
     round_trip: [AtomicU64; 2],
     /// The links of the same process of the peer that this one, or one of them, was made in the place of.
     replaced: OnceLock<Vec<LinkId>>,
     /// Why its owner has ended it: shard 0 may have given it away before it hears of that.
-    pub(super) ended: OnceLock<DownReason>,
+    pub(super) failure: OnceLock<DownReason>,
 }
 
 /// As many links are remembered that a link stands for; those before are long gone.
@@ -43,13 +43,13 @@ const REPLACED_MAX: usize = 8;
 
 /// What was received, counted by the owner.
 #[derive(Default)]
-pub(super) struct ReceivedCounts {
+pub(super) struct ReceiveCounters {
     bytes: AtomicU64,
     frames: AtomicU64,
     reads: AtomicU64,
 }
 
-impl ReceivedCounts {
+impl ReceiveCounters {
     pub(super) fn count_read(&self, bytes: usize) {
         // One thread counts, others look: no need for an atomic addition.
         self.bytes.store(self.bytes.load(Ordering::Relaxed) + bytes as u64, Ordering::Relaxed);
@@ -80,7 +80,7 @@ impl<S: Socket> SharedLink<S> {
 
     /// It takes the place of `before`. What is an answer to something that came on that one goes out on this one, if it
     /// is the same process of the peer that gets it.
-    pub(super) fn replaces(&self, before: &Self) {
+    pub(super) fn inherit_from(&self, before: &Self) {
         let (peer, other) = (self.peer(), before.peer());
         if peer.incarnation != 0 && peer.incarnation == other.incarnation {
             let older = before.replaced.get().into_iter().flatten().copied();
@@ -90,13 +90,13 @@ impl<S: Socket> SharedLink<S> {
     }
 
     /// Whether it is `link`, or has its place.
-    pub(super) fn stands_for(&self, link: LinkId) -> bool {
+    pub(super) fn is_or_succeeds(&self, link: LinkId) -> bool {
         self.id() == link || self.replaced.get().is_some_and(|replaced| replaced.contains(&link))
     }
 
     /// Whether there never is another one of this peer beside it: version 1 has one lane (H-13), and without a key there is
     /// one link (H-12).
-    pub(super) fn is_the_only_one(&self) -> bool {
+    pub(super) fn is_single_lane(&self) -> bool {
         self.peer().version == Version::V1 || self.peer().authentication == Authentication::Disabled
     }
 
@@ -123,10 +123,10 @@ impl<S: Socket> SharedLink<S> {
     }
 
     /// Ends the connection at once, whoever has the link. What waits is dropped.
-    pub(super) fn sever(&self) {
+    pub(super) fn abort(&self) {
         self.outbound.close();
         self.socket().shutdown();
-        self.room.wake();
+        self.capacity_waiters.wake();
     }
 
     pub(super) fn set_round_trip(&self, round_trip: RoundTrip) {
@@ -212,7 +212,7 @@ impl<S: Socket> OwnedLink<S> {
         link: OpenLink<S>,
         address: SocketAddr,
         place: Place,
-        post: Arc<Post<S>>,
+        mailboxes: Arc<Mailboxes<S>>,
         memory: Option<&Arc<dyn FrameMemory>>,
         now: Instant,
     ) -> Self {
@@ -225,8 +225,8 @@ impl<S: Socket> OwnedLink<S> {
         let attended = Arc::clone(&place);
         // What is wanted shows in the state of the queue: the owner is only told to look.
         let attention = move |_: Attention| {
-            if attended.want_attention() {
-                post.send(attended.owner(), Message::Attend(Arc::clone(&attended)));
+            if attended.request_flush() {
+                mailboxes.send(attended.owner(), Message::Flush(Arc::clone(&attended)));
             }
         };
         let shared = Arc::new(SharedLink {
@@ -234,13 +234,13 @@ impl<S: Socket> OwnedLink<S> {
             outbound: SharedOutbound::new(outbound, socket, attention),
             place,
             since: now,
-            wants_room: AtomicBool::new(false),
-            room: Waiters::default(),
-            received: ReceivedCounts::default(),
+            drain_requested: AtomicBool::new(false),
+            capacity_waiters: Waiters::default(),
+            received: ReceiveCounters::default(),
             pings: Mutex::default(),
             round_trip: [const { AtomicU64::new(u64::MAX) }; 2],
             replaced: OnceLock::new(),
-            ended: OnceLock::new(),
+            failure: OnceLock::new(),
         });
         Self {
             shared,

@@ -9,7 +9,7 @@ use std::task;
 
 use replink_frame::{GoodbyeReason, ReplicaId};
 
-use super::collector::{Collector, Owed};
+use super::collector::{Collector, PendingLink};
 use super::link::{OwnedLink, SharedLink};
 use super::place::Place;
 use super::settings::Settings;
@@ -24,7 +24,7 @@ pub(super) enum Message<S> {
     /// Here is a link.
     Adopt { link: Box<OwnedLink<S>>, from: Option<usize> },
     /// A link's queue is to be looked at.
-    Attend(Arc<Place>),
+    Flush(Arc<Place>),
     /// A link is no longer up.
     Down { link: Arc<SharedLink<S>>, end: Ending },
     /// A link's frames may go to the embedder: those of the links before it have (C-3).
@@ -34,42 +34,42 @@ pub(super) enum Message<S> {
     /// A link is to go to shard `to`.
     Move { link: Arc<SharedLink<S>>, to: usize },
     /// A link is to go to another process.
-    Surrender { link: Arc<SharedLink<S>>, owed: Owed<S> },
+    Export { link: Arc<SharedLink<S>>, pending: PendingLink<S> },
     /// For shard 0: what happened on a link.
-    Report { link: LinkId, report: Report },
+    Report { link: LinkId, report: LinkReport },
     /// For shard 0: a new configuration.
     Reload(Arc<Settings>),
     /// For shard 0: a name was looked up.
-    LookedUp(Box<LookedUp>),
+    Resolved(Box<Resolution>),
     /// For shard 0: the end of the node.
     Shutdown,
     /// For shard 0: the end of the node, in favour of another process.
-    HandOver(Arc<Collector<S>>),
+    HandOff(Arc<Collector<S>>),
     /// The end of this shard.
     Stop,
     /// Shard 0 is gone: the end of this one, and of its links.
-    Abandon,
+    Abort,
 }
 
 impl<S> Message<S> {
     /// The link that it is about, where it is for the owner of one.
     pub(super) fn link(&self) -> Option<&Place> {
         match self {
-            Self::Attend(place) => Some(place),
+            Self::Flush(place) => Some(place),
             Self::Down { link, .. }
             | Self::Close(link)
             | Self::Deliver(link)
             | Self::Move { link, .. }
-            | Self::Surrender { link, .. } => Some(&link.place),
+            | Self::Export { link, .. } => Some(&link.place),
             // A link that is given is its new owner's from then on.
             Self::Adopt { .. }
             | Self::Report { .. }
             | Self::Reload(_)
-            | Self::LookedUp(_)
+            | Self::Resolved(_)
             | Self::Shutdown
-            | Self::HandOver(_)
+            | Self::HandOff(_)
             | Self::Stop
-            | Self::Abandon => None,
+            | Self::Abort => None,
         }
     }
 }
@@ -84,13 +84,13 @@ pub(super) enum Ending {
 
 impl Ending {
     /// Whether what waits to be sent still goes out. What does not is told of once the connection has ended.
-    pub(super) fn is_in_peace(self) -> bool {
+    pub(super) fn is_graceful(self) -> bool {
         matches!(self, Self::Renewed(_) | Self::Down(DownReason::Left(_) | DownReason::Ended(_)))
     }
 }
 
 /// What a name was found to stand for.
-pub(super) struct LookedUp {
+pub(super) struct Resolution {
     pub(super) peer: ReplicaId,
     pub(super) name: Address,
     pub(super) result: io::Result<Vec<SocketAddr>>,
@@ -98,21 +98,21 @@ pub(super) struct LookedUp {
 
 /// What a link's owner tells shard 0.
 #[derive(Clone, Copy)]
-pub(super) enum Report {
+pub(super) enum LinkReport {
     /// A pong has come; [`Place`] has what it echoes.
     Pong,
     /// A frame has come in part.
-    Arriving,
+    PartialFrame,
     Goodbye(GoodbyeReason),
     /// The peer is at fault, and is to be told; nothing more is delivered.
-    AtFault(DownReason),
-    Ended(DownReason),
+    PeerFault(DownReason),
+    Disconnected(DownReason),
     /// The embedder was told that the link is down: nothing of it is delivered any more.
-    Quiet,
+    DownSeen,
 }
 
 /// The inboxes of all shards.
-pub(super) struct Post<S> {
+pub(super) struct Mailboxes<S> {
     inboxes: Vec<Inbox<S>>,
 }
 
@@ -135,7 +135,7 @@ struct Inbox<S> {
     waker: Waker,
 }
 
-impl<S> Post<S> {
+impl<S> Mailboxes<S> {
     pub(super) fn new(wakers: impl IntoIterator<Item = Waker>) -> Self {
         let inbox = |waker| Inbox {
             told: Mutex::new(Told { messages: Some(Vec::new()), woken: false, waits: false, task: None }),
@@ -145,7 +145,7 @@ impl<S> Post<S> {
         Self { inboxes: wakers.into_iter().map(inbox).collect() }
     }
 
-    pub(super) fn shards(&self) -> usize {
+    pub(super) fn shard_count(&self) -> usize {
         self.inboxes.len()
     }
 
@@ -179,7 +179,7 @@ impl<S> Post<S> {
         let inbox = &self.inboxes[shard];
         let mut guard = inbox.lock();
         // What it has queued itself, a shard finds before it waits.
-        let mine = matches!(message, Message::Attend(_)) && !guard.waits && inbox.is_polled_here();
+        let mine = matches!(message, Message::Flush(_)) && !guard.waits && inbox.is_polled_here();
         let Some(messages) = guard.messages.as_mut() else { return Err(message) };
         messages.push(message);
         then();
@@ -196,7 +196,7 @@ impl<S> Post<S> {
     }
 
     /// Wakes `task` once `shard` is told something, at once if it was.
-    pub(super) fn wake_when_told(&self, shard: usize, task: &task::Waker) {
+    pub(super) fn wake_on_message(&self, shard: usize, task: &task::Waker) {
         let mut told = self.inboxes[shard].lock();
         if told.messages.as_ref().is_some_and(|messages| !messages.is_empty()) {
             drop(told);
@@ -207,7 +207,7 @@ impl<S> Post<S> {
     }
 
     /// This thread polls `shard`.
-    pub(super) fn attend_here(&self, shard: usize) {
+    pub(super) fn set_polling_thread(&self, shard: usize) {
         self.inboxes[shard].thread.store(current_thread(), Ordering::Relaxed);
     }
 
@@ -218,12 +218,12 @@ impl<S> Post<S> {
     }
 
     /// Whether `shard` was told something that it has not taken.
-    pub(super) fn has_message(&self, shard: usize) -> bool {
+    pub(super) fn has_messages(&self, shard: usize) -> bool {
         self.inboxes[shard].lock().messages.as_ref().is_some_and(|messages| !messages.is_empty())
     }
 
     /// Sends what is about the link of another shard there, behind the link itself. What is for `shard` comes back.
-    pub(super) fn pass_on(&self, shard: usize, message: Message<S>) -> Option<Message<S>> {
+    pub(super) fn forward(&self, shard: usize, message: Message<S>) -> Option<Message<S>> {
         match message.link().map(Place::owner).filter(|&owner| owner != shard) {
             Some(owner) => {
                 self.send(owner, message);
@@ -280,25 +280,25 @@ mod tests {
     #[test]
     fn a_shard_is_woken_by_its_own_thread_once_that_may_wait() {
         let woken = [0, 1].map(|_| Arc::new(AtomicU32::new(0)));
-        let post = Post::<()>::new(woken.iter().map(|woken| {
+        let mailboxes = Mailboxes::<()>::new(woken.iter().map(|woken| {
             let woken = Arc::clone(woken);
             Arc::new(move || {
                 woken.fetch_add(1, Ordering::Relaxed);
             }) as Waker
         }));
-        let attend = |shard| Message::Attend(Arc::new(Place::new(LinkId(1), shard, 0)));
+        let attend = |shard| Message::Flush(Arc::new(Place::new(LinkId(1), shard, 0)));
         let times = || woken.each_ref().map(|woken| woken.load(Ordering::Relaxed));
-        post.attend_here(0);
-        post.attend_here(1);
-        post.will_wait(0);
-        post.send(1, attend(1));
+        mailboxes.set_polling_thread(0);
+        mailboxes.set_polling_thread(1);
+        mailboxes.will_wait(0);
+        mailboxes.send(1, attend(1));
         assert_eq!(times(), [0, 0], "it finds that before it waits");
-        post.send(0, attend(0));
-        post.send(0, attend(0));
+        mailboxes.send(0, attend(0));
+        mailboxes.send(0, attend(0));
         assert_eq!(times(), [1, 0]);
-        post.take(0, &mut Vec::new());
-        post.attend_here(0);
-        post.send(0, attend(0));
+        mailboxes.take(0, &mut Vec::new());
+        mailboxes.set_polling_thread(0);
+        mailboxes.send(0, attend(0));
         assert_eq!(times(), [1, 0]);
     }
 }

@@ -87,10 +87,10 @@ use crate::mesh::CommandPolicy;
 use crate::security::SecurityStatus;
 use crate::{CipherSpeed, EndpointError, EntropyError, Link, incarnation};
 use addresses::system_resolver;
-use collector::TakenLinks;
+use collector::InheritedLinks;
 use control::Control;
 use link::OpenLink;
-use mailbox::Post;
+use mailbox::Mailboxes;
 use settings::Settings;
 use shared::Shared;
 
@@ -202,7 +202,7 @@ pub struct Node {
     resolver: Resolver,
     listener: TcpListener,
     address: SocketAddr,
-    taken: TakenLinks,
+    taken: InheritedLinks,
 }
 
 /// Why there is no node.
@@ -280,7 +280,7 @@ impl Node {
         tracing::info!(%replica, %address, "listening");
         SecurityStatus::of(&settings.config, Some(replica)).log(replica);
         let resolver = system_resolver();
-        Self { settings, options, resolver, listener, address, taken: TakenLinks::default() }
+        Self { settings, options, resolver, listener, address, taken: InheritedLinks::default() }
     }
 
     /// Where it listens.
@@ -396,8 +396,8 @@ fn assemble<D: Driver>(
 ) -> io::Result<Vec<Shard<D>>> {
     let Some(first) = drivers.first_mut() else { return Ok(Vec::new()) };
     let epoch = first.now();
-    let post = Arc::new(Post::new(drivers.iter().map(Driver::waker)));
-    let shared = Arc::new(Shared::new(settings, options.memory, resolver, post, epoch));
+    let mailboxes = Arc::new(Mailboxes::new(drivers.iter().map(Driver::waker)));
+    let shared = Arc::new(Shared::new(settings, options.memory, resolver, mailboxes, epoch));
     let mut control = None;
     if let Some(first) = drivers.first_mut() {
         control = Some(Control::new(Arc::clone(&shared), options.placement, listener, taken, first)?);

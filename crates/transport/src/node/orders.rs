@@ -11,9 +11,9 @@ use loom::thread;
 use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_handshake::{App, Local, cluster_id, disabled};
 
-use super::collector::{Collector, Owed, Surrendered};
+use super::collector::{Collector, ExportedLink, PendingLink};
 use super::link::{OpenLink, OwnedLink, SharedLink};
-use super::mailbox::{Message, Post};
+use super::mailbox::{Mailboxes, Message};
 use super::place::Place;
 use crate::driver::Socket;
 use crate::mesh::LinkId;
@@ -43,10 +43,10 @@ impl Socket for Counting {
     fn shutdown(&self) {}
 }
 
-type Posted = Arc<Post<Counting>>;
+type Mail = Arc<Mailboxes<Counting>>;
 
-fn post(shards: usize) -> Posted {
-    Arc::new(Post::new((0..shards).map(|_| Arc::new(|| {}) as crate::driver::Waker)))
+fn mailboxes(shards: usize) -> Mail {
+    Arc::new(Mailboxes::new((0..shards).map(|_| Arc::new(|| {}) as crate::driver::Waker)))
 }
 
 fn local() -> Local {
@@ -54,7 +54,7 @@ fn local() -> Local {
 }
 
 /// A link of shard 0.
-fn link(post: &Posted) -> Box<OwnedLink<Counting>> {
+fn link(mailboxes: &Mail) -> Box<OwnedLink<Counting>> {
     // A session takes more stack than the model checker's threads have.
     let session = std::thread::spawn(|| disabled::dial((), &local(), ReplicaId(1)).unwrap().0.into_parts().1);
     let (receiving, sending) = session.join().unwrap().split();
@@ -66,7 +66,7 @@ fn link(post: &Posted) -> Box<OwnedLink<Counting>> {
     };
     let place = Place::new(LinkId(1), 0, 0);
     let address = open.socket.peer_address();
-    Box::new(OwnedLink::new(open, address, place, Arc::clone(post), None, Instant::now()))
+    Box::new(OwnedLink::new(open, address, place, Arc::clone(mailboxes), None, Instant::now()))
 }
 
 /// Queues so many frames; how many of them were accepted.
@@ -78,22 +78,22 @@ fn queue(link: &SharedLink<Counting>, frames: usize) -> usize {
 /// What a shard does with what it is told of links.
 struct Owner {
     index: usize,
-    post: Posted,
+    mailboxes: Mail,
     link: Option<Box<OwnedLink<Counting>>>,
 }
 
 impl Owner {
-    fn new(index: usize, post: &Posted) -> Self {
-        Self { index, post: Arc::clone(post), link: None }
+    fn new(index: usize, mailboxes: &Mail) -> Self {
+        Self { index, mailboxes: Arc::clone(mailboxes), link: None }
     }
 
     /// Whether there was anything.
     fn obey(&mut self) -> bool {
         let mut messages = Vec::new();
-        self.post.take(self.index, &mut messages);
+        self.mailboxes.take(self.index, &mut messages);
         let any = !messages.is_empty();
         for message in messages {
-            match self.post.pass_on(self.index, message) {
+            match self.mailboxes.forward(self.index, message) {
                 None => {}
                 Some(Message::Adopt { link, .. }) => {
                     assert!(self.link.is_none(), "a link is there twice");
@@ -101,29 +101,29 @@ impl Owner {
                     flush(&link);
                     self.link = Some(link);
                 }
-                Some(Message::Attend(place)) => {
-                    place.take_attention();
+                Some(Message::Flush(place)) => {
+                    place.clear_flush_request();
                     // One that was given away and comes back is behind what was said before: it is looked at then.
                     if let Some(link) = &self.link {
                         flush(link);
                     }
                 }
-                Some(Message::Surrender { link, owed }) => self.surrender(link, owed),
+                Some(Message::Export { link, pending }) => self.surrender(link, owed),
                 Some(_) => unreachable!("nothing else is said here"),
             }
         }
         any
     }
 
-    fn surrender(&mut self, shared: Arc<SharedLink<Counting>>, owed: Owed<Counting>) {
+    fn surrender(&mut self, shared: Arc<SharedLink<Counting>>, pending: PendingLink<Counting>) {
         let link = self.link.take().expect("who is told to let it go has it");
         match shared.outbound.take_for_hand_off() {
             Ok(outbound) => {
-                owed.give(Surrendered { shared, inbound: link.inbound, outbound });
+                pending.give(ExportedLink { shared, inbound: link.inbound, outbound });
             }
             Err(TakeOutboundError::Busy) => {
                 self.link = Some(link);
-                self.post.send(self.index, Message::Surrender { link: shared, owed });
+                self.mailboxes.send(self.index, Message::Export { link: shared, pending });
             }
             Err(error) => unreachable!("{error}"),
         }
@@ -131,7 +131,7 @@ impl Owner {
 
     fn give(&mut self, to: usize) {
         if let Some(link) = self.link.take() {
-            self.link = self.post.give(to, link, Some(self.index)).err();
+            self.link = self.mailboxes.give(to, link, Some(self.index)).err();
         }
     }
 }
@@ -152,9 +152,9 @@ fn check(preemptions: usize, model: impl Fn() + Sync + Send + 'static) {
 #[test]
 fn what_is_queued_goes_out_wherever_the_link_goes() {
     check(3, || {
-        let post = post(2);
-        let [mut one, mut other] = [0, 1].map(|index| Owner::new(index, &post));
-        one.link = Some(link(&post));
+        let mailboxes = mailboxes(2);
+        let [mut one, mut other] = [0, 1].map(|index| Owner::new(index, &mailboxes));
+        one.link = Some(link(&mailboxes));
         let shared = Arc::clone(&one.link.as_ref().unwrap().shared);
         let sending = Arc::clone(&shared);
         let sender = thread::spawn(move || assert_eq!(queue(&sending, 2), 2));
@@ -179,9 +179,9 @@ fn what_is_queued_goes_out_wherever_the_link_goes() {
 #[test]
 fn what_is_accepted_is_written_or_handed_over() {
     check(3, || {
-        let (post, collector) = (post(2), Arc::new(Collector::new(Arc::new(|| {}), None)));
-        let [mut one, mut other] = [0, 1].map(|index| Owner::new(index, &post));
-        one.link = Some(link(&post));
+        let (mailboxes, collector) = (mailboxes(2), Arc::new(Collector::new(Arc::new(|| {}), None)));
+        let [mut one, mut other] = [0, 1].map(|index| Owner::new(index, &mailboxes));
+        one.link = Some(link(&mailboxes));
         let shared = Arc::clone(&one.link.as_ref().unwrap().shared);
         collector.expect(1);
         let first = thread::spawn(move || {
@@ -194,8 +194,8 @@ fn what_is_accepted_is_written_or_handed_over() {
             other
         });
         let mut accepted = queue(&shared, 1);
-        let message = Message::Surrender { link: Arc::clone(&shared), owed: Owed::to(&collector) };
-        post.send(shared.place.owner(), message);
+        let message = Message::Export { link: Arc::clone(&shared), pending: PendingLink::to(&collector) };
+        mailboxes.send(shared.place.owner(), message);
         accepted += queue(&shared, 1);
         let (mut one, mut other) = (first.join().unwrap(), second.join().unwrap());
         while one.obey() | other.obey() {}
@@ -210,10 +210,10 @@ fn what_is_accepted_is_written_or_handed_over() {
 #[test]
 fn a_link_is_not_lost_between_a_shard_and_one_that_goes() {
     check(5, || {
-        let post = post(2);
-        let mut one = Owner::new(0, &post);
-        one.link = Some(link(&post));
-        let closing = Arc::clone(&post);
+        let mailboxes = mailboxes(2);
+        let mut one = Owner::new(0, &mailboxes);
+        one.link = Some(link(&mailboxes));
+        let closing = Arc::clone(&mailboxes);
         let last = thread::spawn(move || {
             let last = closing.close(1);
             assert!(closing.is_gone(1));
@@ -244,22 +244,22 @@ fn nobody_waits_while_there_is_something_to_hear() {
         check(4, move || {
             let bell = Arc::new(Bell(Notify::new()));
             let ringing = Arc::clone(&bell);
-            let post: Posted =
-                Arc::new(Post::new([Arc::new(move || ringing.0.notify()) as crate::driver::Waker]));
+            let mailboxes: Mail =
+                Arc::new(Mailboxes::new([Arc::new(move || ringing.0.notify()) as crate::driver::Waker]));
             let place = Arc::new(Place::new(LinkId(1), 0, 0));
             // It was another thread's before: that one rings like everybody else.
-            post.attend_here(0);
-            let (shard, attended) = (Arc::clone(&post), Arc::clone(&place));
+            mailboxes.set_polling_thread(0);
+            let (shard, attended) = (Arc::clone(&mailboxes), Arc::clone(&place));
             let hearing = thread::spawn(move || {
-                shard.attend_here(0);
+                shard.set_polling_thread(0);
                 // What it tells itself is heard without a bell.
-                shard.send(0, Message::Attend(attended));
+                shard.send(0, Message::Flush(attended));
                 let (mut attends, mut others, mut messages) = (0, Vec::new(), Vec::new());
                 loop {
                     shard.take(0, &mut messages);
                     for message in messages.drain(..) {
                         match message {
-                            Message::Attend(_) => attends += 1,
+                            Message::Flush(_) => attends += 1,
                             Message::Stop => others.push(1),
                             Message::Shutdown => others.push(2),
                             _ => unreachable!("nothing else is said here"),
@@ -270,19 +270,19 @@ fn nobody_waits_while_there_is_something_to_hear() {
                         return;
                     }
                     if by_task {
-                        shard.wake_when_told(0, &Waker::from(Arc::clone(&bell)));
+                        shard.wake_on_message(0, &Waker::from(Arc::clone(&bell)));
                         bell.0.wait();
-                    } else if !shard.has_message(0) {
+                    } else if !shard.has_messages(0) {
                         bell.0.wait();
                     }
                 }
             });
-            let telling = Arc::clone(&post);
+            let telling = Arc::clone(&mailboxes);
             let operator = thread::spawn(move || {
                 telling.send(0, Message::Stop);
                 telling.send(0, Message::Shutdown);
             });
-            post.send(0, Message::Attend(place));
+            mailboxes.send(0, Message::Flush(place));
             operator.join().unwrap();
             hearing.join().unwrap();
         });

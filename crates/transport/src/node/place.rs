@@ -11,7 +11,7 @@ use crate::sync;
 pub(super) struct Place {
     pub(super) link: LinkId,
     owner: sync::AtomicUsize,
-    /// Whether the owner has yet to take the last `Message::Attend`.
+    /// Whether the owner has yet to take the last `Message::Flush`.
     attend: sync::AtomicBool,
     /// When the peer last showed life (C-1), in nanoseconds of the node's time.
     heard: AtomicU64,
@@ -56,18 +56,18 @@ impl Place {
     }
 
     /// Whether the owner has to be told: it was not since it last looked.
-    pub(super) fn want_attention(&self) -> bool {
+    pub(super) fn request_flush(&self) -> bool {
         // Looking comes first: it is cheaper, and most often enough.
         !self.attend.load(Ordering::Acquire) && !self.attend.swap(true, Ordering::AcqRel)
     }
 
     /// The same where the owner is to see what this thread has done before without a lock. It may be taking its attention
     /// just now: then either it sees that, or it has to be told once more.
-    pub(super) fn want_attention_again(&self) -> bool {
+    pub(super) fn force_flush_request(&self) -> bool {
         !self.attend.swap(true, Ordering::AcqRel)
     }
 
-    pub(super) fn take_attention(&self) {
+    pub(super) fn clear_flush_request(&self) {
         self.attend.swap(false, Ordering::AcqRel);
     }
 

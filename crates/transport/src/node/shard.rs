@@ -18,12 +18,12 @@ use bytes::Bytes;
 use replink_frame::{Command, GenericHeader};
 use replink_handshake::{ControlMessage, Peer};
 
-use super::collector::{Owed, Surrendered};
+use super::collector::{ExportedLink, PendingLink};
 use super::control::{Control, Turn};
 use super::event::{Event, LinkDown, LinkUp};
 use super::handle::{Handle, To};
 use super::link::{OwnedLink, Phase, SharedLink};
-use super::mailbox::{Ending, Message, Report};
+use super::mailbox::{Ending, LinkReport, Message};
 use super::shared::Shared;
 use crate::driver::{Completion, CountedHasher, Driver, Released, Socket, SystemDriver, Token, Waker};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory};
@@ -132,7 +132,7 @@ impl<D: Driver> Shard<D> {
     ///
     /// What the system says of its poller. The shard can be polled again.
     pub fn poll(&mut self, timeout: Option<Duration>) -> io::Result<Events<'_, D>> {
-        self.shared.post.attend_here(self.index);
+        self.shared.mailboxes.set_polling_thread(self.index);
         self.embedder_is_next = false;
         // What this thread has queued goes out with the wait. Whatever else it was told may have
         // consequences, which don't wait.
@@ -193,7 +193,7 @@ impl<D: Driver> Shard<D> {
     /// `None` when there is no end. What its own thread sends from then on makes the file descriptor readable as well: other
     /// tasks may run there while this one waits.
     pub fn timeout(&self) -> Option<Duration> {
-        self.shared.post.will_wait(self.index);
+        self.shared.mailboxes.will_wait(self.index);
         if self.driver.is_busy() { Some(Duration::ZERO) } else { self.due(self.driver.now()) }
     }
 
@@ -203,7 +203,7 @@ impl<D: Driver> Shard<D> {
             || !self.parting.is_empty()
             || !self.looking.is_empty()
             || !self.local.is_empty()
-            || self.shared.post.has_message(self.index);
+            || self.shared.mailboxes.has_messages(self.index);
         if pending {
             return Some(Duration::ZERO);
         }
@@ -253,7 +253,7 @@ impl<D: Driver> Shard<D> {
     /// Ends [`Shard::poll`], from any thread.
     pub fn waker(&self) -> Waker {
         let (shared, index) = (Arc::clone(&self.shared), self.index);
-        Arc::new(move || shared.post.wake(index))
+        Arc::new(move || shared.mailboxes.wake(index))
     }
 
     /// Wakes `task`, once, when this shard is told something before it is polled the next time; at once if it was
@@ -262,7 +262,7 @@ impl<D: Driver> Shard<D> {
     /// For a task of a runtime: it is woken so by what other tasks of its thread queue without a system call. Others that wait
     /// for the file descriptor don't need it.
     pub fn wake_when_told(&self, task: &task::Waker) {
-        self.shared.post.wake_when_told(self.index, task);
+        self.shared.mailboxes.wake_on_message(self.index, task);
     }
 
     /// Whether [`Event::Stopped`] was said: there is nothing more to do.
@@ -287,12 +287,12 @@ impl<D: Driver> Shard<D> {
     }
 
     /// Tells shard 0 what happened on a link.
-    pub(super) fn report(&mut self, link: LinkId, report: Report) {
+    pub(super) fn report(&mut self, link: LinkId, report: LinkReport) {
         let message = Message::Report { link, report };
         if self.index == 0 {
             self.local.push_back(message);
         } else {
-            self.shared.post.send(0, message);
+            self.shared.mailboxes.send(0, message);
         }
     }
 
@@ -305,9 +305,9 @@ impl<D: Driver> Shard<D> {
 
     /// The same of one that was taken out.
     fn lose(&mut self, link: &OwnedLink<D::Socket>, reason: DownReason) {
-        link.shared.sever();
-        let _ = link.shared.ended.set(reason);
-        self.report(link.shared.id(), Report::Ended(reason));
+        link.shared.abort();
+        let _ = link.shared.failure.set(reason);
+        self.report(link.shared.id(), LinkReport::Disconnected(reason));
     }
 
     /// Takes a link out of this shard. It stays registered as long as the link lives.
@@ -321,9 +321,9 @@ impl<D: Driver> Shard<D> {
     pub(super) fn take_messages(&mut self) -> bool {
         let mut other = false;
         let mut messages = mem::take(&mut self.messages);
-        self.shared.post.take(self.index, &mut messages);
+        self.shared.mailboxes.take(self.index, &mut messages);
         for message in messages.drain(..) {
-            other |= !matches!(message, Message::Attend(_));
+            other |= !matches!(message, Message::Flush(_));
             self.obey(message);
         }
         self.messages = messages;
@@ -335,39 +335,39 @@ impl<D: Driver> Shard<D> {
         let mut other = false;
         for _ in 0..self.local.len() {
             let Some(message) = self.local.pop_front() else { break };
-            other |= !matches!(message, Message::Attend(_));
+            other |= !matches!(message, Message::Flush(_));
             self.obey(message);
         }
         other
     }
 
     pub(super) fn obey(&mut self, message: Message<D::Socket>) {
-        let Some(message) = self.shared.post.pass_on(self.index, message) else { return };
+        let Some(message) = self.shared.mailboxes.forward(self.index, message) else { return };
         match message {
             Message::Adopt { link, from } => self.adopt(*link, from),
-            Message::Attend(place) => {
-                place.take_attention();
+            Message::Flush(place) => {
+                place.clear_flush_request();
                 self.flush(place.link);
             }
             Message::Down { link, end } => self.take_down(&link, end),
             Message::Deliver(link) => self.deliver(&link),
             Message::Close(link) => drop(self.take_out(link.id())),
             Message::Move { link, to } => self.part_with(link, to),
-            Message::Surrender { link, owed } => self.surrender(link, owed),
+            Message::Export { link, pending } => self.surrender(link, pending),
             Message::Stop => {
                 self.stopped = true;
                 self.events.push_back(Event::Stopped);
             }
-            Message::Abandon => self.abandon(),
+            Message::Abort => self.abandon(),
             Message::Report { link, report } => {
                 self.with_control(|control, turn| control.report(link, report, turn));
             }
             Message::Reload(settings) => self.with_control(|control, turn| control.reload(settings, turn)),
-            Message::LookedUp(looked_up) => {
-                self.with_control(|control, turn| control.looked_up(*looked_up, turn));
+            Message::Resolved(resolution) => {
+                self.with_control(|control, turn| control.handle_resolution(*resolution, turn));
             }
             Message::Shutdown => self.with_control(Control::shutdown),
-            Message::HandOver(collector) => {
+            Message::HandOff(collector) => {
                 self.with_control(|control, turn| control.hand_over(collector, turn));
             }
         }
@@ -454,14 +454,14 @@ impl<D: Driver> Shard<D> {
         match loan {
             Ok(Loan::Batch(batch)) => self.driver.send(Token(id.0), batch),
             Ok(Loan::Nothing(Flushed::More)) => {
-                if shared.place.want_attention() {
-                    self.local.push_back(Message::Attend(Arc::clone(&shared.place)));
+                if shared.place.request_flush() {
+                    self.local.push_back(Message::Flush(Arc::clone(&shared.place)));
                 }
             }
             Ok(Loan::Nothing(Flushed::Empty)) => {
                 // In this order: whoever begins to wait is woken, or says so behind this.
-                let wants_room = shared.wants_room.swap(false, Ordering::AcqRel);
-                shared.room.wake();
+                let drain_requested = shared.drain_requested.swap(false, Ordering::AcqRel);
+                shared.capacity_waiters.wake();
                 if shared.outbound.has_left() {
                     if !mem::replace(&mut link.finished, true) {
                         // Our goodbye is out: it was the last.
@@ -474,7 +474,7 @@ impl<D: Driver> Shard<D> {
                 }
                 // Where the peer has said its last, this end may send on until there is the next link.
                 let up = matches!(link.phase, Phase::Held | Phase::Delivering | Phase::Left);
-                if wants_room && up {
+                if drain_requested && up {
                     let peer = shared.peer();
                     let drained = Event::Drained { link: id, peer: peer.replica, lane: peer.lane };
                     self.events.push_back(drained);
@@ -485,7 +485,7 @@ impl<D: Driver> Shard<D> {
             Err(_) if link.phase == Phase::Left => self.end(id, DownReason::Lost(Loss::Ended)),
             // What the peer has sent comes still, and then the end.
             Err(_) => {
-                shared.room.wake();
+                shared.capacity_waiters.wake();
                 shared.socket().shutdown();
             }
         }
@@ -546,7 +546,7 @@ impl<D: Driver> Shard<D> {
                 let (id, life) = (link.shared.id(), link.inbound.take_life());
                 let now = self.shared.nanos(self.driver.now());
                 if link.shared.place.holds_frame(life, now) {
-                    self.report(id, Report::Arriving);
+                    self.report(id, LinkReport::PartialFrame);
                 }
                 Look::Held
             }
@@ -580,7 +580,7 @@ impl<D: Driver> Shard<D> {
         let (life, whole) = (link.inbound.take_life(), link.inbound.is_at_frame_boundary());
         if link.shared.place.looked_through(life, !whole, now) {
             let id = link.shared.id();
-            self.report(id, Report::Arriving);
+            self.report(id, LinkReport::PartialFrame);
         }
     }
 
@@ -615,9 +615,9 @@ impl<D: Driver> Shard<D> {
     fn condemn(&mut self, index: Index, reason: DownReason) {
         let Some(link) = self.links.at_mut(index) else { return };
         link.phase = Phase::Discarding;
-        let _ = link.shared.ended.set(reason);
+        let _ = link.shared.failure.set(reason);
         let id = link.shared.id();
-        self.report(id, Report::AtFault(reason));
+        self.report(id, LinkReport::PeerFault(reason));
     }
 
     #[cold]
@@ -650,20 +650,20 @@ impl<D: Driver> Shard<D> {
             ControlMessage::Ping { counter } => {
                 link.shared.outbound.pong(counter);
                 link.relax_if_quiet(self.now); // behind the answer, which is out by now
-                self.shared.wrote(&link.shared);
+                self.shared.after_write(&link.shared);
                 Look::Again
             }
             ControlMessage::Pong { echo } => {
                 link.relax_if_quiet(self.now);
                 if link.shared.place.put_echo(echo) {
-                    self.report(id, Report::Pong);
+                    self.report(id, LinkReport::Pong);
                 }
                 Look::Again
             }
             ControlMessage::Goodbye(reason) => {
                 link.phase = Phase::Left;
                 link.last_said = Some(reason);
-                self.report(id, Report::Goodbye(reason));
+                self.report(id, LinkReport::Goodbye(reason));
                 Look::Done
             }
         }
@@ -721,7 +721,7 @@ impl<D: Driver> Shard<D> {
         let id = shared.id();
         shared.place.take_in(self.shared.nanos(self.driver.now()));
         // What its owner before was to do for it, and did not get to, is done below.
-        shared.place.take_attention();
+        shared.place.clear_flush_request();
         let registered = self.driver.register(Token(id.0), shared.socket());
         let registered = registered.map(|registration| link.registration = Some(registration));
         // What it was given to carry is looked at before anything is received.
@@ -745,7 +745,7 @@ impl<D: Driver> Shard<D> {
             }
             return;
         }
-        if to >= self.shared.post.shards() {
+        if to >= self.shared.mailboxes.shard_count() {
             return;
         }
         if self.links.index_of(shared.id()).is_some() {
@@ -760,10 +760,10 @@ impl<D: Driver> Shard<D> {
     pub(super) fn let_part(&mut self) -> bool {
         match self.parting.pop_front() {
             None => return false,
-            Some(Parting::Quiet(link)) => self.report(link, Report::Quiet),
+            Some(Parting::Quiet(link)) => self.report(link, LinkReport::DownSeen),
             Some(Parting::Move { link, to }) => match link.place.owner() {
                 owner if owner == self.index => self.give_away(&link, to),
-                owner => self.shared.post.send(owner, Message::Move { link, to }),
+                owner => self.shared.mailboxes.send(owner, Message::Move { link, to }),
             },
         }
         true
@@ -783,7 +783,7 @@ impl<D: Driver> Shard<D> {
         if !self.release(&mut link) {
             return self.lose(&link, DownReason::Lost(Loss::Unserved));
         }
-        match self.shared.post.give(to, Box::new(link), Some(self.index)) {
+        match self.shared.mailboxes.give(to, Box::new(link), Some(self.index)) {
             Ok(()) => self.events.push_back(Event::Released { link: id, peer, to }),
             // That shard is gone: the link stays.
             Err(link) => self.take_in(*link),
@@ -791,7 +791,7 @@ impl<D: Driver> Shard<D> {
     }
 
     /// Lets a link go to another process, with all that has not been yielded or written.
-    pub(super) fn surrender(&mut self, shared: Arc<SharedLink<D::Socket>>, owed: Owed<D::Socket>) {
+    pub(super) fn surrender(&mut self, shared: Arc<SharedLink<D::Socket>>, pending: PendingLink<D::Socket>) {
         let id = shared.id();
         let mut link = self.take_out(id).filter(|link| link.phase != Phase::Discarding);
         let can_go = link.as_mut().is_some_and(|link| self.release(link));
@@ -813,21 +813,21 @@ impl<D: Driver> Shard<D> {
             }
         };
         if !matches!(outbound, Err(TakeOutboundError::Busy)) {
-            shared.room.wake(); // who waits for room learns that there is none any more
+            shared.capacity_waiters.wake(); // who waits for room learns that there is none any more
         }
         match outbound {
             // A thread is writing; it does not take long, for the stream does not block.
             Err(TakeOutboundError::Busy) => {
-                self.local.push_back(Message::Surrender { link: shared, owed });
+                self.local.push_back(Message::Export { link: shared, pending });
             }
             Ok(outbound) => {
                 if let Some(OwnedLink { inbound, .. }) = self.take_out(id) {
-                    owed.give(Surrendered { shared, inbound, outbound });
+                    pending.give(ExportedLink { shared, inbound, outbound });
                 }
             }
             Err(error) => {
                 if let TakeOutboundError::Ended(SendCause::Failed(kind)) = error {
-                    let _ = shared.ended.set(DownReason::Lost(Loss::of(kind))); // which nobody has reported yet
+                    let _ = shared.failure.set(DownReason::Lost(Loss::of(kind))); // which nobody has reported yet
                 }
                 drop(self.take_out(id));
                 shared.socket().shutdown();
@@ -841,7 +841,7 @@ impl<D: Driver> Shard<D> {
         ids.sort_unstable();
         for id in ids {
             let Some(link) = self.take_out(id) else { continue };
-            link.shared.sever();
+            link.shared.abort();
             self.shared.routes.remove(&link.shared);
             if matches!(link.phase, Phase::Delivering | Phase::Held) {
                 self.take_down(&link.shared, Ending::Down(DownReason::Lost(Loss::Unserved)));
@@ -870,7 +870,7 @@ impl<D: Driver> Shard<D> {
             Ending::Down(DownReason::HandedOver) => {
                 let was_late = link.outbound.ended() == Some(SendCause::Closed);
                 let lost = was_late.then_some(DownReason::Lost(Loss::Unserved));
-                Ending::Down(link.ended.get().copied().or(lost).unwrap_or(DownReason::HandedOver))
+                Ending::Down(link.failure.get().copied().or(lost).unwrap_or(DownReason::HandedOver))
             }
             end => end,
         };
@@ -878,7 +878,7 @@ impl<D: Driver> Shard<D> {
             Ending::Renewed(by) => Event::Renewed { link: id, peer: peer.replica, lane: peer.lane, by },
             Ending::Down(reason) => {
                 // What waits on a link that is left still goes out, or is told of later.
-                let goes_on = end.is_in_peace() || reason == DownReason::HandedOver;
+                let goes_on = end.is_graceful() || reason == DownReason::HandedOver;
                 let undelivered = if goes_on { 0 } else { link.outbound.undelivered() };
                 Event::Down(LinkDown { link: id, peer, address, reason, undelivered })
             }
@@ -908,20 +908,20 @@ impl<D: Driver> Drop for Shard<D> {
         let mut links: Vec<_> = self.links.drain().map(|link| link.shared).collect();
         for parting in mem::take(&mut self.parting) {
             if let Parting::Quiet(link) = parting {
-                self.shared.post.send(0, Message::Report { link, report: Report::Quiet });
+                self.shared.mailboxes.send(0, Message::Report { link, report: LinkReport::DownSeen });
             }
         }
         let told: Vec<_> =
-            self.shared.post.close(self.index).into_iter().chain(self.local.drain(..)).collect();
+            self.shared.mailboxes.close(self.index).into_iter().chain(self.local.drain(..)).collect();
         for message in told {
             // What is about a link that it has given away is for who has that.
-            let Some(message) = self.shared.post.pass_on(self.index, message) else { continue };
+            let Some(message) = self.shared.mailboxes.forward(self.index, message) else { continue };
             match message {
                 Message::Adopt { link, .. } => links.push(link.shared),
-                Message::HandOver(collector) => collector.expect(0),
+                Message::HandOff(collector) => collector.expect(0),
                 Message::Down { link, .. } => {
-                    let report = Message::Report { link: link.id(), report: Report::Quiet };
-                    self.shared.post.send(0, report);
+                    let report = Message::Report { link: link.id(), report: LinkReport::DownSeen };
+                    self.shared.mailboxes.send(0, report);
                 }
                 _ => {}
             }
@@ -929,10 +929,10 @@ impl<D: Driver> Drop for Shard<D> {
         // In one order every time, so that a simulation can repeat itself.
         links.sort_unstable_by_key(|link| link.id());
         for link in links {
-            self.shared.end(&link);
+            self.shared.abort_orphan(&link);
         }
         if !self.stopped {
-            self.shared.lose(self.index);
+            self.shared.shard_lost(self.index);
         }
     }
 }

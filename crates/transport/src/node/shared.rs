@@ -17,9 +17,9 @@ use super::addresses::Resolver;
 use super::event::RejectedBy;
 use super::handle::To;
 use super::link::SharedLink;
-use super::mailbox::{Ending, Message, Post, Report};
+use super::mailbox::{Ending, LinkReport, Mailboxes, Message};
 use super::settings::Settings;
-use super::stats::{Counted, EndedStats, Times};
+use super::stats::{DurationCounter, EndedStats, Tally};
 use super::wait::Waiters;
 use crate::driver::Socket;
 use crate::exchange::UnreachableReason;
@@ -39,7 +39,7 @@ pub(super) struct Shared<S> {
     roles: Roles,
     /// The embedder's memory for received frames.
     pub(super) memory: Option<Arc<dyn FrameMemory>>,
-    pub(super) post: Arc<Post<S>>,
+    pub(super) mailboxes: Arc<Mailboxes<S>>,
     pub(super) routes: Routes<S>,
     pub(super) clocks: Vec<ShardClock>,
     pub(super) counters: Counters,
@@ -53,7 +53,7 @@ pub(super) struct Shared<S> {
     listener: Mutex<Option<TcpListener>>,
     settings: Mutex<Arc<Settings>>,
     /// Replicas that a configuration before had.
-    taken_out: Mutex<BTreeSet<ReplicaId>>,
+    removed: Mutex<BTreeSet<ReplicaId>>,
     pub(super) resolver: Resolver,
 }
 
@@ -77,34 +77,34 @@ pub(super) struct Counters {
     pub(super) broken: AtomicU64,
     pub(super) accept_errors: AtomicU64,
     /// By whichever shard has the link.
-    pub(super) broken_records: Counts<ReplicaId>,
+    pub(super) broken_records: CounterMap<ReplicaId>,
     /// Links that came up weaker than this end would have had them, by peer.
-    pub(super) weaker: Counts<ReplicaId>,
+    pub(super) weaker: CounterMap<ReplicaId>,
     /// Attempts that came to nothing.
-    pub(super) dial_failures: Counts<(ReplicaId, UnreachableReason)>,
+    pub(super) dial_failures: CounterMap<(ReplicaId, UnreachableReason)>,
     /// Links that are down, by [`DownReason::name`].
-    pub(super) downs: Counts<(ReplicaId, &'static str)>,
-    pub(super) renewed: Counts<ReplicaId>,
+    pub(super) downs: CounterMap<(ReplicaId, &'static str)>,
+    pub(super) renewed: CounterMap<ReplicaId>,
     /// Frames that were given back, by whoever sends.
     pub(super) backpressure: AtomicU64,
-    pub(super) handshake_times: Times,
-    pub(super) round_trips: Times,
+    pub(super) handshake_times: DurationCounter,
+    pub(super) round_trips: DurationCounter,
     /// When links that are down last showed life, in nanoseconds of the node's time.
-    last_lives: Mutex<BTreeMap<(ReplicaId, u16), u64>>,
-    pub(super) handshakes: Counts<(Status, RejectedBy)>,
+    last_heard: Mutex<BTreeMap<(ReplicaId, u16), u64>>,
+    pub(super) handshakes: CounterMap<(Status, RejectedBy)>,
     ended: Mutex<EndedStats>,
 }
 
 /// What is counted rarely, each kind by itself; a kind of which there was none is not named.
-pub(super) struct Counts<K>(Mutex<BTreeMap<K, u64>>);
+pub(super) struct CounterMap<K>(Mutex<BTreeMap<K, u64>>);
 
-impl<K> Default for Counts<K> {
+impl<K> Default for CounterMap<K> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<K: Copy + Ord> Counts<K> {
+impl<K: Copy + Ord> CounterMap<K> {
     pub(super) fn count(&self, kind: K) {
         *lock(&self.0).entry(kind).or_default() += 1;
     }
@@ -119,7 +119,7 @@ impl<S: Socket> Shared<S> {
         settings: Settings,
         memory: Option<Arc<dyn FrameMemory>>,
         resolver: Resolver,
-        post: Arc<Post<S>>,
+        mailboxes: Arc<Mailboxes<S>>,
         epoch: Instant,
     ) -> Self {
         Self {
@@ -129,7 +129,7 @@ impl<S: Socket> Shared<S> {
             roles: Roles::new(&settings.mesh),
             memory,
             routes: Routes::new(),
-            clocks: (0..post.shards()).map(|_| ShardClock::default()).collect(),
+            clocks: (0..mailboxes.shard_count()).map(|_| ShardClock::default()).collect(),
             counters: Counters::default(),
             stopped: AtomicBool::new(false),
             lost: AtomicUsize::new(NONE_LOST),
@@ -137,9 +137,9 @@ impl<S: Socket> Shared<S> {
             shut_down: AtomicBool::new(false),
             listener: Mutex::new(None),
             settings: Mutex::new(Arc::new(settings)),
-            taken_out: Mutex::default(),
+            removed: Mutex::default(),
             resolver,
-            post,
+            mailboxes,
         }
     }
 
@@ -159,16 +159,16 @@ impl<S: Socket> Shared<S> {
     pub(super) fn set_settings(&self, settings: &Arc<Settings>) {
         let before = std::mem::replace(&mut *lock(&self.settings), Arc::clone(settings));
         self.roles.set(&settings.mesh);
-        let mut taken_out = lock(&self.taken_out);
-        taken_out.extend(before.mesh.members.keys());
-        taken_out.retain(|replica| !settings.mesh.members.contains_key(replica));
-        drop(taken_out);
-        self.routes.arrivals.wake(); // who waits for one of them
+        let mut removed = lock(&self.removed);
+        removed.extend(before.mesh.members.keys());
+        removed.retain(|replica| !settings.mesh.members.contains_key(replica));
+        drop(removed);
+        self.routes.link_waiters.wake(); // who waits for one of them
     }
 
     /// Whether a configuration before had a replica that this one has not.
-    pub(super) fn was_taken_out(&self, replica: ReplicaId) -> bool {
-        lock(&self.taken_out).contains(&replica)
+    pub(super) fn was_removed(&self, replica: ReplicaId) -> bool {
+        lock(&self.removed).contains(&replica)
     }
 
     pub(super) fn set_listener(&self, listener: TcpListener) {
@@ -185,29 +185,29 @@ impl<S: Socket> Shared<S> {
     }
 
     /// The node is to end. Whether nobody has asked for that before.
-    pub(super) fn begin_to_end(&self) -> bool {
+    pub(super) fn begin_stopping(&self) -> bool {
         !self.ending.swap(true, Ordering::AcqRel)
     }
 
     /// The same, where somebody wants the end, and may drop shards before it is there.
-    pub(super) fn begin_to_shut_down(&self) {
+    pub(super) fn begin_shutdown(&self) {
         self.shut_down.store(true, Ordering::Release);
-        self.begin_to_end();
+        self.begin_stopping();
     }
 
-    pub(super) fn is_ending(&self) -> bool {
+    pub(super) fn is_stopping(&self) -> bool {
         self.ending.load(Ordering::Acquire)
     }
 
     pub(super) fn set_stopped(&self) {
         self.close_listener();
         self.stopped.store(true, Ordering::SeqCst);
-        self.routes.arrivals.wake();
+        self.routes.link_waiters.wake();
     }
 
     /// A shard is gone that had not stopped: its thread has ended, or panicked. What it owned nobody serves any more,
     /// so the node is at its end: without shard 0 at once, else in peace.
-    pub(super) fn lose(&self, shard: usize) {
+    pub(super) fn shard_lost(&self, shard: usize) {
         let first = self.lost.compare_exchange(NONE_LOST, shard, Ordering::AcqRel, Ordering::Acquire).is_ok();
         if thread::panicking() || first && !self.shut_down.load(Ordering::Acquire) {
             tracing::error!(
@@ -216,13 +216,13 @@ impl<S: Socket> Shared<S> {
                 "a shard was dropped, by a panic or before the node was shut down: this replica leaves its peers"
             );
         }
-        self.begin_to_end();
+        self.begin_stopping();
         if shard > 0 {
-            return self.post.send(0, Message::Shutdown);
+            return self.mailboxes.send(0, Message::Shutdown);
         }
         self.set_stopped();
-        for other in 1..self.post.shards() {
-            self.post.send(other, Message::Abandon);
+        for other in 1..self.mailboxes.shard_count() {
+            self.mailboxes.send(other, Message::Abort);
         }
     }
 
@@ -262,13 +262,13 @@ impl<S: Socket> Shared<S> {
         let found = self.routes.find(to.peer, to.lane.unwrap_or(lane)).or_else(|| match to.lane {
             Some(_) => None,
             // H-13, H-12: such a peer has this lane and no other.
-            None => self.routes.find(to.peer, 0).filter(|link| link.is_the_only_one()),
+            None => self.routes.find(to.peer, 0).filter(|link| link.is_single_lane()),
         });
-        found.filter(|found| to.back.is_none_or(|link| found.stands_for(link)))
+        found.filter(|found| to.back.is_none_or(|link| found.is_or_succeeds(link)))
     }
 
     /// Whether there never is a link to `peer` on `lane`: both stay as they are while the node runs.
-    pub(super) fn has_no_such_link(&self, peer: ReplicaId, lane: u16) -> bool {
+    pub(super) fn is_impossible_link(&self, peer: ReplicaId, lane: u16) -> bool {
         peer == self.replica || lane >= self.settings().mesh.lanes
     }
 
@@ -302,7 +302,7 @@ impl<S: Socket> Shared<S> {
         match give(link.as_deref(), header, body) {
             Err(error)
                 if error.cause() == SendCause::NotConnected
-                    && self.has_no_such_link(to.peer, to.lane.unwrap_or(lane)) =>
+                    && self.is_impossible_link(to.peer, to.lane.unwrap_or(lane)) =>
             {
                 let (header, body) = error.into_frame();
                 Err(SendError::new(header, body, SendCause::NoSuchLink))
@@ -345,7 +345,7 @@ impl<S: Socket> Shared<S> {
         if self.forbids(self.replica, header.command) {
             return Err(SendCause::Denied(header.command));
         }
-        link.outbound.queue_fragments(header, body).inspect_err(|cause| self.want_room(link, *cause))
+        link.outbound.queue_fragments(header, body).inspect_err(|cause| self.note_backpressure(link, *cause))
     }
 
     pub(super) fn queue_all_on<H: Borrow<GenericHeader>, B: Into<Bytes>>(
@@ -358,7 +358,7 @@ impl<S: Socket> Shared<S> {
             return frames
                 .try_for_each(|(header, body)| self.queue_on(Some(link), header.borrow(), body.into()));
         }
-        link.outbound.queue_all(frames).inspect_err(|error| self.want_room(link, error.cause()))
+        link.outbound.queue_all(frames).inspect_err(|error| self.note_backpressure(link, error.cause()))
     }
 
     /// Whether there is any role that forbids something.
@@ -380,7 +380,7 @@ impl<S: Socket> Shared<S> {
     ) -> Result<Sent, SendError> {
         self.give(link, header, body, |link, body| {
             // Also where something is left: the owner may have come while this thread was at it.
-            link.outbound.send(header, body).inspect(|_| self.wrote(link))
+            link.outbound.send(header, body).inspect(|_| self.after_write(link))
         })
     }
 
@@ -397,54 +397,54 @@ impl<S: Socket> Shared<S> {
             return Err(SendError::new(*header, body, SendCause::Denied(header.command)));
         }
         let Some(link) = link else { return Err(SendError::new(*header, body, SendCause::NotConnected)) };
-        give(link, body).inspect_err(|error| self.want_room(link, error.cause()))
+        give(link, body).inspect_err(|error| self.note_backpressure(link, error.cause()))
     }
 
     /// A frame was given back.
-    fn want_room(&self, link: &SharedLink<S>, cause: SendCause) {
+    fn note_backpressure(&self, link: &SharedLink<S>, cause: SendCause) {
         if cause.is_backpressure() {
             self.counters.backpressure.fetch_add(1, Ordering::Relaxed);
-            self.want_room_on(link);
+            self.request_drained(link);
         }
     }
 
     /// Somebody wants to know when all that is queued on `link` is written. That may have happened before the owner
     /// could know that it matters.
-    pub(super) fn want_room_on(&self, link: &SharedLink<S>) {
-        link.wants_room.store(true, Ordering::Release);
-        if link.place.want_attention_again() {
+    pub(super) fn request_drained(&self, link: &SharedLink<S>) {
+        link.drain_requested.store(true, Ordering::Release);
+        if link.place.force_flush_request() {
             self.tell_owner(link);
         }
     }
 
     /// To be called when this thread may have written on `link`. The owner may have come meanwhile
     /// to see whether there is room, and have found this thread at it: then it has to come again.
-    pub(super) fn wrote(&self, link: &SharedLink<S>) {
+    pub(super) fn after_write(&self, link: &SharedLink<S>) {
         // The owner may be at work for long.
-        if link.room.is_waited_for() && link.outbound.is_empty() {
-            link.room.wake();
+        if link.capacity_waiters.has_waiters() && link.outbound.is_empty() {
+            link.capacity_waiters.wake();
         }
-        if link.wants_room.load(Ordering::Acquire) {
+        if link.drain_requested.load(Ordering::Acquire) {
             self.attend(link);
         }
     }
 
     /// Ends a link that no shard has any more.
-    pub(super) fn end(&self, link: &SharedLink<S>) {
-        link.sever();
+    pub(super) fn abort_orphan(&self, link: &SharedLink<S>) {
+        link.abort();
         self.routes.remove(link);
-        let report = Report::Ended(DownReason::Lost(Loss::Unserved));
-        self.post.send(0, Message::Report { link: link.id(), report });
+        let report = LinkReport::Disconnected(DownReason::Lost(Loss::Unserved));
+        self.mailboxes.send(0, Message::Report { link: link.id(), report });
     }
 
     fn attend(&self, link: &SharedLink<S>) {
-        if link.place.want_attention() {
+        if link.place.request_flush() {
             self.tell_owner(link);
         }
     }
 
     fn tell_owner(&self, link: &SharedLink<S>) {
-        self.post.send(link.place.owner(), Message::Attend(Arc::clone(&link.place)));
+        self.mailboxes.send(link.place.owner(), Message::Flush(Arc::clone(&link.place)));
     }
 }
 
@@ -459,44 +459,39 @@ impl Counters {
             Ending::Down(reason) => self.downs.count((peer.replica, reason.name())),
             Ending::Renewed(_) => self.renewed.count(peer.replica),
         }
-        let mut lives = lock(&self.last_lives);
+        let mut lives = lock(&self.last_heard);
         let last = lives.entry((peer.replica, peer.lane)).or_default();
         *last = heard.max(*last);
     }
 
     /// When a link that is down last showed life.
     pub(super) fn last_life(&self, peer: ReplicaId, lane: u16) -> Option<u64> {
-        lock(&self.last_lives).get(&(peer, lane)).copied()
+        lock(&self.last_heard).get(&(peer, lane)).copied()
     }
 
     /// Replicas that are not on the roster any more are forgotten.
-    pub(super) fn retain_lives(&self, stays: impl Fn(ReplicaId, u16) -> bool) {
-        lock(&self.last_lives).retain(|&(peer, lane), _| stays(peer, lane));
+    pub(super) fn retain_last_heard(&self, stays: impl Fn(ReplicaId, u16) -> bool) {
+        lock(&self.last_heard).retain(|&(peer, lane), _| stays(peer, lane));
     }
 
     /// Counts what a link has done that is no longer up, as far as that was not `counted` before.
-    pub(super) fn count_ended<S: Socket>(&self, link: &SharedLink<S>, counted: &mut Counted) {
-        lock(&self.ended).count(link.received.stats(), link.outbound.stats(), counted);
+    pub(super) fn count_ended<S: Socket>(&self, link: &SharedLink<S>, tally: &mut Tally) {
+        lock(&self.ended).count(link.received.stats(), link.outbound.stats(), tally);
     }
 
     /// A link is no longer up. It goes into the counts at once with the `change` that takes it out of the routes, so that nobody
     /// sees it twice, or not at all.
-    pub(super) fn retire<S: Socket>(
-        &self,
-        link: &SharedLink<S>,
-        counted: &mut Counted,
-        change: impl FnOnce(),
-    ) {
+    pub(super) fn retire<S: Socket>(&self, link: &SharedLink<S>, tally: &mut Tally, change: impl FnOnce()) {
         let mut ended = lock(&self.ended);
         change();
-        ended.links += u64::from(counted.begin());
-        ended.count(link.received.stats(), link.outbound.stats(), counted);
+        ended.links += u64::from(tally.begin());
+        ended.count(link.received.stats(), link.outbound.stats(), tally);
         drop(ended); // a waker may do anything
-        link.room.wake();
+        link.capacity_waiters.wake();
     }
 
     /// What has ended, and what `look` sees of the links that have not.
-    pub(super) fn ended_and<T>(&self, look: impl FnOnce() -> T) -> (EndedStats, T) {
+    pub(super) fn with_ended<T>(&self, look: impl FnOnce() -> T) -> (EndedStats, T) {
         let ended = lock(&self.ended);
         let seen = look();
         (*ended, seen)
@@ -512,7 +507,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) struct Routes<S> {
     table: RwLock<Table<S>>,
     /// Who waits for one to come up, or for the end of the node.
-    pub(super) arrivals: Waiters,
+    pub(super) link_waiters: Waiters,
 }
 
 /// By peer and lane.
@@ -520,7 +515,7 @@ type Table<S> = BTreeMap<(ReplicaId, u16), Arc<SharedLink<S>>>;
 
 impl<S: Socket> Routes<S> {
     pub(super) fn new() -> Self {
-        Self { table: RwLock::new(BTreeMap::new()), arrivals: Waiters::default() }
+        Self { table: RwLock::new(BTreeMap::new()), link_waiters: Waiters::default() }
     }
 
     pub(super) fn find(&self, peer: ReplicaId, lane: u16) -> Option<Arc<SharedLink<S>>> {

@@ -223,14 +223,14 @@ fn add_written(sum: &mut OutboundStats, other: &OutboundStats) {
 
 /// What of a link that is no longer up is in [`EndedStats`] already.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Counted {
+pub(super) struct Tally {
     /// Whether it is one of the links that have ended.
     ended: bool,
     received: InboundStats,
     sent: OutboundStats,
 }
 
-impl Counted {
+impl Tally {
     /// It has ended. Whether that is news.
     pub(super) fn begin(&mut self) -> bool {
         !std::mem::replace(&mut self.ended, true)
@@ -239,9 +239,9 @@ impl Counted {
 
 impl EndedStats {
     /// Adds what a link has done since it was `counted` last.
-    pub(super) fn count(&mut self, received: InboundStats, sent: OutboundStats, counted: &mut Counted) {
-        self.received.add(&received.since(&counted.received));
-        let before = counted.sent;
+    pub(super) fn count(&mut self, received: InboundStats, sent: OutboundStats, tally: &mut Tally) {
+        self.received.add(&received.since(&tally.received));
+        let before = tally.sent;
         let news = OutboundStats {
             written_frames: sent.written_frames - before.written_frames,
             written_bytes: sent.written_bytes - before.written_bytes,
@@ -249,7 +249,7 @@ impl EndedStats {
             ..OutboundStats::default()
         };
         add_written(&mut self.sent, &news);
-        (counted.received, counted.sent) = (received, sent);
+        (tally.received, tally.sent) = (received, sent);
     }
 }
 
@@ -274,13 +274,13 @@ pub struct Histogram {
 
 /// Counts, by one thread, what others look at.
 #[derive(Default)]
-pub(super) struct Times {
+pub(super) struct DurationCounter {
     buckets: [AtomicU64; BOUNDS_MICROS.len()],
     beyond: AtomicU64,
     sum_nanos: AtomicU64,
 }
 
-impl Times {
+impl DurationCounter {
     pub(super) fn count(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let index = BOUNDS_MICROS.partition_point(|&bound| bound < micros);
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn each_is_in_its_bucket_and_all_above() {
-        let times = Times::default();
+        let times = DurationCounter::default();
         let took = [Duration::from_micros(50), Duration::from_nanos(51_001), Duration::from_secs(60)];
         for &took in &took {
             times.count(took);

@@ -14,7 +14,7 @@ use replink_handshake::{Availability, DialTarget};
 use socket2::{Domain, Socket, Type};
 use zeroize::Zeroizing;
 
-use super::addresses::on_threads;
+use super::addresses::threaded_resolver;
 use super::event::Event;
 use super::{Node, NodeOptions};
 use crate::config::{Config, SecretFileError, Sources};
@@ -40,8 +40,8 @@ impl Sources for NoSources {
 
 /// Nobody asks for a name, or nobody has it.
 #[cfg(not(loom))]
-pub(super) fn nobody_is_known() -> super::addresses::Resolver {
-    on_threads(|_| Err(std::io::ErrorKind::NotFound.into()))
+pub(super) fn failing_resolver() -> super::addresses::Resolver {
+    threaded_resolver(|_| Err(std::io::ErrorKind::NotFound.into()))
 }
 
 pub(super) fn config(driver: &str) -> Config {
@@ -97,7 +97,7 @@ fn comes_up_behind(driver: &str, what: &str, stranger: Stranger) {
         let ours = NodeOptions::new(ReplicaId(0));
         let mut node = Node::with_listener(config(driver), ours, listen()).unwrap();
         let found = addresses.clone();
-        node.resolver = on_threads(move |_| Ok(found.clone()));
+        node.resolver = threaded_resolver(move |_| Ok(found.clone()));
         let mut shards = node.into_shards(1).unwrap();
         let up = loop {
             assert!(began.elapsed() < TEST_TIME_MAX, "{driver}: {what}: no link");
@@ -133,7 +133,7 @@ fn a_name_that_is_being_looked_up_is_not_told_as_unknown() {
     let mut node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listen()).unwrap();
     let (answer, asked) = channel();
     let asked = Mutex::new(asked);
-    node.resolver = on_threads(move |_| {
+    node.resolver = threaded_resolver(move |_| {
         let _ = asked.lock().map(|asked| asked.recv());
         Ok(vec![address])
     });
@@ -183,7 +183,7 @@ fn a_name_server_that_does_not_answer_holds_nobody_up() {
     let config = with_names(&["two.example:7402"]);
     let mut node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listen()).unwrap();
     let nobody = listen().local_addr().unwrap();
-    node.resolver = on_threads(move |name| {
+    node.resolver = threaded_resolver(move |name| {
         if name.to_string().starts_with("three") {
             return Ok(vec![nobody]);
         }
@@ -295,7 +295,8 @@ fn an_attempt_at_an_address_that_is_the_peers_no_more_is_given_up() {
     let mut ones = other.into_shards(1).unwrap();
     let mut node = Node::with_listener(config("auto"), NodeOptions::new(ReplicaId(0)), listen()).unwrap();
     let asked = AtomicUsize::new(0);
-    node.resolver = on_threads(move |_| Ok(vec![addresses[asked.fetch_add(1, Ordering::Relaxed).min(1)]]));
+    node.resolver =
+        threaded_resolver(move |_| Ok(vec![addresses[asked.fetch_add(1, Ordering::Relaxed).min(1)]]));
     let mut zeros = node.into_shards(1).unwrap();
     let (handle, began) = (zeros[0].handle(), Instant::now());
     loop {
@@ -322,7 +323,7 @@ fn where_a_peer_was_reached_it_is_dialed_first() {
         (Duration::from_millis(10), Duration::from_millis(10));
     let endpoint = config.endpoint(ReplicaId(1), 0, 7).unwrap();
     let mut node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listen()).unwrap();
-    node.resolver = on_threads(move |_| Ok(addresses.to_vec()));
+    node.resolver = threaded_resolver(move |_| Ok(addresses.to_vec()));
     let (mut shards, mut visits, mut ups) = (node.into_shards(1).unwrap(), 0, 0);
     let deadline = Instant::now() + TEST_TIME_MAX;
     thread::scope(|scope| {

@@ -42,14 +42,14 @@ impl Waiters {
     }
 
     /// Whether anybody waits.
-    pub(super) fn is_waited_for(&self) -> bool {
+    pub(super) fn has_waiters(&self) -> bool {
         self.any.load(Ordering::SeqCst)
     }
 
     /// Has all look again.
     #[inline]
     pub(super) fn wake(&self) {
-        if self.is_waited_for() {
+        if self.has_waiters() {
             self.wake_all();
         }
     }

@@ -9,12 +9,12 @@ use replink_handshake::{Authentication, Peer, Side};
 use super::{Control, Known, Standing, Turn};
 use crate::driver::{Driver, Socket};
 use crate::mesh::{Action, DownReason, LinkId, Loss};
-use crate::node::collector::Owed;
+use crate::node::collector::PendingLink;
 use crate::node::event::Warning;
 use crate::node::link::{OwnedLink, Phase, SharedLink};
 use crate::node::mailbox::{Ending, Message};
 use crate::node::place::Place;
-use crate::node::stats::Counted;
+use crate::node::stats::Tally;
 use crate::unanswered::Unanswered;
 
 impl<D: Driver> Control<D> {
@@ -26,7 +26,7 @@ impl<D: Driver> Control<D> {
                 Action::Ping { link } => {
                     let Some(known) = self.links.get(&link) else { continue };
                     if known.shared.ping(turn.driver.now()) {
-                        self.shared.wrote(&known.shared);
+                        self.shared.after_write(&known.shared);
                     }
                 }
                 Action::Goodbye { link, reason } => {
@@ -61,14 +61,14 @@ impl<D: Driver> Control<D> {
         self.warn_if_unauthenticated(&peer, address, turn);
         let now = turn.driver.now();
         self.watch(&peer, &open.socket, now);
-        let shards = self.shared.post.shards();
+        let shards = self.shared.mailboxes.shard_count();
         let before = self.predecessor(&peer);
         let owner = self.placement.shard(&peer, self.mesh.settings().lanes, shards, || {
             before.as_ref().map_or_else(|| self.least_used(shards), |before| before.place.owner())
         });
         let place = Place::new(link, owner, self.shared.nanos(now));
-        let post = Arc::clone(&self.shared.post);
-        let mut opened = OwnedLink::new(open, address, place, post, self.shared.memory.as_ref(), now);
+        let mailboxes = Arc::clone(&self.shared.mailboxes);
+        let mut opened = OwnedLink::new(open, address, place, mailboxes, self.shared.memory.as_ref(), now);
         if !self.turns.begin(link, peer.replica, peer.lane) {
             opened.phase = Phase::Held; // C-3: another one is leaving
         }
@@ -90,12 +90,12 @@ impl<D: Driver> Control<D> {
         );
         let shared = Arc::clone(&opened.shared);
         if let Some(before) = before {
-            shared.replaces(&before);
+            shared.inherit_from(&before);
         }
         let known = Known {
             shared,
             standing: Standing::Up,
-            counted: Counted::default(),
+            tally: Tally::default(),
             unanswered: Unanswered::default(),
         };
         self.links.insert(link, known);
@@ -111,11 +111,11 @@ impl<D: Driver> Control<D> {
         let before = routes.find(link.peer().replica, link.peer().lane);
         match before.and_then(|before| self.links.get_mut(&before.id())) {
             Some(before) => {
-                self.shared.counters.retire(&before.shared, &mut before.counted, || routes.insert(link));
+                self.shared.counters.retire(&before.shared, &mut before.tally, || routes.insert(link));
             }
             None => routes.insert(link),
         }
-        routes.arrivals.wake();
+        routes.link_waiters.wake();
     }
 
     /// The shard that has the fewest links.
@@ -136,9 +136,9 @@ impl<D: Driver> Control<D> {
 
     /// Gives a link to its first owner: `shard`, or this one if that is gone.
     pub(super) fn give(&self, shard: usize, link: OwnedLink<D::Socket>) {
-        if let Err(link) = self.shared.post.give(shard, Box::new(link), None) {
+        if let Err(link) = self.shared.mailboxes.give(shard, Box::new(link), None) {
             // This one is there: it is at work.
-            let _given = self.shared.post.give(0, link, None);
+            let _given = self.shared.mailboxes.give(0, link, None);
         }
     }
 
@@ -168,8 +168,8 @@ impl<D: Driver> Control<D> {
         let shared = Arc::clone(&known.shared);
         known.retire(&self.shared);
         let owner = shared.place.owner();
-        let owed = Owed::of(&collector, &shared);
-        self.tell(owner, Message::Surrender { link: shared, owed });
+        let pending = PendingLink::of(&collector, &shared);
+        self.tell(owner, Message::Export { link: shared, pending });
         self.over(link, turn);
     }
 
@@ -177,13 +177,13 @@ impl<D: Driver> Control<D> {
     fn take_down(&mut self, link: LinkId, end: Ending, turn: &mut Turn<'_, D>) {
         let now = turn.driver.now();
         let Some(known) = self.links.get_mut(&link) else { return };
-        let down = Standing::Down { in_peace: end.is_in_peace() };
+        let down = Standing::Down { in_peace: end.is_graceful() };
         let over = mem::replace(&mut known.standing, down) == Standing::Over;
         let shared = Arc::clone(&known.shared);
         known.retire(&self.shared);
         if over {
             self.links.remove(&link);
-            if end.is_in_peace() {
+            if end.is_graceful() {
                 self.tell_of_rest(&shared, turn);
             }
         }
@@ -233,7 +233,7 @@ impl<D: Driver> Control<D> {
         };
         let owner = shared.place.owner();
         self.tell(owner, Message::Down { link: shared, end });
-        if self.shared.post.is_gone(owner) {
+        if self.shared.mailboxes.is_gone(owner) {
             self.quiet(link); // nobody else says it
         }
     }
@@ -262,7 +262,7 @@ impl<D: Driver> Control<D> {
         };
         if let Standing::Down { in_peace } = mem::replace(&mut known.standing, Standing::Over) {
             // What it sent and received while it was leaving.
-            self.shared.counters.count_ended(&known.shared, &mut known.counted);
+            self.shared.counters.count_ended(&known.shared, &mut known.tally);
             let shared = Arc::clone(&known.shared);
             self.links.remove(&link);
             if in_peace {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::handshakes::Stage;
 use super::{Control, Turn};
 use crate::driver::Driver;
-use crate::node::collector::{Collector, Owed};
+use crate::node::collector::{Collector, PendingLink};
 
 /// A link that a peer takes for made has so long to be that, before all links go to another process.
 const YIELD_MAX: Duration = Duration::from_millis(500);
@@ -44,7 +44,7 @@ impl<D: Driver> Control<D> {
         self.break_off_handshakes(|_| true);
         // One more: nobody goes on before the others have said goodbye.
         collector.expect(self.mesh.hand_over(turn.driver.now()) + 1);
-        let all_told = Owed::to(&collector);
+        let all_told = PendingLink::to(&collector);
         self.handing_over = Some(collector);
         self.act(turn);
         drop(all_told);

@@ -34,10 +34,10 @@ use super::addresses::Addresses;
 use super::collector::Collector;
 use super::event::{Event, RejectedBy, Reloaded, Warning};
 use super::link::{OpenLink, SharedLink};
-use super::mailbox::{Ending, Message, Report};
+use super::mailbox::{Ending, LinkReport, Message};
 use super::settings::Settings;
 use super::shared::Shared;
-use super::stats::Counted;
+use super::stats::Tally;
 use crate::driver::{Driver, Registration, Socket, Token};
 use crate::exchange::VersionOneKeys;
 use crate::gate::{Gate, Terms};
@@ -113,14 +113,14 @@ struct Known<S> {
     shared: Arc<SharedLink<S>>,
     standing: Standing,
     /// What of it is in the counts of links that are no longer up.
-    counted: Counted,
+    tally: Tally,
     unanswered: Unanswered,
 }
 
 impl<S: Socket> Known<S> {
     /// Nobody sends on it any more.
     fn retire(&mut self, node: &Shared<S>) {
-        node.counters.retire(&self.shared, &mut self.counted, || node.routes.remove(&self.shared));
+        node.counters.retire(&self.shared, &mut self.tally, || node.routes.remove(&self.shared));
     }
 
     /// Whether something waits to be written, and the peer's machine has not owed an answer for `silence_max`.
@@ -208,10 +208,10 @@ impl<D: Driver> Control<D> {
     }
 
     /// A shard says what happened on a link.
-    pub(super) fn report(&mut self, link: LinkId, report: Report, turn: &mut Turn<'_, D>) {
+    pub(super) fn report(&mut self, link: LinkId, report: LinkReport, turn: &mut Turn<'_, D>) {
         let (now, random) = (turn.driver.now(), turn.driver.random());
         match report {
-            Report::Pong => {
+            LinkReport::Pong => {
                 let Some(known) = self.links.get(&link) else { return };
                 // In this order: a ping is known before its answer can be there.
                 let echo = known.shared.place.take_echo();
@@ -224,20 +224,20 @@ impl<D: Driver> Control<D> {
                     self.shared.counters.round_trips.count(round_trip.last);
                 }
             }
-            Report::Arriving => self.mesh.arriving(link, true, now),
-            Report::Goodbye(reason) => {
+            LinkReport::PartialFrame => self.mesh.arriving(link, true, now),
+            LinkReport::Goodbye(reason) => {
                 self.answer_visitor(link, reason);
                 self.mesh.goodbye(link, reason, now, random);
             }
-            Report::AtFault(reason) => {
+            LinkReport::PeerFault(reason) => {
                 self.hear_all(now);
                 if let Some(owed) = reason.owed() {
                     self.answer_visitor(link, owed);
                 }
                 self.mesh.at_fault(link, reason, now, random);
             }
-            Report::Quiet => self.quiet(link),
-            Report::Ended(reason) => {
+            LinkReport::DownSeen => self.quiet(link),
+            LinkReport::Disconnected(reason) => {
                 if let DownReason::Rejected(reject) = reason {
                     self.rejected_late(link, reject, turn); // H-9
                 }
@@ -330,7 +330,7 @@ impl<D: Driver> Control<D> {
             let may_have_life = place.may_have_life(&self.shared.clocks[owner], timeout, nanos)
                 || owner != 0 && was_away && place.has_been_silent_since(away_since, timeout, nanos);
             if may_have_life {
-                self.shared.post.wake(owner);
+                self.shared.mailboxes.wake(owner);
             }
             let excused = place.excused(may_have_life, timeout.saturating_sub(window), nanos);
             let seen = place.seen_silent(&self.shared.clocks[owner], timeout, nanos);
@@ -410,7 +410,7 @@ impl<D: Driver> Control<D> {
         self.watch_all(turn.driver.now());
         self.drop_dials(|mesh, peer, lane| mesh.settings().has_place(peer, lane));
         self.troubles.retain(|peer, lane| settings.mesh.has_place(peer, lane));
-        self.shared.counters.retain_lives(|peer, lane| settings.mesh.has_place(peer, lane));
+        self.shared.counters.retain_last_heard(|peer, lane| settings.mesh.has_place(peer, lane));
         let changed = self.settings.config.changed(&settings.config);
         self.shared.set_settings(&settings);
         self.settings = settings;
@@ -440,7 +440,7 @@ impl<D: Driver> Control<D> {
         self.break_off_handshakes(|_| true);
         self.shared.set_stopped();
         self.tell_held_ends();
-        for shard in 0..self.shared.post.shards() {
+        for shard in 0..self.shared.mailboxes.shard_count() {
             self.tell(shard, Message::Stop);
         }
         tracing::info!(replica = %self.shared.replica, "stopped");
@@ -467,7 +467,7 @@ impl<D: Driver> Control<D> {
     /// Tells a shard something, behind all that it was told before: this one too, through its inbox,
     /// for a link that another shard gives it comes through there as well.
     fn tell(&self, shard: usize, message: Message<D::Socket>) {
-        self.shared.post.send(shard, message);
+        self.shared.mailboxes.send(shard, message);
     }
 
     fn peer_addresses(&self, peer: ReplicaId) -> Vec<SocketAddr> {

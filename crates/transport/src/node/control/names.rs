@@ -13,7 +13,7 @@ use super::{Control, Turn};
 use crate::config::Address;
 use crate::driver::Driver;
 use crate::mesh::Warned;
-use crate::node::mailbox::{LookedUp, Message};
+use crate::node::mailbox::{Message, Resolution};
 
 /// A name is not looked up more often, however often its replica can't be reached.
 const LOOK_UP_AGAIN: Duration = Duration::from_secs(1);
@@ -71,9 +71,9 @@ impl<D: Driver> Control<D> {
             return;
         }
         self.names.states.insert(peer, State { name: name.clone(), begun: now, under_way: true });
-        let (post, asked) = (Arc::clone(&self.shared.post), name.clone());
+        let (mailboxes, asked) = (Arc::clone(&self.shared.mailboxes), name.clone());
         let answer = move |result| {
-            post.send(0, Message::LookedUp(Box::new(LookedUp { peer, name: asked, result })));
+            mailboxes.send(0, Message::Resolved(Box::new(Resolution { peer, name: asked, result })));
         };
         if let Err(error) = (self.shared.resolver)(&name, Box::new(answer))
             && let Some(state) = self.names.states.get_mut(&peer)
@@ -86,8 +86,8 @@ impl<D: Driver> Control<D> {
     }
 
     /// A name was looked up, or could not be.
-    pub(in crate::node) fn looked_up(&mut self, looked_up: LookedUp, turn: &mut Turn<'_, D>) {
-        let (LookedUp { peer, name, result }, now) = (looked_up, turn.driver.now());
+    pub(in crate::node) fn handle_resolution(&mut self, resolution: Resolution, turn: &mut Turn<'_, D>) {
+        let (Resolution { peer, name, result }, now) = (resolution, turn.driver.now());
         // The configuration may have another one by now.
         let Some(state) = self.names.states.get_mut(&peer).filter(|state| state.name == name) else { return };
         state.under_way = false;

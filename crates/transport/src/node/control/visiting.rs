@@ -48,9 +48,9 @@ impl<D: Driver> Control<D> {
         let (id, now) = (LinkId(token.0), turn.driver.now());
         let place = Place::new(id, 0, self.shared.nanos(now));
         let limits = self.settings.endpoint.outbound_limits();
-        let post = Arc::clone(&self.shared.post);
+        let mailboxes = Arc::clone(&self.shared.mailboxes);
         let open = OpenLink::new(authenticated, limits);
-        let mut link = OwnedLink::new(open, address, place, post, self.shared.memory.as_ref(), now);
+        let mut link = OwnedLink::new(open, address, place, mailboxes, self.shared.memory.as_ref(), now);
         link.phase = Phase::Draining;
         let until = now + self.handshake_timeout();
         self.visitors.insert(id, Visitor { until, shared: Arc::clone(&link.shared) });

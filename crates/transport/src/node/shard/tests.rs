@@ -18,15 +18,15 @@ use crate::exchange::tests::session;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
 use crate::mesh::{DownReason, LinkId, Loss};
 use crate::node::NodeOptions;
-use crate::node::collector::{Collector, Owed};
+use crate::node::collector::{Collector, PendingLink};
 use crate::node::event::Event;
 use crate::node::link::{OpenLink, OwnedLink, Phase, SharedLink};
-use crate::node::mailbox::{Ending, Message, Post, Report};
+use crate::node::mailbox::{Ending, LinkReport, Mailboxes, Message};
 use crate::node::place::Place;
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
-use crate::node::stats::Counted;
-use crate::node::tests::{config, nobody_is_known};
+use crate::node::stats::Tally;
+use crate::node::tests::{config, failing_resolver};
 use crate::node::wait::WaitError;
 use crate::{EntropyError, GatherWrite, Inbound, Loan, Outbound, OutboundLimits, SendCause};
 
@@ -130,8 +130,8 @@ fn prepare() -> GenericHeader {
 fn shard() -> (Shard<AtOnce>, Arc<SharedLink<Full>>, Arc<[Barrier; 2]>) {
     let settings = Settings::new(config("auto"), &NodeOptions::new(ReplicaId(0)), 7).expect("they are right");
     let (driver, now) = (AtOnce::default(), Instant::now());
-    let post = Arc::new(Post::new([driver.waker(), driver.waker()]));
-    let node = Arc::new(Shared::new(settings, None, nobody_is_known(), Arc::clone(&post), now));
+    let mailboxes = Arc::new(Mailboxes::new([driver.waker(), driver.waker()]));
+    let node = Arc::new(Shared::new(settings, None, failing_resolver(), Arc::clone(&mailboxes), now));
     let mut shard = Shard::new(0, driver, node, None);
     let barriers = Arc::new([Barrier::new(2), Barrier::new(2)]);
     let (receiving, sending) = session().split();
@@ -141,7 +141,7 @@ fn shard() -> (Shard<AtOnce>, Arc<SharedLink<Full>>, Arc<[Barrier; 2]>) {
         outbound: Outbound::new(sending, LIMITS),
     };
     let (address, place) = (open.socket.peer_address(), Place::new(LinkId(1), 0, 0));
-    let link = OwnedLink::new(open, address, place, post, None, now);
+    let link = OwnedLink::new(open, address, place, mailboxes, None, now);
     let of_link = Arc::clone(&link.shared);
     shard.take_in(link);
     (shard, of_link, barriers)
@@ -157,7 +157,7 @@ fn a_link_goes_although_somebody_writes_on_it() {
     let sending = Arc::clone(&link);
     let sender = thread::spawn(move || sending.outbound.send(&prepare(), "").unwrap());
     barriers[0].wait();
-    shard.obey(Message::Surrender { link: Arc::clone(&link), owed: Owed::to(&collector) });
+    shard.obey(Message::Export { link: Arc::clone(&link), pending: PendingLink::to(&collector) });
     assert!(!collector.is_complete());
     barriers[1].wait();
     sender.join().unwrap();
@@ -183,10 +183,10 @@ fn who_waits_for_room_learns_that_the_link_went_elsewhere() {
     let (mut shard, link, _) = shard();
     link.outbound.queue(&prepare(), "").unwrap();
     let woken = Arc::new(Counting(AtomicU32::new(0)));
-    link.room.add(&mut None, &task::Waker::from(Arc::clone(&woken)));
+    link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::clone(&woken)));
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.expect(1);
-    shard.obey(Message::Surrender { link, owed: Owed::to(&collector) });
+    shard.obey(Message::Export { link, pending: PendingLink::to(&collector) });
     assert_eq!((collector.take().len(), woken.0.load(Ordering::Relaxed)), (1, 1));
 }
 
@@ -196,13 +196,13 @@ fn whoever_writes_the_last_wakes_those_who_wait_for_room() {
     let (shard, link, _) = shard();
     link.outbound.queue(&prepare(), "").unwrap();
     let woken = Arc::new(Counting(AtomicU32::new(0)));
-    link.room.add(&mut None, &task::Waker::from(Arc::clone(&woken)));
-    shard.shared.wrote(&link);
+    link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::clone(&woken)));
+    shard.shared.after_write(&link);
     assert_eq!(woken.0.load(Ordering::Relaxed), 0, "there is something yet");
     let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("it waits") };
     let len = batch.iter().map(<[u8]>::len).sum();
     link.outbound.take_back(batch, Ok(len));
-    shard.shared.wrote(&link);
+    shard.shared.after_write(&link);
     assert_eq!(woken.0.load(Ordering::Relaxed), 1);
 }
 
@@ -239,7 +239,10 @@ fn others_can_write_while_the_embedder_works() {
 fn the_next_link_has_its_turn_when_the_embedder_knows_of_the_end() {
     let (mut shard, link, _) = shard();
     let is_quiet = |shard: &Shard<AtOnce>| {
-        shard.local.iter().any(|message| matches!(message, Message::Report { report: Report::Quiet, .. }))
+        shard
+            .local
+            .iter()
+            .any(|message| matches!(message, Message::Report { report: LinkReport::DownSeen, .. }))
     };
     shard.take_down(&link, Ending::Renewed(LinkId(2)));
     assert!(!is_quiet(&shard));
@@ -285,7 +288,7 @@ fn nobody_is_given_a_link_that_has_ended() {
     shard.shared.routes.insert(&link);
     let up = || shard.handle().wait_until_up(link.peer().replica, link.peer().lane, Duration::ZERO);
     assert!(up().is_ok());
-    link.sever();
+    link.abort();
     assert_eq!(up().map(|_| ()), Err(WaitError::TimedOut), "the next one is waited for");
 }
 
@@ -294,7 +297,7 @@ struct Asking(Arc<Shared<Full>>, AtomicU32);
 
 impl Wake for Asking {
     fn wake(self: Arc<Self>) {
-        self.0.counters.ended_and(|| self.1.fetch_add(1, Ordering::Relaxed));
+        self.0.counters.with_ended(|| self.1.fetch_add(1, Ordering::Relaxed));
     }
 }
 
@@ -304,8 +307,8 @@ fn whoever_is_woken_may_ask_for_statistics_at_once() {
     let (done, is_done) = mpsc::channel();
     thread::spawn(move || {
         let asking = Arc::new(Asking(Arc::clone(&shard.shared), AtomicU32::new(0)));
-        link.room.add(&mut None, &task::Waker::from(Arc::clone(&asking)));
-        shard.shared.counters.retire(&link, &mut Counted::default(), || {});
+        link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::clone(&asking)));
+        shard.shared.counters.retire(&link, &mut Tally::default(), || {});
         done.send(asking.1.load(Ordering::Relaxed))
     });
     assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(1), "it waits for itself");
@@ -316,16 +319,16 @@ struct Waiting(Arc<SharedLink<Full>>);
 
 impl task::Wake for Waiting {
     fn wake(self: Arc<Self>) {
-        self.0.wants_room.store(true, Ordering::Release);
+        self.0.drain_requested.store(true, Ordering::Release);
     }
 }
 
 #[test]
 fn who_begins_to_wait_while_others_are_woken_is_not_forgotten() {
     let (mut shard, link, _) = shard();
-    link.room.add(&mut None, &task::Waker::from(Arc::new(Waiting(Arc::clone(&link)))));
+    link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::new(Waiting(Arc::clone(&link)))));
     shard.flush(link.id());
-    assert!(link.wants_room.load(Ordering::Acquire), "the next who writes has to tell it");
+    assert!(link.drain_requested.load(Ordering::Acquire), "the next who writes has to tell it");
 }
 
 /// Leaves as soon as there is room.
@@ -341,7 +344,7 @@ impl task::Wake for Leaver {
 #[test]
 fn a_socket_is_not_finished_before_the_goodbye_is_out() {
     let (mut shard, link, barriers) = shard();
-    link.room.add(&mut None, &task::Waker::from(Arc::new(Leaver(Arc::clone(&link)))));
+    link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::new(Leaver(Arc::clone(&link)))));
     let socket = thread::spawn(move || {
         for barrier in barriers.iter() {
             barrier.wait();
@@ -367,7 +370,7 @@ fn handed_over(shard: &mut Shard<AtOnce>, link: Arc<SharedLink<Full>>, is_late: 
     if is_late {
         collector.take();
     }
-    shard.obey(Message::Surrender { link: Arc::clone(&link), owed: Owed::to(&collector) });
+    shard.obey(Message::Export { link: Arc::clone(&link), pending: PendingLink::to(&collector) });
     shard.obey(Message::Down { link, end: Ending::Down(DownReason::HandedOver) });
     let mut events = shard.poll(Some(Duration::ZERO)).expect("it does not wait");
     let Some(Event::Down(down)) = events.next() else { panic!("it is down") };
@@ -442,11 +445,11 @@ fn a_link_whose_memory_does_not_come_back_goes_nowhere() {
         if moves {
             shard.obey(Message::Move { link: Arc::clone(&link), to: 1 });
             look(&mut shard);
-            assert_eq!(link.ended.get(), Some(&DownReason::Lost(Loss::Unserved)));
+            assert_eq!(link.failure.get(), Some(&DownReason::Lost(Loss::Unserved)));
         } else {
             let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
             collector.expect(1);
-            shard.obey(Message::Surrender { link: Arc::clone(&link), owed: Owed::to(&collector) });
+            shard.obey(Message::Export { link: Arc::clone(&link), pending: PendingLink::to(&collector) });
             assert!(collector.take().is_empty());
         }
         assert!(shard.links.get_mut(link.id()).is_none());
@@ -466,7 +469,7 @@ fn a_link_that_fails_while_it_is_handed_over_is_told_as_lost() {
     shard.links.get_mut(id).unwrap().phase = Phase::Silenced;
     shard.obey(Message::Down { link: Arc::clone(&link), end: Ending::Down(DownReason::HandedOver) });
     link.outbound.take_back(batch, Err(io::ErrorKind::ConnectionReset.into()));
-    shard.local.push_front(Message::Surrender { link, owed: Owed::to(&collector) });
+    shard.local.push_front(Message::Export { link, pending: PendingLink::to(&collector) });
     let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
     let Some(Event::Down(down)) = events.next() else { panic!("it is down") };
     assert_eq!((down.reason, down.undelivered), (DownReason::Lost(Loss::Reset), 1));

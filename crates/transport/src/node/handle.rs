@@ -14,9 +14,10 @@ use replink_frame::{ClusterId, GenericHeader, KeyId, ReplicaId};
 use replink_handshake::{Authentication, KeyRing};
 
 use super::link::SharedLink;
+use super::liveness::ShardClock;
 use super::mailbox::Message;
 use super::settings::ReloadError;
-use super::shared::{ShardClock, Shared};
+use super::shared::Shared;
 use super::stats::{LinkStats, NodeStats, PeerStats, ShardStats};
 use super::wait::{WaitError, wait};
 use crate::config::Config;
@@ -143,7 +144,7 @@ impl<S: Socket> Handle<S> {
     /// out of order. Nothing happens if there is no such link or no such shard.
     pub fn move_link(&self, link: LinkId, to: usize) {
         if let Some(link) = self.shared.routes.with_id(link) {
-            self.shared.mailboxes.send(link.place.owner(), Message::Move { link, to });
+            self.shared.mailboxes.send(link.shard(), Message::Move { link, to });
         }
     }
 
@@ -155,7 +156,7 @@ impl<S: Socket> Handle<S> {
             link: link.id(),
             peer: *link.peer(),
             address: link.address,
-            shard: link.place.owner(),
+            shard: link.shard(),
             up_for: now.saturating_duration_since(link.since),
             received: link.received.stats(),
             sent: link.outbound.stats(),
@@ -191,7 +192,7 @@ impl<S: Socket> Handle<S> {
         let others = settings.mesh.members.iter().filter(|&(&peer, _)| peer != self.shared.replica);
         let look = |peer, role, lane| {
             let link = self.shared.routes.find(peer, lane);
-            let heard = link.as_ref().map(|link| link.place.heard(now));
+            let heard = link.as_ref().map(|link| link.activity.last_heard(now));
             let heard = heard.or_else(|| self.shared.counters.last_life(peer, lane));
             let last_life = heard.map(|heard| Duration::from_nanos(now.saturating_sub(heard)));
             PeerStats { peer, lane, role, up: link.is_some(), last_life }
@@ -204,8 +205,7 @@ impl<S: Socket> Handle<S> {
     fn shard_stats(&self) -> Vec<ShardStats> {
         let now = self.shared.nanos(Instant::now());
         let look = |clock: &ShardClock| {
-            let turned =
-                if clock.waits.load(Ordering::Relaxed) { now } else { clock.looked.load(Ordering::Relaxed) };
+            let turned = clock.busy_since().unwrap_or(now);
             ShardStats { last_turn: Duration::from_nanos(now.saturating_sub(turned)) }
         };
         self.shared.clocks.iter().map(look).collect()

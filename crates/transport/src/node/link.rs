@@ -9,20 +9,21 @@ use std::time::{Duration, Instant};
 use replink_frame::{GoodbyeReason, HEADER_SIZE, Version};
 use replink_handshake::{Authenticated, Authentication, Peer, RECORD_OVERHEAD};
 
+use super::liveness::Activity;
 use super::mailbox::{Mailboxes, Message};
-use super::place::Place;
 use super::stats::InboundStats;
 use super::wait::Waiters;
 use crate::driver::{Registration, Socket};
 use crate::memory::FrameMemory;
 use crate::mesh::{DownReason, LinkId, PINGS_UNDER_WAY_MAX, RoundTrip};
-use crate::{Attention, Inbound, Outbound, OutboundLimits, SharedOutbound};
+use crate::{Attention, Inbound, Outbound, OutboundLimits, SharedOutbound, sync};
 
 /// What every shard may use of a link.
 pub(crate) struct SharedLink<S> {
     pub(super) address: SocketAddr,
     pub(super) outbound: SharedOutbound<S>,
-    pub(super) place: Arc<Place>,
+    pub(super) owner: Arc<LinkOwner>,
+    pub(super) activity: Activity,
     pub(super) since: Instant,
     /// Whether a send was given back, so that the embedder wants to know when there is room.
     pub(super) drain_requested: AtomicBool,
@@ -71,7 +72,11 @@ impl ReceiveCounters {
 
 impl<S: Socket> SharedLink<S> {
     pub(super) fn id(&self) -> LinkId {
-        self.place.link
+        self.owner.link
+    }
+
+    pub(super) fn shard(&self) -> usize {
+        self.owner.shard()
     }
 
     pub(super) fn peer(&self) -> &Peer {
@@ -211,7 +216,8 @@ impl<S: Socket> OwnedLink<S> {
     pub(super) fn new(
         link: OpenLink<S>,
         address: SocketAddr,
-        place: Place,
+        owner: LinkOwner,
+        activity: Activity,
         mailboxes: Arc<Mailboxes<S>>,
         memory: Option<&Arc<dyn FrameMemory>>,
         now: Instant,
@@ -221,18 +227,19 @@ impl<S: Socket> OwnedLink<S> {
             Some(memory) => inbound.with_memory(Arc::clone(memory)),
             None => inbound,
         };
-        let place = Arc::new(place);
-        let attended = Arc::clone(&place);
+        let owner = Arc::new(owner);
+        let attended = Arc::clone(&owner);
         // What is wanted shows in the state of the queue: the owner is only told to look.
         let attention = move |_: Attention| {
             if attended.request_flush() {
-                mailboxes.send(attended.owner(), Message::Flush(Arc::clone(&attended)));
+                mailboxes.send(attended.shard(), Message::Flush(Arc::clone(&attended)));
             }
         };
         let shared = Arc::new(SharedLink {
             address,
             outbound: SharedOutbound::new(outbound, socket, attention),
-            place,
+            owner,
+            activity,
             since: now,
             drain_requested: AtomicBool::new(false),
             capacity_waiters: Waiters::default(),
@@ -279,3 +286,47 @@ const QUIET_FOR_MIN: u64 = 10_000_000;
 /// What goes in one direction of a quiet link between two control frames that come: a ping and a pong, in a record
 /// each where the link is sealed.
 const QUIET_BYTES_MAX: u64 = 2 * (HEADER_SIZE + RECORD_OVERHEAD) as u64;
+
+/// Which shard owns a link, and whether that shard has been asked to flush it.
+///
+/// This is separate from [`SharedLink`] so that the link's send queue can refer to it without a reference
+/// cycle.
+pub(super) struct LinkOwner {
+    pub(super) link: LinkId,
+    shard: sync::AtomicUsize,
+    /// Whether a flush command is on its way to the owner.
+    flush_requested: sync::AtomicBool,
+}
+
+impl LinkOwner {
+    pub(super) fn new(link: LinkId, shard: usize) -> Self {
+        Self { link, shard: sync::AtomicUsize::new(shard), flush_requested: sync::AtomicBool::new(false) }
+    }
+
+    /// Returns the shard that owns the link, or has it in its mailbox.
+    pub(super) fn shard(&self) -> usize {
+        self.shard.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_shard(&self, shard: usize) {
+        self.shard.store(shard, Ordering::Release);
+    }
+
+    /// Marks a flush as requested. Returns whether the caller must send the command.
+    pub(super) fn request_flush(&self) -> bool {
+        // The load is cheaper than the swap, and usually decides.
+        !self.flush_requested.load(Ordering::Acquire) && !self.flush_requested.swap(true, Ordering::AcqRel)
+    }
+
+    /// Like [`Self::request_flush`], but also publishes the caller's earlier lock-free writes.
+    ///
+    /// If the owner is clearing the request right now, either it sees those writes or this returns `true`.
+    pub(super) fn force_flush_request(&self) -> bool {
+        !self.flush_requested.swap(true, Ordering::AcqRel)
+    }
+
+    /// Clears the request. The owner calls this before it flushes.
+    pub(super) fn clear_flush_request(&self) {
+        self.flush_requested.swap(false, Ordering::AcqRel);
+    }
+}

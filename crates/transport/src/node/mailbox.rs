@@ -10,8 +10,7 @@ use std::task;
 use replink_frame::{GoodbyeReason, ReplicaId};
 
 use super::collector::{Collector, PendingLink};
-use super::link::{OwnedLink, SharedLink};
-use super::place::Place;
+use super::link::{LinkOwner, OwnedLink, SharedLink};
 use super::settings::Settings;
 use crate::config::Address;
 use crate::driver::Waker;
@@ -24,7 +23,7 @@ pub(super) enum Message<S> {
     /// Here is a link.
     Adopt { link: Box<OwnedLink<S>>, from: Option<usize> },
     /// A link's queue is to be looked at.
-    Flush(Arc<Place>),
+    Flush(Arc<LinkOwner>),
     /// A link is no longer up.
     Down { link: Arc<SharedLink<S>>, end: Ending },
     /// A link's frames may go to the embedder: those of the links before it have (C-3).
@@ -53,14 +52,14 @@ pub(super) enum Message<S> {
 
 impl<S> Message<S> {
     /// The link that it is about, where it is for the owner of one.
-    pub(super) fn link(&self) -> Option<&Place> {
+    pub(super) fn link(&self) -> Option<&LinkOwner> {
         match self {
             Self::Flush(place) => Some(place),
             Self::Down { link, .. }
             | Self::Close(link)
             | Self::Deliver(link)
             | Self::Move { link, .. }
-            | Self::Export { link, .. } => Some(&link.place),
+            | Self::Export { link, .. } => Some(&link.owner),
             // A link that is given is its new owner's from then on.
             Self::Adopt { .. }
             | Self::Report { .. }
@@ -99,7 +98,7 @@ pub(super) struct Resolution {
 /// What a link's owner tells shard 0.
 #[derive(Clone, Copy)]
 pub(super) enum LinkReport {
-    /// A pong has come; [`Place`] has what it echoes.
+    /// A pong has come; [`LinkOwner`] has what it echoes.
     Pong,
     /// A frame has come in part.
     PartialFrame,
@@ -166,9 +165,9 @@ impl<S> Mailboxes<S> {
         link: Box<OwnedLink<S>>,
         from: Option<usize>,
     ) -> Result<(), Box<OwnedLink<S>>> {
-        let place = Arc::clone(&link.shared.place);
+        let place = Arc::clone(&link.shared.owner);
         let message = Message::Adopt { link, from };
-        match self.send_and(shard, message, || place.set_owner(shard)) {
+        match self.send_and(shard, message, || place.set_shard(shard)) {
             Err(Message::Adopt { link, .. }) => Err(link),
             _ => Ok(()),
         }
@@ -224,7 +223,7 @@ impl<S> Mailboxes<S> {
 
     /// Sends what is about the link of another shard there, behind the link itself. What is for `shard` comes back.
     pub(super) fn forward(&self, shard: usize, message: Message<S>) -> Option<Message<S>> {
-        match message.link().map(Place::owner).filter(|&owner| owner != shard) {
+        match message.link().map(LinkOwner::shard).filter(|&owner| owner != shard) {
             Some(owner) => {
                 self.send(owner, message);
                 None
@@ -286,7 +285,7 @@ mod tests {
                 woken.fetch_add(1, Ordering::Relaxed);
             }) as Waker
         }));
-        let attend = |shard| Message::Flush(Arc::new(Place::new(LinkId(1), shard, 0)));
+        let attend = |shard| Message::Flush(Arc::new(LinkOwner::new(LinkId(1), shard)));
         let times = || woken.each_ref().map(|woken| woken.load(Ordering::Relaxed));
         mailboxes.set_polling_thread(0);
         mailboxes.set_polling_thread(1);

@@ -46,8 +46,8 @@ mod event;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 mod hand_off;
 mod handle;
-mod lifesign;
 mod link;
+mod liveness;
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),
     allow(dead_code, reason = "only a hand-over sends all messages")
@@ -55,7 +55,6 @@ mod link;
 mod mailbox;
 #[cfg(all(test, loom))]
 mod orders;
-mod place;
 mod preflight;
 mod settings;
 mod shard;
@@ -342,7 +341,7 @@ impl Node {
             let shared = &shard.handle().shared;
             shared.set_listener(second);
             if !busy_max.is_zero() {
-                lifesign::start(shared, busy_max)?;
+                liveness::spawn_keepalive(Arc::downgrade(shared), busy_max)?;
             }
             if shared.settings().config.can_seal() {
                 measure_cipher(shared.replica);

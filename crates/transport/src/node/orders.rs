@@ -12,9 +12,9 @@ use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_handshake::{App, Local, cluster_id, disabled};
 
 use super::collector::{Collector, ExportedLink, PendingLink};
-use super::link::{OpenLink, OwnedLink, SharedLink};
+use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
+use super::liveness::Activity;
 use super::mailbox::{Mailboxes, Message};
-use super::place::Place;
 use crate::driver::Socket;
 use crate::mesh::LinkId;
 use crate::{Flushed, GatherWrite, OutboundLimits, TakeOutboundError};
@@ -64,9 +64,17 @@ fn link(mailboxes: &Mail) -> Box<OwnedLink<Counting>> {
         inbound: crate::Inbound::new(receiving, limits.frame_size),
         outbound: crate::Outbound::new(sending, limits),
     };
-    let place = Place::new(LinkId(1), 0, 0);
+    let place = LinkOwner::new(LinkId(1), 0);
     let address = open.socket.peer_address();
-    Box::new(OwnedLink::new(open, address, place, Arc::clone(mailboxes), None, Instant::now()))
+    Box::new(OwnedLink::new(
+        open,
+        address,
+        place,
+        Activity::new(0),
+        Arc::clone(mailboxes),
+        None,
+        Instant::now(),
+    ))
 }
 
 /// Queues so many frames; how many of them were accepted.
@@ -195,7 +203,7 @@ fn what_is_accepted_is_written_or_handed_over() {
         });
         let mut accepted = queue(&shared, 1);
         let message = Message::Export { link: Arc::clone(&shared), pending: PendingLink::to(&collector) };
-        mailboxes.send(shared.place.owner(), message);
+        mailboxes.send(shared.shard(), message);
         accepted += queue(&shared, 1);
         let (mut one, mut other) = (first.join().unwrap(), second.join().unwrap());
         while one.obey() | other.obey() {}
@@ -222,7 +230,7 @@ fn a_link_is_not_lost_between_a_shard_and_one_that_goes() {
         one.give(1);
         assert_eq!(usize::from(one.link.is_some()) + last.join().unwrap(), 1);
         if let Some(link) = &one.link {
-            assert_eq!(link.shared.place.owner(), 0, "and nobody looks for it elsewhere");
+            assert_eq!(link.shared.shard(), 0, "and nobody looks for it elsewhere");
         }
     });
 }
@@ -246,7 +254,7 @@ fn nobody_waits_while_there_is_something_to_hear() {
             let ringing = Arc::clone(&bell);
             let mailboxes: Mail =
                 Arc::new(Mailboxes::new([Arc::new(move || ringing.0.notify()) as crate::driver::Waker]));
-            let place = Arc::new(Place::new(LinkId(1), 0, 0));
+            let place = Arc::new(LinkOwner::new(LinkId(1), 0));
             // It was another thread's before: that one rings like everybody else.
             mailboxes.set_polling_thread(0);
             let (shard, attended) = (Arc::clone(&mailboxes), Arc::clone(&place));

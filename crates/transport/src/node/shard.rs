@@ -33,16 +33,6 @@ use crate::{Flushed, Found, InboundError, Loan, Received, SendCause, SendError, 
 /// What is received on links in one [`Shard::poll`], after which timers and messages have their turn.
 const RECEIVES_PER_POLL: u32 = 64;
 
-/// An embedder that works on an event for so long, in nanoseconds, may miss signs of life.
-const AWAY_MIN: u64 = 10_000_000;
-
-/// A wait that takes so much longer than it was to, in nanoseconds, is one in which the process was stopped, or had no
-/// processor.
-const LATE_MIN: u64 = 50_000_000;
-
-/// How often it is looked then for what has come. Older kernels say first that there is something, and give it later.
-const LOOKS_AFTER_WORK: u32 = 4;
-
 /// One thread's part of a [`Node`](super::Node): it owns some of the links, and yields what comes
 /// on them. Shard 0 also lets connections in and dials.
 ///
@@ -146,36 +136,20 @@ impl<D: Driver> Shard<D> {
             None => self.due(now),
         };
         self.look_in_vain(); // the embedder may not have taken all that there was
-        let clock = &self.shared.clocks[self.index];
-        let began = self.shared.nanos(now);
-        clock.looked.store(began, Ordering::Relaxed);
-        clock.waits.store(true, Ordering::Relaxed);
+        let driver_wait = self.shared.clocks[self.index].begin_wait(self.now, self.shared.nanos(now));
         let mut arrived = mem::take(&mut self.arrived);
-        // What there is then came while the embedder was at work, or comes just as it is looked at.
-        let at_work = began.saturating_sub(self.now);
         let mut waited = self.driver.wait(wait, &mut arrived);
-        if at_work >= AWAY_MIN {
-            // Receives that were begun before go in with the first one, and find only then what has come meanwhile. Whoever
-            // is not heard of by now counts as silent.
-            for _ in 0..LOOKS_AFTER_WORK {
-                waited = waited.and_then(|()| self.driver.wait(Some(Duration::ZERO), &mut arrived));
-            }
+        for _ in 0..driver_wait.catch_up_polls() {
+            waited = waited.and_then(|()| self.driver.wait(Some(Duration::ZERO), &mut arrived));
         }
         self.now = self.shared.nanos(self.driver.now());
         for token in arrived.drain(..) {
             if let Some(link) = self.links.get_mut(LinkId(token.0)) {
-                link.shared.place.arrived(self.now.saturating_sub(at_work));
+                link.shared.activity.input_pending(driver_wait.earliest_arrival(self.now));
             }
         }
         self.arrived = arrived;
-        // Who waited for longer than he wanted to was stopped, and has not looked.
-        let asked_for = wait.map_or(u64::MAX, |wait| u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX));
-        let was_stopped = self.now.saturating_sub(began) > asked_for.saturating_add(LATE_MIN);
-        let clock = &self.shared.clocks[self.index];
-        let looked = if was_stopped { began } else { self.now };
-        clock.looked.store(looked, Ordering::Relaxed);
-        clock.away_since.store(if at_work >= AWAY_MIN { began - at_work } else { looked }, Ordering::Relaxed);
-        clock.waits.store(false, Ordering::Relaxed);
+        self.shared.clocks[self.index].end_wait(driver_wait, wait, self.now);
         waited?;
         self.embedder_is_next = true;
         self.take_completions();
@@ -412,7 +386,7 @@ impl<D: Driver> Shard<D> {
             self.looking.push_back(index);
             if is_wanted {
                 link.inbound.take_back(memory, len);
-                link.shared.place.arrived(self.now);
+                link.shared.activity.input_pending(self.now);
                 return;
             }
         }
@@ -454,8 +428,8 @@ impl<D: Driver> Shard<D> {
         match loan {
             Ok(Loan::Batch(batch)) => self.driver.send(Token(id.0), batch),
             Ok(Loan::Nothing(Flushed::More)) => {
-                if shared.place.request_flush() {
-                    self.local.push_back(Message::Flush(Arc::clone(&shared.place)));
+                if shared.owner.request_flush() {
+                    self.local.push_back(Message::Flush(Arc::clone(&shared.owner)));
                 }
             }
             Ok(Loan::Nothing(Flushed::Empty)) => {
@@ -545,7 +519,7 @@ impl<D: Driver> Shard<D> {
                 link.has_held = true;
                 let (id, life) = (link.shared.id(), link.inbound.take_life());
                 let now = self.shared.nanos(self.driver.now());
-                if link.shared.place.holds_frame(life, now) {
+                if link.shared.activity.frame_held(life, now) {
                     self.report(id, LinkReport::PartialFrame);
                 }
                 Look::Held
@@ -578,7 +552,7 @@ impl<D: Driver> Shard<D> {
         let now = self.shared.nanos(self.driver.now());
         let Some(link) = self.links.at_mut(index) else { return };
         let (life, whole) = (link.inbound.take_life(), link.inbound.is_at_frame_boundary());
-        if link.shared.place.looked_through(life, !whole, now) {
+        if link.shared.activity.input_decoded(life, !whole, now) {
             let id = link.shared.id();
             self.report(id, LinkReport::PartialFrame);
         }
@@ -655,7 +629,7 @@ impl<D: Driver> Shard<D> {
             }
             ControlMessage::Pong { echo } => {
                 link.relax_if_quiet(self.now);
-                if link.shared.place.put_echo(echo) {
+                if link.shared.activity.record_pong(echo) {
                     self.report(id, LinkReport::Pong);
                 }
                 Look::Again
@@ -719,9 +693,9 @@ impl<D: Driver> Shard<D> {
     pub(super) fn take_in(&mut self, mut link: OwnedLink<D::Socket>) {
         let shared = Arc::clone(&link.shared);
         let id = shared.id();
-        shared.place.take_in(self.shared.nanos(self.driver.now()));
+        shared.activity.adopted(self.shared.nanos(self.driver.now()));
         // What its owner before was to do for it, and did not get to, is done below.
-        shared.place.clear_flush_request();
+        shared.owner.clear_flush_request();
         let registered = self.driver.register(Token(id.0), shared.socket());
         let registered = registered.map(|registration| link.registration = Some(registration));
         // What it was given to carry is looked at before anything is received.
@@ -761,7 +735,7 @@ impl<D: Driver> Shard<D> {
         match self.parting.pop_front() {
             None => return false,
             Some(Parting::Quiet(link)) => self.report(link, LinkReport::DownSeen),
-            Some(Parting::Move { link, to }) => match link.place.owner() {
+            Some(Parting::Move { link, to }) => match link.shard() {
                 owner if owner == self.index => self.give_away(&link, to),
                 owner => self.shared.mailboxes.send(owner, Message::Move { link, to }),
             },

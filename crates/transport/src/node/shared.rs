@@ -17,6 +17,7 @@ use super::addresses::Resolver;
 use super::event::RejectedBy;
 use super::handle::To;
 use super::link::SharedLink;
+use super::liveness::{Heartbeats, ShardClock};
 use super::mailbox::{Ending, LinkReport, Mailboxes, Message};
 use super::settings::Settings;
 use super::stats::{DurationCounter, EndedStats, Tally};
@@ -55,17 +56,6 @@ pub(super) struct Shared<S> {
     /// Replicas that a configuration before had.
     removed: Mutex<BTreeSet<ReplicaId>>,
     pub(super) resolver: Resolver,
-}
-
-/// When a shard was last at work.
-#[derive(Default)]
-pub(super) struct ShardClock {
-    /// Whether it waits for something to happen: then it has taken note of all that has.
-    pub(super) waits: AtomicBool,
-    /// When it last looked, in nanoseconds of the node's time.
-    pub(super) looked: AtomicU64,
-    /// Since when it had not looked when it did last: since its embedder began to work, where that took long.
-    pub(super) away_since: AtomicU64,
 }
 
 /// What shard 0 counts.
@@ -412,7 +402,7 @@ impl<S: Socket> Shared<S> {
     /// could know that it matters.
     pub(super) fn request_drained(&self, link: &SharedLink<S>) {
         link.drain_requested.store(true, Ordering::Release);
-        if link.place.force_flush_request() {
+        if link.owner.force_flush_request() {
             self.tell_owner(link);
         }
     }
@@ -438,13 +428,31 @@ impl<S: Socket> Shared<S> {
     }
 
     fn attend(&self, link: &SharedLink<S>) {
-        if link.place.request_flush() {
+        if link.owner.request_flush() {
             self.tell_owner(link);
         }
     }
 
     fn tell_owner(&self, link: &SharedLink<S>) {
-        self.mailboxes.send(link.place.owner(), Message::Flush(Arc::clone(&link.place)));
+        self.mailboxes.send(link.shard(), Message::Flush(Arc::clone(&link.owner)));
+    }
+}
+
+impl<S: Socket> Heartbeats for Shared<S> {
+    fn interval(&self) -> Option<Duration> {
+        (!self.is_stopped()).then(|| self.settings().mesh.heartbeat_interval)
+    }
+
+    fn control_busy_for(&self, now: Instant) -> Option<Duration> {
+        Some(now.saturating_duration_since(self.instant(self.clocks[0].busy_since()?)))
+    }
+
+    fn ping_all(&self, now: Instant) {
+        for link in self.routes.all() {
+            if link.ping(now) {
+                self.after_write(&link);
+            }
+        }
     }
 }
 

@@ -11,9 +11,9 @@ use crate::driver::{Driver, Socket};
 use crate::mesh::{Action, DownReason, LinkId, Loss};
 use crate::node::collector::PendingLink;
 use crate::node::event::Warning;
-use crate::node::link::{OwnedLink, Phase, SharedLink};
+use crate::node::link::{LinkOwner, OwnedLink, Phase, SharedLink};
+use crate::node::liveness::Activity;
 use crate::node::mailbox::{Ending, Message};
-use crate::node::place::Place;
 use crate::node::stats::Tally;
 use crate::unanswered::Unanswered;
 
@@ -60,15 +60,18 @@ impl<D: Driver> Control<D> {
         }
         self.warn_if_unauthenticated(&peer, address, turn);
         let now = turn.driver.now();
-        self.watch(&peer, &open.socket, now);
+        if !self.mesh.settings().pings(&peer) {
+            self.acks.watch(&open.socket, now);
+        }
         let shards = self.shared.mailboxes.shard_count();
         let before = self.predecessor(&peer);
         let owner = self.placement.shard(&peer, self.mesh.settings().lanes, shards, || {
-            before.as_ref().map_or_else(|| self.least_used(shards), |before| before.place.owner())
+            before.as_ref().map_or_else(|| self.least_used(shards), |before| before.shard())
         });
-        let place = Place::new(link, owner, self.shared.nanos(now));
+        let (place, activity) = (LinkOwner::new(link, owner), Activity::new(self.shared.nanos(now)));
         let mailboxes = Arc::clone(&self.shared.mailboxes);
-        let mut opened = OwnedLink::new(open, address, place, mailboxes, self.shared.memory.as_ref(), now);
+        let mut opened =
+            OwnedLink::new(open, address, place, activity, mailboxes, self.shared.memory.as_ref(), now);
         if !self.turns.begin(link, peer.replica, peer.lane) {
             opened.phase = Phase::Held; // C-3: another one is leaving
         }
@@ -122,7 +125,7 @@ impl<D: Driver> Control<D> {
     fn least_used(&self, shards: usize) -> usize {
         let up = self.links.values().filter(|known| matches!(known.standing, Standing::Up));
         let mut links = vec![0_usize; shards];
-        up.for_each(|known| links[known.shared.place.owner()] += 1);
+        up.for_each(|known| links[known.shared.shard()] += 1);
         (0..shards).min_by_key(|&shard| links[shard]).unwrap_or(0)
     }
 
@@ -154,7 +157,7 @@ impl<D: Driver> Control<D> {
         let shared = Arc::clone(&known.shared);
         shared.outbound.close();
         shared.socket().shutdown();
-        let owner = shared.place.owner();
+        let owner = shared.shard();
         self.tell(owner, Message::Close(shared));
         self.over(link, turn);
     }
@@ -167,7 +170,7 @@ impl<D: Driver> Control<D> {
         };
         let shared = Arc::clone(&known.shared);
         known.retire(&self.shared);
-        let owner = shared.place.owner();
+        let owner = shared.shard();
         let pending = PendingLink::of(&collector, &shared);
         self.tell(owner, Message::Export { link: shared, pending });
         self.over(link, turn);
@@ -187,7 +190,7 @@ impl<D: Driver> Control<D> {
                 self.tell_of_rest(&shared, turn);
             }
         }
-        let heard = shared.place.heard(self.shared.nanos(now));
+        let heard = shared.activity.last_heard(self.shared.nanos(now));
         self.shared.counters.down(shared.peer(), end, heard);
         let peer = shared.peer().replica;
         let (replica, lane, address) = (self.shared.replica, shared.peer().lane, shared.address);
@@ -231,7 +234,7 @@ impl<D: Driver> Control<D> {
             (Ending::Renewed(_), Some(next)) => Ending::Renewed(next),
             (end, _) => end,
         };
-        let owner = shared.place.owner();
+        let owner = shared.shard();
         self.tell(owner, Message::Down { link: shared, end });
         if self.shared.mailboxes.is_gone(owner) {
             self.quiet(link); // nobody else says it
@@ -244,14 +247,14 @@ impl<D: Driver> Control<D> {
         if let Some((shared, end)) = self.held_ends.remove(&next) {
             self.tell_end(shared, next, end);
         } else if let Some(known) = self.links.get(&next) {
-            self.tell(known.shared.place.owner(), Message::Deliver(Arc::clone(&known.shared)));
+            self.tell(known.shared.shard(), Message::Deliver(Arc::clone(&known.shared)));
         }
     }
 
     /// There will be no more turns.
     pub(in crate::node) fn tell_held_ends(&mut self) {
         for (shared, end) in mem::take(&mut self.held_ends).into_values() {
-            self.tell(shared.place.owner(), Message::Down { link: shared, end });
+            self.tell(shared.shard(), Message::Down { link: shared, end });
         }
     }
 

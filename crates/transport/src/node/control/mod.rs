@@ -17,10 +17,10 @@ mod telling;
 mod turns;
 mod unauthenticated;
 mod unreachable;
-mod vanishing;
 mod visiting;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,6 +34,7 @@ use super::addresses::Addresses;
 use super::collector::Collector;
 use super::event::{Event, RejectedBy, Reloaded, Warning};
 use super::link::{OpenLink, SharedLink};
+use super::liveness::AckMonitor;
 use super::mailbox::{Ending, LinkReport, Message};
 use super::settings::Settings;
 use super::shared::Shared;
@@ -41,7 +42,7 @@ use super::stats::Tally;
 use crate::driver::{Driver, Registration, Socket, Token};
 use crate::exchange::VersionOneKeys;
 use crate::gate::{Gate, Terms};
-use crate::mesh::{DownReason, LinkId, Mesh, Warned};
+use crate::mesh::{DownReason, LinkId, Loss, Mesh, Warned};
 use crate::unanswered::Unanswered;
 use accept_errors::AcceptErrors;
 use handshakes::{Handshakes, Stage};
@@ -89,8 +90,7 @@ pub(in crate::node) struct Control<D: Driver> {
     refusals: Refusals,
     troubles: Troubles,
     names: Names,
-    /// When it is looked next whether a peer has vanished.
-    look_at: Option<Instant>,
+    acks: AckMonitor,
     /// When it was said last that this node migrates.
     migration: Migration,
     next_token: u64,
@@ -193,7 +193,7 @@ impl<D: Driver> Control<D> {
             refusals: Refusals::default(),
             troubles: Troubles::default(),
             names: Names::default(),
-            look_at: None,
+            acks: AckMonitor::default(),
             migration: Migration::default(),
             next_token: LISTENER.0 + 1,
             stopping: false,
@@ -214,7 +214,7 @@ impl<D: Driver> Control<D> {
             LinkReport::Pong => {
                 let Some(known) = self.links.get(&link) else { return };
                 // In this order: a ping is known before its answer can be there.
-                let echo = known.shared.place.take_echo();
+                let echo = known.shared.activity.take_pong();
                 for (counter, sent) in known.shared.take_pings() {
                     self.mesh.pinged(link, counter, sent);
                 }
@@ -287,8 +287,14 @@ impl<D: Driver> Control<D> {
         let accept = self.accept_pause;
         let handshakes = self.handshakes.next_due();
         let visitors = self.next_visitor_timeout();
-        let due =
-            [accept, handshakes, visitors, self.look_at, self.migration.due(), self.mesh.next_timeout()];
+        let due = [
+            accept,
+            handshakes,
+            visitors,
+            self.acks.next_timeout(),
+            self.migration.due(),
+            self.mesh.next_timeout(),
+        ];
         let yielding = self.yielding.as_ref().map(|(_, until)| *until);
         // Nothing is accepted before the first turn, so nothing would bring it about.
         let first = self.taken.is_some().then_some(now);
@@ -305,13 +311,13 @@ impl<D: Driver> Control<D> {
     /// What the owner of a link has seen.
     fn hear(&mut self, link: LinkId, now: Instant) {
         let Some(known) = self.links.get(&link) else { return };
-        let place = &known.shared.place;
-        self.mesh.heard(link, self.shared.instant(place.heard(self.shared.nanos(now))));
+        let activity = &known.shared.activity;
+        self.mesh.heard(link, self.shared.instant(activity.last_heard(self.shared.nanos(now))));
         if self.mesh.is_leaving(link) && known.still_sends(self.mesh.settings().leave_max()) {
             self.mesh.sending(link, now);
         }
         if self.mesh.settings().heartbeat_interval.is_zero() {
-            self.mesh.arriving(link, place.is_arriving(), now);
+            self.mesh.arriving(link, activity.poll_partial_frame(), now);
         }
     }
 
@@ -319,22 +325,33 @@ impl<D: Driver> Control<D> {
     /// nothing to do, and whose embedder waits elsewhere, looks then, and has no excuse any more after the time that this
     /// puts it off. The same goes for a link that a shard has only just got from another one.
     fn excuse_busy_shards(&mut self, now: Instant) {
-        let (timeout, window) = (self.mesh.settings().heartbeat_timeout, self.mesh.settings().alive_window());
         let nanos = self.shared.nanos(now);
-        // Where this shard was away, the process may have been stopped, and all the others with it. Links are silent for
-        // that only if it was for so long.
-        let away_since = self.shared.clocks[0].away_since.load(Ordering::Relaxed);
-        let was_away = Duration::from_nanos(nanos.saturating_sub(away_since)) + window >= timeout;
         for (&id, known) in &self.links {
-            let (place, owner) = (&known.shared.place, known.shared.place.owner());
-            let may_have_life = place.may_have_life(&self.shared.clocks[owner], timeout, nanos)
-                || owner != 0 && was_away && place.has_been_silent_since(away_since, timeout, nanos);
-            if may_have_life {
+            let owner = known.shared.shard();
+            let silence =
+                known.shared.activity.assess_silence(&self.shared.clocks, owner, self.mesh.settings(), nanos);
+            if silence.wake_owner {
                 self.shared.mailboxes.wake(owner);
             }
-            let excused = place.excused(may_have_life, timeout.saturating_sub(window), nanos);
-            let seen = place.seen_silent(&self.shared.clocks[owner], timeout, nanos);
-            self.mesh.heard(id, self.shared.instant(excused.max(seen.unwrap_or(0))));
+            self.mesh.heard(id, self.shared.instant(silence.since));
+        }
+    }
+
+    fn end_vanished(&mut self, turn: &mut Turn<'_, D>) {
+        let (now, settings) = (turn.driver.now(), self.mesh.settings());
+        let watched = self
+            .links
+            .iter_mut()
+            .filter(|(_, known)| known.standing == Standing::Up && !settings.pings(known.shared.peer()));
+        let watched = watched.map(|(&id, known)| (id, known.shared.socket(), &mut known.unanswered));
+        for link in self.acks.poll_vanished(watched, now) {
+            self.close(link, turn);
+            self.mesh.closed(
+                link,
+                DownReason::Lost(Loss::of(io::ErrorKind::TimedOut)),
+                now,
+                turn.driver.random(),
+            );
         }
     }
 
@@ -407,7 +424,11 @@ impl<D: Driver> Control<D> {
         self.mesh.reconfigure(settings.mesh.clone(), turn.driver.now(), turn.driver.random());
         self.renew_links_elsewhere(turn);
         self.hear_all(turn.driver.now()); // what is arriving may matter now (C-2)
-        self.watch_all(turn.driver.now());
+        for known in self.links.values().filter(|known| known.standing == Standing::Up) {
+            if !settings.mesh.pings(known.shared.peer()) {
+                self.acks.watch(known.shared.socket(), turn.driver.now());
+            }
+        }
         self.drop_dials(|mesh, peer, lane| mesh.settings().has_place(peer, lane));
         self.troubles.retain(|peer, lane| settings.mesh.has_place(peer, lane));
         self.shared.counters.retain_last_heard(|peer, lane| settings.mesh.has_place(peer, lane));

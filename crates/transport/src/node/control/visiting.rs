@@ -11,9 +11,9 @@ use super::{Control, Turn};
 use crate::driver::{Driver, Socket, Token};
 use crate::mesh::LinkId;
 use crate::node::event::RejectedBy;
-use crate::node::link::{OpenLink, OwnedLink, Phase, SharedLink};
+use crate::node::link::{LinkOwner, OpenLink, OwnedLink, Phase, SharedLink};
+use crate::node::liveness::Activity;
 use crate::node::mailbox::Message;
-use crate::node::place::Place;
 
 /// Probes that are served at once, and those in the name of one replica: it is not to keep out the others'.
 const VISITORS_MAX: usize = 16;
@@ -46,11 +46,12 @@ impl<D: Driver> Control<D> {
             "probed"
         );
         let (id, now) = (LinkId(token.0), turn.driver.now());
-        let place = Place::new(id, 0, self.shared.nanos(now));
+        let (place, activity) = (LinkOwner::new(id, 0), Activity::new(self.shared.nanos(now)));
         let limits = self.settings.endpoint.outbound_limits();
         let mailboxes = Arc::clone(&self.shared.mailboxes);
         let open = OpenLink::new(authenticated, limits);
-        let mut link = OwnedLink::new(open, address, place, mailboxes, self.shared.memory.as_ref(), now);
+        let mut link =
+            OwnedLink::new(open, address, place, activity, mailboxes, self.shared.memory.as_ref(), now);
         link.phase = Phase::Draining;
         let until = now + self.handshake_timeout();
         self.visitors.insert(id, Visitor { until, shared: Arc::clone(&link.shared) });

@@ -20,9 +20,9 @@ use crate::mesh::{DownReason, LinkId, Loss};
 use crate::node::NodeOptions;
 use crate::node::collector::{Collector, PendingLink};
 use crate::node::event::Event;
-use crate::node::link::{OpenLink, OwnedLink, Phase, SharedLink};
+use crate::node::link::{LinkOwner, OpenLink, OwnedLink, Phase, SharedLink};
+use crate::node::liveness::Activity;
 use crate::node::mailbox::{Ending, LinkReport, Mailboxes, Message};
-use crate::node::place::Place;
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::stats::Tally;
@@ -140,8 +140,8 @@ fn shard() -> (Shard<AtOnce>, Arc<SharedLink<Full>>, Arc<[Barrier; 2]>) {
         inbound: Inbound::new(receiving, LIMITS.frame_size),
         outbound: Outbound::new(sending, LIMITS),
     };
-    let (address, place) = (open.socket.peer_address(), Place::new(LinkId(1), 0, 0));
-    let link = OwnedLink::new(open, address, place, mailboxes, None, now);
+    let (address, place) = (open.socket.peer_address(), LinkOwner::new(LinkId(1), 0));
+    let link = OwnedLink::new(open, address, place, Activity::new(0), mailboxes, None, now);
     let of_link = Arc::clone(&link.shared);
     shard.take_in(link);
     (shard, of_link, barriers)
@@ -272,7 +272,7 @@ fn a_link_that_is_held_moves_when_its_turn_has_come() {
     let (mut shard, link, _) = shard();
     let moved = |shard: &mut Shard<AtOnce>| {
         while (Events { shard: &mut *shard }).next().is_some() {}
-        link.place.owner() == 1
+        link.shard() == 1
     };
     shard.links.get_mut(link.id()).unwrap().phase = Phase::Held;
     shard.obey(Message::Move { link: Arc::clone(&link), to: 1 });

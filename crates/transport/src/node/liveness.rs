@@ -1,0 +1,442 @@
+//! Liveness: when a peer was last heard from, and whether its silence should count against it (C-1, C-2).
+//!
+//! The mesh ends a link whose peer has been silent for `heartbeat_timeout`. But a shard only reads while it
+//! is polled, so a busy embedder must not make a live peer look silent, and must not make this node look
+//! silent to its peers. The types here supply the facts for those decisions:
+//!
+//! - [`ShardClock`] records when each shard last polled its driver.
+//! - [`Activity`] records what the owning shard has seen on one link.
+//! - [`AckMonitor`] detects vanished hosts on links that have no heartbeats.
+//! - [`spawn_keepalive`] starts the thread that pings while shard 0 is busy.
+//!
+//! Times of type `u64` are nanoseconds since the node's epoch, so that they fit in atomics.
+
+use std::io;
+use std::sync::Weak;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::driver::Socket;
+use crate::mesh::{LinkId, MeshSettings};
+use crate::sys::start_thread;
+use crate::unanswered::{LOOK_EVERY, Unanswered};
+
+/// An embedder that runs this long between two polls may have made its shard miss signs of life.
+const BUSY_NANOS_MIN: u64 = 10_000_000;
+
+/// A wait that overruns its timeout by this much means that the process was suspended or starved of CPU.
+const OVERRUN_NANOS_MIN: u64 = 50_000_000;
+
+/// Extra driver polls after the embedder was busy. Older kernels report readiness first and data later.
+const CATCH_UP_POLLS: u32 = 4;
+
+/// The keepalive thread's longest sleep. A reload may enable heartbeats or shorten their interval.
+const KEEPALIVE_SLEEP_MAX: Duration = Duration::from_secs(1);
+
+/// Converts a duration to nanoseconds, saturating.
+pub(super) fn as_nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// When a shard last polled its driver. The shard writes it and any thread reads it.
+#[derive(Default)]
+pub(super) struct ShardClock {
+    /// Whether the shard is blocked in its driver, where it notices input immediately.
+    waiting: AtomicBool,
+    /// When the shard last checked for input.
+    polled_at: AtomicU64,
+    /// The start of the long gap before the last poll, or `polled_at` if there was no such gap.
+    away_since: AtomicU64,
+}
+
+/// A shard's wait in its driver, from [`ShardClock::begin_wait`] to [`ShardClock::end_wait`].
+#[derive(Clone, Copy)]
+pub(super) struct DriverWait {
+    began: u64,
+    /// How long the embedder ran between the previous wait and this one.
+    busy_for: u64,
+}
+
+impl DriverWait {
+    /// Returns how many more times to poll the driver, without blocking, after the wait.
+    ///
+    /// The first poll only submits the receives that were started earlier. They must also complete, because
+    /// a peer that has not been heard from by the end of the wait counts as silent.
+    #[inline]
+    pub(super) fn catch_up_polls(self) -> u32 {
+        if self.busy_for >= BUSY_NANOS_MIN { CATCH_UP_POLLS } else { 0 }
+    }
+
+    /// Returns the earliest time at which input found at `now` may have arrived unnoticed.
+    #[inline]
+    pub(super) fn earliest_arrival(self, now: u64) -> u64 {
+        now.saturating_sub(self.busy_for)
+    }
+}
+
+impl ShardClock {
+    /// Records that the shard starts to wait. Its previous wait ended at `previous`.
+    #[inline]
+    pub(super) fn begin_wait(&self, previous: u64, now: u64) -> DriverWait {
+        self.polled_at.store(now, Ordering::Relaxed);
+        self.waiting.store(true, Ordering::Relaxed);
+        DriverWait { began: now, busy_for: now.saturating_sub(previous) }
+    }
+
+    /// Records the end of a wait that was limited to `timeout`.
+    #[inline]
+    pub(super) fn end_wait(&self, wait: DriverWait, timeout: Option<Duration>, now: u64) {
+        let DriverWait { began, busy_for } = wait;
+        // A suspended process was not watching its sockets, so its wait does not count as polling.
+        let limit = timeout.map_or(u64::MAX, as_nanos).saturating_add(OVERRUN_NANOS_MIN);
+        let polled_at = if now.saturating_sub(began) > limit { began } else { now };
+        let away_since = if busy_for >= BUSY_NANOS_MIN { began - busy_for } else { polled_at };
+        self.polled_at.store(polled_at, Ordering::Relaxed);
+        self.away_since.store(away_since, Ordering::Relaxed);
+        self.waiting.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns when the shard last checked for input, or `None` while it waits in its driver.
+    pub(super) fn busy_since(&self) -> Option<u64> {
+        (!self.waiting.load(Ordering::Relaxed)).then(|| self.polled_at.load(Ordering::Relaxed))
+    }
+}
+
+/// What the owning shard has seen on a link. That shard writes it and control reads it, without a lock.
+pub(super) struct Activity {
+    /// When the peer last showed a sign of life (C-1).
+    heard_at: AtomicU64,
+    /// Since when input has been waiting to be decoded, or 0 if there is none.
+    pending_since: AtomicU64,
+    /// When the current owner adopted the link. No shard watches a link while it moves.
+    adopted_at: AtomicU64,
+    /// Whether a frame has arrived in part, or is whole but held back (C-2).
+    partial_frame: AtomicBool,
+    /// Whether a partial frame was reported since control last saw that there was none.
+    partial_frame_reported: AtomicBool,
+    /// The counter echoed by the latest pong, or 0 once control has taken it.
+    pong: AtomicU64,
+}
+
+/// How much of a peer's silence to hold against it. Returned by [`Activity::assess_silence`].
+pub(super) struct Silence {
+    /// The time at which the peer should be treated as last heard.
+    pub(super) since: u64,
+    /// Whether to wake the owning shard so that it checks for input. After that it has no more grace.
+    pub(super) wake_owner: bool,
+}
+
+impl Activity {
+    /// Creates the record for a link that came up at `now`.
+    pub(super) fn new(now: u64) -> Self {
+        Self {
+            heard_at: AtomicU64::new(now),
+            pending_since: AtomicU64::new(0),
+            adopted_at: AtomicU64::new(now),
+            partial_frame: AtomicBool::new(false),
+            partial_frame_reported: AtomicBool::new(false),
+            pong: AtomicU64::new(0),
+        }
+    }
+
+    /// Records that a shard has adopted the link.
+    pub(super) fn adopted(&self, now: u64) {
+        self.adopted_at.store(now, Ordering::Release);
+    }
+
+    /// Records input that arrived at `since` or later and has not been decoded yet.
+    pub(super) fn input_pending(&self, since: u64) {
+        if self.pending_since.load(Ordering::Relaxed) == 0 {
+            self.pending_since.store(since.max(1), Ordering::Release);
+        }
+    }
+
+    /// Records that all input has been decoded. Returns whether to report a partial frame to control (C-2).
+    ///
+    /// Only input that was a `sign_of_life` resets the heartbeat timer (C-1).
+    pub(super) fn input_decoded(&self, sign_of_life: bool, partial_frame: bool, now: u64) -> bool {
+        self.record(sign_of_life, partial_frame, now);
+        self.pending_since.store(0, Ordering::Release);
+        partial_frame && self.should_report_partial_frame()
+    }
+
+    /// Records that a whole frame waits for an older link to finish. Returns whether to report it to control.
+    ///
+    /// The peer's pings may be stuck behind that frame, so control treats it as partial and pings (C-2).
+    pub(super) fn frame_held(&self, sign_of_life: bool, now: u64) -> bool {
+        self.record(sign_of_life, true, now);
+        self.should_report_partial_frame()
+    }
+
+    fn record(&self, sign_of_life: bool, partial_frame: bool, now: u64) {
+        self.partial_frame.store(partial_frame, Ordering::Release);
+        if sign_of_life {
+            self.heard_at.store(now, Ordering::Relaxed);
+        }
+    }
+
+    fn should_report_partial_frame(&self) -> bool {
+        !self.partial_frame_reported.load(Ordering::Relaxed)
+            && !self.partial_frame_reported.swap(true, Ordering::AcqRel)
+    }
+
+    /// Returns whether a frame has arrived in part. If not, the next one will be reported.
+    pub(super) fn poll_partial_frame(&self) -> bool {
+        self.partial_frame.load(Ordering::Acquire) || {
+            self.partial_frame_reported.store(false, Ordering::Release);
+            // A frame may have started just before reporting was enabled again.
+            self.partial_frame.load(Ordering::Acquire)
+        }
+    }
+
+    /// Records a pong. Returns whether to report it to control.
+    ///
+    /// At most one report is outstanding, so a flood of pongs cannot fill control's mailbox.
+    pub(super) fn record_pong(&self, echo: u64) -> bool {
+        // No ping has the counter 0, and here it means "no pong".
+        echo != 0 && self.pong.swap(echo, Ordering::AcqRel) == 0
+    }
+
+    /// Takes the counter of the latest pong, which also answers all earlier pings.
+    pub(super) fn take_pong(&self) -> u64 {
+        self.pong.swap(0, Ordering::AcqRel)
+    }
+
+    /// Returns when the peer last showed a sign of life.
+    ///
+    /// The clock stands still while input waits to be decoded, because that delay is the embedder's.
+    pub(super) fn last_heard(&self, now: u64) -> u64 {
+        let pending_since = self.pending_since.load(Ordering::Acquire);
+        let heard_at = self.heard_at.load(Ordering::Relaxed);
+        // `pending_since` is an estimate and may predate the last decode.
+        let paused_at = pending_since.max(heard_at);
+        if pending_since == 0 { heard_at } else { heard_at.saturating_add(now.saturating_sub(paused_at)) }
+    }
+
+    /// Decides how long the peer counts as silent, given that shard `owner` may not have been watching (C-1).
+    pub(super) fn assess_silence(
+        &self,
+        clocks: &[ShardClock],
+        owner: usize,
+        settings: &MeshSettings,
+        now: u64,
+    ) -> Silence {
+        let (timeout, window) = (settings.heartbeat_timeout, settings.alive_window());
+        // If shard 0 was away for long enough to explain the silence, the whole process may have been
+        // suspended, including shards that appear to be waiting.
+        let away_since = clocks[0].away_since.load(Ordering::Relaxed);
+        let maybe_suspended = Duration::from_nanos(now.saturating_sub(away_since)) + window >= timeout;
+        let unobserved = self.timed_out_unobserved(&clocks[owner], timeout, now)
+            || owner != 0 && maybe_suspended && self.timed_out_after(away_since, timeout, now);
+        let grace = self.grace(unobserved, timeout.saturating_sub(window), now);
+        let observed = self.observed_silence(&clocks[owner], timeout, now);
+        Silence { since: grace.max(observed.unwrap_or(0)), wake_owner: unobserved }
+    }
+
+    /// Returns whether the peer timed out after its owner last checked for input.
+    fn timed_out_unobserved(&self, owner: &ShardClock, timeout: Duration, now: u64) -> bool {
+        owner.busy_since().is_some_and(|polled_at| self.timed_out_after(polled_at, timeout, now))
+    }
+
+    /// Returns whether the peer has timed out, and did so later than `since`.
+    fn timed_out_after(&self, since: u64, timeout: Duration, now: u64) -> bool {
+        let timed_out_at = self.last_heard(now).saturating_add(as_nanos(timeout));
+        timed_out_at <= now && since < timed_out_at
+    }
+
+    /// Handles an owner that saw the timeout pass and has been busy since.
+    ///
+    /// The peer may have spoken after that poll, so the silence is only as long as the owner observed.
+    /// Returns the start of a silence of that length that ends at `now`.
+    fn observed_silence(&self, owner: &ShardClock, timeout: Duration, now: u64) -> Option<u64> {
+        let observed = owner.busy_since()?.saturating_sub(self.heard_at.load(Ordering::Relaxed));
+        (Duration::from_nanos(observed) >= timeout).then(|| now.saturating_sub(observed))
+    }
+
+    /// Returns the time `lead` before the last moment at which the peer could have spoken unnoticed.
+    ///
+    /// That moment is `now` if the timeout passed `unobserved`, and otherwise the link's adoption. The latter
+    /// is fixed, so a peer that dies while its link moves is still detected.
+    fn grace(&self, unobserved: bool, lead: Duration, now: u64) -> u64 {
+        let unwatched_at = if unobserved { now } else { self.adopted_at.load(Ordering::Acquire) };
+        unwatched_at.saturating_sub(as_nanos(lead))
+    }
+}
+
+/// Detects vanished hosts on links without heartbeats: version 1 links, or all links if heartbeats are off.
+///
+/// TCP keepalive covers such a link while it is idle. It stops once data is in flight, so this type
+/// periodically checks how long that data has gone unacknowledged.
+#[derive(Default)]
+pub(super) struct AckMonitor {
+    next_check: Option<Instant>,
+}
+
+impl AckMonitor {
+    /// Enables TCP keepalive on `socket` and makes sure that a check is scheduled.
+    pub(super) fn watch(&mut self, socket: &impl Socket, now: Instant) {
+        socket.keep_alive();
+        self.next_check.get_or_insert(now + LOOK_EVERY);
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.next_check
+    }
+
+    /// Checks the `watched` links if a check is due, and returns those whose host has vanished.
+    pub(super) fn poll_vanished<'a, S: Socket>(
+        &mut self,
+        watched: impl Iterator<Item = (LinkId, &'a S, &'a mut Unanswered)>,
+        now: Instant,
+    ) -> Vec<LinkId> {
+        if self.next_check.is_none_or(|due| due > now) {
+            return Vec::new();
+        }
+        let mut watched = watched.peekable();
+        self.next_check = watched.peek().map(|_| now + LOOK_EVERY);
+        watched
+            .filter_map(|(id, socket, acks)| acks.is_over(socket.unacknowledged_for(), now).then_some(id))
+            .collect()
+    }
+}
+
+/// What the keepalive thread needs from a node.
+pub(super) trait Heartbeats: Send + Sync + 'static {
+    /// Returns the heartbeat interval (zero if heartbeats are off), or `None` once the node has stopped.
+    fn interval(&self) -> Option<Duration>;
+    /// Returns how long shard 0 has gone without polling, or `None` while it waits in its driver.
+    fn control_busy_for(&self, now: Instant) -> Option<Duration>;
+    /// Sends a ping on every link that is up.
+    fn ping_all(&self, now: Instant);
+}
+
+/// Starts the thread that pings peers while shard 0 is busy, for up to `busy_max` at a time.
+///
+/// Shard 0 normally pings on every link, whichever shard owns it. It cannot while the embedder handles one
+/// of its events, and peers would then declare this replica dead. The thread ends when the node does.
+pub(super) fn spawn_keepalive(node: Weak<impl Heartbeats>, busy_max: Duration) -> io::Result<()> {
+    start_thread("replink-ping", move || {
+        let mut last_round = Instant::now();
+        while let Some(node) = node.upgrade() {
+            let Some(interval) = node.interval() else { break };
+            let now = Instant::now();
+            if keepalive_sleep(last_round, interval, now).is_zero() {
+                if node.control_busy_for(now).is_some_and(|busy| (interval..=busy_max).contains(&busy)) {
+                    node.ping_all(now);
+                }
+                last_round = now;
+            }
+            drop(node); // Do not keep the node alive while sleeping.
+            thread::sleep(keepalive_sleep(last_round, interval, now));
+        }
+    })
+}
+
+/// Returns how long to sleep until the next round of pings, or until the settings should be read again.
+fn keepalive_sleep(last_round: Instant, interval: Duration, now: Instant) -> Duration {
+    if interval.is_zero() {
+        return KEEPALIVE_SLEEP_MAX;
+    }
+    (last_round + interval).saturating_duration_since(now).min(KEEPALIVE_SLEEP_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_nanos(50);
+
+    /// C-1: unauthenticated bytes never reset the timer, however fast they come. A slow embedder pauses it.
+    #[test]
+    fn only_signs_of_life_reset_the_timer() {
+        let activity = Activity::new(100);
+        for now in 101..200 {
+            activity.input_pending(now - 1);
+            assert_eq!(activity.last_heard(now), 101, "pending input pauses the timer");
+            assert!(!activity.input_decoded(false, false, now));
+            assert_eq!(activity.last_heard(now), 100);
+        }
+        activity.input_pending(200);
+        activity.input_pending(900);
+        assert_eq!(activity.last_heard(1_000), 900, "the timer has been paused since 200");
+        assert!(!activity.input_decoded(true, false, 1_000));
+        assert_eq!(activity.last_heard(5_000), 1_000);
+        // The estimate of 900 predates the decode at 1,000.
+        activity.input_pending(900);
+        assert_eq!(activity.last_heard(5_000), 5_000, "the result is never in the future");
+    }
+
+    /// C-1: an embedder that is busy just as the timeout passes hides input that arrives at that moment.
+    #[test]
+    fn unobserved_time_is_not_silence() {
+        let (activity, clock) = (Activity::new(100), ShardClock::default());
+        let unobserved = |now| activity.timed_out_unobserved(&clock, TIMEOUT, now);
+        clock.polled_at.store(149, Ordering::Relaxed);
+        assert!(!unobserved(149), "the timeout has not passed");
+        assert!(unobserved(150), "input may have arrived since 149");
+        clock.waiting.store(true, Ordering::Relaxed);
+        assert!(!unobserved(151), "a waiting shard would have noticed input");
+        clock.waiting.store(false, Ordering::Relaxed);
+        clock.polled_at.store(152, Ordering::Relaxed);
+        assert!(!unobserved(900), "the shard found no input at 152");
+    }
+
+    /// The owner saw the timeout pass, and control checks much later.
+    #[test]
+    fn silence_is_only_as_long_as_observed() {
+        let (activity, clock) = (Activity::new(100), ShardClock::default());
+        let silence = |now| activity.observed_silence(&clock, TIMEOUT, now).map(|since| now - since);
+        clock.polled_at.store(149, Ordering::Relaxed);
+        assert_eq!(silence(900), None, "the timeout had not passed");
+        clock.polled_at.store(150, Ordering::Relaxed);
+        assert_eq!(silence(900), Some(50));
+        clock.waiting.store(true, Ordering::Relaxed);
+        assert_eq!(silence(900), None, "a waiting shard observes all of the silence");
+    }
+
+    #[test]
+    fn a_held_frame_is_a_sign_of_life() {
+        let activity = Activity::new(100);
+        activity.input_pending(160);
+        assert!(activity.frame_held(true, 161));
+        assert_eq!(activity.last_heard(900), 900);
+    }
+
+    /// C-1: the grace must not renew itself, because the peer may have died during the move.
+    #[test]
+    fn moving_a_link_extends_its_timeout_once() {
+        let (activity, lead) = (Activity::new(100), Duration::from_nanos(30));
+        activity.adopted(200);
+        for now in 200..300 {
+            assert_eq!(activity.grace(false, lead, now), 170);
+        }
+        assert_eq!(activity.grace(true, lead, 300), 270, "the owner has not polled");
+    }
+
+    #[test]
+    fn a_frame_in_many_pieces_is_reported_once() {
+        let activity = Activity::new(0);
+        assert_eq!((0..100_000).filter(|&now| activity.input_decoded(false, true, now)).count(), 1);
+    }
+
+    #[test]
+    fn pongs_do_not_pile_up() {
+        let activity = Activity::new(0);
+        let reports = (1..=100_000).filter(|&echo| activity.record_pong(echo)).count();
+        assert_eq!((reports, activity.take_pong()), (1, 100_000));
+        assert!(activity.record_pong(100_001), "the next pong is reported again");
+        assert_eq!((0..1000).filter(|_| activity.record_pong(0)).count(), 0, "0 answers no ping");
+    }
+
+    #[test]
+    fn the_keepalive_thread_notices_a_reload_within_a_second() {
+        let start = Instant::now();
+        let sleep = |interval, after| {
+            keepalive_sleep(start, Duration::from_millis(interval), start + Duration::from_millis(after))
+                .as_millis()
+        };
+        assert_eq!([sleep(600_000, 0), sleep(0, 5000)], [1000, 1000]);
+        assert_eq!([sleep(500, 0), sleep(500, 499), sleep(500, 500), sleep(500, 9000)], [500, 1, 0, 0]);
+    }
+}

@@ -16,7 +16,7 @@ use super::addresses::Resolver;
 use super::collector::{Collector, ExportedLink, InheritedLinks};
 use super::handle::Handle;
 use super::link::{OpenLink, SharedLink};
-use super::mailbox::Message;
+use super::mailbox::ControlCommand;
 use super::settings::Settings;
 use super::shard::Shard;
 use super::{BindError, Node, NodeOptions, assemble};
@@ -95,7 +95,7 @@ impl<S: Socket> Handle<S> {
         let mailboxes = Arc::clone(&self.shared.mailboxes);
         let stop = Arc::new(move || mailboxes.wake(0)); // it may stop then
         let collector = self.shared.begin_stopping().then(|| Arc::new(Collector::new(stop, until)))?;
-        self.shared.mailboxes.send(0, Message::HandOff(Arc::clone(&collector)));
+        self.shared.mailboxes.send_to_control(ControlCommand::HandOff(Arc::clone(&collector)));
         Some(collector)
     }
 

@@ -15,7 +15,7 @@ use replink_handshake::{Authentication, KeyRing};
 
 use super::link::SharedLink;
 use super::liveness::ShardClock;
-use super::mailbox::Message;
+use super::mailbox::{ControlCommand, ShardCommand};
 use super::settings::ReloadError;
 use super::shared::Shared;
 use super::stats::{LinkStats, NodeStats, PeerStats, ShardStats};
@@ -144,7 +144,7 @@ impl<S: Socket> Handle<S> {
     /// out of order. Nothing happens if there is no such link or no such shard.
     pub fn move_link(&self, link: LinkId, to: usize) {
         if let Some(link) = self.shared.routes.with_id(link) {
-            self.shared.mailboxes.send(link.shard(), Message::Move { link, to });
+            self.shared.mailboxes.send(link.shard(), ShardCommand::Move { link, to });
         }
     }
 
@@ -260,7 +260,7 @@ impl<S: Socket> Handle<S> {
         }
         let settings = Arc::new(self.shared.settings().reloaded(config)?);
         SecurityStatus::of(&settings.config, Some(self.shared.replica)).log(self.shared.replica);
-        self.shared.mailboxes.send(0, Message::Reload(settings));
+        self.shared.mailboxes.send_to_control(ControlCommand::Reload(settings));
         Ok(())
     }
 
@@ -270,7 +270,7 @@ impl<S: Socket> Handle<S> {
     /// [`Handle::leave_max`].
     pub fn shutdown(&self) {
         self.shared.begin_shutdown();
-        self.shared.mailboxes.send(0, Message::Shutdown);
+        self.shared.mailboxes.send_to_control(ControlCommand::Shutdown);
     }
 
     /// How long a link may take to leave: `heartbeat_timeout`, or [`LEAVE_MAX`](crate::mesh::LEAVE_MAX) where there

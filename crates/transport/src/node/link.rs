@@ -10,7 +10,7 @@ use replink_frame::{GoodbyeReason, HEADER_SIZE, Version};
 use replink_handshake::{Authenticated, Authentication, Peer, RECORD_OVERHEAD};
 
 use super::liveness::Activity;
-use super::mailbox::{Mailboxes, Message};
+use super::mailbox::{Mailboxes, ShardCommand};
 use super::stats::InboundStats;
 use super::wait::Waiters;
 use crate::driver::{Registration, Socket};
@@ -232,7 +232,7 @@ impl<S: Socket> OwnedLink<S> {
         // What is wanted shows in the state of the queue: the owner is only told to look.
         let attention = move |_: Attention| {
             if attended.request_flush() {
-                mailboxes.send(attended.shard(), Message::Flush(Arc::clone(&attended)));
+                mailboxes.send(attended.shard(), ShardCommand::Flush(Arc::clone(&attended)));
             }
         };
         let shared = Arc::new(SharedLink {
@@ -328,5 +328,20 @@ impl LinkOwner {
     /// Clears the request. The owner calls this before it flushes.
     pub(super) fn clear_flush_request(&self) {
         self.flush_requested.swap(false, Ordering::AcqRel);
+    }
+}
+
+/// How a link ends for the embedder.
+#[derive(Clone, Copy)]
+pub(super) enum Ending {
+    Down(DownReason),
+    /// Nothing was lost, and this one has its place.
+    Renewed(LinkId),
+}
+
+impl Ending {
+    /// Whether what waits to be sent still goes out. What does not is told of once the connection has ended.
+    pub(super) fn is_graceful(self) -> bool {
+        matches!(self, Self::Renewed(_) | Self::Down(DownReason::Left(_) | DownReason::Ended(_)))
     }
 }

@@ -1,4 +1,7 @@
-//! How shards reach one another.
+//! Mailboxes: how any thread sends a command to a shard, or to control on shard 0.
+//!
+//! Each shard has one FIFO queue. A command about a link goes to the link's owner. If the link has moved in
+//! the meantime, the old owner [forwards](Mailboxes::forward) the command, which then arrives after the link.
 
 use std::io;
 use std::mem;
@@ -10,261 +13,266 @@ use std::task;
 use replink_frame::{GoodbyeReason, ReplicaId};
 
 use super::collector::{Collector, PendingLink};
-use super::link::{LinkOwner, OwnedLink, SharedLink};
+use super::link::{Ending, LinkOwner, OwnedLink, SharedLink};
 use super::settings::Settings;
 use crate::config::Address;
 use crate::driver::Waker;
 use crate::mesh::{DownReason, LinkId};
 use crate::sync::{AtomicUsize, Mutex, MutexGuard, current_thread};
 
-/// What a shard is told. Those that are about a link go to its owner; one that has given it away
-/// sends them on, behind the link itself.
+/// An entry in a shard's mailbox. Both kinds share one queue so that they keep their order.
 pub(super) enum Message<S> {
-    /// Here is a link.
+    Shard(ShardCommand<S>),
+    Control(ControlCommand<S>),
+}
+
+/// A command for a shard.
+pub(super) enum ShardCommand<S> {
+    /// Take ownership of a link, which is new or comes from shard `from`.
     Adopt { link: Box<OwnedLink<S>>, from: Option<usize> },
-    /// A link's queue is to be looked at.
+    /// Write the link's queued frames.
     Flush(Arc<LinkOwner>),
-    /// A link is no longer up.
+    /// Emit the link's final event.
     Down { link: Arc<SharedLink<S>>, end: Ending },
-    /// A link's frames may go to the embedder: those of the links before it have (C-3).
+    /// Start delivering a held link's frames. All older links of its peer and lane have finished (C-3).
     Deliver(Arc<SharedLink<S>>),
-    /// A link is over.
+    /// Drop a link whose connection control has closed.
     Close(Arc<SharedLink<S>>),
-    /// A link is to go to shard `to`.
+    /// Move the link to shard `to`.
     Move { link: Arc<SharedLink<S>>, to: usize },
-    /// A link is to go to another process.
+    /// Give the link up for a hand-off to another process.
     Export { link: Arc<SharedLink<S>>, pending: PendingLink<S> },
-    /// For shard 0: what happened on a link.
-    Report { link: LinkId, report: LinkReport },
-    /// For shard 0: a new configuration.
-    Reload(Arc<Settings>),
-    /// For shard 0: a name was looked up.
-    Resolved(Box<Resolution>),
-    /// For shard 0: the end of the node.
-    Shutdown,
-    /// For shard 0: the end of the node, in favour of another process.
-    HandOff(Arc<Collector<S>>),
-    /// The end of this shard.
+    /// Emit `Event::Stopped`. The node has finished.
     Stop,
-    /// Shard 0 is gone: the end of this one, and of its links.
+    /// End all links and stop, because shard 0 was dropped.
     Abort,
 }
 
-impl<S> Message<S> {
-    /// The link that it is about, where it is for the owner of one.
-    pub(super) fn link(&self) -> Option<&LinkOwner> {
-        match self {
-            Self::Flush(place) => Some(place),
-            Self::Down { link, .. }
-            | Self::Close(link)
-            | Self::Deliver(link)
-            | Self::Move { link, .. }
-            | Self::Export { link, .. } => Some(&link.owner),
-            // A link that is given is its new owner's from then on.
-            Self::Adopt { .. }
-            | Self::Report { .. }
-            | Self::Reload(_)
-            | Self::Resolved(_)
-            | Self::Shutdown
-            | Self::HandOff(_)
-            | Self::Stop
-            | Self::Abort => None,
-        }
-    }
+/// A command for control, which runs on shard 0.
+pub(super) enum ControlCommand<S> {
+    /// Handle something that a link's owner has observed.
+    Report { link: LinkId, report: LinkReport },
+    /// Apply new settings.
+    Reload(Arc<Settings>),
+    /// Handle the result of a DNS lookup.
+    Resolved(Box<Resolution>),
+    /// Close all links gracefully and stop.
+    Shutdown,
+    /// Export all links to the collector and stop.
+    HandOff(Arc<Collector<S>>),
 }
 
-/// How a link ends for the embedder.
+/// What a link's owner reports to control.
 #[derive(Clone, Copy)]
-pub(super) enum Ending {
-    Down(DownReason),
-    /// Nothing was lost, and this one has its place.
-    Renewed(LinkId),
+pub(super) enum LinkReport {
+    /// A pong arrived. The link's `Activity` holds its counter.
+    Pong,
+    /// A frame has arrived in part.
+    PartialFrame,
+    /// The peer sent its goodbye.
+    Goodbye(GoodbyeReason),
+    /// The peer broke the protocol or the command policy. Delivery has stopped.
+    PeerFault(DownReason),
+    /// The connection has ended and the owner has dropped the link.
+    Disconnected(DownReason),
+    /// The embedder has taken the link's final event, so the next link of that peer and lane may deliver.
+    DownSeen,
 }
 
-impl Ending {
-    /// Whether what waits to be sent still goes out. What does not is told of once the connection has ended.
-    pub(super) fn is_graceful(self) -> bool {
-        matches!(self, Self::Renewed(_) | Self::Down(DownReason::Left(_) | DownReason::Ended(_)))
-    }
-}
-
-/// What a name was found to stand for.
+/// The result of looking up a replica's host name.
 pub(super) struct Resolution {
     pub(super) peer: ReplicaId,
     pub(super) name: Address,
     pub(super) result: io::Result<Vec<SocketAddr>>,
 }
 
-/// What a link's owner tells shard 0.
-#[derive(Clone, Copy)]
-pub(super) enum LinkReport {
-    /// A pong has come; [`LinkOwner`] has what it echoes.
-    Pong,
-    /// A frame has come in part.
-    PartialFrame,
-    Goodbye(GoodbyeReason),
-    /// The peer is at fault, and is to be told; nothing more is delivered.
-    PeerFault(DownReason),
-    Disconnected(DownReason),
-    /// The embedder was told that the link is down: nothing of it is delivered any more.
-    DownSeen,
+impl<S> Message<S> {
+    /// Returns whether this only asks for a write, which the driver can combine with its next wait.
+    pub(super) fn is_flush(&self) -> bool {
+        matches!(self, Self::Shard(ShardCommand::Flush(_)))
+    }
 }
 
-/// The inboxes of all shards.
-pub(super) struct Mailboxes<S> {
-    inboxes: Vec<Inbox<S>>,
+impl<S> ShardCommand<S> {
+    /// Returns the current owner of the link that this command is about, if it must go to that owner.
+    pub(super) fn owner(&self) -> Option<usize> {
+        match self {
+            Self::Flush(owner) => Some(owner.shard()),
+            Self::Down { link, .. }
+            | Self::Close(link)
+            | Self::Deliver(link)
+            | Self::Move { link, .. }
+            | Self::Export { link, .. } => Some(link.owner.shard()),
+            // Sending `Adopt` is what makes the recipient the owner.
+            Self::Adopt { .. } | Self::Stop | Self::Abort => None,
+        }
+    }
 }
 
-/// What a shard was told and has not taken.
-struct Told<S> {
-    /// `None` once the shard is gone.
-    messages: Option<Vec<Message<S>>>,
-    /// Whether it was woken for them: it takes all there is.
-    woken: bool,
-    /// Whether its thread has asked since how long it may wait: it may do anything until then, and look no more.
-    waits: bool,
-    /// The task that waits for the shard, in the place of a thread that sleeps in its driver.
-    task: Option<task::Waker>,
-}
+/// The mailboxes of all shards, by shard index.
+pub(super) struct Mailboxes<S>(Vec<Mailbox<S>>);
 
-struct Inbox<S> {
-    told: Mutex<Told<S>>,
-    /// The thread that polled it last.
-    thread: AtomicUsize,
+struct Mailbox<S> {
+    queue: Mutex<Queue<S>>,
+    /// The thread that last polled the shard.
+    polling_thread: AtomicUsize,
+    /// Interrupts the shard's wait in its driver.
     waker: Waker,
 }
 
+struct Queue<S> {
+    /// `None` once the shard has been dropped.
+    messages: Option<Vec<Message<S>>>,
+    /// Whether the shard was already woken for these messages. It takes them all at once.
+    woken: bool,
+    /// Whether the shard's thread has called `Shard::timeout`, and so may block without checking again.
+    may_block: bool,
+    /// An async task to wake instead of the driver.
+    task: Option<task::Waker>,
+}
+
 impl<S> Mailboxes<S> {
+    /// Creates one mailbox for each shard's waker.
     pub(super) fn new(wakers: impl IntoIterator<Item = Waker>) -> Self {
-        let inbox = |waker| Inbox {
-            told: Mutex::new(Told { messages: Some(Vec::new()), woken: false, waits: false, task: None }),
-            thread: AtomicUsize::new(0),
+        let mailbox = |waker| Mailbox {
+            queue: Mutex::new(Queue {
+                messages: Some(Vec::new()),
+                woken: false,
+                may_block: false,
+                task: None,
+            }),
+            polling_thread: AtomicUsize::new(0),
             waker,
         };
-        Self { inboxes: wakers.into_iter().map(inbox).collect() }
+        Self(wakers.into_iter().map(mailbox).collect())
     }
 
     pub(super) fn shard_count(&self) -> usize {
-        self.inboxes.len()
+        self.0.len()
     }
 
-    /// Tells `shard` something. One that is gone is told nothing.
-    pub(super) fn send(&self, shard: usize, message: Message<S>) {
-        let _told = self.send_and(shard, message, || {});
+    /// Sends a command to `shard`. The command is dropped if that shard has been dropped.
+    pub(super) fn send(&self, shard: usize, command: ShardCommand<S>) {
+        let _unsent = self.0[shard].push(Message::Shard(command), || {});
     }
 
-    /// Gives a link to `shard`. Whoever learns from `place` that it is there, and tells that shard
-    /// something about it, comes behind the link itself.
+    /// Sends a command to control. The command is dropped if shard 0 has been dropped.
+    pub(super) fn send_to_control(&self, command: ControlCommand<S>) {
+        let _unsent = self.0[0].push(Message::Control(command), || {});
+    }
+
+    /// Makes `shard` the owner of `link`, or returns the link if that shard has been dropped.
     ///
-    /// # Errors
-    ///
-    /// The shard is gone: here is the link again.
-    pub(super) fn give(
+    /// The owner changes under the mailbox's lock. A thread that sees the new owner and sends it a command
+    /// therefore queues that command after the link.
+    pub(super) fn transfer(
         &self,
         shard: usize,
         link: Box<OwnedLink<S>>,
         from: Option<usize>,
     ) -> Result<(), Box<OwnedLink<S>>> {
-        let place = Arc::clone(&link.shared.owner);
-        let message = Message::Adopt { link, from };
-        match self.send_and(shard, message, || place.set_shard(shard)) {
-            Err(Message::Adopt { link, .. }) => Err(link),
+        let owner = Arc::clone(&link.shared.owner);
+        let message = Message::Shard(ShardCommand::Adopt { link, from });
+        match self.0[shard].push(message, || owner.set_shard(shard)) {
+            Err(Message::Shard(ShardCommand::Adopt { link, .. })) => Err(link),
             _ => Ok(()),
         }
     }
 
-    /// Does `then` before anyone else can tell `shard` anything, or it can be heard.
-    fn send_and(&self, shard: usize, message: Message<S>, then: impl FnOnce()) -> Result<(), Message<S>> {
-        let inbox = &self.inboxes[shard];
-        let mut guard = inbox.lock();
-        // What it has queued itself, a shard finds before it waits.
-        let mine = matches!(message, Message::Flush(_)) && !guard.waits && inbox.is_polled_here();
-        let Some(messages) = guard.messages.as_mut() else { return Err(message) };
+    /// Forwards `command` if its link no longer belongs to `shard`. Otherwise returns it to be handled.
+    pub(super) fn forward(&self, shard: usize, command: ShardCommand<S>) -> Option<ShardCommand<S>> {
+        match command.owner().filter(|&owner| owner != shard) {
+            Some(owner) => {
+                self.send(owner, command);
+                None
+            }
+            None => Some(command),
+        }
+    }
+
+    /// Moves all messages for `shard` into `messages`, which must be empty.
+    pub(super) fn take(&self, shard: usize, messages: &mut Vec<Message<S>>) {
+        debug_assert!(messages.is_empty());
+        let mut queue = self.0[shard].lock();
+        (queue.woken, queue.may_block, queue.task) = (false, false, None);
+        if let Some(queued) = &mut queue.messages {
+            mem::swap(queued, messages);
+        }
+    }
+
+    pub(super) fn has_messages(&self, shard: usize) -> bool {
+        self.0[shard].lock().has_messages()
+    }
+
+    /// Wakes `task` when `shard` next receives a message, or now if it has one.
+    pub(super) fn wake_on_message(&self, shard: usize, task: &task::Waker) {
+        let mut queue = self.0[shard].lock();
+        if queue.has_messages() {
+            drop(queue);
+            task.wake_by_ref();
+        } else {
+            queue.task = Some(task.clone());
+        }
+    }
+
+    /// Records that the calling thread polls `shard`.
+    pub(super) fn set_polling_thread(&self, shard: usize) {
+        self.0[shard].polling_thread.store(current_thread(), Ordering::Relaxed);
+    }
+
+    /// Records that the thread of `shard` is about to block outside the shard.
+    ///
+    /// From now on every message wakes the shard, even one from another task or shard on the same thread.
+    pub(super) fn will_wait(&self, shard: usize) {
+        self.0[shard].lock().may_block = true;
+    }
+
+    /// Interrupts the wait of `shard` without sending a message.
+    pub(super) fn wake(&self, shard: usize) {
+        (self.0[shard].waker)();
+    }
+
+    /// Closes the mailbox of a shard that is being dropped, and returns its unhandled messages.
+    pub(super) fn close(&self, shard: usize) -> Vec<Message<S>> {
+        self.0[shard].lock().messages.take().unwrap_or_default()
+    }
+
+    pub(super) fn is_closed(&self, shard: usize) -> bool {
+        self.0[shard].lock().messages.is_none()
+    }
+}
+
+impl<S> Mailbox<S> {
+    /// Queues `message`, runs `while_locked` and wakes the shard. Returns the message if the mailbox is closed.
+    fn push(&self, message: Message<S>, while_locked: impl FnOnce()) -> Result<(), Message<S>> {
+        let mut queue = self.lock();
+        // A shard checks its mailbox before it waits, so a flush from its own thread needs no system call.
+        let is_own_flush = message.is_flush()
+            && !queue.may_block
+            && self.polling_thread.load(Ordering::Relaxed) == current_thread();
+        let Some(messages) = queue.messages.as_mut() else { return Err(message) };
         messages.push(message);
-        then();
-        // Other tasks of its own thread run while a task waits.
-        let task = guard.task.take();
-        let wakes = (task.is_some() || !mine) && !mem::replace(&mut guard.woken, true);
-        drop(guard);
+        while_locked();
+        // A suspended task is always woken, because other tasks of its thread run in the meantime.
+        let task = queue.task.take();
+        let wake = (task.is_some() || !is_own_flush) && !mem::replace(&mut queue.woken, true);
+        drop(queue);
         match task {
             Some(task) => task.wake(),
-            None if wakes => (inbox.waker)(),
+            None if wake => (self.waker)(),
             None => {}
         }
         Ok(())
     }
 
-    /// Wakes `task` once `shard` is told something, at once if it was.
-    pub(super) fn wake_on_message(&self, shard: usize, task: &task::Waker) {
-        let mut told = self.inboxes[shard].lock();
-        if told.messages.as_ref().is_some_and(|messages| !messages.is_empty()) {
-            drop(told);
-            task.wake_by_ref();
-        } else {
-            told.task = Some(task.clone());
-        }
-    }
-
-    /// This thread polls `shard`.
-    pub(super) fn set_polling_thread(&self, shard: usize) {
-        self.inboxes[shard].thread.store(current_thread(), Ordering::Relaxed);
-    }
-
-    /// The thread that polls `shard` is about to wait for it: whatever it is told from here on wakes it, also by that thread
-    /// itself, which may have other tasks or shards.
-    pub(super) fn will_wait(&self, shard: usize) {
-        self.inboxes[shard].lock().waits = true;
-    }
-
-    /// Whether `shard` was told something that it has not taken.
-    pub(super) fn has_messages(&self, shard: usize) -> bool {
-        self.inboxes[shard].lock().messages.as_ref().is_some_and(|messages| !messages.is_empty())
-    }
-
-    /// Sends what is about the link of another shard there, behind the link itself. What is for `shard` comes back.
-    pub(super) fn forward(&self, shard: usize, message: Message<S>) -> Option<Message<S>> {
-        match message.link().map(LinkOwner::shard).filter(|&owner| owner != shard) {
-            Some(owner) => {
-                self.send(owner, message);
-                None
-            }
-            None => Some(message),
-        }
-    }
-
-    /// Takes all that `shard` was told, into the empty `taken`.
-    pub(super) fn take(&self, shard: usize, taken: &mut Vec<Message<S>>) {
-        debug_assert!(taken.is_empty());
-        let mut told = self.inboxes[shard].lock();
-        (told.woken, told.waits, told.task) = (false, false, None);
-        if let Some(messages) = &mut told.messages {
-            mem::swap(messages, taken);
-        }
-    }
-
-    /// Whether `shard` takes nothing any more.
-    pub(super) fn is_gone(&self, shard: usize) -> bool {
-        self.inboxes[shard].lock().messages.is_none()
-    }
-
-    pub(super) fn wake(&self, shard: usize) {
-        (self.inboxes[shard].waker)();
-    }
-
-    /// Takes nothing more for `shard`, which is going. What it was told last.
-    pub(super) fn close(&self, shard: usize) -> Vec<Message<S>> {
-        self.inboxes[shard].lock().messages.take().unwrap_or_default()
+    fn lock(&self) -> MutexGuard<'_, Queue<S>> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<S> Inbox<S> {
-    /// Whether this thread polls the shard.
-    fn is_polled_here(&self) -> bool {
-        self.thread.load(Ordering::Relaxed) == current_thread()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Told<S>> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+impl<S> Queue<S> {
+    fn has_messages(&self) -> bool {
+        self.messages.as_ref().is_some_and(|messages| !messages.is_empty())
     }
 }
 
@@ -274,30 +282,29 @@ mod tests {
 
     use super::*;
 
-    /// A thread asks how long it may wait when it has polled its shard. What another shard or task of the same thread then
-    /// wants of that one would lie there until something else happens.
+    /// Otherwise a frame queued by another task or shard of that thread would wait for an unrelated event.
     #[test]
-    fn a_shard_is_woken_by_its_own_thread_once_that_may_wait() {
-        let woken = [0, 1].map(|_| Arc::new(AtomicU32::new(0)));
-        let mailboxes = Mailboxes::<()>::new(woken.iter().map(|woken| {
-            let woken = Arc::clone(woken);
+    fn a_flush_from_the_polling_thread_wakes_the_shard_only_once_it_may_block() {
+        let wakes = [0, 1].map(|_| Arc::new(AtomicU32::new(0)));
+        let mailboxes = Mailboxes::<()>::new(wakes.iter().map(|wakes| {
+            let wakes = Arc::clone(wakes);
             Arc::new(move || {
-                woken.fetch_add(1, Ordering::Relaxed);
+                wakes.fetch_add(1, Ordering::Relaxed);
             }) as Waker
         }));
-        let attend = |shard| Message::Flush(Arc::new(LinkOwner::new(LinkId(1), shard)));
-        let times = || woken.each_ref().map(|woken| woken.load(Ordering::Relaxed));
+        let flush = |shard| ShardCommand::Flush(Arc::new(LinkOwner::new(LinkId(1), shard)));
+        let counts = || wakes.each_ref().map(|wakes| wakes.load(Ordering::Relaxed));
         mailboxes.set_polling_thread(0);
         mailboxes.set_polling_thread(1);
         mailboxes.will_wait(0);
-        mailboxes.send(1, attend(1));
-        assert_eq!(times(), [0, 0], "it finds that before it waits");
-        mailboxes.send(0, attend(0));
-        mailboxes.send(0, attend(0));
-        assert_eq!(times(), [1, 0]);
+        mailboxes.send(1, flush(1));
+        assert_eq!(counts(), [0, 0], "shard 1 checks its mailbox before it waits");
+        mailboxes.send(0, flush(0));
+        mailboxes.send(0, flush(0));
+        assert_eq!(counts(), [1, 0]);
         mailboxes.take(0, &mut Vec::new());
         mailboxes.set_polling_thread(0);
-        mailboxes.send(0, attend(0));
-        assert_eq!(times(), [1, 0]);
+        mailboxes.send(0, flush(0));
+        assert_eq!(counts(), [1, 0]);
     }
 }

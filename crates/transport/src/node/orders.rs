@@ -14,7 +14,7 @@ use replink_handshake::{App, Local, cluster_id, disabled};
 use super::collector::{Collector, ExportedLink, PendingLink};
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::Activity;
-use super::mailbox::{Mailboxes, Message};
+use super::mailbox::{ControlCommand, Mailboxes, Message, ShardCommand};
 use crate::driver::Socket;
 use crate::mesh::LinkId;
 use crate::{Flushed, GatherWrite, OutboundLimits, TakeOutboundError};
@@ -101,22 +101,23 @@ impl Owner {
         self.mailboxes.take(self.index, &mut messages);
         let any = !messages.is_empty();
         for message in messages {
-            match self.mailboxes.forward(self.index, message) {
+            let Message::Shard(command) = message else { unreachable!("nothing is sent to control") };
+            match self.mailboxes.forward(self.index, command) {
                 None => {}
-                Some(Message::Adopt { link, .. }) => {
+                Some(ShardCommand::Adopt { link, .. }) => {
                     assert!(self.link.is_none(), "a link is there twice");
                     // As a shard does that takes one in: what it was given to carry is looked at.
                     flush(&link);
                     self.link = Some(link);
                 }
-                Some(Message::Flush(place)) => {
+                Some(ShardCommand::Flush(place)) => {
                     place.clear_flush_request();
                     // One that was given away and comes back is behind what was said before: it is looked at then.
                     if let Some(link) = &self.link {
                         flush(link);
                     }
                 }
-                Some(Message::Export { link, pending }) => self.surrender(link, owed),
+                Some(ShardCommand::Export { link, pending }) => self.surrender(link, owed),
                 Some(_) => unreachable!("nothing else is said here"),
             }
         }
@@ -131,7 +132,7 @@ impl Owner {
             }
             Err(TakeOutboundError::Busy) => {
                 self.link = Some(link);
-                self.mailboxes.send(self.index, Message::Export { link: shared, pending });
+                self.mailboxes.send(self.index, ShardCommand::Export { link: shared, pending });
             }
             Err(error) => unreachable!("{error}"),
         }
@@ -139,7 +140,7 @@ impl Owner {
 
     fn give(&mut self, to: usize) {
         if let Some(link) = self.link.take() {
-            self.link = self.mailboxes.give(to, link, Some(self.index)).err();
+            self.link = self.mailboxes.transfer(to, link, Some(self.index)).err();
         }
     }
 }
@@ -202,7 +203,8 @@ fn what_is_accepted_is_written_or_handed_over() {
             other
         });
         let mut accepted = queue(&shared, 1);
-        let message = Message::Export { link: Arc::clone(&shared), pending: PendingLink::to(&collector) };
+        let message =
+            ShardCommand::Export { link: Arc::clone(&shared), pending: PendingLink::to(&collector) };
         mailboxes.send(shared.shard(), message);
         accepted += queue(&shared, 1);
         let (mut one, mut other) = (first.join().unwrap(), second.join().unwrap());
@@ -224,8 +226,10 @@ fn a_link_is_not_lost_between_a_shard_and_one_that_goes() {
         let closing = Arc::clone(&mailboxes);
         let last = thread::spawn(move || {
             let last = closing.close(1);
-            assert!(closing.is_gone(1));
-            last.into_iter().filter(|message| matches!(message, Message::Adopt { .. })).count()
+            assert!(closing.is_closed(1));
+            last.into_iter()
+                .filter(|message| matches!(message, Message::Shard(ShardCommand::Adopt { .. })))
+                .count()
         });
         one.give(1);
         assert_eq!(usize::from(one.link.is_some()) + last.join().unwrap(), 1);
@@ -261,15 +265,15 @@ fn nobody_waits_while_there_is_something_to_hear() {
             let hearing = thread::spawn(move || {
                 shard.set_polling_thread(0);
                 // What it tells itself is heard without a bell.
-                shard.send(0, Message::Flush(attended));
+                shard.send(0, ShardCommand::Flush(attended));
                 let (mut attends, mut others, mut messages) = (0, Vec::new(), Vec::new());
                 loop {
                     shard.take(0, &mut messages);
                     for message in messages.drain(..) {
                         match message {
-                            Message::Flush(_) => attends += 1,
-                            Message::Stop => others.push(1),
-                            Message::Shutdown => others.push(2),
+                            Message::Shard(ShardCommand::Flush(_)) => attends += 1,
+                            Message::Shard(ShardCommand::Stop) => others.push(1),
+                            Message::Control(ControlCommand::Shutdown) => others.push(2),
                             _ => unreachable!("nothing else is said here"),
                         }
                     }
@@ -287,10 +291,10 @@ fn nobody_waits_while_there_is_something_to_hear() {
             });
             let telling = Arc::clone(&mailboxes);
             let operator = thread::spawn(move || {
-                telling.send(0, Message::Stop);
-                telling.send(0, Message::Shutdown);
+                telling.send(0, ShardCommand::Stop);
+                telling.send_to_control(ControlCommand::Shutdown);
             });
-            mailboxes.send(0, Message::Flush(place));
+            mailboxes.send(0, ShardCommand::Flush(place));
             operator.join().unwrap();
             hearing.join().unwrap();
         });

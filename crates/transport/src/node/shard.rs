@@ -22,8 +22,8 @@ use super::collector::{ExportedLink, PendingLink};
 use super::control::{Control, Turn};
 use super::event::{Event, LinkDown, LinkUp};
 use super::handle::{Handle, To};
-use super::link::{OwnedLink, Phase, SharedLink};
-use super::mailbox::{Ending, LinkReport, Message};
+use super::link::{Ending, OwnedLink, Phase, SharedLink};
+use super::mailbox::{ControlCommand, LinkReport, Message, ShardCommand};
 use super::shared::Shared;
 use crate::driver::{Completion, CountedHasher, Driver, Released, Socket, SystemDriver, Token, Waker};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory};
@@ -262,11 +262,11 @@ impl<D: Driver> Shard<D> {
 
     /// Tells shard 0 what happened on a link.
     pub(super) fn report(&mut self, link: LinkId, report: LinkReport) {
-        let message = Message::Report { link, report };
+        let command = ControlCommand::Report { link, report };
         if self.index == 0 {
-            self.local.push_back(message);
+            self.local.push_back(Message::Control(command));
         } else {
-            self.shared.mailboxes.send(0, message);
+            self.shared.mailboxes.send_to_control(command);
         }
     }
 
@@ -297,7 +297,7 @@ impl<D: Driver> Shard<D> {
         let mut messages = mem::take(&mut self.messages);
         self.shared.mailboxes.take(self.index, &mut messages);
         for message in messages.drain(..) {
-            other |= !matches!(message, Message::Flush(_));
+            other |= !message.is_flush();
             self.obey(message);
         }
         self.messages = messages;
@@ -309,41 +309,39 @@ impl<D: Driver> Shard<D> {
         let mut other = false;
         for _ in 0..self.local.len() {
             let Some(message) = self.local.pop_front() else { break };
-            other |= !matches!(message, Message::Flush(_));
+            other |= !message.is_flush();
             self.obey(message);
         }
         other
     }
 
-    pub(super) fn obey(&mut self, message: Message<D::Socket>) {
-        let Some(message) = self.shared.mailboxes.forward(self.index, message) else { return };
+    fn obey(&mut self, message: Message<D::Socket>) {
         match message {
-            Message::Adopt { link, from } => self.adopt(*link, from),
-            Message::Flush(place) => {
+            Message::Shard(command) => self.handle_command(command),
+            Message::Control(command) => {
+                self.with_control(|control, turn| control.handle_command(command, turn))
+            }
+        }
+    }
+
+    fn handle_command(&mut self, command: ShardCommand<D::Socket>) {
+        let Some(command) = self.shared.mailboxes.forward(self.index, command) else { return };
+        match command {
+            ShardCommand::Adopt { link, from } => self.adopt(*link, from),
+            ShardCommand::Flush(place) => {
                 place.clear_flush_request();
                 self.flush(place.link);
             }
-            Message::Down { link, end } => self.take_down(&link, end),
-            Message::Deliver(link) => self.deliver(&link),
-            Message::Close(link) => drop(self.take_out(link.id())),
-            Message::Move { link, to } => self.part_with(link, to),
-            Message::Export { link, pending } => self.surrender(link, pending),
-            Message::Stop => {
+            ShardCommand::Down { link, end } => self.take_down(&link, end),
+            ShardCommand::Deliver(link) => self.deliver(&link),
+            ShardCommand::Close(link) => drop(self.take_out(link.id())),
+            ShardCommand::Move { link, to } => self.part_with(link, to),
+            ShardCommand::Export { link, pending } => self.surrender(link, pending),
+            ShardCommand::Stop => {
                 self.stopped = true;
                 self.events.push_back(Event::Stopped);
             }
-            Message::Abort => self.abandon(),
-            Message::Report { link, report } => {
-                self.with_control(|control, turn| control.report(link, report, turn));
-            }
-            Message::Reload(settings) => self.with_control(|control, turn| control.reload(settings, turn)),
-            Message::Resolved(resolution) => {
-                self.with_control(|control, turn| control.handle_resolution(*resolution, turn));
-            }
-            Message::Shutdown => self.with_control(Control::shutdown),
-            Message::HandOff(collector) => {
-                self.with_control(|control, turn| control.hand_over(collector, turn));
-            }
+            ShardCommand::Abort => self.abandon(),
         }
     }
 
@@ -429,7 +427,7 @@ impl<D: Driver> Shard<D> {
             Ok(Loan::Batch(batch)) => self.driver.send(Token(id.0), batch),
             Ok(Loan::Nothing(Flushed::More)) => {
                 if shared.owner.request_flush() {
-                    self.local.push_back(Message::Flush(Arc::clone(&shared.owner)));
+                    self.local.push_back(Message::Shard(ShardCommand::Flush(Arc::clone(&shared.owner))));
                 }
             }
             Ok(Loan::Nothing(Flushed::Empty)) => {
@@ -726,7 +724,7 @@ impl<D: Driver> Shard<D> {
             self.parting.push_back(Parting::Move { link: shared, to });
         } else if self.shared.routes.contains(&shared) && shared.outbound.ended().is_none() {
             // It was given to this shard, and is about to be taken in.
-            self.local.push_back(Message::Move { link: shared, to });
+            self.local.push_back(Message::Shard(ShardCommand::Move { link: shared, to }));
         }
     }
 
@@ -737,7 +735,7 @@ impl<D: Driver> Shard<D> {
             Some(Parting::Quiet(link)) => self.report(link, LinkReport::DownSeen),
             Some(Parting::Move { link, to }) => match link.shard() {
                 owner if owner == self.index => self.give_away(&link, to),
-                owner => self.shared.mailboxes.send(owner, Message::Move { link, to }),
+                owner => self.shared.mailboxes.send(owner, ShardCommand::Move { link, to }),
             },
         }
         true
@@ -757,7 +755,7 @@ impl<D: Driver> Shard<D> {
         if !self.release(&mut link) {
             return self.lose(&link, DownReason::Lost(Loss::Unserved));
         }
-        match self.shared.mailboxes.give(to, Box::new(link), Some(self.index)) {
+        match self.shared.mailboxes.transfer(to, Box::new(link), Some(self.index)) {
             Ok(()) => self.events.push_back(Event::Released { link: id, peer, to }),
             // That shard is gone: the link stays.
             Err(link) => self.take_in(*link),
@@ -792,7 +790,7 @@ impl<D: Driver> Shard<D> {
         match outbound {
             // A thread is writing; it does not take long, for the stream does not block.
             Err(TakeOutboundError::Busy) => {
-                self.local.push_back(Message::Export { link: shared, pending });
+                self.local.push_back(Message::Shard(ShardCommand::Export { link: shared, pending }));
             }
             Ok(outbound) => {
                 if let Some(OwnedLink { inbound, .. }) = self.take_out(id) {
@@ -829,7 +827,9 @@ impl<D: Driver> Shard<D> {
         if let Some(owned) = self.links.get_mut(link.id()) {
             if owned.phase == Phase::Silenced {
                 // Somebody writes on it still: what becomes of that says whether it goes to another process.
-                return self.local.push_back(Message::Down { link: Arc::clone(link), end });
+                return self
+                    .local
+                    .push_back(Message::Shard(ShardCommand::Down { link: Arc::clone(link), end }));
             }
             if matches!(owned.phase, Phase::Delivering | Phase::Held) {
                 owned.phase = Phase::Draining;
@@ -882,22 +882,27 @@ impl<D: Driver> Drop for Shard<D> {
         let mut links: Vec<_> = self.links.drain().map(|link| link.shared).collect();
         for parting in mem::take(&mut self.parting) {
             if let Parting::Quiet(link) = parting {
-                self.shared.mailboxes.send(0, Message::Report { link, report: LinkReport::DownSeen });
+                self.shared
+                    .mailboxes
+                    .send_to_control(ControlCommand::Report { link, report: LinkReport::DownSeen });
             }
         }
         let told: Vec<_> =
             self.shared.mailboxes.close(self.index).into_iter().chain(self.local.drain(..)).collect();
         for message in told {
-            // What is about a link that it has given away is for who has that.
-            let Some(message) = self.shared.mailboxes.forward(self.index, message) else { continue };
             match message {
-                Message::Adopt { link, .. } => links.push(link.shared),
-                Message::HandOff(collector) => collector.expect(0),
-                Message::Down { link, .. } => {
-                    let report = Message::Report { link: link.id(), report: LinkReport::DownSeen };
-                    self.shared.mailboxes.send(0, report);
-                }
-                _ => {}
+                Message::Control(ControlCommand::HandOff(collector)) => collector.expect(0),
+                Message::Control(_) => {}
+                Message::Shard(command) => match self.shared.mailboxes.forward(self.index, command) {
+                    Some(ShardCommand::Adopt { link, .. }) => links.push(link.shared),
+                    Some(ShardCommand::Down { link, .. }) => {
+                        self.shared.mailboxes.send_to_control(ControlCommand::Report {
+                            link: link.id(),
+                            report: LinkReport::DownSeen,
+                        })
+                    }
+                    _ => {}
+                },
             }
         }
         // In one order every time, so that a simulation can repeat itself.

@@ -16,9 +16,9 @@ use replink_handshake::Peer;
 use super::addresses::Resolver;
 use super::event::RejectedBy;
 use super::handle::To;
-use super::link::SharedLink;
+use super::link::{Ending, SharedLink};
 use super::liveness::{Heartbeats, ShardClock};
-use super::mailbox::{Ending, LinkReport, Mailboxes, Message};
+use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
 use super::settings::Settings;
 use super::stats::{DurationCounter, EndedStats, Tally};
 use super::wait::Waiters;
@@ -208,11 +208,11 @@ impl<S: Socket> Shared<S> {
         }
         self.begin_stopping();
         if shard > 0 {
-            return self.mailboxes.send(0, Message::Shutdown);
+            return self.mailboxes.send_to_control(ControlCommand::Shutdown);
         }
         self.set_stopped();
         for other in 1..self.mailboxes.shard_count() {
-            self.mailboxes.send(other, Message::Abort);
+            self.mailboxes.send(other, ShardCommand::Abort);
         }
     }
 
@@ -424,7 +424,7 @@ impl<S: Socket> Shared<S> {
         link.abort();
         self.routes.remove(link);
         let report = LinkReport::Disconnected(DownReason::Lost(Loss::Unserved));
-        self.mailboxes.send(0, Message::Report { link: link.id(), report });
+        self.mailboxes.send_to_control(ControlCommand::Report { link: link.id(), report });
     }
 
     fn attend(&self, link: &SharedLink<S>) {
@@ -434,7 +434,7 @@ impl<S: Socket> Shared<S> {
     }
 
     fn tell_owner(&self, link: &SharedLink<S>) {
-        self.mailboxes.send(link.shard(), Message::Flush(Arc::clone(&link.owner)));
+        self.mailboxes.send(link.shard(), ShardCommand::Flush(Arc::clone(&link.owner)));
     }
 }
 

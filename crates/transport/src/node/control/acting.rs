@@ -11,9 +11,9 @@ use crate::driver::{Driver, Socket};
 use crate::mesh::{Action, DownReason, LinkId, Loss};
 use crate::node::collector::PendingLink;
 use crate::node::event::Warning;
-use crate::node::link::{LinkOwner, OwnedLink, Phase, SharedLink};
+use crate::node::link::{Ending, LinkOwner, OwnedLink, Phase, SharedLink};
 use crate::node::liveness::Activity;
-use crate::node::mailbox::{Ending, Message};
+use crate::node::mailbox::ShardCommand;
 use crate::node::stats::Tally;
 use crate::unanswered::Unanswered;
 
@@ -139,9 +139,9 @@ impl<D: Driver> Control<D> {
 
     /// Gives a link to its first owner: `shard`, or this one if that is gone.
     pub(super) fn give(&self, shard: usize, link: OwnedLink<D::Socket>) {
-        if let Err(link) = self.shared.mailboxes.give(shard, Box::new(link), None) {
+        if let Err(link) = self.shared.mailboxes.transfer(shard, Box::new(link), None) {
             // This one is there: it is at work.
-            let _given = self.shared.mailboxes.give(0, link, None);
+            let _given = self.shared.mailboxes.transfer(0, link, None);
         }
     }
 
@@ -158,7 +158,7 @@ impl<D: Driver> Control<D> {
         shared.outbound.close();
         shared.socket().shutdown();
         let owner = shared.shard();
-        self.tell(owner, Message::Close(shared));
+        self.tell(owner, ShardCommand::Close(shared));
         self.over(link, turn);
     }
 
@@ -172,7 +172,7 @@ impl<D: Driver> Control<D> {
         known.retire(&self.shared);
         let owner = shared.shard();
         let pending = PendingLink::of(&collector, &shared);
-        self.tell(owner, Message::Export { link: shared, pending });
+        self.tell(owner, ShardCommand::Export { link: shared, pending });
         self.over(link, turn);
     }
 
@@ -235,8 +235,8 @@ impl<D: Driver> Control<D> {
             (end, _) => end,
         };
         let owner = shared.shard();
-        self.tell(owner, Message::Down { link: shared, end });
-        if self.shared.mailboxes.is_gone(owner) {
+        self.tell(owner, ShardCommand::Down { link: shared, end });
+        if self.shared.mailboxes.is_closed(owner) {
             self.quiet(link); // nobody else says it
         }
     }
@@ -247,14 +247,14 @@ impl<D: Driver> Control<D> {
         if let Some((shared, end)) = self.held_ends.remove(&next) {
             self.tell_end(shared, next, end);
         } else if let Some(known) = self.links.get(&next) {
-            self.tell(known.shared.shard(), Message::Deliver(Arc::clone(&known.shared)));
+            self.tell(known.shared.shard(), ShardCommand::Deliver(Arc::clone(&known.shared)));
         }
     }
 
     /// There will be no more turns.
     pub(in crate::node) fn tell_held_ends(&mut self) {
         for (shared, end) in mem::take(&mut self.held_ends).into_values() {
-            self.tell(shared.shard(), Message::Down { link: shared, end });
+            self.tell(shared.shard(), ShardCommand::Down { link: shared, end });
         }
     }
 

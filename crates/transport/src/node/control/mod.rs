@@ -33,9 +33,9 @@ use super::Placement;
 use super::addresses::Addresses;
 use super::collector::Collector;
 use super::event::{Event, RejectedBy, Reloaded, Warning};
-use super::link::{OpenLink, SharedLink};
+use super::link::{Ending, OpenLink, SharedLink};
 use super::liveness::AckMonitor;
-use super::mailbox::{Ending, LinkReport, Message};
+use super::mailbox::{ControlCommand, LinkReport, ShardCommand};
 use super::settings::Settings;
 use super::shared::Shared;
 use super::stats::Tally;
@@ -205,6 +205,16 @@ impl<D: Driver> Control<D> {
         let token = Token(self.next_token);
         self.next_token += 1;
         token
+    }
+
+    pub(super) fn handle_command(&mut self, command: ControlCommand<D::Socket>, turn: &mut Turn<'_, D>) {
+        match command {
+            ControlCommand::Report { link, report } => self.report(link, report, turn),
+            ControlCommand::Reload(settings) => self.reload(settings, turn),
+            ControlCommand::Resolved(resolution) => self.handle_resolution(*resolution, turn),
+            ControlCommand::Shutdown => self.shutdown(turn),
+            ControlCommand::HandOff(collector) => self.hand_over(collector, turn),
+        }
     }
 
     /// A shard says what happened on a link.
@@ -462,7 +472,7 @@ impl<D: Driver> Control<D> {
         self.shared.set_stopped();
         self.tell_held_ends();
         for shard in 0..self.shared.mailboxes.shard_count() {
-            self.tell(shard, Message::Stop);
+            self.tell(shard, ShardCommand::Stop);
         }
         tracing::info!(replica = %self.shared.replica, "stopped");
     }
@@ -487,7 +497,7 @@ impl<D: Driver> Control<D> {
 
     /// Tells a shard something, behind all that it was told before: this one too, through its inbox,
     /// for a link that another shard gives it comes through there as well.
-    fn tell(&self, shard: usize, message: Message<D::Socket>) {
+    fn tell(&self, shard: usize, message: ShardCommand<D::Socket>) {
         self.shared.mailboxes.send(shard, message);
     }
 

@@ -13,7 +13,7 @@ use super::{Control, Turn};
 use crate::config::Address;
 use crate::driver::Driver;
 use crate::mesh::Warned;
-use crate::node::mailbox::{Message, Resolution};
+use crate::node::mailbox::{ControlCommand, Resolution};
 
 /// A name is not looked up more often, however often its replica can't be reached.
 const LOOK_UP_AGAIN: Duration = Duration::from_secs(1);
@@ -73,7 +73,11 @@ impl<D: Driver> Control<D> {
         self.names.states.insert(peer, State { name: name.clone(), begun: now, under_way: true });
         let (mailboxes, asked) = (Arc::clone(&self.shared.mailboxes), name.clone());
         let answer = move |result| {
-            mailboxes.send(0, Message::Resolved(Box::new(Resolution { peer, name: asked, result })));
+            mailboxes.send_to_control(ControlCommand::Resolved(Box::new(Resolution {
+                peer,
+                name: asked,
+                result,
+            })));
         };
         if let Err(error) = (self.shared.resolver)(&name, Box::new(answer))
             && let Some(state) = self.names.states.get_mut(&peer)

@@ -13,7 +13,7 @@ use crate::mesh::LinkId;
 use crate::node::event::RejectedBy;
 use crate::node::link::{LinkOwner, OpenLink, OwnedLink, Phase, SharedLink};
 use crate::node::liveness::Activity;
-use crate::node::mailbox::Message;
+use crate::node::mailbox::ShardCommand;
 
 /// Probes that are served at once, and those in the name of one replica: it is not to keep out the others'.
 const VISITORS_MAX: usize = 16;
@@ -71,7 +71,7 @@ impl<D: Driver> Control<D> {
             let Some(Visitor { shared, .. }) = self.visitors.remove(&id) else { continue };
             shared.outbound.close();
             shared.socket().shutdown();
-            self.tell(0, Message::Close(shared));
+            self.tell(0, ShardCommand::Close(shared));
         }
     }
 

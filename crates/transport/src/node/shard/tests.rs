@@ -20,9 +20,9 @@ use crate::mesh::{DownReason, LinkId, Loss};
 use crate::node::NodeOptions;
 use crate::node::collector::{Collector, PendingLink};
 use crate::node::event::Event;
-use crate::node::link::{LinkOwner, OpenLink, OwnedLink, Phase, SharedLink};
+use crate::node::link::{Ending, LinkOwner, OpenLink, OwnedLink, Phase, SharedLink};
 use crate::node::liveness::Activity;
-use crate::node::mailbox::{Ending, LinkReport, Mailboxes, Message};
+use crate::node::mailbox::{ControlCommand, LinkReport, Mailboxes, Message, ShardCommand};
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::stats::Tally;
@@ -157,7 +157,10 @@ fn a_link_goes_although_somebody_writes_on_it() {
     let sending = Arc::clone(&link);
     let sender = thread::spawn(move || sending.outbound.send(&prepare(), "").unwrap());
     barriers[0].wait();
-    shard.obey(Message::Export { link: Arc::clone(&link), pending: PendingLink::to(&collector) });
+    shard.handle_command(ShardCommand::Export {
+        link: Arc::clone(&link),
+        pending: PendingLink::to(&collector),
+    });
     assert!(!collector.is_complete());
     barriers[1].wait();
     sender.join().unwrap();
@@ -186,7 +189,7 @@ fn who_waits_for_room_learns_that_the_link_went_elsewhere() {
     link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::clone(&woken)));
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.expect(1);
-    shard.obey(Message::Export { link, pending: PendingLink::to(&collector) });
+    shard.handle_command(ShardCommand::Export { link, pending: PendingLink::to(&collector) });
     assert_eq!((collector.take().len(), woken.0.load(Ordering::Relaxed)), (1, 1));
 }
 
@@ -239,10 +242,9 @@ fn others_can_write_while_the_embedder_works() {
 fn the_next_link_has_its_turn_when_the_embedder_knows_of_the_end() {
     let (mut shard, link, _) = shard();
     let is_quiet = |shard: &Shard<AtOnce>| {
-        shard
-            .local
-            .iter()
-            .any(|message| matches!(message, Message::Report { report: LinkReport::DownSeen, .. }))
+        shard.local.iter().any(|message| {
+            matches!(message, Message::Control(ControlCommand::Report { report: LinkReport::DownSeen, .. }))
+        })
     };
     shard.take_down(&link, Ending::Renewed(LinkId(2)));
     assert!(!is_quiet(&shard));
@@ -256,8 +258,8 @@ fn the_next_link_has_its_turn_when_the_embedder_knows_of_the_end() {
 #[test]
 fn it_has_stopped_when_the_embedder_knows() {
     let (mut shard, link, _) = shard();
-    shard.obey(Message::Down { link, end: Ending::Renewed(LinkId(2)) });
-    shard.obey(Message::Stop);
+    shard.handle_command(ShardCommand::Down { link, end: Ending::Renewed(LinkId(2)) });
+    shard.handle_command(ShardCommand::Stop);
     let mut last = false;
     while !shard.is_stopped() {
         let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
@@ -275,9 +277,9 @@ fn a_link_that_is_held_moves_when_its_turn_has_come() {
         link.shard() == 1
     };
     shard.links.get_mut(link.id()).unwrap().phase = Phase::Held;
-    shard.obey(Message::Move { link: Arc::clone(&link), to: 1 });
+    shard.handle_command(ShardCommand::Move { link: Arc::clone(&link), to: 1 });
     assert!(!moved(&mut shard));
-    shard.obey(Message::Deliver(Arc::clone(&link)));
+    shard.handle_command(ShardCommand::Deliver(Arc::clone(&link)));
     assert!(moved(&mut shard));
 }
 
@@ -370,8 +372,11 @@ fn handed_over(shard: &mut Shard<AtOnce>, link: Arc<SharedLink<Full>>, is_late: 
     if is_late {
         collector.take();
     }
-    shard.obey(Message::Export { link: Arc::clone(&link), pending: PendingLink::to(&collector) });
-    shard.obey(Message::Down { link, end: Ending::Down(DownReason::HandedOver) });
+    shard.handle_command(ShardCommand::Export {
+        link: Arc::clone(&link),
+        pending: PendingLink::to(&collector),
+    });
+    shard.handle_command(ShardCommand::Down { link, end: Ending::Down(DownReason::HandedOver) });
     let mut events = shard.poll(Some(Duration::ZERO)).expect("it does not wait");
     let Some(Event::Down(down)) = events.next() else { panic!("it is down") };
     (down.reason, down.undelivered)
@@ -443,13 +448,16 @@ fn a_link_whose_memory_does_not_come_back_goes_nowhere() {
         shard.complete(Completion::Received { token, memory, result: Ok(100) });
         look(&mut shard); // and has the rest received
         if moves {
-            shard.obey(Message::Move { link: Arc::clone(&link), to: 1 });
+            shard.handle_command(ShardCommand::Move { link: Arc::clone(&link), to: 1 });
             look(&mut shard);
             assert_eq!(link.failure.get(), Some(&DownReason::Lost(Loss::Unserved)));
         } else {
             let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
             collector.expect(1);
-            shard.obey(Message::Export { link: Arc::clone(&link), pending: PendingLink::to(&collector) });
+            shard.handle_command(ShardCommand::Export {
+                link: Arc::clone(&link),
+                pending: PendingLink::to(&collector),
+            });
             assert!(collector.take().is_empty());
         }
         assert!(shard.links.get_mut(link.id()).is_none());
@@ -467,9 +475,14 @@ fn a_link_that_fails_while_it_is_handed_over_is_told_as_lost() {
     collector.expect(1);
     let id = link.id();
     shard.links.get_mut(id).unwrap().phase = Phase::Silenced;
-    shard.obey(Message::Down { link: Arc::clone(&link), end: Ending::Down(DownReason::HandedOver) });
+    shard.handle_command(ShardCommand::Down {
+        link: Arc::clone(&link),
+        end: Ending::Down(DownReason::HandedOver),
+    });
     link.outbound.take_back(batch, Err(io::ErrorKind::ConnectionReset.into()));
-    shard.local.push_front(Message::Export { link, pending: PendingLink::to(&collector) });
+    shard
+        .local
+        .push_front(Message::Shard(ShardCommand::Export { link, pending: PendingLink::to(&collector) }));
     let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
     let Some(Event::Down(down)) = events.next() else { panic!("it is down") };
     assert_eq!((down.reason, down.undelivered), (DownReason::Lost(Loss::Reset), 1));

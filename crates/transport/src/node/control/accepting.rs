@@ -10,30 +10,16 @@ use replink_handshake::{ChannelBinding, Peer};
 
 use super::handshakes::{Caller, Handshake, Stage};
 use super::refusals::{Attempt, Origin};
-use super::{Control, LISTENER, Turn};
+use super::{Control, Turn};
 use crate::driver::{Driver, Registration};
 use crate::exchange::{AcceptFailure, Accepted, Accepting, Declined, Leaving, Step, StreamError};
 use crate::mesh::Verdict;
 use crate::node::event::{Refusal, RejectedBy, Warning};
 
-/// Connections that are accepted in one turn; then links have theirs. So many descriptors a stranger can have
-/// us hold beside those that have a slot of the gate, however fast it connects; the system keeps the others
-/// waiting. To accept this many and to close them takes less than a millisecond.
-const ACCEPTS_MAX: usize = 64;
-
 /// When to come back, in milliseconds, where there are too many of one replica.
 const COME_BACK_MS: u32 = 250;
 
 impl<D: Driver> Control<D> {
-    /// Has connections accepted, as many as one turn allows.
-    pub(super) fn accept(&mut self, turn: &mut Turn<'_, D>) {
-        let paused = self.accept_pause.is_some_and(|until| turn.driver.now() < until);
-        if self.listening.is_some() && !paused {
-            self.accept_pause = None;
-            turn.driver.accept(LISTENER, ACCEPTS_MAX);
-        }
-    }
-
     /// A connection has come in, or could not be accepted.
     pub(in crate::node) fn accepted(
         &mut self,
@@ -42,19 +28,16 @@ impl<D: Driver> Control<D> {
     ) {
         match result {
             Ok((socket, address)) => {
-                self.accept_errors.succeeded();
+                self.listener.handle_success();
                 self.shared.counters.accepted.fetch_add(1, Ordering::Relaxed);
                 self.admit(socket, address, turn);
             }
             Err(error) => {
                 self.shared.counters.accept_errors.fetch_add(1, Ordering::Relaxed);
-                let pause = self.accept_errors.failed(&error);
-                if !pause.is_zero() {
-                    self.accept_pause = Some(turn.driver.now() + pause);
-                    turn.driver.accept(LISTENER, 0);
-                    if self.accept_warned.is_due(error.raw_os_error(), turn.driver.now()) {
-                        self.warn(Warning::Accept { error: error.to_string() }, turn);
-                    }
+                if self.listener.handle_error(&error, turn.driver)
+                    && self.accept_warned.is_due(error.raw_os_error(), turn.driver.now())
+                {
+                    self.warn(Warning::Accept { error: error.to_string() }, turn);
                 }
             }
         }

@@ -3,13 +3,13 @@
 //! The decisions are the [gate](crate::gate)'s and the [mesh](crate::mesh)'s; this is the part that
 //! carries them out.
 
-mod accept_errors;
 mod accepting;
 mod acting;
 mod dialing;
 mod driving;
 mod handing_over;
 mod handshakes;
+mod listener;
 mod names;
 mod refusals;
 mod scheduled;
@@ -44,8 +44,8 @@ use crate::exchange::VersionOneKeys;
 use crate::gate::{Gate, Terms};
 use crate::mesh::{DownReason, LinkId, Loss, Mesh, Warned};
 use crate::unanswered::Unanswered;
-use accept_errors::AcceptErrors;
 use handshakes::{Handshakes, Stage};
+use listener::Listener;
 use names::Names;
 use refusals::Refusals;
 use scheduled::ScheduledMesh;
@@ -54,9 +54,6 @@ use unauthenticated::Migration;
 use unreachable::Troubles;
 use visiting::Visitor;
 
-/// The listener's token. Connections are numbered from behind it.
-const LISTENER: Token = Token(0);
-
 pub(in crate::node) struct Control<D: Driver> {
     shared: Arc<Shared<D::Socket>>,
     settings: Arc<Settings>,
@@ -64,10 +61,7 @@ pub(in crate::node) struct Control<D: Driver> {
     placement: Placement,
     gate: Gate,
     mesh: ScheduledMesh,
-    listening: Option<Listening<D>>,
-    accept_errors: AcceptErrors,
-    /// Until when the listener is left alone.
-    accept_pause: Option<Instant>,
+    listener: Listener<D>,
     /// Which errors of accepting were told of: there may be many in a second, and the metrics count all.
     accept_warned: Warned<Option<i32>>,
     handshakes: Handshakes<D::Socket>,
@@ -96,13 +90,6 @@ pub(in crate::node) struct Control<D: Driver> {
     next_token: u64,
     stopping: bool,
     stopped: bool,
-}
-
-/// Where connections come in.
-struct Listening<D: Driver> {
-    registration: Registration,
-    /// Open for as long as it is registered.
-    _listener: D::Listener,
 }
 
 /// What is to be told of a link once its turn has come.
@@ -163,7 +150,7 @@ impl<D: Driver> Control<D> {
         taken: Vec<OpenLink<D::Socket>>,
         driver: &mut D,
     ) -> std::io::Result<Self> {
-        let registration = driver.listen(LISTENER, &listener)?;
+        let listener = Listener::new(listener, driver)?;
         let settings = shared.settings();
         let addresses = Addresses::configured(&settings.config, shared.replica, &Addresses::default());
         let gate = Gate::new(Terms::from(&settings.config.auth), addresses.roster());
@@ -176,9 +163,7 @@ impl<D: Driver> Control<D> {
             placement,
             gate,
             mesh,
-            listening: Some(Listening { registration, _listener: listener }),
-            accept_errors: AcceptErrors::default(),
-            accept_pause: None,
+            listener,
             accept_warned: Warned::default(),
             handshakes: Handshakes::new(),
             version_one_keys: Arc::default(),
@@ -195,7 +180,7 @@ impl<D: Driver> Control<D> {
             names: Names::default(),
             acks: AckMonitor::default(),
             migration: Migration::default(),
-            next_token: LISTENER.0 + 1,
+            next_token: 1,
             stopping: false,
             stopped: false,
         })
@@ -263,7 +248,7 @@ impl<D: Driver> Control<D> {
     /// reported before.
     pub(super) fn turn(&mut self, turn: &mut Turn<'_, D>) {
         self.bring_in_taken(turn);
-        self.accept(turn);
+        self.listener.arm(turn.driver);
         let now = turn.driver.now();
         self.expire(now, turn);
         self.expire_visitors(now);
@@ -294,7 +279,7 @@ impl<D: Driver> Control<D> {
         if self.stopped {
             return None;
         }
-        let accept = self.accept_pause;
+        let accept = self.listener.next_timeout();
         let handshakes = self.handshakes.next_due();
         let visitors = self.next_visitor_timeout();
         let due = [
@@ -478,12 +463,8 @@ impl<D: Driver> Control<D> {
     }
 
     fn close_listener(&mut self, turn: &mut Turn<'_, D>) {
-        if let Some(Listening { registration, .. }) = self.listening.take() {
-            // Nothing is accepted from here on: whoever listens next is to get it.
-            turn.driver.release(registration);
-            self.accept_pause = None;
-            self.shared.close_listener();
-        }
+        self.listener.close(turn.driver);
+        self.shared.close_listener();
     }
 
     fn break_off_handshakes(&mut self, goes: impl Fn(&Stage<D::Socket>) -> bool) {

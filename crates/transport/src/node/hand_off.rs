@@ -12,8 +12,8 @@ use replink_handshake::{Nonce, TicketIssuer, TicketRedeemer};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use super::addresses::Resolver;
 use super::collector::{Collector, ExportedLink, InheritedLinks};
+use super::control::resolver::Resolver;
 use super::handle::Handle;
 use super::link::{OpenLink, SharedLink};
 use super::mailbox::ControlCommand;

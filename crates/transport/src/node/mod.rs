@@ -34,7 +34,6 @@
 //! name and for as long as that takes, since a name server may take its time; and one pings the peers while an
 //! embedder works on an event of shard 0 for longer than `heartbeat_interval` ([`NodeOptions::busy_max`]).
 
-mod addresses;
 mod bind;
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),
@@ -85,15 +84,15 @@ use crate::memory::FrameMemory;
 use crate::mesh::CommandPolicy;
 use crate::security::SecurityStatus;
 use crate::{CipherSpeed, EndpointError, EntropyError, Link, incarnation};
-use addresses::system_resolver;
 use collector::InheritedLinks;
 use control::Control;
+use control::resolver::system_resolver;
 use link::OpenLink;
 use mailbox::Mailboxes;
 use settings::Settings;
 use shared::Shared;
 
-pub use addresses::{Resolver, ResolverAnswer};
+pub use control::resolver::{Resolver, ResolverAnswer};
 pub use event::{Event, LinkDown, LinkUp, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub use hand_off::{HandOverError, HandedOver, Relay, Surrender, TakeOverError};
@@ -396,10 +395,11 @@ fn assemble<D: Driver>(
     let Some(first) = drivers.first_mut() else { return Ok(Vec::new()) };
     let epoch = first.now();
     let mailboxes = Arc::new(Mailboxes::new(drivers.iter().map(Driver::waker)));
-    let shared = Arc::new(Shared::new(settings, options.memory, resolver, mailboxes, epoch));
+    let shared = Arc::new(Shared::new(settings, options.memory, mailboxes, epoch));
     let mut control = None;
     if let Some(first) = drivers.first_mut() {
-        control = Some(Control::new(Arc::clone(&shared), options.placement, listener, taken, first)?);
+        control =
+            Some(Control::new(Arc::clone(&shared), options.placement, resolver, listener, taken, first)?);
     }
     let shards = drivers.into_iter().enumerate();
     Ok(shards.map(|(index, driver)| Shard::new(index, driver, Arc::clone(&shared), control.take())).collect())

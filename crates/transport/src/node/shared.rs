@@ -13,7 +13,6 @@ use bytes::Bytes;
 use replink_frame::{Command, GenericHeader, ReplicaId, Status};
 use replink_handshake::Peer;
 
-use super::addresses::Resolver;
 use super::event::RejectedBy;
 use super::handle::To;
 use super::link::{Ending, SharedLink};
@@ -55,7 +54,6 @@ pub(super) struct Shared<S> {
     settings: Mutex<Arc<Settings>>,
     /// Replicas that a configuration before had.
     removed: Mutex<BTreeSet<ReplicaId>>,
-    pub(super) resolver: Resolver,
 }
 
 /// What shard 0 counts.
@@ -108,7 +106,6 @@ impl<S: Socket> Shared<S> {
     pub(super) fn new(
         settings: Settings,
         memory: Option<Arc<dyn FrameMemory>>,
-        resolver: Resolver,
         mailboxes: Arc<Mailboxes<S>>,
         epoch: Instant,
     ) -> Self {
@@ -128,7 +125,6 @@ impl<S: Socket> Shared<S> {
             listener: Mutex::new(None),
             settings: Mutex::new(Arc::new(settings)),
             removed: Mutex::default(),
-            resolver,
             mailboxes,
         }
     }

@@ -14,7 +14,7 @@ use replink_handshake::{Availability, DialTarget};
 use socket2::{Domain, Socket, Type};
 use zeroize::Zeroizing;
 
-use super::addresses::threaded_resolver;
+use super::control::resolver::threaded_resolver;
 use super::event::Event;
 use super::{Node, NodeOptions};
 use crate::config::{Config, SecretFileError, Sources};
@@ -36,12 +36,6 @@ impl Sources for NoSources {
     fn secret_file(&self, _: &Path) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
         Err(std::io::Error::from(std::io::ErrorKind::NotFound).into())
     }
-}
-
-/// Nobody asks for a name, or nobody has it.
-#[cfg(not(loom))]
-pub(super) fn failing_resolver() -> super::addresses::Resolver {
-    threaded_resolver(|_| Err(std::io::ErrorKind::NotFound.into()))
 }
 
 pub(super) fn config(driver: &str) -> Config {

@@ -200,7 +200,7 @@ impl<D: Driver> Control<D> {
         if matches!(from, Origin::Stranger(_))
             && !matches!(&failure, AcceptFailure::Stream(error) if said_nothing(error))
         {
-            self.look_up_missed(now);
+            self.addresses.look_up_missing(|peer| self.mesh.link(peer, 0).is_none(), now);
         }
         match failure {
             AcceptFailure::Rejected(rejection) => {

@@ -78,7 +78,7 @@ impl<D: Driver> Control<D> {
         self.troubles.reached(peer.replica, peer.lane, now);
         // Without a proof it may be anybody who accepts connections there (D-9).
         if peer.side == Side::Dialer && peer.authentication != Authentication::Disabled {
-            self.addresses.reached(peer.replica, address);
+            self.addresses.prefer(peer.replica, address);
         }
         tracing::info!(
             replica = %self.shared.replica,
@@ -203,9 +203,9 @@ impl<D: Driver> Control<D> {
         };
         self.troubles.lost(peer, lane, now);
         if let DownReason::Lost(Loss::Silent(_) | Loss::TimedOut) = reason {
-            self.addresses.lost(peer, address);
+            self.addresses.demote(peer, address);
         }
-        self.look_up(peer, now); // it may come back elsewhere
+        self.addresses.look_up(peer, now); // it may come back elsewhere
         match reason {
             // The last was warned of as a refusal: once, and not each time that the dialer comes back.
             DownReason::Left(_)

@@ -62,7 +62,7 @@ impl<D: Driver> Control<D> {
     pub(super) fn give_up_dials_elsewhere(&mut self, turn: &mut Turn<'_, D>) {
         let addresses = &self.addresses;
         let is_elsewhere = |target: DialTarget, address: Option<SocketAddr>| {
-            address.is_some_and(|address| !addresses.of(target.peer).contains(&address))
+            address.is_some_and(|address| !addresses.addresses(target.peer).contains(&address))
         };
         for DialTarget { peer, lane, .. } in self.handshakes.drop_dials(is_elsewhere) {
             self.mesh.dial_failed(peer, lane, None, turn.driver.now(), turn.driver.random());
@@ -72,7 +72,7 @@ impl<D: Driver> Control<D> {
     /// Links are made anew that were made where their peers are not any more. What answers there may be what was replaced:
     /// then there are two, and both are told of.
     pub(super) fn renew_links_elsewhere(&mut self, turn: &mut Turn<'_, D>) {
-        for (peer, places) in self.addresses.all() {
+        for (peer, places) in self.addresses.iter() {
             self.mesh.is_now_at(peer, places, turn.driver.now(), turn.driver.random());
         }
     }
@@ -111,11 +111,11 @@ impl<D: Driver> Control<D> {
         let now = turn.driver.now();
         // As at every start: its name is being looked up, and the answer has it dialed.
         let is_awaited = matches!(failure, DialFailure::NoAddress)
-            && self.names.may_come(peer, self.handshake_timeout(), now);
+            && self.addresses.is_resolving(peer, self.handshake_timeout(), now);
         if !is_awaited {
             self.not_reached((peer, lane), address, why, failure.to_string(), refusal, turn);
         }
-        self.look_up(peer, now);
+        self.addresses.look_up(peer, now);
         self.mesh.dial_failed(peer, lane, error, now, turn.driver.random());
     }
 }

@@ -10,8 +10,8 @@ mod driving;
 mod handing_over;
 mod handshakes;
 mod listener;
-mod names;
 mod refusals;
+pub(super) mod resolver;
 mod scheduled;
 mod telling;
 mod turns;
@@ -30,12 +30,11 @@ use replink_frame::{ReplicaId, Status};
 use replink_handshake::Authenticated;
 
 use super::Placement;
-use super::addresses::Addresses;
 use super::collector::Collector;
 use super::event::{Event, RejectedBy, Reloaded, Warning};
 use super::link::{Ending, OpenLink, SharedLink};
 use super::liveness::AckMonitor;
-use super::mailbox::{ControlCommand, LinkReport, ShardCommand};
+use super::mailbox::{ControlCommand, LinkReport, Resolution, ShardCommand};
 use super::settings::Settings;
 use super::shared::Shared;
 use super::stats::Tally;
@@ -46,8 +45,8 @@ use crate::mesh::{DownReason, LinkId, Loss, Mesh, Warned};
 use crate::unanswered::Unanswered;
 use handshakes::{Handshakes, Stage};
 use listener::Listener;
-use names::Names;
 use refusals::Refusals;
+use resolver::{AddressBook, Resolver};
 use scheduled::ScheduledMesh;
 use turns::Turns;
 use unauthenticated::Migration;
@@ -57,7 +56,7 @@ use visiting::Visitor;
 pub(in crate::node) struct Control<D: Driver> {
     shared: Arc<Shared<D::Socket>>,
     settings: Arc<Settings>,
-    addresses: Addresses,
+    addresses: AddressBook,
     placement: Placement,
     gate: Gate,
     mesh: ScheduledMesh,
@@ -83,7 +82,7 @@ pub(in crate::node) struct Control<D: Driver> {
     visitors: BTreeMap<LinkId, Visitor<D::Socket>>,
     refusals: Refusals,
     troubles: Troubles,
-    names: Names,
+
     acks: AckMonitor,
     /// When it was said last that this node migrates.
     migration: Migration,
@@ -146,14 +145,19 @@ impl<D: Driver> Control<D> {
     pub(super) fn new(
         shared: Arc<Shared<D::Socket>>,
         placement: Placement,
+        resolver: Resolver,
         listener: D::Listener,
         taken: Vec<OpenLink<D::Socket>>,
         driver: &mut D,
     ) -> std::io::Result<Self> {
         let listener = Listener::new(listener, driver)?;
         let settings = shared.settings();
-        let addresses = Addresses::configured(&settings.config, shared.replica, &Addresses::default());
-        let gate = Gate::new(Terms::from(&settings.config.auth), addresses.roster());
+        let mailboxes = Arc::clone(&shared.mailboxes);
+        let mut addresses = AddressBook::new(resolver, move |resolution| {
+            mailboxes.send_to_control(ControlCommand::Resolved(Box::new(resolution)));
+        });
+        addresses.configure(&settings.config, shared.replica);
+        let gate = Gate::new(Terms::from(&settings.config.auth), addresses.peer_ips());
         let mesh = Mesh::new(shared.replica, settings.mesh.clone(), driver.now());
         let mesh = ScheduledMesh::new(mesh);
         Ok(Self {
@@ -177,7 +181,7 @@ impl<D: Driver> Control<D> {
             visitors: BTreeMap::new(),
             refusals: Refusals::default(),
             troubles: Troubles::default(),
-            names: Names::default(),
+
             acks: AckMonitor::default(),
             migration: Migration::default(),
             next_token: 1,
@@ -390,7 +394,7 @@ impl<D: Driver> Control<D> {
     /// Links that another process had go on here.
     fn bring_in_taken(&mut self, turn: &mut Turn<'_, D>) {
         let Some(links) = self.taken.take() else { return };
-        self.look_up_all(turn); // the first turn
+        self.addresses.look_up_all(turn.driver.now()); // the first turn
         for open in links {
             let token = self.new_token();
             let address = open.socket.peer_address();
@@ -401,6 +405,15 @@ impl<D: Driver> Control<D> {
         self.renew_links_elsewhere(turn);
     }
 
+    fn handle_resolution(&mut self, resolution: Resolution, turn: &mut Turn<'_, D>) {
+        let (peer, now) = (resolution.peer, turn.driver.now());
+        if self.addresses.handle_resolution(resolution, now) {
+            self.gate.replace_roster(self.addresses.peer_ips());
+            self.give_up_dials_elsewhere(turn);
+            self.renew_links_elsewhere(turn);
+            self.mesh.peer_is_back(peer, now);
+        }
+    }
     /// Puts a new configuration in force.
     pub(super) fn reload(&mut self, settings: Arc<Settings>, turn: &mut Turn<'_, D>) {
         let terms = Terms::from(&settings.config.auth);
@@ -408,14 +421,11 @@ impl<D: Driver> Control<D> {
         if terms != Terms::from(&self.settings.config.auth) || settings.mesh.keys != self.settings.mesh.keys {
             self.gate.replace_terms(terms);
         }
-        let addresses = Addresses::configured(&settings.config, self.shared.replica, &self.addresses);
-        if addresses != self.addresses {
-            self.gate.replace_roster(addresses.roster());
-            self.addresses = addresses;
+        if self.addresses.configure(&settings.config, self.shared.replica) {
+            self.gate.replace_roster(self.addresses.peer_ips());
             self.give_up_dials_elsewhere(turn);
-            self.forget_names();
         }
-        self.look_up_all(turn);
+        self.addresses.look_up_all(turn.driver.now());
         self.mesh.reconfigure(settings.mesh.clone(), turn.driver.now(), turn.driver.random());
         self.renew_links_elsewhere(turn);
         self.hear_all(turn.driver.now()); // what is arriving may matter now (C-2)
@@ -483,7 +493,7 @@ impl<D: Driver> Control<D> {
     }
 
     fn peer_addresses(&self, peer: ReplicaId) -> Vec<SocketAddr> {
-        self.addresses.of(peer).to_vec()
+        self.addresses.addresses(peer).to_vec()
     }
 
     fn handshake_timeout(&self) -> Duration {

@@ -40,7 +40,7 @@ impl<D: Driver> Control<D> {
         self.shared.counters.count_handshake(status, by);
         let now = turn.driver.now();
         if matches!((by, from), (RejectedBy::Us, Origin::Stranger(_))) {
-            self.look_up_missed(now);
+            self.addresses.look_up_missing(|peer| self.mesh.link(peer, 0).is_none(), now);
         }
         if self.refusals.tell(from, Attempt::Rejected(status, by), now) {
             self.tell_refusal(refusal(), turn);

@@ -26,7 +26,7 @@ use crate::node::mailbox::{ControlCommand, LinkReport, Mailboxes, Message, Shard
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::stats::Tally;
-use crate::node::tests::{config, failing_resolver};
+use crate::node::tests::config;
 use crate::node::wait::WaitError;
 use crate::{EntropyError, GatherWrite, Inbound, Loan, Outbound, OutboundLimits, SendCause};
 
@@ -131,7 +131,7 @@ fn shard() -> (Shard<AtOnce>, Arc<SharedLink<Full>>, Arc<[Barrier; 2]>) {
     let settings = Settings::new(config("auto"), &NodeOptions::new(ReplicaId(0)), 7).expect("they are right");
     let (driver, now) = (AtOnce::default(), Instant::now());
     let mailboxes = Arc::new(Mailboxes::new([driver.waker(), driver.waker()]));
-    let node = Arc::new(Shared::new(settings, None, failing_resolver(), Arc::clone(&mailboxes), now));
+    let node = Arc::new(Shared::new(settings, None, Arc::clone(&mailboxes), now));
     let mut shard = Shard::new(0, driver, node, None);
     let barriers = Arc::new([Barrier::new(2), Barrier::new(2)]);
     let (receiving, sending) = session().split();

@@ -1,0 +1,270 @@
+//! Peer addresses and their DNS lookups.
+//!
+//! Each name is looked up independently and in the background, so a name server that hangs delays only the
+//! peer with that name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::mem;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use replink_frame::ReplicaId;
+
+use crate::config::{Address, Config};
+use crate::mesh::Warned;
+use crate::node::mailbox::Resolution;
+use crate::sys::start_thread;
+
+/// The shortest time between two lookups of one name, however often its replica is unreachable.
+const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// Starts a lookup of a host name and returns without waiting for it.
+///
+/// It returns an error if the lookup cannot be started. Otherwise it must call the answer eventually.
+pub type Resolver = Arc<dyn Fn(&Address, ResolverAnswer) -> io::Result<()> + Send + Sync>;
+
+/// Receives the result of a lookup. It may be called on any thread.
+pub type ResolverAnswer = Box<dyn FnOnce(io::Result<Vec<SocketAddr>>) + Send>;
+
+/// Returns the operating system's resolver.
+pub(in crate::node) fn system_resolver() -> Resolver {
+    threaded_resolver(|name| Ok(name.to_socket_addrs()?.collect()))
+}
+
+/// Turns a blocking lookup function into a [`Resolver`] that runs each lookup on its own thread.
+pub(in crate::node) fn threaded_resolver(
+    look_up: impl Fn(&Address) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
+) -> Resolver {
+    let look_up = Arc::new(look_up);
+    Arc::new(move |name, answer| {
+        let (name, look_up) = (name.clone(), Arc::clone(&look_up));
+        start_thread("replink-dns", move || answer(look_up(&name)))
+    })
+}
+
+/// The socket addresses of the other replicas, as far as they are known.
+///
+/// [`AddressBook::look_up`] starts a lookup. Its result reaches the `on_resolution` callback, on any thread,
+/// and must then be passed to [`AddressBook::handle_resolution`].
+pub(super) struct AddressBook {
+    entries: BTreeMap<ReplicaId, Entry>,
+    resolver: Resolver,
+    on_resolution: Arc<dyn Fn(Resolution) + Send + Sync>,
+    /// When [`AddressBook::look_up_missing`] last ran.
+    missing_looked_up_at: Option<Instant>,
+}
+
+/// What is known about one replica's address.
+struct Entry {
+    configured: Address,
+    /// The addresses to dial, in order. Empty until a name has been resolved.
+    addresses: Vec<SocketAddr>,
+    /// The address of the last authenticated link that this node dialed.
+    preferred: Option<SocketAddr>,
+    last_lookup: Option<Lookup>,
+    /// Rate-limits warnings about failed lookups.
+    warned: Warned<()>,
+}
+
+struct Lookup {
+    began: Instant,
+    in_flight: bool,
+}
+
+impl AddressBook {
+    /// Creates an empty book. [`AddressBook::configure`] fills it.
+    pub(super) fn new(
+        resolver: Resolver,
+        on_resolution: impl Fn(Resolution) + Send + Sync + 'static,
+    ) -> Self {
+        let on_resolution = Arc::new(on_resolution);
+        Self { entries: BTreeMap::new(), resolver, on_resolution, missing_looked_up_at: None }
+    }
+
+    /// Applies the roster of `config`, keeping the state of unchanged entries. Returns whether it changed.
+    pub(super) fn configure(&mut self, config: &Config, local: ReplicaId) -> bool {
+        let mut previous = mem::take(&mut self.entries);
+        let mut changed = false;
+        for node in config.nodes.iter().filter(|node| node.id != local) {
+            let kept = previous.remove(&node.id).filter(|entry| entry.configured == node.address);
+            changed |= kept.is_none();
+            self.entries.insert(node.id, kept.unwrap_or_else(|| Entry::new(node.address.clone())));
+        }
+        changed || !previous.is_empty()
+    }
+
+    /// Returns the addresses of `peer` in dialing order. The slice is empty if none is known.
+    pub(super) fn addresses(&self, peer: ReplicaId) -> &[SocketAddr] {
+        self.entries.get(&peer).map_or(&[], |entry| &entry.addresses)
+    }
+
+    /// Returns every peer with a known address, and its addresses.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ReplicaId, &[SocketAddr])> {
+        let known = self.entries.iter().filter(|(_, entry)| !entry.addresses.is_empty());
+        known.map(|(&peer, entry)| (peer, &entry.addresses[..]))
+    }
+
+    /// Returns the IP addresses that peers connect from. A shared address appears once for each peer.
+    pub(super) fn peer_ips(&self) -> Vec<IpAddr> {
+        let distinct = |entry: &Entry| entry.addresses.iter().map(SocketAddr::ip).collect::<BTreeSet<_>>();
+        self.entries.values().flat_map(distinct).collect()
+    }
+
+    /// Dials `peer` at `address` first from now on, because an authenticated link was made there.
+    pub(super) fn prefer(&mut self, peer: ReplicaId, address: SocketAddr) {
+        if let Some(entry) = self.entries.get_mut(&peer) {
+            entry.prefer(address);
+        }
+    }
+
+    /// Dials `address` last, because a link there went silent. That path may carry handshakes but no more.
+    pub(super) fn demote(&mut self, peer: ReplicaId, address: SocketAddr) {
+        if let Some(entry) = self.entries.get_mut(&peer) {
+            entry.demote(address);
+        }
+    }
+
+    /// Returns whether a lookup for `peer` is in flight and is younger than `age_max`.
+    pub(super) fn is_resolving(&self, peer: ReplicaId, age_max: Duration, now: Instant) -> bool {
+        let lookup = self.entries.get(&peer).and_then(|entry| entry.last_lookup.as_ref());
+        lookup.is_some_and(|lookup| lookup.in_flight && now < lookup.began + age_max)
+    }
+
+    /// Starts a lookup for every peer that has a host name.
+    pub(super) fn look_up_all(&mut self, now: Instant) {
+        for peer in self.entries.keys().copied().collect::<Vec<_>>() {
+            self.look_up(peer, now);
+        }
+    }
+
+    /// Starts a lookup for every peer that `is_missing`. Rate-limited, so a flood may call it per connection.
+    pub(super) fn look_up_missing(&mut self, is_missing: impl Fn(ReplicaId) -> bool, now: Instant) {
+        if self.missing_looked_up_at.is_some_and(|at| now < at + LOOKUP_INTERVAL_MIN) {
+            return;
+        }
+        self.missing_looked_up_at = Some(now);
+        let named = self.entries.iter().filter(|(_, entry)| entry.is_name()).map(|(&peer, _)| peer);
+        for peer in named.filter(|&peer| is_missing(peer)).collect::<Vec<_>>() {
+            self.look_up(peer, now);
+        }
+    }
+
+    /// Starts a lookup if `peer` has a host name, unless one is in flight or has just started.
+    pub(super) fn look_up(&mut self, peer: ReplicaId, now: Instant) {
+        let Some(entry) = self.entries.get_mut(&peer).filter(|entry| entry.is_name()) else { return };
+        let is_recent = |lookup: &Lookup| lookup.in_flight || now < lookup.began + LOOKUP_INTERVAL_MIN;
+        if entry.last_lookup.as_ref().is_some_and(is_recent) {
+            return;
+        }
+        let (name, on_resolution) = (entry.configured.clone(), Arc::clone(&self.on_resolution));
+        let answer = Box::new(move |result| on_resolution(Resolution { peer, name, result }));
+        let started = (self.resolver)(&entry.configured, answer);
+        entry.last_lookup = Some(Lookup { began: now, in_flight: started.is_ok() });
+        if let Err(error) = started
+            && entry.warned.is_due((), now)
+        {
+            tracing::warn!(%peer, "cannot start a lookup of {}: {error}", entry.configured);
+        }
+    }
+
+    /// Applies the result of a lookup. Returns whether the peer's set of addresses has changed.
+    ///
+    /// After a failed lookup the previous addresses stay in use.
+    pub(super) fn handle_resolution(&mut self, resolution: Resolution, now: Instant) -> bool {
+        let Resolution { peer, name, result } = resolution;
+        // A reload may have removed or renamed the peer while the lookup ran.
+        let Some(entry) = self.entries.get_mut(&peer).filter(|entry| entry.configured == name) else {
+            return false;
+        };
+        if let Some(lookup) = &mut entry.last_lookup {
+            lookup.in_flight = false;
+        }
+        let error = match result {
+            Ok(found) if !found.is_empty() => {
+                entry.warned = Warned::default();
+                tracing::debug!(%peer, ?found, "resolved {name}");
+                return entry.set_addresses(found);
+            }
+            Ok(_) => io::Error::other("the name has no addresses"),
+            Err(error) => error,
+        };
+        if entry.warned.is_due((), now) {
+            tracing::warn!(%peer, "cannot resolve {name}: {error}");
+        }
+        false
+    }
+}
+
+impl Entry {
+    fn new(configured: Address) -> Self {
+        let addresses = if let Address::Ip(address) = configured { vec![address] } else { Vec::new() };
+        Self { configured, addresses, preferred: None, last_lookup: None, warned: Warned::default() }
+    }
+
+    fn is_name(&self) -> bool {
+        matches!(self.configured, Address::Name { .. })
+    }
+
+    /// Replaces the addresses. Returns whether they differ as a set, because name servers rotate the order.
+    fn set_addresses(&mut self, addresses: Vec<SocketAddr>) -> bool {
+        let changed = self.addresses.iter().collect::<BTreeSet<_>>() != addresses.iter().collect();
+        self.addresses = addresses;
+        if let Some(preferred) = self.preferred {
+            self.prefer(preferred);
+        }
+        changed
+    }
+
+    /// Moves `address` to the front. Each dead address ahead of it would use up part of the handshake timeout.
+    fn prefer(&mut self, address: SocketAddr) {
+        self.preferred = Some(address);
+        if let Some(index) = self.addresses.iter().position(|&other| other == address) {
+            self.addresses[..=index].rotate_right(1);
+        }
+    }
+
+    fn demote(&mut self, address: SocketAddr) {
+        self.preferred.take_if(|preferred| *preferred == address);
+        if let Some(index) = self.addresses.iter().position(|&other| other == address) {
+            self.addresses[index..].rotate_left(1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry() -> (Entry, [SocketAddr; 3]) {
+        let addresses = [1, 2, 3].map(|last| SocketAddr::from(([10, 0, 0, last], 7401)));
+        (Entry::new("one.example:7401".parse().unwrap()), addresses)
+    }
+
+    #[test]
+    fn reordered_addresses_are_not_a_change() {
+        let (mut entry, [a, b, c]) = entry();
+        assert!(entry.set_addresses(vec![a, b]));
+        assert!(!entry.set_addresses(vec![b, a]));
+        assert!(entry.set_addresses(vec![b, c]));
+        assert_eq!(entry.addresses, [b, c]);
+    }
+
+    #[test]
+    fn the_last_working_address_is_dialed_first() {
+        let (mut entry, [a, b, c]) = entry();
+        entry.set_addresses(vec![a, b, c]);
+        entry.prefer(c);
+        assert_eq!(entry.addresses, [c, a, b]);
+        assert!(!entry.set_addresses(vec![b, a, c]));
+        assert_eq!(entry.addresses, [c, b, a]);
+        entry.set_addresses(vec![b, a]);
+        assert_eq!(entry.addresses, [b, a], "the preferred address is gone");
+        entry.prefer(a);
+        entry.demote(a);
+        assert_eq!(entry.addresses, [b, a], "an address whose link went silent is dialed last");
+        entry.set_addresses(vec![a, b]);
+        assert_eq!(entry.addresses, [a, b], "the next lookup gives it another chance");
+    }
+}

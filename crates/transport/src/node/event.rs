@@ -193,6 +193,16 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// Describes a refusal by this node that carried no MAC.
+    pub(super) fn unsigned(
+        address: SocketAddr,
+        peer: Option<ReplicaId>,
+        status: Status,
+        explanation: String,
+    ) -> Self {
+        Self { address, peer, status, authenticated: false, by: RejectedBy::Us, explanation }
+    }
+
     /// We turned a peer away.
     pub(super) fn by_us(address: SocketAddr, rejection: &Rejection) -> Self {
         Self {

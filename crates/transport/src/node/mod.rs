@@ -45,6 +45,7 @@ mod event;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 mod hand_off;
 mod handle;
+mod lane;
 mod link;
 mod liveness;
 #[cfg_attr(

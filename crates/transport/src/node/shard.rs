@@ -19,7 +19,7 @@ use replink_frame::{Command, GenericHeader};
 use replink_handshake::{ControlMessage, Peer};
 
 use super::collector::{ExportedLink, PendingLink};
-use super::control::{Control, Turn};
+use super::control::Control;
 use super::event::{Event, LinkDown, LinkUp};
 use super::handle::{Handle, To};
 use super::link::{Ending, OwnedLink, Phase, SharedLink};
@@ -253,10 +253,12 @@ impl<D: Driver> Shard<D> {
         self.links.at_mut(*self.looking.front()?)
     }
 
-    fn with_control(&mut self, work: impl FnOnce(&mut Control<D>, &mut Turn<'_, D>)) {
+    fn with_control(&mut self, work: impl FnOnce(&mut Control<D>, &mut D)) {
         if let Some(control) = &mut self.control {
-            let mut turn = Turn { driver: &mut self.driver, events: &mut self.events };
-            work(control, &mut turn);
+            work(control, &mut self.driver);
+            while let Some(event) = control.poll_event() {
+                self.events.push_back(event);
+            }
         }
     }
 

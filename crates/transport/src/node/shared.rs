@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{Command, GenericHeader, ReplicaId, Status};
-use replink_handshake::Peer;
 
 use super::event::RejectedBy;
 use super::handle::To;
-use super::link::{Ending, SharedLink};
+use super::lane::PeerLane;
+use super::link::SharedLink;
 use super::liveness::{Heartbeats, ShardClock};
 use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
 use super::settings::Settings;
@@ -42,7 +42,7 @@ pub(super) struct Shared<S> {
     pub(super) mailboxes: Arc<Mailboxes<S>>,
     pub(super) routes: Routes<S>,
     pub(super) clocks: Vec<ShardClock>,
-    pub(super) counters: Counters,
+    pub(super) counters: Arc<Counters>,
     stopped: AtomicBool,
     lost: AtomicUsize,
     /// Whether somebody has asked for its end: by a shutdown, or in favour of another process.
@@ -78,7 +78,7 @@ pub(super) struct Counters {
     pub(super) handshake_times: DurationCounter,
     pub(super) round_trips: DurationCounter,
     /// When links that are down last showed life, in nanoseconds of the node's time.
-    last_heard: Mutex<BTreeMap<(ReplicaId, u16), u64>>,
+    last_heard: Mutex<BTreeMap<PeerLane, u64>>,
     pub(super) handshakes: CounterMap<(Status, RejectedBy)>,
     ended: Mutex<EndedStats>,
 }
@@ -117,7 +117,7 @@ impl<S: Socket> Shared<S> {
             memory,
             routes: Routes::new(),
             clocks: (0..mailboxes.shard_count()).map(|_| ShardClock::default()).collect(),
-            counters: Counters::default(),
+            counters: Arc::default(),
             stopped: AtomicBool::new(false),
             lost: AtomicUsize::new(NONE_LOST),
             ending: AtomicBool::new(false),
@@ -457,25 +457,21 @@ impl Counters {
         self.handshakes.count((status, by));
     }
 
-    /// A link is down, on which the peer was `heard` last.
-    pub(super) fn down(&self, peer: &Peer, end: Ending, heard: u64) {
-        match end {
-            Ending::Down(reason) => self.downs.count((peer.replica, reason.name())),
-            Ending::Renewed(_) => self.renewed.count(peer.replica),
-        }
+    /// Records when the peer was last heard on a link that is down.
+    pub(super) fn record_last_heard(&self, target: PeerLane, heard: u64) {
         let mut lives = lock(&self.last_heard);
-        let last = lives.entry((peer.replica, peer.lane)).or_default();
+        let last = lives.entry(target).or_default();
         *last = heard.max(*last);
     }
 
     /// When a link that is down last showed life.
     pub(super) fn last_life(&self, peer: ReplicaId, lane: u16) -> Option<u64> {
-        lock(&self.last_heard).get(&(peer, lane)).copied()
+        lock(&self.last_heard).get(&PeerLane { peer, lane }).copied()
     }
 
     /// Replicas that are not on the roster any more are forgotten.
-    pub(super) fn retain_last_heard(&self, stays: impl Fn(ReplicaId, u16) -> bool) {
-        lock(&self.last_heard).retain(|&(peer, lane), _| stays(peer, lane));
+    pub(super) fn retain_last_heard(&self, stays: impl Fn(PeerLane) -> bool) {
+        lock(&self.last_heard).retain(|&target, _| stays(target));
     }
 
     /// Counts what a link has done that is no longer up, as far as that was not `counted` before.

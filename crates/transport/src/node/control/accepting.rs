@@ -8,71 +8,47 @@ use std::time::Instant;
 use replink_frame::Status;
 use replink_handshake::{ChannelBinding, Peer};
 
+use super::Control;
+use super::diagnostics::Origin;
 use super::handshakes::{Caller, Handshake, Stage};
-use super::refusals::{Attempt, Origin};
-use super::{Control, Turn};
 use crate::driver::{Driver, Registration};
-use crate::exchange::{AcceptFailure, Accepted, Accepting, Declined, Leaving, Step, StreamError};
+use crate::exchange::{AcceptFailure, Accepted, Accepting, Leaving};
 use crate::mesh::Verdict;
-use crate::node::event::{Refusal, RejectedBy, Warning};
 
 /// When to come back, in milliseconds, where there are too many of one replica.
 const COME_BACK_MS: u32 = 250;
 
 impl<D: Driver> Control<D> {
     /// A connection has come in, or could not be accepted.
-    pub(in crate::node) fn accepted(
-        &mut self,
-        result: io::Result<(D::Socket, SocketAddr)>,
-        turn: &mut Turn<'_, D>,
-    ) {
+    pub(in crate::node) fn accepted(&mut self, result: io::Result<(D::Socket, SocketAddr)>, driver: &mut D) {
         match result {
             Ok((socket, address)) => {
                 self.listener.handle_success();
                 self.shared.counters.accepted.fetch_add(1, Ordering::Relaxed);
-                self.admit(socket, address, turn);
+                self.admit(socket, address, driver);
             }
             Err(error) => {
-                self.shared.counters.accept_errors.fetch_add(1, Ordering::Relaxed);
-                if self.listener.handle_error(&error, turn.driver)
-                    && self.accept_warned.is_due(error.raw_os_error(), turn.driver.now())
-                {
-                    self.warn(Warning::Accept { error: error.to_string() }, turn);
-                }
+                let paused = self.listener.handle_error(&error, driver);
+                self.diagnostics.accept_error(&error, paused, driver.now());
             }
         }
     }
 
     /// What is decided before a byte is read.
-    fn admit(&mut self, socket: D::Socket, address: SocketAddr, turn: &mut Turn<'_, D>) {
-        let now = turn.driver.now();
+    fn admit(&mut self, socket: D::Socket, address: SocketAddr, driver: &mut D) {
+        let now = driver.now();
         let slot = match self.gate.admit(address.ip(), now) {
             Ok(slot) => slot,
             Err(refused) => {
-                self.shared.counters.closed_unread.fetch_add(1, Ordering::Relaxed);
-                return self.refuse(
-                    self.at(address),
-                    (refused.status(), RejectedBy::Us),
-                    || Refusal {
-                        address,
-                        peer: None,
-                        status: refused.status(),
-                        authenticated: false,
-                        by: RejectedBy::Us,
-                        explanation: refused.to_string(),
-                    },
-                    turn,
-                );
+                let origin = self.note_failure_from(address, now);
+                return self.diagnostics.closed_unread(origin, address, refused, now);
             }
         };
         let token = self.new_token();
-        let registration = match turn.driver.register(token, &socket) {
+        let registration = match driver.register(token, &socket) {
             Ok(registration) => Some(registration),
             Err(error) => {
-                self.shared.counters.broken.fetch_add(1, Ordering::Relaxed);
-                if self.refusals.tell(self.at(address), Attempt::Broken, now) {
-                    tracing::warn!(%address, "connection closed, for the system would not watch it: {error}");
-                }
+                self.diagnostics.register_failed(self.origin(address), address, &error, now);
                 return self.gate.release(slot);
             }
         };
@@ -82,25 +58,25 @@ impl<D: Driver> Control<D> {
             exchange = exchange.trying_keys(&self.version_one_keys);
         }
         let stage = Stage::Accepting { exchange, caller: Caller { slot, address } };
-        self.go_on(token, Handshake { stage, registration, began: now }, turn);
+        self.go_on(token, Handshake { stage, registration, began: now }, driver);
     }
 
     /// The Hello is there. What is left of the handshake.
     pub(super) fn answer(
         &mut self,
         handshake: Handshake<D::Socket>,
-        turn: &mut Turn<'_, D>,
+        driver: &mut D,
     ) -> Option<Handshake<D::Socket>> {
         let Handshake { stage: Stage::Accepting { mut exchange, caller }, registration, began } = handshake
         else {
             return None; // only an acceptor answers
         };
-        let now = turn.driver.now();
-        match turn.driver.fresh() {
+        let now = driver.now();
+        match driver.fresh() {
             Ok(fresh) => exchange.answer(self.gate.availability(&caller.slot, now), fresh, now),
             Err(error) => {
                 self.gate.release(caller.slot);
-                self.accept_failed(caller.address, error.into(), turn);
+                self.accept_failed(caller.address, error.into(), driver);
                 return None;
             }
         }
@@ -115,9 +91,9 @@ impl<D: Driver> Control<D> {
         caller: Caller,
         began: Instant,
         registration: &mut Option<Registration>,
-        turn: &mut Turn<'_, D>,
+        driver: &mut D,
     ) -> Option<Stage<D::Socket>> {
-        let (address, now) = (caller.address, turn.driver.now());
+        let (address, now) = (caller.address, driver.now());
         match accepted {
             Accepted::Proved(verified) => {
                 let verdict = self.judge(verified.peer(), address, began, now);
@@ -125,13 +101,14 @@ impl<D: Driver> Control<D> {
                     let from = Origin::Replica(verified.peer().replica);
                     let rejected = verified.refuse(status, retry_after_ms);
                     let leaving = Leaving::new(rejected, caller.slot.deadline(), now);
-                    return Some(self.turned_away(leaving, from, caller, turn));
+                    self.diagnostics.rejected(from, address, leaving.rejection(), now);
+                    return Some(Stage::Leaving { exchange: leaving, caller });
                 }
                 let authenticated = verified.admit();
                 self.gate.authenticated(caller.slot, &authenticated, now);
                 match verdict {
-                    Verdict::Probe => self.welcome(token, authenticated, address, turn),
-                    _ => self.establish(token, authenticated, address, began, registration.take(), turn),
+                    Verdict::Probe => self.welcome(token, authenticated, address, driver),
+                    _ => self.establish(token, authenticated, address, began, registration.take(), driver),
                 }
             }
             Accepted::Unproved(authenticated) => {
@@ -140,32 +117,32 @@ impl<D: Driver> Control<D> {
                 // Without a handshake there is no late reject; a peer that may not stay finds its
                 // connection closed.
                 let Verdict::Refuse { status, .. } = self.judge(&peer, address, began, now) else {
-                    self.establish(token, authenticated, address, began, registration.take(), turn);
+                    self.establish(token, authenticated, address, began, registration.take(), driver);
                     return None;
                 };
-                let refusal = || Refusal {
-                    address,
-                    peer: Some(peer.replica),
-                    status,
-                    authenticated: false,
-                    by: RejectedBy::Us,
-                    explanation: format!(
-                        "turned away somebody without authentication who says it is replica {}: {}",
-                        peer.replica,
-                        status.advice()
-                    ),
-                };
-                self.refuse(self.at(address), (status, RejectedBy::Us), refusal, turn);
+                let origin = self.note_failure_from(address, now);
+                self.diagnostics.refused_unauthenticated(origin, address, peer.replica, status, now);
             }
             Accepted::Rejected(leaving) => {
-                return Some(self.turned_away(leaving, self.at(address), caller, turn));
+                let origin = self.note_failure_from(address, now);
+                self.diagnostics.rejected(origin, address, leaving.rejection(), now);
+                return Some(Stage::Leaving { exchange: leaving, caller });
             }
             Accepted::Failed(failure) => {
                 self.gate.release(caller.slot);
-                self.accept_failed(address, failure, turn);
+                self.accept_failed(address, failure, driver);
             }
         }
         None
+    }
+
+    fn accept_failed(&mut self, address: SocketAddr, failure: AcceptFailure, driver: &mut D) {
+        let now = driver.now();
+        let origin = match &failure {
+            AcceptFailure::Stream(error) if super::diagnostics::is_port_check(error) => self.origin(address),
+            _ => self.note_failure_from(address, now),
+        };
+        self.diagnostics.accept_failed(origin, address, failure, self.settings.mesh.flags, now);
     }
 
     /// What the mesh says, where there is room for it.
@@ -178,67 +155,5 @@ impl<D: Driver> Control<D> {
         };
         let busy = Verdict::Refuse { status: Status::BUSY, retry_after_ms: COME_BACK_MS };
         if has_room { verdict } else { busy }
-    }
-
-    /// Somebody is turned away, and told.
-    fn turned_away(
-        &mut self,
-        exchange: Leaving<D::Socket>,
-        from: Origin,
-        caller: Caller,
-        turn: &mut Turn<'_, D>,
-    ) -> Stage<D::Socket> {
-        let rejection = *exchange.rejection();
-        let refusal = || Refusal::by_us(caller.address, &rejection);
-        self.refuse(from, (rejection.status, RejectedBy::Us), refusal, turn);
-        Stage::Leaving { exchange, caller }
-    }
-
-    /// A connection came to nothing, and its peer is owed nothing.
-    fn accept_failed(&mut self, address: SocketAddr, failure: AcceptFailure, turn: &mut Turn<'_, D>) {
-        let (from, now) = (self.at(address), turn.driver.now());
-        if matches!(from, Origin::Stranger(_))
-            && !matches!(&failure, AcceptFailure::Stream(error) if said_nothing(error))
-        {
-            self.addresses.look_up_missing(|peer| self.mesh.link(peer, 0).is_none(), now);
-        }
-        match failure {
-            AcceptFailure::Rejected(rejection) => {
-                let refusal = || Refusal::by_us(address, &rejection);
-                self.refuse(from, (rejection.status, RejectedBy::Us), refusal, turn);
-            }
-            AcceptFailure::RejectedByPeer(reject) => {
-                // One that has proved itself is no stranger: no flood of theirs hides it.
-                let from = if reject.authenticated { Origin::Replica(reject.from) } else { from };
-                let flags = self.settings.mesh.flags;
-                let refusal = || Refusal::by_peer(address, reject, flags);
-                self.refuse(from, (reject.status, RejectedBy::Peer), refusal, turn);
-            }
-            AcceptFailure::Left(Declined { claimed: peer, flags, .. }) => {
-                self.shared.counters.broken.fetch_add(1, Ordering::Relaxed);
-                if self.refusals.tell(from, Attempt::Declined, now) {
-                    self.warn(Warning::Declined { peer, address, flags }, turn);
-                }
-            }
-            AcceptFailure::Stream(error) => {
-                self.shared.counters.broken.fetch_add(1, Ordering::Relaxed);
-                if said_nothing(&error) {
-                    tracing::debug!(%address, "connection did not authenticate: {error}");
-                } else if self.refusals.tell(from, Attempt::Broken, now) {
-                    tracing::warn!(%address, "connection did not authenticate: {error}");
-                }
-            }
-            AcceptFailure::Entropy(error) => tracing::error!(%address, "connection closed: {error}"),
-        }
-    }
-}
-
-/// Whether somebody has connected and gone again: a port scan, or a load balancer that looks whether there is somebody,
-/// every second. That is counted, and no news.
-fn said_nothing(error: &StreamError) -> bool {
-    match error {
-        StreamError::Closed { step: Step::Hello, received } => *received == 0,
-        StreamError::Io { step: Step::Hello, .. } => true,
-        _ => false,
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use replink_frame::Flags;
 use replink_handshake::{Authentication, Peer, Side};
 
-use super::{Control, Known, Standing, Turn};
+use super::{Control, Known, Standing};
 use crate::driver::{Driver, Socket};
 use crate::mesh::{Action, DownReason, LinkId, Loss};
 use crate::node::collector::PendingLink;
@@ -19,13 +19,13 @@ use crate::unanswered::Unanswered;
 
 impl<D: Driver> Control<D> {
     /// Does all that the mesh wants done.
-    pub(super) fn act(&mut self, turn: &mut Turn<'_, D>) {
+    pub(super) fn act(&mut self, driver: &mut D) {
         while let Some(action) = self.mesh.next_action() {
             match action {
-                Action::Dial { peer, lane } => self.dial(peer, lane, turn),
+                Action::Dial { peer, lane } => self.dial(peer, lane, driver),
                 Action::Ping { link } => {
                     let Some(known) = self.links.get(&link) else { continue };
-                    if known.shared.ping(turn.driver.now()) {
+                    if known.shared.ping(driver.now()) {
                         self.shared.after_write(&known.shared);
                     }
                 }
@@ -35,22 +35,22 @@ impl<D: Driver> Control<D> {
                     // It may deliver for a while yet; nobody sends on it any more.
                     known.retire(&self.shared);
                 }
-                Action::HandOver { link } => self.surrender(link, turn),
-                Action::Close { link } => self.close(link, turn),
-                Action::Up { link, .. } => self.bring_up(link, turn),
+                Action::HandOver { link } => self.surrender(link),
+                Action::Close { link } => self.close(link),
+                Action::Up { link, .. } => self.bring_up(link, driver),
                 Action::Down { link, reason, .. } => {
-                    self.take_down(link, Ending::Down(reason), turn);
+                    self.take_down(link, Ending::Down(reason), driver);
                 }
                 Action::Renewed { link, by, .. } => {
-                    self.take_down(link, Ending::Renewed(by), turn);
+                    self.take_down(link, Ending::Renewed(by), driver);
                 }
-                Action::Warn(warning) => self.warn(Warning::Mesh(warning), turn),
+                Action::Warn(warning) => self.diagnostics.warn(Warning::Mesh(warning)),
             }
         }
     }
 
     /// A link has its place: from here on frames go over it.
-    fn bring_up(&mut self, link: LinkId, turn: &mut Turn<'_, D>) {
+    fn bring_up(&mut self, link: LinkId, driver: &mut D) {
         let Some(arrived) = self.arrived.take_if(|arrived| arrived.link == link) else { return };
         let open = arrived.open;
         let peer = *open.peer();
@@ -58,8 +58,10 @@ impl<D: Driver> Control<D> {
         if self.mesh.settings().lacks(&peer) != Flags::NONE {
             self.shared.counters.weaker.count(peer.replica);
         }
-        self.warn_if_unauthenticated(&peer, address, turn);
-        let now = turn.driver.now();
+        if self.settings.endpoint.tells_of_no_proof(&peer) {
+            self.diagnostics.warn(Warning::Unauthenticated { peer: peer.replica, address });
+        }
+        let now = driver.now();
         if !self.mesh.settings().pings(&peer) {
             self.acks.watch(&open.socket, now);
         }
@@ -75,22 +77,12 @@ impl<D: Driver> Control<D> {
         if !self.turns.begin(link, peer.replica, peer.lane) {
             opened.phase = Phase::Held; // C-3: another one is leaving
         }
-        self.troubles.reached(peer.replica, peer.lane, now);
+
         // Without a proof it may be anybody who accepts connections there (D-9).
         if peer.side == Side::Dialer && peer.authentication != Authentication::Disabled {
             self.addresses.prefer(peer.replica, address);
         }
-        tracing::info!(
-            replica = %self.shared.replica,
-            peer = %peer.replica,
-            %address,
-            lane = peer.lane,
-            version = %peer.version,
-            flags = %peer.flags,
-            authentication = ?peer.authentication,
-            shard = owner,
-            "link up"
-        );
+        self.diagnostics.link_up(&peer, address, owner, now);
         let shared = Arc::clone(&opened.shared);
         if let Some(before) = before {
             shared.inherit_from(&before);
@@ -146,7 +138,7 @@ impl<D: Driver> Control<D> {
     }
 
     /// Ends a link at once.
-    pub(super) fn close(&mut self, link: LinkId, turn: &mut Turn<'_, D>) {
+    pub(super) fn close(&mut self, link: LinkId) {
         if self.arrived.as_ref().is_some_and(|arrived| arrived.link == link) {
             self.arrived = None; // its connection closes
             return;
@@ -159,11 +151,11 @@ impl<D: Driver> Control<D> {
         shared.socket().shutdown();
         let owner = shared.shard();
         self.tell(owner, ShardCommand::Close(shared));
-        self.over(link, turn);
+        self.over(link);
     }
 
     /// A link goes to another process.
-    fn surrender(&mut self, link: LinkId, turn: &mut Turn<'_, D>) {
+    fn surrender(&mut self, link: LinkId) {
         let Some(collector) = self.handing_over.clone() else { return };
         let Some(known) = self.links.get_mut(&link).filter(|known| known.standing != Standing::Over) else {
             return;
@@ -173,12 +165,12 @@ impl<D: Driver> Control<D> {
         let owner = shared.shard();
         let pending = PendingLink::of(&collector, &shared);
         self.tell(owner, ShardCommand::Export { link: shared, pending });
-        self.over(link, turn);
+        self.over(link);
     }
 
     /// A link is no longer up.
-    fn take_down(&mut self, link: LinkId, end: Ending, turn: &mut Turn<'_, D>) {
-        let now = turn.driver.now();
+    fn take_down(&mut self, link: LinkId, end: Ending, driver: &mut D) {
+        let now = driver.now();
         let Some(known) = self.links.get_mut(&link) else { return };
         let down = Standing::Down { in_peace: end.is_graceful() };
         let over = mem::replace(&mut known.standing, down) == Standing::Over;
@@ -187,38 +179,25 @@ impl<D: Driver> Control<D> {
         if over {
             self.links.remove(&link);
             if end.is_graceful() {
-                self.tell_of_rest(&shared, turn);
+                self.tell_of_rest(&shared);
             }
         }
         let heard = shared.activity.last_heard(self.shared.nanos(now));
-        self.shared.counters.down(shared.peer(), end, heard);
+        self.shared.counters.record_last_heard(shared.peer().into(), heard);
         let peer = shared.peer().replica;
-        let (replica, lane, address) = (self.shared.replica, shared.peer().lane, shared.address);
+        let address = shared.address;
         let reason = match end {
             Ending::Down(reason) => reason,
             Ending::Renewed(_) => {
-                tracing::info!(%replica, %peer, %address, lane, "link renewed");
+                self.diagnostics.link_renewed(shared.peer(), address);
                 return self.tell_end(shared, link, end);
             }
         };
-        self.troubles.lost(peer, lane, now);
+        self.diagnostics.link_down(shared.peer(), address, reason, now);
         if let DownReason::Lost(Loss::Silent(_) | Loss::TimedOut) = reason {
             self.addresses.demote(peer, address);
         }
         self.addresses.look_up(peer, now); // it may come back elsewhere
-        match reason {
-            // The last was warned of as a refusal: once, and not each time that the dialer comes back.
-            DownReason::Left(_)
-            | DownReason::Ended(_)
-            | DownReason::Superseded
-            | DownReason::HandedOver
-            | DownReason::Rejected(_) => {
-                tracing::info!(%replica, %peer, %address, lane, reason = reason.name(), "link down: {reason}");
-            }
-            _ => {
-                tracing::warn!(%replica, %peer, %address, lane, reason = reason.name(), "link down: {reason}");
-            }
-        }
         self.tell_end(shared, link, end);
     }
 
@@ -259,7 +238,7 @@ impl<D: Driver> Control<D> {
     }
 
     /// A link's connection has ended. If the mesh has yet to say that it is down, it does.
-    pub(super) fn over(&mut self, link: LinkId, turn: &mut Turn<'_, D>) {
+    pub(super) fn over(&mut self, link: LinkId) {
         let Some(known) = self.links.get_mut(&link).filter(|known| known.standing != Standing::Over) else {
             return;
         };
@@ -269,7 +248,7 @@ impl<D: Driver> Control<D> {
             let shared = Arc::clone(&known.shared);
             self.links.remove(&link);
             if in_peace {
-                self.tell_of_rest(&shared, turn);
+                self.tell_of_rest(&shared);
             }
         }
     }

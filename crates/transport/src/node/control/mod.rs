@@ -5,21 +5,18 @@
 
 mod accepting;
 mod acting;
+mod diagnostics;
 mod dialing;
 mod driving;
 mod handing_over;
 mod handshakes;
 mod listener;
-mod refusals;
 pub(super) mod resolver;
 mod scheduled;
-mod telling;
 mod turns;
-mod unauthenticated;
-mod unreachable;
 mod visiting;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,11 +24,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use replink_frame::{ReplicaId, Status};
-use replink_handshake::Authenticated;
+use replink_handshake::{Authenticated, Authentication};
 
 use super::Placement;
 use super::collector::Collector;
-use super::event::{Event, RejectedBy, Reloaded, Warning};
+use super::event::{Event, RejectedBy, Warning};
+use super::lane::PeerLane;
 use super::link::{Ending, OpenLink, SharedLink};
 use super::liveness::AckMonitor;
 use super::mailbox::{ControlCommand, LinkReport, Resolution, ShardCommand};
@@ -39,18 +37,16 @@ use super::settings::Settings;
 use super::shared::Shared;
 use super::stats::Tally;
 use crate::driver::{Driver, Registration, Socket, Token};
-use crate::exchange::VersionOneKeys;
+use crate::exchange::{DialFailure, VersionOneKeys};
 use crate::gate::{Gate, Terms};
-use crate::mesh::{DownReason, LinkId, Loss, Mesh, Warned};
+use crate::mesh::{DownReason, LinkId, Loss, Mesh};
 use crate::unanswered::Unanswered;
+use diagnostics::{Diagnostics, Origin};
 use handshakes::{Handshakes, Stage};
 use listener::Listener;
-use refusals::Refusals;
 use resolver::{AddressBook, Resolver};
 use scheduled::ScheduledMesh;
 use turns::Turns;
-use unauthenticated::Migration;
-use unreachable::Troubles;
 use visiting::Visitor;
 
 pub(in crate::node) struct Control<D: Driver> {
@@ -61,8 +57,7 @@ pub(in crate::node) struct Control<D: Driver> {
     gate: Gate,
     mesh: ScheduledMesh,
     listener: Listener<D>,
-    /// Which errors of accepting were told of: there may be many in a second, and the metrics count all.
-    accept_warned: Warned<Option<i32>>,
+    diagnostics: Diagnostics,
     handshakes: Handshakes<D::Socket>,
     /// With which keys dialers of version 1 are answered (K-2).
     version_one_keys: Arc<VersionOneKeys>,
@@ -80,12 +75,9 @@ pub(in crate::node) struct Control<D: Driver> {
     /// Ends of links that have yet to have their turn.
     held_ends: BTreeMap<LinkId, HeldEnd<D::Socket>>,
     visitors: BTreeMap<LinkId, Visitor<D::Socket>>,
-    refusals: Refusals,
-    troubles: Troubles,
 
     acks: AckMonitor,
-    /// When it was said last that this node migrates.
-    migration: Migration,
+
     next_token: u64,
     stopping: bool,
     stopped: bool,
@@ -134,13 +126,6 @@ struct Arrived<S> {
     open: OpenLink<S>,
 }
 
-/// What control needs of its shard.
-pub(in crate::node) struct Turn<'a, D: Driver> {
-    pub(super) driver: &'a mut D,
-    /// What shard 0 tells its embedder.
-    pub(super) events: &'a mut VecDeque<Event<'static>>,
-}
-
 impl<D: Driver> Control<D> {
     pub(super) fn new(
         shared: Arc<Shared<D::Socket>>,
@@ -161,6 +146,7 @@ impl<D: Driver> Control<D> {
         let mesh = Mesh::new(shared.replica, settings.mesh.clone(), driver.now());
         let mesh = ScheduledMesh::new(mesh);
         Ok(Self {
+            diagnostics: Diagnostics::new(shared.replica, Arc::clone(&shared.counters)),
             shared,
             settings,
             addresses,
@@ -168,7 +154,7 @@ impl<D: Driver> Control<D> {
             gate,
             mesh,
             listener,
-            accept_warned: Warned::default(),
+
             handshakes: Handshakes::new(),
             version_one_keys: Arc::default(),
             arrived: None,
@@ -179,11 +165,9 @@ impl<D: Driver> Control<D> {
             turns: Turns::default(),
             held_ends: BTreeMap::new(),
             visitors: BTreeMap::new(),
-            refusals: Refusals::default(),
-            troubles: Troubles::default(),
 
             acks: AckMonitor::default(),
-            migration: Migration::default(),
+
             next_token: 1,
             stopping: false,
             stopped: false,
@@ -196,19 +180,19 @@ impl<D: Driver> Control<D> {
         token
     }
 
-    pub(super) fn handle_command(&mut self, command: ControlCommand<D::Socket>, turn: &mut Turn<'_, D>) {
+    pub(super) fn handle_command(&mut self, command: ControlCommand<D::Socket>, driver: &mut D) {
         match command {
-            ControlCommand::Report { link, report } => self.report(link, report, turn),
-            ControlCommand::Reload(settings) => self.reload(settings, turn),
-            ControlCommand::Resolved(resolution) => self.handle_resolution(*resolution, turn),
-            ControlCommand::Shutdown => self.shutdown(turn),
-            ControlCommand::HandOff(collector) => self.hand_over(collector, turn),
+            ControlCommand::Report { link, report } => self.report(link, report, driver),
+            ControlCommand::Reload(settings) => self.reload(settings, driver),
+            ControlCommand::Resolved(resolution) => self.handle_resolution(*resolution, driver),
+            ControlCommand::Shutdown => self.shutdown(driver),
+            ControlCommand::HandOff(collector) => self.hand_over(collector, driver),
         }
     }
 
     /// A shard says what happened on a link.
-    pub(super) fn report(&mut self, link: LinkId, report: LinkReport, turn: &mut Turn<'_, D>) {
-        let (now, random) = (turn.driver.now(), turn.driver.random());
+    pub(super) fn report(&mut self, link: LinkId, report: LinkReport, driver: &mut D) {
+        let (now, random) = (driver.now(), driver.random());
         match report {
             LinkReport::Pong => {
                 let Some(known) = self.links.get(&link) else { return };
@@ -238,11 +222,19 @@ impl<D: Driver> Control<D> {
             LinkReport::DownSeen => self.quiet(link),
             LinkReport::Disconnected(reason) => {
                 if let DownReason::Rejected(reject) = reason {
-                    self.rejected_late(link, reject, turn); // H-9
+                    if let Some(known) = self.links.get(&link) {
+                        self.diagnostics.rejected_late(
+                            known.shared.peer().into(),
+                            known.shared.address,
+                            reject,
+                            self.settings.mesh.flags,
+                            now,
+                        );
+                    } // H-9
                 }
                 self.hear(link, now);
                 self.mesh.closed(link, reason, now, random);
-                self.over(link, turn);
+                self.over(link);
                 self.visitors.remove(&link);
             }
         }
@@ -250,30 +242,37 @@ impl<D: Driver> Control<D> {
 
     /// Everything that is due, and everything that follows from it. What is ready has been
     /// reported before.
-    pub(super) fn turn(&mut self, turn: &mut Turn<'_, D>) {
-        self.bring_in_taken(turn);
-        self.listener.arm(turn.driver);
-        let now = turn.driver.now();
-        self.expire(now, turn);
+    pub(super) fn turn(&mut self, driver: &mut D) {
+        self.bring_in_taken(driver);
+        self.listener.arm(driver);
+        let now = driver.now();
+        self.expire(now, driver);
         self.expire_visitors(now);
         if self.mesh.next_timeout().is_some_and(|due| due <= now) {
             self.hear_all(now);
             self.excuse_busy_shards(now);
-            self.mesh.handle_timeout(now, turn.driver.random());
+            self.mesh.handle_timeout(now, driver.random());
         }
-        self.yield_links(turn);
-        self.end_vanished(turn);
-        self.warn_of_migrating(now, turn);
-        self.act(turn);
-        if let Some(count) = self.refusals.take_untold(now) {
-            self.warn(Warning::RefusalsUntold { count }, turn);
-        }
+        self.yield_links(driver);
+        self.end_vanished(driver);
+        let unauthenticated = || {
+            self.links
+                .values()
+                .filter(|known| {
+                    known.standing == Standing::Up
+                        && known.shared.peer().authentication == Authentication::Disabled
+                })
+                .count()
+        };
+        self.diagnostics.remind_of_migration(self.settings.mesh.migrating, unauthenticated, now);
+        self.act(driver);
+        self.diagnostics.report_suppressed(now);
         self.shared.counters.pending.store(self.gate.pending(), Ordering::Relaxed);
         let handed_over = self.handing_over.as_ref().is_none_or(|collector| collector.is_over());
         // An end waits for its turn until the embedder knows of the link before; of a shard that is gone nobody says that.
         let told = self.held_ends.is_empty() || self.shared.lost().is_some();
         if self.stopping && self.mesh.is_finished() && handed_over && told && !self.stopped {
-            self.stop(turn);
+            self.stop(driver);
         }
         self.mesh.settle();
     }
@@ -291,13 +290,13 @@ impl<D: Driver> Control<D> {
             handshakes,
             visitors,
             self.acks.next_timeout(),
-            self.migration.due(),
+            self.diagnostics.next_timeout(),
             self.mesh.next_timeout(),
         ];
         let yielding = self.yielding.as_ref().map(|(_, until)| *until);
         // Nothing is accepted before the first turn, so nothing would bring it about.
         let first = self.taken.is_some().then_some(now);
-        due.into_iter().flatten().chain(self.refusals.due()).chain(yielding).chain(first).min()
+        due.into_iter().flatten().chain(yielding).chain(first).min()
     }
 
     /// What the links' owners have seen.
@@ -336,21 +335,16 @@ impl<D: Driver> Control<D> {
         }
     }
 
-    fn end_vanished(&mut self, turn: &mut Turn<'_, D>) {
-        let (now, settings) = (turn.driver.now(), self.mesh.settings());
+    fn end_vanished(&mut self, driver: &mut D) {
+        let (now, settings) = (driver.now(), self.mesh.settings());
         let watched = self
             .links
             .iter_mut()
             .filter(|(_, known)| known.standing == Standing::Up && !settings.pings(known.shared.peer()));
         let watched = watched.map(|(&id, known)| (id, known.shared.socket(), &mut known.unanswered));
         for link in self.acks.poll_vanished(watched, now) {
-            self.close(link, turn);
-            self.mesh.closed(
-                link,
-                DownReason::Lost(Loss::of(io::ErrorKind::TimedOut)),
-                now,
-                turn.driver.random(),
-            );
+            self.close(link);
+            self.mesh.closed(link, DownReason::Lost(Loss::of(io::ErrorKind::TimedOut)), now, driver.random());
         }
     }
 
@@ -362,60 +356,102 @@ impl<D: Driver> Control<D> {
         address: SocketAddr,
         began: Instant,
         registration: Option<Registration>,
-        turn: &mut Turn<'_, D>,
+        driver: &mut D,
     ) {
         // Its owner registers it anew, and where a runtime has one poller for all shards that takes no socket twice.
         if let Some(registration) = registration {
-            turn.driver.release(registration);
+            driver.release(registration);
         }
         self.shared.counters.count_handshake(Status::OK, RejectedBy::Us);
-        let took = turn.driver.now().saturating_duration_since(began);
+        let took = driver.now().saturating_duration_since(began);
         self.shared.counters.handshake_times.count(took);
         let open = OpenLink::new(authenticated, self.settings.endpoint.outbound_limits());
-        self.bring_in(token, open, address, turn);
+        self.bring_in(token, open, address, driver);
     }
 
     /// Here is a link that has proved its peer; the mesh says whether it comes up.
-    fn bring_in(
-        &mut self,
-        token: Token,
-        open: OpenLink<D::Socket>,
-        address: SocketAddr,
-        turn: &mut Turn<'_, D>,
-    ) {
+    fn bring_in(&mut self, token: Token, open: OpenLink<D::Socket>, address: SocketAddr, driver: &mut D) {
         let link = LinkId(token.0);
         let peer = *open.peer();
         self.arrived = Some(Arrived { link, open });
-        self.mesh.established(link, &peer, address, turn.driver.now(), turn.driver.random());
-        self.act(turn);
+        self.mesh.established(link, &peer, address, driver.now(), driver.random());
+        self.act(driver);
         self.arrived = None;
     }
 
     /// Links that another process had go on here.
-    fn bring_in_taken(&mut self, turn: &mut Turn<'_, D>) {
+    fn bring_in_taken(&mut self, driver: &mut D) {
         let Some(links) = self.taken.take() else { return };
-        self.addresses.look_up_all(turn.driver.now()); // the first turn
+        self.addresses.look_up_all(driver.now()); // the first turn
         for open in links {
             let token = self.new_token();
             let address = open.socket.peer_address();
-            self.bring_in(token, open, address, turn);
-            self.mesh.taken_over(LinkId(token.0), turn.driver.now(), turn.driver.random());
+            self.bring_in(token, open, address, driver);
+            self.mesh.taken_over(LinkId(token.0), driver.now(), driver.random());
         }
         // The configuration may have changed with the process.
-        self.renew_links_elsewhere(turn);
+        self.renew_links_elsewhere(driver);
     }
 
-    fn handle_resolution(&mut self, resolution: Resolution, turn: &mut Turn<'_, D>) {
-        let (peer, now) = (resolution.peer, turn.driver.now());
+    fn handle_resolution(&mut self, resolution: Resolution, driver: &mut D) {
+        let (peer, now) = (resolution.peer, driver.now());
         if self.addresses.handle_resolution(resolution, now) {
             self.gate.replace_roster(self.addresses.peer_ips());
-            self.give_up_dials_elsewhere(turn);
-            self.renew_links_elsewhere(turn);
+            self.give_up_dials_elsewhere(driver);
+            self.renew_links_elsewhere(driver);
             self.mesh.peer_is_back(peer, now);
         }
     }
+    /// Returns the next event for shard 0's embedder.
+    pub(super) fn poll_event(&mut self) -> Option<Event<'static>> {
+        self.diagnostics.poll_event()
+    }
+
+    /// Classifies an unauthenticated client by its address.
+    fn origin(&self, address: SocketAddr) -> Origin {
+        let ip = address.ip();
+        if self.gate.knows(ip) { Origin::Roster(ip) } else { Origin::Unknown(ip) }
+    }
+
+    /// Classifies a client that failed to get in, and resolves missing peers again if its address is unknown.
+    ///
+    /// It may be a replica that has moved. Once its address is known, the gate reserves a slot for it, and a
+    /// version 1 dialer is answered with the next key (K-2).
+    fn note_failure_from(&mut self, address: SocketAddr, now: Instant) -> Origin {
+        let origin = self.origin(address);
+        if let Origin::Unknown(_) = origin {
+            self.addresses.look_up_missing(|peer| self.mesh.link(peer, 0).is_none(), now);
+        }
+        origin
+    }
+
+    fn tell_of_rest(&mut self, link: &SharedLink<D::Socket>) {
+        let (PeerLane { peer, lane }, frames) = (link.peer().into(), link.outbound.undelivered());
+        if frames > 0 {
+            self.diagnostics.warn(Warning::Undelivered { peer, lane, link: link.id(), frames });
+        }
+    }
+    fn dial_failed(
+        &mut self,
+        target: PeerLane,
+        address: Option<SocketAddr>,
+        failure: &DialFailure,
+        driver: &mut D,
+    ) {
+        let (now, timeout) = (driver.now(), self.settings.config.auth.handshake_timeout);
+        // This happens at every start and is no failure: the result of the lookup triggers the next dial.
+        let awaits_lookup = matches!(failure, DialFailure::NoAddress)
+            && self.addresses.is_resolving(target.peer, timeout, now);
+        if !awaits_lookup {
+            self.diagnostics.dial_failed(target, address, failure, self.settings.mesh.flags, now);
+        }
+        self.addresses.look_up(target.peer, now);
+        let error = if let DialFailure::Handshake(error) = failure { Some(error) } else { None };
+        self.mesh.dial_failed(target.peer, target.lane, error, now, driver.random());
+    }
+
     /// Puts a new configuration in force.
-    pub(super) fn reload(&mut self, settings: Arc<Settings>, turn: &mut Turn<'_, D>) {
+    pub(super) fn reload(&mut self, settings: Arc<Settings>, driver: &mut D) {
         let terms = Terms::from(&settings.config.auth);
         // Only what has changed: another key, for instance, is no reason to forget who is proven.
         if terms != Terms::from(&self.settings.config.auth) || settings.mesh.keys != self.settings.mesh.keys {
@@ -423,46 +459,43 @@ impl<D: Driver> Control<D> {
         }
         if self.addresses.configure(&settings.config, self.shared.replica) {
             self.gate.replace_roster(self.addresses.peer_ips());
-            self.give_up_dials_elsewhere(turn);
+            self.give_up_dials_elsewhere(driver);
         }
-        self.addresses.look_up_all(turn.driver.now());
-        self.mesh.reconfigure(settings.mesh.clone(), turn.driver.now(), turn.driver.random());
-        self.renew_links_elsewhere(turn);
-        self.hear_all(turn.driver.now()); // what is arriving may matter now (C-2)
+        self.addresses.look_up_all(driver.now());
+        self.mesh.reconfigure(settings.mesh.clone(), driver.now(), driver.random());
+        self.renew_links_elsewhere(driver);
+        self.hear_all(driver.now()); // what is arriving may matter now (C-2)
         for known in self.links.values().filter(|known| known.standing == Standing::Up) {
             if !settings.mesh.pings(known.shared.peer()) {
-                self.acks.watch(known.shared.socket(), turn.driver.now());
+                self.acks.watch(known.shared.socket(), driver.now());
             }
         }
         self.drop_dials(|mesh, peer, lane| mesh.settings().has_place(peer, lane));
-        self.troubles.retain(|peer, lane| settings.mesh.has_place(peer, lane));
-        self.shared.counters.retain_last_heard(|peer, lane| settings.mesh.has_place(peer, lane));
         let changed = self.settings.config.changed(&settings.config);
         self.shared.set_settings(&settings);
+        self.diagnostics.reloaded(changed, |target| settings.mesh.has_place(target.peer, target.lane));
         self.settings = settings;
-        tracing::info!(replica = %self.shared.replica, changed = changed.join(", "), "configuration reloaded");
-        turn.events.push_back(Event::Reloaded(Reloaded { changed }));
-        self.act(turn);
+        self.act(driver);
     }
 
     /// Ends all links with a goodbye; what still comes in is told to come back later.
-    pub(super) fn shutdown(&mut self, turn: &mut Turn<'_, D>) {
+    pub(super) fn shutdown(&mut self, driver: &mut D) {
         self.stopping = true;
         // H-12: who has no key is told nothing before its link is up, and would lose one each time that it comes back.
         let auth = &self.settings.config.auth;
         if auth.migrating || !auth.enabled {
-            self.close_listener(turn);
+            self.close_listener(driver);
         }
         self.gate.drain();
-        self.mesh.shutdown(turn.driver.now());
+        self.mesh.shutdown(driver.now());
         self.drop_dials(|_, _, _| false);
-        self.act(turn);
+        self.act(driver);
         self.yield_nothing(); // whoever waits for links takes those for late that have not said goodbye
     }
 
-    fn stop(&mut self, turn: &mut Turn<'_, D>) {
+    fn stop(&mut self, driver: &mut D) {
         self.stopped = true;
-        self.close_listener(turn);
+        self.close_listener(driver);
         self.break_off_handshakes(|_| true);
         self.shared.set_stopped();
         self.tell_held_ends();
@@ -472,8 +505,8 @@ impl<D: Driver> Control<D> {
         tracing::info!(replica = %self.shared.replica, "stopped");
     }
 
-    fn close_listener(&mut self, turn: &mut Turn<'_, D>) {
-        self.listener.close(turn.driver);
+    fn close_listener(&mut self, driver: &mut D) {
+        self.listener.close(driver);
         self.shared.close_listener();
     }
 

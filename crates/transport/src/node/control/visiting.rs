@@ -7,7 +7,7 @@ use std::time::Instant;
 use replink_frame::{GoodbyeReason, ReplicaId, Status};
 use replink_handshake::Authenticated;
 
-use super::{Control, Turn};
+use super::Control;
 use crate::driver::{Driver, Socket, Token};
 use crate::mesh::LinkId;
 use crate::node::event::RejectedBy;
@@ -36,7 +36,7 @@ impl<D: Driver> Control<D> {
         token: Token,
         authenticated: Authenticated<D::Socket>,
         address: SocketAddr,
-        turn: &mut Turn<'_, D>,
+        driver: &mut D,
     ) {
         self.shared.counters.count_handshake(Status::OK, RejectedBy::Us);
         tracing::info!(
@@ -45,7 +45,7 @@ impl<D: Driver> Control<D> {
             %address,
             "probed"
         );
-        let (id, now) = (LinkId(token.0), turn.driver.now());
+        let (id, now) = (LinkId(token.0), driver.now());
         let (place, activity) = (LinkOwner::new(id, 0), Activity::new(self.shared.nanos(now)));
         let limits = self.settings.endpoint.outbound_limits();
         let mailboxes = Arc::clone(&self.shared.mailboxes);

@@ -359,21 +359,20 @@ impl<D: Driver> Shard<D> {
         match completion {
             Completion::Received { token, memory, result } => match self.links.index_of(LinkId(token.0)) {
                 Some(index) => self.received(index, memory, &result),
-                None => self.with_control(|control, turn| control.received(token, memory, result, turn)),
+                None => self.with_control(|control, turn| {
+                    control.handle_completion(Completion::Received { token, memory, result }, turn)
+                }),
             },
             Completion::Sent { token, batch, result } => match self.links.get_mut(LinkId(token.0)) {
                 Some(link) => {
                     link.shared.outbound.take_back(batch, result);
                     self.flush(LinkId(token.0));
                 }
-                None => self.with_control(|control, turn| control.sent(token, result, turn)),
+                None => self.with_control(|control, turn| {
+                    control.handle_completion(Completion::Sent { token, batch, result }, turn)
+                }),
             },
-            Completion::Accepted { result, .. } => {
-                self.with_control(|control, turn| control.accepted(result, turn));
-            }
-            Completion::Connected { token, result } => {
-                self.with_control(|control, turn| control.connected(token, result, turn));
-            }
+            other => self.with_control(|control, turn| control.handle_completion(other, turn)),
         }
     }
 

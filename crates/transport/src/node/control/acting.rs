@@ -11,6 +11,7 @@ use crate::driver::{Driver, Socket};
 use crate::mesh::{Action, DownReason, LinkId, Loss};
 use crate::node::collector::PendingLink;
 use crate::node::event::Warning;
+use crate::node::lane::PeerLane;
 use crate::node::link::{Ending, LinkOwner, OwnedLink, Phase, SharedLink};
 use crate::node::liveness::Activity;
 use crate::node::mailbox::ShardCommand;
@@ -22,7 +23,7 @@ impl<D: Driver> Control<D> {
     pub(super) fn act(&mut self, driver: &mut D) {
         while let Some(action) = self.mesh.next_action() {
             match action {
-                Action::Dial { peer, lane } => self.dial(peer, lane, driver),
+                Action::Dial { peer, lane } => self.dial(PeerLane { peer, lane }, driver),
                 Action::Ping { link } => {
                     let Some(known) = self.links.get(&link) else { continue };
                     if known.shared.ping(driver.now()) {

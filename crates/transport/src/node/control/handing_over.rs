@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Control;
-use super::handshakes::Stage;
 use crate::driver::Driver;
 use crate::node::collector::{Collector, PendingLink};
 
@@ -21,7 +20,8 @@ impl<D: Driver> Control<D> {
         self.bring_in_taken(driver);
         // Whoever connects from here on is the successor's.
         self.close_listener(driver);
-        self.break_off_handshakes(|stage| !stage.may_be_taken_for_made());
+        self.handshakes.cancel_incomplete();
+        self.publish_pending();
         let now = driver.now();
         let silence = self.mesh.settings().hand_over_silence();
         let left = collector.until.map(|until| until.saturating_duration_since(now));
@@ -34,10 +34,11 @@ impl<D: Driver> Control<D> {
     /// Goes on with that, once no peer takes a link for made that is not, or has had its time: what it sent there would be lost.
     pub(super) fn yield_links(&mut self, driver: &mut D) {
         let (handshakes, now) = (&self.handshakes, driver.now());
-        let is_due = |until: Instant| until <= now || !handshakes.any(Stage::may_be_taken_for_made);
+        let is_due = |until: Instant| until <= now || !handshakes.any_complete_for_peer();
         let Some((collector, _)) = self.yielding.take_if(|(_, until)| is_due(*until)) else { return };
         self.stopping = true;
-        self.break_off_handshakes(|_| true);
+        self.handshakes.cancel_all();
+        self.publish_pending();
         // One more: nobody goes on before the others have said goodbye.
         collector.expect(self.mesh.hand_over(driver.now()) + 1);
         let all_told = PendingLink::to(&collector);

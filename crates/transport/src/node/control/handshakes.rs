@@ -1,161 +1,473 @@
-//! Connections that have not proved themselves, or are on their way out.
+//! Connections that are not links yet: dials, incoming handshakes, and rejects that are being sent.
+//!
+//! The sans-I/O [`exchange`](crate::exchange) types hold the protocol. This module performs the I/O that they
+//! ask for, and returns an [`Outcome`] when one finishes.
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::SocketAddr;
-use std::time::Instant;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use replink_handshake::DialTarget;
+use replink_frame::Status;
+use replink_handshake::{Authenticated, ChannelBinding, DialTarget, Peer, Rejection, Verified};
 
+use crate::Endpoint;
 use crate::driver::{Driver, Registration, Socket, Token};
-use crate::exchange::{Accepting, Dialing, Exchange, Leaving, Want};
-use crate::gate::Slot;
+use crate::exchange::{
+    AcceptFailure, Accepted, Accepting, DialFailure, Dialing, Exchange, Leaving, VersionOneKeys, Want,
+};
+use crate::gate::{Gate, Refused, Slot, Terms};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory};
+use crate::node::lane::PeerLane;
 
-/// One connection, or the attempt to make one.
-pub(super) struct Handshake<S> {
-    pub(super) stage: Stage<S>,
-    /// What the driver knows the connection by. Dropped with it, which ends what is under way.
-    pub(super) registration: Option<Registration>,
-    /// When it began.
-    pub(super) began: Instant,
+/// All handshakes in flight, and the [`Gate`] that limits the incoming ones.
+///
+/// A handshake starts with [`Handshakes::dial`], or with [`Handshakes::reserve`] and [`Handshakes::accept`].
+/// The `handle_*` methods advance it. Any of these calls may return its [`Outcome`].
+pub(super) struct Handshakes<S> {
+    gate: Gate,
+    /// Which key to try next for each version 1 dialer (K-2).
+    version_one_keys: Arc<VersionOneKeys>,
+    /// Each handshake waits for one driver operation, or for the deadline stored with it.
+    in_flight: HashMap<Token, (Instant, Handshake<S>)>,
+    deadlines: BTreeSet<(Instant, Token)>,
+    last_token: Token,
 }
 
-/// What it is about.
-pub(super) enum Stage<S> {
-    /// A peer has connected.
-    Accepting { exchange: Accepting<S>, caller: Caller },
-    /// It is turned away.
-    Leaving { exchange: Leaving<S>, caller: Caller },
-    /// We connect.
-    Dialing(Dialing<S>),
+/// The result of a handshake.
+pub(super) enum Outcome<S> {
+    /// A dial has succeeded.
+    Dialed(Authenticated<S>, Connection),
+    /// A dial has failed. `address` is the last one tried.
+    DialFailed { target: PeerLane, address: Option<SocketAddr>, failure: DialFailure },
+    /// An incoming peer has authenticated. Pass it to [`Handshakes::admit`] or [`Candidate::reject`].
+    Verified(Candidate<S>),
+    /// An incoming peer has named itself, and this node allows it to skip authentication (H-12).
+    Unauthenticated(Authenticated<S>, Connection),
+    /// An incoming handshake must be rejected. Pass it to [`Handshakes::send_reject`].
+    Rejected(PendingReject<S>),
+    /// An incoming handshake has failed, and no reject is to be sent.
+    AcceptFailed { address: SocketAddr, failure: AcceptFailure },
 }
 
-/// Who has connected, and the slot that this takes.
-pub(super) struct Caller {
-    pub(super) slot: Slot,
+/// The connection on which a handshake ran.
+pub(super) struct Connection {
+    /// Unique within the node. It becomes the link's ID.
+    pub(super) token: Token,
     pub(super) address: SocketAddr,
+    /// When the connection was accepted, or the dial began.
+    pub(super) began: Instant,
+    /// The socket's registration with shard 0's driver.
+    pub(super) registration: Option<Registration>,
 }
 
-/// What a handshake waits for.
-pub(super) enum Next {
-    /// The end of an operation.
-    Completion,
-    /// To be asked for a connection to this address.
-    Connection(SocketAddr),
-    /// An answer to the Hello that is there.
-    Answer,
-    /// Nothing: it is over.
-    Nothing,
+/// An authenticated incoming peer that waits for the decision to admit or reject it.
+pub(super) struct Candidate<S> {
+    verified: Verified<S>,
+    slot: Slot,
+    pub(super) connection: Connection,
+}
+
+impl<S> Candidate<S> {
+    pub(super) fn peer(&self) -> &Peer {
+        self.verified.peer()
+    }
+
+    /// Prepares a late reject (H-9).
+    pub(super) fn reject(self, status: Status, retry_after_ms: u32, now: Instant) -> PendingReject<S> {
+        let Self { verified, slot, connection } = self;
+        let exchange = Leaving::new(verified.refuse(status, retry_after_ms), slot.deadline(), now);
+        PendingReject { exchange, slot, connection }
+    }
+}
+
+/// A reject that has been decided but not sent. Its connection still holds a gate slot.
+pub(super) struct PendingReject<S> {
+    exchange: Leaving<S>,
+    slot: Slot,
+    pub(super) connection: Connection,
+}
+
+impl<S> PendingReject<S> {
+    pub(super) fn rejection(&self) -> &Rejection {
+        self.exchange.rejection()
+    }
+}
+
+struct Handshake<S> {
+    stage: Stage<S>,
+    /// Dropping the registration cancels the driver operation in flight.
+    registration: Option<Registration>,
+    began: Instant,
+}
+
+enum Stage<S> {
+    Dialing(Dialing<S>),
+    Accepting { exchange: Accepting<S>, slot: Slot, address: SocketAddr },
+    Rejecting { exchange: Leaving<S>, slot: Slot },
 }
 
 impl<S: Socket> Stage<S> {
-    /// Whether the peer has a link once it has answered, which it may have done, or once it has read our last frame, which
-    /// may be out.
-    pub(super) fn may_be_taken_for_made(&self) -> bool {
+    fn exchange(&mut self) -> &mut dyn Exchange<Link = S> {
         match self {
-            Self::Accepting { exchange, .. } => exchange.may_be_taken_for_made(),
-            Self::Dialing(exchange) => exchange.may_be_taken_for_made(),
-            Self::Leaving { .. } => false,
-        }
-    }
-
-    pub(super) fn exchange(&mut self) -> &mut dyn Exchange<Link = S> {
-        match self {
-            Self::Accepting { exchange, .. } => exchange,
-            Self::Leaving { exchange, .. } => exchange,
             Self::Dialing(exchange) => exchange,
+            Self::Accepting { exchange, .. } => exchange,
+            Self::Rejecting { exchange, .. } => exchange,
         }
     }
 
-    /// Begins what is wanted, as an operation of `driver`.
-    pub(super) fn begin<D: Driver<Socket = S>>(&mut self, token: Token, driver: &mut D) -> Next {
-        let exchange = self.exchange();
+    /// Returns whether the peer may already consider the link up, and so may have sent frames on it.
+    fn may_be_complete_for_peer(&self) -> bool {
+        match self {
+            Self::Dialing(exchange) => exchange.may_be_taken_for_made(),
+            Self::Accepting { exchange, .. } => exchange.may_be_taken_for_made(),
+            Self::Rejecting { .. } => false,
+        }
+    }
+}
+
+impl<S: Socket> Handshakes<S> {
+    pub(super) fn new(terms: Terms, peer_ips: Vec<IpAddr>) -> Self {
+        Self {
+            gate: Gate::new(terms, peer_ips),
+            version_one_keys: Arc::default(),
+            in_flight: HashMap::new(),
+            deadlines: BTreeSet::new(),
+            last_token: Token(0), // The listener's.
+        }
+    }
+
+    /// Returns a token that has never been used.
+    pub(super) fn next_token(&mut self) -> Token {
+        self.last_token.0 += 1;
+        self.last_token
+    }
+
+    /// Returns how many incoming connections hold a gate slot.
+    pub(super) fn pending(&self) -> u32 {
+        self.gate.pending()
+    }
+
+    /// Returns whether the gate treats `ip` as a replica's address.
+    pub(super) fn is_peer_ip(&self, ip: IpAddr) -> bool {
+        self.gate.knows(ip)
+    }
+
+    pub(super) fn set_peer_ips(&mut self, peer_ips: Vec<IpAddr>) {
+        self.gate.replace_roster(peer_ips);
+    }
+
+    /// Replaces the gate's limits. The gate forgets which addresses have authenticated before.
+    pub(super) fn set_terms(&mut self, terms: Terms) {
+        self.gate.replace_terms(terms);
+    }
+
+    /// Answers further Hellos with "come back later".
+    pub(super) fn drain(&mut self) {
+        self.gate.drain();
+    }
+
+    /// Starts to dial `target`, trying `addresses` in order within `timeout`.
+    pub(super) fn dial(
+        &mut self,
+        target: PeerLane,
+        addresses: Vec<SocketAddr>,
+        timeout: Duration,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
+        let (now, token) = (driver.now(), self.next_token());
+        let target = DialTarget::new(target.peer).lane(target.lane);
+        let stage = Stage::Dialing(Dialing::new(endpoint, target, addresses, now + timeout, now));
+        self.advance(token, Handshake { stage, registration: None, began: now }, endpoint, driver)
+    }
+
+    /// Asks the gate for a slot for a new connection, before any byte is read from it.
+    pub(super) fn reserve(&mut self, address: SocketAddr, now: Instant) -> Result<Slot, Refused> {
+        self.gate.admit(address.ip(), now)
+    }
+
+    /// Starts the handshake on an incoming connection. Fails if the driver cannot register the socket.
+    pub(super) fn accept(
+        &mut self,
+        socket: S,
+        address: SocketAddr,
+        slot: Slot,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> io::Result<Option<Outcome<S>>> {
+        let (began, token) = (driver.now(), self.next_token());
+        let registration = match driver.register(token, &socket) {
+            Ok(registration) => Some(registration),
+            Err(error) => {
+                self.gate.release(slot);
+                return Err(error);
+            }
+        };
+        let mut exchange = Accepting::new(socket, endpoint, ChannelBinding::None, slot.deadline());
+        if self.gate.knows(address.ip()) {
+            exchange = exchange.trying_keys(&self.version_one_keys);
+        }
+        let stage = Stage::Accepting { exchange, slot, address };
+        Ok(self.advance(token, Handshake { stage, registration, began }, endpoint, driver))
+    }
+
+    /// Completes a candidate's handshake and frees its gate slot.
+    pub(super) fn admit(&mut self, candidate: Candidate<S>, now: Instant) -> (Authenticated<S>, Connection) {
+        let authenticated = candidate.verified.admit();
+        self.gate.authenticated(candidate.slot, &authenticated, now);
+        (authenticated, candidate.connection)
+    }
+
+    /// Sends a reject and then closes the connection. There is no further outcome.
+    pub(super) fn send_reject(
+        &mut self,
+        reject: PendingReject<S>,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) {
+        let PendingReject { exchange, slot, connection: Connection { token, began, registration, .. } } =
+            reject;
+        let handshake = Handshake { stage: Stage::Rejecting { exchange, slot }, registration, began };
+        let outcome = self.advance(token, handshake, endpoint, driver);
+        debug_assert!(outcome.is_none());
+    }
+
+    /// Handles a completed connect.
+    pub(super) fn handle_connected(
+        &mut self,
+        token: Token,
+        result: io::Result<S>,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
+        let mut handshake = self.remove(token)?;
+        let Stage::Dialing(dialing) = &mut handshake.stage else { unreachable!("only a dial connects") };
+        let now = driver.now();
+        match result.map(|socket| (socket, driver.fresh())) {
+            Ok((socket, Ok(fresh))) => dialing.connected(socket, ChannelBinding::None, fresh, now),
+            Ok((_, Err(error))) => {
+                let (target, address) = (dialing.target().into(), dialing.address());
+                return Some(Outcome::DialFailed { target, address, failure: error.into() });
+            }
+            Err(error) => dialing.failed(error, now),
+        }
+        self.advance(token, handshake, endpoint, driver)
+    }
+
+    /// Handles a completed receive.
+    pub(super) fn handle_received(
+        &mut self,
+        token: Token,
+        memory: ReceiveMemory,
+        result: io::Result<usize>,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
+        let outcome = self.remove(token).and_then(|mut handshake| {
+            let (exchange, now) = (handshake.stage.exchange(), driver.now());
+            match result {
+                Ok(0) => exchange.received(&[], now),
+                Ok(len) => memory
+                    .received(len)
+                    .filter(|bytes| !bytes.is_empty())
+                    .for_each(|bytes| exchange.received(bytes, now)),
+                Err(error) => exchange.failed(error, now),
+            }
+            self.advance(token, handshake, endpoint, driver)
+        });
+        if let Some(block) = memory.into_block() {
+            driver.recycle(block);
+        }
+        outcome
+    }
+
+    /// Handles a completed send.
+    pub(super) fn handle_sent(
+        &mut self,
+        token: Token,
+        result: io::Result<usize>,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
+        let mut handshake = self.remove(token)?;
+        match result {
+            Ok(len) => handshake.stage.exchange().written(len, driver.now()),
+            Err(error) => handshake.stage.exchange().failed(error, driver.now()),
+        }
+        self.advance(token, handshake, endpoint, driver)
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.deadlines.first().map(|&(deadline, _)| deadline)
+    }
+
+    /// Times out the handshakes that are due at `now`. Call it until it returns `None`.
+    pub(super) fn handle_timeout(
+        &mut self,
+        now: Instant,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
         loop {
+            let &(_, token) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
+            let mut handshake = self.remove(token).expect("every deadline belongs to a handshake");
+            handshake.stage.exchange().timed_out(now);
+            handshake.registration = None; // Cancel the operation that timed out.
+            if let Some(outcome) = self.advance(token, handshake, endpoint, driver) {
+                return Some(outcome);
+            }
+        }
+    }
+
+    /// Returns whether any peer may consider its link up although the handshake has not finished here.
+    pub(super) fn any_complete_for_peer(&self) -> bool {
+        self.in_flight.values().any(|(_, handshake)| handshake.stage.may_be_complete_for_peer())
+    }
+
+    /// Cancels every handshake.
+    pub(super) fn cancel_all(&mut self) {
+        self.cancel(|_| true);
+    }
+
+    /// Cancels the handshakes whose peer cannot consider its link up yet.
+    pub(super) fn cancel_incomplete(&mut self) {
+        self.cancel(|stage| !stage.may_be_complete_for_peer());
+    }
+
+    /// Cancels the dials that `should_cancel` selects by target and current address. Returns their targets.
+    pub(super) fn cancel_dials(
+        &mut self,
+        should_cancel: impl Fn(PeerLane, Option<SocketAddr>) -> bool,
+    ) -> Vec<PeerLane> {
+        self.cancel(|stage| {
+            matches!(stage, Stage::Dialing(dial) if should_cancel(dial.target().into(), dial.address()))
+        })
+    }
+
+    /// Panics if the bookkeeping is inconsistent.
+    pub(super) fn check_invariants(&self) {
+        assert_eq!(self.deadlines.len(), self.in_flight.len(), "each handshake has one deadline");
+        let incoming =
+            self.in_flight.values().filter(|(_, handshake)| !matches!(handshake.stage, Stage::Dialing(_)));
+        assert_eq!(
+            incoming.count(),
+            self.gate.pending() as usize,
+            "each incoming handshake has one gate slot"
+        );
+    }
+
+    /// Closes the selected connections and frees their gate slots. Returns the targets of the dials among them.
+    fn cancel(&mut self, should_cancel: impl Fn(&Stage<S>) -> bool) -> Vec<PeerLane> {
+        let selected = self.in_flight.iter().filter(|(_, (_, handshake))| should_cancel(&handshake.stage));
+        let mut tokens: Vec<Token> = selected.map(|(&token, _)| token).collect();
+        tokens.sort_unstable(); // Hash order would make simulations irreproducible.
+        let mut dials = Vec::new();
+        for token in tokens {
+            match self.remove(token).expect("the token was just selected").stage {
+                Stage::Dialing(dial) => dials.push(dial.target().into()),
+                Stage::Accepting { slot, .. } | Stage::Rejecting { slot, .. } => self.gate.release(slot),
+            }
+        }
+        dials
+    }
+
+    /// Does what the exchange asks for, until it waits for the driver or has finished.
+    fn advance(
+        &mut self,
+        mut token: Token,
+        mut handshake: Handshake<S>,
+        endpoint: &Endpoint,
+        driver: &mut impl Driver<Socket = S>,
+    ) -> Option<Outcome<S>> {
+        loop {
+            let exchange = handshake.stage.exchange();
             match exchange.want() {
-                Want::Write { bytes, .. } => {
-                    driver.send(token, Bytes::copy_from_slice(bytes).into());
-                    return Next::Completion;
-                }
+                Want::Write { bytes, .. } => break driver.send(token, Bytes::copy_from_slice(bytes).into()),
                 Want::Read { at_most, .. } => {
-                    driver.receive(token, Some(ReceiveMemory::with_len(at_most)), at_most);
-                    return Next::Completion;
+                    break driver.receive(token, Some(ReceiveMemory::with_len(at_most)), at_most);
                 }
-                Want::Discard { at_most, .. } => {
-                    driver.receive(token, None, at_most.min(BLOCK_SIZE));
-                    return Next::Completion;
-                }
+                Want::Discard { at_most, .. } => break driver.receive(token, None, at_most.min(BLOCK_SIZE)),
                 Want::EndSending { link } => {
                     link.finish();
                     exchange.sending_ended();
                 }
-                Want::Connect { address } => return Next::Connection(address),
-                Want::Answer => return Next::Answer,
-                Want::Done => return Next::Nothing,
+                Want::Connect { address } => {
+                    // A new token keeps late completions for the previous address away from this attempt.
+                    token = self.next_token();
+                    handshake.registration = None;
+                    match driver.connect(token, address, endpoint.source()) {
+                        Ok(registration) => break handshake.registration = Some(registration),
+                        Err(error) => exchange.failed(error, driver.now()),
+                    }
+                }
+                Want::Answer => {
+                    let Stage::Accepting { mut exchange, slot, address } = handshake.stage else {
+                        unreachable!("only an acceptor answers a Hello")
+                    };
+                    let now = driver.now();
+                    match driver.fresh() {
+                        Ok(fresh) => exchange.answer(self.gate.availability(&slot, now), fresh, now),
+                        Err(error) => {
+                            self.gate.release(slot);
+                            return Some(Outcome::AcceptFailed { address, failure: error.into() });
+                        }
+                    }
+                    handshake.stage = Stage::Accepting { exchange, slot, address };
+                }
+                Want::Done => return self.finish(token, handshake),
             }
         }
-    }
-}
-
-/// All of them, and when the first has had its time.
-pub(super) struct Handshakes<S> {
-    by_token: HashMap<Token, (Instant, Handshake<S>)>,
-    due: BTreeSet<(Instant, Token)>,
-}
-
-impl<S: Socket> Handshakes<S> {
-    pub(super) fn new() -> Self {
-        Self { by_token: HashMap::new(), due: BTreeSet::new() }
+        let deadline = handshake.stage.exchange().until();
+        self.deadlines.insert((deadline, token));
+        self.in_flight.insert(token, (deadline, handshake));
+        None
     }
 
-    pub(super) fn put(&mut self, token: Token, mut handshake: Handshake<S>) {
-        let due = handshake.stage.exchange().until();
-        self.due.insert((due, token));
-        self.by_token.insert(token, (due, handshake));
+    fn finish(&mut self, token: Token, handshake: Handshake<S>) -> Option<Outcome<S>> {
+        let Handshake { stage, registration, began } = handshake;
+        let connection = |address| Connection { token, address, began, registration };
+        Some(match stage {
+            Stage::Dialing(dial) => {
+                let (target, address) = (dial.target().into(), dial.address());
+                match dial.finish() {
+                    Ok(link) => {
+                        Outcome::Dialed(link, connection(address.expect("a connected dial has an address")))
+                    }
+                    Err(failure) => Outcome::DialFailed { target, address, failure },
+                }
+            }
+            Stage::Accepting { exchange, slot, address } => match exchange.finish() {
+                Accepted::Proved(verified) => {
+                    Outcome::Verified(Candidate { verified, slot, connection: connection(address) })
+                }
+                Accepted::Rejected(exchange) => {
+                    Outcome::Rejected(PendingReject { exchange, slot, connection: connection(address) })
+                }
+                Accepted::Unproved(link) => {
+                    self.gate.release(slot);
+                    Outcome::Unauthenticated(link, connection(address))
+                }
+                Accepted::Failed(failure) => {
+                    self.gate.release(slot);
+                    Outcome::AcceptFailed { address, failure }
+                }
+            },
+            Stage::Rejecting { slot, .. } => {
+                self.gate.release(slot);
+                return None;
+            }
+        })
     }
 
-    pub(super) fn take(&mut self, token: Token) -> Option<Handshake<S>> {
-        let (due, handshake) = self.by_token.remove(&token)?;
-        self.due.remove(&(due, token));
+    /// Takes a handshake out of the table.
+    ///
+    /// Returns `None` for a completion that raced with a cancellation, a timeout or the end of a link.
+    fn remove(&mut self, token: Token) -> Option<Handshake<S>> {
+        let (deadline, handshake) = self.in_flight.remove(&token)?;
+        self.deadlines.remove(&(deadline, token));
         Some(handshake)
-    }
-
-    pub(super) fn any(&self, is: impl Fn(&Stage<S>) -> bool) -> bool {
-        self.by_token.values().any(|(_, handshake)| is(&handshake.stage))
-    }
-
-    pub(super) fn next_due(&self) -> Option<Instant> {
-        self.due.first().map(|&(due, _)| due)
-    }
-
-    /// One that has had its time.
-    pub(super) fn take_due(&mut self, now: Instant) -> Option<(Token, Handshake<S>)> {
-        let &(due, token) = self.due.first()?;
-        if due > now {
-            return None;
-        }
-        self.take(token).map(|handshake| (token, handshake))
-    }
-
-    /// Those for which `goes` holds, in the order in which they began.
-    pub(super) fn take_all(&mut self, goes: impl Fn(&Stage<S>) -> bool) -> Vec<Handshake<S>> {
-        let going = self.by_token.iter().filter(|(_, (_, handshake))| goes(&handshake.stage));
-        let mut tokens: Vec<Token> = going.map(|(&token, _)| token).collect();
-        tokens.sort_unstable();
-        tokens.into_iter().filter_map(|token| self.take(token)).collect()
-    }
-
-    /// Ends the attempts to dial those for whom `goes` holds, at the address that is tried, and says who they are.
-    pub(super) fn drop_dials(
-        &mut self,
-        goes: impl Fn(DialTarget, Option<SocketAddr>) -> bool,
-    ) -> Vec<DialTarget> {
-        let dialed = |stage: &Stage<S>| match stage {
-            Stage::Dialing(dialing) => Some((dialing.target(), dialing.address())),
-            Stage::Accepting { .. } | Stage::Leaving { .. } => None,
-        };
-        let dropped =
-            self.take_all(|stage| dialed(stage).is_some_and(|(target, address)| goes(target, address)));
-        dropped.iter().filter_map(|handshake| dialed(&handshake.stage)).map(|(target, _)| target).collect()
     }
 }

@@ -3,11 +3,8 @@
 //! The decisions are the [gate](crate::gate)'s and the [mesh](crate::mesh)'s; this is the part that
 //! carries them out.
 
-mod accepting;
 mod acting;
 mod diagnostics;
-mod dialing;
-mod driving;
 mod handing_over;
 mod handshakes;
 mod listener;
@@ -23,8 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use replink_frame::{ReplicaId, Status};
-use replink_handshake::{Authenticated, Authentication};
+use replink_frame::Status;
+use replink_handshake::{Authenticated, Authentication, Peer};
 
 use super::Placement;
 use super::collector::Collector;
@@ -36,31 +33,33 @@ use super::mailbox::{ControlCommand, LinkReport, Resolution, ShardCommand};
 use super::settings::Settings;
 use super::shared::Shared;
 use super::stats::Tally;
-use crate::driver::{Driver, Registration, Socket, Token};
-use crate::exchange::{DialFailure, VersionOneKeys};
-use crate::gate::{Gate, Terms};
-use crate::mesh::{DownReason, LinkId, Loss, Mesh};
+use crate::driver::{Completion, Driver, Socket, Token};
+use crate::exchange::{AcceptFailure, DialFailure};
+use crate::gate::Terms;
+use crate::mesh::{DownReason, LinkId, Loss, Mesh, Verdict};
 use crate::unanswered::Unanswered;
 use diagnostics::{Diagnostics, Origin};
-use handshakes::{Handshakes, Stage};
+use handshakes::{Connection, Handshakes, Outcome, PendingReject};
 use listener::Listener;
 use resolver::{AddressBook, Resolver};
 use scheduled::ScheduledMesh;
 use turns::Turns;
 use visiting::Visitor;
 
+/// The `retry_after_ms` sent to a replica that has too many links or probes.
+const BUSY_RETRY_MS: u32 = 250;
+
 pub(in crate::node) struct Control<D: Driver> {
     shared: Arc<Shared<D::Socket>>,
     settings: Arc<Settings>,
     addresses: AddressBook,
     placement: Placement,
-    gate: Gate,
+
     mesh: ScheduledMesh,
     listener: Listener<D>,
     diagnostics: Diagnostics,
     handshakes: Handshakes<D::Socket>,
-    /// With which keys dialers of version 1 are answered (K-2).
-    version_one_keys: Arc<VersionOneKeys>,
+
     /// The link that has just proved its peer, until the mesh has said that it is up.
     arrived: Option<Arrived<D::Socket>>,
     /// Links that another process had, and that are to come up here with the first turn; none after it.
@@ -78,7 +77,6 @@ pub(in crate::node) struct Control<D: Driver> {
 
     acks: AckMonitor,
 
-    next_token: u64,
     stopping: bool,
     stopped: bool,
 }
@@ -142,7 +140,7 @@ impl<D: Driver> Control<D> {
             mailboxes.send_to_control(ControlCommand::Resolved(Box::new(resolution)));
         });
         addresses.configure(&settings.config, shared.replica);
-        let gate = Gate::new(Terms::from(&settings.config.auth), addresses.peer_ips());
+        let handshakes = Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips());
         let mesh = Mesh::new(shared.replica, settings.mesh.clone(), driver.now());
         let mesh = ScheduledMesh::new(mesh);
         Ok(Self {
@@ -151,12 +149,11 @@ impl<D: Driver> Control<D> {
             settings,
             addresses,
             placement,
-            gate,
             mesh,
             listener,
 
-            handshakes: Handshakes::new(),
-            version_one_keys: Arc::default(),
+            handshakes,
+
             arrived: None,
             taken: Some(taken),
             yielding: None,
@@ -168,16 +165,9 @@ impl<D: Driver> Control<D> {
 
             acks: AckMonitor::default(),
 
-            next_token: 1,
             stopping: false,
             stopped: false,
         })
-    }
-
-    fn new_token(&mut self) -> Token {
-        let token = Token(self.next_token);
-        self.next_token += 1;
-        token
     }
 
     pub(super) fn handle_command(&mut self, command: ControlCommand<D::Socket>, driver: &mut D) {
@@ -246,7 +236,9 @@ impl<D: Driver> Control<D> {
         self.bring_in_taken(driver);
         self.listener.arm(driver);
         let now = driver.now();
-        self.expire(now, driver);
+        while let Some(outcome) = self.handshakes.handle_timeout(now, &self.settings.endpoint, driver) {
+            self.handle_outcome(outcome, driver);
+        }
         self.expire_visitors(now);
         if self.mesh.next_timeout().is_some_and(|due| due <= now) {
             self.hear_all(now);
@@ -267,7 +259,7 @@ impl<D: Driver> Control<D> {
         self.diagnostics.remind_of_migration(self.settings.mesh.migrating, unauthenticated, now);
         self.act(driver);
         self.diagnostics.report_suppressed(now);
-        self.shared.counters.pending.store(self.gate.pending(), Ordering::Relaxed);
+        self.publish_pending();
         let handed_over = self.handing_over.as_ref().is_none_or(|collector| collector.is_over());
         // An end waits for its turn until the embedder knows of the link before; of a shard that is gone nobody says that.
         let told = self.held_ends.is_empty() || self.shared.lost().is_some();
@@ -283,7 +275,7 @@ impl<D: Driver> Control<D> {
             return None;
         }
         let accept = self.listener.next_timeout();
-        let handshakes = self.handshakes.next_due();
+        let handshakes = self.handshakes.next_timeout();
         let visitors = self.next_visitor_timeout();
         let due = [
             accept,
@@ -348,27 +340,6 @@ impl<D: Driver> Control<D> {
         }
     }
 
-    /// A handshake made a link, by a connection with this `registration`.
-    fn establish(
-        &mut self,
-        token: Token,
-        authenticated: Authenticated<D::Socket>,
-        address: SocketAddr,
-        began: Instant,
-        registration: Option<Registration>,
-        driver: &mut D,
-    ) {
-        // Its owner registers it anew, and where a runtime has one poller for all shards that takes no socket twice.
-        if let Some(registration) = registration {
-            driver.release(registration);
-        }
-        self.shared.counters.count_handshake(Status::OK, RejectedBy::Us);
-        let took = driver.now().saturating_duration_since(began);
-        self.shared.counters.handshake_times.count(took);
-        let open = OpenLink::new(authenticated, self.settings.endpoint.outbound_limits());
-        self.bring_in(token, open, address, driver);
-    }
-
     /// Here is a link that has proved its peer; the mesh says whether it comes up.
     fn bring_in(&mut self, token: Token, open: OpenLink<D::Socket>, address: SocketAddr, driver: &mut D) {
         let link = LinkId(token.0);
@@ -384,24 +355,15 @@ impl<D: Driver> Control<D> {
         let Some(links) = self.taken.take() else { return };
         self.addresses.look_up_all(driver.now()); // the first turn
         for open in links {
-            let token = self.new_token();
+            let token = self.handshakes.next_token();
             let address = open.socket.peer_address();
             self.bring_in(token, open, address, driver);
             self.mesh.taken_over(LinkId(token.0), driver.now(), driver.random());
         }
         // The configuration may have changed with the process.
-        self.renew_links_elsewhere(driver);
+        self.renew_links_to_stale_addresses(driver);
     }
 
-    fn handle_resolution(&mut self, resolution: Resolution, driver: &mut D) {
-        let (peer, now) = (resolution.peer, driver.now());
-        if self.addresses.handle_resolution(resolution, now) {
-            self.gate.replace_roster(self.addresses.peer_ips());
-            self.give_up_dials_elsewhere(driver);
-            self.renew_links_elsewhere(driver);
-            self.mesh.peer_is_back(peer, now);
-        }
-    }
     /// Returns the next event for shard 0's embedder.
     pub(super) fn poll_event(&mut self) -> Option<Event<'static>> {
         self.diagnostics.poll_event()
@@ -410,7 +372,7 @@ impl<D: Driver> Control<D> {
     /// Classifies an unauthenticated client by its address.
     fn origin(&self, address: SocketAddr) -> Origin {
         let ip = address.ip();
-        if self.gate.knows(ip) { Origin::Roster(ip) } else { Origin::Unknown(ip) }
+        if self.handshakes.is_peer_ip(ip) { Origin::Roster(ip) } else { Origin::Unknown(ip) }
     }
 
     /// Classifies a client that failed to get in, and resolves missing peers again if its address is unknown.
@@ -450,27 +412,200 @@ impl<D: Driver> Control<D> {
         self.mesh.dial_failed(target.peer, target.lane, error, now, driver.random());
     }
 
+    /// Handles a driver completion that belongs to the listener or to a handshake.
+    pub(super) fn handle_completion(&mut self, completion: Completion<D::Socket>, driver: &mut D) {
+        let (handshakes, endpoint) = (&mut self.handshakes, &self.settings.endpoint);
+        let outcome = match completion {
+            Completion::Accepted { result, .. } => self.accept(result, driver),
+            Completion::Connected { token, result } => {
+                handshakes.handle_connected(token, result, endpoint, driver)
+            }
+            Completion::Received { token, memory, result } => {
+                handshakes.handle_received(token, memory, result, endpoint, driver)
+            }
+            Completion::Sent { token, result, .. } => handshakes.handle_sent(token, result, endpoint, driver),
+        };
+        if let Some(outcome) = outcome {
+            self.handle_outcome(outcome, driver);
+        }
+    }
+
+    /// Handles the result of an `accept`.
+    fn accept(
+        &mut self,
+        result: io::Result<(D::Socket, SocketAddr)>,
+        driver: &mut D,
+    ) -> Option<Outcome<D::Socket>> {
+        let now = driver.now();
+        let (socket, address) = match result {
+            Ok(connection) => connection,
+            Err(error) => {
+                let paused = self.listener.handle_error(&error, driver);
+                self.diagnostics.accept_error(&error, paused, now);
+                return None;
+            }
+        };
+        self.listener.handle_success();
+        self.shared.counters.accepted.fetch_add(1, Ordering::Relaxed);
+        let slot = match self.handshakes.reserve(address, now) {
+            Ok(slot) => slot,
+            Err(refused) => {
+                let origin = self.note_failure_from(address, now);
+                self.diagnostics.closed_unread(origin, address, refused, now);
+                return None;
+            }
+        };
+        self.handshakes.accept(socket, address, slot, &self.settings.endpoint, driver).unwrap_or_else(
+            |error| {
+                self.diagnostics.register_failed(self.origin(address), address, &error, now);
+                None
+            },
+        )
+    }
+
+    fn dial(&mut self, target: PeerLane, driver: &mut D) {
+        // The mesh may have queued this dial just before a hand-off. The peer would let the new link
+        // supersede the one that the successor has.
+        if self.stopping {
+            return;
+        }
+        let addresses = self.addresses.addresses(target.peer).to_vec();
+        let timeout = self.settings.config.auth.handshake_timeout;
+        if let Some(outcome) =
+            self.handshakes.dial(target, addresses, timeout, &self.settings.endpoint, driver)
+        {
+            self.handle_outcome(outcome, driver);
+        }
+    }
+
+    /// Acts on a finished handshake.
+    fn handle_outcome(&mut self, outcome: Outcome<D::Socket>, driver: &mut D) {
+        let now = driver.now();
+        match outcome {
+            Outcome::Dialed(link, connection) => self.establish(link, connection, driver),
+            Outcome::DialFailed { target, address, failure } => {
+                self.dial_failed(target, address, &failure, driver)
+            }
+            Outcome::Verified(candidate) => match self.judge(candidate.peer(), &candidate.connection, now) {
+                Verdict::Refuse { status, retry_after_ms } => {
+                    let origin = Origin::Replica(candidate.peer().replica);
+                    self.reject(candidate.reject(status, retry_after_ms, now), origin, driver);
+                }
+                Verdict::Probe => {
+                    let (link, connection) = self.handshakes.admit(candidate, now);
+                    self.welcome(connection.token, link, connection.address, driver);
+                }
+                Verdict::Admit | Verdict::Supersede { .. } => {
+                    let (link, connection) = self.handshakes.admit(candidate, now);
+                    self.establish(link, connection, driver);
+                }
+            },
+            Outcome::Unauthenticated(link, connection) => match self.judge(link.peer(), &connection, now) {
+                // Without a handshake there is no late reject, so the connection is simply closed.
+                Verdict::Refuse { status, .. } => {
+                    let (address, peer) = (connection.address, link.peer().replica);
+                    let origin = self.note_failure_from(address, now);
+                    self.diagnostics.refused_unauthenticated(origin, address, peer, status, now);
+                }
+                _ => self.establish(link, connection, driver),
+            },
+            Outcome::Rejected(reject) => {
+                let origin = self.note_failure_from(reject.connection.address, now);
+                self.reject(reject, origin, driver);
+            }
+            Outcome::AcceptFailed { address, failure } => {
+                let origin = match &failure {
+                    AcceptFailure::Stream(error) if diagnostics::is_port_check(error) => self.origin(address),
+                    _ => self.note_failure_from(address, now),
+                };
+                self.diagnostics.accept_failed(origin, address, failure, self.settings.mesh.flags, now);
+            }
+        }
+    }
+
+    /// Returns the mesh's verdict on an incoming peer, or "busy" if the link table has no capacity for it.
+    fn judge(&mut self, peer: &Peer, connection: &Connection, now: Instant) -> Verdict {
+        let verdict = self.mesh.judge(peer, connection.address, connection.began, now);
+        let fits = match verdict {
+            Verdict::Probe => !self.has_no_room_for_probe_of(peer.replica),
+            Verdict::Admit | Verdict::Supersede { .. } => self.turns.has_room(peer.replica, peer.lane),
+            Verdict::Refuse { .. } => true,
+        };
+        if fits { verdict } else { Verdict::Refuse { status: Status::BUSY, retry_after_ms: BUSY_RETRY_MS } }
+    }
+
+    fn reject(&mut self, reject: PendingReject<D::Socket>, origin: Origin, driver: &mut D) {
+        self.diagnostics.rejected(origin, reject.connection.address, reject.rejection(), driver.now());
+        self.handshakes.send_reject(reject, &self.settings.endpoint, driver);
+    }
+
+    /// Turns a successful handshake into a link.
+    fn establish(&mut self, link: Authenticated<D::Socket>, connection: Connection, driver: &mut D) {
+        let Connection { token, address, began, registration } = connection;
+        // The owner registers the socket again, and a poller shared by all shards rejects duplicates.
+        if let Some(registration) = registration {
+            driver.release(registration);
+        }
+        self.shared.counters.count_handshake(Status::OK, RejectedBy::Us);
+        self.shared.counters.handshake_times.count(driver.now().saturating_duration_since(began));
+        let open = OpenLink::new(link, self.settings.endpoint.outbound_limits());
+        self.bring_in(token, open, address, driver);
+    }
+
+    fn handle_resolution(&mut self, resolution: Resolution, driver: &mut D) {
+        let (peer, now) = (resolution.peer, driver.now());
+        if self.addresses.handle_resolution(resolution, now) {
+            self.apply_address_change(driver);
+            self.renew_links_to_stale_addresses(driver);
+            self.mesh.peer_is_back(peer, now);
+        }
+    }
+
+    /// Updates the gate, and restarts dials to addresses that are gone rather than let them time out.
+    fn apply_address_change(&mut self, driver: &mut D) {
+        self.handshakes.set_peer_ips(self.addresses.peer_ips());
+        let is_stale = |target: PeerLane, address: Option<SocketAddr>| {
+            address.is_some_and(|address| !self.addresses.addresses(target.peer).contains(&address))
+        };
+        for PeerLane { peer, lane } in self.handshakes.cancel_dials(is_stale) {
+            self.mesh.dial_failed(peer, lane, None, driver.now(), driver.random());
+        }
+    }
+
+    /// Has the mesh renew the links that lead to an address that their peer no longer has.
+    ///
+    /// If the old process still answers there, the mesh reports two processes for that replica.
+    fn renew_links_to_stale_addresses(&mut self, driver: &mut D) {
+        for (peer, addresses) in self.addresses.iter() {
+            self.mesh.is_now_at(peer, addresses, driver.now(), driver.random());
+        }
+    }
+
+    /// Updates the statistics' count of connections that have not authenticated.
+    fn publish_pending(&self) {
+        self.shared.counters.pending.store(self.handshakes.pending(), Ordering::Relaxed);
+    }
+
     /// Puts a new configuration in force.
     pub(super) fn reload(&mut self, settings: Arc<Settings>, driver: &mut D) {
         let terms = Terms::from(&settings.config.auth);
         // Only what has changed: another key, for instance, is no reason to forget who is proven.
         if terms != Terms::from(&self.settings.config.auth) || settings.mesh.keys != self.settings.mesh.keys {
-            self.gate.replace_terms(terms);
+            self.handshakes.set_terms(terms);
         }
         if self.addresses.configure(&settings.config, self.shared.replica) {
-            self.gate.replace_roster(self.addresses.peer_ips());
-            self.give_up_dials_elsewhere(driver);
+            self.apply_address_change(driver);
         }
         self.addresses.look_up_all(driver.now());
         self.mesh.reconfigure(settings.mesh.clone(), driver.now(), driver.random());
-        self.renew_links_elsewhere(driver);
+        self.renew_links_to_stale_addresses(driver);
         self.hear_all(driver.now()); // what is arriving may matter now (C-2)
         for known in self.links.values().filter(|known| known.standing == Standing::Up) {
             if !settings.mesh.pings(known.shared.peer()) {
                 self.acks.watch(known.shared.socket(), driver.now());
             }
         }
-        self.drop_dials(|mesh, peer, lane| mesh.settings().has_place(peer, lane));
+        self.handshakes.cancel_dials(|target, _| !settings.mesh.has_place(target.peer, target.lane));
         let changed = self.settings.config.changed(&settings.config);
         self.shared.set_settings(&settings);
         self.diagnostics.reloaded(changed, |target| settings.mesh.has_place(target.peer, target.lane));
@@ -486,9 +621,9 @@ impl<D: Driver> Control<D> {
         if auth.migrating || !auth.enabled {
             self.close_listener(driver);
         }
-        self.gate.drain();
+        self.handshakes.drain();
         self.mesh.shutdown(driver.now());
-        self.drop_dials(|_, _, _| false);
+        self.handshakes.cancel_dials(|_, _| true);
         self.act(driver);
         self.yield_nothing(); // whoever waits for links takes those for late that have not said goodbye
     }
@@ -496,7 +631,8 @@ impl<D: Driver> Control<D> {
     fn stop(&mut self, driver: &mut D) {
         self.stopped = true;
         self.close_listener(driver);
-        self.break_off_handshakes(|_| true);
+        self.handshakes.cancel_all();
+        self.publish_pending();
         self.shared.set_stopped();
         self.tell_held_ends();
         for shard in 0..self.shared.mailboxes.shard_count() {
@@ -510,23 +646,10 @@ impl<D: Driver> Control<D> {
         self.shared.close_listener();
     }
 
-    fn break_off_handshakes(&mut self, goes: impl Fn(&Stage<D::Socket>) -> bool) {
-        for handshake in self.handshakes.take_all(goes) {
-            if let Stage::Accepting { caller, .. } | Stage::Leaving { caller, .. } = handshake.stage {
-                self.gate.release(caller.slot);
-            }
-        }
-        self.shared.counters.pending.store(self.gate.pending(), Ordering::Relaxed);
-    }
-
     /// Tells a shard something, behind all that it was told before: this one too, through its inbox,
     /// for a link that another shard gives it comes through there as well.
     fn tell(&self, shard: usize, message: ShardCommand<D::Socket>) {
         self.shared.mailboxes.send(shard, message);
-    }
-
-    fn peer_addresses(&self, peer: ReplicaId) -> Vec<SocketAddr> {
-        self.addresses.addresses(peer).to_vec()
     }
 
     fn handshake_timeout(&self) -> Duration {

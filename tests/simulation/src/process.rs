@@ -215,6 +215,7 @@ impl Process {
             };
             watcher.check(event, ledger, seen, &mut self.kept)?;
         }
+        slot.shard.check_invariants();
         let timeout = slot.shard.timeout();
         // The last that it took may have been the last that there was.
         slot.emptied |= timeout != Some(Duration::ZERO);

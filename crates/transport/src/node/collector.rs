@@ -1,4 +1,4 @@
-//! Links between two owners: out of their shards' hands, or not yet in them.
+//! The meeting point of a hand-off: shards put their exported links here, and the caller waits for them.
 
 use std::fmt;
 use std::mem;
@@ -10,171 +10,145 @@ use crate::driver::{Socket, Waker};
 use crate::mesh::{DownReason, Loss};
 use crate::{Inbound, Link, Outbound};
 
-/// A link out of its shard's hands.
+/// A link that its shard has given up, with both codecs.
 pub(super) struct ExportedLink<S> {
     pub(super) shared: Arc<SharedLink<S>>,
     pub(super) inbound: Inbound,
     pub(super) outbound: Outbound,
 }
 
-/// Links that came from another process. Those that nobody takes out end.
-#[derive(Default)]
-pub(super) struct InheritedLinks(pub(super) Vec<OpenLink<Link>>);
-
-/// Where shards put the links that they surrender, until all are there.
-pub(super) struct Collector<S> {
-    state: Mutex<Collected<S>>,
-    changed: Condvar,
-    /// Called when all are there, or those that are not are waited for no more.
-    complete: Waker,
-    /// Until when they are waited for, where that is known.
-    pub(super) until: Option<Instant>,
+impl<S> fmt::Debug for ExportedLink<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ExportedLink").field("peer", self.inbound.peer()).finish_non_exhaustive()
+    }
 }
 
-/// One link that a collector waits for. Whoever drops it gives none: a shard that is gone keeps nobody waiting.
+/// Collects the exported links of all shards.
+///
+/// Control announces their number with [`Collector::expect`], and sends each owner a [`PendingLink`].
+pub(super) struct Collector<S> {
+    state: Mutex<State<S>>,
+    changed: Condvar,
+    /// Called when all links are there, or when the caller stops waiting for the rest.
+    on_done: Waker,
+    /// When the caller will stop waiting, if that is known.
+    pub(super) deadline: Option<Instant>,
+}
+
+struct State<S> {
+    exported: Vec<ExportedLink<S>>,
+    /// Every link that a shard was asked to export.
+    requested: Vec<Arc<SharedLink<S>>>,
+    /// How many links are still to come. `None` until control has announced the number.
+    outstanding: Option<usize>,
+    /// Whether the caller has taken the links. Any that come later are closed.
+    taken: bool,
+}
+
+impl<S> Collector<S> {
+    pub(super) fn new(on_done: Waker, deadline: Option<Instant>) -> Self {
+        let state = State { exported: Vec::new(), requested: Vec::new(), outstanding: None, taken: false };
+        Self { state: Mutex::new(state), changed: Condvar::new(), on_done, deadline }
+    }
+
+    /// Announces how many [`PendingLink`]s to wait for.
+    pub(super) fn expect(&self, links: usize) {
+        self.lock().outstanding = Some(links);
+        self.changed.notify_all();
+    }
+
+    /// Returns whether every expected link has been delivered or given up.
+    pub(super) fn is_complete(&self) -> bool {
+        self.lock().outstanding == Some(0)
+    }
+
+    /// Returns whether the caller waits for no more links. A late shard does not keep the others from stopping.
+    pub(super) fn is_over(&self) -> bool {
+        let state = self.lock();
+        state.taken || state.outstanding == Some(0)
+    }
+
+    /// Waits for all links until `deadline`. Returns those that were exported, and all that were requested.
+    pub(super) fn wait(&self, deadline: Instant) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let waited =
+            self.changed.wait_timeout_while(self.lock(), timeout, |state| state.outstanding != Some(0));
+        self.finish(waited.unwrap_or_else(PoisonError::into_inner).0)
+    }
+
+    /// Takes the links that have been exported so far, without waiting.
+    pub(super) fn take(&self) -> Vec<ExportedLink<S>> {
+        self.finish(self.lock()).0
+    }
+
+    /// Empties the collector. A link left here would keep a connection open that now belongs to the successor.
+    fn finish(&self, mut state: MutexGuard<'_, State<S>>) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
+        let gives_up = !mem::replace(&mut state.taken, true) && state.outstanding != Some(0);
+        let links = (mem::take(&mut state.exported), mem::take(&mut state.requested));
+        drop(state);
+        if gives_up {
+            (self.on_done)();
+        }
+        links
+    }
+
+    fn count_down(&self, mut state: MutexGuard<'_, State<S>>) {
+        let outstanding = state.outstanding.map_or(0, |outstanding| outstanding.saturating_sub(1));
+        state.outstanding = Some(outstanding);
+        drop(state);
+        self.changed.notify_all();
+        if outstanding == 0 {
+            (self.on_done)();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State<S>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One link that a collector waits for. Dropping it counts as "no link", so a lost shard causes no wait.
 pub(super) struct PendingLink<S>(Option<Arc<Collector<S>>>);
 
-struct Collected<S> {
-    links: Vec<ExportedLink<S>>,
-    /// All links that shards were asked for.
-    asked: Vec<Arc<SharedLink<S>>>,
-    /// Links that are still to come; `None` until shard 0 has said how many there are.
-    missing: Option<usize>,
-    /// Whether they were fetched: what comes after that is too late.
-    fetched: bool,
-}
-
-impl<S> PendingLink<S> {
-    pub(super) fn to(collector: &Arc<Collector<S>>) -> Self {
+impl<S: Socket> PendingLink<S> {
+    /// Keeps `collector` waiting until the result is dropped.
+    pub(super) fn new(collector: &Arc<Collector<S>>) -> Self {
         Self(Some(Arc::clone(collector)))
     }
 
-    /// The same, of this link.
-    pub(super) fn of(collector: &Arc<Collector<S>>, link: &Arc<SharedLink<S>>) -> Self {
-        collector.lock().asked.push(Arc::clone(link));
-        Self::to(collector)
+    /// Like [`PendingLink::new`], and records that `link` was requested.
+    pub(super) fn for_link(collector: &Arc<Collector<S>>, link: &Arc<SharedLink<S>>) -> Self {
+        collector.lock().requested.push(Arc::clone(link));
+        Self::new(collector)
     }
-}
 
-impl<S: Socket> PendingLink<S> {
-    /// Here it is.
-    pub(super) fn give(mut self, link: ExportedLink<S>) {
-        if let Some(collector) = self.0.take() {
-            collector.put(link);
+    /// Gives the link to the collector, or closes it if the collector has stopped waiting.
+    pub(super) fn deliver(mut self, link: ExportedLink<S>) {
+        let collector = self.0.take().expect("only `deliver` and `drop` take the collector");
+        let mut state = collector.lock();
+        if !state.taken {
+            state.exported.push(link);
+            return collector.count_down(state);
         }
+        let ExportedLink { shared, outbound, .. } = link;
+        shared.record_failure(DownReason::Lost(Loss::Unserved));
+        shared.socket().shutdown();
+        collector.count_down(state);
+        shared.outbound.drop_taken(outbound);
     }
 }
 
 impl<S> Drop for PendingLink<S> {
     fn drop(&mut self) {
         if let Some(collector) = self.0.take() {
-            collector.count(collector.lock());
+            collector.count_down(collector.lock());
         }
     }
 }
 
-impl<S> Collector<S> {
-    /// `complete` is called when all are there. They are waited for `until` then.
-    pub(super) fn new(complete: Waker, until: Option<Instant>) -> Self {
-        Self {
-            state: Mutex::new(Collected {
-                links: Vec::new(),
-                asked: Vec::new(),
-                missing: None,
-                fetched: false,
-            }),
-            changed: Condvar::new(),
-            complete,
-            until,
-        }
-    }
-
-    /// So many links are to come.
-    pub(super) fn expect(&self, links: usize) {
-        self.lock().missing = Some(links);
-        self.changed.notify_all();
-    }
-
-    /// There is one less to come.
-    fn count(&self, mut state: MutexGuard<'_, Collected<S>>) {
-        let missing = state.missing.map_or(0, |missing| missing.saturating_sub(1));
-        state.missing = Some(missing);
-        drop(state);
-        self.changed.notify_all();
-        if missing == 0 {
-            (self.complete)();
-        }
-    }
-
-    /// Whether all are there.
-    pub(super) fn is_complete(&self) -> bool {
-        self.lock().missing == Some(0)
-    }
-
-    /// Whether nobody waits for one any more: a shard that is late keeps the others from nothing.
-    pub(super) fn is_over(&self) -> bool {
-        let state = self.lock();
-        state.fetched || state.missing == Some(0)
-    }
-
-    /// All, once they are there; those that are there, when the time is up. And all that shards were asked for.
-    pub(super) fn wait(&self, deadline: Instant) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
-        let mut state = self.lock();
-        while state.missing != Some(0) {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                break;
-            }
-            (state, _) = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner);
-        }
-        self.fetch(state)
-    }
-
-    /// Those that are there now.
-    pub(super) fn take(&self) -> Vec<ExportedLink<S>> {
-        self.fetch(self.lock()).0
-    }
-
-    /// What is asked for is not kept: it would hold connections open that are another process's.
-    fn fetch(
-        &self,
-        mut state: MutexGuard<'_, Collected<S>>,
-    ) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
-        let first = !mem::replace(&mut state.fetched, true);
-        let fetched = (mem::take(&mut state.links), mem::take(&mut state.asked));
-        let are_all = state.missing == Some(0);
-        drop(state);
-        if first && !are_all {
-            (self.complete)();
-        }
-        fetched
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Collected<S>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl<S: Socket> Collector<S> {
-    fn put(&self, link: ExportedLink<S>) {
-        let mut state = self.lock();
-        if !state.fetched {
-            state.links.push(link);
-            return self.count(state);
-        }
-        let ExportedLink { shared, outbound, .. } = link;
-        let _ = shared.failure.set(DownReason::Lost(Loss::Unserved)); // too late
-        shared.socket().shutdown();
-        self.count(state);
-        shared.outbound.drop_taken(outbound);
-    }
-}
-
-impl<S> fmt::Debug for ExportedLink<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Surrendered").field("peer", self.inbound.peer()).finish_non_exhaustive()
-    }
-}
+/// Links received from another process. Any that the node never brings up are shut down on drop.
+#[derive(Default)]
+pub(super) struct InheritedLinks(pub(super) Vec<OpenLink<Link>>);
 
 impl Drop for InheritedLinks {
     fn drop(&mut self) {

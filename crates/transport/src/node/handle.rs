@@ -1,4 +1,4 @@
-//! What any thread may use of a node.
+//! Sending and management from any thread: [`Handle`], [`LinkSender`], [`To`], and the futures that wait for a link.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -13,33 +13,36 @@ use bytes::Bytes;
 use replink_frame::{ClusterId, GenericHeader, KeyId, ReplicaId};
 use replink_handshake::{Authentication, KeyRing};
 
+use super::lane::PeerLane;
 use super::link::SharedLink;
-use super::liveness::ShardClock;
 use super::mailbox::{ControlCommand, ShardCommand};
 use super::settings::ReloadError;
 use super::shared::Shared;
 use super::stats::{LinkStats, NodeStats, PeerStats, ShardStats};
-use super::wait::{WaitError, wait};
+use super::wait::{self, WaitError, WaiterId};
 use crate::config::Config;
 use crate::driver::Socket;
 use crate::mesh::LinkId;
 use crate::security::{KeyStats, SecurityStatus};
 use crate::{Link, QueuedFrame, SendCause, SendError, Sent};
 
-/// A running node, for any thread: sends on every link, shows what the node does, and changes its
-/// configuration. Clones are the same node. Things that are asked of the node are done when its
-/// shards are polled.
+/// A handle to a running node, for use on any thread.
+///
+/// It sends on any link, reads statistics, reloads the configuration and shuts the node down. Clones refer to
+/// the same node. Requests take effect when the node's shards are next polled.
+///
+/// # Examples
 ///
 /// ```no_run
 /// # use replink_transport::config::Config;
 /// # use replink_transport::frame::{Command, GenericHeader, ReplicaId};
-/// # fn of(shard: &replink_transport::node::Shard) -> Result<(), Box<dyn std::error::Error>> {
+/// # fn run(shard: &replink_transport::node::Shard) -> Result<(), Box<dyn std::error::Error>> {
 /// let handle = shard.handle();
 /// std::thread::spawn(move || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
 ///     handle.queue(ReplicaId(1), &GenericHeader::new(handle.cluster(), Command::PREPARE, 5), "hello")?;
-///     handle.reload(Config::load("cluster.toml")?)?; // another key, for instance
+///     handle.reload(Config::load("cluster.toml")?)?; // For example, with a new key.
 ///     println!("{} links", handle.stats().links.len());
-///     handle.shutdown(); // in peace: what is queued goes out
+///     handle.shutdown(); // Queued frames are still sent.
 ///     Ok(())
 /// });
 /// # Ok(())
@@ -47,7 +50,8 @@ use crate::{Link, QueuedFrame, SendCause, SendError, Sent};
 /// ```
 pub struct Handle<S = Link> {
     pub(super) shared: Arc<Shared<S>>,
-    lane: u16,
+    /// The lane used when [`To`] names none.
+    pub(super) lane: u16,
 }
 
 impl<S: Socket> Handle<S> {
@@ -55,66 +59,72 @@ impl<S: Socket> Handle<S> {
         Self { shared, lane }
     }
 
-    /// Which replica this node is.
+    /// Returns this node's replica ID.
     pub fn replica(&self) -> ReplicaId {
         self.shared.replica
     }
 
-    /// The cluster that every frame must name ([F-3](crate::protocol#f-3)).
+    /// Returns the cluster ID that every frame must carry ([F-3](crate::protocol#f-3)).
     pub fn cluster(&self) -> ClusterId {
         self.shared.settings().endpoint.local().cluster
     }
 
-    /// This node's software release, as the handshake tells it.
+    /// Returns the software release that this node announces in handshakes.
     pub fn release(&self) -> u32 {
         self.shared.settings().endpoint.local().release
     }
 
-    /// How many shards the node has.
+    /// Returns the number of shards.
     pub fn shards(&self) -> usize {
         self.shared.mailboxes.shard_count()
     }
 
-    /// Queues a frame: the natural way to send. It goes out together with all that is queued when the shard that has
-    /// the link is polled, which is woken for that if another thread polls it, or before that with a frame that is
-    /// [sent](Handle::send). Many small frames go out much faster so than each by itself, and without a system call
-    /// for each.
+    /// Queues a frame. This is the usual way to send.
     ///
-    /// `to` is a [`ReplicaId`], a replica and a lane, or [back](To::back) to where a frame came from.
+    /// The shard that owns the link is woken if necessary, and writes all queued frames together when it is next
+    /// polled. An earlier [`Handle::send`] on that link writes them too. For many small frames this is much
+    /// faster than one system call each.
+    ///
+    /// `to` is a [`ReplicaId`], a replica and a lane, or [`To::back`] for a reply.
     ///
     /// # Errors
     ///
-    /// [`SendError`] gives the frame back, with one of three kinds of causes:
-    /// [backpressure](SendError::is_backpressure) when the link's queue is full, and
-    /// [`Event::Drained`](super::Event::Drained) or [`LinkSender::when_room`] then say when it is empty;
-    /// [gone](SendError::is_gone) when no such link is up; [misuse](SendError::is_misuse) when no link takes such a
-    /// frame.
+    /// [`SendError`] gives the frame back. Its cause is one of three kinds:
+    ///
+    /// - [Backpressure](SendError::is_backpressure): the link's queue is full.
+    ///   [`Event::Drained`](super::Event::Drained) and [`LinkSender::when_room`] report when it is empty.
+    /// - [Gone](SendError::is_gone): no such link is up.
+    /// - [Misuse](SendError::is_misuse): no link would accept this frame.
     pub fn queue(
         &self,
         to: impl Into<To>,
         header: &GenericHeader,
         body: impl Into<Bytes>,
     ) -> Result<(), SendError> {
-        self.shared.queue(to.into(), self.lane, header, body.into())
+        self.submit_to(to.into(), header, body.into(), |link, header, body| link.outbound.queue(header, body))
     }
 
-    /// Sends a frame at once: whoever finds nobody writing on the link writes, so this may make a system call. For one
-    /// frame that is waited for, from a thread that does not poll the shard of the link.
+    /// Sends a frame at once. Unless another thread is writing on the link, the caller makes the system call.
+    ///
+    /// Use this for a single latency-sensitive frame, from a thread that does not poll the link's shard.
     ///
     /// # Errors
     ///
-    /// As [`Handle::queue`].
+    /// The same as [`Handle::queue`].
     pub fn send(
         &self,
         to: impl Into<To>,
         header: &GenericHeader,
         body: impl Into<Bytes>,
     ) -> Result<Sent, SendError> {
-        self.shared.send(to.into(), self.lane, header, body.into())
+        self.submit_to(to.into(), header, body.into(), |link, header, body| {
+            write_now(&self.shared, link, header, body)
+        })
     }
 
-    /// Checks whether [`Handle::queue`] would accept a frame with a body of `body_len` bytes, so that the
-    /// caller can avoid building a large body in vain. Nothing is reserved: `queue` may still fail.
+    /// Checks whether [`Handle::queue`] would accept a frame with a body of `body_len` bytes.
+    ///
+    /// This lets the caller avoid building a large body for nothing. Nothing is reserved, so `queue` may still fail.
     ///
     /// # Errors
     ///
@@ -126,132 +136,116 @@ impl<S: Socket> Handle<S> {
         header: &GenericHeader,
         body_len: usize,
     ) -> Result<(), SendCause> {
-        self.shared.check_send(to.into(), self.lane, header, body_len)
+        let check = |link: &SharedLink<S>, header: &GenericHeader, no_body| {
+            link.outbound.check(header, body_len).map_err(|cause| SendError::new(*header, no_body, cause))
+        };
+        self.submit_to(to.into(), header, Bytes::new(), check).map_err(|error| error.cause())
     }
 
-    /// A sender for the link to `peer` on `lane`, if it is up.
+    /// Returns a sender for the link to `peer` on `lane`, if that link is up.
     pub fn sender(&self, peer: ReplicaId, lane: u16) -> Option<LinkSender<S>> {
-        let link = self.shared.routes.find(peer, lane)?;
-        Some(LinkSender::new(Arc::clone(&self.shared), link))
+        let link = self.shared.routes.find(PeerLane { peer, lane })?;
+        Some(LinkSender { shared: Arc::clone(&self.shared), link })
     }
 
-    /// The link to `peer` on `lane`, if it is up.
+    /// Returns the ID of the link to `peer` on `lane`, if that link is up.
     pub fn link(&self, peer: ReplicaId, lane: u16) -> Option<LinkId> {
-        self.shared.routes.find(peer, lane).map(|link| link.id())
+        self.shared.routes.find(PeerLane { peer, lane }).map(|link| link.id())
     }
 
-    /// Has `link` go to shard `to`, as soon as its owner gets to it. No frame is lost, doubled or
-    /// out of order. Nothing happens if there is no such link or no such shard.
+    /// Returns a future that resolves to a sender once a link to `peer` on `lane` is up.
+    ///
+    /// A replica that has never been in the configuration is waited for, because a reload may add it. One that
+    /// was removed can be waited for again after the [`Event::Reloaded`](super::Event::Reloaded) that restores it.
+    ///
+    /// # Errors
+    ///
+    /// [`WaitError::Stopped`], [`WaitError::Removed`] or [`WaitError::NoSuchLink`].
+    pub fn when_up(&self, peer: ReplicaId, lane: u16) -> WhenUp<S> {
+        WhenUp { shared: Arc::clone(&self.shared), target: PeerLane { peer, lane }, waiter: None }
+    }
+
+    /// Blocks until a link to `peer` on `lane` is up, for at most `timeout`. See [`Handle::when_up`].
+    ///
+    /// Do not call this on a thread that polls a shard, because that shard would make no progress.
+    ///
+    /// # Errors
+    ///
+    /// [`WaitError::TimedOut`], or an error of [`Handle::when_up`].
+    pub fn wait_until_up(
+        &self,
+        peer: ReplicaId,
+        lane: u16,
+        timeout: Duration,
+    ) -> Result<LinkSender<S>, WaitError> {
+        wait::block_on(self.when_up(peer, lane), timeout)
+    }
+
+    /// Asks the owner of `link` to move it to shard `to`. No frame is lost, duplicated or reordered.
+    ///
+    /// Does nothing if there is no such link or shard.
     pub fn move_link(&self, link: LinkId, to: usize) {
-        if let Some(link) = self.shared.routes.with_id(link) {
+        if let Some(link) = self.shared.routes.find_by_id(link) {
             self.shared.mailboxes.send(link.shard(), ShardCommand::Move { link, to });
         }
     }
 
-    /// A snapshot of the node and its links.
+    /// Returns a snapshot of the node and its links.
     pub fn stats(&self) -> NodeStats {
         let now = Instant::now();
-        let counters = &self.shared.counters;
-        let look = |link: &Arc<SharedLink<S>>| LinkStats {
+        let link_stats = |link: &Arc<SharedLink<S>>| LinkStats {
             link: link.id(),
             peer: *link.peer(),
             address: link.address,
             shard: link.shard(),
-            up_for: now.saturating_duration_since(link.since),
+            up_for: now.saturating_duration_since(link.up_since),
             received: link.received.stats(),
             sent: link.outbound.stats(),
             round_trip: link.round_trip(),
         };
-        let (ended, links) =
-            counters.with_ended(|| self.shared.routes.all().iter().map(look).collect::<Vec<_>>());
+        // Under this lock each link is either routed or in the totals, never both or neither.
+        let (links, ended): (Vec<_>, _) = {
+            let ended = self.shared.counters.ended();
+            (self.shared.routes.all().iter().map(link_stats).collect(), *ended)
+        };
         NodeStats {
-            keys: self.keys(&links),
+            keys: self.key_stats(&links),
             links,
-            pending: counters.pending.load(Ordering::Relaxed),
-            accepted: counters.accepted.load(Ordering::Relaxed),
-            closed_unread: counters.closed_unread.load(Ordering::Relaxed),
-            broken: counters.broken.load(Ordering::Relaxed),
-            handshakes: three(counters.handshakes.all()),
-            accept_errors: counters.accept_errors.load(Ordering::Relaxed),
-            broken_records: counters.broken_records.all(),
-            weaker_links: counters.weaker.all(),
             ended,
-            links_ended: three(counters.downs.all()),
-            links_renewed: counters.renewed.all(),
-            dial_failures: three(counters.dial_failures.all()),
-            peers: self.peers(),
+            peers: self.peer_stats(),
             shards: self.shard_stats(),
-            backpressure: counters.backpressure.load(Ordering::Relaxed),
-            handshake_times: counters.handshake_times.histogram(),
-            round_trips: counters.round_trips.histogram(),
+            ..self.shared.counters.snapshot()
         }
     }
 
-    fn peers(&self) -> Vec<PeerStats> {
-        let (settings, now) = (self.shared.settings(), self.shared.nanos(Instant::now()));
-        let others = settings.mesh.members.iter().filter(|&(&peer, _)| peer != self.shared.replica);
-        let look = |peer, role, lane| {
-            let link = self.shared.routes.find(peer, lane);
-            let heard = link.as_ref().map(|link| link.activity.last_heard(now));
-            let heard = heard.or_else(|| self.shared.counters.last_life(peer, lane));
-            let last_life = heard.map(|heard| Duration::from_nanos(now.saturating_sub(heard)));
-            PeerStats { peer, lane, role, up: link.is_some(), last_life }
-        };
-        others
-            .flat_map(|(&peer, &role)| (0..settings.mesh.lanes).map(move |lane| look(peer, role, lane)))
-            .collect()
-    }
-
-    fn shard_stats(&self) -> Vec<ShardStats> {
-        let now = self.shared.nanos(Instant::now());
-        let look = |clock: &ShardClock| {
-            let turned = clock.busy_since().unwrap_or(now);
-            ShardStats { last_turn: Duration::from_nanos(now.saturating_sub(turned)) }
-        };
-        self.shared.clocks.iter().map(look).collect()
-    }
-
-    fn keys(&self, links: &[LinkStats]) -> Vec<KeyStats> {
-        let settings = self.shared.settings();
-        let uses = |key| {
-            links.iter().filter(|link| link.peer.authentication == Authentication::PreSharedKey(key)).count()
-        };
-        let ring = settings.config.auth.keys.iter();
-        let look = |(ring, key): (&KeyRing, KeyId)| KeyStats {
-            key,
-            offered: ring.is_offered(key),
-            links: uses(key),
-        };
-        ring.flat_map(|ring| ring.ids().map(move |key| (&**ring, key))).map(look).collect()
-    }
-
-    /// How many links are up that were made with this key. One that is not offered can be dropped
-    /// from the configuration of this node when that is none.
+    /// Returns how many links that are up were authenticated with `key`.
+    ///
+    /// A key that is no longer offered can be removed from this node's configuration once this is zero.
     pub fn key_in_use(&self, key: KeyId) -> usize {
-        let made_with = Authentication::PreSharedKey(key);
-        self.shared.routes.all().iter().filter(|link| link.peer().authentication == made_with).count()
+        let with_key = Authentication::PreSharedKey(key);
+        self.shared.routes.all().iter().filter(|link| link.peer().authentication == with_key).count()
     }
 
-    /// How safe the node is as it runs, with everything that an operator should look at.
+    /// Returns the security warnings for the running node.
     pub fn security_status(&self) -> SecurityStatus {
         let mut status = SecurityStatus::of(&self.shared.settings().config, Some(self.shared.replica));
         status.add_keys(&self.stats().keys);
         status
     }
 
-    /// Puts `config` in force: secrets, accept list, allow list, roster, limits. Nothing stays of the one before, so who
-    /// has the roster in a log puts it into each file that is read ([`Config::with_nodes`]).
+    /// Replaces the configuration: secrets, accepted keys, allow list, roster and limits.
     ///
-    /// Links whose key is no longer accepted leave with `key_retired`, spread over
-    /// [`RETIRE_SPREAD`](crate::mesh::RETIRE_SPREAD), and are made anew; all others stay. Limits of
-    /// frames and queues hold for links that are made from now on. [`Event::Reloaded`] says when it
-    /// is in force.
+    /// Nothing is kept from the old configuration. An embedder that stores the roster in its log must add it
+    /// to every reloaded file with [`Config::with_nodes`].
     ///
-    /// Names of replicas that are new are looked up, which nobody waits for.
+    /// Links whose key is no longer accepted close with `key_retired` and reconnect, spread over
+    /// [`RETIRE_SPREAD`](crate::mesh::RETIRE_SPREAD). Other links stay up. New frame and queue limits apply to
+    /// new links only. Host names are resolved in the background. [`Event::Reloaded`] reports when the
+    /// configuration is in force.
     ///
     /// # Errors
     ///
-    /// [`ReloadError`]; the old configuration then stays in force.
+    /// Returns a [`ReloadError`] and keeps the old configuration.
     ///
     /// [`Event::Reloaded`]: super::Event::Reloaded
     pub fn reload(&self, config: Config) -> Result<(), ReloadError> {
@@ -264,62 +258,121 @@ impl<S: Socket> Handle<S> {
         Ok(())
     }
 
-    /// Ends the node in peace: what is queued goes out, then a goodbye on each link, and what the peers still send is
-    /// delivered until they have said theirs ([C-3](crate::protocol#c-3)). Connections that come in are told to come
-    /// back later. Over when every shard has said [`Event::Stopped`](super::Event::Stopped), within
-    /// [`Handle::leave_max`].
+    /// Starts a graceful shutdown.
+    ///
+    /// Each link writes its queued frames and a goodbye, and keeps delivering until the peer's goodbye arrives
+    /// ([C-3](crate::protocol#c-3)). New connections are told to come back later. Every shard emits
+    /// [`Event::Stopped`](super::Event::Stopped) within [`Handle::leave_max`].
     pub fn shutdown(&self) {
         self.shared.begin_shutdown();
         self.shared.mailboxes.send_to_control(ControlCommand::Shutdown);
     }
 
-    /// How long a link may take to leave: `heartbeat_timeout`, or [`LEAVE_MAX`](crate::mesh::LEAVE_MAX) where there
-    /// is none.
+    /// Returns how long a link may take to close gracefully.
+    ///
+    /// This is `heartbeat_timeout`, or [`LEAVE_MAX`](crate::mesh::LEAVE_MAX) if there is none.
     pub fn leave_max(&self) -> Duration {
         self.shared.settings().mesh.leave_max()
     }
 
-    /// Whether the node has been shut down or handed over and its last link is gone, or shard 0 is.
+    /// Returns whether a shutdown or hand-off has finished, or shard 0 has been dropped.
     pub fn is_stopped(&self) -> bool {
         self.shared.is_stopped()
     }
 
-    /// The first [`Shard`](super::Shard) that was dropped before it had stopped, by a panic of its thread, say. What it
-    /// owned nobody serves any more, so the node has begun to shut down when this is said: it accepts nothing more,
-    /// and the other shards get [`Event::Stopped`](super::Event::Stopped).
+    /// Returns the first [`Shard`](super::Shard) that was dropped before it had stopped, for example by a panic.
+    ///
+    /// A node that loses a shard shuts down. It admits no more links, and the other shards emit
+    /// [`Event::Stopped`](super::Event::Stopped).
     pub fn lost_shard(&self) -> Option<usize> {
         self.shared.lost()
     }
 
-    /// Waits in a task until a link to `peer` on `lane` is up, and gives the sender for it. Ready at once if one is. A
-    /// replica that the configuration does not name yet may be in the next one, and is waited for. One that was taken out and
-    /// comes back is waited for from [`Event::Reloaded`](super::Event::Reloaded) on.
-    ///
-    /// # Errors
-    ///
-    /// [`WaitError::Stopped`], [`WaitError::Removed`], [`WaitError::NoSuchLink`].
-    pub fn when_up(&self, peer: ReplicaId, lane: u16) -> WhenUp<S> {
-        WhenUp { shared: Arc::clone(&self.shared), place: (peer, lane), id: None }
+    /// Returns the link that `to` currently refers to.
+    #[inline]
+    fn route(&self, to: To) -> Option<Arc<SharedLink<S>>> {
+        let routes = &self.shared.routes;
+        let link = routes.find(to.target(self.lane)).or_else(|| match to.lane {
+            Some(_) => None,
+            // H-13, H-12: such a peer has only lane 0, whatever this handle's default lane is.
+            None => routes.find(to.target(0)).filter(|link| link.is_single_lane()),
+        });
+        link.filter(|link| to.reply_to.is_none_or(|id| link.is_or_succeeds(id)))
     }
 
-    /// The same in a thread, for `timeout` at most. Not in one that polls a shard: nothing would come up meanwhile.
-    ///
-    /// # Errors
-    ///
-    /// [`WaitError::TimedOut`], [`WaitError::Stopped`], [`WaitError::Removed`], [`WaitError::NoSuchLink`].
-    pub fn wait_until_up(
+    /// Finds the link for `to` and calls [`submit`]. If that link has just been replaced, retries on the new one.
+    #[inline]
+    fn submit_to<T>(
         &self,
-        peer: ReplicaId,
-        lane: u16,
-        timeout: Duration,
-    ) -> Result<LinkSender<S>, WaitError> {
-        wait(self.when_up(peer, lane), timeout)
+        to: To,
+        header: &GenericHeader,
+        body: Bytes,
+        enqueue: impl Fn(&SharedLink<S>, &GenericHeader, Bytes) -> Result<T, SendError>,
+    ) -> Result<T, SendError> {
+        let Some(link) = self.route(to) else {
+            return Err(SendError::new(*header, body, self.no_route_cause(to, header)));
+        };
+        match submit(&self.shared, &link, header, body, &enqueue) {
+            Err(error) if error.cause() == SendCause::Leaving => match self.route(to) {
+                Some(newer) if newer.id() != link.id() => {
+                    let (header, body) = error.into_frame();
+                    submit(&self.shared, &newer, &header, body, &enqueue)
+                }
+                _ => Err(error),
+            },
+            result => result,
+        }
     }
-}
 
-/// What is counted by two things, each with its count.
-fn three<A, B>(counts: Vec<((A, B), u64)>) -> Vec<(A, B, u64)> {
-    counts.into_iter().map(|((first, second), count)| (first, second, count)).collect()
+    /// Returns the error for a frame that has no link. A mistake of the caller takes precedence.
+    #[cold]
+    fn no_route_cause(&self, to: To, header: &GenericHeader) -> SendCause {
+        if self.shared.forbids(self.shared.replica, header.command) {
+            SendCause::Denied(header.command)
+        } else if self.shared.is_impossible_link(to.target(self.lane)) {
+            SendCause::NoSuchLink
+        } else {
+            SendCause::NotConnected
+        }
+    }
+
+    fn peer_stats(&self) -> Vec<PeerStats> {
+        let (settings, now) = (self.shared.settings(), self.shared.nanos(Instant::now()));
+        let stats = |peer, role, lane| {
+            let target = PeerLane { peer, lane };
+            let link = self.shared.routes.find(target);
+            let heard = link.as_ref().map(|link| link.activity.last_heard(now));
+            let heard = heard.or_else(|| self.shared.counters.last_heard(target));
+            let last_life = heard.map(|heard| Duration::from_nanos(now.saturating_sub(heard)));
+            PeerStats { peer, lane, role, up: link.is_some(), last_life }
+        };
+        let peers = settings.mesh.members.iter().filter(|&(&peer, _)| peer != self.shared.replica);
+        peers
+            .flat_map(|(&peer, &role)| (0..settings.mesh.lanes).map(move |lane| stats(peer, role, lane)))
+            .collect()
+    }
+
+    fn shard_stats(&self) -> Vec<ShardStats> {
+        let now = self.shared.nanos(Instant::now());
+        let polled_at = self.shared.clocks.iter().map(|clock| clock.busy_since().unwrap_or(now));
+        polled_at.map(|at| ShardStats::new(Duration::from_nanos(now.saturating_sub(at)))).collect()
+    }
+
+    fn key_stats(&self, links: &[LinkStats]) -> Vec<KeyStats> {
+        let settings = self.shared.settings();
+        let stats = |ring: &KeyRing, key| KeyStats {
+            key,
+            offered: ring.is_offered(key),
+            links: links.iter().filter(|link| link.peer.authentication.key_id() == Some(key)).count(),
+        };
+        settings
+            .config
+            .auth
+            .keys
+            .iter()
+            .flat_map(|ring| ring.ids().map(move |key| stats(ring, key)))
+            .collect()
+    }
 }
 
 impl<S> Clone for Handle<S> {
@@ -334,18 +387,105 @@ impl<S> fmt::Debug for Handle<S> {
     }
 }
 
-/// Sends on one link, from any thread, without looking for it each time: for those who send many small
-/// frames. When the link is down, frames come back; the next link to the same peer has a sender of its own
-/// ([`Handle::sender`](super::Handle::sender)).
+/// Checks the command policy, passes the frame to `enqueue`, and takes note of any backpressure.
+#[inline]
+fn submit<S: Socket, T>(
+    shared: &Shared<S>,
+    link: &SharedLink<S>,
+    header: &GenericHeader,
+    body: Bytes,
+    enqueue: impl FnOnce(&SharedLink<S>, &GenericHeader, Bytes) -> Result<T, SendError>,
+) -> Result<T, SendError> {
+    if shared.forbids(shared.replica, header.command) {
+        return Err(SendError::new(*header, body, SendCause::Denied(header.command)));
+    }
+    enqueue(link, header, body).inspect_err(|error| note_backpressure(shared, link, error.cause()))
+}
+
+#[inline]
+fn write_now<S: Socket>(
+    shared: &Shared<S>,
+    link: &SharedLink<S>,
+    header: &GenericHeader,
+    body: Bytes,
+) -> Result<Sent, SendError> {
+    // Even a partial write needs `after_write`, because the owner may have tried to flush during it.
+    link.outbound.send(header, body).inspect(|_| shared.after_write(link))
+}
+
+/// If `cause` is backpressure, counts it and arranges for `Event::Drained`.
+fn note_backpressure<S: Socket>(shared: &Shared<S>, link: &SharedLink<S>, cause: SendCause) {
+    if cause.is_backpressure() {
+        shared.counters.backpressure.fetch_add(1, Ordering::Relaxed);
+        shared.request_drained(link);
+    }
+}
+
+/// The destination of a frame: a replica, and optionally a lane.
+///
+/// # Examples
+///
+/// ```
+/// use replink_transport::frame::ReplicaId;
+/// use replink_transport::node::To;
+///
+/// let follower = ReplicaId(1);
+/// let votes: To = follower.into(); // On the sender's default lane.
+/// let snapshots: To = (follower, 1).into();
+/// # let _ = (votes, snapshots);
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct To {
+    peer: ReplicaId,
+    /// `None` for the sender's default lane.
+    lane: Option<u16>,
+    /// If set, only this link or one that has inherited from it may carry the frame.
+    reply_to: Option<LinkId>,
+}
+
+impl To {
+    /// Addresses a reply, given the `link`, `peer` and `lane` of an [`Event::Frame`](super::Event::Frame).
+    ///
+    /// If a newer link to the same peer process has replaced `link`, the reply uses that one. It is never sent
+    /// to a peer that has restarted.
+    pub fn back(link: LinkId, peer: ReplicaId, lane: u16) -> Self {
+        Self { peer, lane: Some(lane), reply_to: Some(link) }
+    }
+
+    #[inline]
+    fn target(self, default_lane: u16) -> PeerLane {
+        PeerLane { peer: self.peer, lane: self.lane.unwrap_or(default_lane) }
+    }
+}
+
+impl From<ReplicaId> for To {
+    /// Addresses a replica on the sender's [default lane](super::Shard::lane).
+    fn from(peer: ReplicaId) -> Self {
+        Self { peer, lane: None, reply_to: None }
+    }
+}
+
+impl From<(ReplicaId, u16)> for To {
+    /// Addresses a replica on the given lane.
+    fn from((peer, lane): (ReplicaId, u16)) -> Self {
+        Self { peer, lane: Some(lane), reply_to: None }
+    }
+}
+
+/// A sender for one link, for use on any thread. It skips the route lookup, which helps with many small frames.
+///
+/// Once the link is down, every send fails. Get a new sender for the next link from [`Handle::sender`].
+///
+/// # Examples
 ///
 /// ```no_run
 /// # use replink_transport::frame::{Command, GenericHeader, ReplicaId};
-/// # async fn of(handle: replink_transport::node::Handle) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn run(handle: replink_transport::node::Handle) -> Result<(), Box<dyn std::error::Error>> {
 /// let sender = handle.when_up(ReplicaId(1), 0).await?;
 /// let header = GenericHeader::new(handle.cluster(), Command::PREPARE, 5);
 /// while let Err(error) = sender.queue(&header, "hello") {
 ///     if !error.is_backpressure() {
-///         return Err(error.into()); // this link has ended, or the frame is at fault
+///         return Err(error.into()); // The link has ended, or the frame is invalid.
 ///     }
 ///     sender.when_room().await?;
 /// }
@@ -353,114 +493,129 @@ impl<S> fmt::Debug for Handle<S> {
 /// # }
 /// ```
 pub struct LinkSender<S = Link> {
-    pub(super) shared: Arc<Shared<S>>,
-    pub(super) link: Arc<SharedLink<S>>,
+    shared: Arc<Shared<S>>,
+    link: Arc<SharedLink<S>>,
 }
 
 impl<S: Socket> LinkSender<S> {
-    pub(super) fn new(shared: Arc<Shared<S>>, link: Arc<SharedLink<S>>) -> Self {
-        Self { shared, link }
-    }
-
-    /// Which link it is.
+    /// Returns the link's ID.
     pub fn link(&self) -> LinkId {
         self.link.id()
     }
 
-    /// Where it leads.
+    /// Returns the replica at the other end.
     pub fn peer(&self) -> ReplicaId {
         self.link.peer().replica
     }
 
-    /// As [`Handle::queue`](super::Handle::queue), on this link.
+    /// Queues a frame on this link, like [`Handle::queue`].
     ///
     /// # Errors
     ///
-    /// [`SendError`], as [`Handle::queue`](super::Handle::queue); once the link has ended it says how.
+    /// The same as [`Handle::queue`]. Once the link has ended, the cause says how.
     #[inline]
     pub fn queue(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
-        self.shared.queue_on(Some(&self.link), header, body.into())
+        submit(&self.shared, &self.link, header, body.into(), |link, header, body| {
+            link.outbound.queue(header, body)
+        })
     }
 
-    /// Queues a frame whose body lies in several pieces, which make one on the wire: large ones go out from where they
-    /// are, and nothing is joined before.
+    /// Queues one frame whose body is the concatenation of `body`. Large fragments are not copied.
     ///
     /// # Errors
     ///
-    /// The causes of [`LinkSender::queue`]; nothing is given back, since only what is queued is cloned.
+    /// The same causes as [`LinkSender::queue`]. The fragments are only borrowed, so nothing is given back.
     pub fn queue_fragments(&self, header: &GenericHeader, body: &[Bytes]) -> Result<(), SendCause> {
-        self.shared.queue_fragments_on(&self.link, header, body)
+        let Self { shared, link } = self;
+        if shared.forbids(shared.replica, header.command) {
+            return Err(SendCause::Denied(header.command));
+        }
+        link.outbound
+            .queue_fragments(header, body)
+            .inspect_err(|&cause| note_backpressure(shared, link, cause))
     }
 
-    /// Queues a frame that can be [withdrawn](LinkSender::withdraw) while it waits: one that may be overtaken by
-    /// events, as a vote of a view that ends.
+    /// Queues a frame that can be [withdrawn](LinkSender::withdraw) until it is written.
+    ///
+    /// Use this for a frame that can become obsolete, such as a vote in a view that may end.
     ///
     /// # Errors
     ///
-    /// As [`LinkSender::queue`].
+    /// The same as [`LinkSender::queue`].
     pub fn queue_withdrawable(
         &self,
         header: &GenericHeader,
         body: impl Into<Bytes>,
     ) -> Result<QueuedFrame, SendError> {
-        self.shared.queue_withdrawable_on(&self.link, header, body.into())
+        submit(&self.shared, &self.link, header, body.into(), |link, header, body| {
+            link.outbound.queue_withdrawable(header, body)
+        })
     }
 
-    /// Takes back a frame that was queued on this link, if nobody has begun to write it: see
-    /// [`SharedOutbound::withdraw`](crate::SharedOutbound::withdraw). Whether it was taken back.
+    /// Removes a frame from this link's queue unless writing it has begun. Returns whether it was removed.
+    ///
+    /// See [`SharedOutbound::withdraw`](crate::SharedOutbound::withdraw).
     pub fn withdraw(&self, frame: QueuedFrame) -> bool {
         let withdrawn = self.link.outbound.withdraw(frame);
         if withdrawn {
-            self.shared.after_write(&self.link); // there may be room now
+            self.shared.after_write(&self.link); // The queue may be empty now.
         }
         withdrawn
     }
 
-    /// Queues frames on this link, one behind the other, until there are no more or one is refused: the way
-    /// to send many small frames. What comes behind a refused frame is not taken out of `frames`, so pass it
-    /// by reference to go on with it when there is room again.
+    /// Queues frames in order until one is refused. This is the fastest way to send many small frames.
     ///
-    /// `frames` is asked for the next one while the link's queue is locked, and whoever else needs that waits meanwhile,
-    /// the node too: it must neither wait for anything nor call anything of this node.
+    /// Frames after a refused one stay in the iterator. Pass it by reference to continue with them later.
+    ///
+    /// The iterator runs while the link's queue is locked. It must not block or call into this node.
     ///
     /// # Errors
     ///
-    /// As [`LinkSender::queue`]; the frames before the one that is given back are queued.
+    /// The same as [`LinkSender::queue`]. The frames before the refused one remain queued.
     pub fn queue_all<H: Borrow<GenericHeader>, B: Into<Bytes>>(
         &self,
         frames: impl IntoIterator<Item = (H, B)>,
     ) -> Result<(), SendError> {
-        self.shared.queue_all_on(&self.link, frames)
+        let Self { shared, link } = self;
+        if shared.restricts_commands() {
+            return frames.into_iter().try_for_each(|(header, body)| self.queue(header.borrow(), body));
+        }
+        link.outbound.queue_all(frames).inspect_err(|error| note_backpressure(shared, link, error.cause()))
     }
 
-    /// As [`Handle::send`](super::Handle::send), on this link.
+    /// Sends a frame on this link at once, like [`Handle::send`].
     ///
     /// # Errors
     ///
-    /// As [`LinkSender::queue`].
+    /// The same as [`LinkSender::queue`].
     pub fn send(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<Sent, SendError> {
-        self.shared.send_on(Some(&self.link), header, body.into())
+        submit(&self.shared, &self.link, header, body.into(), |link, header, body| {
+            write_now(&self.shared, link, header, body)
+        })
     }
 
-    /// Waits in a task until all that was queued on this link is written: what to do when a frame came back with
-    /// [backpressure](SendCause::is_backpressure). Ready at once if nothing waits. Others may fill the queue again
-    /// before the one who waited has sent, so this belongs into a loop. While others keep the queue from ever being empty it
-    /// is not ready: let all who send much on a link wait, or send by one task.
+    /// Returns a future that resolves once the link's queue is empty.
+    ///
+    /// Await it after [backpressure](SendCause::is_backpressure), in a loop, because other senders may fill the
+    /// queue again first. It does not resolve while they keep the queue from emptying, so either all heavy
+    /// senders on a link should wait or one task should do the sending.
     ///
     /// # Errors
     ///
-    /// [`WaitError::Gone`].
+    /// [`WaitError::Gone`] if the link has ended.
     pub fn when_room(&self) -> WhenRoom<S> {
-        WhenRoom { shared: Arc::clone(&self.shared), link: Arc::clone(&self.link), id: None }
+        WhenRoom { sender: self.clone(), waiter: None }
     }
 
-    /// The same in a thread, for `timeout` at most. Not in one that polls a shard: nothing would be written meanwhile.
+    /// Blocks until the link's queue is empty, for at most `timeout`. See [`LinkSender::when_room`].
+    ///
+    /// Do not call this on a thread that polls a shard, because that shard would write nothing.
     ///
     /// # Errors
     ///
-    /// [`WaitError::TimedOut`], [`WaitError::Gone`].
+    /// [`WaitError::TimedOut`] or [`WaitError::Gone`].
     pub fn wait_for_room(&self, timeout: Duration) -> Result<(), WaitError> {
-        wait(self.when_room(), timeout)
+        wait::block_on(self.when_room(), timeout)
     }
 }
 
@@ -479,77 +634,32 @@ impl<S: Socket> fmt::Debug for LinkSender<S> {
     }
 }
 
-/// Where a frame goes: to a replica, on a lane of its own choice or another.
-///
-/// ```
-/// use replink_transport::frame::ReplicaId;
-/// use replink_transport::node::To;
-///
-/// let follower = ReplicaId(1);
-/// let votes: To = follower.into(); // on the lane of the shard, or 0
-/// let snapshots: To = (follower, 1).into();
-/// # let _ = (votes, snapshots);
-/// ```
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct To {
-    pub(super) peer: ReplicaId,
-    /// `None` for the lane of whoever sends.
-    pub(super) lane: Option<u16>,
-    /// The link whose place is meant.
-    pub(super) back: Option<LinkId>,
-}
-
-impl To {
-    /// Back to where a frame came from: the `link`, `peer` and `lane` of an [`Event::Frame`](super::Event::Frame). Where
-    /// a newer link has that place by now it goes out on that one, if it leads to the same process of the peer; not if
-    /// the peer was restarted.
-    pub fn back(link: LinkId, peer: ReplicaId, lane: u16) -> Self {
-        Self { peer, lane: Some(lane), back: Some(link) }
-    }
-}
-
-impl From<ReplicaId> for To {
-    /// On lane 0, or on the shard's lane where a shard or its handle sends.
-    fn from(peer: ReplicaId) -> Self {
-        Self { peer, lane: None, back: None }
-    }
-}
-
-impl From<(ReplicaId, u16)> for To {
-    /// On this lane.
-    fn from((peer, lane): (ReplicaId, u16)) -> Self {
-        Self { peer, lane: Some(lane), back: None }
-    }
-}
-
-/// A link to a replica that is up, once there is one: made by [`Handle::when_up`]. For any runtime; does nothing
-/// unless it is polled, and may be dropped at any time.
+/// The future returned by [`Handle::when_up`]. It works with any runtime and is cancel-safe.
 #[must_use = "a future does nothing unless it is awaited"]
 pub struct WhenUp<S = Link> {
     shared: Arc<Shared<S>>,
-    place: (ReplicaId, u16),
-    id: Option<u64>,
+    target: PeerLane,
+    waiter: Option<WaiterId>,
 }
 
 impl<S: Socket> Future for WhenUp<S> {
     type Output = Result<LinkSender<S>, WaitError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { shared, place, id } = &mut *self;
-        shared.routes.link_waiters.add(id, context.waker());
+        let Self { shared, target, waiter } = &mut *self;
+        shared.routes.link_waiters.register(waiter, context.waker());
         if shared.is_stopped() {
             return Poll::Ready(Err(WaitError::Stopped));
         }
-        if shared.is_impossible_link(place.0, place.1) {
+        if shared.is_impossible_link(*target) {
             return Poll::Ready(Err(WaitError::NoSuchLink));
         }
-        if shared.was_removed(place.0) {
+        if shared.was_removed(target.peer) {
             return Poll::Ready(Err(WaitError::Removed));
         }
-        // One that has ended may still stand there: its shard has yet to see the end.
-        let link = shared.routes.find(place.0, place.1).filter(|link| link.outbound.ended().is_none());
-        match link {
-            Some(link) => Poll::Ready(Ok(LinkSender::new(Arc::clone(shared), link))),
+        // A link that has ended stays routed until its shard notices.
+        match shared.routes.find(*target).filter(|link| link.outbound.ended().is_none()) {
+            Some(link) => Poll::Ready(Ok(LinkSender { shared: Arc::clone(shared), link })),
             None => Poll::Pending,
         }
     }
@@ -557,38 +667,35 @@ impl<S: Socket> Future for WhenUp<S> {
 
 impl<S> Drop for WhenUp<S> {
     fn drop(&mut self) {
-        self.shared.routes.link_waiters.remove(self.id);
+        self.shared.routes.link_waiters.deregister(self.waiter);
     }
 }
 
 impl<S> fmt::Debug for WhenUp<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WhenUp").field("place", &self.place).finish_non_exhaustive()
+        f.debug_struct("WhenUp").field("target", &self.target).finish_non_exhaustive()
     }
 }
 
-/// Room on a link, once all that was queued on it is written: made by [`LinkSender::when_room`]. For any runtime;
-/// does nothing unless it is polled, and may be dropped at any time.
+/// The future returned by [`LinkSender::when_room`]. It works with any runtime and is cancel-safe.
 #[must_use = "a future does nothing unless it is awaited"]
 pub struct WhenRoom<S: Socket = Link> {
-    shared: Arc<Shared<S>>,
-    link: Arc<SharedLink<S>>,
-    id: Option<u64>,
+    sender: LinkSender<S>,
+    waiter: Option<WaiterId>,
 }
 
 impl<S: Socket> Future for WhenRoom<S> {
     type Output = Result<(), WaitError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { shared, link, id } = &mut *self;
-        link.capacity_waiters.add(id, context.waker());
+        let Self { sender: LinkSender { shared, link }, waiter } = &mut *self;
+        link.capacity_waiters.register(waiter, context.waker());
         if let Some(cause) = link.outbound.ended() {
             return Poll::Ready(Err(WaitError::Gone(cause)));
         }
         if link.outbound.stats().queued_frames == 0 {
             return Poll::Ready(Ok(()));
         }
-        // The owner looks, and tells when it is empty.
         shared.request_drained(link);
         Poll::Pending
     }
@@ -596,12 +703,12 @@ impl<S: Socket> Future for WhenRoom<S> {
 
 impl<S: Socket> Drop for WhenRoom<S> {
     fn drop(&mut self) {
-        self.link.capacity_waiters.remove(self.id);
+        self.sender.link.capacity_waiters.deregister(self.waiter);
     }
 }
 
 impl<S: Socket> fmt::Debug for WhenRoom<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WhenRoom").field("link", &self.link.id()).finish_non_exhaustive()
+        f.debug_struct("WhenRoom").field("link", &self.sender.link()).finish_non_exhaustive()
     }
 }

@@ -1,4 +1,30 @@
-//! One link of a node: what all shards share of it, and what its owner has.
+//! One link: the part that all threads share, and the part that only its owning shard touches.
+//!
+//! A link appears in four maps, each for a different reader:
+//!
+//! | Map | Reader | Holds |
+//! |---|---|---|
+//! | `Mesh` | control | the protocol state that decides when the link ends, without any I/O |
+//! | `LinkTable` | control | the [`SharedLink`], until it is both down and disconnected |
+//! | `Routes` | any sender | the [`SharedLink`], while it accepts frames |
+//! | `OwnedLinks` | the owning shard | the [`OwnedLink`], while the socket is read |
+//!
+//! # Read states
+//!
+//! [`ReadState`] says what the owner does with the bytes that it reads.
+//!
+//! ```text
+//!          hold             release              drain
+//!   (new) ------> Held --------------> Delivering ------> Draining
+//!                  '-------------------drain----------------^
+//!
+//!   Held, Delivering, Draining --peer_left--> PeerLeft
+//!   Held, Delivering, Draining ----fault----> Faulted
+//!   any state but Faulted ----begin_export--> Exporting
+//! ```
+//!
+//! A new link starts in `Delivering`. The owner drops the link, in any state, when the connection ends or
+//! control closes it. Control's side of the lifecycle is in `control/links.rs`.
 
 use std::mem;
 use std::net::SocketAddr;
@@ -9,188 +35,25 @@ use std::time::{Duration, Instant};
 use replink_frame::{GoodbyeReason, HEADER_SIZE, Version};
 use replink_handshake::{Authenticated, Authentication, Peer, RECORD_OVERHEAD};
 
-use super::liveness::Activity;
+use super::event::{Event, LinkDown};
+use super::liveness::{self, Activity};
 use super::mailbox::{Mailboxes, ShardCommand};
-use super::stats::InboundStats;
+use super::stats::ReceiveCounters;
 use super::wait::Waiters;
 use crate::driver::{Registration, Socket};
-use crate::memory::FrameMemory;
-use crate::mesh::{DownReason, LinkId, PINGS_UNDER_WAY_MAX, RoundTrip};
-use crate::{Attention, Inbound, Outbound, OutboundLimits, SharedOutbound, sync};
+use crate::mesh::{DownReason, LinkId, Loss, PINGS_UNDER_WAY_MAX, RoundTrip};
+use crate::{Attention, Inbound, Outbound, OutboundLimits, SendCause, SharedOutbound, sync};
 
-/// What every shard may use of a link.
-pub(crate) struct SharedLink<S> {
-    pub(super) address: SocketAddr,
-    pub(super) outbound: SharedOutbound<S>,
-    pub(super) owner: Arc<LinkOwner>,
-    pub(super) activity: Activity,
-    pub(super) since: Instant,
-    /// Whether a send was given back, so that the embedder wants to know when there is room.
-    pub(super) drain_requested: AtomicBool,
-    /// Who waits for room, or for the end of the link.
-    pub(super) capacity_waiters: Waiters,
-    pub(super) received: ReceiveCounters,
-    /// Counters of pings, and when they were sent, until the mesh learns of them.
-    pings: Mutex<Vec<(u64, Instant)>>,
-    round_trip: [AtomicU64; 2],
-    /// The links of the same process of the peer that this one, or one of them, was made in the place of.
-    replaced: OnceLock<Vec<LinkId>>,
-    /// Why its owner has ended it: shard 0 may have given it away before it hears of that.
-    pub(super) failure: OnceLock<DownReason>,
-}
+/// How many predecessors a link remembers for [`To::back`](super::To::back). Older ones are long gone.
+const PREDECESSORS_MAX: usize = 8;
 
-/// As many links are remembered that a link stands for; those before are long gone.
-const REPLACED_MAX: usize = 8;
+/// The shortest time over which a link can be judged idle. A ping and a pong may arrive back to back.
+const IDLE_NANOS_MIN: u64 = 10_000_000;
 
-/// What was received, counted by the owner.
-#[derive(Default)]
-pub(super) struct ReceiveCounters {
-    bytes: AtomicU64,
-    frames: AtomicU64,
-    reads: AtomicU64,
-}
+/// The most bytes per direction between two control frames of an idle link: a ping and a pong, both sealed.
+const IDLE_BYTES_MAX: u64 = 2 * (HEADER_SIZE + RECORD_OVERHEAD) as u64;
 
-impl ReceiveCounters {
-    pub(super) fn count_read(&self, bytes: usize) {
-        // One thread counts, others look: no need for an atomic addition.
-        self.bytes.store(self.bytes.load(Ordering::Relaxed) + bytes as u64, Ordering::Relaxed);
-        self.reads.store(self.reads.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-    }
-
-    pub(super) fn count_frame(&self) {
-        self.frames.store(self.frames.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-    }
-
-    pub(super) fn stats(&self) -> InboundStats {
-        InboundStats {
-            bytes: self.bytes.load(Ordering::Relaxed),
-            frames: self.frames.load(Ordering::Relaxed),
-            reads: self.reads.load(Ordering::Relaxed),
-        }
-    }
-}
-
-impl<S: Socket> SharedLink<S> {
-    pub(super) fn id(&self) -> LinkId {
-        self.owner.link
-    }
-
-    pub(super) fn shard(&self) -> usize {
-        self.owner.shard()
-    }
-
-    pub(super) fn peer(&self) -> &Peer {
-        self.outbound.peer()
-    }
-
-    /// It takes the place of `before`. What is an answer to something that came on that one goes out on this one, if it
-    /// is the same process of the peer that gets it.
-    pub(super) fn inherit_from(&self, before: &Self) {
-        let (peer, other) = (self.peer(), before.peer());
-        if peer.incarnation != 0 && peer.incarnation == other.incarnation {
-            let older = before.replaced.get().into_iter().flatten().copied();
-            let replaced = std::iter::once(before.id()).chain(older).take(REPLACED_MAX).collect();
-            let _ = self.replaced.set(replaced);
-        }
-    }
-
-    /// Whether it is `link`, or has its place.
-    pub(super) fn is_or_succeeds(&self, link: LinkId) -> bool {
-        self.id() == link || self.replaced.get().is_some_and(|replaced| replaced.contains(&link))
-    }
-
-    /// Whether there never is another one of this peer beside it: version 1 has one lane (H-13), and without a key there is
-    /// one link (H-12).
-    pub(super) fn is_single_lane(&self) -> bool {
-        self.peer().version == Version::V1 || self.peer().authentication == Authentication::Disabled
-    }
-
-    pub(super) fn socket(&self) -> &S {
-        self.outbound.writer()
-    }
-
-    /// Pings the peer, in the name of shard 0: that, or another thread while it is busy. Whether there was a ping. Its
-    /// answer shows that the peer was alive at `now` (C-1), whoever has asked.
-    pub(super) fn ping(&self, now: Instant) -> bool {
-        // Held until it is noted: another one's counter comes behind, and so does the answer's being looked at.
-        let mut pings = self.pings.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(counter) = self.outbound.ping() else { return false };
-        if pings.len() == PINGS_UNDER_WAY_MAX {
-            pings.remove(0);
-        }
-        pings.push((counter, now));
-        true
-    }
-
-    /// The pings that were sent since this was asked last.
-    pub(super) fn take_pings(&self) -> Vec<(u64, Instant)> {
-        mem::take(&mut self.pings.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Ends the connection at once, whoever has the link. What waits is dropped.
-    pub(super) fn abort(&self) {
-        self.outbound.close();
-        self.socket().shutdown();
-        self.capacity_waiters.wake();
-    }
-
-    pub(super) fn set_round_trip(&self, round_trip: RoundTrip) {
-        for (cell, duration) in self.round_trip.iter().zip([round_trip.last, round_trip.smoothed]) {
-            cell.store(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
-        }
-    }
-
-    pub(super) fn round_trip(&self) -> Option<RoundTrip> {
-        let [last, smoothed] = [0, 1].map(|index| self.round_trip[index].load(Ordering::Relaxed));
-        let known = last != u64::MAX;
-        known
-            .then(|| RoundTrip { last: Duration::from_nanos(last), smoothed: Duration::from_nanos(smoothed) })
-    }
-}
-
-/// A link in its owner's hands. It goes from shard to shard as a whole: bytes read ahead, counters
-/// and session travel with it.
-pub(crate) struct OwnedLink<S> {
-    pub(super) shared: Arc<SharedLink<S>>,
-    pub(super) inbound: Inbound,
-    pub(super) phase: Phase,
-    /// What the owner's driver knows it by; none while it goes from one owner to another.
-    pub(super) registration: Option<Registration>,
-    /// What the peer has said goodbye for, once it has.
-    pub(super) last_said: Option<GoodbyeReason>,
-    /// Whether our direction was ended.
-    pub(super) finished: bool,
-    /// Whether the peer has ended its direction, while ours still had something to say.
-    pub(super) peer_finished: bool,
-    /// Whether there is a frame for the embedder that is held.
-    pub(super) has_held: bool,
-    /// The shard that it is to go to, once it is its turn to deliver.
-    pub(super) goes_to: Option<usize>,
-    /// Bytes received and sent when it was last seen whether it is quiet.
-    looked_at: (u64, [u64; 2]),
-}
-
-/// How far a link is on its way from up to gone.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Phase {
-    /// A link of the same peer and lane is leaving, and what it delivers comes first (C-3): what comes is read, and
-    /// control frames are answered, up to the first frame for the embedder.
-    Held,
-    /// Its frames go to the embedder.
-    Delivering,
-    /// It is down, or never came up: what comes is read, control frames are answered, and nobody is told.
-    Draining,
-    /// The peer has said its last: what comes is thrown away, up to the end of the stream. The link ends there, once
-    /// our own goodbye is out.
-    Left,
-    /// The peer is at fault: what comes is thrown away, up to the end of the stream, so that nothing destroys the
-    /// goodbye that says so on its way (C-3).
-    Discarding,
-    /// It goes to another process: nothing more is read.
-    Silenced,
-}
-
-/// A link that has proved its peer, with its codecs.
+/// An authenticated socket and its codecs, before the node has brought it up.
 pub(super) struct OpenLink<S> {
     pub(super) socket: S,
     pub(super) inbound: Inbound,
@@ -198,7 +61,7 @@ pub(super) struct OpenLink<S> {
 }
 
 impl<S> OpenLink<S> {
-    /// A link whose handshake is just over.
+    /// Creates the codecs for a handshake that has just completed.
     pub(super) fn new(link: Authenticated<S>, limits: OutboundLimits) -> Self {
         let (socket, session) = link.into_parts();
         let (receiving, sending) = session.split();
@@ -211,81 +74,179 @@ impl<S> OpenLink<S> {
     }
 }
 
-impl<S: Socket> OwnedLink<S> {
-    /// `post` reaches its owner.
-    pub(super) fn new(
-        link: OpenLink<S>,
-        address: SocketAddr,
-        owner: LinkOwner,
-        activity: Activity,
-        mailboxes: Arc<Mailboxes<S>>,
-        memory: Option<&Arc<dyn FrameMemory>>,
-        now: Instant,
-    ) -> Self {
-        let OpenLink { socket, inbound, outbound } = link;
-        let inbound = match memory {
-            Some(memory) => inbound.with_memory(Arc::clone(memory)),
-            None => inbound,
-        };
-        let owner = Arc::new(owner);
-        let attended = Arc::clone(&owner);
-        // What is wanted shows in the state of the queue: the owner is only told to look.
-        let attention = move |_: Attention| {
-            if attended.request_flush() {
-                mailboxes.send(attended.shard(), ShardCommand::Flush(Arc::clone(&attended)));
-            }
-        };
-        let shared = Arc::new(SharedLink {
-            address,
-            outbound: SharedOutbound::new(outbound, socket, attention),
-            owner,
-            activity,
-            since: now,
-            drain_requested: AtomicBool::new(false),
-            capacity_waiters: Waiters::default(),
-            received: ReceiveCounters::default(),
-            pings: Mutex::default(),
-            round_trip: [const { AtomicU64::new(u64::MAX) }; 2],
-            replaced: OnceLock::new(),
-            failure: OnceLock::new(),
-        });
-        Self {
-            shared,
-            inbound,
-            phase: Phase::Delivering,
-            registration: None,
-            last_said: None,
-            finished: false,
-            peer_finished: false,
-            has_held: false,
-            goes_to: None,
-            looked_at: (0, [0; 2]),
+/// The part of a link that any thread may use.
+pub(super) struct SharedLink<S> {
+    pub(super) address: SocketAddr,
+    /// The send queue, which also holds the socket.
+    pub(super) outbound: SharedOutbound<S>,
+    pub(super) owner: Arc<LinkOwner>,
+    pub(super) activity: Activity,
+    pub(super) up_since: Instant,
+    /// Whether a sender has met backpressure, and so expects `Event::Drained`.
+    pub(super) drain_requested: AtomicBool,
+    /// Tasks and threads that wait for the send queue to empty, or for the link to end.
+    pub(super) capacity_waiters: Waiters,
+    pub(super) received: ReceiveCounters,
+    /// The counter and send time of each ping that the mesh has not learned of yet.
+    ///
+    /// The mesh keeps its own list, but the keepalive thread also pings and cannot reach the mesh.
+    pings: Mutex<Vec<(u64, Instant)>>,
+    /// The last and the smoothed round trip in nanoseconds. `u64::MAX` until the first pong.
+    round_trip: [AtomicU64; 2],
+    /// The links to the same peer process that this one replaces, newest first.
+    predecessors: OnceLock<Vec<LinkId>>,
+    /// The first failure that the owner saw. It decides the reason if control asked for an export meanwhile.
+    failure: OnceLock<DownReason>,
+}
+
+impl<S: Socket> SharedLink<S> {
+    pub(super) fn id(&self) -> LinkId {
+        self.owner.link
+    }
+
+    /// Returns the index of the owning shard.
+    pub(super) fn shard(&self) -> usize {
+        self.owner.shard()
+    }
+
+    pub(super) fn peer(&self) -> &Peer {
+        self.outbound.peer()
+    }
+
+    pub(super) fn socket(&self) -> &S {
+        self.outbound.writer()
+    }
+
+    pub(super) fn is_authenticated(&self) -> bool {
+        self.peer().authentication != Authentication::Disabled
+    }
+
+    /// Returns whether the peer can only ever have this one lane: it speaks version 1 (H-13) or has no key (H-12).
+    pub(super) fn is_single_lane(&self) -> bool {
+        self.peer().version == Version::V1 || !self.is_authenticated()
+    }
+
+    /// Lets this link carry the replies to frames from `predecessor`, if both lead to the same peer process.
+    pub(super) fn inherit_from(&self, predecessor: &Self) {
+        let incarnation = self.peer().incarnation;
+        if incarnation != 0 && incarnation == predecessor.peer().incarnation {
+            let older = predecessor.predecessors.get().into_iter().flatten().copied();
+            let ids = std::iter::once(predecessor.id()).chain(older).take(PREDECESSORS_MAX).collect();
+            let _ = self.predecessors.set(ids);
         }
     }
 
-    /// To be called with each control frame: a link on which nothing else has gone since the one before lets its
-    /// memory go. `now` is in nanoseconds; two frames that come together say nothing.
-    pub(super) fn relax_if_quiet(&mut self, now: u64) {
-        let bytes = [self.shared.received.stats().bytes, self.shared.outbound.stats().written_bytes];
-        let (looked, before) = self.looked_at;
-        if now.saturating_sub(looked) < QUIET_FOR_MIN {
-            return;
+    /// Returns whether this is `link`, or has inherited from it.
+    pub(super) fn is_or_succeeds(&self, link: LinkId) -> bool {
+        self.id() == link || self.predecessors.get().is_some_and(|ids| ids.contains(&link))
+    }
+
+    /// Returns whether frames are queued, and the peer's host has acknowledged data within `silence_max`.
+    pub(super) fn is_sending(&self, silence_max: Duration) -> bool {
+        !self.outbound.is_empty()
+            && self.socket().unacknowledged_for().is_none_or(|silence| silence < silence_max)
+    }
+
+    /// Sends a ping. Returns whether one was sent. Its pong will show that the peer was alive at `now` (C-1).
+    pub(super) fn ping(&self, now: Instant) -> bool {
+        // Holding the lock keeps the counters in order, and keeps control from seeing the pong before the ping.
+        let mut pings = self.pings.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(counter) = self.outbound.ping() else { return false };
+        if pings.len() == PINGS_UNDER_WAY_MAX {
+            pings.remove(0);
         }
-        self.looked_at = (now, bytes);
-        let quiet = bytes.iter().zip(before).all(|(now, before)| now - before <= QUIET_BYTES_MAX);
-        if quiet {
-            self.inbound.relax();
-            self.shared.outbound.relax();
+        pings.push((counter, now));
+        true
+    }
+
+    /// Takes the pings sent since the last call.
+    pub(super) fn take_pings(&self) -> Vec<(u64, Instant)> {
+        mem::take(&mut self.pings.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn set_round_trip(&self, round_trip: RoundTrip) {
+        for (cell, duration) in self.round_trip.iter().zip([round_trip.last, round_trip.smoothed]) {
+            cell.store(liveness::as_nanos(duration), Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn round_trip(&self) -> Option<RoundTrip> {
+        let [last, smoothed] = self.round_trip.each_ref().map(|cell| cell.load(Ordering::Relaxed));
+        (last != u64::MAX)
+            .then(|| RoundTrip { last: Duration::from_nanos(last), smoothed: Duration::from_nanos(smoothed) })
+    }
+
+    /// Shuts the connection down at once, from any thread. Queued frames are dropped.
+    pub(super) fn abort(&self) {
+        self.outbound.close();
+        self.socket().shutdown();
+        self.capacity_waiters.wake();
+    }
+
+    /// Records why the link is unusable. Only the first reason is kept.
+    pub(super) fn record_failure(&self, reason: DownReason) {
+        let _ = self.failure.set(reason);
+    }
+
+    /// Builds the link's final event.
+    pub(super) fn final_event(&self, end: Ending) -> Event<'static> {
+        let (link, peer) = (self.id(), *self.peer());
+        let reason = match end {
+            Ending::Renewed(by) => return Event::Renewed { link, peer: peer.replica, lane: peer.lane, by },
+            Ending::Down(reason) => reason,
+            Ending::HandOff => self.hand_off_reason(),
+        };
+        // After a graceful close the queue is still written, and `Warning::Undelivered` reports any rest.
+        let queue_survives = end.is_graceful() || reason == DownReason::HandedOver;
+        let undelivered = if queue_survives { 0 } else { self.outbound.undelivered() };
+        Event::Down(LinkDown { link, peer, address: self.address, reason, undelivered })
+    }
+
+    /// Returns `HandedOver` if the export succeeded, and otherwise why it did not.
+    fn hand_off_reason(&self) -> DownReason {
+        match self.failure.get() {
+            Some(&failure) => failure,
+            // The hand-off gave up waiting for the owner and closed the link.
+            None if self.outbound.ended() == Some(SendCause::Closed) => DownReason::Lost(Loss::Unserved),
+            None => DownReason::HandedOver,
         }
     }
 }
 
-/// How long there was nothing on a quiet link, in nanoseconds: a ping and a pong may come one behind the other.
-const QUIET_FOR_MIN: u64 = 10_000_000;
+/// How a link ends for the embedder. [`SharedLink::final_event`] turns it into the event.
+///
+/// The mesh decides the reason, and nothing overrides it. The one thing that the mesh cannot know is whether
+/// an export will succeed, so that case has its own variant.
+#[derive(Clone, Copy)]
+pub(super) enum Ending {
+    Down(DownReason),
+    /// The link was replaced by this one, and no frame was lost.
+    Renewed(LinkId),
+    /// The link was requested for a hand-off. The result of its export decides the reason.
+    HandOff,
+}
 
-/// What goes in one direction of a quiet link between two control frames that come: a ping and a pong, in a record
-/// each where the link is sealed.
-const QUIET_BYTES_MAX: u64 = 2 * (HEADER_SIZE + RECORD_OVERHEAD) as u64;
+impl From<DownReason> for Ending {
+    fn from(reason: DownReason) -> Self {
+        if reason == DownReason::HandedOver { Self::HandOff } else { Self::Down(reason) }
+    }
+}
+
+impl Ending {
+    /// Returns the reason as the mesh gave it, or `None` for a renewal.
+    pub(super) fn mesh_reason(self) -> Option<DownReason> {
+        match self {
+            Self::Down(reason) => Some(reason),
+            Self::HandOff => Some(DownReason::HandedOver),
+            Self::Renewed(_) => None,
+        }
+    }
+
+    /// Returns whether the frames that are still queued will be written.
+    pub(super) fn is_graceful(self) -> bool {
+        matches!(self, Self::Renewed(_) | Self::Down(DownReason::Left(_) | DownReason::Ended(_)))
+    }
+}
 
 /// Which shard owns a link, and whether that shard has been asked to flush it.
 ///
@@ -331,17 +292,220 @@ impl LinkOwner {
     }
 }
 
-/// How a link ends for the embedder.
-#[derive(Clone, Copy)]
-pub(super) enum Ending {
-    Down(DownReason),
-    /// Nothing was lost, and this one has its place.
-    Renewed(LinkId),
+/// The part of a link that only its owning shard uses. It moves between shards as a whole, with its session
+/// and any bytes read ahead.
+pub(super) struct OwnedLink<S> {
+    pub(super) shared: Arc<SharedLink<S>>,
+    pub(super) inbound: Inbound,
+    pub(super) state: ReadState,
+    /// The registration with the owner's driver. `None` between shards and during an export.
+    pub(super) registration: Option<Registration>,
+    /// Whether our goodbye has been written and the socket's write half shut down.
+    pub(super) write_closed: bool,
+    /// The time of the last idle check, and the bytes received and sent by then.
+    idle_check: (u64, [u64; 2]),
 }
 
-impl Ending {
-    /// Whether what waits to be sent still goes out. What does not is told of once the connection has ended.
-    pub(super) fn is_graceful(self) -> bool {
-        matches!(self, Self::Renewed(_) | Self::Down(DownReason::Left(_) | DownReason::Ended(_)))
+impl<S: Socket> OwnedLink<S> {
+    /// Creates both parts of a link. Its send queue asks the owner for flushes through `mailboxes`.
+    pub(super) fn new(
+        link: OpenLink<S>,
+        address: SocketAddr,
+        owner: LinkOwner,
+        activity: Activity,
+        mailboxes: Arc<Mailboxes<S>>,
+        now: Instant,
+    ) -> Self {
+        let OpenLink { socket, inbound, outbound } = link;
+        let owner = Arc::new(owner);
+        // A flush inspects the queue, so the kind of attention does not matter.
+        let request_flush = {
+            let owner = Arc::clone(&owner);
+            move |_: Attention| {
+                if owner.request_flush() {
+                    mailboxes.send(owner.shard(), ShardCommand::Flush(Arc::clone(&owner)));
+                }
+            }
+        };
+        let shared = Arc::new(SharedLink {
+            address,
+            outbound: SharedOutbound::new(outbound, socket, request_flush),
+            owner,
+            activity,
+            up_since: now,
+            drain_requested: AtomicBool::new(false),
+            capacity_waiters: Waiters::default(),
+            received: ReceiveCounters::default(),
+            pings: Mutex::default(),
+            round_trip: [const { AtomicU64::new(u64::MAX) }; 2],
+            predecessors: OnceLock::new(),
+            failure: OnceLock::new(),
+        });
+        let state = ReadState(Phase::Delivering);
+        Self { shared, inbound, state, registration: None, write_closed: false, idle_check: (0, [0; 2]) }
+    }
+
+    /// Frees the link's buffers if it has carried only heartbeats lately. Called for each control frame.
+    pub(super) fn shrink_if_idle(&mut self, now: u64) {
+        let bytes = [self.shared.received.stats().bytes, self.shared.outbound.stats().written_bytes];
+        let (checked_at, bytes_before) = self.idle_check;
+        if now.saturating_sub(checked_at) < IDLE_NANOS_MIN {
+            return;
+        }
+        self.idle_check = (now, bytes);
+        if bytes.iter().zip(bytes_before).all(|(bytes, before)| bytes - before <= IDLE_BYTES_MAX) {
+            self.inbound.relax();
+            self.shared.outbound.relax();
+        }
+    }
+}
+
+/// What the owner does with a link's input. The [module documentation](self) has the state diagram.
+#[derive(Debug)]
+pub(super) struct ReadState(Phase);
+
+#[derive(Clone, Copy, Debug)]
+#[repr(u8)] // A plain tag is the cheapest to test, and it is tested for every frame.
+enum Phase {
+    /// Frames go to the embedder.
+    Delivering,
+    /// An older link of the same peer and lane delivers first (C-3). Control frames are handled, up to the first
+    /// frame for the embedder.
+    Held {
+        /// Whether decoding has stopped at such a frame.
+        stalled: bool,
+        /// The shard that the link should move to once it is released.
+        move_to: Option<usize>,
+    },
+    /// The link is down, or is a probe. Control frames are handled and other frames are dropped.
+    Draining,
+    /// The peer has sent its goodbye, so further bytes are discarded. The link ends when the stream has reached
+    /// `eof` and our own goodbye is written.
+    PeerLeft { reason: GoodbyeReason, eof: bool },
+    /// The peer is at fault. Its bytes are read and discarded until the stream ends, because unread bytes would
+    /// reset the connection and destroy our goodbye (C-3).
+    Faulted,
+    /// The link is going to another process. Nothing more is read.
+    Exporting,
+}
+
+/// The work that was put off while a link was held.
+#[derive(Default)]
+pub(super) struct Postponed {
+    /// Decoding must resume.
+    pub(super) decode: bool,
+    pub(super) move_to: Option<usize>,
+}
+
+impl ReadState {
+    #[inline]
+    pub(super) fn is_delivering(&self) -> bool {
+        matches!(self.0, Phase::Delivering)
+    }
+
+    #[inline]
+    pub(super) fn is_held(&self) -> bool {
+        matches!(self.0, Phase::Held { .. })
+    }
+
+    /// Returns whether the embedder may still get frames from the link.
+    pub(super) fn may_deliver(&self) -> bool {
+        matches!(self.0, Phase::Delivering | Phase::Held { .. })
+    }
+
+    /// Returns whether input is decoded.
+    #[inline]
+    pub(super) fn is_decoding(&self) -> bool {
+        matches!(self.0, Phase::Delivering | Phase::Held { .. } | Phase::Draining)
+    }
+
+    /// Returns whether input is read and thrown away.
+    #[inline]
+    pub(super) fn is_discarding(&self) -> bool {
+        matches!(self.0, Phase::PeerLeft { .. } | Phase::Faulted)
+    }
+
+    pub(super) fn has_peer_left(&self) -> bool {
+        matches!(self.0, Phase::PeerLeft { .. })
+    }
+
+    /// Returns whether the peer has sent its goodbye and then closed its write half.
+    pub(super) fn has_peer_closed(&self) -> bool {
+        matches!(self.0, Phase::PeerLeft { eof: true, .. })
+    }
+
+    pub(super) fn is_faulted(&self) -> bool {
+        matches!(self.0, Phase::Faulted)
+    }
+
+    pub(super) fn is_exporting(&self) -> bool {
+        matches!(self.0, Phase::Exporting)
+    }
+
+    /// Holds back the frames of a new link.
+    pub(super) fn hold(&mut self) {
+        debug_assert!(self.is_delivering(), "cannot hold a link in {self:?}");
+        self.0 = Phase::Held { stalled: false, move_to: None };
+    }
+
+    /// Records that a held link has reached a frame for the embedder.
+    pub(super) fn stall(&mut self) {
+        match &mut self.0 {
+            Phase::Held { stalled, .. } => *stalled = true,
+            phase => debug_assert!(false, "cannot stall a link in {phase:?}"),
+        }
+    }
+
+    /// Sets or cancels the move that follows the release of a held link. Does nothing in other states.
+    pub(super) fn set_move_after_release(&mut self, to: Option<usize>) {
+        if let Phase::Held { move_to, .. } = &mut self.0 {
+            *move_to = to;
+        }
+    }
+
+    /// Lets a held link deliver. Does nothing if a goodbye, a fault or an export came first.
+    pub(super) fn release(&mut self) -> Postponed {
+        let Phase::Held { stalled, move_to } = self.0 else { return Postponed::default() };
+        self.0 = Phase::Delivering;
+        Postponed { decode: stalled, move_to }
+    }
+
+    /// Stops delivery because the link is down. Returns whether decoding had stalled and must resume.
+    pub(super) fn drain(&mut self) -> bool {
+        debug_assert!(!self.is_exporting(), "an export finishes before the link goes down");
+        let stalled = matches!(self.0, Phase::Held { stalled: true, .. });
+        if self.may_deliver() {
+            self.0 = Phase::Draining;
+        }
+        stalled
+    }
+
+    /// Records the peer's goodbye.
+    pub(super) fn peer_left(&mut self, reason: GoodbyeReason) {
+        debug_assert!(self.is_decoding(), "decoded a goodbye in {self:?}");
+        self.0 = Phase::PeerLeft { reason, eof: false };
+    }
+
+    /// Records the end of the stream after the peer's goodbye.
+    pub(super) fn peer_closed(&mut self) {
+        match &mut self.0 {
+            Phase::PeerLeft { eof, .. } => *eof = true,
+            phase => debug_assert!(false, "the peer has not left in {phase:?}"),
+        }
+    }
+
+    /// Records that the peer has broken the protocol or the command policy.
+    pub(super) fn fault(&mut self) {
+        debug_assert!(self.is_decoding(), "found a fault in {self:?}");
+        self.0 = Phase::Faulted;
+    }
+
+    /// Stops reading for a hand-off. Returns the peer's goodbye if one has been decoded.
+    pub(super) fn begin_export(&mut self) -> Option<GoodbyeReason> {
+        debug_assert!(!self.is_faulted(), "a faulted link has lost input and cannot be exported");
+        match mem::replace(&mut self.0, Phase::Exporting) {
+            Phase::PeerLeft { reason, .. } => Some(reason),
+            _ => None,
+        }
     }
 }

@@ -128,7 +128,7 @@ impl Owner {
         let link = self.link.take().expect("who is told to let it go has it");
         match shared.outbound.take_for_hand_off() {
             Ok(outbound) => {
-                pending.give(ExportedLink { shared, inbound: link.inbound, outbound });
+                pending.deliver(ExportedLink { shared, inbound: link.inbound, outbound });
             }
             Err(TakeOutboundError::Busy) => {
                 self.link = Some(link);
@@ -204,7 +204,7 @@ fn what_is_accepted_is_written_or_handed_over() {
         });
         let mut accepted = queue(&shared, 1);
         let message =
-            ShardCommand::Export { link: Arc::clone(&shared), pending: PendingLink::to(&collector) };
+            ShardCommand::Export { link: Arc::clone(&shared), pending: PendingLink::new(&collector) };
         mailboxes.send(shared.shard(), message);
         accepted += queue(&shared, 1);
         let (mut one, mut other) = (first.join().unwrap(), second.join().unwrap());

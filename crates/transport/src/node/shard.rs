@@ -1,4 +1,7 @@
-//! One shard: the links that it owns, and the work of one thread.
+//! The event loop of one thread: [`Shard`] and its [`Events`].
+//!
+//! [`Shard::poll`] waits for I/O and handles completions and commands. Frames are decoded later, one at a
+//! time, in [`Events::next`], which lends each one straight from the receive buffer.
 
 #[cfg(all(test, not(loom)))]
 mod tests;
@@ -15,14 +18,15 @@ use std::task;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use replink_frame::{Command, GenericHeader};
-use replink_handshake::{ControlMessage, Peer};
+use replink_frame::GenericHeader;
+use replink_handshake::ControlMessage;
 
 use super::collector::{ExportedLink, PendingLink};
 use super::control::Control;
-use super::event::{Event, LinkDown, LinkUp};
+use super::event::{Event, LinkUp};
 use super::handle::{Handle, To};
-use super::link::{Ending, OwnedLink, Phase, SharedLink};
+use super::lane::PeerLane;
+use super::link::{Ending, OwnedLink, SharedLink};
 use super::mailbox::{ControlCommand, LinkReport, Message, ShardCommand};
 use super::shared::Shared;
 use crate::driver::{Completion, CountedHasher, Driver, Released, Socket, SystemDriver, Token, Waker};
@@ -30,23 +34,32 @@ use crate::memory::{BLOCK_SIZE, ReceiveMemory};
 use crate::mesh::{DownReason, LinkId, Loss};
 use crate::{Flushed, Found, InboundError, Loan, Received, SendCause, SendError, Sent, TakeOutboundError};
 
-/// What is received on links in one [`Shard::poll`], after which timers and messages have their turn.
+/// The most receives handled between two calls of [`Shard::poll`], so that timers and commands are not starved.
 const RECEIVES_PER_POLL: u32 = 64;
 
-/// One thread's part of a [`Node`](super::Node): it owns some of the links, and yields what comes
-/// on them. Shard 0 also lets connections in and dials.
+/// The most other completions handled before a wait, and again after it.
 ///
-/// A shard works only inside [`Shard::poll`] and [`Events::next`]; all shards of a node have to be
-/// polled. It starts no thread. Which thread polls it is known when it is polled first: it has to be
-/// the same ever after, for an `io_uring` belongs to one.
+/// A send can complete at once and start the next one. Without a limit, that would go on for as long as other
+/// threads queue frames.
+const COMPLETIONS_PER_POLL: u32 = 256;
+
+/// One thread's share of a [`Node`](super::Node). It owns some of the links and yields their events.
 ///
-/// To wait for other things as well, wait until its file descriptor is readable, at most for
-/// [`Shard::timeout`], then poll with a timeout of zero. Who is told of changes only (edge-triggered) waits for the next
-/// one from then on; what was there before was looked at. The wait may be interrupted (`EINTR`), as any may.
+/// Shard 0 also accepts connections and dials peers. A shard starts no thread and only makes progress inside
+/// [`Shard::poll`] and [`Events::next`], so every shard of a node must be polled. After the first poll it must
+/// stay on the same thread, because an `io_uring` belongs to one thread.
+///
+/// # Using another event loop
+///
+/// Wait until the shard's file descriptor is readable, for at most [`Shard::timeout`]. Then poll with a timeout
+/// of zero. Edge-triggered notification works, because that poll handles everything that was ready before it.
+/// The wait may fail with `EINTR`, like any other.
+///
+/// # Examples
 ///
 /// ```no_run
 /// # use replink_transport::node::{Event, Shard};
-/// # fn of(mut shard: Shard) -> std::io::Result<()> {
+/// # fn run(mut shard: Shard) -> std::io::Result<()> {
 /// while !shard.is_stopped() {
 ///     let mut events = shard.poll(None)?;
 ///     while let Some(event) = events.next() {
@@ -62,24 +75,51 @@ pub struct Shard<D: Driver = SystemDriver> {
     index: usize,
     driver: D,
     shared: Arc<Shared<D::Socket>>,
+    /// Present on shard 0 only.
     control: Option<Box<Control<D>>>,
-    links: Links<D::Socket>,
-    /// Links whose codec may have a frame, the one that is looked at first.
-    looking: VecDeque<Index>,
-    receives_left: u32,
+    links: OwnedLinks<D::Socket>,
+    /// Links with input to decode. The front one is being decoded.
+    readable: VecDeque<LinkIndex>,
+    /// What remains of [`RECEIVES_PER_POLL`].
+    receive_budget: u32,
+    /// Events other than frames. They are yielded before the next frame.
     events: VecDeque<Event<'static>>,
-    /// What comes behind the events.
-    parting: VecDeque<Parting<D::Socket>>,
-    /// What this shard tells itself.
+    after_events: VecDeque<AfterEvents<D::Socket>>,
+    /// Messages from this shard to itself. They bypass the mailbox.
     local: VecDeque<Message<D::Socket>>,
-    messages: Vec<Message<D::Socket>>,
-    arrived: Vec<Token>,
-    /// When it was last polled, in nanoseconds of the node's time.
+    /// Reused to take messages from the mailbox without allocating.
+    message_buffer: Vec<Message<D::Socket>>,
+    /// Reused to take tokens from the driver without allocating.
+    token_buffer: Vec<Token>,
+    /// When the last wait ended, in nanoseconds since the node's epoch.
     now: u64,
-    /// Whether it is the embedder's turn before the driver waits again.
-    embedder_is_next: bool,
-    lane: u16,
+    /// Whether the embedder runs before the driver's next wait. See [`Shard::flush`].
+    embedder_runs_next: bool,
+    /// Sends on this shard's default lane.
+    handle: Handle<D::Socket>,
     stopped: bool,
+}
+
+/// Work that waits until the embedder has taken all queued events.
+///
+/// Done earlier, it could make another shard emit an event that overtakes them.
+enum AfterEvents<S> {
+    /// Move a link to another shard.
+    Move { link: Arc<SharedLink<S>>, to: usize },
+    /// Report that the embedder has seen a link's final event (C-3).
+    ReportDownSeen(LinkId),
+}
+
+/// The result of one decoding step on a link.
+enum Decoded {
+    /// A frame for the embedder is ready.
+    Frame,
+    /// A frame was handled internally, and more may follow.
+    Continue,
+    /// A frame is ready, but the link is held.
+    Stalled,
+    /// There is nothing more to decode.
+    Exhausted,
 }
 
 impl<D: Driver> Shard<D> {
@@ -89,181 +129,295 @@ impl<D: Driver> Shard<D> {
         shared: Arc<Shared<D::Socket>>,
         control: Option<Control<D>>,
     ) -> Self {
-        let lanes = usize::from(shared.settings().mesh.lanes);
+        let lane = u16::try_from(index % usize::from(shared.settings().mesh.lanes)).unwrap_or(0);
         Self {
             index,
             driver,
-            shared,
             control: control.map(Box::new),
-            links: Links::new(),
-            looking: VecDeque::new(),
-            receives_left: 0,
+            links: OwnedLinks::new(),
+            readable: VecDeque::new(),
+            receive_budget: 0,
             events: VecDeque::new(),
-            parting: VecDeque::new(),
+            after_events: VecDeque::new(),
             local: VecDeque::new(),
-            messages: Vec::new(),
-            arrived: Vec::new(),
+            message_buffer: Vec::new(),
+            token_buffer: Vec::new(),
             now: 0,
-            embedder_is_next: false,
-            lane: u16::try_from(index % lanes).unwrap_or(0),
+            embedder_runs_next: false,
+            handle: Handle::new(Arc::clone(&shared), lane),
             stopped: false,
+            shared,
         }
     }
 
-    /// Which of the node's shards it is, from 0.
+    /// Returns this shard's index within the node, starting at 0.
     pub fn index(&self) -> usize {
         self.index
     }
 
-    /// Waits until something happens, at most for `timeout` (`None`: without end), and returns what
-    /// did. Does not wait while there are events that were not taken.
+    /// Waits until something happens or `timeout` passes, and returns the events.
+    ///
+    /// A `timeout` of `None` waits indefinitely. The call does not wait while earlier events remain to be taken.
     ///
     /// # Errors
     ///
-    /// What the system says of its poller. The shard can be polled again.
+    /// Returns the error of the operating system's poller. The shard can be polled again afterwards.
     pub fn poll(&mut self, timeout: Option<Duration>) -> io::Result<Events<'_, D>> {
         self.shared.mailboxes.set_polling_thread(self.index);
-        self.embedder_is_next = false;
-        // What this thread has queued goes out with the wait. Whatever else it was told may have
-        // consequences, which don't wait.
-        let timeout = if self.take_messages() { Some(Duration::ZERO) } else { timeout };
-        // Sends may have ended as they began: as much goes out as the system takes.
-        self.take_completions();
-        let now = self.driver.now();
-        let wait = match timeout {
-            Some(Duration::ZERO) => timeout,
-            Some(timeout) => Some(self.due(now).map_or(timeout, |due| timeout.min(due))),
-            None => self.due(now),
-        };
-        self.look_in_vain(); // the embedder may not have taken all that there was
-        let driver_wait = self.shared.clocks[self.index].begin_wait(self.now, self.shared.nanos(now));
-        let mut arrived = mem::take(&mut self.arrived);
-        let mut waited = self.driver.wait(wait, &mut arrived);
-        for _ in 0..driver_wait.catch_up_polls() {
-            waited = waited.and_then(|()| self.driver.wait(Some(Duration::ZERO), &mut arrived));
-        }
-        self.now = self.shared.nanos(self.driver.now());
-        for token in arrived.drain(..) {
-            if let Some(link) = self.links.get_mut(LinkId(token.0)) {
-                link.shared.activity.input_pending(driver_wait.earliest_arrival(self.now));
-            }
-        }
-        self.arrived = arrived;
-        self.shared.clocks[self.index].end_wait(driver_wait, wait, self.now);
-        waited?;
-        self.embedder_is_next = true;
-        self.take_completions();
-        self.take_messages();
+        self.embedder_runs_next = false;
+        // Flushes are submitted together with the wait. Any other message may have follow-up work.
+        let timeout = if self.handle_messages() { Some(Duration::ZERO) } else { timeout };
+        // Sends may have completed at once. Keep writing for as long as the sockets accept data.
+        self.handle_completions();
+        self.wait(timeout)?;
+        self.embedder_runs_next = true;
+        self.handle_completions();
+        self.handle_messages();
         if self.control.is_some() {
-            self.with_control(Control::turn);
-            // What control told this shard.
-            self.take_messages();
+            self.with_control(Control::tick);
+            self.handle_messages(); // Control's commands for this shard.
         }
-        self.receives_left = RECEIVES_PER_POLL;
+        self.receive_budget = RECEIVES_PER_POLL;
         Ok(Events { shard: self })
     }
 
-    /// How long there is nothing to do unless something happens: zero when there is something now,
-    /// `None` when there is no end. What its own thread sends from then on makes the file descriptor readable as well: other
-    /// tasks may run there while this one waits.
+    /// Returns how long an outer event loop may wait on the file descriptor before it must poll the shard.
+    ///
+    /// Zero means that there is work now, and `None` means no limit. After this call, frames queued by the
+    /// shard's own thread also make the descriptor readable, so other tasks of that thread may send meanwhile.
     pub fn timeout(&self) -> Option<Duration> {
         self.shared.mailboxes.will_wait(self.index);
-        if self.driver.is_busy() { Some(Duration::ZERO) } else { self.due(self.driver.now()) }
+        if self.driver.is_busy() { Some(Duration::ZERO) } else { self.time_until_work(self.driver.now()) }
     }
 
-    /// The same, for a wait of the driver's.
-    fn due(&self, now: Instant) -> Option<Duration> {
-        let pending = !self.events.is_empty()
-            || !self.parting.is_empty()
-            || !self.looking.is_empty()
-            || !self.local.is_empty()
-            || self.shared.mailboxes.has_messages(self.index);
-        if pending {
-            return Some(Duration::ZERO);
-        }
-        let due = self.control.as_ref().and_then(|control| control.next_timeout(now));
-        due.map(|due| due.saturating_duration_since(now))
-    }
-
-    /// Queues a frame, as [`Handle::queue`] does; where `to` says nothing else it goes out on this shard's lane, its
-    /// index modulo the number of lanes. The link may be any shard's.
+    /// Queues a frame like [`Handle::queue`], on [this shard's lane](Shard::lane) unless `to` names one.
+    ///
+    /// The link may belong to any shard.
     ///
     /// # Errors
     ///
-    /// As [`Handle::queue`].
+    /// The same as [`Handle::queue`].
     pub fn queue(
         &self,
         to: impl Into<To>,
         header: &GenericHeader,
         body: impl Into<Bytes>,
     ) -> Result<(), SendError> {
-        self.shared.queue(to.into(), self.lane, header, body.into())
+        self.handle.queue(to, header, body)
     }
 
-    /// Sends a frame at once, as [`Handle::send`] does, on the lane that [`Shard::queue`] takes.
+    /// Sends a frame at once like [`Handle::send`], on [this shard's lane](Shard::lane) unless `to` names one.
     ///
     /// # Errors
     ///
-    /// As [`Handle::queue`].
+    /// The same as [`Handle::queue`].
     pub fn send(
         &self,
         to: impl Into<To>,
         header: &GenericHeader,
         body: impl Into<Bytes>,
     ) -> Result<Sent, SendError> {
-        self.shared.send(to.into(), self.lane, header, body.into())
+        self.handle.send(to, header, body)
     }
 
-    /// The lane that frames go out on where nothing else is said.
+    /// Returns this shard's default lane: its index modulo the number of lanes.
     pub fn lane(&self) -> u16 {
-        self.lane
+        self.handle.lane
     }
 
-    /// What any thread may use of the node; sends by it go out on this shard's lane.
+    /// Returns a handle to the node for use on any thread. It has the same default lane as this shard.
     pub fn handle(&self) -> Handle<D::Socket> {
-        Handle::new(Arc::clone(&self.shared), self.lane)
+        self.handle.clone()
     }
 
-    /// Ends [`Shard::poll`], from any thread.
+    /// Returns a waker that interrupts [`Shard::poll`] from any thread.
     pub fn waker(&self) -> Waker {
         let (shared, index) = (Arc::clone(&self.shared), self.index);
         Arc::new(move || shared.mailboxes.wake(index))
     }
 
-    /// Wakes `task`, once, when this shard is told something before it is polled the next time; at once if it was
-    /// told something already.
+    /// Wakes `task` once, when this shard gets work before its next poll, or now if it already has some.
     ///
-    /// For a task of a runtime: it is woken so by what other tasks of its thread queue without a system call. Others that wait
-    /// for the file descriptor don't need it.
+    /// This is for async runtimes: other tasks of the same thread can then queue frames without a system call.
+    /// An event loop that only waits on the file descriptor does not need it.
     pub fn wake_when_told(&self, task: &task::Waker) {
         self.shared.mailboxes.wake_on_message(self.index, task);
     }
 
-    /// Whether [`Event::Stopped`] was said: there is nothing more to do.
+    /// Returns whether [`Event::Stopped`] has been yielded. The shard then has nothing more to do.
     pub fn is_stopped(&self) -> bool {
         self.stopped && self.events.is_empty()
     }
 
-    fn has_events(&self) -> bool {
-        !self.events.is_empty()
+    /// Panics if the shard's internal state is inconsistent. The simulation calls this after every step.
+    #[doc(hidden)]
+    pub fn check_invariants(&self) {
+        assert_eq!(self.links.iter().count(), self.links.indices.len(), "each link has one index");
+        for OwnedLink { shared, state, registration, .. } in self.links.iter() {
+            let id = shared.id();
+            assert_eq!(shared.shard(), self.index, "{id} is on a shard that does not own it");
+            assert_eq!(
+                registration.is_none(),
+                state.is_exporting(),
+                "{id} has the wrong registration in {state:?}"
+            );
+        }
+        assert!(
+            self.readable.iter().all(|&index| self.links.slots[index].is_some()),
+            "a removed link is readable"
+        );
+        if let Some(control) = &self.control {
+            control.check_invariants();
+        }
     }
 
-    /// The link that [`Shard::find_frame`] has found a frame on.
-    fn looked_at(&mut self) -> Option<&mut OwnedLink<D::Socket>> {
-        self.links.at_mut(*self.looking.front()?)
+    // The loop.
+
+    /// Returns how long the shard has nothing to do, unless I/O or a message arrives.
+    fn time_until_work(&self, now: Instant) -> Option<Duration> {
+        let has_work = !self.events.is_empty()
+            || !self.after_events.is_empty()
+            || !self.readable.is_empty()
+            || !self.local.is_empty()
+            || self.shared.mailboxes.has_messages(self.index);
+        if has_work {
+            return Some(Duration::ZERO);
+        }
+        let due = self.control.as_ref()?.next_timeout(now)?;
+        Some(due.saturating_duration_since(now))
     }
 
-    fn with_control(&mut self, work: impl FnOnce(&mut Control<D>, &mut D)) {
+    /// Waits in the driver, and records for liveness when the shard watched and which links have input.
+    #[inline]
+    fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+        let now = self.driver.now();
+        let timeout = match timeout {
+            Some(Duration::ZERO) => timeout,
+            Some(timeout) => Some(self.time_until_work(now).map_or(timeout, |due| timeout.min(due))),
+            None => self.time_until_work(now),
+        };
+        self.clear_spurious_readiness();
+        let clock = &self.shared.clocks[self.index];
+        let wait = clock.begin_wait(self.now, self.shared.nanos(now));
+        let mut result = self.driver.wait(timeout, &mut self.token_buffer);
+        for _ in 0..wait.catch_up_polls() {
+            result = result.and_then(|()| self.driver.wait(Some(Duration::ZERO), &mut self.token_buffer));
+        }
+        self.now = self.shared.nanos(self.driver.now());
+        for token in self.token_buffer.drain(..) {
+            if let Some(link) = self.links.get_mut(LinkId(token.0)) {
+                link.shared.activity.input_pending(wait.earliest_arrival(self.now));
+            }
+        }
+        clock.end_wait(wait, timeout, self.now);
+        result
+    }
+
+    /// Restarts the silence timer of links that the driver reported as readable but that had no data.
+    fn clear_spurious_readiness(&mut self) {
+        while let Some(token) = self.driver.next_in_vain() {
+            let index = self.links.index_of(LinkId(token.0));
+            // A link that still has input to decode is handled when that is done.
+            if let Some(index) = index.filter(|index| !self.readable.contains(index)) {
+                self.record_input_decoded(index);
+            }
+        }
+    }
+
+    /// Handles the completions that are cheap. Receives on links are left to [`Shard::next_frame`].
+    fn handle_completions(&mut self) {
+        for _ in 0..COMPLETIONS_PER_POLL {
+            let Some(completion) = self.driver.next() else { break };
+            self.handle_completion(completion);
+        }
+    }
+
+    fn handle_completion(&mut self, completion: Completion<D::Socket>) {
+        let id = LinkId(completion.token().0);
+        match (self.links.index_of(id), completion) {
+            (Some(index), Completion::Received { memory, result, .. }) => {
+                self.handle_received(index, memory, &result)
+            }
+            (Some(index), Completion::Sent { batch, result, .. }) => {
+                self.links[index].shared.outbound.take_back(batch, result);
+                self.flush(id);
+            }
+            (_, completion) => {
+                self.with_control(|control, driver| control.handle_completion(completion, driver))
+            }
+        }
+    }
+
+    /// Handles the mailbox and then the local messages. Returns whether any was more than a flush.
+    fn handle_messages(&mut self) -> bool {
+        let mut more_than_flushes = false;
+        let mut messages = mem::take(&mut self.message_buffer);
+        self.shared.mailboxes.take(self.index, &mut messages);
+        for message in messages.drain(..) {
+            more_than_flushes |= !message.is_flush();
+            self.handle_message(message);
+        }
+        self.message_buffer = messages;
+        // A command that must be retried queues itself again, and waits for the next call.
+        for _ in 0..self.local.len() {
+            let Some(message) = self.local.pop_front() else { break };
+            more_than_flushes |= !message.is_flush();
+            self.handle_message(message);
+        }
+        more_than_flushes
+    }
+
+    #[inline]
+    fn handle_message(&mut self, message: Message<D::Socket>) {
+        match message {
+            Message::Shard(command) => self.handle_command(command),
+            Message::Control(command) => {
+                self.with_control(|control, driver| control.handle_command(command, driver))
+            }
+        }
+    }
+
+    /// Handles a command.
+    ///
+    /// The link that it names may be missing here, because its connection ended while the command was in the
+    /// mailbox. Each handler that looks the link up allows for that race.
+    fn handle_command(&mut self, command: ShardCommand<D::Socket>) {
+        let Some(command) = self.shared.mailboxes.forward(self.index, command) else {
+            return; // The link has moved.
+        };
+        match command {
+            ShardCommand::Adopt { link, from } => self.adopt(*link, from),
+            ShardCommand::Flush(owner) => {
+                owner.clear_flush_request();
+                self.flush(owner.link);
+            }
+            ShardCommand::Down { link, end } => self.emit_final_event(&link, end),
+            ShardCommand::Deliver(link) => self.start_delivering(link),
+            ShardCommand::Close(link) => drop(self.remove(link.id())),
+            ShardCommand::Move { link, to } => self.schedule_move(link, to),
+            ShardCommand::Export { link, pending } => self.export(link, pending),
+            ShardCommand::Stop => self.stop(),
+            ShardCommand::Abort => self.abort(),
+        }
+    }
+
+    /// Queues a command for this shard's next round of messages.
+    fn retry_later(&mut self, command: ShardCommand<D::Socket>) {
+        self.local.push_back(Message::Shard(command));
+    }
+
+    /// Calls control and collects its events. Does nothing on the other shards.
+    fn with_control(&mut self, call: impl FnOnce(&mut Control<D>, &mut D)) {
         if let Some(control) = &mut self.control {
-            work(control, &mut self.driver);
+            call(control, &mut self.driver);
             while let Some(event) = control.poll_event() {
                 self.events.push_back(event);
             }
         }
     }
 
-    /// Tells shard 0 what happened on a link.
-    pub(super) fn report(&mut self, link: LinkId, report: LinkReport) {
+    /// Reports to control what happened on a link.
+    fn report(&mut self, link: LinkId, report: LinkReport) {
         let command = ControlCommand::Report { link, report };
         if self.index == 0 {
             self.local.push_back(Message::Control(command));
@@ -272,118 +426,57 @@ impl<D: Driver> Shard<D> {
         }
     }
 
-    /// The link is of no more use.
-    pub(super) fn end(&mut self, id: LinkId, reason: DownReason) {
-        if let Some(link) = self.take_out(id) {
-            self.lose(&link, reason);
-        }
-    }
-
-    /// The same of one that was taken out.
-    fn lose(&mut self, link: &OwnedLink<D::Socket>, reason: DownReason) {
-        link.shared.abort();
-        let _ = link.shared.failure.set(reason);
-        self.report(link.shared.id(), LinkReport::Disconnected(reason));
-    }
-
-    /// Takes a link out of this shard. It stays registered as long as the link lives.
-    pub(super) fn take_out(&mut self, id: LinkId) -> Option<OwnedLink<D::Socket>> {
-        let (index, link) = self.links.remove(id)?;
-        self.looking.retain(|&looking| looking != index);
-        Some(link)
-    }
-
-    /// Does what this shard was told. Whether that was anything but to write.
-    pub(super) fn take_messages(&mut self) -> bool {
-        let mut other = false;
-        let mut messages = mem::take(&mut self.messages);
-        self.shared.mailboxes.take(self.index, &mut messages);
-        for message in messages.drain(..) {
-            other |= !message.is_flush();
-            self.obey(message);
-        }
-        self.messages = messages;
-        other | self.take_local()
-    }
-
-    /// What this shard has told itself so far; what it says while it listens is for the next time.
-    fn take_local(&mut self) -> bool {
-        let mut other = false;
-        for _ in 0..self.local.len() {
-            let Some(message) = self.local.pop_front() else { break };
-            other |= !message.is_flush();
-            self.obey(message);
-        }
-        other
-    }
-
-    fn obey(&mut self, message: Message<D::Socket>) {
-        match message {
-            Message::Shard(command) => self.handle_command(command),
-            Message::Control(command) => {
-                self.with_control(|control, turn| control.handle_command(command, turn))
-            }
-        }
-    }
-
-    fn handle_command(&mut self, command: ShardCommand<D::Socket>) {
-        let Some(command) = self.shared.mailboxes.forward(self.index, command) else { return };
-        match command {
-            ShardCommand::Adopt { link, from } => self.adopt(*link, from),
-            ShardCommand::Flush(place) => {
-                place.clear_flush_request();
-                self.flush(place.link);
-            }
-            ShardCommand::Down { link, end } => self.take_down(&link, end),
-            ShardCommand::Deliver(link) => self.deliver(&link),
-            ShardCommand::Close(link) => drop(self.take_out(link.id())),
-            ShardCommand::Move { link, to } => self.part_with(link, to),
-            ShardCommand::Export { link, pending } => self.surrender(link, pending),
-            ShardCommand::Stop => {
-                self.stopped = true;
-                self.events.push_back(Event::Stopped);
-            }
-            ShardCommand::Abort => self.abandon(),
-        }
-    }
-
-    /// Takes what has come to an end and is quickly done with: all but what was received on links.
-    pub(super) fn take_completions(&mut self) {
-        for _ in 0..COMPLETIONS_PER_POLL {
-            let Some(completion) = self.driver.next() else { return };
-            self.complete(completion);
-        }
-    }
-
-    pub(super) fn complete(&mut self, completion: Completion<D::Socket>) {
-        match completion {
-            Completion::Received { token, memory, result } => match self.links.index_of(LinkId(token.0)) {
-                Some(index) => self.received(index, memory, &result),
-                None => self.with_control(|control, turn| {
-                    control.handle_completion(Completion::Received { token, memory, result }, turn)
-                }),
+    /// Runs the next piece of work that waited for the events to be taken. Returns whether there was any.
+    fn run_after_events(&mut self) -> bool {
+        match self.after_events.pop_front() {
+            None => return false,
+            Some(AfterEvents::ReportDownSeen(id)) => self.report(id, LinkReport::DownSeen),
+            Some(AfterEvents::Move { link, to }) => match link.shard() {
+                owner if owner == self.index => self.move_link(&link, to),
+                owner => self.shared.mailboxes.send(owner, ShardCommand::Move { link, to }),
             },
-            Completion::Sent { token, batch, result } => match self.links.get_mut(LinkId(token.0)) {
-                Some(link) => {
-                    link.shared.outbound.take_back(batch, result);
-                    self.flush(LinkId(token.0));
+        }
+        true
+    }
+
+    // Receiving.
+
+    /// Decodes and receives until a link has a frame for the embedder, and returns that link.
+    ///
+    /// Returns `None` if an event must be yielded first, or if it is time to poll again.
+    #[inline]
+    fn next_frame(&mut self) -> Option<LinkIndex> {
+        loop {
+            while let Some(&index) = self.readable.front() {
+                match self.decode(index) {
+                    Decoded::Frame => return Some(index),
+                    Decoded::Continue => {}
+                    Decoded::Stalled => drop(self.readable.pop_front()),
+                    // Decoding may have ended the link, which also removes it from the queue.
+                    Decoded::Exhausted if self.readable.front() != Some(&index) => {}
+                    Decoded::Exhausted => {
+                        self.readable.pop_front();
+                        self.record_input_decoded(index);
+                        self.start_receive(index);
+                    }
                 }
-                None => self.with_control(|control, turn| {
-                    control.handle_completion(Completion::Sent { token, batch, result }, turn)
-                }),
-            },
-            other => self.with_control(|control, turn| control.handle_completion(other, turn)),
+                if !self.events.is_empty() {
+                    return None;
+                }
+            }
+            self.receive_budget = self.receive_budget.checked_sub(1)?;
+            let completion = self.driver.next_received()?;
+            self.handle_completion(completion);
         }
     }
 
-    /// Something has come on a link, or its end.
-    fn received(&mut self, index: Index, memory: ReceiveMemory, result: &io::Result<usize>) {
-        let Some(link) = self.links.at_mut(index) else { return };
-        let is_wanted = !matches!(link.phase, Phase::Left | Phase::Discarding);
+    /// Handles a completed receive on a link: data, the end of the stream, or an error.
+    fn handle_received(&mut self, index: LinkIndex, memory: ReceiveMemory, result: &io::Result<usize>) {
+        let link = &mut self.links[index];
         if let Ok(len @ 1..) = *result {
             link.shared.received.count_read(len);
-            self.looking.push_back(index);
-            if is_wanted {
+            self.readable.push_back(index);
+            if !link.state.is_discarding() {
                 link.inbound.take_back(memory, len);
                 link.shared.activity.input_pending(self.now);
                 return;
@@ -392,38 +485,158 @@ impl<D: Driver> Shard<D> {
         if let Some(block) = memory.into_block() {
             self.driver.recycle(block);
         }
+        let id = link.shared.id();
         match result {
             Ok(1..) => {}
-            Ok(0) if link.phase == Phase::Left && !link.finished => {
-                link.peer_finished = true;
-                let id = link.shared.id();
-                self.flush(id); // where sending has failed, nobody else ends it
+            Ok(0) if link.state.has_peer_left() && !link.write_closed => {
+                link.state.peer_closed();
+                self.flush(id); // If writing has failed, nothing else would end the link.
             }
             result => {
-                let id = link.shared.id();
-                let failed = result.as_ref().err().map(io::Error::kind);
-                // Where sending failed first, we have ended it ourselves.
-                let failed = failed.or_else(|| match link.shared.outbound.ended() {
-                    Some(SendCause::Failed(kind)) => Some(kind),
-                    _ => None,
+                // After a failed write we shut the socket down ourselves, so that error is the real cause.
+                let error = result.as_ref().err().map(io::Error::kind).or_else(|| {
+                    match link.shared.outbound.ended() {
+                        Some(SendCause::Failed(kind)) => Some(kind),
+                        _ => None,
+                    }
                 });
-                let loss = failed.map_or(Loss::Ended, Loss::of);
-                self.end(id, DownReason::Lost(loss));
+                self.disconnect(id, DownReason::Lost(error.map_or(Loss::Ended, Loss::of)));
             }
         }
     }
 
-    /// Writes what waits, and does what the queue wants done.
-    pub(super) fn flush(&mut self, id: LinkId) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        // On its way to another process: the driver does not know it any more, and would lose what it is lent.
-        if link.registration.is_none() {
-            return;
+    /// Decodes the next frame of a link, and handles it unless it is for the embedder.
+    #[inline]
+    fn decode(&mut self, index: LinkIndex) -> Decoded {
+        let link = &mut self.links[index];
+        if !link.state.is_decoding() {
+            return Decoded::Exhausted;
         }
+        match link.inbound.find() {
+            Ok(Some(Found::Frame(command))) if link.state.is_delivering() => {
+                if self.shared.restricts_commands()
+                    && self.shared.forbids(link.shared.peer().replica, command)
+                {
+                    return self.fault(index, DownReason::Denied(command));
+                }
+                link.shared.received.count_frame();
+                Decoded::Frame
+            }
+            Ok(Some(Found::Frame(_))) if link.state.is_held() => {
+                link.state.stall();
+                let (id, now) = (link.shared.id(), self.shared.nanos(self.driver.now()));
+                if link.shared.activity.frame_held(link.inbound.take_life(), now) {
+                    self.report(id, LinkReport::PartialFrame);
+                }
+                Decoded::Stalled
+            }
+            Ok(Some(Found::Control)) => self.handle_control_frame(index),
+            Ok(Some(_)) => {
+                let _dropped = link.inbound.take();
+                Decoded::Continue
+            }
+            Ok(None) => Decoded::Exhausted,
+            Err(error) => self.handle_decode_error(index, error),
+        }
+    }
+
+    fn handle_control_frame(&mut self, index: LinkIndex) -> Decoded {
+        let link = &mut self.links[index];
+        let id = link.shared.id();
+        let Some(Received::Control(message)) = link.inbound.take() else {
+            debug_assert!(false, "`find` has just reported a control frame");
+            return Decoded::Continue;
+        };
+        // Return the driver's block now, or `shrink_if_idle` could free it with the link's own buffers.
+        if let Some(block) = link.inbound.give_up_block() {
+            self.driver.recycle(block);
+        }
+        match message {
+            ControlMessage::Ping { counter } => {
+                link.shared.outbound.pong(counter);
+                link.shrink_if_idle(self.now); // After the pong, which has been written by now.
+                self.shared.after_write(&link.shared);
+                Decoded::Continue
+            }
+            ControlMessage::Pong { echo } => {
+                link.shrink_if_idle(self.now);
+                if link.shared.activity.record_pong(echo) {
+                    self.report(id, LinkReport::Pong);
+                }
+                Decoded::Continue
+            }
+            ControlMessage::Goodbye(reason) => {
+                link.state.peer_left(reason);
+                self.report(id, LinkReport::Goodbye(reason));
+                Decoded::Exhausted
+            }
+        }
+    }
+
+    #[cold]
+    fn handle_decode_error(&mut self, index: LinkIndex, error: InboundError) -> Decoded {
+        let link = &self.links[index].shared;
+        match error {
+            InboundError::LateReject(reject) => {
+                self.disconnect(link.id(), DownReason::Rejected(reject)); // H-9
+                return Decoded::Exhausted;
+            }
+            InboundError::Record(_) => self.shared.counters.broken_records.count(link.peer().replica),
+            _ => {}
+        }
+        self.fault(index, DownReason::Lost(Loss::Violation(error)))
+    }
+
+    /// Stops decoding a link whose peer is at fault. Control then sends the goodbye (C-3).
+    #[cold]
+    fn fault(&mut self, index: LinkIndex, reason: DownReason) -> Decoded {
+        let link = &mut self.links[index];
+        link.state.fault();
+        link.shared.record_failure(reason);
+        let id = link.shared.id();
+        self.report(id, LinkReport::PeerFault(reason));
+        Decoded::Exhausted
+    }
+
+    /// Records whether a link's input showed a sign of life (C-1), and whether it ended mid-frame (C-2).
+    fn record_input_decoded(&mut self, index: LinkIndex) {
+        // `self.now` is too old: the embedder may have spent longer on a frame than a peer may be silent.
+        let now = self.shared.nanos(self.driver.now());
+        let OwnedLink { inbound, shared, .. } = &mut self.links[index];
+        if shared.activity.input_decoded(inbound.take_life(), !inbound.is_at_frame_boundary(), now) {
+            let id = shared.id();
+            self.report(id, LinkReport::PartialFrame);
+        }
+    }
+
+    /// Starts the next receive on a link that has nothing left to decode.
+    fn start_receive(&mut self, index: LinkIndex) {
+        let OwnedLink { inbound, shared, state, .. } = &mut self.links[index];
+        let token = Token(shared.id().0);
+        if state.is_decoding() {
+            if let Some(block) = inbound.give_up_block() {
+                self.driver.recycle(block);
+            }
+            let at_most = inbound.receive_max();
+            let memory = (!inbound.holds_nothing()).then(|| inbound.lend());
+            self.driver.receive(token, memory, at_most);
+        } else if state.is_discarding() {
+            self.driver.receive(token, None, BLOCK_SIZE); // Into the driver's memory.
+        }
+    }
+
+    // Sending.
+
+    /// Writes a link's queued frames. If there are none, does whatever waited for the queue to empty.
+    fn flush(&mut self, id: LinkId) {
+        // The link may have ended since the flush was requested. During an export the driver does not know
+        // the socket, and would lose the batch.
+        let Some(link) = self.links.get_mut(id).filter(|link| link.registration.is_some()) else { return };
         let shared = &link.shared;
-        // What a driver has of a link nobody else writes behind: no ping either, while the embedder works (C-1).
+        // No thread can write while the driver holds a batch. If the embedder then ran for long, not even a
+        // ping would go out (C-1).
         let loan =
-            if self.embedder_is_next { shared.outbound.lend_nothing() } else { shared.outbound.lend() };
+            if self.embedder_runs_next { shared.outbound.lend_nothing() } else { shared.outbound.lend() };
         match loan {
             Ok(Loan::Batch(batch)) => self.driver.send(Token(id.0), batch),
             Ok(Loan::Nothing(Flushed::More)) => {
@@ -432,31 +645,26 @@ impl<D: Driver> Shard<D> {
                 }
             }
             Ok(Loan::Nothing(Flushed::Empty)) => {
-                // In this order: whoever begins to wait is woken, or says so behind this.
+                // Clear the flag first. A new waiter is then either woken here or sets the flag again.
                 let drain_requested = shared.drain_requested.swap(false, Ordering::AcqRel);
                 shared.capacity_waiters.wake();
                 if shared.outbound.has_left() {
-                    if !mem::replace(&mut link.finished, true) {
-                        // Our goodbye is out: it was the last.
-                        shared.socket().finish();
+                    if !mem::replace(&mut link.write_closed, true) {
+                        shared.socket().finish(); // Our goodbye was the last frame.
                     }
-                    if link.peer_finished {
-                        self.end(id, DownReason::Lost(Loss::Ended)); // C-3: both have said it
+                    if link.state.has_peer_closed() {
+                        self.disconnect(id, DownReason::Lost(Loss::Ended)); // C-3: both ends have finished.
                     }
-                    return;
-                }
-                // Where the peer has said its last, this end may send on until there is the next link.
-                let up = matches!(link.phase, Phase::Held | Phase::Delivering | Phase::Left);
-                if drain_requested && up {
-                    let peer = shared.peer();
-                    let drained = Event::Drained { link: id, peer: peer.replica, lane: peer.lane };
-                    self.events.push_back(drained);
+                } else if drain_requested && (link.state.may_deliver() || link.state.has_peer_left()) {
+                    // After the peer's goodbye, this end may keep sending until the next link is up.
+                    let PeerLane { peer, lane } = shared.peer().into();
+                    self.events.push_back(Event::Drained { link: id, peer, lane });
                 }
             }
-            // Whoever writes has the owner look again, if it matters that the queue is empty.
+            // A write is in progress. The writer requests another flush if one is needed.
             Ok(Loan::Nothing(_)) => {}
-            Err(_) if link.phase == Phase::Left => self.end(id, DownReason::Lost(Loss::Ended)),
-            // What the peer has sent comes still, and then the end.
+            Err(_) if link.state.has_peer_left() => self.disconnect(id, DownReason::Lost(Loss::Ended)),
+            // Frames that the peer has already sent are still delivered. The end of the stream follows them.
             Err(_) => {
                 shared.capacity_waiters.wake();
                 shared.socket().shutdown();
@@ -464,189 +672,149 @@ impl<D: Driver> Shard<D> {
         }
     }
 
-    /// Looks at one link after the other until one has a frame for the embedder, which is the first of
-    /// `looking` then. Whether one has; not where there is an event, or it is time to poll again.
-    #[inline]
-    pub(super) fn find_frame(&mut self) -> bool {
-        loop {
-            while let Some(&index) = self.looking.front() {
-                match self.look(index) {
-                    Look::Frame => return true,
-                    Look::Again => {}
-                    Look::Held => {
-                        self.looking.pop_front();
-                    }
-                    Look::Done => {
-                        // It may be gone, or be there once more.
-                        if self.looking.front() == Some(&index) {
-                            self.looking.pop_front();
-                            self.looked_through(index);
-                            self.receive(index);
-                        }
-                    }
+    // Links that arrive, move and end.
+
+    /// Takes ownership of a link and announces it to the embedder, unless it is a probe.
+    fn adopt(&mut self, link: OwnedLink<D::Socket>, from: Option<usize>) {
+        if link.state.may_deliver() {
+            let (id, peer, address) = (link.shared.id(), *link.shared.peer(), link.shared.address);
+            self.events.push_back(match from {
+                Some(from) => Event::Adopted { link: id, peer: peer.replica, from },
+                None => Event::Up(LinkUp { link: id, peer, address }),
+            });
+        }
+        self.insert(link);
+    }
+
+    /// Registers a link with the driver, and resumes its reading and writing.
+    fn insert(&mut self, mut link: OwnedLink<D::Socket>) {
+        let shared = Arc::clone(&link.shared);
+        let id = shared.id();
+        shared.activity.adopted(self.shared.nanos(self.driver.now()));
+        // The flush below covers any that the previous owner did not get to.
+        shared.owner.clear_flush_request();
+        let registered = self.driver.register(Token(id.0), shared.socket());
+        let registered = registered.map(|registration| link.registration = Some(registration));
+        // Decode the bytes that came with the link before receiving more.
+        let index = self.links.insert(id, link);
+        self.readable.push_back(index);
+        if let Err(error) = registered {
+            let (peer, address) = (shared.peer().replica, shared.address);
+            tracing::warn!(%peer, %address, "link lost because it cannot be registered for polling: {error}");
+            return self.disconnect(id, DownReason::Lost(Loss::Unserved));
+        }
+        self.flush(id);
+    }
+
+    /// Removes a link from this shard. It stays registered with the driver until it is dropped or deregistered.
+    fn remove(&mut self, id: LinkId) -> Option<OwnedLink<D::Socket>> {
+        let (index, link) = self.links.remove(id)?;
+        self.readable.retain(|&other| other != index);
+        Some(link)
+    }
+
+    /// Releases a held link, because all older links of its peer and lane have finished (C-3).
+    fn start_delivering(&mut self, link: Arc<SharedLink<D::Socket>>) {
+        let Some(index) = self.links.index_of(link.id()) else { return }; // Its connection ended first.
+        let postponed = self.links[index].state.release();
+        if postponed.decode {
+            self.readable.push_back(index);
+        }
+        if let Some(to) = postponed.move_to {
+            self.schedule_move(link, to);
+        }
+    }
+
+    /// Moves a link to shard `to` once the embedder has taken the queued events. The latest request wins.
+    fn schedule_move(&mut self, link: Arc<SharedLink<D::Socket>>, to: usize) {
+        self.after_events.retain(
+            |work| !matches!(work, AfterEvents::Move { link: other, .. } if Arc::ptr_eq(other, &link)),
+        );
+        if to >= self.shared.mailboxes.shard_count() {
+            return;
+        }
+        match self.links.get_mut(link.id()) {
+            Some(owned) if to == self.index => owned.state.set_move_after_release(None),
+            Some(_) => self.after_events.push_back(AfterEvents::Move { link, to }),
+            // Control routes a new link just before it sends `Adopt`, so a move can overtake the link.
+            None if to != self.index
+                && self.shared.routes.contains(&link)
+                && link.outbound.ended().is_none() =>
+            {
+                self.retry_later(ShardCommand::Move { link, to });
+            }
+            None => {}
+        }
+    }
+
+    fn move_link(&mut self, shared: &SharedLink<D::Socket>, to: usize) {
+        let (id, peer) = (shared.id(), shared.peer().replica);
+        let Some(link) = self.links.get_mut(id) else { return }; // Its connection ended first.
+        if !link.state.is_delivering() {
+            // A held link moves later. Any other link is closing, and ends on this shard.
+            return link.state.set_move_after_release(Some(to));
+        }
+        let mut link = self.remove(id).expect("the link was just found");
+        if !self.deregister(&mut link) {
+            return self.report_disconnected(&link, DownReason::Lost(Loss::Unserved));
+        }
+        match self.shared.mailboxes.transfer(to, Box::new(link), Some(self.index)) {
+            Ok(()) => self.events.push_back(Event::Released { link: id, peer, to }),
+            Err(link) => self.insert(*link), // That shard has been dropped.
+        }
+    }
+
+    /// Gives a link to the hand-off, with all input not yet yielded and all frames not yet written.
+    fn export(&mut self, shared: Arc<SharedLink<D::Socket>>, pending: PendingLink<D::Socket>) {
+        let id = shared.id();
+        // A link cannot be exported if it has ended, has discarded input, or has lost a buffer.
+        let mut link = self.remove(id).filter(|link| !link.state.is_faulted());
+        let exportable = link.as_mut().is_some_and(|link| self.deregister(link));
+        let outbound = match link {
+            Some(mut link) if exportable => {
+                // Control can no longer act on the goodbye, so let the successor decode it again.
+                if let Some(reason) = link.state.begin_export() {
+                    link.inbound.find_again(ControlMessage::Goodbye(reason));
                 }
-                if !self.events.is_empty() {
-                    return false;
+                self.links.insert(id, link);
+                shared.outbound.take_for_hand_off()
+            }
+            _ => {
+                shared.outbound.close();
+                Err(TakeOutboundError::Ended(SendCause::Closed))
+            }
+        };
+        if matches!(outbound, Err(TakeOutboundError::Busy)) {
+            // Another thread is writing. That is brief, because the socket does not block.
+            return self.retry_later(ShardCommand::Export { link: shared, pending });
+        }
+        shared.capacity_waiters.wake(); // They would wait forever.
+        let link = self.remove(id);
+        match outbound {
+            Ok(outbound) => {
+                let inbound = link.expect("an exportable link was just inserted").inbound;
+                pending.deliver(ExportedLink { shared, inbound, outbound });
+            }
+            Err(error) => {
+                if let TakeOutboundError::Ended(SendCause::Failed(kind)) = error {
+                    shared.record_failure(DownReason::Lost(Loss::of(kind))); // No receive has seen it yet.
                 }
-            }
-            if self.receives_left == 0 {
-                return false;
-            }
-            self.receives_left -= 1;
-            let Some(completion) = self.driver.next_received() else { return false };
-            self.complete(completion);
-        }
-    }
-
-    #[inline]
-    fn look(&mut self, index: Index) -> Look {
-        let Some(link) = self.links.at_mut(index) else { return Look::Done };
-        if matches!(link.phase, Phase::Left | Phase::Discarding | Phase::Silenced) {
-            return Look::Done;
-        }
-        match link.inbound.find() {
-            Ok(Some(Found::Frame(command))) if link.phase == Phase::Delivering => {
-                if self.shared.restricts_commands()
-                    && self.shared.forbids(link.shared.peer().replica, command)
-                {
-                    return self.deny(index, command);
-                }
-                link.shared.received.count_frame();
-                Look::Frame
-            }
-            Ok(Some(Found::Frame(_))) if link.phase == Phase::Held => {
-                link.has_held = true;
-                let (id, life) = (link.shared.id(), link.inbound.take_life());
-                let now = self.shared.nanos(self.driver.now());
-                if link.shared.activity.frame_held(life, now) {
-                    self.report(id, LinkReport::PartialFrame);
-                }
-                Look::Held
-            }
-            Ok(Some(Found::Control)) => self.control_frame(index),
-            Ok(Some(_)) => {
-                let _ = link.inbound.take();
-                Look::Again
-            }
-            Ok(None) => Look::Done,
-            Err(error) => self.violated(index, error),
-        }
-    }
-
-    /// Connections on which something was to be, and nothing was: their peers are as silent as before.
-    pub(super) fn look_in_vain(&mut self) {
-        while let Some(token) = self.driver.next_in_vain() {
-            let index = self.links.index_of(LinkId(token.0));
-            // What a link has in its codec is looked through in its turn.
-            if let Some(index) = index.filter(|index| !self.looking.contains(index)) {
-                self.looked_through(index);
+                drop(link);
+                shared.socket().shutdown();
             }
         }
     }
 
-    /// All that had come on a link was looked through: whether there was life in it (C-1), and whether a part of a
-    /// frame is left (C-2).
-    fn looked_through(&mut self, index: Index) {
-        // Not when it was polled: the embedder may have worked on a frame since, for longer than a peer may be silent.
-        let now = self.shared.nanos(self.driver.now());
-        let Some(link) = self.links.at_mut(index) else { return };
-        let (life, whole) = (link.inbound.take_life(), link.inbound.is_at_frame_boundary());
-        if link.shared.activity.input_decoded(life, !whole, now) {
-            let id = link.shared.id();
-            self.report(id, LinkReport::PartialFrame);
-        }
-    }
-
-    /// Begins to receive on a link that has nothing more to give.
-    fn receive(&mut self, index: Index) {
-        let Some(link) = self.links.at_mut(index) else { return };
-        match link.phase {
-            Phase::Silenced => return,
-            // To no memory of the link's: it has no more use for any.
-            Phase::Left | Phase::Discarding => {
-                return self.driver.receive(Token(link.shared.id().0), None, BLOCK_SIZE);
-            }
-            Phase::Held | Phase::Delivering | Phase::Draining => {}
-        }
-        let OwnedLink { inbound, shared, .. } = link;
-        if let Some(block) = inbound.give_up_block() {
-            self.driver.recycle(block);
-        }
-        let at_most = inbound.receive_max();
-        let memory = (!inbound.holds_nothing()).then(|| inbound.lend());
-        self.driver.receive(Token(shared.id().0), memory, at_most);
-    }
-
-    /// The peer has sent what its role may not.
-    #[cold]
-    fn deny(&mut self, index: Index, command: Command) -> Look {
-        self.condemn(index, DownReason::Denied(command));
-        Look::Done
-    }
-
-    /// The peer is at fault. Shard 0 has it told so (C-3); what it still sends is for nobody.
-    fn condemn(&mut self, index: Index, reason: DownReason) {
-        let Some(link) = self.links.at_mut(index) else { return };
-        link.phase = Phase::Discarding;
-        let _ = link.shared.failure.set(reason);
-        let id = link.shared.id();
-        self.report(id, LinkReport::PeerFault(reason));
-    }
-
-    #[cold]
-    fn violated(&mut self, index: Index, error: InboundError) -> Look {
-        let Some(link) = self.links.at_mut(index) else { return Look::Done };
-        match error {
-            InboundError::LateReject(reject) => {
-                let id = link.shared.id();
-                self.end(id, DownReason::Rejected(reject)); // H-9
-            }
-            error => {
-                if matches!(error, InboundError::Record(_)) {
-                    self.shared.counters.broken_records.count(link.shared.peer().replica);
-                }
-                self.condemn(index, DownReason::Lost(Loss::Violation(error)));
-            }
-        }
-        Look::Done
-    }
-
-    fn control_frame(&mut self, index: Index) -> Look {
-        let Some(link) = self.links.at_mut(index) else { return Look::Done };
-        let id = link.shared.id();
-        let Some(Received::Control(control)) = link.inbound.take() else { return Look::Again };
-        // A block is the driver's: it is not to be dropped with what the link itself holds.
-        if let Some(block) = link.inbound.give_up_block() {
-            self.driver.recycle(block);
-        }
-        match control {
-            ControlMessage::Ping { counter } => {
-                link.shared.outbound.pong(counter);
-                link.relax_if_quiet(self.now); // behind the answer, which is out by now
-                self.shared.after_write(&link.shared);
-                Look::Again
-            }
-            ControlMessage::Pong { echo } => {
-                link.relax_if_quiet(self.now);
-                if link.shared.activity.record_pong(echo) {
-                    self.report(id, LinkReport::Pong);
-                }
-                Look::Again
-            }
-            ControlMessage::Goodbye(reason) => {
-                link.phase = Phase::Left;
-                link.last_said = Some(reason);
-                self.report(id, LinkReport::Goodbye(reason));
-                Look::Done
-            }
-        }
-    }
-
-    /// What a driver had under way for a link that goes elsewhere is the link's again.
-    pub(super) fn put_back(&mut self, link: &mut OwnedLink<D::Socket>, released: Released) {
-        match released.received {
-            // Nobody wants that, and the link may have no room for it.
-            Some((memory, _)) if matches!(link.phase, Phase::Left | Phase::Discarding) => {
+    /// Cancels the driver's operations on a link and takes their buffers back.
+    ///
+    /// Returns whether the link is intact. A kernel that is out of memory can lose a completion, and with it
+    /// the buffer.
+    fn deregister(&mut self, link: &mut OwnedLink<D::Socket>) -> bool {
+        let released = link.registration.take().map(|registration| self.driver.release(registration));
+        let Released { received, sent } = released.unwrap_or_default();
+        match received {
+            // The bytes are unwanted, and the codec may have no space for them.
+            Some((memory, _)) if link.state.is_discarding() => {
                 if let Some(block) = memory.into_block() {
                     self.driver.recycle(block);
                 }
@@ -659,256 +827,92 @@ impl<D: Driver> Shard<D> {
             }
             None => {}
         }
-        if let Some((batch, result)) = released.sent {
+        if let Some((batch, result)) = sent {
             link.shared.outbound.take_back(batch, result);
         }
+        !link.inbound.is_lent() && !link.shared.outbound.is_lent()
     }
 
-    pub(super) fn adopt(&mut self, link: OwnedLink<D::Socket>, from: Option<usize>) {
-        if matches!(link.phase, Phase::Held | Phase::Delivering) {
-            let (id, peer, address) = (link.shared.id(), *link.shared.peer(), link.shared.address);
-            self.events.push_back(match from {
-                Some(from) => Event::Adopted { link: id, peer: peer.replica, from },
-                None => Event::Up(LinkUp { link: id, peer, address }),
-            });
-        }
-        self.take_in(link);
+    /// Drops a link whose connection has ended or failed.
+    fn disconnect(&mut self, id: LinkId, reason: DownReason) {
+        let link = self.remove(id).expect("the caller has just used the link");
+        self.report_disconnected(&link, reason);
     }
 
-    /// What other links of the peer and lane had to deliver is through: this one's turn has come (C-3).
-    pub(super) fn deliver(&mut self, shared: &Arc<SharedLink<D::Socket>>) {
-        let Some(index) = self.links.index_of(shared.id()) else { return };
-        let Some(link) = self.links.at_mut(index).filter(|link| link.phase == Phase::Held) else { return };
-        link.phase = Phase::Delivering;
-        let goes_to = link.goes_to.take();
-        if mem::take(&mut link.has_held) {
-            self.looking.push_back(index);
-        }
-        if let Some(to) = goes_to {
-            self.part_with(Arc::clone(shared), to);
-        }
+    /// Shuts down a removed link and reports that. Control answers with [`ShardCommand::Down`].
+    fn report_disconnected(&mut self, link: &OwnedLink<D::Socket>, reason: DownReason) {
+        link.shared.abort();
+        link.shared.record_failure(reason);
+        self.report(link.shared.id(), LinkReport::Disconnected(reason));
     }
 
-    pub(super) fn take_in(&mut self, mut link: OwnedLink<D::Socket>) {
-        let shared = Arc::clone(&link.shared);
-        let id = shared.id();
-        shared.activity.adopted(self.shared.nanos(self.driver.now()));
-        // What its owner before was to do for it, and did not get to, is done below.
-        shared.owner.clear_flush_request();
-        let registered = self.driver.register(Token(id.0), shared.socket());
-        let registered = registered.map(|registration| link.registration = Some(registration));
-        // What it was given to carry is looked at before anything is received.
-        let place = self.links.insert(id, link);
-        self.looking.push_back(place);
-        if let Err(error) = registered {
-            tracing::warn!(peer = %shared.peer().replica, address = %shared.address, "link lost, for the system would not watch it: {error}");
-            return self.end(id, DownReason::Lost(Loss::Unserved));
-        }
-        self.flush(id);
-    }
-
-    /// Has a link go to shard `to`, once the embedder has taken what was said of it so far.
-    pub(super) fn part_with(&mut self, shared: Arc<SharedLink<D::Socket>>, to: usize) {
-        // The last order counts.
-        self.parting
-            .retain(|parting| !matches!(parting, Parting::Move { link, .. } if Arc::ptr_eq(link, &shared)));
-        if to == self.index {
-            if let Some(link) = self.links.get_mut(shared.id()) {
-                link.goes_to = None;
+    /// Emits `Down` or `Renewed`, and stops delivery if the connection is still open.
+    fn emit_final_event(&mut self, link: &Arc<SharedLink<D::Socket>>, end: Ending) {
+        if let Some(index) = self.links.index_of(link.id()) {
+            let state = &mut self.links[index].state;
+            if state.is_exporting() {
+                // The export waits for another thread's write, and its result decides the reason.
+                return self.retry_later(ShardCommand::Down { link: Arc::clone(link), end });
             }
-            return;
-        }
-        if to >= self.shared.mailboxes.shard_count() {
-            return;
-        }
-        if self.links.index_of(shared.id()).is_some() {
-            self.parting.push_back(Parting::Move { link: shared, to });
-        } else if self.shared.routes.contains(&shared) && shared.outbound.ended().is_none() {
-            // It was given to this shard, and is about to be taken in.
-            self.local.push_back(Message::Shard(ShardCommand::Move { link: shared, to }));
-        }
-    }
-
-    /// Does the next thing that comes behind the events, if there is one. Every event was taken.
-    pub(super) fn let_part(&mut self) -> bool {
-        match self.parting.pop_front() {
-            None => return false,
-            Some(Parting::Quiet(link)) => self.report(link, LinkReport::DownSeen),
-            Some(Parting::Move { link, to }) => match link.shard() {
-                owner if owner == self.index => self.give_away(&link, to),
-                owner => self.shared.mailboxes.send(owner, ShardCommand::Move { link, to }),
-            },
-        }
-        true
-    }
-
-    fn give_away(&mut self, shared: &Arc<SharedLink<D::Socket>>, to: usize) {
-        let (id, peer) = (shared.id(), shared.peer().replica);
-        match self.links.get_mut(id) {
-            Some(link) if link.phase == Phase::Delivering => {}
-            Some(link) if link.phase == Phase::Held => {
-                link.goes_to = Some(to);
-                return;
-            }
-            _ => return, // it is down meanwhile, and ends here
-        }
-        let Some(mut link) = self.take_out(id) else { return };
-        if !self.release(&mut link) {
-            return self.lose(&link, DownReason::Lost(Loss::Unserved));
-        }
-        match self.shared.mailboxes.transfer(to, Box::new(link), Some(self.index)) {
-            Ok(()) => self.events.push_back(Event::Released { link: id, peer, to }),
-            // That shard is gone: the link stays.
-            Err(link) => self.take_in(*link),
-        }
-    }
-
-    /// Lets a link go to another process, with all that has not been yielded or written.
-    pub(super) fn surrender(&mut self, shared: Arc<SharedLink<D::Socket>>, pending: PendingLink<D::Socket>) {
-        let id = shared.id();
-        let mut link = self.take_out(id).filter(|link| link.phase != Phase::Discarding);
-        let can_go = link.as_mut().is_some_and(|link| self.release(link));
-        let outbound = match link {
-            // What has come from here on is the other process's to yield.
-            Some(mut link) if can_go => {
-                // Shard 0 has yet to hear of it, and the link is not its any more: the other process finds it.
-                if let Some(reason) = link.last_said.take() {
-                    link.inbound.find_again(ControlMessage::Goodbye(reason));
-                }
-                link.phase = Phase::Silenced;
-                self.links.insert(id, link);
-                shared.outbound.take_for_hand_off()
-            }
-            // It is over, or the peer is at fault, and what it has sent since was thrown away; or it can't go on.
-            _ => {
-                shared.outbound.close();
-                Err(TakeOutboundError::Ended(SendCause::Closed))
-            }
-        };
-        if !matches!(outbound, Err(TakeOutboundError::Busy)) {
-            shared.capacity_waiters.wake(); // who waits for room learns that there is none any more
-        }
-        match outbound {
-            // A thread is writing; it does not take long, for the stream does not block.
-            Err(TakeOutboundError::Busy) => {
-                self.local.push_back(Message::Shard(ShardCommand::Export { link: shared, pending }));
-            }
-            Ok(outbound) => {
-                if let Some(OwnedLink { inbound, .. }) = self.take_out(id) {
-                    pending.give(ExportedLink { shared, inbound, outbound });
-                }
-            }
-            Err(error) => {
-                if let TakeOutboundError::Ended(SendCause::Failed(kind)) = error {
-                    let _ = shared.failure.set(DownReason::Lost(Loss::of(kind))); // which nobody has reported yet
-                }
-                drop(self.take_out(id));
-                shared.socket().shutdown();
+            if state.drain() {
+                self.readable.push_back(index);
             }
         }
+        self.events.push_back(link.final_event(end));
+        self.after_events.push_back(AfterEvents::ReportDownSeen(link.id()));
     }
 
-    /// Shard 0 is gone, and with it whatever decides about links: all of this shard's end.
-    pub(super) fn abandon(&mut self) {
-        let mut ids: Vec<_> = self.links.ids().collect();
+    /// Ends all links and stops, because control is gone.
+    fn abort(&mut self) {
+        let mut ids: Vec<_> = self.links.iter().map(|link| link.shared.id()).collect();
         ids.sort_unstable();
         for id in ids {
-            let Some(link) = self.take_out(id) else { continue };
+            let link = self.remove(id).expect("the link was just listed");
             link.shared.abort();
             self.shared.routes.remove(&link.shared);
-            if matches!(link.phase, Phase::Delivering | Phase::Held) {
-                self.take_down(&link.shared, Ending::Down(DownReason::Lost(Loss::Unserved)));
+            if link.state.may_deliver() {
+                self.emit_final_event(&link.shared, Ending::Down(DownReason::Lost(Loss::Unserved)));
             }
         }
+        self.stop();
+    }
+
+    fn stop(&mut self) {
         self.stopped = true;
         self.events.push_back(Event::Stopped);
-    }
-
-    pub(super) fn take_down(&mut self, link: &Arc<SharedLink<D::Socket>>, end: Ending) {
-        if let Some(owned) = self.links.get_mut(link.id()) {
-            if owned.phase == Phase::Silenced {
-                // Somebody writes on it still: what becomes of that says whether it goes to another process.
-                return self
-                    .local
-                    .push_back(Message::Shard(ShardCommand::Down { link: Arc::clone(link), end }));
-            }
-            if matches!(owned.phase, Phase::Delivering | Phase::Held) {
-                owned.phase = Phase::Draining;
-            }
-            if mem::take(&mut owned.has_held) {
-                self.looking.extend(self.links.index_of(link.id()));
-            }
-        }
-        let (id, peer, address) = (link.id(), *link.peer(), link.address);
-        let end = match end {
-            // No other process has it where it had ended when it was asked for, or this shard was late.
-            Ending::Down(DownReason::HandedOver) => {
-                let was_late = link.outbound.ended() == Some(SendCause::Closed);
-                let lost = was_late.then_some(DownReason::Lost(Loss::Unserved));
-                Ending::Down(link.failure.get().copied().or(lost).unwrap_or(DownReason::HandedOver))
-            }
-            end => end,
-        };
-        self.events.push_back(match end {
-            Ending::Renewed(by) => Event::Renewed { link: id, peer: peer.replica, lane: peer.lane, by },
-            Ending::Down(reason) => {
-                // What waits on a link that is left still goes out, or is told of later.
-                let goes_on = end.is_graceful() || reason == DownReason::HandedOver;
-                let undelivered = if goes_on { 0 } else { link.outbound.undelivered() };
-                Event::Down(LinkDown { link: id, peer, address, reason, undelivered })
-            }
-        });
-        self.parting.push_back(Parting::Quiet(id));
-    }
-
-    /// Ends what the driver has under way for a link that goes elsewhere. Whether it can go on there: not where a kernel
-    /// without memory has lost what became of an operation, and with it what that was given.
-    fn release(&mut self, link: &mut OwnedLink<D::Socket>) -> bool {
-        if let Some(registration) = link.registration.take() {
-            let released = self.driver.release(registration);
-            self.put_back(link, released);
-        }
-        !link.inbound.is_lent() && !link.shared.outbound.is_lent()
     }
 }
 
 impl<D: Driver> Drop for Shard<D> {
-    /// Ends the links that it owns; and the node, unless that has [stopped](Shard::is_stopped): see
-    /// [`Handle::lost_shard`].
+    /// Ends the shard's links. Unless the shard has [stopped](Shard::is_stopped), this also shuts the node down:
+    /// see [`Handle::lost_shard`].
     fn drop(&mut self) {
         if let Some(control) = &mut self.control {
-            control.yield_nothing();
-            control.tell_held_ends();
+            control.abort();
         }
-        let mut links: Vec<_> = self.links.drain().map(|link| link.shared).collect();
-        for parting in mem::take(&mut self.parting) {
-            if let Parting::Quiet(link) = parting {
-                self.shared
-                    .mailboxes
-                    .send_to_control(ControlCommand::Report { link, report: LinkReport::DownSeen });
+        let mailboxes = &self.shared.mailboxes;
+        // Newer links must not wait for final events that the embedder will never take.
+        let report_down_seen =
+            |link| mailboxes.send_to_control(ControlCommand::Report { link, report: LinkReport::DownSeen });
+        let mut orphans: Vec<_> = self.links.drain().map(|link| link.shared).collect();
+        for work in mem::take(&mut self.after_events) {
+            if let AfterEvents::ReportDownSeen(id) = work {
+                report_down_seen(id);
             }
         }
-        let told: Vec<_> =
-            self.shared.mailboxes.close(self.index).into_iter().chain(self.local.drain(..)).collect();
-        for message in told {
+        for message in mailboxes.close(self.index).into_iter().chain(self.local.drain(..)) {
             match message {
                 Message::Control(ControlCommand::HandOff(collector)) => collector.expect(0),
                 Message::Control(_) => {}
-                Message::Shard(command) => match self.shared.mailboxes.forward(self.index, command) {
-                    Some(ShardCommand::Adopt { link, .. }) => links.push(link.shared),
-                    Some(ShardCommand::Down { link, .. }) => {
-                        self.shared.mailboxes.send_to_control(ControlCommand::Report {
-                            link: link.id(),
-                            report: LinkReport::DownSeen,
-                        })
-                    }
+                Message::Shard(command) => match mailboxes.forward(self.index, command) {
+                    Some(ShardCommand::Adopt { link, .. }) => orphans.push(link.shared),
+                    Some(ShardCommand::Down { link, .. }) => report_down_seen(link.id()),
                     _ => {}
                 },
             }
         }
-        // In one order every time, so that a simulation can repeat itself.
-        links.sort_unstable_by_key(|link| link.id());
-        for link in links {
+        orphans.sort_unstable_by_key(|link| link.id()); // A fixed order keeps simulations reproducible.
+        for link in orphans {
             self.shared.abort_orphan(&link);
         }
         if !self.stopped {
@@ -918,14 +922,14 @@ impl<D: Driver> Drop for Shard<D> {
 }
 
 impl<D: Driver + AsFd> AsFd for Shard<D> {
-    /// Readable when there is something to do besides what [`Shard::timeout`] says. It stays the shard's.
+    /// Borrows a descriptor that is readable when the shard has work, apart from [`Shard::timeout`] expiring.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.driver.as_fd()
     }
 }
 
 impl<D: Driver + AsFd> AsRawFd for Shard<D> {
-    /// As [`AsFd`], for interfaces that know numbers only: good for as long as the shard is.
+    /// Returns the descriptor of [`AsFd`] as a number. It is valid until the shard is dropped.
     fn as_raw_fd(&self) -> RawFd {
         self.as_fd().as_raw_fd()
     }
@@ -935,123 +939,109 @@ impl<D: Driver> fmt::Debug for Shard<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shard")
             .field("index", &self.index)
-            .field("links", &self.links.ids().collect::<Vec<_>>())
+            .field("links", &self.links.indices.keys())
             .finish_non_exhaustive()
     }
 }
 
-/// What is taken before a wait, and once more behind it, besides what was received on links. A send may end as it begins,
-/// and before a wait the next one then begins at once: for as long as other threads queue frames there would be no end to it.
-const COMPLETIONS_PER_POLL: u32 = 256;
-
-/// What became of one look at a link.
-enum Look {
-    /// It has a frame for the embedder.
-    Frame,
-    /// It may have more.
-    Again,
-    /// It has a frame, and has to wait with it.
-    Held,
-    /// It has nothing more for now.
-    Done,
-}
-
-/// What is done once the embedder has taken all events: else another shard's could hear of it before.
-pub(super) enum Parting<S> {
-    /// A link goes to another shard.
-    Move { link: Arc<SharedLink<S>>, to: usize },
-    /// It was told that a link is down: whichever comes next of the same peer and lane has its turn (C-3).
-    Quiet(LinkId),
-}
-
-/// What happened on a shard, one thing after the other. What is not taken is there at the next
-/// [`Shard::poll`].
+/// The events of one [`Shard::poll`]. Any that are not taken are returned by the next poll.
 #[derive(Debug)]
 pub struct Events<'a, D: Driver = SystemDriver> {
-    pub(super) shard: &'a mut Shard<D>,
+    shard: &'a mut Shard<D>,
 }
 
 impl<D: Driver> Events<'_, D> {
-    /// The next event, or `None`: then it is time to poll again.
-    #[expect(clippy::should_implement_trait, reason = "frames are lent, which an iterator can't")]
+    /// Returns the next event, or `None` when it is time to poll again.
+    #[expect(clippy::should_implement_trait, reason = "`Iterator` cannot lend frames")]
     pub fn next(&mut self) -> Option<Event<'_>> {
-        loop {
-            if self.shard.has_events() {
-                return self.shard.events.pop_front();
+        let shard = &mut *self.shard;
+        let index = loop {
+            if !shard.events.is_empty() {
+                return shard.events.pop_front();
             }
-            if self.shard.let_part() {
+            if shard.run_after_events() {
                 continue;
             }
-            if self.shard.find_frame() {
-                break;
+            if let Some(index) = shard.next_frame() {
+                break index;
             }
-            if !self.shard.has_events() {
+            if shard.events.is_empty() {
                 return None;
             }
-        }
-        let link = self.shard.looked_at()?;
-        let Peer { replica: peer, lane, .. } = *link.shared.peer();
-        let id: LinkId = link.shared.id();
-        match link.inbound.take() {
-            Some(Received::Frame(frame)) => Some(Event::Frame { link: id, peer, lane, frame }),
-            _ => None,
-        }
+        };
+        let OwnedLink { shared, inbound, .. } = &mut shard.links[index];
+        let PeerLane { peer, lane } = shared.peer().into();
+        let Some(Received::Frame(frame)) = inbound.take() else {
+            debug_assert!(false, "`find` has just reported a frame");
+            return None;
+        };
+        Some(Event::Frame { link: shared.id(), peer, lane, frame })
     }
 }
 
-/// All links of a shard. Each has an index, by which it is found for each of its frames; by its id it is
-/// looked up once for each wake-up.
-pub(super) struct Links<S> {
-    indices: HashMap<LinkId, Index, BuildHasherDefault<CountedHasher>>,
-    owned: Vec<Option<OwnedLink<S>>>,
-    free: Vec<Index>,
+/// A link's position in [`OwnedLinks`]. It is valid until the link is removed.
+type LinkIndex = usize;
+
+/// The links of one shard. A link is looked up by ID once per completion, and by index for each frame.
+struct OwnedLinks<S> {
+    indices: HashMap<LinkId, LinkIndex, BuildHasherDefault<CountedHasher>>,
+    slots: Vec<Option<OwnedLink<S>>>,
+    free: Vec<LinkIndex>,
 }
 
-/// Where a link is, as long as it is there.
-pub(super) type Index = usize;
-
-impl<S> Links<S> {
-    pub(super) fn new() -> Self {
-        Self { indices: HashMap::default(), owned: Vec::new(), free: Vec::new() }
+impl<S> OwnedLinks<S> {
+    fn new() -> Self {
+        Self { indices: HashMap::default(), slots: Vec::new(), free: Vec::new() }
     }
 
-    pub(super) fn insert(&mut self, id: LinkId, link: OwnedLink<S>) -> Index {
+    fn insert(&mut self, id: LinkId, link: OwnedLink<S>) -> LinkIndex {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.owned.push(None);
-            self.owned.len() - 1
+            self.slots.push(None);
+            self.slots.len() - 1
         });
-        self.owned[index] = Some(link);
+        self.slots[index] = Some(link);
         self.indices.insert(id, index);
         index
     }
 
-    pub(super) fn remove(&mut self, id: LinkId) -> Option<(Index, OwnedLink<S>)> {
+    fn remove(&mut self, id: LinkId) -> Option<(LinkIndex, OwnedLink<S>)> {
         let index = self.indices.remove(&id)?;
-        let link = self.owned[index].take()?;
+        let link = self.slots[index].take()?;
         self.free.push(index);
         Some((index, link))
     }
 
-    pub(super) fn index_of(&self, id: LinkId) -> Option<Index> {
+    fn index_of(&self, id: LinkId) -> Option<LinkIndex> {
         self.indices.get(&id).copied()
     }
 
-    pub(super) fn get_mut(&mut self, id: LinkId) -> Option<&mut OwnedLink<S>> {
-        self.at_mut(self.index_of(id)?)
+    fn get_mut(&mut self, id: LinkId) -> Option<&mut OwnedLink<S>> {
+        self.index_of(id).map(|index| &mut self[index])
     }
 
-    #[inline]
-    pub(super) fn at_mut(&mut self, index: Index) -> Option<&mut OwnedLink<S>> {
-        self.owned.get_mut(index)?.as_mut()
+    fn iter(&self) -> impl Iterator<Item = &OwnedLink<S>> {
+        self.slots.iter().flatten()
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = LinkId> {
-        self.indices.keys().copied()
-    }
-
-    pub(super) fn drain(&mut self) -> impl Iterator<Item = OwnedLink<S>> {
+    fn drain(&mut self) -> impl Iterator<Item = OwnedLink<S>> {
         self.indices.clear();
         self.free.clear();
-        self.owned.drain(..).flatten()
+        self.slots.drain(..).flatten()
+    }
+}
+
+impl<S> std::ops::Index<LinkIndex> for OwnedLinks<S> {
+    type Output = OwnedLink<S>;
+
+    #[inline]
+    fn index(&self, index: LinkIndex) -> &OwnedLink<S> {
+        self.slots[index].as_ref().expect("an index is not used after its link is removed")
+    }
+}
+
+impl<S> std::ops::IndexMut<LinkIndex> for OwnedLinks<S> {
+    #[inline]
+    fn index_mut(&mut self, index: LinkIndex) -> &mut OwnedLink<S> {
+        self.slots[index].as_mut().expect("an index is not used after its link is removed")
     }
 }

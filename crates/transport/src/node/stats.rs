@@ -1,13 +1,16 @@
 //! What a node shows of itself.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{Authentication, Peer};
 
 use super::event::RejectedBy;
+use super::lane::PeerLane;
 use crate::OutboundStats;
 use crate::exchange::UnreachableReason;
 #[cfg(doc)]
@@ -148,6 +151,18 @@ pub struct EndedStats {
     pub sent: OutboundStats,
 }
 
+impl EndedStats {
+    /// Adds a link's traffic since the last call with the same `tally`. The first call also counts the link.
+    pub(super) fn add(&mut self, received: InboundStats, sent: OutboundStats, tally: &mut Tally) {
+        self.links += u64::from(!tally.counted);
+        self.received.add(&received.since(&tally.received));
+        self.sent.written_frames += sent.written_frames - tally.sent.written_frames;
+        self.sent.written_bytes += sent.written_bytes - tally.sent.written_bytes;
+        self.sent.writes += sent.writes - tally.sent.writes;
+        *tally = Tally { counted: true, received, sent };
+    }
+}
+
 /// A snapshot of one link.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
@@ -221,36 +236,136 @@ fn add_written(sum: &mut OutboundStats, other: &OutboundStats) {
     sum.writes += other.writes;
 }
 
-/// What of a link that is no longer up is in [`EndedStats`] already.
+/// How much of an ended link's traffic is already in [`EndedStats`]. A closing link is added more than once.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Tally {
-    /// Whether it is one of the links that have ended.
-    ended: bool,
+    /// Whether the link itself is in [`EndedStats::links`].
+    counted: bool,
     received: InboundStats,
     sent: OutboundStats,
 }
 
-impl Tally {
-    /// It has ended. Whether that is news.
-    pub(super) fn begin(&mut self) -> bool {
-        !std::mem::replace(&mut self.ended, true)
+/// A link's receive counters. Only the owning shard writes them, so they need no atomic addition.
+#[derive(Default)]
+pub(super) struct ReceiveCounters {
+    bytes: AtomicU64,
+    frames: AtomicU64,
+    reads: AtomicU64,
+}
+
+impl ReceiveCounters {
+    pub(super) fn count_read(&self, bytes: usize) {
+        self.bytes.store(self.bytes.load(Ordering::Relaxed) + bytes as u64, Ordering::Relaxed);
+        self.reads.store(self.reads.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_frame(&self) {
+        self.frames.store(self.frames.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    }
+
+    pub(super) fn stats(&self) -> InboundStats {
+        InboundStats {
+            bytes: self.bytes.load(Ordering::Relaxed),
+            frames: self.frames.load(Ordering::Relaxed),
+            reads: self.reads.load(Ordering::Relaxed),
+        }
     }
 }
 
-impl EndedStats {
-    /// Adds what a link has done since it was `counted` last.
-    pub(super) fn count(&mut self, received: InboundStats, sent: OutboundStats, tally: &mut Tally) {
-        self.received.add(&received.since(&tally.received));
-        let before = tally.sent;
-        let news = OutboundStats {
-            written_frames: sent.written_frames - before.written_frames,
-            written_bytes: sent.written_bytes - before.written_bytes,
-            writes: sent.writes - before.writes,
-            ..OutboundStats::default()
-        };
-        add_written(&mut self.sent, &news);
-        (tally.received, tally.sent) = (received, sent);
+/// The live counters behind [`NodeStats`], which documents them.
+#[derive(Default)]
+pub(super) struct Counters {
+    pub(super) pending: AtomicU32,
+    pub(super) accepted: AtomicU64,
+    pub(super) closed_unread: AtomicU64,
+    pub(super) broken: AtomicU64,
+    pub(super) accept_errors: AtomicU64,
+    pub(super) backpressure: AtomicU64,
+    pub(super) broken_records: CounterMap<ReplicaId>,
+    pub(super) weaker: CounterMap<ReplicaId>,
+    pub(super) dial_failures: CounterMap<(ReplicaId, UnreachableReason)>,
+    pub(super) downs: CounterMap<(ReplicaId, &'static str)>,
+    pub(super) renewed: CounterMap<ReplicaId>,
+    pub(super) handshake_times: DurationCounter,
+    pub(super) round_trips: DurationCounter,
+    handshakes: CounterMap<(Status, RejectedBy)>,
+    /// When each peer was last heard on a link that is down, in nanoseconds since the node's epoch.
+    last_heard: Mutex<BTreeMap<PeerLane, u64>>,
+    ended: Mutex<EndedStats>,
+}
+
+impl Counters {
+    pub(super) fn count_handshake(&self, status: Status, by: RejectedBy) {
+        self.handshakes.count((status, by));
     }
+
+    /// Locks the totals of ended links.
+    pub(super) fn ended(&self) -> MutexGuard<'_, EndedStats> {
+        lock(&self.ended)
+    }
+
+    pub(super) fn record_last_heard(&self, target: PeerLane, heard: u64) {
+        lock(&self.last_heard).entry(target).and_modify(|last| *last = heard.max(*last)).or_insert(heard);
+    }
+
+    pub(super) fn last_heard(&self, target: PeerLane) -> Option<u64> {
+        lock(&self.last_heard).get(&target).copied()
+    }
+
+    pub(super) fn retain_last_heard(&self, keep: impl Fn(PeerLane) -> bool) {
+        lock(&self.last_heard).retain(|&target, _| keep(target));
+    }
+
+    /// Returns the counters. The fields about links, peers, keys and shards are left empty.
+    pub(super) fn snapshot(&self) -> NodeStats {
+        NodeStats {
+            pending: self.pending.load(Ordering::Relaxed),
+            accepted: self.accepted.load(Ordering::Relaxed),
+            closed_unread: self.closed_unread.load(Ordering::Relaxed),
+            broken: self.broken.load(Ordering::Relaxed),
+            handshakes: self.handshakes.triples(),
+            accept_errors: self.accept_errors.load(Ordering::Relaxed),
+            broken_records: self.broken_records.pairs(),
+            weaker_links: self.weaker.pairs(),
+            links_ended: self.downs.triples(),
+            links_renewed: self.renewed.pairs(),
+            dial_failures: self.dial_failures.triples(),
+            backpressure: self.backpressure.load(Ordering::Relaxed),
+            handshake_times: self.handshake_times.histogram(),
+            round_trips: self.round_trips.histogram(),
+            ..NodeStats::default()
+        }
+    }
+}
+
+/// Counts rare events by key. Keys that never occurred are absent.
+pub(super) struct CounterMap<K>(Mutex<BTreeMap<K, u64>>);
+
+impl<K> Default for CounterMap<K> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K: Copy + Ord> CounterMap<K> {
+    pub(super) fn count(&self, key: K) {
+        *lock(&self.0).entry(key).or_default() += 1;
+    }
+
+    fn pairs(&self) -> Vec<(K, u64)> {
+        lock(&self.0).iter().map(|(&key, &count)| (key, count)).collect()
+    }
+}
+
+impl<A: Copy, B: Copy> CounterMap<(A, B)> {
+    fn triples(&self) -> Vec<(A, B, u64)> {
+        lock(&self.0).iter().map(|(&(a, b), &count)| (a, b, count)).collect()
+    }
+}
+
+/// Locks `mutex` even if it is poisoned. A panic cannot leave a counter invalid.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The upper bounds of the buckets, in microseconds: from a round trip within one machine to what a human notices.

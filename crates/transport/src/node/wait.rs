@@ -14,18 +14,21 @@ use thiserror::Error;
 
 use crate::SendCause;
 
+/// Identifies a waiter across repeated registrations.
+pub(super) type WaiterId = u64;
+
 /// Those who wait for one thing.
 #[derive(Default)]
 pub(super) struct Waiters {
     /// Whether there are any: so that nobody else pays for the lock.
     any: AtomicBool,
     next: AtomicU64,
-    wakers: Mutex<Vec<(u64, Waker)>>,
+    wakers: Mutex<Vec<(WaiterId, Waker)>>,
 }
 
 impl Waiters {
     /// Written down, or written down anew.
-    pub(super) fn add(&self, id: &mut Option<u64>, waker: &Waker) {
+    pub(super) fn register(&self, id: &mut Option<WaiterId>, waker: &Waker) {
         let id = *id.get_or_insert_with(|| self.next.fetch_add(1, Ordering::Relaxed));
         let mut wakers = self.lock();
         match wakers.iter_mut().find(|(other, _)| *other == id) {
@@ -35,7 +38,7 @@ impl Waiters {
         self.any.store(true, Ordering::SeqCst);
     }
 
-    pub(super) fn remove(&self, id: Option<u64>) {
+    pub(super) fn deregister(&self, id: Option<WaiterId>) {
         if let Some(id) = id {
             self.lock().retain(|(other, _)| *other != id);
         }
@@ -65,7 +68,7 @@ impl Waiters {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<(u64, Waker)>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<(WaiterId, Waker)>> {
         self.wakers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -101,7 +104,7 @@ impl Wake for Unpark {
 }
 
 /// What `future` comes to, in this thread, for `timeout` at most.
-pub(super) fn wait<T>(
+pub(super) fn block_on<T>(
     future: impl Future<Output = Result<T, WaitError>>,
     timeout: Duration,
 ) -> Result<T, WaitError> {

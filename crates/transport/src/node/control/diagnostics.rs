@@ -19,7 +19,7 @@ use crate::gate::{Refused, Source};
 use crate::mesh::{DownReason, Warned};
 use crate::node::event::{Event, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
 use crate::node::lane::PeerLane;
-use crate::node::shared::Counters;
+use crate::node::stats::Counters;
 
 /// The period over which refusals are rate-limited. Suppressed ones are reported as one total at its end.
 const REFUSAL_WINDOW: Duration = Duration::from_secs(60);

@@ -1,128 +1,109 @@
-//! What shard 0 does besides: it lets connections in, dials, and decides which links there are.
+//! Control: the part of shard 0 that accepts connections, dials peers, and brings links up and down.
 //!
-//! The decisions are the [gate](crate::gate)'s and the [mesh](crate::mesh)'s; this is the part that
-//! carries them out.
+//! The [`Mesh`] decides which links should exist. [`Control`] feeds it, carries out its actions, and connects
+//! it to five parts that each own their state and know nothing of each other:
+//!
+//! - [`Listener`] accepts connections.
+//! - [`Handshakes`] turns connections and dials into authenticated sockets.
+//! - [`LinkTable`] tracks each link until it has finished.
+//! - [`AddressBook`] resolves the names of peers.
+//! - [`Diagnostics`] counts, logs and emits events.
+//!
+//! Control never reads from a link. It talks to the owning shard through the mailboxes, even when that is
+//! shard 0, so that its commands stay in order with links that other shards send there.
 
-mod acting;
 mod diagnostics;
-mod handing_over;
 mod handshakes;
+mod links;
 mod listener;
 pub(super) mod resolver;
-mod scheduled;
-mod turns;
-mod visiting;
 
-use std::collections::BTreeMap;
 use std::io;
+use std::mem;
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use replink_frame::Status;
-use replink_handshake::{Authenticated, Authentication, Peer};
+use replink_frame::{Flags, Status};
+use replink_handshake::{Authenticated, Authentication, Peer, Side};
 
 use super::Placement;
-use super::collector::Collector;
+use super::collector::{Collector, PendingLink};
 use super::event::{Event, RejectedBy, Warning};
 use super::lane::PeerLane;
-use super::link::{Ending, OpenLink, SharedLink};
+use super::link::{Ending, LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::AckMonitor;
 use super::mailbox::{ControlCommand, LinkReport, Resolution, ShardCommand};
 use super::settings::Settings;
 use super::shared::Shared;
-use super::stats::Tally;
-use crate::driver::{Completion, Driver, Socket, Token};
+use crate::driver::{Completion, Driver, Socket};
 use crate::exchange::{AcceptFailure, DialFailure};
 use crate::gate::Terms;
-use crate::mesh::{DownReason, LinkId, Loss, Mesh, Verdict};
-use crate::unanswered::Unanswered;
+use crate::mesh::{Action, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict};
 use diagnostics::{Diagnostics, Origin};
 use handshakes::{Connection, Handshakes, Outcome, PendingReject};
+use links::{LinkCommand, LinkEntry, LinkTable};
 use listener::Listener;
 use resolver::{AddressBook, Resolver};
-use scheduled::ScheduledMesh;
-use turns::Turns;
-use visiting::Visitor;
 
 /// The `retry_after_ms` sent to a replica that has too many links or probes.
 const BUSY_RETRY_MS: u32 = 250;
 
-pub(in crate::node) struct Control<D: Driver> {
+/// The longest time that a hand-off waits for handshakes that the peer may already consider complete.
+const HAND_OFF_GRACE_MAX: Duration = Duration::from_millis(500);
+
+/// The node's control plane. Shard 0 drives it:
+///
+/// 1. It passes in what has happened, with [`Control::handle_completion`] and [`Control::handle_command`].
+/// 2. It calls [`Control::tick`] once per loop iteration, and waits no longer than [`Control::next_timeout`].
+/// 3. After each of those calls it drains [`Control::poll_event`].
+pub(super) struct Control<D: Driver> {
     shared: Arc<Shared<D::Socket>>,
     settings: Arc<Settings>,
-    addresses: AddressBook,
     placement: Placement,
-
+    state: RunState<D::Socket>,
+    /// Links taken over from another process. `Some`, possibly empty, until the first tick brings them up.
+    inherited: Option<Vec<OpenLink<D::Socket>>>,
     mesh: ScheduledMesh,
     listener: Listener<D>,
-    diagnostics: Diagnostics,
     handshakes: Handshakes<D::Socket>,
-
-    /// The link that has just proved its peer, until the mesh has said that it is up.
-    arrived: Option<Arrived<D::Socket>>,
-    /// Links that another process had, and that are to come up here with the first turn; none after it.
-    taken: Option<Vec<OpenLink<D::Socket>>>,
-    /// Where the links are to go, and how long they wait at most for those that peers take for made.
-    yielding: Option<(Arc<Collector<D::Socket>>, Instant)>,
-    /// Where the links go that are handed over, once they are.
-    handing_over: Option<Arc<Collector<D::Socket>>>,
-    /// All links that are not both down and over.
-    links: BTreeMap<LinkId, Known<D::Socket>>,
-    turns: Turns,
-    /// Ends of links that have yet to have their turn.
-    held_ends: BTreeMap<LinkId, HeldEnd<D::Socket>>,
-    visitors: BTreeMap<LinkId, Visitor<D::Socket>>,
-
+    links: LinkTable<D::Socket>,
+    addresses: AddressBook,
     acks: AckMonitor,
-
-    stopping: bool,
-    stopped: bool,
+    diagnostics: Diagnostics,
 }
 
-/// What is to be told of a link once its turn has come.
-type HeldEnd<S> = (Arc<SharedLink<S>>, Ending);
-
-/// A link that the mesh has said is up.
-struct Known<S> {
-    shared: Arc<SharedLink<S>>,
-    standing: Standing,
-    /// What of it is in the counts of links that are no longer up.
-    tally: Tally,
-    unanswered: Unanswered,
-}
-
-impl<S: Socket> Known<S> {
-    /// Nobody sends on it any more.
-    fn retire(&mut self, node: &Shared<S>) {
-        node.counters.retire(&self.shared, &mut self.tally, || node.routes.remove(&self.shared));
-    }
-
-    /// Whether something waits to be written, and the peer's machine has not owed an answer for `silence_max`.
-    fn still_sends(&self, silence_max: Duration) -> bool {
-        let owes = || self.shared.socket().unacknowledged_for();
-        !self.shared.outbound.is_empty() && owes().is_none_or(|owed| owed < silence_max)
-    }
-}
-
-/// How far a link is on its way from up to gone. One that is both down and over is forgotten.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Standing {
-    Up,
-    /// The mesh has said that it is down, and its connection has yet to end. Where that was in peace, what waits still goes
-    /// out, and the embedder learns what did not.
-    Down {
-        in_peace: bool,
+/// How far the node is on its way to stopping.
+///
+/// ```text
+/// Running --hand-off--> AwaitingHandshakes --> Stopping --> Stopped
+///    '---------------shutdown--'------------------^
+/// ```
+enum RunState<S> {
+    Running,
+    /// A hand-off waits until `deadline` for handshakes that the peer may already consider complete.
+    /// Cancelling those would lose the frames that the peer has sent.
+    AwaitingHandshakes {
+        collector: Arc<Collector<S>>,
+        deadline: Instant,
     },
-    /// Its connection has ended, and the mesh has yet to say that it is down.
-    Over,
+    /// Links are closing, or are being exported to the `hand_off` collector.
+    Stopping {
+        hand_off: Option<Arc<Collector<S>>>,
+    },
+    Stopped,
 }
 
-struct Arrived<S> {
-    link: LinkId,
-    open: OpenLink<S>,
+impl<S> RunState<S> {
+    fn is_stopping_or_stopped(&self) -> bool {
+        matches!(self, Self::Stopping { .. } | Self::Stopped)
+    }
 }
+
+/// A link that was offered to the mesh, which answers with [`Action::Up`] or [`Action::Close`].
+type OfferedLink<S> = (LinkId, OpenLink<S>);
 
 impl<D: Driver> Control<D> {
     pub(super) fn new(
@@ -130,286 +111,29 @@ impl<D: Driver> Control<D> {
         placement: Placement,
         resolver: Resolver,
         listener: D::Listener,
-        taken: Vec<OpenLink<D::Socket>>,
+        inherited: Vec<OpenLink<D::Socket>>,
         driver: &mut D,
-    ) -> std::io::Result<Self> {
-        let listener = Listener::new(listener, driver)?;
+    ) -> io::Result<Self> {
         let settings = shared.settings();
         let mailboxes = Arc::clone(&shared.mailboxes);
         let mut addresses = AddressBook::new(resolver, move |resolution| {
             mailboxes.send_to_control(ControlCommand::Resolved(Box::new(resolution)));
         });
         addresses.configure(&settings.config, shared.replica);
-        let handshakes = Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips());
-        let mesh = Mesh::new(shared.replica, settings.mesh.clone(), driver.now());
-        let mesh = ScheduledMesh::new(mesh);
         Ok(Self {
-            diagnostics: Diagnostics::new(shared.replica, Arc::clone(&shared.counters)),
-            shared,
-            settings,
-            addresses,
             placement,
-            mesh,
-            listener,
-
-            handshakes,
-
-            arrived: None,
-            taken: Some(taken),
-            yielding: None,
-            handing_over: None,
-            links: BTreeMap::new(),
-            turns: Turns::default(),
-            held_ends: BTreeMap::new(),
-            visitors: BTreeMap::new(),
-
+            state: RunState::Running,
+            inherited: Some(inherited),
+            listener: Listener::new(listener, driver)?,
+            mesh: ScheduledMesh::new(Mesh::new(shared.replica, settings.mesh.clone(), driver.now())),
+            handshakes: Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips()),
+            links: LinkTable::new(),
+            addresses,
             acks: AckMonitor::default(),
-
-            stopping: false,
-            stopped: false,
+            diagnostics: Diagnostics::new(shared.replica, Arc::clone(&shared.counters)),
+            settings,
+            shared,
         })
-    }
-
-    pub(super) fn handle_command(&mut self, command: ControlCommand<D::Socket>, driver: &mut D) {
-        match command {
-            ControlCommand::Report { link, report } => self.report(link, report, driver),
-            ControlCommand::Reload(settings) => self.reload(settings, driver),
-            ControlCommand::Resolved(resolution) => self.handle_resolution(*resolution, driver),
-            ControlCommand::Shutdown => self.shutdown(driver),
-            ControlCommand::HandOff(collector) => self.hand_over(collector, driver),
-        }
-    }
-
-    /// A shard says what happened on a link.
-    pub(super) fn report(&mut self, link: LinkId, report: LinkReport, driver: &mut D) {
-        let (now, random) = (driver.now(), driver.random());
-        match report {
-            LinkReport::Pong => {
-                let Some(known) = self.links.get(&link) else { return };
-                // In this order: a ping is known before its answer can be there.
-                let echo = known.shared.activity.take_pong();
-                for (counter, sent) in known.shared.take_pings() {
-                    self.mesh.pinged(link, counter, sent);
-                }
-                self.mesh.pong(link, echo, now);
-                if let Some(round_trip) = self.mesh.round_trip(link) {
-                    known.shared.set_round_trip(round_trip);
-                    self.shared.counters.round_trips.count(round_trip.last);
-                }
-            }
-            LinkReport::PartialFrame => self.mesh.arriving(link, true, now),
-            LinkReport::Goodbye(reason) => {
-                self.answer_visitor(link, reason);
-                self.mesh.goodbye(link, reason, now, random);
-            }
-            LinkReport::PeerFault(reason) => {
-                self.hear_all(now);
-                if let Some(owed) = reason.owed() {
-                    self.answer_visitor(link, owed);
-                }
-                self.mesh.at_fault(link, reason, now, random);
-            }
-            LinkReport::DownSeen => self.quiet(link),
-            LinkReport::Disconnected(reason) => {
-                if let DownReason::Rejected(reject) = reason {
-                    if let Some(known) = self.links.get(&link) {
-                        self.diagnostics.rejected_late(
-                            known.shared.peer().into(),
-                            known.shared.address,
-                            reject,
-                            self.settings.mesh.flags,
-                            now,
-                        );
-                    } // H-9
-                }
-                self.hear(link, now);
-                self.mesh.closed(link, reason, now, random);
-                self.over(link);
-                self.visitors.remove(&link);
-            }
-        }
-    }
-
-    /// Everything that is due, and everything that follows from it. What is ready has been
-    /// reported before.
-    pub(super) fn turn(&mut self, driver: &mut D) {
-        self.bring_in_taken(driver);
-        self.listener.arm(driver);
-        let now = driver.now();
-        while let Some(outcome) = self.handshakes.handle_timeout(now, &self.settings.endpoint, driver) {
-            self.handle_outcome(outcome, driver);
-        }
-        self.expire_visitors(now);
-        if self.mesh.next_timeout().is_some_and(|due| due <= now) {
-            self.hear_all(now);
-            self.excuse_busy_shards(now);
-            self.mesh.handle_timeout(now, driver.random());
-        }
-        self.yield_links(driver);
-        self.end_vanished(driver);
-        let unauthenticated = || {
-            self.links
-                .values()
-                .filter(|known| {
-                    known.standing == Standing::Up
-                        && known.shared.peer().authentication == Authentication::Disabled
-                })
-                .count()
-        };
-        self.diagnostics.remind_of_migration(self.settings.mesh.migrating, unauthenticated, now);
-        self.act(driver);
-        self.diagnostics.report_suppressed(now);
-        self.publish_pending();
-        let handed_over = self.handing_over.as_ref().is_none_or(|collector| collector.is_over());
-        // An end waits for its turn until the embedder knows of the link before; of a shard that is gone nobody says that.
-        let told = self.held_ends.is_empty() || self.shared.lost().is_some();
-        if self.stopping && self.mesh.is_finished() && handed_over && told && !self.stopped {
-            self.stop(driver);
-        }
-        self.mesh.settle();
-    }
-
-    /// When there is something due.
-    pub(super) fn next_timeout(&self, now: Instant) -> Option<Instant> {
-        if self.stopped {
-            return None;
-        }
-        let accept = self.listener.next_timeout();
-        let handshakes = self.handshakes.next_timeout();
-        let visitors = self.next_visitor_timeout();
-        let due = [
-            accept,
-            handshakes,
-            visitors,
-            self.acks.next_timeout(),
-            self.diagnostics.next_timeout(),
-            self.mesh.next_timeout(),
-        ];
-        let yielding = self.yielding.as_ref().map(|(_, until)| *until);
-        // Nothing is accepted before the first turn, so nothing would bring it about.
-        let first = self.taken.is_some().then_some(now);
-        due.into_iter().flatten().chain(yielding).chain(first).min()
-    }
-
-    /// What the links' owners have seen.
-    fn hear_all(&mut self, now: Instant) {
-        for link in self.links.keys().copied().collect::<Vec<_>>() {
-            self.hear(link, now);
-        }
-    }
-
-    /// What the owner of a link has seen.
-    fn hear(&mut self, link: LinkId, now: Instant) {
-        let Some(known) = self.links.get(&link) else { return };
-        let activity = &known.shared.activity;
-        self.mesh.heard(link, self.shared.instant(activity.last_heard(self.shared.nanos(now))));
-        if self.mesh.is_leaving(link) && known.still_sends(self.mesh.settings().leave_max()) {
-            self.mesh.sending(link, now);
-        }
-        if self.mesh.settings().heartbeat_interval.is_zero() {
-            self.mesh.arriving(link, activity.poll_partial_frame(), now);
-        }
-    }
-
-    /// What a shard has not looked at, because its embedder is at work, is not silence (C-1). It is woken: one that had
-    /// nothing to do, and whose embedder waits elsewhere, looks then, and has no excuse any more after the time that this
-    /// puts it off. The same goes for a link that a shard has only just got from another one.
-    fn excuse_busy_shards(&mut self, now: Instant) {
-        let nanos = self.shared.nanos(now);
-        for (&id, known) in &self.links {
-            let owner = known.shared.shard();
-            let silence =
-                known.shared.activity.assess_silence(&self.shared.clocks, owner, self.mesh.settings(), nanos);
-            if silence.wake_owner {
-                self.shared.mailboxes.wake(owner);
-            }
-            self.mesh.heard(id, self.shared.instant(silence.since));
-        }
-    }
-
-    fn end_vanished(&mut self, driver: &mut D) {
-        let (now, settings) = (driver.now(), self.mesh.settings());
-        let watched = self
-            .links
-            .iter_mut()
-            .filter(|(_, known)| known.standing == Standing::Up && !settings.pings(known.shared.peer()));
-        let watched = watched.map(|(&id, known)| (id, known.shared.socket(), &mut known.unanswered));
-        for link in self.acks.poll_vanished(watched, now) {
-            self.close(link);
-            self.mesh.closed(link, DownReason::Lost(Loss::of(io::ErrorKind::TimedOut)), now, driver.random());
-        }
-    }
-
-    /// Here is a link that has proved its peer; the mesh says whether it comes up.
-    fn bring_in(&mut self, token: Token, open: OpenLink<D::Socket>, address: SocketAddr, driver: &mut D) {
-        let link = LinkId(token.0);
-        let peer = *open.peer();
-        self.arrived = Some(Arrived { link, open });
-        self.mesh.established(link, &peer, address, driver.now(), driver.random());
-        self.act(driver);
-        self.arrived = None;
-    }
-
-    /// Links that another process had go on here.
-    fn bring_in_taken(&mut self, driver: &mut D) {
-        let Some(links) = self.taken.take() else { return };
-        self.addresses.look_up_all(driver.now()); // the first turn
-        for open in links {
-            let token = self.handshakes.next_token();
-            let address = open.socket.peer_address();
-            self.bring_in(token, open, address, driver);
-            self.mesh.taken_over(LinkId(token.0), driver.now(), driver.random());
-        }
-        // The configuration may have changed with the process.
-        self.renew_links_to_stale_addresses(driver);
-    }
-
-    /// Returns the next event for shard 0's embedder.
-    pub(super) fn poll_event(&mut self) -> Option<Event<'static>> {
-        self.diagnostics.poll_event()
-    }
-
-    /// Classifies an unauthenticated client by its address.
-    fn origin(&self, address: SocketAddr) -> Origin {
-        let ip = address.ip();
-        if self.handshakes.is_peer_ip(ip) { Origin::Roster(ip) } else { Origin::Unknown(ip) }
-    }
-
-    /// Classifies a client that failed to get in, and resolves missing peers again if its address is unknown.
-    ///
-    /// It may be a replica that has moved. Once its address is known, the gate reserves a slot for it, and a
-    /// version 1 dialer is answered with the next key (K-2).
-    fn note_failure_from(&mut self, address: SocketAddr, now: Instant) -> Origin {
-        let origin = self.origin(address);
-        if let Origin::Unknown(_) = origin {
-            self.addresses.look_up_missing(|peer| self.mesh.link(peer, 0).is_none(), now);
-        }
-        origin
-    }
-
-    fn tell_of_rest(&mut self, link: &SharedLink<D::Socket>) {
-        let (PeerLane { peer, lane }, frames) = (link.peer().into(), link.outbound.undelivered());
-        if frames > 0 {
-            self.diagnostics.warn(Warning::Undelivered { peer, lane, link: link.id(), frames });
-        }
-    }
-    fn dial_failed(
-        &mut self,
-        target: PeerLane,
-        address: Option<SocketAddr>,
-        failure: &DialFailure,
-        driver: &mut D,
-    ) {
-        let (now, timeout) = (driver.now(), self.settings.config.auth.handshake_timeout);
-        // This happens at every start and is no failure: the result of the lookup triggers the next dial.
-        let awaits_lookup = matches!(failure, DialFailure::NoAddress)
-            && self.addresses.is_resolving(target.peer, timeout, now);
-        if !awaits_lookup {
-            self.diagnostics.dial_failed(target, address, failure, self.settings.mesh.flags, now);
-        }
-        self.addresses.look_up(target.peer, now);
-        let error = if let DialFailure::Handshake(error) = failure { Some(error) } else { None };
-        self.mesh.dial_failed(target.peer, target.lane, error, now, driver.random());
     }
 
     /// Handles a driver completion that belongs to the listener or to a handshake.
@@ -429,6 +153,116 @@ impl<D: Driver> Control<D> {
             self.handle_outcome(outcome, driver);
         }
     }
+
+    /// Handles a command from the mailbox.
+    pub(super) fn handle_command(&mut self, command: ControlCommand<D::Socket>, driver: &mut D) {
+        match command {
+            ControlCommand::Report { link, report } => self.handle_report(link, report, driver),
+            ControlCommand::Reload(settings) => self.reload(settings, driver),
+            ControlCommand::Resolved(resolution) => self.handle_resolution(*resolution, driver),
+            ControlCommand::Shutdown => self.shut_down(driver),
+            ControlCommand::HandOff(collector) => self.begin_hand_off(collector, driver),
+        }
+    }
+
+    /// Runs the timers that are due and the actions that the mesh has queued.
+    ///
+    /// The shard must pass in all completions first, so that unread input is not mistaken for silence.
+    pub(super) fn tick(&mut self, driver: &mut D) {
+        self.start(driver);
+        self.listener.arm(driver);
+        let now = driver.now();
+        while let Some(outcome) = self.handshakes.handle_timeout(now, &self.settings.endpoint, driver) {
+            self.handle_outcome(outcome, driver);
+        }
+        while let Some(probe) = self.links.poll_expired_probe(now) {
+            self.disconnect(probe);
+        }
+        if self.mesh.next_timeout().is_some_and(|due| due <= now) {
+            self.sync_all_activity(now);
+            self.discount_unobserved_silence(now);
+            self.mesh.handle_timeout(now, driver.random());
+        }
+        self.continue_hand_off(driver);
+        self.close_vanished_links(driver);
+        let unauthenticated = || self.links.up().filter(|link| !link.is_authenticated()).count();
+        self.diagnostics.remind_of_migration(self.settings.mesh.migrating, unauthenticated, now);
+        self.run_mesh_actions(None, driver);
+        self.diagnostics.report_suppressed(now);
+        self.publish_pending();
+        if self.is_ready_to_stop() {
+            self.stop(driver);
+        }
+        self.mesh.cache_timeout();
+    }
+
+    /// Returns when [`Control::tick`] next has work to do.
+    pub(super) fn next_timeout(&self, now: Instant) -> Option<Instant> {
+        let hand_off = match self.state {
+            RunState::Stopped => return None,
+            RunState::AwaitingHandshakes { deadline, .. } => Some(deadline),
+            RunState::Running | RunState::Stopping { .. } => None,
+        };
+        // Nothing is accepted or dialed before the first tick, so no I/O would trigger it.
+        let first_tick = self.inherited.is_some().then_some(now);
+        let timeouts = [
+            first_tick,
+            hand_off,
+            self.listener.next_timeout(),
+            self.handshakes.next_timeout(),
+            self.links.next_timeout(),
+            self.acks.next_timeout(),
+            self.diagnostics.next_timeout(),
+            self.mesh.next_timeout(),
+        ];
+        timeouts.into_iter().flatten().min()
+    }
+
+    /// Returns the next event for shard 0's embedder.
+    pub(super) fn poll_event(&mut self) -> Option<Event<'static>> {
+        self.diagnostics.poll_event()
+    }
+
+    /// Releases everything that waits for control, because shard 0 is being dropped.
+    pub(super) fn abort(&mut self) {
+        if let RunState::AwaitingHandshakes { collector, .. } =
+            mem::replace(&mut self.state, RunState::Stopped)
+        {
+            collector.expect(0);
+        }
+        self.send_deferred_downs();
+    }
+
+    /// Panics if control's parts disagree with each other, or with the routes.
+    pub(super) fn check_invariants(&self) {
+        self.handshakes.check_invariants();
+        self.links.check_invariants();
+        let is_up = |id| self.links.up().any(|link| link.id() == id);
+        for (id, _) in self.mesh.links() {
+            assert!(is_up(id), "{id} is up in the mesh, but not in the link table");
+        }
+        for link in self.shared.routes.all() {
+            assert!(self.links.get(link.id()).is_some(), "{} has finished, but is still routed", link.id());
+        }
+        if matches!(self.state, RunState::Stopped) {
+            assert!(!self.links.has_deferred_downs(), "a stopped node holds no event back");
+        }
+    }
+
+    /// On the first call, resolves all names and brings up the inherited links.
+    fn start(&mut self, driver: &mut D) {
+        let Some(inherited) = self.inherited.take() else { return }; // Already started.
+        self.addresses.look_up_all(driver.now());
+        for open in inherited {
+            let (id, address) = (LinkId(self.handshakes.next_token().0), open.socket.peer_address());
+            self.offer_link(id, open, address, driver);
+            self.mesh.taken_over(id, driver.now(), driver.random());
+        }
+        // This process may have a different roster than its predecessor.
+        self.renew_links_to_stale_addresses(driver);
+    }
+
+    // From a connection to a link.
 
     /// Handles the result of an `accept`.
     fn accept(
@@ -466,7 +300,7 @@ impl<D: Driver> Control<D> {
     fn dial(&mut self, target: PeerLane, driver: &mut D) {
         // The mesh may have queued this dial just before a hand-off. The peer would let the new link
         // supersede the one that the successor has.
-        if self.stopping {
+        if self.state.is_stopping_or_stopped() {
             return;
         }
         let addresses = self.addresses.addresses(target.peer).to_vec();
@@ -493,7 +327,7 @@ impl<D: Driver> Control<D> {
                 }
                 Verdict::Probe => {
                     let (link, connection) = self.handshakes.admit(candidate, now);
-                    self.welcome(connection.token, link, connection.address, driver);
+                    self.serve_probe(link, &connection, now);
                 }
                 Verdict::Admit | Verdict::Supersede { .. } => {
                     let (link, connection) = self.handshakes.admit(candidate, now);
@@ -527,8 +361,8 @@ impl<D: Driver> Control<D> {
     fn judge(&mut self, peer: &Peer, connection: &Connection, now: Instant) -> Verdict {
         let verdict = self.mesh.judge(peer, connection.address, connection.began, now);
         let fits = match verdict {
-            Verdict::Probe => !self.has_no_room_for_probe_of(peer.replica),
-            Verdict::Admit | Verdict::Supersede { .. } => self.turns.has_room(peer.replica, peer.lane),
+            Verdict::Probe => self.links.has_capacity_for_probe(peer.replica),
+            Verdict::Admit | Verdict::Supersede { .. } => self.links.has_capacity_for(peer),
             Verdict::Refuse { .. } => true,
         };
         if fits { verdict } else { Verdict::Refuse { status: Status::BUSY, retry_after_ms: BUSY_RETRY_MS } }
@@ -537,6 +371,55 @@ impl<D: Driver> Control<D> {
     fn reject(&mut self, reject: PendingReject<D::Socket>, origin: Origin, driver: &mut D) {
         self.diagnostics.rejected(origin, reject.connection.address, reject.rejection(), driver.now());
         self.handshakes.send_reject(reject, &self.settings.endpoint, driver);
+    }
+
+    fn dial_failed(
+        &mut self,
+        target: PeerLane,
+        address: Option<SocketAddr>,
+        failure: &DialFailure,
+        driver: &mut D,
+    ) {
+        let (now, timeout) = (driver.now(), self.settings.config.auth.handshake_timeout);
+        // This happens at every start and is no failure: the result of the lookup triggers the next dial.
+        let awaits_lookup = matches!(failure, DialFailure::NoAddress)
+            && self.addresses.is_resolving(target.peer, timeout, now);
+        if !awaits_lookup {
+            self.diagnostics.dial_failed(target, address, failure, self.settings.mesh.flags, now);
+        }
+        self.addresses.look_up(target.peer, now);
+        let error = if let DialFailure::Handshake(error) = failure { Some(error) } else { None };
+        self.mesh.dial_failed(target.peer, target.lane, error, now, driver.random());
+    }
+
+    /// Classifies an unauthenticated client by its address.
+    fn origin(&self, address: SocketAddr) -> Origin {
+        let ip = address.ip();
+        if self.handshakes.is_peer_ip(ip) { Origin::Roster(ip) } else { Origin::Unknown(ip) }
+    }
+
+    /// Classifies a client that failed to get in, and resolves missing peers again if its address is unknown.
+    ///
+    /// It may be a replica that has moved. Once its address is known, the gate reserves a slot for it, and a
+    /// version 1 dialer is answered with the next key (K-2).
+    fn note_failure_from(&mut self, address: SocketAddr, now: Instant) -> Origin {
+        let origin = self.origin(address);
+        if let Origin::Unknown(_) = origin {
+            self.addresses.look_up_missing(|peer| self.mesh.link(peer, 0).is_none(), now);
+        }
+        origin
+    }
+
+    /// Has shard 0 answer a probe's pings until it disconnects or times out.
+    fn serve_probe(&mut self, link: Authenticated<D::Socket>, connection: &Connection, now: Instant) {
+        let (id, address) = (LinkId(connection.token.0), connection.address);
+        self.shared.counters.count_handshake(Status::OK, RejectedBy::Us);
+        tracing::info!(replica = %self.shared.replica, peer = %link.peer().replica, %address, "probed");
+        let open = OpenLink::new(link, self.settings.endpoint.outbound_limits());
+        let mut probe = self.shared.new_link(open, address, LinkOwner::new(id, 0), now);
+        probe.state.drain();
+        self.links.insert_probe(&probe.shared, now + self.settings.config.auth.handshake_timeout);
+        self.assign(0, probe);
     }
 
     /// Turns a successful handshake into a link.
@@ -549,7 +432,305 @@ impl<D: Driver> Control<D> {
         self.shared.counters.count_handshake(Status::OK, RejectedBy::Us);
         self.shared.counters.handshake_times.count(driver.now().saturating_duration_since(began));
         let open = OpenLink::new(link, self.settings.endpoint.outbound_limits());
-        self.bring_in(token, open, address, driver);
+        self.offer_link(LinkId(token.0), open, address, driver);
+    }
+
+    /// Lets the mesh decide whether a link comes up, and carries out that decision.
+    fn offer_link(&mut self, id: LinkId, open: OpenLink<D::Socket>, address: SocketAddr, driver: &mut D) {
+        self.mesh.established(id, open.peer(), address, driver.now(), driver.random());
+        self.run_mesh_actions(Some((id, open)), driver);
+    }
+
+    /// Carries out all queued actions of the mesh, in order. One of them consumes the `offered` link.
+    fn run_mesh_actions(&mut self, mut offered: Option<OfferedLink<D::Socket>>, driver: &mut D) {
+        while let Some(action) = self.mesh.next_action() {
+            let mut take_offered = |id| offered.take_if(|(offered, _)| *offered == id).map(|(_, open)| open);
+            match action {
+                Action::Dial { peer, lane } => self.dial(PeerLane { peer, lane }, driver),
+                Action::Up { link, .. } => match take_offered(link) {
+                    Some(open) => self.link_up(link, open, driver.now()),
+                    None => debug_assert!(false, "{link} came up without being offered"),
+                },
+                Action::Close { link } => match take_offered(link) {
+                    Some(refused) => drop(refused),
+                    None => self.close_link(link),
+                },
+                Action::Ping { link } => match self.links.get(link) {
+                    Some(link) => self.shared.ping(link, driver.now()),
+                    None => debug_assert!(false, "{link} was pinged after it had finished"),
+                },
+                Action::Goodbye { link, reason } => match self.links.get(link) {
+                    Some(shared) => {
+                        shared.outbound.goodbye(reason);
+                        self.unroute(link); // It may keep delivering, but accepts no more frames.
+                    }
+                    None => debug_assert!(false, "{link} sends a goodbye after it has finished"),
+                },
+                Action::HandOver { link } => self.export_link(link),
+                Action::Down { link, reason, .. } => self.link_down(link, Ending::from(reason), driver.now()),
+                Action::Renewed { link, by, .. } => self.link_down(link, Ending::Renewed(by), driver.now()),
+                Action::Warn(warning) => self.diagnostics.warn(Warning::Mesh(warning)),
+            }
+        }
+        debug_assert!(offered.is_none(), "the mesh decides on every offered link");
+    }
+
+    /// Makes a link available to senders, and gives it to its shard.
+    fn link_up(&mut self, id: LinkId, open: OpenLink<D::Socket>, now: Instant) {
+        let (peer, address) = (*open.peer(), open.socket.peer_address());
+        if self.settings.mesh.lacks(&peer) != Flags::NONE {
+            self.shared.counters.weaker.count(peer.replica);
+        }
+        if self.settings.endpoint.tells_of_no_proof(&peer) {
+            self.diagnostics.warn(Warning::Unauthenticated { peer: peer.replica, address }); // H-12
+        }
+        if !self.settings.mesh.pings(&peer) {
+            self.acks.watch(&open.socket, now);
+        }
+        // Without authentication, any process may have accepted the connection at that address (D-9).
+        if peer.side == Side::Dialer && peer.authentication != Authentication::Disabled {
+            self.addresses.prefer(peer.replica, address);
+        }
+
+        let (shards, predecessor) = (self.shared.mailboxes.shard_count(), self.links.newest((&peer).into()));
+        let shard = self.placement.shard(&peer, self.settings.mesh.lanes, shards, || {
+            predecessor.map_or_else(|| self.links.least_loaded_shard(shards), |link| link.shard())
+        });
+        let mut link = self.shared.new_link(open, address, LinkOwner::new(id, shard), now);
+        if let Some(predecessor) = predecessor {
+            link.shared.inherit_from(predecessor);
+        }
+        if !self.links.insert(&link.shared) {
+            link.state.hold(); // C-3: an older link delivers first.
+        }
+        self.diagnostics.link_up(&peer, address, shard, now);
+        // Senders find the link from here on, possibly before its shard has emitted `Up`.
+        self.route(&link.shared);
+        self.assign(shard, link);
+    }
+
+    /// Routes the frames for a link's peer and lane to it.
+    fn route(&mut self, link: &Arc<SharedLink<D::Socket>>) {
+        let routes = &self.shared.routes;
+        // A displaced link moves into the totals at the same moment, or the counters would dip.
+        match routes.find(link.peer().into()).and_then(|displaced| self.links.entry_mut(displaced.id())) {
+            Some(displaced) => {
+                self.shared.retire(&displaced.link, &mut displaced.tally, || routes.insert(link))
+            }
+            None => routes.insert(link),
+        }
+        routes.link_waiters.wake();
+    }
+
+    /// Gives a new link to `shard`, or to shard 0 if that shard has been dropped.
+    fn assign(&self, shard: usize, link: OwnedLink<D::Socket>) {
+        if let Err(link) = self.shared.mailboxes.transfer(shard, Box::new(link), None) {
+            let transferred = self.shared.mailboxes.transfer(0, link, None);
+            debug_assert!(transferred.is_ok(), "shard 0 is running this code");
+        }
+    }
+
+    // The life and end of a link.
+
+    /// Handles a report from a link's owner.
+    ///
+    /// The link may be a probe, or may have finished while the report was in the mailbox. The table then does
+    /// not have it, and the mesh ignores it.
+    fn handle_report(&mut self, id: LinkId, report: LinkReport, driver: &mut D) {
+        let (now, random) = (driver.now(), driver.random());
+        match report {
+            LinkReport::Pong => self.handle_pong(id, now),
+            LinkReport::PartialFrame => self.mesh.arriving(id, true, now),
+            LinkReport::Goodbye(reason) => {
+                if let Some(probe) = self.links.probe(id) {
+                    probe.outbound.goodbye(reason); // C-3
+                }
+                self.mesh.goodbye(id, reason, now, random);
+            }
+            LinkReport::PeerFault(reason) => {
+                self.sync_all_activity(now);
+                if let Some((probe, goodbye)) = self.links.probe(id).zip(reason.owed()) {
+                    probe.outbound.goodbye(goodbye); // C-3
+                }
+                self.mesh.at_fault(id, reason, now, random);
+            }
+            LinkReport::Disconnected(reason) => {
+                if let Some(link) = self.links.get(id) {
+                    if let DownReason::Rejected(reject) = reason {
+                        let flags = self.settings.mesh.flags;
+                        self.diagnostics.rejected_late(link.peer().into(), link.address, reject, flags, now); // H-9
+                    }
+                    sync_activity(&mut self.mesh, link, &self.shared, &self.settings.mesh, now);
+                }
+                self.mesh.closed(id, reason, now, random);
+                self.links.handle_disconnect(id);
+            }
+            LinkReport::DownSeen => self.links.handle_down_seen(id),
+        }
+        self.run_link_commands();
+    }
+
+    fn handle_pong(&mut self, id: LinkId, now: Instant) {
+        let Some(link) = self.links.get(id) else { return }; // The link finished first, or is a probe.
+        // Take the pong first: the ping that it answers is then certain to be in the list.
+        let echo = link.activity.take_pong();
+        for (counter, sent) in link.take_pings() {
+            self.mesh.pinged(id, counter, sent);
+        }
+        self.mesh.pong(id, echo, now);
+        if let Some(round_trip) = self.mesh.round_trip(id) {
+            link.set_round_trip(round_trip);
+            self.shared.counters.round_trips.count(round_trip.last);
+        }
+    }
+
+    fn sync_all_activity(&mut self, now: Instant) {
+        for link in self.links.iter() {
+            sync_activity(&mut self.mesh, link, &self.shared, &self.settings.mesh, now);
+        }
+    }
+
+    /// Keeps the mesh from counting time as silence during which no shard watched a link (C-1).
+    fn discount_unobserved_silence(&mut self, now: Instant) {
+        let nanos = self.shared.nanos(now);
+        for link in self.links.iter() {
+            let owner = link.shard();
+            let silence =
+                link.activity.assess_silence(&self.shared.clocks, owner, &self.settings.mesh, nanos);
+            if silence.wake_owner {
+                self.shared.mailboxes.wake(owner);
+            }
+            self.mesh.heard(link.id(), self.shared.instant(silence.since));
+        }
+    }
+
+    /// Closes the links without heartbeats whose peer has stopped acknowledging data.
+    fn close_vanished_links(&mut self, driver: &mut D) {
+        let now = driver.now();
+        let watched =
+            self.links.up_entries_mut().filter(|entry| !self.settings.mesh.pings(entry.link.peer()));
+        let watched = watched.map(|entry| (entry.link.id(), entry.link.socket(), &mut entry.acks));
+        for id in self.acks.poll_vanished(watched, now) {
+            self.close_link(id);
+            self.mesh.closed(id, DownReason::Lost(Loss::of(io::ErrorKind::TimedOut)), now, driver.random());
+        }
+    }
+
+    /// Closes a link's connection at once.
+    fn close_link(&mut self, id: LinkId) {
+        // The connection may have ended between the mesh's decision and this call.
+        if let Some(link) = self.links.get_connected(id) {
+            self.disconnect(Arc::clone(link));
+            self.links.handle_disconnect(id);
+            self.run_link_commands();
+        }
+    }
+
+    /// Shuts down the socket of a link or probe, and has its owner drop it.
+    fn disconnect(&self, link: Arc<SharedLink<D::Socket>>) {
+        link.outbound.close();
+        link.socket().shutdown();
+        self.shared.mailboxes.send(link.shard(), ShardCommand::Close(link));
+    }
+
+    /// Asks a link's owner to export it for the hand-off.
+    fn export_link(&mut self, id: LinkId) {
+        let (RunState::Stopping { hand_off: Some(collector) }, Some(link)) =
+            (&self.state, self.links.get_connected(id))
+        else {
+            return debug_assert!(false, "only connected links are exported, and only in a hand-off");
+        };
+        let (link, pending) = (Arc::clone(link), PendingLink::for_link(collector, link));
+        self.unroute(id);
+        self.shared.mailboxes.send(link.shard(), ShardCommand::Export { link, pending });
+        self.links.handle_disconnect(id);
+        self.run_link_commands();
+    }
+
+    /// Handles the mesh's decision that a link is down.
+    fn link_down(&mut self, id: LinkId, end: Ending, now: Instant) {
+        let Some(link) = self.links.get(id).cloned() else {
+            return debug_assert!(false, "{id} went down without being up");
+        };
+        self.unroute(id);
+        let (peer, address) = (link.peer(), link.address);
+        self.shared.counters.record_last_heard(peer.into(), link.activity.last_heard(self.shared.nanos(now)));
+        match end.mesh_reason() {
+            None => self.diagnostics.link_renewed(peer, address),
+            Some(reason) => {
+                self.diagnostics.link_down(peer, address, reason, now);
+                if let DownReason::Lost(Loss::Silent(_) | Loss::TimedOut) = reason {
+                    self.addresses.demote(peer.replica, address);
+                }
+                self.addresses.look_up(peer.replica, now); // The peer may come back at another address.
+            }
+        }
+        self.links.handle_down(id, end);
+        self.run_link_commands();
+    }
+
+    /// Stops routing frames to a link, and moves its traffic into the totals of ended links. Idempotent.
+    fn unroute(&mut self, id: LinkId) {
+        if let Some(LinkEntry { link, tally, .. }) = self.links.entry_mut(id) {
+            self.shared.retire(link, tally, || self.shared.routes.remove(link));
+        }
+    }
+
+    fn run_link_commands(&mut self) {
+        let mailboxes = &self.shared.mailboxes;
+        while let Some(command) = self.links.poll_command() {
+            match command {
+                LinkCommand::Deliver(link) => mailboxes.send(link.shard(), ShardCommand::Deliver(link)),
+                LinkCommand::EmitDown(link, end) => {
+                    let (id, owner) = (link.id(), link.shard());
+                    mailboxes.send(owner, ShardCommand::Down { link, end });
+                    if mailboxes.is_closed(owner) {
+                        self.links.handle_down_seen(id); // A dropped shard never reports it.
+                    }
+                }
+                LinkCommand::Finish { link, mut tally, graceful } => {
+                    self.shared.counters.ended().add(
+                        link.received.stats(),
+                        link.outbound.stats(),
+                        &mut tally,
+                    );
+                    let frames = link.outbound.undelivered();
+                    if graceful && frames > 0 {
+                        let PeerLane { peer, lane } = link.peer().into();
+                        self.diagnostics.warn(Warning::Undelivered { peer, lane, link: link.id(), frames });
+                    }
+                }
+            }
+        }
+    }
+
+    // Reloads and address changes.
+
+    fn reload(&mut self, settings: Arc<Settings>, driver: &mut D) {
+        let previous = mem::replace(&mut self.settings, settings);
+        let (settings, now) = (Arc::clone(&self.settings), driver.now());
+        let terms = Terms::from(&settings.config.auth);
+        // New terms make the gate forget which addresses have authenticated, so apply them only on a change.
+        if terms != Terms::from(&previous.config.auth) || settings.mesh.keys != previous.mesh.keys {
+            self.handshakes.set_terms(terms);
+        }
+        if self.addresses.configure(&settings.config, self.shared.replica) {
+            self.apply_address_change(driver);
+        }
+        self.addresses.look_up_all(now);
+        self.mesh.reconfigure(settings.mesh.clone(), now, driver.random());
+        self.renew_links_to_stale_addresses(driver);
+        // Heartbeats may have been turned off. Partial frames (C-2) and unacknowledged data then matter.
+        self.sync_all_activity(now);
+        for link in self.links.up().filter(|link| !settings.mesh.pings(link.peer())) {
+            self.acks.watch(link.socket(), now);
+        }
+        // The mesh has forgotten these dials. If the peer were added again, two would run at once.
+        let is_configured = |target: PeerLane| settings.mesh.has_place(target.peer, target.lane);
+        self.handshakes.cancel_dials(|target, _| !is_configured(target));
+        self.shared.set_settings(&settings);
+        self.diagnostics.reloaded(previous.config.changed(&settings.config), is_configured);
+        self.run_mesh_actions(None, driver);
     }
 
     fn handle_resolution(&mut self, resolution: Resolution, driver: &mut D) {
@@ -581,42 +762,20 @@ impl<D: Driver> Control<D> {
         }
     }
 
-    /// Updates the statistics' count of connections that have not authenticated.
-    fn publish_pending(&self) {
-        self.shared.counters.pending.store(self.handshakes.pending(), Ordering::Relaxed);
-    }
+    // Shutdown and hand-off.
 
-    /// Puts a new configuration in force.
-    pub(super) fn reload(&mut self, settings: Arc<Settings>, driver: &mut D) {
-        let terms = Terms::from(&settings.config.auth);
-        // Only what has changed: another key, for instance, is no reason to forget who is proven.
-        if terms != Terms::from(&self.settings.config.auth) || settings.mesh.keys != self.settings.mesh.keys {
-            self.handshakes.set_terms(terms);
-        }
-        if self.addresses.configure(&settings.config, self.shared.replica) {
-            self.apply_address_change(driver);
-        }
-        self.addresses.look_up_all(driver.now());
-        self.mesh.reconfigure(settings.mesh.clone(), driver.now(), driver.random());
-        self.renew_links_to_stale_addresses(driver);
-        self.hear_all(driver.now()); // what is arriving may matter now (C-2)
-        for known in self.links.values().filter(|known| known.standing == Standing::Up) {
-            if !settings.mesh.pings(known.shared.peer()) {
-                self.acks.watch(known.shared.socket(), driver.now());
+    /// Closes all links with a goodbye. New connections are told to come back later.
+    fn shut_down(&mut self, driver: &mut D) {
+        let abandoned = match mem::replace(&mut self.state, RunState::Stopping { hand_off: None }) {
+            RunState::Running => None,
+            RunState::AwaitingHandshakes { collector, .. } => Some(collector),
+            later => {
+                self.state = later;
+                None
             }
-        }
-        self.handshakes.cancel_dials(|target, _| !settings.mesh.has_place(target.peer, target.lane));
-        let changed = self.settings.config.changed(&settings.config);
-        self.shared.set_settings(&settings);
-        self.diagnostics.reloaded(changed, |target| settings.mesh.has_place(target.peer, target.lane));
-        self.settings = settings;
-        self.act(driver);
-    }
-
-    /// Ends all links with a goodbye; what still comes in is told to come back later.
-    pub(super) fn shutdown(&mut self, driver: &mut D) {
-        self.stopping = true;
-        // H-12: who has no key is told nothing before its link is up, and would lose one each time that it comes back.
+        };
+        // H-12: a peer without a key gets no reply before its link is up. It cannot be told to come back
+        // later, and would lose a link on every attempt.
         let auth = &self.settings.config.auth;
         if auth.migrating || !auth.enabled {
             self.close_listener(driver);
@@ -624,21 +783,76 @@ impl<D: Driver> Control<D> {
         self.handshakes.drain();
         self.mesh.shutdown(driver.now());
         self.handshakes.cancel_dials(|_, _| true);
-        self.act(driver);
-        self.yield_nothing(); // whoever waits for links takes those for late that have not said goodbye
+        self.run_mesh_actions(None, driver);
+        // Only after the goodbyes: the hand-off would count a link that has not sent one as late.
+        if let Some(collector) = abandoned {
+            collector.expect(0);
+        }
+    }
+
+    /// Starts to export all links to `collector`.
+    fn begin_hand_off(&mut self, collector: Arc<Collector<D::Socket>>, driver: &mut D) {
+        if self.state.is_stopping_or_stopped() {
+            return collector.expect(0); // A shutdown came first.
+        }
+        tracing::info!(replica = %self.shared.replica, links = self.mesh.links().count(), "handing over");
+        self.start(driver);
+        self.close_listener(driver); // The successor accepts from here on.
+        self.handshakes.cancel_incomplete();
+        self.publish_pending();
+        let now = driver.now();
+        let time_left = collector.deadline.map(|deadline| deadline.saturating_duration_since(now));
+        let limits = [self.settings.mesh.hand_over_silence(), time_left].into_iter().flatten();
+        let grace = limits.map(|limit| limit / 4).fold(HAND_OFF_GRACE_MAX, Duration::min);
+        self.state = RunState::AwaitingHandshakes { collector, deadline: now + grace };
+        self.continue_hand_off(driver);
+    }
+
+    /// Exports the links if a hand-off has finished waiting for handshakes.
+    fn continue_hand_off(&mut self, driver: &mut D) {
+        let collector = match &self.state {
+            RunState::AwaitingHandshakes { collector, deadline }
+                if *deadline <= driver.now() || !self.handshakes.any_complete_for_peer() =>
+            {
+                Arc::clone(collector)
+            }
+            _ => return,
+        };
+        self.handshakes.cancel_all();
+        self.publish_pending();
+        // The extra count keeps the collector waiting until the links that stay behind have sent goodbyes.
+        collector.expect(self.mesh.hand_over(driver.now()) + 1);
+        let goodbyes_sent = PendingLink::new(&collector);
+        self.state = RunState::Stopping { hand_off: Some(collector) };
+        self.run_mesh_actions(None, driver);
+        drop(goodbyes_sent);
+    }
+
+    fn is_ready_to_stop(&self) -> bool {
+        let RunState::Stopping { hand_off } = &self.state else { return false };
+        // A deferred final event waits for `DownSeen`, which a dropped shard may never send.
+        self.mesh.is_finished()
+            && hand_off.as_ref().is_none_or(|collector| collector.is_over())
+            && (!self.links.has_deferred_downs() || self.shared.lost().is_some())
     }
 
     fn stop(&mut self, driver: &mut D) {
-        self.stopped = true;
+        self.state = RunState::Stopped;
         self.close_listener(driver);
         self.handshakes.cancel_all();
         self.publish_pending();
         self.shared.set_stopped();
-        self.tell_held_ends();
+        self.send_deferred_downs();
         for shard in 0..self.shared.mailboxes.shard_count() {
-            self.tell(shard, ShardCommand::Stop);
+            self.shared.mailboxes.send(shard, ShardCommand::Stop);
         }
         tracing::info!(replica = %self.shared.replica, "stopped");
+    }
+
+    fn send_deferred_downs(&mut self) {
+        for (link, end) in self.links.take_deferred_downs() {
+            self.shared.mailboxes.send(link.shard(), ShardCommand::Down { link, end });
+        }
     }
 
     fn close_listener(&mut self, driver: &mut D) {
@@ -646,13 +860,77 @@ impl<D: Driver> Control<D> {
         self.shared.close_listener();
     }
 
-    /// Tells a shard something, behind all that it was told before: this one too, through its inbox,
-    /// for a link that another shard gives it comes through there as well.
-    fn tell(&self, shard: usize, message: ShardCommand<D::Socket>) {
-        self.shared.mailboxes.send(shard, message);
+    /// Updates the statistics' count of connections that have not authenticated.
+    fn publish_pending(&self) {
+        self.shared.counters.pending.store(self.handshakes.pending(), Ordering::Relaxed);
+    }
+}
+
+/// Passes what a link's owner has observed on to the mesh.
+fn sync_activity<S: Socket>(
+    mesh: &mut Mesh,
+    link: &SharedLink<S>,
+    shared: &Shared<S>,
+    settings: &MeshSettings,
+    now: Instant,
+) {
+    let id = link.id();
+    mesh.heard(id, shared.instant(link.activity.last_heard(shared.nanos(now))));
+    if mesh.is_leaving(id) && link.is_sending(settings.leave_max()) {
+        mesh.sending(id, now);
+    }
+    if settings.heartbeat_interval.is_zero() {
+        mesh.arriving(id, link.activity.poll_partial_frame(), now);
+    }
+}
+
+/// A [`Mesh`] that caches its next timeout until it is next borrowed mutably.
+///
+/// Computing that timeout visits every link, and shard 0 needs it in every loop iteration.
+struct ScheduledMesh {
+    mesh: Mesh,
+    timeout: CachedTimeout,
+}
+
+#[derive(Clone, Copy)]
+enum CachedTimeout {
+    Stale,
+    Valid(Option<Instant>),
+}
+
+impl ScheduledMesh {
+    fn new(mesh: Mesh) -> Self {
+        Self { mesh, timeout: CachedTimeout::Stale }
     }
 
-    fn handshake_timeout(&self) -> Duration {
-        self.settings.config.auth.handshake_timeout
+    fn next_timeout(&self) -> Option<Instant> {
+        match self.timeout {
+            CachedTimeout::Stale => self.mesh.next_timeout(),
+            CachedTimeout::Valid(timeout) => timeout,
+        }
+    }
+
+    /// Like [`Mesh::next_action`], but keeps the cache: taking an action does not change the timeout.
+    fn next_action(&mut self) -> Option<Action> {
+        self.mesh.next_action()
+    }
+
+    fn cache_timeout(&mut self) {
+        self.timeout = CachedTimeout::Valid(self.next_timeout());
+    }
+}
+
+impl Deref for ScheduledMesh {
+    type Target = Mesh;
+
+    fn deref(&self) -> &Mesh {
+        &self.mesh
+    }
+}
+
+impl DerefMut for ScheduledMesh {
+    fn deref_mut(&mut self) -> &mut Mesh {
+        self.timeout = CachedTimeout::Stale;
+        &mut self.mesh
     }
 }

@@ -20,7 +20,7 @@ use crate::mesh::{DownReason, LinkId, Loss};
 use crate::node::NodeOptions;
 use crate::node::collector::{Collector, PendingLink};
 use crate::node::event::Event;
-use crate::node::link::{Ending, LinkOwner, OpenLink, OwnedLink, Phase, SharedLink};
+use crate::node::link::{Ending, LinkOwner, OpenLink, OwnedLink, SharedLink};
 use crate::node::liveness::Activity;
 use crate::node::mailbox::{ControlCommand, LinkReport, Mailboxes, Message, ShardCommand};
 use crate::node::settings::Settings;
@@ -141,9 +141,9 @@ fn shard() -> (Shard<AtOnce>, Arc<SharedLink<Full>>, Arc<[Barrier; 2]>) {
         outbound: Outbound::new(sending, LIMITS),
     };
     let (address, place) = (open.socket.peer_address(), LinkOwner::new(LinkId(1), 0));
-    let link = OwnedLink::new(open, address, place, Activity::new(0), mailboxes, None, now);
+    let link = OwnedLink::new(open, address, place, Activity::new(0), mailboxes, now);
     let of_link = Arc::clone(&link.shared);
-    shard.take_in(link);
+    shard.insert(link);
     (shard, of_link, barriers)
 }
 
@@ -159,7 +159,7 @@ fn a_link_goes_although_somebody_writes_on_it() {
     barriers[0].wait();
     shard.handle_command(ShardCommand::Export {
         link: Arc::clone(&link),
-        pending: PendingLink::to(&collector),
+        pending: PendingLink::new(&collector),
     });
     assert!(!collector.is_complete());
     barriers[1].wait();
@@ -186,10 +186,10 @@ fn who_waits_for_room_learns_that_the_link_went_elsewhere() {
     let (mut shard, link, _) = shard();
     link.outbound.queue(&prepare(), "").unwrap();
     let woken = Arc::new(Counting(AtomicU32::new(0)));
-    link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::clone(&woken)));
+    link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&woken)));
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.expect(1);
-    shard.handle_command(ShardCommand::Export { link, pending: PendingLink::to(&collector) });
+    shard.handle_command(ShardCommand::Export { link, pending: PendingLink::new(&collector) });
     assert_eq!((collector.take().len(), woken.0.load(Ordering::Relaxed)), (1, 1));
 }
 
@@ -199,7 +199,7 @@ fn whoever_writes_the_last_wakes_those_who_wait_for_room() {
     let (shard, link, _) = shard();
     link.outbound.queue(&prepare(), "").unwrap();
     let woken = Arc::new(Counting(AtomicU32::new(0)));
-    link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::clone(&woken)));
+    link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&woken)));
     shard.shared.after_write(&link);
     assert_eq!(woken.0.load(Ordering::Relaxed), 0, "there is something yet");
     let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("it waits") };
@@ -246,7 +246,7 @@ fn the_next_link_has_its_turn_when_the_embedder_knows_of_the_end() {
             matches!(message, Message::Control(ControlCommand::Report { report: LinkReport::DownSeen, .. }))
         })
     };
-    shard.take_down(&link, Ending::Renewed(LinkId(2)));
+    shard.emit_final_event(&link, Ending::Renewed(LinkId(2)));
     assert!(!is_quiet(&shard));
     let mut events = Events { shard: &mut shard };
     assert!(matches!(events.next(), Some(Event::Renewed { .. })));
@@ -276,7 +276,7 @@ fn a_link_that_is_held_moves_when_its_turn_has_come() {
         while (Events { shard: &mut *shard }).next().is_some() {}
         link.shard() == 1
     };
-    shard.links.get_mut(link.id()).unwrap().phase = Phase::Held;
+    shard.links.get_mut(link.id()).unwrap().state.hold();
     shard.handle_command(ShardCommand::Move { link: Arc::clone(&link), to: 1 });
     assert!(!moved(&mut shard));
     shard.handle_command(ShardCommand::Deliver(Arc::clone(&link)));
@@ -299,7 +299,8 @@ struct Asking(Arc<Shared<Full>>, AtomicU32);
 
 impl Wake for Asking {
     fn wake(self: Arc<Self>) {
-        self.0.counters.with_ended(|| self.1.fetch_add(1, Ordering::Relaxed));
+        let _locked = self.0.counters.ended();
+        self.1.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -309,8 +310,8 @@ fn whoever_is_woken_may_ask_for_statistics_at_once() {
     let (done, is_done) = mpsc::channel();
     thread::spawn(move || {
         let asking = Arc::new(Asking(Arc::clone(&shard.shared), AtomicU32::new(0)));
-        link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::clone(&asking)));
-        shard.shared.counters.retire(&link, &mut Tally::default(), || {});
+        link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&asking)));
+        shard.shared.retire(&link, &mut Tally::default(), || {});
         done.send(asking.1.load(Ordering::Relaxed))
     });
     assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(1), "it waits for itself");
@@ -328,7 +329,7 @@ impl task::Wake for Waiting {
 #[test]
 fn who_begins_to_wait_while_others_are_woken_is_not_forgotten() {
     let (mut shard, link, _) = shard();
-    link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::new(Waiting(Arc::clone(&link)))));
+    link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::new(Waiting(Arc::clone(&link)))));
     shard.flush(link.id());
     assert!(link.drain_requested.load(Ordering::Acquire), "the next who writes has to tell it");
 }
@@ -346,7 +347,7 @@ impl task::Wake for Leaver {
 #[test]
 fn a_socket_is_not_finished_before_the_goodbye_is_out() {
     let (mut shard, link, barriers) = shard();
-    link.capacity_waiters.add(&mut None, &task::Waker::from(Arc::new(Leaver(Arc::clone(&link)))));
+    link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::new(Leaver(Arc::clone(&link)))));
     let socket = thread::spawn(move || {
         for barrier in barriers.iter() {
             barrier.wait();
@@ -355,7 +356,7 @@ fn a_socket_is_not_finished_before_the_goodbye_is_out() {
     shard.flush(link.id());
     socket.join().unwrap();
     assert!(!link.outbound.is_empty(), "the goodbye waits");
-    assert!(!shard.links.get_mut(link.id()).unwrap().finished, "it could not go out any more");
+    assert!(!shard.links.get_mut(link.id()).unwrap().write_closed, "it could not go out any more");
 }
 
 /// What was sent on it has met an error, and nobody has looked yet.
@@ -374,9 +375,9 @@ fn handed_over(shard: &mut Shard<AtOnce>, link: Arc<SharedLink<Full>>, is_late: 
     }
     shard.handle_command(ShardCommand::Export {
         link: Arc::clone(&link),
-        pending: PendingLink::to(&collector),
+        pending: PendingLink::new(&collector),
     });
-    shard.handle_command(ShardCommand::Down { link, end: Ending::Down(DownReason::HandedOver) });
+    shard.handle_command(ShardCommand::Down { link, end: Ending::HandOff });
     let mut events = shard.poll(Some(Duration::ZERO)).expect("it does not wait");
     let Some(Event::Down(down)) = events.next() else { panic!("it is down") };
     (down.reason, down.undelivered)
@@ -416,8 +417,10 @@ fn a_goodbye_is_no_lost_frame_and_hides_none() {
 #[test]
 fn room_is_told_of_behind_a_peers_goodbye() {
     let (mut shard, link, _) = shard();
-    shard.links.get_mut(link.id()).unwrap().phase = Phase::Left;
-    while shard.shared.queue_on(Some(&link), &prepare(), bytes::Bytes::new()).is_ok() {}
+    shard.links.get_mut(link.id()).unwrap().state.peer_left(GoodbyeReason::SHUTDOWN);
+    shard.shared.routes.insert(&link);
+    let sender = shard.handle().sender(link.peer().replica, link.peer().lane).unwrap();
+    while sender.queue(&prepare(), "").is_ok() {}
     let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
     assert!(matches!(events.next(), Some(Event::Drained { .. })));
 }
@@ -428,9 +431,9 @@ fn a_link_that_both_leave_ends_where_sending_has_failed() {
     let (mut shard, link, _) = shard();
     fail(&link);
     shard.flush(link.id());
-    shard.links.get_mut(link.id()).unwrap().phase = Phase::Left;
+    shard.links.get_mut(link.id()).unwrap().state.peer_left(GoodbyeReason::SHUTDOWN);
     let (token, memory) = (Token(link.id().0), ReceiveMemory::with_len(1));
-    shard.complete(Completion::Received { token, memory, result: Ok(0) });
+    shard.handle_completion(Completion::Received { token, memory, result: Ok(0) });
     assert!(shard.links.get_mut(link.id()).is_none(), "nobody else would end it");
 }
 
@@ -445,18 +448,26 @@ fn a_link_whose_memory_does_not_come_back_goes_nowhere() {
         };
         look(&mut shard);
         let (token, memory) = (Token(link.id().0), ReceiveMemory::with_len(100));
-        shard.complete(Completion::Received { token, memory, result: Ok(100) });
+        shard.handle_completion(Completion::Received { token, memory, result: Ok(100) });
         look(&mut shard); // and has the rest received
         if moves {
             shard.handle_command(ShardCommand::Move { link: Arc::clone(&link), to: 1 });
             look(&mut shard);
-            assert_eq!(link.failure.get(), Some(&DownReason::Lost(Loss::Unserved)));
+            let Event::Down(down) = link.final_event(Ending::HandOff) else { panic!("expected `Down`") };
+            assert_eq!(down.reason, DownReason::Lost(Loss::Unserved));
+            assert!(shard.local.iter().any(|message| matches!(
+                message,
+                Message::Control(ControlCommand::Report {
+                    report: LinkReport::Disconnected(DownReason::Lost(Loss::Unserved)),
+                    ..
+                })
+            )));
         } else {
             let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
             collector.expect(1);
             shard.handle_command(ShardCommand::Export {
                 link: Arc::clone(&link),
-                pending: PendingLink::to(&collector),
+                pending: PendingLink::new(&collector),
             });
             assert!(collector.take().is_empty());
         }
@@ -474,15 +485,12 @@ fn a_link_that_fails_while_it_is_handed_over_is_told_as_lost() {
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.expect(1);
     let id = link.id();
-    shard.links.get_mut(id).unwrap().phase = Phase::Silenced;
-    shard.handle_command(ShardCommand::Down {
-        link: Arc::clone(&link),
-        end: Ending::Down(DownReason::HandedOver),
-    });
+    shard.links.get_mut(id).unwrap().state.begin_export();
+    shard.handle_command(ShardCommand::Down { link: Arc::clone(&link), end: Ending::HandOff });
     link.outbound.take_back(batch, Err(io::ErrorKind::ConnectionReset.into()));
     shard
         .local
-        .push_front(Message::Shard(ShardCommand::Export { link, pending: PendingLink::to(&collector) }));
+        .push_front(Message::Shard(ShardCommand::Export { link, pending: PendingLink::new(&collector) }));
     let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
     let Some(Event::Down(down)) = events.next() else { panic!("it is down") };
     assert_eq!((down.reason, down.undelivered), (DownReason::Lost(Loss::Reset), 1));

@@ -1,4 +1,4 @@
-//! Opening the port.
+//! Opens the listening socket.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -7,32 +7,33 @@ use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
 
-/// For how long it is tried again where the port is in use. A process that was killed may hold it for a moment: its
-/// `io_uring` is taken down by the system after it.
+/// How long to retry a port that is in use. A killed process may hold it briefly, because the kernel tears
+/// down its `io_uring` asynchronously.
 const IN_USE_MAX: Duration = Duration::from_secs(2);
 
 /// The time between two attempts.
-const WAIT: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Opens the first of `addresses` that can be opened.
+/// Binds the first usable one of `addresses`.
 pub(super) fn bind(addresses: &[SocketAddr], replica: ReplicaId) -> io::Result<TcpListener> {
     let until = Instant::now() + IN_USE_MAX;
-    let mut said = false;
+    let mut warned = false;
     loop {
         match bind_first(addresses) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < until => {
-                if !std::mem::replace(&mut said, true) {
+                if !std::mem::replace(&mut warned, true) {
                     let seconds = IN_USE_MAX.as_secs();
-                    tracing::warn!(%replica, ?addresses, "the port is in use; trying again for {seconds} seconds");
+                    tracing::warn!(%replica, ?addresses, "the port is in use; retrying for {seconds} seconds");
                 }
-                thread::sleep(WAIT);
+                thread::sleep(RETRY_INTERVAL);
             }
             result => return result,
         }
     }
 }
 
-/// One that is in use may be so by another process of this replica: then the next one is no way out.
+/// Tries each address once, but stops at one that is in use. Another process of this replica may hold it, and
+/// binding a different address would let both run.
 fn bind_first(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
     let mut failed = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in addresses {
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_that_becomes_free_is_opened_and_one_that_does_not_is_given_up() {
+    fn a_port_in_use_is_retried_for_a_limited_time() {
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = held.local_addr().unwrap();
         thread::scope(|scope| {
@@ -67,12 +68,12 @@ mod tests {
     }
 
     #[test]
-    fn another_address_is_no_way_around_a_port_that_is_in_use() {
+    fn a_port_in_use_is_not_bypassed_with_another_address() {
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = held.local_addr().unwrap().port();
-        let [nobodys, ours, other] =
+        let [foreign, ours, other] =
             [[192, 0, 2, 1], [127, 0, 0, 1], [127, 0, 0, 2]].map(|ip| (ip, port).into());
         assert_eq!(bind_first(&[ours, other]).unwrap_err().kind(), io::ErrorKind::AddrInUse);
-        assert_eq!(bind_first(&[nobodys, other]).unwrap().local_addr().unwrap(), other);
+        assert_eq!(bind_first(&[foreign, other]).unwrap().local_addr().unwrap(), other);
     }
 }

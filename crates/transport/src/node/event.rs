@@ -1,4 +1,4 @@
-//! What a shard tells its embedder.
+//! The events that a shard yields to its embedder.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,160 +12,170 @@ use crate::exchange::UnreachableReason;
 use crate::lack::SET_A_KEY;
 use crate::mesh::{self, DownReason, LinkId};
 
-/// Something that happened. Comes on the shard that owns the link; what is no link's comes on
-/// shard 0.
+/// An event from [`Shard::poll`](super::Shard::poll).
 ///
-/// For each link: one [`Event::Up`], then its frames, then one [`Event::Down`] or [`Event::Renewed`], in this order,
-/// also where the link moves between shards in the meantime. Between links of different shards there is no order, but
-/// for those of one peer and lane: a newer one may be up while an older one still leaves, and what comes of the older
-/// one comes before the frames of the newer one ([C-3](crate::protocol#c-3)). Frames are sent on the newer one then.
+/// A link's events come from the shard that owns it. All other events come from shard 0.
+///
+/// # Ordering
+///
+/// Each link yields one [`Event::Up`], then its frames, then one [`Event::Down`] or [`Event::Renewed`]. This
+/// holds even if the link moves between shards.
+///
+/// Links on different shards are not ordered, except those of the same peer and lane. A newer link may be up
+/// while an older one is still closing. All events of the older link then precede the frames of the newer one
+/// ([C-3](crate::protocol#c-3)), and outgoing frames use the newer one.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event<'a> {
-    /// A peer has proved itself, and this shard has its link.
+    /// A link has come up, and this shard owns it.
     Up(LinkUp),
-    /// One of the embedder's frames came.
+    /// An application frame has arrived.
     Frame {
-        /// On which link.
+        /// The link that carried the frame.
         link: LinkId,
-        /// From whom.
+        /// The sender.
         peer: ReplicaId,
-        /// On which of the pair's lanes.
+        /// The link's lane.
         lane: u16,
-        /// The frame, lent.
+        /// The frame, borrowed from the receive buffer.
         frame: Admitted<'a>,
     },
-    /// A link is down: nothing more comes of it. Where it was left, by us or by the peer, that is after all that the
-    /// peer had sent, and what waits to be sent on it still goes out; else that is lost.
+    /// A link is down and yields nothing more.
+    ///
+    /// If either end closed it gracefully, all of the peer's frames have been delivered and queued frames are
+    /// still written. Otherwise frames in both directions may be lost.
     Down(LinkDown),
-    /// In the place of [`Event::Down`]: a link was made anew, because of its key or its age. All that the peer had sent on
-    /// it was delivered, and frames of the link that has its place, which has been up for a while, come from here on. What
-    /// waits to be sent on it still goes out; [`Warning::Undelivered`] says where it does not.
+    /// A link was replaced without loss, because of its key or its age. This takes the place of
+    /// [`Event::Down`].
+    ///
+    /// All of the peer's frames on the old link have been delivered. The new link is already up, and its
+    /// frames follow. Frames queued on the old link are still written; [`Warning::Undelivered`] reports any
+    /// that are not.
     Renewed {
-        /// The link of which nothing more comes.
+        /// The old link.
         link: LinkId,
-        /// Who is at the other end.
+        /// The replica at the other end.
         peer: ReplicaId,
-        /// Which of the pair's lanes it is.
+        /// The lane of both links.
         lane: u16,
-        /// The link that has its place.
+        /// The new link.
         by: LinkId,
     },
-    /// A queue that has said [`Backpressure`](crate::SendCause::Backpressure) is empty again.
+    /// A send queue that returned [`Backpressure`](crate::SendCause::Backpressure) is empty again.
     Drained {
-        /// Whose.
+        /// The link whose queue is empty.
         link: LinkId,
-        /// Who is at the other end.
+        /// The replica at the other end.
         peer: ReplicaId,
-        /// Which of the pair's lanes it is.
+        /// The link's lane.
         lane: u16,
     },
-    /// A link has gone to another shard. Nothing more comes of it here.
+    /// A link has moved to another shard, which yields its further events.
     Released {
-        /// Which.
+        /// The link that moved.
         link: LinkId,
-        /// Who is at the other end.
+        /// The replica at the other end.
         peer: ReplicaId,
-        /// The shard that has it.
+        /// The index of the new owner.
         to: usize,
     },
-    /// A link has come from another shard, which said [`Event::Released`].
+    /// A link has moved here from a shard that emitted [`Event::Released`].
     Adopted {
-        /// Which.
+        /// The link that moved.
         link: LinkId,
-        /// Who is at the other end.
+        /// The replica at the other end.
         peer: ReplicaId,
-        /// The shard that had it.
+        /// The index of the previous owner.
         from: usize,
     },
-    /// Somebody was turned away, by us or us by a peer.
+    /// This node refused a connection, or a peer rejected this node's handshake.
     Rejected(Refusal),
-    /// A peer that this replica dials can't be reached: said the first time, on another reason, and then once a
-    /// minute.
+    /// A peer that this replica dials cannot be reached. Emitted for each new reason, and then once a minute.
     Unreachable(Unreachable),
-    /// Something that an operator has to look at.
+    /// A condition that needs an operator's attention.
     Warning(Warning),
     /// A new configuration is in force.
     Reloaded(Reloaded),
-    /// The node was shut down or handed over, and its last link is gone. Comes on every shard,
-    /// which then has nothing more to do.
+    /// The node has shut down or handed off, and its last link has ended. This is the last event of every
+    /// shard.
     Stopped,
 }
 
-/// A link that is up.
+/// The details of [`Event::Up`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct LinkUp {
-    /// Which.
+    /// The link's ID.
     pub link: LinkId,
-    /// Who is at the other end, and what was agreed on.
+    /// The peer's identity and the negotiated parameters.
     pub peer: Peer,
-    /// Where the other end is.
+    /// The peer's socket address.
     pub address: SocketAddr,
 }
 
-/// A link that is no longer up.
+/// The details of [`Event::Down`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct LinkDown {
-    /// Which.
+    /// The link's ID.
     pub link: LinkId,
-    /// Who was at the other end, and what was agreed on.
+    /// The peer's identity and the negotiated parameters.
     pub peer: Peer,
-    /// Where the other end was.
+    /// The peer's socket address.
     pub address: SocketAddr,
-    /// Why.
+    /// Why the link ended.
     pub reason: DownReason,
-    /// Frames that were queued on it and will not be written, pings and pongs included. What was written may be
-    /// lost as well, unless the link was left: then nothing is, and this is 0. What waits on such a link still goes out;
-    /// [`Warning::Undelivered`] says where it does not. All that another process had sealed before it handed the link over counts
-    /// as one frame, here and there.
+    /// The number of queued frames that will never be written, including pings and pongs.
+    ///
+    /// Frames that were written may be lost too, unless the link closed gracefully. In that case this is 0,
+    /// the queue is still written, and [`Warning::Undelivered`] reports any failure. Everything that a
+    /// previous process had sealed before a hand-off counts as one frame, both here and in that warning.
     pub undelivered: u64,
 }
 
-/// A peer that can't be reached.
+/// The details of [`Event::Unreachable`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Unreachable {
-    /// Which.
+    /// The replica that was dialed.
     pub peer: ReplicaId,
-    /// On which of the pair's lanes it was tried.
+    /// The lane that was dialed.
     pub lane: u16,
-    /// Where it was tried last; `None` where its name stands for no address.
+    /// The last address tried, or `None` if the peer's name has not resolved.
     pub address: Option<SocketAddr>,
-    /// Why, in one word.
+    /// The kind of failure.
     pub reason: UnreachableReason,
-    /// The status, where the handshake was refused.
+    /// The status of the reject, if the handshake was rejected.
     pub status: Option<Status>,
-    /// For how long there has been no link.
+    /// How long the peer has been unreachable.
     pub since: Duration,
-    /// How often it was tried in that time, on all lanes.
+    /// The number of failed dials in that time, on all lanes.
     pub attempts: u64,
-    /// What exactly it was, and what to look at.
+    /// A description of the failure for an operator.
     pub explanation: String,
 }
 
-/// A new configuration is in force.
+/// The details of [`Event::Reloaded`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Reloaded {
-    /// The keys of the file whose values have changed, such as `cluster.link.max_frame_size`. Of secrets only that
-    /// there are others.
+    /// The configuration keys whose values changed, such as `cluster.link.max_frame_size`. It never holds
+    /// values.
     pub changed: Vec<&'static str>,
 }
 
-/// Which end turned the other one away.
+/// The end of a connection that rejected the other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[expect(clippy::exhaustive_enums, reason = "has to be dealt with whole")]
+#[expect(clippy::exhaustive_enums, reason = "a connection has exactly two ends")]
 pub enum RejectedBy {
-    /// This one.
+    /// This node.
     Us,
-    /// The other one.
+    /// The peer.
     Peer,
 }
 
 impl RejectedBy {
-    /// The word for it in events, logs and metrics.
+    /// Returns the word used in events, logs and metrics.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Us => "us",
@@ -174,21 +184,21 @@ impl RejectedBy {
     }
 }
 
-/// Who was turned away, from where and why.
+/// The details of [`Event::Rejected`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Refusal {
-    /// Where the other end is.
+    /// The socket address of the other end.
     pub address: SocketAddr,
-    /// Whom we dialed there; of somebody who dialed us, who he is or claims to be.
+    /// The replica that this node dialed, or the one that an incoming client claimed to be.
     pub peer: Option<ReplicaId>,
-    /// Why.
+    /// The reason for the reject.
     pub status: Status,
-    /// Whether the one who was turned away can tell that it was by the other ([H-7](crate::protocol#h-7)).
+    /// Whether the reject frame carried a valid MAC ([H-7](crate::protocol#h-7)).
     pub authenticated: bool,
-    /// Who turned whom away.
+    /// Which end rejected the other.
     pub by: RejectedBy,
-    /// What to look at.
+    /// A description for an operator, with a hint at the fix.
     pub explanation: String,
 }
 
@@ -203,7 +213,7 @@ impl Refusal {
         Self { address, peer, status, authenticated: false, by: RejectedBy::Us, explanation }
     }
 
-    /// We turned a peer away.
+    /// Describes a handshake that this node rejected.
     pub(super) fn by_us(address: SocketAddr, rejection: &Rejection) -> Self {
         Self {
             address,
@@ -215,14 +225,14 @@ impl Refusal {
         }
     }
 
-    /// A peer turned us away, of whom links have at most `flags`.
+    /// Describes a reject from a peer. `flags` are the link features that this node supports.
     pub(super) fn by_peer(address: SocketAddr, reject: PeerReject, flags: Flags) -> Self {
         let missing = (Flags::SEALED | Flags::EPHEMERAL).without(flags);
-        let is_why =
+        let lacks_required_feature =
             reject.authenticated && reject.status == Status::POLICY_MISMATCH && missing != Flags::NONE;
-        let explanation = if is_why {
+        let explanation = if lacks_required_feature {
             format!(
-                "replica {} rejected us with {}, authenticated: it requires what is \"off\" here; compare {} on both \
+                "replica {} rejected us with {}, authenticated: it requires a feature that is \"off\" here; compare {} on both \
                  ends",
                 reject.from,
                 reject.status,
@@ -242,62 +252,64 @@ impl Refusal {
     }
 }
 
-/// Something that an operator has to look at; its text says at what.
+/// A condition that needs an operator's attention. Its `Display` text says what to do.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Warning {
-    /// What the mesh found.
+    /// A problem found by the mesh.
     Mesh(mesh::MeshWarning),
-    /// There is a link without a proof, because authentication is disabled, or because this node migrates and the
-    /// peer has no key yet ([H-12](crate::protocol#h-12)).
+    /// An unauthenticated link has come up. Either authentication is disabled, or this node is migrating and
+    /// the peer has no key yet ([H-12](crate::protocol#h-12)).
     Unauthenticated {
-        /// Whom it says it is.
+        /// The replica that the peer claims to be.
         peer: ReplicaId,
-        /// Where it is.
+        /// The peer's socket address.
         address: SocketAddr,
     },
-    /// This node still migrates: peers without a key get in ([H-12](crate::protocol#h-12)). Said every hour.
+    /// This node is still migrating, so it admits peers without a key ([H-12](crate::protocol#h-12)). Emitted
+    /// hourly.
     Migrating {
-        /// How many links are up that nobody has proved.
+        /// The number of unauthenticated links that are up.
         unauthenticated: usize,
     },
-    /// A peer left without a word when it had read our challenge, and had offered what our
-    /// configuration declines. Most likely it requires that, and is of a release that does not say so
-    /// ([D-12](crate::protocol#d-12)). One that does makes an [`Event::Rejected`] of it.
+    /// A peer offered a feature that is off here, and disconnected after reading our challenge.
+    ///
+    /// It probably requires that feature, and runs a release that sends no reject
+    /// ([D-12](crate::protocol#d-12)). A release that does causes [`Event::Rejected`] instead.
     Declined {
-        /// Whom it claims to be; not proved.
+        /// The replica that the peer claims to be. It has not authenticated.
         peer: ReplicaId,
-        /// Where it is.
+        /// The peer's socket address.
         address: SocketAddr,
-        /// What it offered and we do not take part in.
+        /// The features that the peer offered and this node declined.
         flags: Flags,
     },
-    /// Connections can't be accepted.
+    /// The listener cannot accept connections.
     Accept {
-        /// What the system says.
+        /// The operating system's error.
         error: String,
     },
-    /// A link was left or made anew, and did not get all out that waited on it before its time was over
-    /// ([`Handle::leave_max`](super::Handle::leave_max)) or the connection ended.
+    /// A link that was closing gracefully could not write all its queued frames. Its connection ended first,
+    /// or [`Handle::leave_max`](super::Handle::leave_max) passed.
     Undelivered {
-        /// Who was at the other end.
+        /// The replica at the other end.
         peer: ReplicaId,
-        /// Which of the pair's lanes it was.
+        /// The link's lane.
         lane: u16,
-        /// The link, whose shard says [`Event::Down`] or [`Event::Renewed`] of it.
+        /// The link. Its shard emits [`Event::Down`] or [`Event::Renewed`] for it.
         link: LinkId,
-        /// How many frames the peer does not have, pings and pongs included.
+        /// The number of frames that were not written, including pings and pongs.
         frames: u64,
     },
-    /// Too many were turned away to tell of each.
+    /// Too many connections failed to report each one.
     RefusalsUntold {
-        /// How many are not told of.
+        /// The number of failures that were not reported individually.
         count: u64,
     },
 }
 
 impl Warning {
-    /// One word for what it is about, for events.
+    /// Returns a stable one-word name for the kind of warning.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Mesh(warning) => warning.kind(),
@@ -316,30 +328,33 @@ impl fmt::Display for Warning {
         match self {
             Self::Mesh(warning) => warning.fmt(f),
             Self::Unauthenticated { peer, address } => {
-                write!(f, "took {address} for replica {peer} without authentication: {SET_A_KEY}")
+                write!(f, "accepted {address} as replica {peer} without authentication: {SET_A_KEY}")
             }
             Self::Migrating { unauthenticated } => write!(
                 f,
-                "this replica is still migrating, with {unauthenticated} links without authentication: leave \
-                 cluster.auth.migrating out when all replicas have a key"
+                "this replica is still migrating, with {unauthenticated} links without authentication: remove \
+                 cluster.auth.migrating once all replicas have a key"
             ),
             Self::Declined { peer, address, flags } => write!(
                 f,
                 "most likely policy_mismatch: replica {peer} at {address} offered {flags}, which cluster.link has \
-                 \"off\" here, and left without a word after our challenge; compare {} on both ends",
+                 \"off\" here, and disconnected after our challenge; compare {} on both ends",
                 settings_of(*flags)
             ),
             Self::Accept { error } => {
-                write!(f, "can't accept connections: {error}; trying again, raise the limit of open files")
+                write!(
+                    f,
+                    "can't accept connections: {error}; retrying; if this persists, raise the limit of open files"
+                )
             }
             Self::Undelivered { peer, lane, frames, .. } => write!(
                 f,
-                "{frames} frames for replica {peer} on lane {lane} were still queued when their link ended, which was \
-                 left or made anew: the peer reads too slowly, or is gone"
+                "{frames} frames for replica {peer} on lane {lane} were still queued when their link finished \
+                 closing: the peer reads too slowly, or is gone"
             ),
             Self::RefusalsUntold { count } => write!(
                 f,
-                "{count} more connections did not get in, too many to tell of each; the metrics count all"
+                "{count} more connections failed or were refused and were not logged; the metrics count all of them"
             ),
         }
     }

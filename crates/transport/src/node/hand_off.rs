@@ -1,4 +1,8 @@
-//! All links of a node, from one process to the next (`docs/hand-off.md`). Linux only.
+//! Passing a node's listener and links to another process, for upgrades without reconnecting. Linux only.
+//!
+//! [`Handle::hand_over`] and [`Node::take_over`] do this over a Unix socket. [`Surrender`] and [`Relay`]
+//! expose the same steps to simulations, which have no such socket, and use the same serialized state and
+//! tickets.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -27,137 +31,143 @@ use crate::hand_off::parcel::{self, Body, Failure};
 use crate::hand_off::{HandOffError, Predecessor, RefusedLink, Successor, Taken};
 use crate::mesh::MeshSettings;
 
-/// Descriptors that are kept back from links that come.
-const RESERVE: usize = 64;
+/// File descriptors kept free for the shards while inherited links are received.
+const RESERVED_DESCRIPTORS: usize = 64;
 
-/// What became of a node's links.
+/// The result of [`Handle::hand_over`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct HandedOver {
-    /// Links that the successor has.
+    /// The number of links that the successor has taken.
     pub links: usize,
-    /// Links that were ended instead, and why. Their peers make new ones.
+    /// One error for each link that was closed instead. The peers reconnect those.
     pub lost: Vec<HandOffError>,
 }
 
-/// Why the node was not handed over.
+/// The error returned by [`Handle::hand_over`].
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum HandOverError {
-    /// The transfer failed before it began. The node goes on as before.
-    #[error("not handed over, this process goes on: {0}")]
+    /// The transfer failed before any link was sent. The node keeps running.
+    #[error("not handed over, this process keeps running: {0}")]
     NotBegun(#[source] HandOffError),
-    /// The node is being shut down or handed over already.
+    /// The node is already shutting down or handing off.
     #[error("not handed over: the node is stopping")]
     Stopping,
-    /// The system gave no further handle to the listener. The node goes on as before.
-    #[error("not handed over, this process goes on: {0}")]
+    /// The listener could not be duplicated. The node keeps running.
+    #[error("not handed over, this process keeps running: {0}")]
     Listener(#[source] io::Error),
-    /// The transfer broke off. Links that the successor does not have were ended; this node has
-    /// stopped. A successor that is a [`Node`] takes all or none: it ends what it was given, unless only
-    /// its last answer was lost.
-    #[error("the hand-over broke off after {} links, and a node at the other end keeps none: {source}", .done.links)]
+    /// The transfer failed partway. This node has stopped, and has closed the links that it did not send.
+    ///
+    /// A successor that is a [`Node`] takes all links or none. It closes those that it received, unless only
+    /// its final acknowledgement was lost.
+    #[error("the hand-over failed after {} links, and a successor node keeps none of them: {source}", .done.links)]
     BrokenOff {
-        /// What went over before.
+        /// The links sent before the failure.
         done: HandedOver,
-        /// What broke it off.
+        /// The failure.
         source: HandOffError,
     },
 }
 
-/// Why a process could not take over.
+/// The error returned by [`Node::take_over`].
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum TakeOverError {
-    /// The transfer failed. Links that had come were ended.
+    /// The transfer failed. The links received so far were closed.
     #[error("can't take over: {0}")]
     HandOff(#[from] HandOffError),
-    /// The configuration has mistakes, or describes no such replica.
+    /// The configuration is invalid or does not contain this replica.
     #[error(transparent)]
     Config(#[from] UnusableConfig),
-    /// The predecessor's listener can't be taken. The predecessor goes on as before.
+    /// The predecessor's listener was refused. The predecessor keeps running.
     #[error("can't take over the listener: {0}")]
     Listener(#[source] RefusedLink),
-    /// The predecessor gave no listener.
-    #[error("can't take over: the predecessor gave no listener")]
+    /// The predecessor sent no listener.
+    #[error("can't take over: the predecessor sent no listener")]
     NoListener,
-    /// What came can't be used.
+    /// The received listener is unusable.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The configuration wants a driver that can't be used here.
+    /// The configured driver is unavailable.
     #[error("can't take over: {0}")]
     Driver(io::Error),
 }
 
 impl<S: Socket> Handle<S> {
-    /// Has all shards give their links up, `until` then; `None` where that has begun before.
-    pub(super) fn collect(&self, until: Option<Instant>) -> Option<Arc<Collector<S>>> {
+    /// Asks control to export all links by `deadline`. Returns `None` if the node is already stopping.
+    pub(super) fn export_links(&self, deadline: Option<Instant>) -> Option<Arc<Collector<S>>> {
         let mailboxes = Arc::clone(&self.shared.mailboxes);
-        let stop = Arc::new(move || mailboxes.wake(0)); // it may stop then
-        let collector = self.shared.begin_stopping().then(|| Arc::new(Collector::new(stop, until)))?;
+        let stop = Arc::new(move || mailboxes.wake(0)); // Control may be waiting to stop.
+        let collector = self.shared.begin_stopping().then(|| Arc::new(Collector::new(stop, deadline)))?;
         self.shared.mailboxes.send_to_control(ControlCommand::HandOff(Arc::clone(&collector)));
         Some(collector)
     }
 
-    /// Begins to do what `hand_over` does: the shards, which have to be polled on, give up all links. `None` where the
-    /// node is stopping.
+    /// Starts a simulated hand-off. The shards, which must still be polled, export all links.
+    ///
+    /// Returns `None` if the node is already stopping.
     pub fn surrender(&self) -> Option<Surrender<S>> {
         if self.is_stopped() {
             return None;
         }
         let settings = self.shared.settings();
-        Some(Surrender { collector: self.collect(None)?, settings })
+        Some(Surrender { collector: self.export_links(None)?, settings })
     }
 }
 
 impl Handle {
-    /// Gives all links of this node, and its listener, to the process at the other end of `stream`,
-    /// which has called [`Node::take_over`]. The peers notice nothing, and no frame is lost: what was
-    /// received and not yet yielded is the successor's, and so is what waits to be sent.
+    /// Passes the node's listener and links to the process that calls [`Node::take_over`] at the other end of
+    /// `stream`.
     ///
-    /// Each link is down here with [`HandedOver`](crate::mesh::DownReason::HandedOver); then every
-    /// shard says [`Event::Stopped`](super::Event::Stopped). What the embedder knows, such as how
-    /// far it has come, is its own to hand over, and the successor looks at no frame before. Peers whose handshake is under way
-    /// have half a second for what is left of it, if they may take it for a link already, or are broken off; links that a reload has retired say goodbye instead of going along.
+    /// The peers notice nothing and no frame is lost. The successor gets all input not yet yielded and all
+    /// frames not yet written. **`stream` must be private, because session keys pass over it.**
     ///
-    /// Waits for the shards, which other threads must go on polling, and for the successor; until
-    /// `deadline` at most. A shard that is not polled for three quarters of that time, or for so long that the peers of the others
-    /// would give those up, loses its links ([`HandOffError::Late`]), and their peers make new ones. End the process then,
-    /// once the other shards have stopped: what shard 0 has not closed still takes connections. `stream` must be private: session keys go over it.
+    /// Each link goes down here with [`HandedOver`](crate::mesh::DownReason::HandedOver), and then every
+    /// shard emits [`Event::Stopped`](super::Event::Stopped). The embedder must pass on its own state, such
+    /// as its log position, before the successor handles any frame. A handshake that the peer may already
+    /// consider complete gets up to half a second to finish, and other handshakes are cancelled. Links that a
+    /// reload has retired close with a goodbye instead.
     ///
-    /// Drop every [`LinkSender`](super::LinkSender) of this node, or end the process soon: each keeps its link's connection
-    /// open, so that nobody would see it end with the successor.
+    /// This call blocks until the transfer ends or `deadline` passes, and other threads must keep polling the
+    /// shards meanwhile. A shard loses its links ([`HandOffError::Late`]) if it is not polled for three
+    /// quarters of that time, or for so long that the other links would time out. Their peers reconnect. In
+    /// that case exit the process once the other shards have stopped, because a stuck shard 0 keeps accepting
+    /// connections.
+    ///
+    /// Afterwards, drop every [`LinkSender`](super::LinkSender) or exit soon. A sender keeps its connection
+    /// open, so the peer would not notice if the successor died.
     ///
     /// # Errors
     ///
-    /// [`HandOverError`] says whether this process goes on.
+    /// Each [`HandOverError`] says whether this node keeps running.
     pub fn hand_over(&self, stream: &UnixStream, deadline: Instant) -> Result<HandedOver, HandOverError> {
         if self.is_stopped() || self.shared.is_stopping() {
-            return Err(HandOverError::Stopping); // the successor would get the listener, and no link
+            return Err(HandOverError::Stopping); // The successor would get the listener but no links.
         }
-        let (begun, settings) = (self.shared.settings(), OnceCell::new());
+        let (initial, settings) = (self.shared.settings(), OnceCell::new());
         let mut predecessor =
-            Predecessor::begin(stream, &begun.endpoint, deadline).map_err(HandOverError::NotBegun)?;
-        // Not before: whoever shuts down meanwhile has closed all others, and the port with them.
+            Predecessor::begin(stream, &initial.endpoint, deadline).map_err(HandOverError::NotBegun)?;
+        // Duplicate it only now. A copy held while waiting would keep the port open through a shutdown.
         let listener = self.shared.clone_listener().map_err(HandOverError::Listener)?;
         if let Some(listener) = &listener {
             predecessor.listener(listener).map_err(HandOverError::NotBegun)?;
         }
         let up = self.shared.routes.all();
-        // The successor may have taken its time to come, and there may be other settings by now.
-        let until = patience(&self.shared.settings().mesh, deadline);
-        let collector = self.collect(Some(until)).ok_or(HandOverError::Stopping)?;
+        // Read the settings again, because a reload may have happened while waiting for the successor.
+        let until = export_deadline(&self.shared.settings().mesh, deadline);
+        let collector = self.export_links(Some(until)).ok_or(HandOverError::Stopping)?;
         let mut done = HandedOver::default();
-        let (links, asked) = collector.wait(until);
-        // Links may have other keys by now.
+        let (links, requested) = collector.wait(until);
+        // That reload may also have changed the links' keys.
         predecessor.proves_by(&settings.get_or_init(|| self.shared.settings()).endpoint);
-        let is_there = |id| links.iter().any(|link| link.shared.id() == id);
+        let was_exported = |id| links.iter().any(|link| link.shared.id() == id);
         let is_late = |link: &SharedLink<_>| {
-            !is_there(link.id()) && matches!(link.outbound.ended(), None | Some(SendCause::HandedOff))
+            !was_exported(link.id()) && matches!(link.outbound.ended(), None | Some(SendCause::HandedOff))
         };
-        let up: BTreeMap<_, _> = up.into_iter().chain(asked).map(|link| (link.id(), link)).collect();
+        let up: BTreeMap<_, _> = up.into_iter().chain(requested).map(|link| (link.id(), link)).collect();
         for late in up.into_values().filter(|link| is_late(link)) {
-            // Its shard can't say so, and the successor's link would have to wait for its end.
+            // Its shard is stuck. The successor's new link would otherwise wait for this one to end.
             late.abort();
             done.lost.push(HandOffError::Late);
         }
@@ -187,16 +197,16 @@ impl Handle {
 }
 
 impl Node {
-    /// Takes over from the process at the other end of `stream`, which has called
-    /// [`Handle::hand_over`]: its listener, its links and its incarnation. The links come up as soon
-    /// as the shards are polled; each frame that the predecessor has not yielded is yielded here.
+    /// Takes over from the process that calls [`Handle::hand_over`] at the other end of `stream`.
     ///
-    /// Waits for the predecessor, until `deadline` at most.
+    /// The node inherits the listener, the links and the incarnation. The links come up when the shards are
+    /// first polled, and yield every frame that the predecessor had not. This call blocks until `deadline` at
+    /// most.
     ///
     /// # Errors
     ///
-    /// [`TakeOverError`]. A link that can't be taken is no error: the predecessor ends it, the log
-    /// says why, and its peer makes a new one.
+    /// Returns a [`TakeOverError`] if the transfer as a whole fails. A single refused link is only logged:
+    /// the predecessor closes it and its peer reconnects.
     pub fn take_over(
         config: Config,
         options: NodeOptions,
@@ -205,20 +215,20 @@ impl Node {
     ) -> Result<Self, TakeOverError> {
         let mut successor = Successor::begin(stream, deadline)?;
         let settings = Settings::new(config, &options, successor.node().incarnation)?;
-        // Whatever would end this process at once is found out while the other one still has everything.
+        // Find errors that would end this process while the predecessor still has everything.
         if settings.config.link.driver == DriverChoice::IoUring {
             SystemDriver::choose(DriverChoice::IoUring, Duration::ZERO, 1).map_err(TakeOverError::Driver)?;
         }
-        // Links have whatever descriptors there are but these, which the shards will need.
-        let reserve: Vec<_> = (0..RESERVE).map_while(|_| stream.try_clone().ok()).collect();
-        let (mut listener, mut taken) = (None, InheritedLinks::default());
+        // Hold some descriptors back, so that the links cannot use up those that the shards need.
+        let reserve: Vec<_> = (0..RESERVED_DESCRIPTORS).map_while(|_| stream.try_clone().ok()).collect();
+        let (mut listener, mut inherited) = (None, InheritedLinks::default());
         while let Some(next) = successor.next(&settings.endpoint)? {
             match next {
                 Taken::Listener(found) => listener = Some(found),
                 Taken::Link { link, inbound, outbound } => {
-                    taken.0.push(OpenLink { socket: link.without_waiting(), inbound, outbound });
+                    inherited.0.push(OpenLink { socket: link.without_waiting(), inbound, outbound });
                 }
-                // It comes before all links.
+                // The listener is sent before any link, so this refusal is about the listener.
                 Taken::Refused(refused) if listener.is_none() => {
                     return Err(TakeOverError::Listener(refused));
                 }
@@ -229,47 +239,49 @@ impl Node {
         let listener = listener.ok_or(TakeOverError::NoListener)?;
         let failed = |source| BindError::Listen { address: "the predecessor's listener".to_owned(), source };
         let address = listener.local_addr().map_err(failed)?;
-        let settings = settings.listening_at(address);
-        let mut node = Self::on(settings, options, listener, address);
-        node.taken = taken;
+        let settings = settings.with_inherited_listener(address);
+        let mut node = Self::from_parts(settings, options, listener, address);
+        node.inherited = inherited;
         Ok(node)
     }
 
-    /// How many links came from another process.
+    /// Returns how many links were inherited from the predecessor.
     pub fn taken_over(&self) -> usize {
-        self.taken.0.len()
+        self.inherited.0.len()
     }
 }
 
-/// Until when shards may give their links: a shard that is late loses its own, and the others' have time to go over. On those
-/// nobody answers meanwhile, and their peers wait for `heartbeat_timeout`.
-fn patience(mesh: &MeshSettings, deadline: Instant) -> Instant {
+/// Returns how long to wait for the shards to export their links.
+///
+/// A late shard must leave time to transfer the other links. No process answers pings on those meanwhile, and
+/// their peers give up after `heartbeat_timeout`.
+fn export_deadline(mesh: &MeshSettings, deadline: Instant) -> Instant {
     let now = Instant::now();
     let left = deadline.saturating_duration_since(now) * 3 / 4;
     now + mesh.hand_over_silence().map_or(left, |silence| left.min(silence))
 }
 
 fn warn_refused(refused: &RefusedLink) {
-    tracing::warn!("a link of the predecessor was not taken over, and is made anew: {refused}");
+    tracing::warn!("a link of the predecessor was not taken over and will reconnect: {refused}");
 }
 
-/// The links of a node that goes, until another process has them: for simulations. Those that are not
-/// [given](Self::give) end when this is dropped.
+/// The sending side of a simulated hand-off. Links that are not [given](Self::give) away close when it is
+/// dropped.
 pub struct Surrender<S: Socket> {
     collector: Arc<Collector<S>>,
     settings: Arc<Settings>,
 }
 
 impl<S: Socket> Surrender<S> {
-    /// Whether every link is there.
+    /// Returns whether every link has been exported.
     pub fn is_complete(&self) -> bool {
         self.collector.is_complete()
     }
 
-    /// Gives the links that are there, one after the other, to the process that drew `nonce`. `name` names a socket and no
-    /// other, at both ends. Whether the other process has taken it is what `give` says; if not, the link ends.
+    /// Serializes each exported link for the process that chose `nonce`, and passes it to `give`.
     ///
-    /// Returns how many it has, and why it has not the others.
+    /// `name` must identify a socket uniquely and identically in both processes. If `give` fails, that link
+    /// is closed. Returns the number of links taken, and the errors of the others.
     pub fn give(
         self,
         nonce: &[u8; 32],
@@ -295,20 +307,20 @@ impl<S: Socket> Surrender<S> {
     }
 }
 
-/// A node that takes links over from the process before it: for simulations.
+/// The receiving side of a simulated hand-off.
 pub struct Relay<S> {
     settings: Settings,
     options: NodeOptions,
     redeemer: TicketRedeemer,
-    taken: Vec<OpenLink<S>>,
+    inherited: Vec<OpenLink<S>>,
 }
 
 impl<S: Socket> Relay<S> {
-    /// A node without a link. `incarnation` is that of the process before it.
+    /// Creates a node without links. `incarnation` is the predecessor's.
     ///
     /// # Errors
     ///
-    /// [`BindError`].
+    /// Fails if the configuration is invalid.
     pub fn new(
         config: Config,
         options: NodeOptions,
@@ -316,25 +328,25 @@ impl<S: Socket> Relay<S> {
         nonce: Nonce,
     ) -> Result<Self, BindError> {
         let settings = Settings::new(config, &options, incarnation)?;
-        Ok(Self { settings, options, redeemer: TicketRedeemer::new(nonce), taken: Vec::new() })
+        Ok(Self { settings, options, redeemer: TicketRedeemer::new(nonce), inherited: Vec::new() })
     }
 
-    /// By which the tickets are bound to this transfer.
+    /// Returns the nonce that binds the links' tickets to this transfer.
     pub fn nonce(&self) -> &[u8; 32] {
         self.redeemer.nonce()
     }
 
-    /// Takes the next link: `parcel` is what [`Surrender::give`] gave.
+    /// Takes the next link. `parcel` is the serialized state from [`Surrender::give`].
     ///
     /// # Errors
     ///
-    /// [`HandOffError::Refused`], as the process before is told it.
+    /// Returns the [`HandOffError::Refused`] that the predecessor would receive.
     pub fn take(&mut self, socket: S, name: &[u8], parcel: &[u8]) -> Result<(), HandOffError> {
         let redemption = self.redeemer.advance();
         let mut body = Body::new(parcel, parcel.len() as u64);
         match parcel::unpack(&mut body, name, redemption, &self.settings.endpoint) {
             Ok((inbound, outbound)) => {
-                self.taken.push(OpenLink { socket, inbound, outbound });
+                self.inherited.push(OpenLink { socket, inbound, outbound });
                 Ok(())
             }
             Err(Failure::Transfer(error)) => Err(error),
@@ -342,19 +354,20 @@ impl<S: Socket> Relay<S> {
         }
     }
 
-    /// Its shards, as [`with_drivers`](super::with_drivers) makes them. The links come up when they are polled.
+    /// Starts the node like [`with_drivers`](super::with_drivers). The links come up when the shards are
+    /// polled.
     ///
     /// # Errors
     ///
-    /// [`BindError`].
+    /// Fails if the driver refuses the listener.
     pub fn into_shards<D: Driver<Socket = S>>(
         self,
         resolver: Resolver,
         listener: D::Listener,
         drivers: Vec<D>,
     ) -> Result<Vec<Shard<D>>, BindError> {
-        let Self { settings, options, taken, .. } = self;
-        assemble(settings, options, resolver, listener, taken, drivers)
+        let Self { settings, options, inherited, .. } = self;
+        assemble(settings, options, resolver, listener, inherited, drivers)
             .map_err(|source| BindError::Listen { address: "the driver's listener".to_owned(), source })
     }
 }
@@ -373,6 +386,6 @@ impl<S: Socket> fmt::Debug for Surrender<S> {
 
 impl<S> fmt::Debug for Relay<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Relay").field("links", &self.taken.len()).finish_non_exhaustive()
+        f.debug_struct("Relay").field("links", &self.inherited.len()).finish_non_exhaustive()
     }
 }

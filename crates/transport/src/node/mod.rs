@@ -1,8 +1,8 @@
-//! A replica: its listener, its links to all others, and the shards that share the work.
+//! A running replica: its listener, its links to the other replicas, and the shards that share the work.
 //!
-//! [`Node::bind`] opens the port; [`Node::into_shards`] gives one [`Shard`] for each of the
-//! embedder's threads. Whoever polls a shard gets its [`Event`]s: links that come up, their frames,
-//! and links that go down. Any thread sends on any link, through a shard or a [`Handle`].
+//! [`Node::bind`] opens the port, and [`Node::into_shards`] returns one [`Shard`] for each of the embedder's
+//! threads. Polling a shard yields its [`Event`]s: links that come up, their frames, and links that go down.
+//! Any thread can send on any link, through a shard or a [`Handle`].
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -30,14 +30,16 @@
 //! # }
 //! ```
 //!
-//! The embedder's threads do all the work. The only ones that are started here look up names of replicas, one for each
-//! name and for as long as that takes, since a name server may take its time; and one pings the peers while an
-//! embedder works on an event of shard 0 for longer than `heartbeat_interval` ([`NodeOptions::busy_max`]).
+//! # Threads
+//!
+//! The embedder's threads do all the work. The node starts threads for only two purposes. DNS lookups run in
+//! the background, because a name server may be slow. A keepalive thread pings the peers while the embedder
+//! spends longer than `heartbeat_interval` on an event of shard 0 (see [`NodeOptions::busy_max`]).
 
 mod bind;
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),
-    allow(dead_code, reason = "only a hand-over collects links")
+    allow(dead_code, reason = "only a hand-off collects links")
 )]
 mod collector;
 mod control;
@@ -50,7 +52,7 @@ mod link;
 mod liveness;
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),
-    allow(dead_code, reason = "only a hand-over sends all messages")
+    allow(dead_code, reason = "some commands are only sent by a hand-off")
 )]
 mod mailbox;
 #[cfg(all(test, loom))]
@@ -60,7 +62,7 @@ mod settings;
 mod shard;
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),
-    allow(dead_code, reason = "only a hand-over uses all of it")
+    allow(dead_code, reason = "some methods are only called by a hand-off")
 )]
 mod shared;
 mod stats;
@@ -104,7 +106,7 @@ pub use shard::{Events, Shard};
 pub use stats::{EndedStats, Histogram, InboundStats, LinkStats, NodeStats, PeerStats, ShardStats};
 pub use wait::WaitError;
 
-/// What the embedder says of a node, besides its configuration.
+/// The settings of a node that come from the embedder's code rather than from the configuration.
 ///
 /// ```
 /// use std::time::Duration;
@@ -121,19 +123,21 @@ pub use wait::WaitError;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeOptions {
-    /// Which replica it is.
+    /// This node's replica ID.
     pub replica: ReplicaId,
-    /// The embedder's software release, as the handshake tells it; `None` for [`Config::release`].
+    /// The software release to announce in handshakes, or `None` to use [`Config::release`].
     pub release: Option<u32>,
-    /// Which shard gets a link.
+    /// How new links are assigned to shards.
     pub placement: Placement,
-    /// What each role may send.
+    /// The commands that each role may send.
     pub commands: CommandPolicy,
-    /// For how long the embedder may work on one event of shard 0, and the links stay up all the same: pings go out
-    /// meanwhile. Who works longer is taken for dead by its peers after `heartbeat_timeout`. Zero lets them say so
-    /// after that alone. Work on other shards ends no link, as shard 0 pings for all.
+    /// How long the embedder may spend on one event of shard 0 while a background thread keeps the links
+    /// alive.
+    ///
+    /// After that the pings stop, and peers declare this replica dead once `heartbeat_timeout` has passed.
+    /// Zero disables the thread. Time spent on other shards never ends a link, because shard 0 pings for all.
     pub busy_max: Duration,
-    /// Where received frames are to lie: see [`FrameMemory`].
+    /// The allocator for received frames. See [`FrameMemory`].
     pub memory: Option<Arc<dyn FrameMemory>>,
 }
 
@@ -141,8 +145,8 @@ pub struct NodeOptions {
 pub const BUSY_MAX: Duration = Duration::from_secs(30);
 
 impl NodeOptions {
-    /// Replica `replica` with the release of its configuration, links round-robin, every role may send
-    /// everything.
+    /// Creates the default options for `replica`: the configuration's release, [`Placement::Balanced`], no
+    /// restrictions on commands, and [`BUSY_MAX`].
     pub fn new(replica: ReplicaId) -> Self {
         Self {
             replica,
@@ -154,33 +158,33 @@ impl NodeOptions {
         }
     }
 
-    /// The same with this release, whatever the configuration says.
+    /// Sets the software release, overriding the configuration.
     pub fn release(self, release: u32) -> Self {
         Self { release: Some(release), ..self }
     }
 
-    /// The same with another placement.
+    /// Sets how new links are assigned to shards.
     pub fn placement(self, placement: Placement) -> Self {
         Self { placement, ..self }
     }
 
-    /// The same with another policy.
+    /// Sets the commands that each role may send.
     pub fn commands(self, commands: CommandPolicy) -> Self {
         Self { commands, ..self }
     }
 
-    /// The same with received frames in memory of the embedder's.
+    /// Sets the allocator for received frames.
     pub fn memory(self, memory: Arc<dyn FrameMemory>) -> Self {
         Self { memory: Some(memory), ..self }
     }
 
-    /// The same where the embedder may work on one event for this long.
+    /// Sets [how long the embedder may spend](field@NodeOptions::busy_max) on one event of shard 0.
     pub fn busy_max(self, busy_max: Duration) -> Self {
         Self { busy_max, ..self }
     }
 }
 
-/// A replica that listens, and does nothing yet.
+/// A replica that has opened its port but is not running yet.
 ///
 /// ```no_run
 /// # use replink_transport::config::Config;
@@ -190,7 +194,7 @@ impl NodeOptions {
 /// let node = Node::bind(Config::load("cluster.toml")?, NodeOptions::new(ReplicaId(0)))?;
 /// println!("listening on {}", node.local_address());
 /// for shard in node.into_shards(2)? {
-///     // Give each one to a thread of its own, which polls it.
+///     // Move each shard to its own thread and poll it there.
 /// }
 /// # Ok(())
 /// # }
@@ -201,47 +205,49 @@ pub struct Node {
     resolver: Resolver,
     listener: TcpListener,
     address: SocketAddr,
-    taken: InheritedLinks,
+    inherited: InheritedLinks,
 }
 
-/// Why there is no node.
+/// The error returned when a [`Node`] cannot be created.
 #[derive(Error, Debug)]
 #[non_exhaustive]
 pub enum BindError {
-    /// The configuration has mistakes, or describes no such replica.
+    /// The configuration is invalid or does not contain this replica.
     #[error(transparent)]
     Config(#[from] UnusableConfig),
-    /// The operating system gives no randomness.
+    /// The operating system's random number generator failed.
     #[error(transparent)]
     Entropy(#[from] EntropyError),
-    /// Its address can't be listened on.
-    #[error("can't listen on {address}: {source}{}", advice(source))]
+    /// The listening socket could not be opened.
+    #[error("can't listen on {address}: {source}{}", bind_hint(source))]
     Listen {
-        /// As the configuration says it.
+        /// The address as written in the configuration, or a description of the listener.
         address: String,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// What else to say of an address that can't be listened on.
-fn advice(error: &io::Error) -> &'static str {
+/// Returns a hint to append to a bind error.
+fn bind_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AddrNotAvailable => {
-            "; this machine has no such address: where peers reach it by another one than its own, set listen"
+            "; this machine has no such address: if peers reach it through NAT or a proxy, set cluster.listen"
         }
         _ => "",
     }
 }
 
 impl Node {
-    /// Opens the port of a replica. If its own address is a name, looks that up, and waits for it; names of other
-    /// replicas are looked up when the shards are polled, and nobody waits for them. Where the port is in use this
-    /// waits two seconds for it to become free: the process before may have been killed just now.
+    /// Opens the listening socket of the replica that `options` names.
+    ///
+    /// If the listen address is a host name, this blocks while resolving it. The names of other replicas are
+    /// resolved in the background once the shards are polled. If the port is in use, this retries for two
+    /// seconds, because a process that was just killed may still hold it.
     ///
     /// # Errors
     ///
-    /// [`BindError`].
+    /// Fails if the configuration is invalid or the port cannot be opened. See [`BindError`].
     pub fn bind(config: Config, options: NodeOptions) -> Result<Self, BindError> {
         let replica = options.replica;
         let settings = Settings::new(config, &options, incarnation()?)?;
@@ -254,45 +260,50 @@ impl Node {
         }
         let listener = bind::bind(&found, replica).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        Ok(Self::on(settings, options, listener, address))
+        Ok(Self::from_parts(settings, options, listener, address))
     }
 
-    /// The same on a port that is open already, whatever the configuration says of where to listen:
-    /// for a listener that came from a supervisor or a predecessor.
+    /// Creates a node on an open listener, such as one from a supervisor. The configured listen address is
+    /// ignored.
     ///
     /// # Errors
     ///
-    /// [`BindError`].
+    /// Fails if the configuration is invalid or the listener is unusable. See [`BindError`].
     pub fn with_listener(
         config: Config,
         options: NodeOptions,
         listener: TcpListener,
     ) -> Result<Self, BindError> {
-        let settings = Settings::new(config, &options, incarnation()?)?.listening_elsewhere();
-        let failed = |source| BindError::Listen { address: "the listener that was given".to_owned(), source };
+        let settings = Settings::new(config, &options, incarnation()?)?.with_external_listener();
+        let failed = |source| BindError::Listen { address: "the supplied listener".to_owned(), source };
         let address = listener.local_addr().map_err(failed)?;
-        Ok(Self::on(settings, options, listener, address))
+        Ok(Self::from_parts(settings, options, listener, address))
     }
 
-    fn on(settings: Settings, options: NodeOptions, listener: TcpListener, address: SocketAddr) -> Self {
+    fn from_parts(
+        settings: Settings,
+        options: NodeOptions,
+        listener: TcpListener,
+        address: SocketAddr,
+    ) -> Self {
         let replica = settings.endpoint.local().replica;
         tracing::info!(%replica, %address, "listening");
         SecurityStatus::of(&settings.config, Some(replica)).log(replica);
         let resolver = system_resolver();
-        Self { settings, options, resolver, listener, address, taken: InheritedLinks::default() }
+        Self { settings, options, resolver, listener, address, inherited: InheritedLinks::default() }
     }
 
-    /// Where it listens.
+    /// Returns the address that the node listens on.
     pub fn local_address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Splits the work into `shards` parts, at least one. From here on each has to be polled.
+    /// Starts the node with `shards` shards (at least one). Every shard must then be polled.
     ///
     /// # Errors
     ///
-    /// When the process is out of file descriptors or threads; where `cluster.link.driver` is `"io_uring"`, also why
-    /// that can't be used.
+    /// Fails if the process is out of file descriptors or threads, or if `cluster.link.driver` is
+    /// `"io_uring"` and `io_uring` is unavailable.
     pub fn into_shards(self, shards: usize) -> io::Result<Vec<Shard>> {
         let link = &self.settings.config.link;
         let drivers = SystemDriver::choose(link.driver, link.busy_poll, shards.max(1))?;
@@ -301,45 +312,45 @@ impl Node {
         self.into_shards_on(drivers)
     }
 
-    /// The same where something else waits for the links, such as a runtime that waits for everything on its thread: a
-    /// poller for each shard.
+    /// Starts the node with one shard for each external poller, such as an async runtime's reactor.
     ///
     /// # Errors
     ///
-    /// When the process is out of file descriptors, and where `cluster.link.driver` is `"io_uring"`, which waits by itself.
+    /// Fails if the process is out of file descriptors or threads, or if `cluster.link.driver` is
+    /// `"io_uring"`, which cannot use an external poller.
     pub fn into_shards_by<P: Poller>(self, pollers: Vec<P>) -> io::Result<Vec<Shard<PollDriver<P>>>> {
         let link = &self.settings.config.link;
         if link.driver == DriverChoice::IoUring {
-            let reason = "cluster.link.driver is \"io_uring\", but here the program's runtime waits for the links; \
+            let reason = "cluster.link.driver is \"io_uring\", but this program's async runtime polls the links; \
                           set it to \"auto\" or \"poll\"";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         let replica = self.settings.endpoint.local().replica;
         if !link.busy_poll.is_zero() {
-            tracing::warn!(%replica, "cluster.link.busy_poll has no effect: the program's runtime waits for the links");
+            tracing::warn!(%replica, "cluster.link.busy_poll has no effect: this program's async runtime polls the links");
         }
         tracing::info!(%replica, driver = "runtime", shards = pollers.len(), "starting");
         self.into_shards_on(pollers.into_iter().map(PollDriver::on).collect())
     }
 
-    /// The same on drivers that were made before, one for each shard.
+    /// Starts the node with one shard for each of the given drivers.
     ///
     /// # Errors
     ///
-    /// When the process is out of file descriptors.
+    /// Fails if the process is out of file descriptors or threads.
     pub fn into_shards_on<D>(self, drivers: Vec<D>) -> io::Result<Vec<Shard<D>>>
     where
         D: Driver<Socket = Link, Listener = TcpListener>,
     {
-        let Self { settings, options, resolver, listener, mut taken, .. } = self;
+        let Self { settings, options, resolver, listener, mut inherited, .. } = self;
         let busy_max = options.busy_max;
-        // A second handle, to be given to another process.
-        let second = listener.try_clone()?;
-        let taken = std::mem::take(&mut taken.0);
-        let shards = assemble(settings, options, resolver, listener, taken, drivers)?;
+        // A duplicate to pass on in a hand-off.
+        let duplicate = listener.try_clone()?;
+        let inherited = std::mem::take(&mut inherited.0);
+        let shards = assemble(settings, options, resolver, listener, inherited, drivers)?;
         if let Some(shard) = shards.first() {
             let shared = &shard.handle().shared;
-            shared.set_listener(second);
+            shared.set_listener(duplicate);
             if !busy_max.is_zero() {
                 liveness::spawn_keepalive(Arc::downgrade(shared), busy_max)?;
             }
@@ -357,12 +368,14 @@ impl fmt::Debug for Node {
     }
 }
 
-/// The shards of a node on drivers of one's own, one for each shard: for simulations. `incarnation`
-/// is the random number of the process (section 2), and names of replicas are looked up by `resolver`.
+/// Starts a node on custom drivers, one per shard. This is meant for simulations.
+///
+/// `incarnation` is the random number that identifies the process (section 2 of the protocol). `resolver`
+/// looks up the host names of replicas.
 ///
 /// # Errors
 ///
-/// [`BindError`].
+/// Fails if the configuration is invalid or the driver refuses the listener. See [`BindError`].
 pub fn with_drivers<D: Driver>(
     config: Config,
     options: NodeOptions,
@@ -376,7 +389,7 @@ pub fn with_drivers<D: Driver>(
         .map_err(|source| BindError::Listen { address: "the driver's listener".to_owned(), source })
 }
 
-/// Logs what sealing costs here: no configuration says so.
+/// Measures and logs the cipher's speed on this machine, which the configuration cannot show.
 fn measure_cipher(replica: ReplicaId) {
     let speed = CipherSpeed::measure(Instant::now);
     tracing::info!(%replica, cipher = CipherSpeed::CIPHER, %speed, "measured the cipher of sealed links");
@@ -385,12 +398,13 @@ fn measure_cipher(replica: ReplicaId) {
     }
 }
 
+/// Creates the shared state, control and the shards.
 fn assemble<D: Driver>(
     settings: Settings,
     options: NodeOptions,
     resolver: Resolver,
     listener: D::Listener,
-    taken: Vec<OpenLink<D::Socket>>,
+    inherited: Vec<OpenLink<D::Socket>>,
     mut drivers: Vec<D>,
 ) -> io::Result<Vec<Shard<D>>> {
     let Some(first) = drivers.first_mut() else { return Ok(Vec::new()) };
@@ -400,30 +414,30 @@ fn assemble<D: Driver>(
     let mut control = None;
     if let Some(first) = drivers.first_mut() {
         control =
-            Some(Control::new(Arc::clone(&shared), options.placement, resolver, listener, taken, first)?);
+            Some(Control::new(Arc::clone(&shared), options.placement, resolver, listener, inherited, first)?);
     }
     let shards = drivers.into_iter().enumerate();
     Ok(shards.map(|(index, driver)| Shard::new(index, driver, Arc::clone(&shared), control.take())).collect())
 }
 
-/// Which shard gets a new link. It can be moved later.
+/// How a new link is assigned to a shard. [`Handle::move_link`] can move it later.
 ///
-/// With more than one lane, lane *i* goes to shard *i* modulo the number of shards, so that each
-/// shard has a link of its own to each peer; only a [`Placement::Function`] overrules that.
+/// With more than one lane, lane *i* goes to shard *i* modulo the number of shards, so that each shard has
+/// its own link to each peer. Only [`Placement::Function`] overrides that.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum Placement {
-    /// To the shard that has the fewest. A link that is made in the place of another one stays on its shard.
+    /// Uses the shard with the fewest links. A link that replaces another stays on that link's shard.
     #[default]
     Balanced,
-    /// All links of a peer go to the same shard: its id modulo the number of shards.
+    /// Uses the peer's ID modulo the number of shards.
     ByPeer,
-    /// What the function says, modulo the number of shards.
+    /// Uses the function's result modulo the number of shards.
     Function(Arc<dyn Fn(&Peer) -> usize + Send + Sync>),
 }
 
 impl Placement {
-    /// The shard for a link with `peer`, where `balanced` says which one it would be by what there is.
+    /// Returns the shard for a link with `peer`. `balanced` computes the choice for [`Placement::Balanced`].
     pub(super) fn shard(
         &self,
         peer: &Peer,
@@ -431,13 +445,13 @@ impl Placement {
         shards: usize,
         balanced: impl FnOnce() -> usize,
     ) -> usize {
-        let place = match self {
+        let index = match self {
             Self::Function(function) => function(peer),
             _ if lanes > 1 => usize::from(peer.lane),
             Self::ByPeer => usize::from(peer.replica.0),
             Self::Balanced => balanced(),
         };
-        place % shards
+        index % shards
     }
 }
 

@@ -1,4 +1,4 @@
-//! Links that go from shard to shard, and what shards are told, in every order that threads can come in: `just loom`.
+//! Loom models of the mailboxes and of links that move between shards. Run them with `just loom`.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -19,11 +19,11 @@ use crate::driver::Socket;
 use crate::mesh::LinkId;
 use crate::{Flushed, GatherWrite, OutboundLimits, TakeOutboundError};
 
-/// Counts the bytes that are written to it.
+/// A socket that counts the bytes written to it.
 #[derive(Default)]
-struct Counting(StdMutex<usize>);
+struct CountingSocket(StdMutex<usize>);
 
-impl GatherWrite for Counting {
+impl GatherWrite for CountingSocket {
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let len = slices.iter().map(|slice| slice.len()).sum();
         *self.0.lock().unwrap() += len;
@@ -31,7 +31,7 @@ impl GatherWrite for Counting {
     }
 }
 
-impl Socket for Counting {
+impl Socket for CountingSocket {
     fn peer_address(&self) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], 1))
     }
@@ -43,9 +43,9 @@ impl Socket for Counting {
     fn shutdown(&self) {}
 }
 
-type Mail = Arc<Mailboxes<Counting>>;
+type SharedMailboxes = Arc<Mailboxes<CountingSocket>>;
 
-fn mailboxes(shards: usize) -> Mail {
+fn mailboxes(shards: usize) -> SharedMailboxes {
     Arc::new(Mailboxes::new((0..shards).map(|_| Arc::new(|| {}) as crate::driver::Waker)))
 }
 
@@ -53,14 +53,14 @@ fn local() -> Local {
     Local::new(App::default(), cluster_id("orders"), ReplicaId(0))
 }
 
-/// A link of shard 0.
-fn link(mailboxes: &Mail) -> Box<OwnedLink<Counting>> {
-    // A session takes more stack than the model checker's threads have.
+/// Creates a link owned by shard 0.
+fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
+    // Creating a session needs more stack than loom's threads have.
     let session = std::thread::spawn(|| disabled::dial((), &local(), ReplicaId(1)).unwrap().0.into_parts().1);
     let (receiving, sending) = session.join().unwrap().split();
     let limits = OutboundLimits { frame_size: 1024, queue_frames: 8, queue_bytes: 8192 };
     let open = OpenLink {
-        socket: Counting::default(),
+        socket: CountingSocket::default(),
         inbound: crate::Inbound::new(receiving, limits.frame_size),
         outbound: crate::Outbound::new(sending, limits),
     };
@@ -77,26 +77,26 @@ fn link(mailboxes: &Mail) -> Box<OwnedLink<Counting>> {
     ))
 }
 
-/// Queues so many frames; how many of them were accepted.
-fn queue(link: &SharedLink<Counting>, frames: usize) -> usize {
+/// Queues `frames` frames and returns how many were accepted.
+fn queue(link: &SharedLink<CountingSocket>, frames: usize) -> usize {
     let header = GenericHeader::new(local().cluster, Command::PREPARE, 0);
     (0..frames).filter(|_| link.outbound.queue(&header, "").is_ok()).count()
 }
 
-/// What a shard does with what it is told of links.
-struct Owner {
+/// A minimal shard: it owns at most one link and handles the commands about it.
+struct ModelShard {
     index: usize,
-    mailboxes: Mail,
-    link: Option<Box<OwnedLink<Counting>>>,
+    mailboxes: SharedMailboxes,
+    link: Option<Box<OwnedLink<CountingSocket>>>,
 }
 
-impl Owner {
-    fn new(index: usize, mailboxes: &Mail) -> Self {
+impl ModelShard {
+    fn new(index: usize, mailboxes: &SharedMailboxes) -> Self {
         Self { index, mailboxes: Arc::clone(mailboxes), link: None }
     }
 
-    /// Whether there was anything.
-    fn obey(&mut self) -> bool {
+    /// Handles the mailbox. Returns whether it held any message.
+    fn handle_messages(&mut self) -> bool {
         let mut messages = Vec::new();
         self.mailboxes.take(self.index, &mut messages);
         let any = !messages.is_empty();
@@ -105,27 +105,27 @@ impl Owner {
             match self.mailboxes.forward(self.index, command) {
                 None => {}
                 Some(ShardCommand::Adopt { link, .. }) => {
-                    assert!(self.link.is_none(), "a link is there twice");
-                    // As a shard does that takes one in: what it was given to carry is looked at.
+                    assert!(self.link.is_none(), "the link was adopted twice");
+                    // Like `Shard::insert`, flush the frames that came with the link.
                     flush(&link);
                     self.link = Some(link);
                 }
                 Some(ShardCommand::Flush(place)) => {
                     place.clear_flush_request();
-                    // One that was given away and comes back is behind what was said before: it is looked at then.
+                    // The link may be on its way back to this shard. Adopting it will flush it.
                     if let Some(link) = &self.link {
                         flush(link);
                     }
                 }
-                Some(ShardCommand::Export { link, pending }) => self.surrender(link, owed),
-                Some(_) => unreachable!("nothing else is said here"),
+                Some(ShardCommand::Export { link, pending }) => self.export(link, owed),
+                Some(_) => unreachable!("the models send no other command"),
             }
         }
         any
     }
 
-    fn surrender(&mut self, shared: Arc<SharedLink<Counting>>, pending: PendingLink<Counting>) {
-        let link = self.link.take().expect("who is told to let it go has it");
+    fn export(&mut self, shared: Arc<SharedLink<CountingSocket>>, pending: PendingLink<CountingSocket>) {
+        let link = self.link.take().expect("`Export` reaches the owner");
         match shared.outbound.take_for_hand_off() {
             Ok(outbound) => {
                 pending.deliver(ExportedLink { shared, inbound: link.inbound, outbound });
@@ -138,18 +138,18 @@ impl Owner {
         }
     }
 
-    fn give(&mut self, to: usize) {
+    fn move_link(&mut self, to: usize) {
         if let Some(link) = self.link.take() {
             self.link = self.mailboxes.transfer(to, link, Some(self.index)).err();
         }
     }
 }
 
-fn flush(link: &OwnedLink<Counting>) {
+fn flush(link: &OwnedLink<CountingSocket>) {
     while let Ok(Flushed::More) = link.shared.outbound.flush() {}
 }
 
-/// Every order with at most this many switches away from a thread that could go on.
+/// Runs `model` in every interleaving with at most `preemptions` preemptions.
 fn check(preemptions: usize, model: impl Fn() + Sync + Send + 'static) {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(preemptions);
@@ -157,49 +157,47 @@ fn check(preemptions: usize, model: impl Fn() + Sync + Send + 'static) {
     builder.check(model);
 }
 
-/// Where a link went meanwhile, whoever queues a frame on it need not care: it goes out.
 #[test]
-fn what_is_queued_goes_out_wherever_the_link_goes() {
+fn queued_frames_are_written_while_the_link_moves() {
     check(3, || {
         let mailboxes = mailboxes(2);
-        let [mut one, mut other] = [0, 1].map(|index| Owner::new(index, &mailboxes));
+        let [mut one, mut other] = [0, 1].map(|index| ModelShard::new(index, &mailboxes));
         one.link = Some(link(&mailboxes));
         let shared = Arc::clone(&one.link.as_ref().unwrap().shared);
         let sending = Arc::clone(&shared);
         let sender = thread::spawn(move || assert_eq!(queue(&sending, 2), 2));
         let second = thread::spawn(move || {
-            other.obey();
-            other.give(0);
-            other.obey();
+            other.handle_messages();
+            other.move_link(0);
+            other.handle_messages();
             other
         });
-        one.give(1);
-        one.obey();
+        one.move_link(1);
+        one.handle_messages();
         sender.join().unwrap();
         let mut other = second.join().unwrap();
-        while one.obey() | other.obey() {}
-        assert_ne!(one.link.is_some(), other.link.is_some(), "one shard has it");
-        assert_eq!(*shared.socket().0.lock().unwrap(), 2 * 256, "what was queued is written");
+        while one.handle_messages() | other.handle_messages() {}
+        assert_ne!(one.link.is_some(), other.link.is_some(), "exactly one shard owns the link");
+        assert_eq!(*shared.socket().0.lock().unwrap(), 2 * 256, "all frames were written");
     });
 }
 
-/// What is accepted for a link that goes to another process is either written here or goes along, although it was on its
-/// way to another shard.
+/// This holds even if the link is moving to another shard when the export is requested.
 #[test]
-fn what_is_accepted_is_written_or_handed_over() {
+fn every_accepted_frame_is_written_or_exported() {
     check(3, || {
         let (mailboxes, collector) = (mailboxes(2), Arc::new(Collector::new(Arc::new(|| {}), None)));
-        let [mut one, mut other] = [0, 1].map(|index| Owner::new(index, &mailboxes));
+        let [mut one, mut other] = [0, 1].map(|index| ModelShard::new(index, &mailboxes));
         one.link = Some(link(&mailboxes));
         let shared = Arc::clone(&one.link.as_ref().unwrap().shared);
         collector.expect(1);
         let first = thread::spawn(move || {
-            one.give(1);
-            one.obey();
+            one.move_link(1);
+            one.handle_messages();
             one
         });
         let second = thread::spawn(move || {
-            other.obey();
+            other.handle_messages();
             other
         });
         let mut accepted = queue(&shared, 1);
@@ -208,20 +206,20 @@ fn what_is_accepted_is_written_or_handed_over() {
         mailboxes.send(shared.shard(), message);
         accepted += queue(&shared, 1);
         let (mut one, mut other) = (first.join().unwrap(), second.join().unwrap());
-        while one.obey() | other.obey() {}
+        while one.handle_messages() | other.handle_messages() {}
         assert!(collector.is_complete());
-        let [surrendered] = &collector.take()[..] else { panic!("it was lost") };
+        let [exported] = &collector.take()[..] else { panic!("the link was lost") };
         let written = *shared.socket().0.lock().unwrap();
-        assert_eq!(written + surrendered.outbound.queued_frames() * 256, accepted * 256);
+        assert_eq!(written + exported.outbound.queued_frames() * 256, accepted * 256);
     });
 }
 
-/// A shard that goes while a link is given to it either has it among the last that it was told, or never gets it.
+/// The link is either among the closed mailbox's messages, or is returned to the sender.
 #[test]
-fn a_link_is_not_lost_between_a_shard_and_one_that_goes() {
+fn a_link_sent_to_a_dropped_shard_is_not_lost() {
     check(5, || {
         let mailboxes = mailboxes(2);
-        let mut one = Owner::new(0, &mailboxes);
+        let mut one = ModelShard::new(0, &mailboxes);
         one.link = Some(link(&mailboxes));
         let closing = Arc::clone(&mailboxes);
         let last = thread::spawn(move || {
@@ -231,15 +229,15 @@ fn a_link_is_not_lost_between_a_shard_and_one_that_goes() {
                 .filter(|message| matches!(message, Message::Shard(ShardCommand::Adopt { .. })))
                 .count()
         });
-        one.give(1);
+        one.move_link(1);
         assert_eq!(usize::from(one.link.is_some()) + last.join().unwrap(), 1);
         if let Some(link) = &one.link {
-            assert_eq!(link.shared.shard(), 0, "and nobody looks for it elsewhere");
+            assert_eq!(link.shared.shard(), 0, "a failed transfer keeps the owner");
         }
     });
 }
 
-/// Wakes whoever waits, once: as a descriptor that is written to.
+/// A one-shot wake-up, like an eventfd.
 struct Bell(Notify);
 
 impl Wake for Bell {
@@ -248,37 +246,36 @@ impl Wake for Bell {
     }
 }
 
-/// A shard that waits when it was told nothing hears of all that it is told, in the order of each thread.
-/// The model checker finds out one that waits for ever.
+/// A shard receives every message, in each sender's order. Loom reports a lost wake-up as a deadlock.
 #[test]
-fn nobody_waits_while_there_is_something_to_hear() {
+fn a_shard_never_sleeps_on_a_non_empty_mailbox() {
     for by_task in [false, true] {
         check(4, move || {
             let bell = Arc::new(Bell(Notify::new()));
             let ringing = Arc::clone(&bell);
-            let mailboxes: Mail =
+            let mailboxes: SharedMailboxes =
                 Arc::new(Mailboxes::new([Arc::new(move || ringing.0.notify()) as crate::driver::Waker]));
             let place = Arc::new(LinkOwner::new(LinkId(1), 0));
-            // It was another thread's before: that one rings like everybody else.
+            // This thread polled the shard before. Once another thread does, its flushes must wake the shard.
             mailboxes.set_polling_thread(0);
-            let (shard, attended) = (Arc::clone(&mailboxes), Arc::clone(&place));
-            let hearing = thread::spawn(move || {
+            let (shard, flushed) = (Arc::clone(&mailboxes), Arc::clone(&place));
+            let receiver = thread::spawn(move || {
                 shard.set_polling_thread(0);
-                // What it tells itself is heard without a bell.
-                shard.send(0, ShardCommand::Flush(attended));
-                let (mut attends, mut others, mut messages) = (0, Vec::new(), Vec::new());
+                // A flush from the polling thread needs no wake-up.
+                shard.send(0, ShardCommand::Flush(flushed));
+                let (mut flushes, mut others, mut messages) = (0, Vec::new(), Vec::new());
                 loop {
                     shard.take(0, &mut messages);
                     for message in messages.drain(..) {
                         match message {
-                            Message::Shard(ShardCommand::Flush(_)) => attends += 1,
+                            Message::Shard(ShardCommand::Flush(_)) => flushes += 1,
                             Message::Shard(ShardCommand::Stop) => others.push(1),
                             Message::Control(ControlCommand::Shutdown) => others.push(2),
-                            _ => unreachable!("nothing else is said here"),
+                            _ => unreachable!("the model sends no other command"),
                         }
                     }
-                    if (attends, others.len()) == (2, 2) {
-                        assert_eq!(others, [1, 2], "in the order in which they were said");
+                    if (flushes, others.len()) == (2, 2) {
+                        assert_eq!(others, [1, 2], "one sender's messages keep their order");
                         return;
                     }
                     if by_task {
@@ -289,14 +286,14 @@ fn nobody_waits_while_there_is_something_to_hear() {
                     }
                 }
             });
-            let telling = Arc::clone(&mailboxes);
+            let sender = Arc::clone(&mailboxes);
             let operator = thread::spawn(move || {
-                telling.send(0, ShardCommand::Stop);
-                telling.send_to_control(ControlCommand::Shutdown);
+                sender.send(0, ShardCommand::Stop);
+                sender.send_to_control(ControlCommand::Shutdown);
             });
             mailboxes.send(0, ShardCommand::Flush(place));
             operator.join().unwrap();
-            hearing.join().unwrap();
+            receiver.join().unwrap();
         });
     }
 }

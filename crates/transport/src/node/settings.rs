@@ -1,4 +1,4 @@
-//! A configuration in force.
+//! A node's validated settings, and the rules for setting a reload may change.
 
 #[cfg(all(target_os = "linux", feature = "hand-off"))]
 use std::net::SocketAddr;
@@ -13,29 +13,29 @@ use crate::config::Address;
 use crate::config::{Config, UnusableConfig};
 use crate::mesh::{CommandPolicy, MeshSettings};
 
-/// A configuration, and what is made of it.
+/// A configuration with the values derived from it. A reload replaces it as a whole.
 pub(super) struct Settings {
     pub(super) config: Config,
     pub(super) endpoint: Endpoint,
     pub(super) mesh: MeshSettings,
     pub(super) commands: CommandPolicy,
-    /// The embedder's release, where it is not the configuration's.
+    /// The embedder's override of the configured release.
     release: Option<u32>,
-    /// Whether it listens where it was told to, and not where the configuration says.
-    listens_elsewhere: bool,
+    /// Whether the listener was supplied or inherited, so that the configured listen address does not apply.
+    has_external_listener: bool,
 }
 
-/// Why a reload changed nothing.
+/// The error returned by [`Handle::reload`](super::Handle::reload). The old configuration stays in force.
 #[derive(Error, Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ReloadError {
-    /// The new configuration has mistakes, or describes no such replica.
+    /// The new configuration is invalid or does not contain this replica.
     #[error("not reloaded, the old configuration stays in force: {0}")]
     Config(#[from] UnusableConfig),
-    /// It changes something that can't change while running.
+    /// The new configuration changes the named setting, which requires a restart.
     #[error("not reloaded, the old configuration stays in force: {0} can't change while running; restart")]
     Fixed(&'static str),
-    /// The node is being shut down or handed over.
+    /// The node is shutting down or handing off.
     #[error("not reloaded: the node is stopping")]
     Stopping,
 }
@@ -46,10 +46,10 @@ impl Settings {
         options: &NodeOptions,
         incarnation: u64,
     ) -> Result<Self, UnusableConfig> {
-        Self::of(config, options.replica, options.release, incarnation, options.commands)
+        Self::build(config, options.replica, options.release, incarnation, options.commands)
     }
 
-    fn of(
+    fn build(
         config: Config,
         replica: ReplicaId,
         release: Option<u32>,
@@ -59,17 +59,17 @@ impl Settings {
         let endpoint = config.endpoint(replica, release, incarnation)?;
         let config = Config { release: release.unwrap_or(config.release), ..config };
         let mesh = config.mesh_settings(commands);
-        Ok(Self { config, endpoint, mesh, commands, release, listens_elsewhere: false })
+        Ok(Self { config, endpoint, mesh, commands, release, has_external_listener: false })
     }
 
-    /// The same, where the listener was given.
-    pub(super) fn listening_elsewhere(self) -> Self {
-        Self { listens_elsewhere: true, ..self }
+    /// Records that the listener does not come from the configuration.
+    pub(super) fn with_external_listener(self) -> Self {
+        Self { has_external_listener: true, ..self }
     }
 
-    /// The same, where it goes on at `address`, as the process before did.
+    /// Records that the listener was inherited at `address`, and warns if the configuration differs.
     #[cfg(all(target_os = "linux", feature = "hand-off"))]
-    pub(super) fn listening_at(self, address: SocketAddr) -> Self {
+    pub(super) fn with_inherited_listener(self, address: SocketAddr) -> Self {
         let replica = self.endpoint.local().replica;
         let configured = self.config.listen_address(replica).filter(|configured| match configured {
             Address::Ip(ip) => (ip.ip(), ip.port()) != (address.ip(), address.port()),
@@ -78,45 +78,45 @@ impl Settings {
         let Some(configured) = configured else { return self };
         tracing::warn!(
             %replica,
-            "listening at {address}, as before, and not at {configured}: for that a replica has to be restarted"
+        "still listening at {address} and not at {configured}: changing the listen address requires a restart"
         );
-        self.listening_elsewhere()
+        self.with_external_listener()
     }
 
-    /// The same node under another configuration.
+    /// Returns the settings after a reload of `config`.
     pub(super) fn reloaded(&self, config: Config) -> Result<Self, ReloadError> {
-        let reloaded = self.checked(config)?;
-        Ok(Self { listens_elsewhere: self.listens_elsewhere, ..reloaded })
+        let reloaded = self.check_reload(config)?;
+        Ok(Self { has_external_listener: self.has_external_listener, ..reloaded })
     }
 
-    fn checked(&self, config: Config) -> Result<Self, ReloadError> {
+    fn check_reload(&self, config: Config) -> Result<Self, ReloadError> {
         let local = self.endpoint.local();
         let old = &self.config;
         if config.node(local.replica).is_none() {
-            // Said first: no address is this replica's there.
-            return Ok(Self::of(config, local.replica, self.release, local.incarnation, self.commands)?);
+            // Report the missing replica, not the change of listen address that follows from it.
+            return Ok(Self::build(config, local.replica, self.release, local.incarnation, self.commands)?);
         }
-        let names_another = |config: &Config| config.replica_id.is_some_and(|id| id != local.replica);
+        let names_other_replica = |config: &Config| config.replica_id.is_some_and(|id| id != local.replica);
         let fixed = [
-            ("cluster.replica_id", names_another(&config) && !names_another(old)),
+            ("cluster.replica_id", names_other_replica(&config) && !names_other_replica(old)),
             ("cluster.name", old.cluster != config.cluster),
             ("cluster.release", self.release.is_none() && old.release != config.release),
             ("cluster.auth.app", old.auth.app != config.auth.app),
             ("cluster.auth.enabled", old.auth.enabled != config.auth.enabled),
             ("cluster.link.lanes", old.link.lanes != config.link.lanes),
-            // Each shard sends on the lane that it was made with.
+            // Each shard's default lane is fixed when the shard is created.
             ("cluster.auth.version where there are lanes", old.lanes() != config.lanes()),
             ("cluster.link.busy_poll", old.link.busy_poll != config.link.busy_poll),
             ("cluster.link.driver", old.link.driver != config.link.driver),
             (
                 "the address that this replica listens on",
-                !self.listens_elsewhere
+                !self.has_external_listener
                     && old.listen_address(local.replica) != config.listen_address(local.replica),
             ),
         ];
-        if let Some((what, _)) = fixed.into_iter().find(|&(_, changes)| changes) {
-            return Err(ReloadError::Fixed(what));
+        if let Some((setting, _)) = fixed.into_iter().find(|&(_, changes)| changes) {
+            return Err(ReloadError::Fixed(setting));
         }
-        Ok(Self::of(config, local.replica, self.release, local.incarnation, self.commands)?)
+        Ok(Self::build(config, local.replica, self.release, local.incarnation, self.commands)?)
     }
 }

@@ -1,4 +1,4 @@
-//! What a node shows of itself.
+//! A node's statistics: the public snapshots, and the live counters behind them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,116 +18,113 @@ use crate::mesh::DownReason;
 use crate::mesh::{LinkId, Role, RoundTrip};
 use crate::security::KeyStats;
 
-/// A snapshot of a node. Counts are since the node was made.
+/// A snapshot of a node, from [`Handle::stats`](super::Handle::stats). Counters start when the node is
+/// created.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeStats {
     /// The links that are up.
     pub links: Vec<LinkStats>,
-    /// The keys of the configuration in force, the offered one first; with pair secrets those of all
-    /// pairs.
+    /// The configured keys, with the offered one first. With pairwise secrets, the keys of all pairs.
     pub keys: Vec<KeyStats>,
-    /// Connections that have not authenticated.
+    /// Incoming connections that have not authenticated yet.
     pub pending: u32,
-    /// Connections that were accepted from the listener.
+    /// Connections accepted from the listener.
     pub accepted: u64,
-    /// Connections that were closed unread: not allowed, or too many.
+    /// Connections closed before any byte was read, because of the allow list or a connection limit.
     pub closed_unread: u64,
-    /// Handshakes that ended without an answer: the stream failed, or time was up.
+    /// Incoming handshakes that ended without a reject, because the connection failed or timed out.
     pub broken: u64,
-    /// Handshakes that succeeded, and those that were turned away, by status and by whom. The
-    /// ones that succeeded count as "by us".
+    /// Finished handshakes, by status and rejecting end. Successful ones count as [`RejectedBy::Us`].
     pub handshakes: Vec<(Status, RejectedBy, u64)>,
-    /// Errors of `accept`.
+    /// Failed calls of `accept`.
     pub accept_errors: u64,
-    /// Links that ended because a record that came on them was broken ([S-3](crate::protocol#s-3)), by peer: someone on
-    /// the way changes what is sent, or the peer is faulty. A peer on whose links none was is not named.
+    /// Links ended by a record that failed verification ([S-3](crate::protocol#s-3)), by peer. Either the
+    /// traffic was altered in transit or the peer is faulty. Peers with a count of zero are omitted.
     pub broken_records: Vec<(ReplicaId, u64)>,
-    /// Links that came up weaker than this end would have had them, by peer: not sealed or not
-    /// forward-secret, since the peer has that off or speaks version 1.
+    /// Links that came up without sealing or forward secrecy although this node offers it, by peer. The peer
+    /// has the feature off or speaks version 1.
     pub weaker_links: Vec<(ReplicaId, u64)>,
-    /// Links that were up and are not any more: their counts are in here.
+    /// The totals of links that are no longer up.
     pub ended: EndedStats,
-    /// How many links ended for which [reason](DownReason::name), by peer.
+    /// Links that went down, by peer and [reason](DownReason::name).
     pub links_ended: Vec<(ReplicaId, &'static str, u64)>,
-    /// How many links were made anew without a loss, by peer: because of their key or their age. They are none of those
-    /// that ended for a reason.
+    /// Links that were replaced without loss because of their key or age, by peer. They are not in
+    /// `links_ended`.
     pub links_renewed: Vec<(ReplicaId, u64)>,
-    /// Attempts to make a link that came to nothing, by peer and by why.
+    /// Failed dials, by peer and reason.
     pub dial_failures: Vec<(ReplicaId, UnreachableReason, u64)>,
-    /// Every link that there should be, by peer and lane.
+    /// One entry for each peer and lane in the configuration.
     pub peers: Vec<PeerStats>,
-    /// The shards, in order.
+    /// One entry for each shard, by index.
     pub shards: Vec<ShardStats>,
-    /// How often a frame was given back because a link's queue was full.
+    /// Frames refused because a send queue was full.
     pub backpressure: u64,
-    /// How long handshakes took that made a link, from the first attempt to connect, or from the connection that
-    /// came in.
+    /// The durations of handshakes that produced a link, from the first connect or from the accept.
     pub handshake_times: Histogram,
-    /// How long pings took to be answered, on all links.
+    /// The round-trip times of pings on all links.
     pub round_trips: Histogram,
 }
 
-/// One link that there should be.
+/// The state of one configured peer and lane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct PeerStats {
-    /// With whom.
+    /// The peer's replica ID.
     pub peer: ReplicaId,
-    /// On which of the pair's lanes.
+    /// The lane.
     pub lane: u16,
-    /// What the peer does in the cluster.
+    /// The peer's role in the cluster.
     pub role: Role,
-    /// Whether it is up.
+    /// Whether a link is up.
     pub up: bool,
-    /// How long ago the peer last showed life on it, or on one before it ([C-1](crate::protocol#c-1)). `None` when it
-    /// never did.
+    /// The time since the peer's last sign of life on this lane ([C-1](crate::protocol#c-1)), on the current
+    /// or an earlier link. `None` if there has been none.
     pub last_life: Option<Duration>,
 }
 
 impl PeerStats {
-    /// A link that is not up and never was: to try out what is made of these.
+    /// Creates the entry for a lane that has never been up. Useful for testing code that reads statistics.
     pub fn new(peer: ReplicaId, lane: u16, role: Role) -> Self {
         Self { peer, lane, role, up: false, last_life: None }
     }
 }
 
-/// A shard, as others see it.
+/// A snapshot of one shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ShardStats {
-    /// How long ago it last turned: waited, or looked what there is to do. Zero while it waits.
+    /// The time since the shard was last polled. Zero while it waits for I/O.
     pub last_turn: Duration,
 }
 
 impl ShardStats {
-    /// A shard that turned so long ago: to try out what is made of these.
+    /// Creates a snapshot. Useful for testing code that reads statistics.
     pub fn new(last_turn: Duration) -> Self {
         Self { last_turn }
     }
 }
 
 impl NodeStats {
-    /// How many of the links that are up are sealed (section 5).
+    /// Returns how many of the links that are up are sealed (section 5 of the protocol).
     pub fn sealed_links(&self) -> usize {
         self.links.iter().filter(|link| link.peer.flags.contains(Flags::SEALED)).count()
     }
 
-    /// How many of the links that are up nobody has proved ([H-12](crate::protocol#h-12)).
+    /// Returns how many of the links that are up are unauthenticated ([H-12](crate::protocol#h-12)).
     pub fn unauthenticated_links(&self) -> usize {
         let disabled = |link: &&LinkStats| link.peer.authentication == Authentication::Disabled;
         self.links.iter().filter(disabled).count()
     }
 
-    /// What all links have received, those that are up and those that are not any more.
+    /// Returns the total received on all current and past links.
     pub fn received(&self) -> InboundStats {
         let mut sum = self.ended.received;
         self.links.iter().for_each(|link| sum.add(&link.received));
         sum
     }
 
-    /// What all links have sent, those that are up and those that are not any more; what waits is
-    /// that of the links that are up.
+    /// Returns the total sent on all current and past links. The queue sizes cover current links only.
     pub fn sent(&self) -> OutboundStats {
         let mut sum = self.ended.sent;
         for link in &self.links {
@@ -139,15 +136,15 @@ impl NodeStats {
     }
 }
 
-/// What links did that are no longer up.
+/// The totals of links that are no longer up.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct EndedStats {
-    /// How many there were.
+    /// The number of such links.
     pub links: u64,
-    /// What they received.
+    /// Their received traffic.
     pub received: InboundStats,
-    /// What they sent; nothing waits any more.
+    /// Their sent traffic. The queue sizes are zero.
     pub sent: OutboundStats,
 }
 
@@ -167,26 +164,26 @@ impl EndedStats {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct LinkStats {
-    /// Which.
+    /// The link's ID.
     pub link: LinkId,
-    /// Who is at the other end, and what was agreed on.
+    /// The peer's identity and the negotiated parameters.
     pub peer: Peer,
-    /// Where the other end is.
+    /// The peer's socket address.
     pub address: SocketAddr,
-    /// The shard that owns it.
+    /// The index of the owning shard.
     pub shard: usize,
-    /// How long it has been up.
+    /// How long the link has been up.
     pub up_for: Duration,
-    /// What was received.
+    /// The received traffic.
     pub received: InboundStats,
-    /// What was sent, and what waits.
+    /// The sent traffic and the size of the send queue.
     pub sent: OutboundStats,
-    /// What its pings have shown, once one was answered.
+    /// The round-trip time, once a ping has been answered.
     pub round_trip: Option<RoundTrip>,
 }
 
 impl LinkStats {
-    /// A link that has just come up: to try out what is made of these.
+    /// Creates the snapshot of a link that has just come up. Useful for testing code that reads statistics.
     pub fn new(link: LinkId, peer: Peer, address: SocketAddr, shard: usize) -> Self {
         Self {
             link,
@@ -201,7 +198,7 @@ impl LinkStats {
     }
 }
 
-/// What a link has received.
+/// Counters of received traffic.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct InboundStats {
@@ -209,7 +206,7 @@ pub struct InboundStats {
     pub bytes: u64,
     /// Frames delivered to the embedder.
     pub frames: u64,
-    /// Reads of the stream that gave something.
+    /// Socket reads that returned data.
     pub reads: u64,
 }
 
@@ -220,7 +217,7 @@ impl InboundStats {
         self.reads += other.reads;
     }
 
-    /// What has come since `before`.
+    /// Returns the traffic since `before`.
     fn since(&self, before: &Self) -> Self {
         Self {
             bytes: self.bytes - before.bytes,
@@ -368,39 +365,39 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The upper bounds of the buckets, in microseconds: from a round trip within one machine to what a human notices.
+/// The upper bounds of the buckets in microseconds, from a loopback round trip to several seconds.
 const BOUNDS_MICROS: [u64; 16] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 5_000_000,
 ];
 
-/// How long something took, each time that it was done, since the node was made.
+/// A cumulative histogram of durations since the node was created.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct Histogram {
-    /// For each upper bound how many took no longer, ascending; what took longer than the last one is in
-    /// [`Histogram::count`] only.
+    /// Upper bounds in ascending order, each with the number of samples at or below it. Samples above the
+    /// last bound appear only in [`Histogram::count`].
     pub buckets: Vec<(Duration, u64)>,
-    /// How many there were.
+    /// The number of samples.
     pub count: u64,
-    /// How long all took together.
+    /// The sum of all samples.
     pub sum: Duration,
 }
 
-/// Counts, by one thread, what others look at.
+/// The live counters behind a [`Histogram`].
 #[derive(Default)]
 pub(super) struct DurationCounter {
     buckets: [AtomicU64; BOUNDS_MICROS.len()],
-    beyond: AtomicU64,
+    overflow: AtomicU64,
     sum_nanos: AtomicU64,
 }
 
 impl DurationCounter {
-    pub(super) fn count(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+    pub(super) fn count(&self, duration: Duration) {
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let index = BOUNDS_MICROS.partition_point(|&bound| bound < micros);
-        self.buckets.get(index).unwrap_or(&self.beyond).fetch_add(1, Ordering::Relaxed);
-        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        self.buckets.get(index).unwrap_or(&self.overflow).fetch_add(1, Ordering::Relaxed);
+        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.sum_nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 
@@ -412,7 +409,7 @@ impl DurationCounter {
         });
         let buckets = buckets.collect();
         let sum = Duration::from_nanos(self.sum_nanos.load(Ordering::Relaxed));
-        Histogram { buckets, count: count + self.beyond.load(Ordering::Relaxed), sum }
+        Histogram { buckets, count: count + self.overflow.load(Ordering::Relaxed), sum }
     }
 }
 
@@ -421,16 +418,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_in_its_bucket_and_all_above() {
+    fn buckets_are_cumulative() {
         let times = DurationCounter::default();
-        let took = [Duration::from_micros(50), Duration::from_nanos(51_001), Duration::from_secs(60)];
-        for &took in &took {
-            times.count(took);
+        let duration = [Duration::from_micros(50), Duration::from_nanos(51_001), Duration::from_secs(60)];
+        for &duration in &duration {
+            times.count(duration);
         }
         let histogram = times.histogram();
         assert_eq!(histogram.buckets[0], (Duration::from_micros(50), 1));
         assert_eq!(histogram.buckets[1], (Duration::from_micros(100), 2));
         assert_eq!(histogram.buckets.last(), Some(&(Duration::from_secs(5), 2)));
-        assert_eq!((histogram.count, histogram.sum), (3, took.iter().sum()));
+        assert_eq!((histogram.count, histogram.sum), (3, duration.iter().sum()));
     }
 }

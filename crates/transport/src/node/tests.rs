@@ -1,4 +1,4 @@
-//! Nodes whose peers have names: what a name server says, or does not say, is up to the test.
+//! Tests of nodes whose peers have host names, with a resolver that each test controls.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -20,10 +20,10 @@ use super::{Node, NodeOptions};
 use crate::config::{Config, SecretFileError, Sources};
 use crate::{Link, blocking};
 
-/// Each address of two has half of it.
+/// Each of a peer's two addresses gets half of this.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Only a broken build takes so long.
+/// The deadline for conditions that a working build meets quickly.
 const TEST_TIME_MAX: Duration = Duration::from_secs(30);
 
 struct NoSources;
@@ -53,13 +53,13 @@ fn listen() -> TcpListener {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap()
 }
 
-/// What somebody else does with a connection at the first address, once the Hello is there.
-type Stranger = fn(TcpStream);
+/// How an unrelated server at the peer's first address reacts to the Hello.
+type WrongServer = fn(TcpStream);
 
-const STRANGERS: [(&str, Stranger); 4] = [
+const WRONG_SERVERS: [(&str, WrongServer); 4] = [
     ("closes", drop),
     ("is silent", |mut stream| {
-        let _ = stream.read(&mut [0; 1]); // until the dialer has enough
+        let _ = stream.read(&mut [0; 1]); // Blocks until the dialer gives up.
     }),
     ("answers HTTP", |mut stream| {
         let _ = stream.write_all(&b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n".repeat(10));
@@ -70,8 +70,8 @@ const STRANGERS: [(&str, Stranger); 4] = [
     }),
 ];
 
-/// Dials once: the wait before the next attempt is longer than the test.
-fn comes_up_behind(driver: &str, what: &str, stranger: Stranger) {
+/// Checks that one dial gets past `server` to the second address. The reconnect delay outlasts the test.
+fn dial_succeeds_despite(driver: &str, what: &str, server: WrongServer) {
     let (first, second) = (listen(), listen());
     let addresses = vec![first.local_addr().unwrap(), second.local_addr().unwrap()];
     thread::scope(|scope| {
@@ -79,7 +79,7 @@ fn comes_up_behind(driver: &str, what: &str, stranger: Stranger) {
             let mut stream = first.accept().unwrap().0;
             stream.set_read_timeout(Some(TEST_TIME_MAX)).unwrap();
             stream.read_exact(&mut [0; 256]).unwrap();
-            stranger(stream);
+            server(stream);
         });
         let accepting = scope.spawn(move || {
             let endpoint = config("auto").endpoint(ReplicaId(1), 0, 7).unwrap();
@@ -109,21 +109,21 @@ fn comes_up_behind(driver: &str, what: &str, stranger: Stranger) {
 #[test]
 fn the_next_address_of_a_peer_is_tried_within_the_handshake_timeout() {
     thread::scope(|scope| {
-        for (what, stranger) in STRANGERS {
+        for (what, server) in WRONG_SERVERS {
             for driver in ["poll", "auto"] {
-                scope.spawn(move || comes_up_behind(driver, what, stranger));
+                scope.spawn(move || dial_succeeds_despite(driver, what, server));
             }
         }
     });
 }
 
-/// Names of peers are looked up after the start, which is no failure.
+/// Names are resolved after the start, and waiting for that is not a failure.
 #[test]
-fn a_name_that_is_being_looked_up_is_not_told_as_unknown() {
+fn a_pending_lookup_is_not_reported_as_unreachable() {
     let (config, one) = (config("auto"), listen());
     let address = one.local_addr().unwrap();
     let other = Node::with_listener(config.clone(), NodeOptions::new(ReplicaId(1)), one).unwrap();
-    let mut ones = other.into_shards(1).unwrap();
+    let mut peer_shards = other.into_shards(1).unwrap();
     let mut node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listen()).unwrap();
     let (answer, asked) = channel();
     let asked = Mutex::new(asked);
@@ -131,16 +131,16 @@ fn a_name_that_is_being_looked_up_is_not_told_as_unknown() {
         let _ = asked.lock().map(|asked| asked.recv());
         Ok(vec![address])
     });
-    let mut zeros = node.into_shards(1).unwrap();
+    let mut local_shards = node.into_shards(1).unwrap();
     let began = Instant::now();
     loop {
         assert!(began.elapsed() < TEST_TIME_MAX, "no link");
-        // By then it has been dialed in vain, more than once.
+        // By now several dials have found no address.
         if began.elapsed() > Duration::from_millis(300) {
             let _ = answer.send(());
         }
-        let _ = ones[0].poll(Some(Duration::from_millis(1))).unwrap();
-        let mut events = zeros[0].poll(Some(Duration::from_millis(1))).unwrap();
+        let _ = peer_shards[0].poll(Some(Duration::from_millis(1))).unwrap();
+        let mut events = local_shards[0].poll(Some(Duration::from_millis(1))).unwrap();
         match events.next() {
             Some(Event::Up(_)) => return,
             Some(event) => panic!("{event:?}"),
@@ -149,10 +149,9 @@ fn a_name_that_is_being_looked_up_is_not_told_as_unknown() {
     }
 }
 
-/// A name server that swallows every question holds up whoever has that name, and nobody else: neither the start nor
-/// the links to others, nor a reload, nor the end.
+/// Only the peer with that name is affected. The start, other links, a reload and the shutdown all proceed.
 #[test]
-fn a_name_server_that_does_not_answer_holds_nobody_up() {
+fn a_hanging_name_server_blocks_nothing_else() {
     let peer = listen();
     let with_names = |names: &[&str]| {
         let names = names
@@ -173,24 +172,24 @@ fn a_name_server_that_does_not_answer_holds_nobody_up() {
     let never = Mutex::new(never);
     let deadline = Instant::now() + TEST_TIME_MAX;
     let one = Node::with_listener(with_names(&[]), NodeOptions::new(ReplicaId(1)), peer.try_clone().unwrap());
-    let mut ones = one.unwrap().into_shards(1).unwrap();
+    let mut peer_shards = one.unwrap().into_shards(1).unwrap();
     let config = with_names(&["two.example:7402"]);
     let mut node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listen()).unwrap();
-    let nobody = listen().local_addr().unwrap();
+    let closed_port = listen().local_addr().unwrap();
     node.resolver = threaded_resolver(move |name| {
         if name.to_string().starts_with("three") {
-            return Ok(vec![nobody]);
+            return Ok(vec![closed_port]);
         }
         let _ = never.lock().map(|never| never.recv());
         Err(std::io::ErrorKind::TimedOut.into())
     });
-    let mut zeros = node.into_shards(1).unwrap();
-    let handle = zeros[0].handle();
+    let mut local_shards = node.into_shards(1).unwrap();
+    let handle = local_shards[0].handle();
     let mut seen = Vec::new();
     let mut wait_for = |wanted: &str| {
         while !seen.iter().any(|seen: &String| seen.starts_with(wanted)) {
-            assert!(Instant::now() < deadline, "{wanted} waits: {seen:?}");
-            for shards in [&mut ones, &mut zeros] {
+            assert!(Instant::now() < deadline, "still waiting for {wanted} after {seen:?}");
+            for shards in [&mut peer_shards, &mut local_shards] {
                 let mut events = shards[0].poll(Some(Duration::from_millis(1))).unwrap();
                 while let Some(event) = events.next() {
                     seen.push(format!("{event:?}"));
@@ -202,8 +201,10 @@ fn a_name_server_that_does_not_answer_holds_nobody_up() {
     wait_for("Unreachable(Unreachable { peer: ReplicaId(2), lane: 0, address: None, reason: Name");
     handle.reload(with_names(&["two.example:7402", "three.example:7403"])).unwrap();
     wait_for("Reloaded(Reloaded { changed: [\"cluster.nodes\"] })");
-    // Names are looked up beside each other.
-    wait_for(&format!("Unreachable(Unreachable {{ peer: ReplicaId(3), lane: 0, address: Some({nobody})"));
+    // The second lookup does not wait for the first.
+    wait_for(&format!(
+        "Unreachable(Unreachable {{ peer: ReplicaId(3), lane: 0, address: Some({closed_port})"
+    ));
     handle.shutdown();
     wait_for("Stopped");
     drop(answer);
@@ -228,10 +229,10 @@ fn a_node_waits_for_its_port() {
     });
 }
 
-/// Strangers hold all places but those that are kept for addresses of the roster. What a name stands for then, nobody has
-/// told; that somebody finds no place is the reason to ask.
+/// A flood holds every gate slot that is not reserved for roster addresses. Nothing announces the replica's
+/// new address, so its refused connection must trigger the lookup.
 #[test]
-fn a_replica_that_comes_back_elsewhere_in_a_flood_is_let_in() {
+fn a_replica_that_moves_during_a_flood_is_admitted() {
     let text = "[cluster]\nname = \"orders\"\n\
                 [cluster.auth]\nshared_secret = \"a secret for tests, 32 bytes or more\"\nhandshake_timeout = \"60s\"\n\
                 max_pending = 8\n\
@@ -250,9 +251,9 @@ fn a_replica_that_comes_back_elsewhere_in_a_flood_is_let_in() {
     });
     let mut shards = node.into_shards(1).unwrap();
     for _ in 0..3 {
-        let _ = shards[0].poll(Some(Duration::ZERO)).unwrap(); // it knows what the name stands for at first
+        let _ = shards[0].poll(Some(Duration::ZERO)).unwrap(); // Resolves the name to the old address.
     }
-    let strangers: Vec<_> = (0..8)
+    let flood: Vec<_> = (0..8)
         .map(|_| {
             let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
             socket.bind(&SocketAddr::from(([127, 0, 0, 5], 0)).into()).unwrap();
@@ -269,7 +270,7 @@ fn a_replica_that_comes_back_elsewhere_in_a_flood_is_let_in() {
             }
         });
         loop {
-            assert!(Instant::now() < deadline, "it has found no place");
+            assert!(Instant::now() < deadline, "the replica was never admitted");
             let mut events = shards[0].poll(Some(Duration::from_millis(10))).unwrap();
             if let Some(Event::Up(up)) = events.next() {
                 break assert_eq!(up.peer.replica, ReplicaId(0));
@@ -277,27 +278,27 @@ fn a_replica_that_comes_back_elsewhere_in_a_flood_is_let_in() {
         }
         dialing.join().unwrap();
     });
-    drop(strangers);
+    drop(flood);
 }
 
-/// A peer was dialed where somebody listens who says nothing, and then its name stands for where it is.
+/// The first address accepts but never answers. The name then resolves to the peer's real address.
 #[test]
-fn an_attempt_at_an_address_that_is_the_peers_no_more_is_given_up() {
+fn a_dial_to_a_stale_address_is_cancelled() {
     let (silent, one) = (listen(), listen());
     let addresses = [&silent, &one].map(|listener| listener.local_addr().unwrap());
     let other = Node::with_listener(config("auto"), NodeOptions::new(ReplicaId(1)), one).unwrap();
-    let mut ones = other.into_shards(1).unwrap();
+    let mut peer_shards = other.into_shards(1).unwrap();
     let mut node = Node::with_listener(config("auto"), NodeOptions::new(ReplicaId(0)), listen()).unwrap();
     let asked = AtomicUsize::new(0);
     node.resolver =
         threaded_resolver(move |_| Ok(vec![addresses[asked.fetch_add(1, Ordering::Relaxed).min(1)]]));
-    let mut zeros = node.into_shards(1).unwrap();
-    let (handle, began) = (zeros[0].handle(), Instant::now());
+    let mut local_shards = node.into_shards(1).unwrap();
+    let (handle, began) = (local_shards[0].handle(), Instant::now());
     loop {
-        assert!(began.elapsed() < HANDSHAKE_TIMEOUT, "it waits for who says nothing");
-        handle.reload(config("auto")).unwrap(); // has names looked up
-        let _ = ones[0].poll(Some(Duration::from_millis(1))).unwrap();
-        let mut events = zeros[0].poll(Some(Duration::from_millis(10))).unwrap();
+        assert!(began.elapsed() < HANDSHAKE_TIMEOUT, "the dial to the stale address was not cancelled");
+        handle.reload(config("auto")).unwrap(); // Triggers a lookup.
+        let _ = peer_shards[0].poll(Some(Duration::from_millis(1))).unwrap();
+        let mut events = local_shards[0].poll(Some(Duration::from_millis(10))).unwrap();
         while let Some(event) = events.next() {
             if let Event::Up(_) = event {
                 return;
@@ -306,9 +307,9 @@ fn an_attempt_at_an_address_that_is_the_peers_no_more_is_given_up() {
     }
 }
 
-/// A name stands for two places, and nobody is in the first one: each link but the first is made without a look there.
+/// The name has two addresses and the first is dead. Only the first dial should try it.
 #[test]
-fn where_a_peer_was_reached_it_is_dialed_first() {
+fn reconnects_start_at_the_last_working_address() {
     let (empty, one) = (listen(), listen());
     let addresses = [&empty, &one].map(|listener| listener.local_addr().unwrap());
     empty.set_nonblocking(true).unwrap();
@@ -318,7 +319,7 @@ fn where_a_peer_was_reached_it_is_dialed_first() {
     let endpoint = config.endpoint(ReplicaId(1), 0, 7).unwrap();
     let mut node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listen()).unwrap();
     node.resolver = threaded_resolver(move |_| Ok(addresses.to_vec()));
-    let (mut shards, mut visits, mut ups) = (node.into_shards(1).unwrap(), 0, 0);
+    let (mut shards, mut wasted_dials, mut ups) = (node.into_shards(1).unwrap(), 0, 0);
     let deadline = Instant::now() + TEST_TIME_MAX;
     thread::scope(|scope| {
         let accepting = scope.spawn(|| {
@@ -328,8 +329,8 @@ fn where_a_peer_was_reached_it_is_dialed_first() {
             }
         });
         while ups < 3 {
-            assert!(Instant::now() < deadline, "{ups} links, {visits} visits");
-            visits += usize::from(empty.accept().is_ok());
+            assert!(Instant::now() < deadline, "{ups} links, {wasted_dials} wasted_dials");
+            wasted_dials += usize::from(empty.accept().is_ok());
             let mut events = shards[0].poll(Some(Duration::from_millis(1))).unwrap();
             while let Some(event) = events.next() {
                 ups += usize::from(matches!(event, Event::Up(_)));
@@ -337,5 +338,5 @@ fn where_a_peer_was_reached_it_is_dialed_first() {
         }
         accepting.join().unwrap();
     });
-    assert_eq!(visits, 1);
+    assert_eq!(wasted_dials, 1);
 }

@@ -1,6 +1,6 @@
-//! Waiting until something can be sent, in a thread or in a task.
+//! Waiting for a condition, in an async task or a blocking thread.
 //!
-//! Whoever waits is written down first and looks then, so what happens in between wakes it: no wake-up is lost.
+//! A waiter registers before it checks the condition, so no wake-up is lost.
 
 use std::future::Future;
 use std::pin::pin;
@@ -17,17 +17,17 @@ use crate::SendCause;
 /// Identifies a waiter across repeated registrations.
 pub(super) type WaiterId = u64;
 
-/// Those who wait for one thing.
+/// The tasks and threads that wait for one condition.
 #[derive(Default)]
 pub(super) struct Waiters {
-    /// Whether there are any: so that nobody else pays for the lock.
+    /// Whether there are any waiters. It lets `wake` skip the lock.
     any: AtomicBool,
     next: AtomicU64,
     wakers: Mutex<Vec<(WaiterId, Waker)>>,
 }
 
 impl Waiters {
-    /// Written down, or written down anew.
+    /// Adds a waiter, or updates its waker. `id` is assigned on the first call.
     pub(super) fn register(&self, id: &mut Option<WaiterId>, waker: &Waker) {
         let id = *id.get_or_insert_with(|| self.next.fetch_add(1, Ordering::Relaxed));
         let mut wakers = self.lock();
@@ -44,12 +44,11 @@ impl Waiters {
         }
     }
 
-    /// Whether anybody waits.
     pub(super) fn has_waiters(&self) -> bool {
         self.any.load(Ordering::SeqCst)
     }
 
-    /// Has all look again.
+    /// Wakes and removes all waiters. Each checks its condition again.
     #[inline]
     pub(super) fn wake(&self) {
         if self.has_waiters() {
@@ -62,7 +61,7 @@ impl Waiters {
         let mut wakers = self.lock();
         self.any.store(false, Ordering::SeqCst);
         let woken = std::mem::take(&mut *wakers);
-        drop(wakers); // a waker may do anything
+        drop(wakers); // A waker may run arbitrary code.
         for (_, waker) in woken {
             waker.wake();
         }
@@ -73,28 +72,28 @@ impl Waiters {
     }
 }
 
-/// Why waiting came to nothing.
+/// The error returned when waiting for a link, or for capacity on a link, fails.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// The time is over.
-    #[error("it did not come about in time")]
+    /// The timeout passed.
+    #[error("timed out while waiting on a link")]
     TimedOut,
-    /// Nothing more goes out on this link: the next one to the same peer is another.
+    /// The link accepts no more frames. The next link to that peer needs a new sender.
     #[error(transparent)]
     Gone(#[from] SendCause),
-    /// There never is such a link: to this replica itself, or on a lane that the configuration has not.
-    #[error("a replica has no link to itself, nor on a lane that is not below cluster.link.lanes")]
+    /// The link can never exist: the peer is this replica, or the lane is not configured.
+    #[error("no such link: the peer is this replica, or the lane is not below cluster.link.lanes")]
     NoSuchLink,
-    /// The replica was taken out of the configuration.
-    #[error("the replica is not in the configuration any more")]
+    /// A reload has removed the replica.
+    #[error("the replica was removed from the configuration")]
     Removed,
-    /// The node was shut down or handed over, or one of its shards is gone.
+    /// The node has shut down, handed off, or lost a shard.
     #[error("the node has stopped")]
     Stopped,
 }
 
-/// Wakes a thread.
+/// A waker that unparks a thread.
 struct Unpark(Thread);
 
 impl Wake for Unpark {
@@ -103,12 +102,12 @@ impl Wake for Unpark {
     }
 }
 
-/// What `future` comes to, in this thread, for `timeout` at most.
+/// Runs `future` on this thread for at most `timeout`.
 pub(super) fn block_on<T>(
     future: impl Future<Output = Result<T, WaitError>>,
     timeout: Duration,
 ) -> Result<T, WaitError> {
-    let begun = Instant::now();
+    let began = Instant::now();
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
     let mut future = pin!(future);
@@ -116,7 +115,7 @@ pub(super) fn block_on<T>(
         if let Poll::Ready(result) = future.as_mut().poll(&mut context) {
             return result;
         }
-        match timeout.checked_sub(begun.elapsed()) {
+        match timeout.checked_sub(began.elapsed()) {
             Some(left) if !left.is_zero() => thread::park_timeout(left),
             _ => return Err(WaitError::TimedOut),
         }

@@ -165,7 +165,7 @@ impl AddressBook {
         if let Err(error) = started
             && entry.warned.is_due((), now)
         {
-            tracing::warn!(%peer, "cannot start a lookup of {}: {error}", entry.configured);
+            tracing::warn!(%peer, "can't start a lookup of {}: {error}", entry.configured);
         }
     }
 
@@ -191,7 +191,7 @@ impl AddressBook {
             Err(error) => error,
         };
         if entry.warned.is_due((), now) {
-            tracing::warn!(%peer, "cannot resolve {name}: {error}");
+            tracing::warn!(%peer, "can't look up {name}: {error}");
         }
         false
     }

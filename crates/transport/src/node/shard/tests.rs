@@ -1,4 +1,4 @@
-//! One shard alone, on a driver that does at once whatever it is asked to.
+//! Tests of one shard without control, on a driver that completes every send at once.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -32,10 +32,10 @@ use crate::{EntropyError, GatherWrite, Inbound, Loan, Outbound, OutboundLimits, 
 
 const LIMITS: OutboundLimits = OutboundLimits { frame_size: 4096, queue_frames: 8, queue_bytes: 32_768 };
 
-/// A socket without room. Who writes to it stays there until the test lets him go.
-struct Full(Arc<[Barrier; 2]>);
+/// A socket whose buffer is full. A write blocks on two barriers, so that a test can act in the middle of it.
+struct FullSocket(Arc<[Barrier; 2]>);
 
-impl GatherWrite for Full {
+impl GatherWrite for FullSocket {
     fn write_gathered(&self, _: &[IoSlice<'_>]) -> io::Result<usize> {
         for barrier in &*self.0 {
             barrier.wait();
@@ -44,7 +44,7 @@ impl GatherWrite for Full {
     }
 }
 
-impl Socket for Full {
+impl Socket for FullSocket {
     fn peer_address(&self) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], 1))
     }
@@ -57,16 +57,16 @@ impl Socket for Full {
 }
 
 #[derive(Default)]
-struct AtOnce {
+struct InstantDriver {
     registered: Vec<Token>,
-    sent: VecDeque<Completion<Full>>,
+    sent: VecDeque<Completion<FullSocket>>,
     departures: Arc<Departures>,
-    /// On which another thread queues a frame for each that is sent.
-    refilled: Option<Arc<SharedLink<Full>>>,
+    /// A link that gets a new frame for each one sent, as if from another thread.
+    refilled: Option<Arc<SharedLink<FullSocket>>>,
 }
 
-impl Driver for AtOnce {
-    type Socket = Full;
+impl Driver for InstantDriver {
+    type Socket = FullSocket;
     type Listener = ();
 
     fn waker(&self) -> Waker {
@@ -88,13 +88,13 @@ impl Driver for AtOnce {
     fn connect(&mut self, _: Token, _: SocketAddr, _: Option<IpAddr>) -> io::Result<Registration> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn register(&mut self, token: Token, _: &Full) -> io::Result<Registration> {
+    fn register(&mut self, token: Token, _: &FullSocket) -> io::Result<Registration> {
         self.registered.push(token);
         Ok(Registration::new(token, &self.departures))
     }
     fn receive(&mut self, _: Token, _: Option<ReceiveMemory>, _: usize) {}
     fn send(&mut self, token: Token, batch: SendBatch) {
-        assert!(self.registered.contains(&token), "what is lent for nobody is lost");
+        assert!(self.registered.contains(&token), "a batch for an unregistered socket would be lost");
         let result = Ok(batch.iter().map(<[u8]>::len).sum());
         self.sent.push_back(Completion::Sent { token, batch, result });
     }
@@ -102,14 +102,14 @@ impl Driver for AtOnce {
     fn wait(&mut self, _: Option<Duration>, _: &mut Vec<Token>) -> io::Result<()> {
         Ok(())
     }
-    fn next(&mut self) -> Option<Completion<Full>> {
+    fn next(&mut self) -> Option<Completion<FullSocket>> {
         let sent = self.sent.pop_front()?;
         if let Some(link) = &self.refilled {
-            link.outbound.queue(&prepare(), "").expect("there is room for one");
+            link.outbound.queue(&prepare(), "").expect("the queue has capacity");
         }
         Some(sent)
     }
-    fn next_received(&mut self) -> Option<Completion<Full>> {
+    fn next_received(&mut self) -> Option<Completion<FullSocket>> {
         None
     }
     fn release(&mut self, registration: Registration) -> Released {
@@ -126,31 +126,31 @@ fn prepare() -> GenericHeader {
     GenericHeader::new(cluster_id("orders"), Command::PREPARE, 0)
 }
 
-/// A shard with one link, and what holds up whoever writes to that.
-fn shard() -> (Shard<AtOnce>, Arc<SharedLink<Full>>, Arc<[Barrier; 2]>) {
-    let settings = Settings::new(config("auto"), &NodeOptions::new(ReplicaId(0)), 7).expect("they are right");
-    let (driver, now) = (AtOnce::default(), Instant::now());
+/// Returns a shard with one link, and the barriers that block writes on that link.
+fn shard() -> (Shard<InstantDriver>, Arc<SharedLink<FullSocket>>, Arc<[Barrier; 2]>) {
+    let settings =
+        Settings::new(config("auto"), &NodeOptions::new(ReplicaId(0)), 7).expect("the settings are valid");
+    let (driver, now) = (InstantDriver::default(), Instant::now());
     let mailboxes = Arc::new(Mailboxes::new([driver.waker(), driver.waker()]));
     let node = Arc::new(Shared::new(settings, None, Arc::clone(&mailboxes), now));
     let mut shard = Shard::new(0, driver, node, None);
     let barriers = Arc::new([Barrier::new(2), Barrier::new(2)]);
     let (receiving, sending) = session().split();
     let open = OpenLink {
-        socket: Full(Arc::clone(&barriers)),
+        socket: FullSocket(Arc::clone(&barriers)),
         inbound: Inbound::new(receiving, LIMITS.frame_size),
         outbound: Outbound::new(sending, LIMITS),
     };
     let (address, place) = (open.socket.peer_address(), LinkOwner::new(LinkId(1), 0));
     let link = OwnedLink::new(open, address, place, Activity::new(0), mailboxes, now);
-    let of_link = Arc::clone(&link.shared);
+    let shared = Arc::clone(&link.shared);
     shard.insert(link);
-    (shard, of_link, barriers)
+    (shard, shared, barriers)
 }
 
-/// A thread is in the middle of a write when its link is to go to another process, and then finds no room: what it wanted
-/// to write goes along.
+/// Another thread is writing when the export is requested. Its frame is not written, so it must be exported.
 #[test]
-fn a_link_goes_although_somebody_writes_on_it() {
+fn an_export_waits_for_a_write_in_progress() {
     let (mut shard, link, barriers) = shard();
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.expect(1);
@@ -167,25 +167,25 @@ fn a_link_goes_although_somebody_writes_on_it() {
     for _ in 0..3 {
         let _ = shard.poll(Some(Duration::ZERO)).unwrap();
     }
-    let surrendered = collector.take();
-    assert_eq!(surrendered.iter().map(|link| link.outbound.queued_frames()).collect::<Vec<_>>(), [1]);
+    let exported = collector.take();
+    assert_eq!(exported.iter().map(|link| link.outbound.queued_frames()).collect::<Vec<_>>(), [1]);
     assert_eq!(link.outbound.ended(), Some(SendCause::HandedOff));
 }
 
-struct Counting(AtomicU32);
+struct WakeCounter(AtomicU32);
 
-impl Wake for Counting {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// There will never be any on this link: else he would wait for ever.
+/// The queue will never drain here, so the waiter would wait forever.
 #[test]
-fn who_waits_for_room_learns_that_the_link_went_elsewhere() {
+fn an_export_wakes_capacity_waiters() {
     let (mut shard, link, _) = shard();
     link.outbound.queue(&prepare(), "").unwrap();
-    let woken = Arc::new(Counting(AtomicU32::new(0)));
+    let woken = Arc::new(WakeCounter(AtomicU32::new(0)));
     link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&woken)));
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.expect(1);
@@ -193,25 +193,25 @@ fn who_waits_for_room_learns_that_the_link_went_elsewhere() {
     assert_eq!((collector.take().len(), woken.0.load(Ordering::Relaxed)), (1, 1));
 }
 
-/// The owner may be at work for long.
+/// The owner's embedder may be busy for a long time.
 #[test]
-fn whoever_writes_the_last_wakes_those_who_wait_for_room() {
+fn the_writer_that_empties_the_queue_wakes_capacity_waiters() {
     let (shard, link, _) = shard();
     link.outbound.queue(&prepare(), "").unwrap();
-    let woken = Arc::new(Counting(AtomicU32::new(0)));
+    let woken = Arc::new(WakeCounter(AtomicU32::new(0)));
     link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&woken)));
     shard.shared.after_write(&link);
-    assert_eq!(woken.0.load(Ordering::Relaxed), 0, "there is something yet");
-    let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("it waits") };
+    assert_eq!(woken.0.load(Ordering::Relaxed), 0, "the queue is not empty yet");
+    let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
     let len = batch.iter().map(<[u8]>::len).sum();
     link.outbound.take_back(batch, Ok(len));
     shard.shared.after_write(&link);
     assert_eq!(woken.0.load(Ordering::Relaxed), 1);
 }
 
-/// However fast others queue, and the system takes it: timers and messages have their turn.
+/// `poll` must return even if the queue is refilled as fast as the socket drains it.
 #[test]
-fn sending_that_never_ends_holds_nothing_up() {
+fn endless_sending_does_not_starve_the_loop() {
     let (mut shard, link, _) = shard();
     shard.driver.refilled = Some(Arc::clone(&link));
     link.outbound.queue(&prepare(), "").unwrap();
@@ -222,41 +222,40 @@ fn sending_that_never_ends_holds_nothing_up() {
     }
 }
 
-/// C-1: what the driver has of a link nobody else can write behind, and the peer would hear no ping for as long as the
-/// embedder works.
+/// C-1: if the driver held a batch, no thread could send a ping until the embedder polls again.
 #[test]
-fn others_can_write_while_the_embedder_works() {
+fn the_driver_holds_no_batch_while_the_embedder_runs() {
     let (mut shard, link, _) = shard();
     shard.driver.refilled = Some(Arc::clone(&link));
     link.outbound.queue(&prepare(), "").unwrap();
     for _ in 0..3 {
         let _ = shard.poll(Some(Duration::ZERO)).unwrap();
-        assert_eq!(link.outbound.stats().queued_frames, 1, "what came behind the wait");
-        let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("the driver has it") };
+        assert_eq!(link.outbound.stats().queued_frames, 1, "the frame queued after the wait remains");
+        let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("the driver holds the batch") };
         link.outbound.take_back(batch, Ok(0));
     }
 }
 
-/// C-3: frames of the link that has its place may come on another shard.
+/// C-3: the next link may deliver on another shard, and must not overtake this link's final event.
 #[test]
-fn the_next_link_has_its_turn_when_the_embedder_knows_of_the_end() {
+fn down_seen_is_reported_only_after_the_embedder_takes_the_event() {
     let (mut shard, link, _) = shard();
-    let is_quiet = |shard: &Shard<AtOnce>| {
+    let has_reported = |shard: &Shard<InstantDriver>| {
         shard.local.iter().any(|message| {
             matches!(message, Message::Control(ControlCommand::Report { report: LinkReport::DownSeen, .. }))
         })
     };
     shard.emit_final_event(&link, Ending::Renewed(LinkId(2)));
-    assert!(!is_quiet(&shard));
+    assert!(!has_reported(&shard));
     let mut events = Events { shard: &mut shard };
     assert!(matches!(events.next(), Some(Event::Renewed { .. })));
     assert!(events.next().is_none());
-    assert!(is_quiet(&shard));
+    assert!(has_reported(&shard));
 }
 
-/// Whoever takes one event of each poll, and polls until it has stopped, hears of the last one as well.
+/// An embedder that takes one event per poll until `is_stopped` must still see `Stopped`.
 #[test]
-fn it_has_stopped_when_the_embedder_knows() {
+fn is_stopped_waits_until_the_last_event_is_taken() {
     let (mut shard, link, _) = shard();
     shard.handle_command(ShardCommand::Down { link, end: Ending::Renewed(LinkId(2)) });
     shard.handle_command(ShardCommand::Stop);
@@ -268,11 +267,11 @@ fn it_has_stopped_when_the_embedder_knows() {
     assert!(last);
 }
 
-/// An embedder that places links as they come up does so with those as well that have to wait for their turn.
+/// An embedder that moves each link on `Up` also does so with held links.
 #[test]
-fn a_link_that_is_held_moves_when_its_turn_has_come() {
+fn a_held_link_moves_once_it_is_released() {
     let (mut shard, link, _) = shard();
-    let moved = |shard: &mut Shard<AtOnce>| {
+    let moved = |shard: &mut Shard<InstantDriver>| {
         while (Events { shard: &mut *shard }).next().is_some() {}
         link.shard() == 1
     };
@@ -283,21 +282,21 @@ fn a_link_that_is_held_moves_when_its_turn_has_come() {
     assert!(moved(&mut shard));
 }
 
-/// Else a task that tries again on the link that it is given would never let its shard have a turn.
+/// Otherwise a task that retries on the returned sender would spin and starve its shard.
 #[test]
-fn nobody_is_given_a_link_that_has_ended() {
+fn when_up_does_not_return_an_ended_link() {
     let (shard, link, _) = shard();
     shard.shared.routes.insert(&link);
     let up = || shard.handle().wait_until_up(link.peer().replica, link.peer().lane, Duration::ZERO);
     assert!(up().is_ok());
     link.abort();
-    assert_eq!(up().map(|_| ()), Err(WaitError::TimedOut), "the next one is waited for");
+    assert_eq!(up().map(|_| ()), Err(WaitError::TimedOut), "it waits for the next link");
 }
 
-/// A waker that runs its task at once.
-struct Asking(Arc<Shared<Full>>, AtomicU32);
+/// A waker that takes the statistics lock, like a task that runs at once and calls `Handle::stats`.
+struct StatsReader(Arc<Shared<FullSocket>>, AtomicU32);
 
-impl Wake for Asking {
+impl Wake for StatsReader {
     fn wake(self: Arc<Self>) {
         let _locked = self.0.counters.ended();
         self.1.fetch_add(1, Ordering::Relaxed);
@@ -305,49 +304,50 @@ impl Wake for Asking {
 }
 
 #[test]
-fn whoever_is_woken_may_ask_for_statistics_at_once() {
+fn a_waker_may_read_statistics() {
     let (shard, link, _) = shard();
     let (done, is_done) = mpsc::channel();
     thread::spawn(move || {
-        let asking = Arc::new(Asking(Arc::clone(&shard.shared), AtomicU32::new(0)));
+        let asking = Arc::new(StatsReader(Arc::clone(&shard.shared), AtomicU32::new(0)));
         link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&asking)));
         shard.shared.retire(&link, &mut Tally::default(), || {});
         done.send(asking.1.load(Ordering::Relaxed))
     });
-    assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(1), "it waits for itself");
+    assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(1), "the waker deadlocked");
 }
 
-/// Begins to wait for room when it is woken, as somebody else may at that moment.
-struct Waiting(Arc<SharedLink<Full>>);
+/// A waker that requests `Drained`, as another sender might at that moment.
+struct DrainRequester(Arc<SharedLink<FullSocket>>);
 
-impl task::Wake for Waiting {
+impl task::Wake for DrainRequester {
     fn wake(self: Arc<Self>) {
         self.0.drain_requested.store(true, Ordering::Release);
     }
 }
 
 #[test]
-fn who_begins_to_wait_while_others_are_woken_is_not_forgotten() {
+fn a_drain_request_made_during_a_wake_up_is_kept() {
     let (mut shard, link, _) = shard();
-    link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::new(Waiting(Arc::clone(&link)))));
+    link.capacity_waiters
+        .register(&mut None, &task::Waker::from(Arc::new(DrainRequester(Arc::clone(&link)))));
     shard.flush(link.id());
-    assert!(link.drain_requested.load(Ordering::Acquire), "the next who writes has to tell it");
+    assert!(link.drain_requested.load(Ordering::Acquire), "the request was lost");
 }
 
-/// Leaves as soon as there is room.
-struct Leaver(Arc<SharedLink<Full>>);
+/// A waker that queues a goodbye.
+struct GoodbyeSender(Arc<SharedLink<FullSocket>>);
 
-impl task::Wake for Leaver {
+impl task::Wake for GoodbyeSender {
     fn wake(self: Arc<Self>) {
         self.0.outbound.goodbye(GoodbyeReason::SHUTDOWN);
     }
 }
 
-/// Another thread says goodbye when the owner has just seen that nothing waits, and the socket takes nothing.
+/// Another thread queues a goodbye just after the owner found the queue empty, and the socket is full.
 #[test]
-fn a_socket_is_not_finished_before_the_goodbye_is_out() {
+fn the_write_half_stays_open_until_the_goodbye_is_written() {
     let (mut shard, link, barriers) = shard();
-    link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::new(Leaver(Arc::clone(&link)))));
+    link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::new(GoodbyeSender(Arc::clone(&link)))));
     let socket = thread::spawn(move || {
         for barrier in barriers.iter() {
             barrier.wait();
@@ -355,19 +355,23 @@ fn a_socket_is_not_finished_before_the_goodbye_is_out() {
     });
     shard.flush(link.id());
     socket.join().unwrap();
-    assert!(!link.outbound.is_empty(), "the goodbye waits");
-    assert!(!shard.links.get_mut(link.id()).unwrap().write_closed, "it could not go out any more");
+    assert!(!link.outbound.is_empty(), "the goodbye is still queued");
+    assert!(!shard.links.get_mut(link.id()).unwrap().write_closed, "the goodbye could never be written");
 }
 
-/// What was sent on it has met an error, and nobody has looked yet.
-fn fail(link: &SharedLink<Full>) {
-    link.outbound.queue(&prepare(), "").expect("there is room for one");
-    let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("there is something to send") };
+/// Makes a write on `link` fail_write without the shard noticing.
+fn fail_write(link: &SharedLink<FullSocket>) {
+    link.outbound.queue(&prepare(), "").expect("the queue has capacity");
+    let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
     link.outbound.take_back(batch, Err(io::ErrorKind::ConnectionReset.into()));
 }
 
-/// What the embedder is told of a link that is asked for by a hand-over, and how many frames did not go out.
-fn handed_over(shard: &mut Shard<AtOnce>, link: Arc<SharedLink<Full>>, is_late: bool) -> (DownReason, u64) {
+/// Requests an export, and returns the reason and the undelivered count of the resulting `Down`.
+fn export_and_take_down(
+    shard: &mut Shard<InstantDriver>,
+    link: Arc<SharedLink<FullSocket>>,
+    is_late: bool,
+) -> (DownReason, u64) {
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.expect(1);
     if is_late {
@@ -378,32 +382,32 @@ fn handed_over(shard: &mut Shard<AtOnce>, link: Arc<SharedLink<Full>>, is_late: 
         pending: PendingLink::new(&collector),
     });
     shard.handle_command(ShardCommand::Down { link, end: Ending::HandOff });
-    let mut events = shard.poll(Some(Duration::ZERO)).expect("it does not wait");
-    let Some(Event::Down(down)) = events.next() else { panic!("it is down") };
+    let mut events = shard.poll(Some(Duration::ZERO)).expect("polling succeeds");
+    let Some(Event::Down(down)) = events.next() else { panic!("expected `Down`") };
     (down.reason, down.undelivered)
 }
 
 #[test]
-fn a_link_that_had_failed_is_not_told_as_handed_over() {
+fn a_failed_link_is_not_reported_as_handed_over() {
     let (mut shard, link, _) = shard();
-    fail(&link);
-    assert_eq!(handed_over(&mut shard, link, false), (DownReason::Lost(Loss::Reset), 1));
+    fail_write(&link);
+    assert_eq!(export_and_take_down(&mut shard, link, false), (DownReason::Lost(Loss::Reset), 1));
 }
 
 #[test]
-fn what_waits_on_a_link_that_is_too_late_for_a_hand_over_is_told_as_lost() {
+fn a_late_export_reports_its_queued_frames_as_lost() {
     let (mut shard, link, _) = shard();
-    link.outbound.queue(&prepare(), "").expect("there is room for one");
-    assert_eq!(handed_over(&mut shard, link, true), (DownReason::Lost(Loss::Unserved), 1));
+    link.outbound.queue(&prepare(), "").expect("the queue has capacity");
+    assert_eq!(export_and_take_down(&mut shard, link, true), (DownReason::Lost(Loss::Unserved), 1));
 }
 
-/// A link is left, and its goodbye does not get out: it is behind a frame, or could not even be queued.
+/// The goodbye is never written: it is either queued behind a frame, or the link failed before it was queued.
 #[test]
-fn a_goodbye_is_no_lost_frame_and_hides_none() {
+fn an_unsent_goodbye_does_not_change_the_undelivered_count() {
     for is_queued in [true, false] {
         let (_shard, link, _) = shard();
-        link.outbound.queue(&prepare(), "").expect("there is room for one");
-        let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("there is something to send") };
+        link.outbound.queue(&prepare(), "").expect("the queue has capacity");
+        let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
         if is_queued {
             link.outbound.goodbye(GoodbyeReason::SHUTDOWN);
         }
@@ -413,9 +417,9 @@ fn a_goodbye_is_no_lost_frame_and_hides_none() {
     }
 }
 
-/// The peer has said its last, and this end sends on until there is the next link.
+/// This end may keep sending until the next link is up.
 #[test]
-fn room_is_told_of_behind_a_peers_goodbye() {
+fn drained_is_emitted_after_the_peers_goodbye() {
     let (mut shard, link, _) = shard();
     shard.links.get_mut(link.id()).unwrap().state.peer_left(GoodbyeReason::SHUTDOWN);
     shard.shared.routes.insert(&link);
@@ -425,34 +429,34 @@ fn room_is_told_of_behind_a_peers_goodbye() {
     assert!(matches!(events.next(), Some(Event::Drained { .. })));
 }
 
-/// C-3: all that the peer has sent was delivered, with its goodbye; ours can't go out any more.
+/// C-3: the peer's frames and goodbye were delivered, but our goodbye can no longer be written.
 #[test]
-fn a_link_that_both_leave_ends_where_sending_has_failed() {
+fn a_closing_link_ends_at_eof_if_writing_has_failed() {
     let (mut shard, link, _) = shard();
-    fail(&link);
+    fail_write(&link);
     shard.flush(link.id());
     shard.links.get_mut(link.id()).unwrap().state.peer_left(GoodbyeReason::SHUTDOWN);
     let (token, memory) = (Token(link.id().0), ReceiveMemory::with_len(1));
     shard.handle_completion(Completion::Received { token, memory, result: Ok(0) });
-    assert!(shard.links.get_mut(link.id()).is_none(), "nobody else would end it");
+    assert!(shard.links.get_mut(link.id()).is_none(), "nothing else would end the link");
 }
 
-/// A kernel without memory has lost the end of an operation, and with it the memory that was to receive the rest of a frame.
+/// A kernel that is out of memory has lost a completion, and with it the buffer of a partial frame.
 #[test]
-fn a_link_whose_memory_does_not_come_back_goes_nowhere() {
+fn a_link_with_a_lost_buffer_is_neither_moved_nor_exported() {
     for moves in [true, false] {
         let (mut shard, link, _) = shard();
-        let look = |shard: &mut Shard<AtOnce>| {
+        let poll_all = |shard: &mut Shard<InstantDriver>| {
             let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
             while events.next().is_some() {}
         };
-        look(&mut shard);
+        poll_all(&mut shard);
         let (token, memory) = (Token(link.id().0), ReceiveMemory::with_len(100));
         shard.handle_completion(Completion::Received { token, memory, result: Ok(100) });
-        look(&mut shard); // and has the rest received
+        poll_all(&mut shard); // Starts a receive for the rest of the frame.
         if moves {
             shard.handle_command(ShardCommand::Move { link: Arc::clone(&link), to: 1 });
-            look(&mut shard);
+            poll_all(&mut shard);
             let Event::Down(down) = link.final_event(Ending::HandOff) else { panic!("expected `Down`") };
             assert_eq!(down.reason, DownReason::Lost(Loss::Unserved));
             assert!(shard.local.iter().any(|message| matches!(
@@ -475,12 +479,12 @@ fn a_link_whose_memory_does_not_come_back_goes_nowhere() {
     }
 }
 
-/// It is told of only when it is known what became of the write.
+/// `Down` waits until the result of the write in progress is known.
 #[test]
-fn a_link_that_fails_while_it_is_handed_over_is_told_as_lost() {
+fn a_write_that_fails_during_an_export_is_reported_as_a_loss() {
     let (mut shard, link, barriers) = shard();
     link.outbound.queue(&prepare(), "").unwrap();
-    let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("there is something to send") };
+    let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
     drop(barriers);
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.expect(1);
@@ -492,6 +496,6 @@ fn a_link_that_fails_while_it_is_handed_over_is_told_as_lost() {
         .local
         .push_front(Message::Shard(ShardCommand::Export { link, pending: PendingLink::new(&collector) }));
     let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
-    let Some(Event::Down(down)) = events.next() else { panic!("it is down") };
+    let Some(Event::Down(down)) = events.next() else { panic!("expected `Down`") };
     assert_eq!((down.reason, down.undelivered), (DownReason::Lost(Loss::Reset), 1));
 }

@@ -12,7 +12,7 @@ use crate::App;
 use crate::key_bytes::KeyBytes;
 
 /// A computed MAC, which is compared in constant time (H-3).
-pub(crate) struct Mac(pub(crate) Hash);
+pub(crate) struct Mac(Hash);
 
 impl Mac {
     pub(crate) fn matches(&self, received: &[u8; 32]) -> bool {
@@ -44,7 +44,12 @@ pub(crate) fn keyed_in_place(key: &[u8; 32], label: &[u8], into: &mut KeyBytes) 
 
 /// Computes `keyed(key, parts…)` for use as a MAC.
 pub(crate) fn keyed_mac(key: &[u8; 32], parts: &[&[u8]]) -> Mac {
-    Mac(finish(&mut Hasher::new_keyed(key), parts))
+    finish_mac(&mut Hasher::new_keyed(key), parts)
+}
+
+/// Appends `parts` to a keyed hasher and returns the MAC.
+pub(crate) fn finish_mac(hasher: &mut Hasher, parts: &[&[u8]]) -> Mac {
+    Mac(finish(hasher, parts))
 }
 
 fn finish_secret(hasher: &mut Hasher, parts: &[&[u8]]) -> KeyBytes {

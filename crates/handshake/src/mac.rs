@@ -5,7 +5,7 @@
 use blake3::Hasher;
 use replink_frame::{Challenge, ClusterId, Finish, Hello, ReplicaId};
 
-use crate::hash::{Mac, derive_secret, finish, keyed_mac};
+use crate::hash::{Mac, derive_secret, finish, finish_mac, keyed_mac};
 use crate::key_bytes::KeyBytes;
 use crate::{App, ChannelBinding, Key};
 
@@ -94,7 +94,7 @@ fn v2(app: &App, key: &Key, direction: Direction, frames: &[&[u8; 256]], binding
     for frame in frames {
         hasher.update(&frame[..]);
     }
-    Mac(finish(&mut hasher, &[&[binding.mode()], binding.exporter()]))
+    finish_mac(&mut hasher, &[&[binding.mode()], binding.exporter()])
 }
 
 /// Derives the ticket MAC key for unauthenticated links. Anyone can compute it, so it detects mistakes but

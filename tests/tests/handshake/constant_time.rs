@@ -17,7 +17,7 @@ fn ours(file: &str) -> String {
 
 #[test]
 fn macs_are_compared_by_blake3_and_by_nothing_else() {
-    let mac = ours("handshake/src/mac.rs");
+    let mac = ours("handshake/src/hash.rs");
     assert!(mac.contains("pub(crate) struct Mac(Hash);"));
     let compares = "pub(crate) fn matches(&self, received: &[u8; 32]) -> bool { // H-3: `blake3::Hash` compares in \
                     constant time. self.0 == Hash::from_bytes(*received) }";

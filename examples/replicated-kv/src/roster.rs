@@ -126,7 +126,7 @@ impl Roster {
             })?;
             nodes.push(NodeConfig::new(self.replica, address, Role::Voter));
         }
-        let is_new = |node: &&NodeConfig| nodes.iter().all(|known| known.id != node.id);
+        let is_new = |node: &&NodeConfig| nodes.iter().all(|listed| listed.id != node.id);
         let others: Vec<_> = config.nodes.iter().filter(is_new).cloned().collect();
         let nodes = match extra_peers {
             ExtraPeers::None => nodes,
@@ -148,14 +148,14 @@ fn nodes(members: &Members) -> Vec<NodeConfig> {
         canonical_address(address)?;
         Some(NodeConfig::new(id, address.parse::<Address>().ok()?, Role::Voter))
     };
-    let known = members.iter().filter_map(|member| {
+    let usable = members.iter().filter_map(|member| {
         let node = node(member);
         if node.is_none() {
             tracing::warn!("not connecting to replica {} at {:?}: invalid ID or address", member.0, member.1);
         }
         node
     });
-    known.collect()
+    usable.collect()
 }
 
 /// Keeps one node per address: this replica at its own address, and the first node at any other.
@@ -248,7 +248,7 @@ pub(crate) async fn follow(
     mut reload_requests: mpsc::Receiver<()>,
 ) {
     let mut metrics = raft.server_metrics();
-    let (mut known, mut search) = (RecentMembers::default(), Search::default());
+    let (mut recent, mut search) = (RecentMembers::default(), Search::default());
     let mut applied = Some((initial, ExtraPeers::None));
     loop {
         let (leader, now) = (metrics.borrow_and_update().current_leader, Instant::now());
@@ -259,8 +259,8 @@ pub(crate) async fn follow(
             ),
             leader => (leader, None),
         };
-        known.update(&members(&metrics.borrow().membership_config), now);
-        let members = known.members();
+        recent.update(&members(&metrics.borrow().membership_config), now);
+        let members = recent.members();
         search.update(leader.map(|leader| members.contains_key(&leader)), now);
         let wanted = (members, search.extra_peers());
         if applied.as_ref() != Some(&wanted) {
@@ -293,7 +293,7 @@ pub(crate) async fn follow(
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
             Some(()) = reload_requests.recv() => applied = None,
-            () = until(known.next().into_iter().chain(search.next()).chain(recheck_at).min()) => {}
+            () = until(recent.next().into_iter().chain(search.next()).chain(recheck_at).min()) => {}
         }
     }
 }
@@ -365,22 +365,22 @@ mod tests {
 
     #[test]
     fn removed_member_is_kept_for_the_grace_period() {
-        let (mut known, start) = (RecentMembers::default(), Instant::now());
-        known.update(&members(&[0, 1, 2]), start);
-        assert_eq!((known.members(), known.next()), (members(&[0, 1, 2]), None));
-        known.update(&members(&[0, 1]), start);
+        let (mut recent, start) = (RecentMembers::default(), Instant::now());
+        recent.update(&members(&[0, 1, 2]), start);
+        assert_eq!((recent.members(), recent.next()), (members(&[0, 1, 2]), None));
+        recent.update(&members(&[0, 1]), start);
         assert_eq!(
-            (known.members(), known.next()),
+            (recent.members(), recent.next()),
             (members(&[0, 1, 2]), Some(start + REMOVAL_GRACE_PERIOD))
         );
-        known.update(&members(&[0, 1]), start + REMOVAL_GRACE_PERIOD / 2);
-        assert_eq!(known.members(), members(&[0, 1, 2]));
-        known.update(&members(&[0, 1]), start + REMOVAL_GRACE_PERIOD);
-        assert_eq!((known.members(), known.next()), (members(&[0, 1]), None));
+        recent.update(&members(&[0, 1]), start + REMOVAL_GRACE_PERIOD / 2);
+        assert_eq!(recent.members(), members(&[0, 1, 2]));
+        recent.update(&members(&[0, 1]), start + REMOVAL_GRACE_PERIOD);
+        assert_eq!((recent.members(), recent.next()), (members(&[0, 1]), None));
         // The grace period ends early if a new member takes over the address.
         let successor = Members::from([(0, "127.0.0.1:7400".to_owned()), (3, "127.0.0.1:7401".to_owned())]);
-        known.update(&successor, start);
-        assert_eq!((known.members(), known.next()), (successor, None));
+        recent.update(&successor, start);
+        assert_eq!((recent.members(), recent.next()), (successor, None));
     }
 
     fn file(text: &str) -> (tempfile::TempDir, PathBuf) {

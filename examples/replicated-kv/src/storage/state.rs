@@ -37,7 +37,7 @@ const SNAPSHOT: &str = "snapshot";
 /// A replica's state machine.
 #[derive(Debug)]
 pub struct StateMachine {
-    store: Store,
+    files: StateFiles,
     since_checkpoint: usize,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct DurableState {
 
 /// The state machine's database and snapshot file, shared with blocking tasks.
 #[derive(Clone)]
-struct Store {
+struct StateFiles {
     database: Arc<Database>,
     directory: PathBuf,
     /// Serializes writers. It is an async mutex because redb's own write lock would block the runtime's only
@@ -93,29 +93,29 @@ impl StateMachine {
         transaction.open_table(METADATA).map_err(db_error)?;
         transaction.commit().map_err(db_error)?;
         remove_temp_files(directory)?;
-        let store = Store {
+        let files = StateFiles {
             database: Arc::new(database),
             directory: directory.to_owned(),
             write_lock: Arc::new(Mutex::new(())),
             verified_snapshot: Arc::default(),
             ending: Ending::default(),
         };
-        Ok(Self { store, since_checkpoint: 0 })
+        Ok(Self { files, since_checkpoint: 0 })
     }
 
     /// Returns a reader for the state.
     pub fn reader(&self) -> StateReader {
-        StateReader(Arc::downgrade(&self.store.database))
+        StateReader(Arc::downgrade(&self.files.database))
     }
 
     /// Returns the flag that cancels snapshot work at shutdown.
     pub fn ending(&self) -> Ending {
-        self.store.ending.clone()
+        self.files.ending.clone()
     }
 
     /// Returns the handle that the log consults before a purge.
     pub(super) fn durable(&self) -> DurableState {
-        let Store { database, write_lock, .. } = &self.store;
+        let StateFiles { database, write_lock, .. } = &self.files;
         DurableState { database: Arc::downgrade(database), write_lock: Arc::clone(write_lock) }
     }
 
@@ -125,7 +125,7 @@ impl StateMachine {
     ///
     /// Fails if the database cannot be read.
     pub fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        applied(&self.store.database.begin_read().map_err(db_error)?)
+        applied(&self.files.database.begin_read().map_err(db_error)?)
     }
 
     /// Counts `applied` entries and starts a background sync if one is due.
@@ -133,12 +133,12 @@ impl StateMachine {
         self.since_checkpoint += applied;
         if self.since_checkpoint >= CHECKPOINT_ENTRIES {
             self.since_checkpoint = 0;
-            let store = self.store.clone();
-            let write_lock = store.write_lock().await;
+            let files = self.files.clone();
+            let write_lock = files.write_lock().await;
             // The next writer waits for the lock. If the sync fails, that write fails too and reports the
             // error to Raft.
             drop(spawn_blocking(move || {
-                let made = make_durable(&store.database);
+                let made = make_durable(&files.database);
                 drop(write_lock);
                 if let Err(error) = made {
                     tracing::error!("cannot sync the state machine: {error}");
@@ -219,7 +219,7 @@ fn make_durable(database: &Database) -> io::Result<()> {
     transaction.commit().map_err(db_error)
 }
 
-impl Store {
+impl StateFiles {
     async fn write_lock(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.write_lock).lock_owned().await
     }
@@ -367,22 +367,22 @@ fn snapshot((meta, file): (SnapshotMeta, File)) -> Snapshot<TypeConfig> {
 
 /// Builds snapshots of a state machine.
 #[derive(Debug)]
-pub struct SnapshotBuilder(Store);
+pub struct SnapshotBuilder(StateFiles);
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
         let write = || {
-            let store = self.0.clone();
-            blocking(move || store.build(&store.database.begin_read().map_err(db_error)?))
+            let files = self.0.clone();
+            blocking(move || files.build(&files.database.begin_read().map_err(db_error)?))
         };
         let built = retry_while_disk_full(&self.0.ending, write).await;
         let (meta, temp_file) = built.map_err(|error| cannot_write_state(&error))?;
-        let (store, write_lock) = (self.0.clone(), self.0.write_lock().await);
+        let (files, write_lock) = (self.0.clone(), self.0.write_lock().await);
         let kept = blocking(move || {
             // The log is purged up to the snapshot, after which it cannot replay what the state loses in a
             // crash.
-            make_durable(&store.database)?;
-            let mut file = store.keep(&meta, temp_file)?;
+            make_durable(&files.database)?;
+            let mut file = files.keep(&meta, temp_file)?;
             drop(write_lock);
             file.rewind()?;
             Ok((meta, file))
@@ -405,21 +405,21 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         {
-            let _write_lock = self.store.write_lock().await;
+            let _write_lock = self.files.write_lock().await;
             // This does not sync, so it can run on the runtime's thread.
-            self.store.apply(&entries).map_err(|error| cannot_write_state(&error))?;
+            self.files.apply(&entries).map_err(|error| cannot_write_state(&error))?;
         }
         self.checkpoint(entries.len()).await;
         Ok(vec![Written; entries.len()])
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder(self.store.clone())
+        SnapshotBuilder(self.files.clone())
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<tokio::fs::File>, StorageError> {
         // `into_file` unlinks the file, so that an abandoned transfer leaves nothing behind.
-        let (directory, ending) = (self.store.directory.clone(), self.ending());
+        let (directory, ending) = (self.files.directory.clone(), self.ending());
         let file = blocking(move || descriptors::temp_file(&directory, &ending)).await;
         let file = file.map_err(|error| cannot_write_state(&error))?.into_file();
         Ok(Box::new(tokio::fs::File::from_std(file)))
@@ -430,10 +430,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMeta,
         snapshot: Box<tokio::fs::File>,
     ) -> Result<(), StorageError> {
-        let (store, write_lock) = (self.store.clone(), self.store.write_lock().await);
+        let (files, write_lock) = (self.files.clone(), self.files.write_lock().await);
         let file = snapshot.into_std().await;
         let installed = blocking(move || {
-            let installed = store.install(file);
+            let installed = files.install(file);
             drop(write_lock);
             installed
         });
@@ -441,23 +441,23 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
-        let store = self.store.clone();
-        match blocking(move || store.current()).await {
+        let files = self.files.clone();
+        match blocking(move || files.current()).await {
             Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
                 // Rebuild it from the state. Remove the corrupt file first, so that its metadata cannot pass
                 // for newer.
                 tracing::warn!("rebuilding an unreadable snapshot: {error}");
-                remove(&self.store.directory.join(SNAPSHOT)).map_err(|error| cannot_write_state(&error))?;
-                SnapshotBuilder(self.store.clone()).build_snapshot().await.map(Some)
+                remove(&self.files.directory.join(SNAPSHOT)).map_err(|error| cannot_write_state(&error))?;
+                SnapshotBuilder(self.files.clone()).build_snapshot().await.map(Some)
             }
             current => Ok(current.map_err(|error| cannot_read_state(&error))?.map(snapshot)),
         }
     }
 }
 
-impl fmt::Debug for Store {
+impl fmt::Debug for StateFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store").field("directory", &self.directory).finish_non_exhaustive()
+        f.debug_struct("StateFiles").field("directory", &self.directory).finish_non_exhaustive()
     }
 }
 

@@ -213,8 +213,9 @@ fn assert_pod_is_reachable(pod_ips: [&str; 3]) {
         replink().args(["probe", "--replica-id", "0", "--peer", "2", "--config"]).arg(cluster.config()),
     );
     assert!(peer.status.success(), "{}{}", peer.stdout, peer.stderr);
-    let liveness = http(address(2, 9400), "GET /healthz HTTP/1.1\r\nHost: replink\r\n\r\n");
-    assert!(liveness.starts_with("HTTP/1.1 200"), "{liveness}");
-    let status = finish(replink().arg("status"));
-    assert!(status.status.success(), "{}{}", status.stdout, status.stderr);
+    // The kubelet and Prometheus use the pod's IP, and `status` defaults to loopback.
+    for arguments in [&["status", "--metrics", &address(2, 9400).to_string()][..], &["status"]] {
+        let status = finish(replink().args(arguments));
+        assert!(status.status.success(), "{arguments:?}: {}{}", status.stdout, status.stderr);
+    }
 }

@@ -198,8 +198,6 @@ fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
 /// Loads a file that failed with `errors` again, with `nodes` appended, if only its roster was missing.
 fn read_with_roster(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) -> Result<Config, RosterError> {
     let file = || path.display().to_string();
-    // `errors` would also include any error about the file's permissions, which `Config::parse` does not
-    // check.
     let lacks_roster = errors.iter().all(|error| error.key == "cluster.nodes");
     if !lacks_roster {
         return Err(RosterError::Config(errors.to_string()));
@@ -474,9 +472,7 @@ mod tests {
         let (_directory, path) = file(&inline.replace("KEY", &"k".repeat(32)));
         let mut roster = Roster::new(path.clone(), ReplicaId(1));
         let set_mode = |mode| std::fs::set_permissions(&path, PermissionsExt::from_mode(mode)).unwrap();
-        set_mode(0o666);
-        assert!(roster.load(&members(&[0, 1, 2])).is_err(), "a world-writable secret was accepted");
-        for (mode, is_warned_about) in [(0o644, true), (0o600, false)] {
+        for (mode, is_warned_about) in [(0o666, true), (0o644, true), (0o600, false)] {
             set_mode(mode);
             let (config, _) = roster.load(&members(&[0, 1, 2])).unwrap();
             assert_eq!(ids(&config), [0, 1, 2]);

@@ -1,11 +1,13 @@
-//! `just flood`: what connections cost that never authenticate. A node with default limits, which
-//! receives from one replica as fast as that can send, is flooded in every other window of time.
+//! `just flood`: measures the cost of connections that never authenticate.
 //!
-//! The node, the sender and the flooders are a process each, all on loopback. The flooders yield to
-//! the others (`nice`), for on one machine they would take the processor away from them, which a
-//! flood from elsewhere does not. `flood 10000 0` has them not yield.
-#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "figures are what it is for")]
-#![allow(clippy::cast_precision_loss, reason = "figures are for people")]
+//! A node with default limits receives frames from one replica at full speed, while flooded and quiet time
+//! windows alternate. The node, the sender and the flooders are separate processes on loopback.
+//!
+//! The flooders run at low priority (`nice`), because a flood from other hosts would not compete for this
+//! machine's CPUs. The arguments are the number of connections and the nice value: `flood 10000 0` runs the
+//! flooders at normal priority.
+#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a measurement tool that prints its results")]
+#![allow(clippy::cast_precision_loss, reason = "the results are rounded for display")]
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Write};
@@ -31,11 +33,11 @@ use socket2::{Domain, Socket, Type};
 const WINDOWS: usize = 7;
 const PENDING_MAX: u64 = 256;
 
-/// Connections that each flooder has open at most.
+/// The maximum number of connections that each flooder keeps open.
 const OPEN_MAX: usize = 400;
 
-/// Replica 1 connects from here, and from nowhere else.
-const OTHER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+/// The source address of replica 1.
+const REPLICA_1_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -52,13 +54,13 @@ fn config(port: u16) -> Config {
     let text = format!(
         "[cluster]\nname = \"orders\"\n[cluster.auth]\n{AUTH}\n\
          [[cluster.nodes]]\nid = 0\naddress = \"127.0.0.1:1\"\n\
-         [[cluster.nodes]]\nid = 1\naddress = \"{OTHER}:1\"\n\
+         [[cluster.nodes]]\nid = 1\naddress = \"{REPLICA_1_IP}:1\"\n\
          [[cluster.nodes]]\nid = 2\naddress = \"127.0.0.1:{port}\"\n"
     );
     Config::parse(&text, Path::new("/cluster.toml"), &NoSources).unwrap()
 }
 
-/// Replica 2: says its port, then what it has done whenever a line comes.
+/// Runs replica 2, the node under test. Prints its port, then its counters for each line on stdin.
 fn node() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -80,7 +82,7 @@ fn node() {
     }
 }
 
-/// Replica 0: sends without end.
+/// Runs replica 0, which sends frames to the node until it is killed.
 fn sender(port: u16) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let node = Node::with_listener(config(port), NodeOptions::new(ReplicaId(0)), listener).unwrap();
@@ -95,7 +97,8 @@ fn sender(port: u16) {
     }
 }
 
-/// Makes as many connections as the line says that comes, and says when it is done.
+/// For each count read from stdin, opens that many connections and then prints `done`. The connections send
+/// nothing, garbage or half a Hello.
 fn flooder(port: u16) {
     let to = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let hello = RawPeer::new(0, b"some secret that is long enough to be one").hello();
@@ -123,14 +126,14 @@ fn flooder(port: u16) {
     }
 }
 
-/// A process of this program, asked by lines.
-struct Other {
+/// A child process running this program, controlled by lines on its stdin and stdout.
+struct Worker {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
-impl Other {
+impl Worker {
     fn start(arguments: &[&str], nice: &str) -> Self {
         let program = std::env::current_exe().unwrap();
         let mut command = Command::new("nice");
@@ -146,7 +149,7 @@ impl Other {
 
     fn line(&mut self) -> String {
         let mut line = String::new();
-        assert!(self.output.read_line(&mut line).unwrap() > 0, "a process has ended");
+        assert!(self.output.read_line(&mut line).unwrap() > 0, "a child process exited early");
         line.trim().to_owned()
     }
 
@@ -156,44 +159,45 @@ impl Other {
     }
 }
 
-impl Drop for Other {
+impl Drop for Worker {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// What one window has shown.
+/// The measurements of one time window.
 #[derive(Clone, Copy)]
 struct Window {
     seconds: f64,
     frames: f64,
-    /// Processor time of the node, of the node and the sender, and of the flooders, in seconds.
+    /// CPU seconds used by the node. `both` adds the sender, and `flooders` is the sum over the flooders.
     node: f64,
     both: f64,
     flooders: f64,
 }
 
-struct Stage {
-    node: Other,
-    sender: Other,
-    flooders: Vec<Other>,
+struct Experiment {
+    node: Worker,
+    sender: Worker,
+    flooders: Vec<Worker>,
     port: u16,
     connects: Vec<Duration>,
     socket_memory: u64,
 }
 
-impl Stage {
-    fn window(&mut self, what: impl FnOnce(&mut Self)) -> Window {
-        let look = |stage: &mut Self| {
-            let time = |other: &Other| process::processor_time(other.child.id()).unwrap_or(0) as f64 / 100.0;
-            let (node, sender) = (time(&stage.node), time(&stage.sender));
-            let flooders: f64 = stage.flooders.iter().map(time).sum();
-            (Instant::now(), stage.node.numbers()[0] as f64, node, node + sender, flooders)
+impl Experiment {
+    fn window(&mut self, run: impl FnOnce(&mut Self)) -> Window {
+        let sample = |experiment: &mut Self| {
+            let time =
+                |worker: &Worker| process::processor_time(worker.child.id()).unwrap_or(0) as f64 / 100.0;
+            let (node, sender) = (time(&experiment.node), time(&experiment.sender));
+            let flooders: f64 = experiment.flooders.iter().map(time).sum();
+            (Instant::now(), experiment.node.numbers()[0] as f64, node, node + sender, flooders)
         };
-        let before = look(self);
-        what(self);
-        let after = look(self);
+        let before = sample(self);
+        run(self);
+        let after = sample(self);
         Window {
             seconds: (after.0 - before.0).as_secs_f64(),
             frames: after.1 - before.1,
@@ -203,13 +207,13 @@ impl Stage {
         }
     }
 
-    /// Connections by all flooders. Meanwhile replica 1 connects again and again.
+    /// Has the flooders open `connections` in total. Meanwhile, measures how long replica 1 takes to connect.
     fn flood(&mut self, connections: u64) {
         let each = connections / self.flooders.len() as u64;
         for flooder in &mut self.flooders {
             flooder.ask(&each.to_string());
         }
-        // Until they are all done: each says so once.
+        // Each flooder prints one line when it is done.
         let outputs: Vec<_> = self.flooders.iter_mut().map(|flooder| &mut flooder.output).collect();
         let (port, connects, memory) = (self.port, &mut self.connects, &mut self.socket_memory);
         std::thread::scope(|scope| {
@@ -226,18 +230,18 @@ impl Stage {
     }
 }
 
-/// How long it takes replica 1 to have a link, which it then leaves.
+/// Connects as replica 1, closes the link again, and returns the time until the link was usable.
 fn connect(port: u16) -> Duration {
     let endpoint = config(port).endpoint(ReplicaId(1), 0, 5).unwrap();
     let started = Instant::now();
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.bind(&SocketAddr::from((OTHER, 0)).into()).unwrap();
+    socket.bind(&SocketAddr::from((REPLICA_1_IP, 0)).into()).unwrap();
     socket.connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()).unwrap();
     let link = Link::new(socket.into()).unwrap();
     let deadline = started + Duration::from_secs(10);
     let link = blocking::dial(link, &endpoint, DialTarget::new(ReplicaId(2)), deadline).unwrap();
     let (mut sender, mut receiver) = blocking::open(link, endpoint.outbound_limits()).unwrap();
-    // Only a pong shows that the node has let it in.
+    // Only a pong shows that the node has admitted the link.
     sender.ping().unwrap();
     receiver.set_timeout(Some(Duration::from_secs(10))).unwrap();
     assert!(matches!(receiver.receive(), Ok(Some(_))));
@@ -248,42 +252,42 @@ fn connect(port: u16) -> Duration {
 
 fn attack(all: u64, nice: &str) {
     let connections = all / WINDOWS as u64;
-    let mut node = Other::start(&["node"], "0");
+    let mut node = Worker::start(&["node"], "0");
     let port: u16 = node.line().parse().unwrap();
     let port_text = port.to_string();
-    let sender = Other::start(&["sender", &port_text], "0");
-    let flooders = (0..2).map(|_| Other::start(&["flooder", &port_text], nice)).collect();
-    let mut stage = Stage { node, sender, flooders, port, connects: Vec::new(), socket_memory: 0 };
+    let sender = Worker::start(&["sender", &port_text], "0");
+    let flooders = (0..2).map(|_| Worker::start(&["flooder", &port_text], nice)).collect();
+    let mut experiment = Experiment { node, sender, flooders, port, connects: Vec::new(), socket_memory: 0 };
     let deadline = Instant::now() + Duration::from_secs(20);
-    while stage.node.numbers()[0] == 0 {
+    while experiment.node.numbers()[0] == 0 {
         assert!(Instant::now() < deadline, "the sender does not connect");
     }
-    // A first connection of replica 1, and some time for both ends to find their sizes.
+    // Measure a connect without load, then let buffer sizes settle for a second.
     let quiet = connect(port);
-    let mut quiets = vec![stage.window(|_| std::thread::park_timeout(Duration::from_secs(1)))];
+    let mut quiets = vec![experiment.window(|_| std::thread::park_timeout(Duration::from_secs(1)))];
     quiets.clear();
-    let memory_before = process::memory(stage.node.child.id()).unwrap_or_default().0;
+    let memory_before = process::memory(experiment.node.child.id()).unwrap_or_default().0;
     let sockets_before = process::socket_memory().unwrap_or(0);
     let mut floods = Vec::new();
     for _ in 0..WINDOWS {
-        let flood = stage.window(|stage| stage.flood(connections));
+        let flood = experiment.window(|experiment| experiment.flood(connections));
         let wait = Duration::from_secs_f64(flood.seconds);
         floods.push(flood);
-        // What was left hanging is over, and does not count for the quiet window.
-        quiets.push(stage.window(|_| {
+        // The flooders have closed their connections, so the quiet window is undisturbed.
+        quiets.push(experiment.window(|_| {
             let until = Instant::now() + wait;
             while Instant::now() < until {
                 std::thread::park_timeout(until - Instant::now());
             }
         }));
     }
-    let peak = process::memory(stage.node.child.id()).unwrap_or_default().1;
-    let totals = stage.node.numbers();
+    let peak = process::memory(experiment.node.child.id()).unwrap_or_default().1;
+    let totals = experiment.node.numbers();
     let until = Instant::now() + Duration::from_secs(6);
     while Instant::now() < until {
         std::thread::park_timeout(until - Instant::now());
     }
-    let memory_after = process::memory(stage.node.child.id()).unwrap_or_default().0;
+    let memory_after = process::memory(experiment.node.child.id()).unwrap_or_default().0;
 
     let pairs = || floods.iter().zip(&quiets);
     let rate = |window: &Window| window.frames / window.seconds;
@@ -311,14 +315,14 @@ fn attack(all: u64, nice: &str) {
     println!(
         "TCP memory, machine    before {} KiB, peak {} KiB",
         kib(sockets_before),
-        kib(stage.socket_memory)
+        kib(experiment.socket_memory)
     );
-    stage.connects.sort_unstable();
+    experiment.connects.sort_unstable();
     println!(
         "a replica connects     quiet {quiet:?}; flooded, {} times: median {:?}, longest {:?}",
-        stage.connects.len(),
-        stage.connects[stage.connects.len() / 2],
-        stage.connects[stage.connects.len() - 1]
+        experiment.connects.len(),
+        experiment.connects[experiment.connects.len() / 2],
+        experiment.connects[experiment.connects.len() - 1]
     );
     println!(
         "established link       quiet {:.0}, flooded {:.0} frames of 4 KiB a second, medians",
@@ -331,11 +335,11 @@ fn attack(all: u64, nice: &str) {
     );
     let each = |window: &Window| window.frames / window.both;
     println!(
-        "  the same for each second of processor time of both ends: {:.2}",
+        "  the same ratio per CPU second of node and sender: {:.2}",
         median(pairs().map(|(flood, quiet)| each(flood) / each(quiet)))
     );
     println!(
-        "processors in use      quiet: node {:.2}, node and sender {:.2}; flooded: node {:.2}, node and sender {:.2}, flooders {:.2}",
+        "CPUs in use            quiet: node {:.2}, node and sender {:.2}; flooded: node {:.2}, node and sender {:.2}, flooders {:.2}",
         median(quiets.iter().map(|of| of.node / of.seconds)),
         median(quiets.iter().map(|of| of.both / of.seconds)),
         median(floods.iter().map(|of| of.node / of.seconds)),

@@ -1,6 +1,6 @@
-//! `just soak`: 10,000 links and failed handshakes after a warm-up of 1,000, and what the process
-//! holds before and after.
-#![allow(clippy::print_stdout, reason = "figures are what it is for")]
+//! `just soak`: checks for leaks. Runs 10,000 links and failed handshakes after a warm-up of 1,000, and
+//! prints the resources that the process holds before and after.
+#![allow(clippy::print_stdout, reason = "a measurement tool that prints its results")]
 
 use replink_tests::soak::Soak;
 
@@ -17,5 +17,5 @@ fn main() {
     let (all, links) = soak.counts();
     println!("after {all} cycles, {links} of them links: {after:?}");
     let files = |held: Option<replink_tests::soak::Held>| held.map(|held| held.files);
-    assert_eq!(files(before), files(after), "file descriptors are left open");
+    assert_eq!(files(before), files(after), "file descriptors leaked");
 }

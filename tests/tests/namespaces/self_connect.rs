@@ -1,5 +1,8 @@
-//! Who dials a port of his own host that nobody listens on may be given that very port to dial from, and meets himself:
-//! in a network of the test's own, where there is no other port. Skipped where there can be no such network.
+//! Tests of TCP self-connection. When a process dials a closed local port, the kernel may choose that same
+//! port as the source, which connects the socket to itself.
+//!
+//! The tests force this in a network namespace with one ephemeral port, and are skipped if they cannot create
+//! one.
 
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -18,16 +21,16 @@ use replink_transport::node::NodeOptions;
 use socket2::SockRef;
 
 #[test]
-fn who_meets_himself_meets_nobody() {
-    in_own_network(|| watched(meet));
+fn self_connection_is_reported_as_refused() {
+    in_own_network(|| watched(dial_own_port));
 }
 
-fn meet() {
+fn dial_own_port() {
     let mut ground = Ground::new(2, "");
     let address = ground.address(1);
     ground.close(1);
     dial_only_from(address);
-    // As it is for everybody who does not look.
+    // Confirm that a plain `connect` does connect to itself here.
     let itself = TcpStream::connect(address).unwrap();
     assert_eq!(itself.local_addr().unwrap(), itself.peer_addr().unwrap());
     SockRef::from(&itself).set_linger(Some(Duration::ZERO)).unwrap();
@@ -42,7 +45,7 @@ fn meet() {
         let options = NodeOptions::new(ReplicaId(0));
         let mut node = [Replica::start(&ground, ground.config(AUTH, &link), options, 1)];
         let failures = |one: &Replica| one.handle().stats().dial_failures;
-        poll_until(&mut node, "it has met itself often", |node| {
+        poll_until(&mut node, "20 dials have failed", |node| {
             failures(&node[0]).iter().map(|(.., count)| count).sum::<u64>() >= 20
         });
         for (_, reason, count) in failures(&node[0]) {
@@ -55,9 +58,10 @@ fn meet() {
     }
 }
 
-/// As when a node ends, or a reload names another address, before the driver has looked whom it has met.
+/// A connect can be cancelled before the driver checks for self-connection, at shutdown or when a reload
+/// changes the address.
 #[test]
-fn who_gives_up_before_he_looks_leaves_the_port_free() {
+fn cancelled_self_connection_leaves_the_port_free() {
     in_own_network(|| {
         let mut taken = Vec::new();
         for (choice, port) in [(DriverChoice::Auto, 7101), (DriverChoice::Poll, 7102)] {
@@ -65,7 +69,7 @@ fn who_gives_up_before_he_looks_leaves_the_port_free() {
             dial_only_from(address);
             let mut driver = SystemDriver::choose(choice, Duration::ZERO, 1).unwrap().remove(0);
             drop(driver.connect(Token(1), address, None).unwrap());
-            // A ring connects only now, and hears behind it that it was not to.
+            // `io_uring` submits the connect only now, followed by its cancellation.
             driver.wait(Some(Duration::ZERO), &mut Vec::new()).unwrap();
             let name = driver.name();
             drop(driver);

@@ -1,5 +1,7 @@
-//! A network on which single frames take longer than a silent peer is waited for, in both directions at once: in a
-//! network of the test's own. Skipped where there can be none, or none that is slow.
+//! Tests a network so slow that one frame takes longer than the heartbeat timeout, in both directions at
+//! once.
+//!
+//! Skipped if a network namespace or traffic shaping (`tc`) is unavailable.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -10,12 +12,12 @@ use replink_tests::links::AUTH;
 use replink_tests::nodes::{Ground, Replica, poll_until, prepare, start_all};
 use replink_tests::skipped::skipped;
 
-/// Of either direction.
+/// The number of frames sent in each direction.
 const FRAMES: u32 = 4;
 const BODY: usize = 1 << 20;
 
 #[test]
-fn large_frames_both_ways_end_no_link() {
+fn large_frames_in_both_directions_do_not_time_out_the_link() {
     in_own_network(exchange);
 }
 
@@ -23,14 +25,14 @@ fn exchange() {
     let ground = Ground::new(2, "");
     let link = "heartbeat_interval = \"200ms\"\nheartbeat_timeout = \"800ms\"\n";
     let mut nodes = start_all(&ground, AUTH, link, 1);
-    poll_until(&mut nodes, "they are linked", |all| all.iter().all(|one| one.links() == 1));
-    // A frame each way takes two seconds.
-    // Packets that are larger than what may come at once would never come.
+    poll_until(&mut nodes, "both nodes are connected", |all| all.iter().all(|one| one.links() == 1));
+    // At this rate, one frame in each direction takes two seconds. Lower the MTU first, because `tbf` drops
+    // packets larger than its burst size.
     assert!(Command::new("ip").args(["link", "set", "lo", "mtu", "1500"]).status().unwrap().success());
     let slow =
         ["qdisc", "add", "dev", "lo", "root", "tbf", "rate", "8mbit", "burst", "64kb", "latency", "1s"];
     if !Command::new("tc").args(slow).status().is_ok_and(|status| status.success()) {
-        return skipped("no traffic can be slowed down here (tc, tbf)");
+        return skipped("traffic shaping is unavailable (tc, tbf)");
     }
     let began = Instant::now();
     for (from, to) in [(0, 1), (1, 0)] {
@@ -39,7 +41,7 @@ fn exchange() {
         }
     }
     let has_all = |one: &Replica| one.frames().count() == FRAMES as usize;
-    poll_until(&mut nodes, "all frames are there", |all| all.iter().all(has_all));
+    poll_until(&mut nodes, "all frames have arrived", |all| all.iter().all(has_all));
     assert!(began.elapsed() > Duration::from_secs(4), "the network was not slow");
     assert!(nodes.iter().all(|one| one.downs().count() == 0), "{nodes:?}");
 }

@@ -1,5 +1,7 @@
-//! Peers whose machine vanishes, where there is no heartbeat: in a network of the test's own, whose only
-//! interface goes down. Skipped where there can be no such network.
+//! Tests that TCP timeouts detect a vanished host on links without heartbeats.
+//!
+//! The test takes down the only interface of its own network namespace, and is skipped if it cannot create
+//! one.
 
 use std::io;
 use std::process::Command;
@@ -14,11 +16,11 @@ use replink_tests::nodes::{Ground, poll_until, prepare, start_all};
 use replink_transport::blocking::{self, LinkEnd, Receiver};
 use replink_transport::mesh::{DownReason, Loss};
 
-/// As docs/operations.md says it.
+/// The detection time that the manual promises.
 const NOTICED_WITHIN: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_machine_that_vanishes_is_noticed_without_heartbeats() {
+fn vanished_host_is_detected_without_heartbeats() {
     in_own_network(vanish);
 }
 
@@ -37,7 +39,7 @@ fn vanish() {
         .map(|auth| {
             let ground = Ground::new(2, "");
             let mut nodes = start_all(&ground, auth, "heartbeat_interval = \"0s\"\n", 1);
-            poll_until(&mut nodes, "they are linked", |all| all.iter().all(|one| one.links() == 1));
+            poll_until(&mut nodes, "both nodes are connected", |all| all.iter().all(|one| one.links() == 1));
             nodes
         })
         .collect();
@@ -55,7 +57,7 @@ fn vanish() {
                 assert!(began.elapsed() > Duration::from_secs(15), "after {:?}", began.elapsed());
             });
         }
-        // One of each two has sent something.
+        // In each pair, one node has unacknowledged data and the other is idle.
         for nodes in &nodes {
             nodes[0].handle().send(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap();
         }
@@ -74,7 +76,7 @@ fn vanish() {
 fn end_of(receiver: &mut Receiver, began: Instant) -> LinkEnd {
     loop {
         match receiver.receive() {
-            Ok(_) => assert!(began.elapsed() < NOTICED_WITHIN, "it is not noticed"),
+            Ok(_) => assert!(began.elapsed() < NOTICED_WITHIN, "the dead link was not detected"),
             Err(end) => return end,
         }
     }

@@ -1,4 +1,4 @@
-//! The blocking driver over real sockets.
+//! Tests of the `blocking` module over loopback sockets: connecting, sending, receiving and closing.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -26,7 +26,7 @@ const OTHER: &str = "shared_secret = \"another secret, which is as long as it mu
 const DISABLED: &str = "enabled = false";
 
 #[test]
-fn both_ends_know_each_other_in_both_versions() {
+fn handshake_identifies_both_ends_in_both_versions() {
     watched(|| {
         let default = Flags::SEALED | Flags::EPHEMERAL;
         for (auth, version, flags) in [(AUTH, Version::V2, default), (V1, Version::V1, Flags::NONE)] {
@@ -35,7 +35,7 @@ fn both_ends_know_each_other_in_both_versions() {
             let (theirs, ours) = (dialed.peer(), accepted.peer());
             assert_eq!((theirs.replica, theirs.side), (ReplicaId(ACCEPTOR), Side::Dialer));
             assert_eq!((ours.replica, ours.side), (ReplicaId(0), Side::Acceptor));
-            // The handshake's deadline is not the link's.
+            // The handshake's timeouts must not remain on the socket.
             for link in [dialed.link(), accepted.link()] {
                 let stream = link.stream();
                 assert_eq!((stream.read_timeout().unwrap(), stream.write_timeout().unwrap()), (None, None));
@@ -84,7 +84,7 @@ fn forward_secrecy_is_selected_where_both_want_it() {
 }
 
 #[test]
-fn without_authentication_only_where_both_say_so() {
+fn unauthenticated_link_needs_both_ends_to_disable_authentication() {
     watched(|| {
         let (authenticating, disabled) = (|id| endpoint(id, AUTH), |id| endpoint(id, DISABLED));
         let [(mut sender, _), (_, mut receiver)] = open_link(&disabled(0), &disabled(ACCEPTOR));
@@ -132,7 +132,7 @@ fn a_dialer_tries_its_keys_until_one_is_known() {
         drop(link);
         assert!(matches!(server.end(), LinkEnd::Closed));
 
-        // With none that fits, the last refusal is the answer.
+        // If no key matches, the last reject is returned.
         let failed = blocking::connect(&endpoint(0, OTHER), target, &[server.address()], soon()).unwrap_err();
         assert!(matches!(failed, DialFailure::Handshake(DialError::Rejected(reject))
             if reject.status == Status::UNKNOWN_KEY));
@@ -141,20 +141,20 @@ fn a_dialer_tries_its_keys_until_one_is_known() {
 }
 
 #[test]
-fn connecting_goes_through_the_addresses() {
+fn connect_tries_each_address_in_order() {
     watched(|| {
         let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(20));
-        // A port that was just free: nobody answers there.
-        let nobody = listen().local_addr().unwrap();
+        // The listener is dropped at once, so this port refuses connections.
+        let closed_port = listen().local_addr().unwrap();
         let dialer = endpoint(0, AUTH);
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
         let connect = |addresses: &[SocketAddr]| blocking::connect(&dialer, target, addresses, soon());
-        connect(&[nobody, server.address()]).unwrap();
+        connect(&[closed_port, server.address()]).unwrap();
         assert!(matches!(server.event(), Event::Up(_)));
         server.end();
 
-        let failed = connect(&[nobody]).unwrap_err();
-        assert!(failed.to_string().starts_with(&format!("can't connect to {nobody}: ")), "{failed}");
+        let failed = connect(&[closed_port]).unwrap_err();
+        assert!(failed.to_string().starts_with(&format!("can't connect to {closed_port}: ")), "{failed}");
         assert!(matches!(connect(&[]), Err(DialFailure::NoAddress)));
         let late = Instant::now();
         let failed = blocking::connect(&dialer, target, &[server.address()], late).unwrap_err();
@@ -164,37 +164,37 @@ fn connecting_goes_through_the_addresses() {
     });
 }
 
-/// What somebody else does at the first address, once the Hello is there.
-type Stranger = fn(TcpStream);
+/// The behaviour of an unrelated service at the first address, after it has read the Hello.
+type OtherService = fn(TcpStream);
 
 #[test]
-fn the_next_address_is_tried_after_any_failure_before_a_proof() {
-    let strangers: [Stranger; 4] = [
+fn next_address_is_tried_after_any_unauthenticated_failure() {
+    let other_services: [OtherService; 4] = [
         drop,                                                                               // closes
         |stream| socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap(), // resets
         |mut stream| {
-            let _ = stream.read(&mut [0; 1]); // is silent until the dialer has enough
+            let _ = stream.read(&mut [0; 1]); // stays silent until the dialer gives up
         },
         |mut stream| {
             let _ = stream.write_all(&b"HTTP/1.1 400 Bad Request\r\n\r\n".repeat(10));
         },
     ];
     watched(move || {
-        for stranger in strangers {
+        for other_service in other_services {
             let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(20));
             let listener = listen();
             let first = listener.local_addr().unwrap();
             let occupied = thread::spawn(move || {
                 let mut stream = listener.accept().unwrap().0;
                 stream.read_exact(&mut [0; 256]).unwrap();
-                stranger(stream);
+                other_service(stream);
             });
             let target = DialTarget::new(ReplicaId(ACCEPTOR));
             let deadline = Instant::now() + Duration::from_secs(4);
             let addresses = [first, server.address()];
             let link = blocking::connect(&endpoint(0, AUTH), target, &addresses, deadline).unwrap();
             assert_eq!(link.link().peer_address(), server.address());
-            // The share of an address is not the link's.
+            // The per-address timeout must not remain on the socket.
             assert_eq!(link.link().stream().read_timeout().unwrap(), None);
             occupied.join().unwrap();
             assert!(matches!(server.event(), Event::Up(_)));
@@ -204,14 +204,15 @@ fn the_next_address_is_tried_after_any_failure_before_a_proof() {
     });
 }
 
-/// Whoever serves one at a time waits for the end of a connection that has come to nothing.
+/// A server that handles one connection at a time cannot accept the next until the dialer closes the failed
+/// one.
 #[test]
-fn no_connection_is_kept_that_has_come_to_nothing() {
+fn failed_connection_is_closed_before_the_next_address_is_tried() {
     watched(|| {
-        let (stranger, replica) = (listen(), listen());
-        let addresses = [&stranger, &replica].map(|listener| listener.local_addr().unwrap());
+        let (other_service, replica) = (listen(), listen());
+        let addresses = [&other_service, &replica].map(|listener| listener.local_addr().unwrap());
         let serving = thread::spawn(move || {
-            let mut stream = stranger.accept().unwrap().0;
+            let mut stream = other_service.accept().unwrap().0;
             stream.read_exact(&mut [0; 256]).unwrap();
             stream.write_all(&b"HTTP/1.1 400 Bad Request\r\n\r\n".repeat(10)).unwrap();
             let _end = stream.read_to_end(&mut Vec::new());
@@ -226,7 +227,7 @@ fn no_connection_is_kept_that_has_come_to_nothing() {
 }
 
 #[test]
-fn a_proof_ends_the_moving_on() {
+fn authenticated_reject_stops_trying_further_addresses() {
     watched(|| {
         let server =
             Server::start(endpoint_with(ACCEPTOR, AUTH, "forward_secrecy = \"required\""), TEST_TIME_MAX);
@@ -239,7 +240,7 @@ fn a_proof_ends_the_moving_on() {
             if reject.status == Status::POLICY_MISMATCH && reject.authenticated));
         server.refusal();
         other.set_nonblocking(true).unwrap();
-        assert_eq!(other.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock, "nobody else was asked");
+        assert_eq!(other.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock, "dialed the next one");
     });
 }
 
@@ -281,7 +282,7 @@ fn frames_of_every_size_go_both_ways_at_once() {
 }
 
 #[test]
-fn a_link_that_was_left_is_not_one_that_was_lost() {
+fn link_end_distinguishes_goodbye_close_truncation_and_reset() {
     // Section 4
     watched(|| {
         let ends = || open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
@@ -305,7 +306,7 @@ fn a_link_that_was_left_is_not_one_that_was_lost() {
         assert!(matches!(end, LinkEnd::Closed));
         assert_eq!(end.to_string(), "peer closed the connection without a goodbye");
 
-        // In the middle of a header, of a small body, and of a large one.
+        // Close in the middle of a header, a small body and a large body.
         let in_clear = "sealed = \"off\"";
         let ends = || open_link(&endpoint_with(0, AUTH, in_clear), &endpoint_with(ACCEPTOR, AUTH, in_clear));
         for (body, cut) in [(10, 1), (10, 255), (10, 256), (10, 265), (1 << 20, 256), (1 << 20, 700_000)] {
@@ -349,7 +350,7 @@ fn a_ping_is_answered_with_its_counter() {
 }
 
 #[test]
-fn waiting_is_bounded_when_asked_to_be() {
+fn receive_honours_its_timeout() {
     watched(|| {
         let [_dialer, (_, mut receiver)] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         receiver.set_timeout(Some(Duration::from_millis(1))).unwrap();
@@ -358,9 +359,9 @@ fn waiting_is_bounded_when_asked_to_be() {
     });
 }
 
-/// C-2: whoever receives a long frame has to say that he lives, and this is how he knows.
+/// C-2: the receiver of a long frame must send keepalives meanwhile. `is_arriving` shows when that applies.
 #[test]
-fn a_frame_that_is_still_coming_is_told_of() {
+fn is_arriving_reports_a_partly_received_frame() {
     watched(|| {
         let v1 = || endpoint(0, V1);
         let [(_sender, near), (_, mut far)] = open_link(&v1(), &endpoint(ACCEPTOR, V1));
@@ -380,7 +381,7 @@ fn a_frame_that_is_still_coming_is_told_of() {
 }
 
 #[test]
-fn a_second_handle_is_closed_on_exec_and_of_the_same_socket() {
+fn cloned_link_shares_the_socket_and_is_close_on_exec() {
     watched(|| {
         let (ours, theirs) = sockets();
         let link = Link::new(ours).unwrap();
@@ -399,13 +400,13 @@ fn a_second_handle_is_closed_on_exec_and_of_the_same_socket() {
         drop(link);
         assert_eq!((&theirs).write(b"x").unwrap(), 1, "the clone keeps the connection up");
         clone.shutdown();
-        clone.shutdown(); // twice is fine
+        clone.shutdown(); // idempotent
         assert!((&theirs).write(b"x").is_ok() || (&theirs).write(b"x").is_err());
     });
 }
 
 #[test]
-fn frames_that_no_link_carries_leave_the_link_as_it_is() {
+fn invalid_frame_is_returned_and_the_link_stays_usable() {
     watched(|| {
         let [(mut sender, _), (_, mut receiver)] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         let (mut header, body) = plain(10, 1);
@@ -422,7 +423,7 @@ fn frames_that_no_link_carries_leave_the_link_as_it_is() {
 }
 
 #[test]
-fn a_silent_peer_costs_the_deadline_and_no_more() {
+fn handshake_with_a_silent_peer_times_out() {
     watched(|| {
         let (ours, theirs) = sockets();
         let started = Instant::now();
@@ -457,7 +458,7 @@ fn a_silent_peer_costs_the_deadline_and_no_more() {
 }
 
 #[test]
-fn a_busy_replica_says_when_to_come_back() {
+fn busy_reject_carries_the_retry_delay() {
     watched(|| {
         let (ours, theirs) = sockets();
         let acceptor = endpoint(ACCEPTOR, AUTH);
@@ -476,7 +477,7 @@ fn a_busy_replica_says_when_to_come_back() {
 }
 
 #[test]
-fn several_frames_go_out_together() {
+fn queued_frames_arrive_in_order_after_one_flush() {
     watched(|| {
         let [(mut sender, _), (_, mut receiver)] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         for len in 0..200 {
@@ -490,14 +491,14 @@ fn several_frames_go_out_together() {
     });
 }
 
-/// The kernel gives a connection up whose peer stopped taking bytes; that is no mere "nothing yet",
-/// and the peer did not close it.
+/// The kernel aborts a connection whose peer stops reading (`TCP_USER_TIMEOUT`). That `TimedOut` must end the
+/// link as an I/O error, and not be mistaken for a receive timeout or a close by the peer.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_connection_that_the_kernel_gave_up_has_failed() {
+fn tcp_user_timeout_ends_the_link_with_an_io_error() {
     watched(|| {
         let listener = listen();
-        // A window that is soon full.
+        // Keep the receive window small so that it fills quickly.
         socket2::SockRef::from(&listener).set_recv_buffer_size(4096).unwrap();
         let ours = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let theirs = listener.accept().unwrap().0;
@@ -514,7 +515,7 @@ fn a_connection_that_the_kernel_gave_up_has_failed() {
         socket.set_send_buffer_size(1 << 20).unwrap();
         let (mut sender, mut receiver) = blocking::open(link, limits).unwrap();
         let (header, body) = plain(100_000, 1);
-        sender.send(&header, body).unwrap(); // into the socket, and no further
+        sender.send(&header, body).unwrap(); // fits in the send buffer, but not in the peer's window
         let end = receive(&mut receiver).unwrap_err();
         assert!(matches!(&end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::TimedOut), "{end:?}");
     });
@@ -534,7 +535,7 @@ fn a_full_queue_is_flushed_by_a_blocking_send_and_not_refused() {
             sender.queue(&header, body.clone()).unwrap_err().cause(),
             SendCause::Backpressure { frames: 2, .. }
         ));
-        // Nobody but this call could make room, so it does.
+        // No other thread can drain the queue, so `send` flushes it.
         sender.send(&header, body.clone()).unwrap();
         for _ in 0..3 {
             assert_eq!(receive(&mut receiver).unwrap().frame().body, body);
@@ -543,10 +544,10 @@ fn a_full_queue_is_flushed_by_a_blocking_send_and_not_refused() {
 }
 
 #[test]
-fn a_socket_that_does_not_block_is_made_to() {
+fn nonblocking_socket_is_switched_to_blocking() {
     watched(|| {
         let (ours, theirs) = sockets();
-        // As a runtime hands them over.
+        // Sockets that come from an async runtime are non-blocking.
         ours.set_nonblocking(true).unwrap();
         theirs.set_nonblocking(true).unwrap();
         let (dialer, acceptor) = (endpoint(0, AUTH), endpoint(ACCEPTOR, AUTH));
@@ -555,7 +556,7 @@ fn a_socket_that_does_not_block_is_made_to() {
             let link =
                 blocking::accept(Link::new(theirs).unwrap(), &acceptor, Availability::Open, soon()).unwrap();
             let (_sender, mut receiver) = blocking::open(link, limits).unwrap();
-            // Nothing has come yet, most likely, and far more comes than a socket holds.
+            // The first read probably finds no data, and the frame far exceeds the socket buffers.
             receive(&mut receiver).unwrap().frame().body.len()
         });
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
@@ -567,14 +568,14 @@ fn a_socket_that_does_not_block_is_made_to() {
     });
 }
 
-/// One address that swallows everything must not use the time of all.
+/// An address that drops every packet must not use up the whole deadline.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_silent_address_leaves_time_for_the_next() {
     use socket2::{Domain, Socket, Type};
     watched(|| {
         let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(20));
-        // A listener whose queue is full answers no one.
+        // A listener with a full backlog ignores new connection attempts.
         let silent = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         silent.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
         silent.listen(0).unwrap();
@@ -593,7 +594,7 @@ fn a_silent_address_leaves_time_for_the_next() {
 }
 
 #[test]
-fn no_room_to_receive_is_not_the_end_of_the_stream() {
+fn full_receive_buffer_is_not_reported_as_end_of_stream() {
     watched(|| {
         let (_, receiving) = Ends::new(LinkKind::V1).direction(true);
         let (ours, theirs) = sockets();
@@ -601,7 +602,7 @@ fn no_room_to_receive_is_not_the_end_of_the_stream() {
         let mut inbound = Inbound::new(receiving, 1 << 20);
         let count = 3 * BLOCK_SIZE / 256;
         let writing = thread::spawn(move || (&ours).write_all(&wire(&plain(0, 0)).repeat(count)).unwrap());
-        // Reads on and on without taking a frame out.
+        // Keep reading without consuming any frame.
         let refused = loop {
             match read_from(&mut inbound, &link) {
                 Ok(received) => assert!(received > 0, "the stream has not ended"),
@@ -609,7 +610,7 @@ fn no_room_to_receive_is_not_the_end_of_the_stream() {
             }
         };
         assert_eq!(refused.kind(), io::ErrorKind::ResourceBusy);
-        // Taking them makes room again, and nothing is lost.
+        // Consuming the frames frees the buffer, and no frame is lost.
         let mut frames = 0;
         loop {
             while inbound.next().unwrap().is_some() {
@@ -625,7 +626,7 @@ fn no_room_to_receive_is_not_the_end_of_the_stream() {
 }
 
 #[test]
-fn no_room_beside_a_whole_large_body_is_not_the_end_of_the_stream_either() {
+fn full_receive_buffer_after_a_large_body_is_not_reported_as_end_of_stream() {
     watched(|| {
         let (_, receiving) = Ends::new(LinkKind::V1).direction(true);
         let (ours, theirs) = sockets();
@@ -634,7 +635,7 @@ fn no_room_beside_a_whole_large_body_is_not_the_end_of_the_stream_either() {
         let count = 2 * BLOCK_SIZE / 256;
         let stream = [wire(&plain(BLOCK_SIZE, 1)), wire(&plain(0, 0)).repeat(count)].concat();
         let writing = thread::spawn(move || (&ours).write_all(&stream).unwrap());
-        // The first frame's header is there, and not all of its body.
+        // Read the first frame's header, but not all of its body.
         let mut received = 0;
         while received < 256 {
             received += read_from(&mut inbound, &link).unwrap();

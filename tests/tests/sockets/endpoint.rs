@@ -1,4 +1,4 @@
-//! An endpoint gives what its configuration asks for, or there is none.
+//! Tests that an `Endpoint` either honours its configuration or fails to build.
 
 use replink_frame::{Flags, ReplicaId, Version};
 use replink_handshake::FlagPolicy;
@@ -6,19 +6,19 @@ use replink_tests::links::{ACCEPTOR, AUTH, config_with, shake_hands};
 use replink_transport::config::{Config, Policy, UnusableConfig};
 use replink_transport::{Endpoint, EndpointError, EndpointSettings};
 
-/// Has a configuration require something.
+/// Sets one protection to `required` in a configuration.
 type Require = fn(&mut Config);
 
-/// The error of a configuration that was changed after it had been read.
+/// Applies `change` to a parsed configuration, and returns the error from building an endpoint, if any.
 fn error_of(change: impl FnOnce(&mut Config)) -> Option<UnusableConfig> {
     let mut config = config_with(AUTH, "");
     change(&mut config);
     config.endpoint(ReplicaId(0), 1, 1).err()
 }
 
-/// The key of the one mistake that a changed configuration has.
+/// Applies `change`, which must cause exactly one validation error, and returns that error's key.
 #[track_caller]
-fn mistake_of(change: impl FnOnce(&mut Config)) -> String {
+fn invalid_key_of(change: impl FnOnce(&mut Config)) -> String {
     let error = error_of(change);
     let Some(UnusableConfig::Invalid(errors)) = error else { panic!("not refused: {error:?}") };
     assert_eq!(errors.iter().count(), 1, "{errors}");
@@ -26,7 +26,7 @@ fn mistake_of(change: impl FnOnce(&mut Config)) -> String {
 }
 
 #[test]
-fn no_endpoint_without_the_protection_that_is_required() {
+fn endpoint_is_refused_if_required_protection_is_impossible() {
     assert_eq!(error_of(|_| ()), None);
     assert_eq!(error_of(|config| config.link.forward_secrecy = Policy::Required), None);
     assert_eq!(error_of(|config| config.link.sealed = Policy::Required), None);
@@ -36,22 +36,22 @@ fn no_endpoint_without_the_protection_that_is_required() {
         ("cluster.link.forward_secrecy", |config| config.link.forward_secrecy = Policy::Required),
     ];
     for (key, require) in settings {
-        let mistake = mistake_of(|config| {
+        let invalid_key = invalid_key_of(|config| {
             require(config);
             config.auth.version = Version::V1;
         });
-        assert_eq!(mistake, key);
-        let mistake = mistake_of(|config| {
+        assert_eq!(invalid_key, key);
+        let invalid_key = invalid_key_of(|config| {
             require(config);
             config.auth.enabled = false;
         });
-        assert_eq!(mistake, key);
+        assert_eq!(invalid_key, key);
     }
 }
 
-/// H-12: what a configuration is refused with holds for settings that are made in code too.
+/// H-12: the checks on a configuration file also apply to settings built in code.
 #[test]
-fn no_endpoint_migrates_without_a_key_or_with_something_required() {
+fn migrating_endpoint_needs_a_key_and_no_required_flags() {
     let config = config_with(AUTH, "");
     let endpoint = config.endpoint(ReplicaId(0), 1, 1).unwrap();
     let settings = |keys, required| {
@@ -70,7 +70,7 @@ fn no_endpoint_migrates_without_a_key_or_with_something_required() {
     assert!(config.endpoint(ReplicaId(0), 1, 1).unwrap().is_migrating());
 }
 
-/// The configuration says the release, and the embedder may say another.
+/// The release defaults to the configured one, and the embedder can override it.
 #[test]
 fn an_endpoint_has_the_release_and_the_source_of_its_configuration() {
     let mut config = config_with(AUTH, "");
@@ -81,13 +81,13 @@ fn an_endpoint_has_the_release_and_the_source_of_its_configuration() {
 }
 
 #[test]
-fn no_endpoint_without_a_key_or_a_place_in_the_cluster() {
-    assert_eq!(mistake_of(|config| config.auth.keys = None), "cluster.auth");
+fn endpoint_needs_a_key_and_a_roster_entry() {
+    assert_eq!(invalid_key_of(|config| config.auth.keys = None), "cluster.auth");
     let error = error_of(|config| drop(config.nodes.remove(0)));
     assert_eq!(error, Some(UnusableConfig::Endpoint(EndpointError::UnknownReplica(ReplicaId(0)))));
 }
 
-/// Nobody has to know of it.
+/// `EndpointSettings` enables sealing and forward secrecy by default.
 #[test]
 fn links_of_an_endpoint_made_in_code_are_sealed_too() {
     let config = config_with(AUTH, "");

@@ -1,5 +1,5 @@
-//! Links go from one process to the next, and the peers notice nothing.
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests fail by panicking, and name their seed")]
+//! Tests that `Predecessor` and `Successor` transfer live links between processes without the peer noticing.
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests fail by panicking and print their seed")]
 
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -31,32 +31,32 @@ const DISABLED: &str = "enabled = false";
 const VERSION_1: &str =
     "shared_secret = \"a secret for tests, 32 bytes or more\"\nversion = 1\nmin_version = 1";
 
-/// A node that is to be upgraded, and a peer that does not know.
-struct World {
+/// The endpoint of a node that hands off its links, and the endpoint of its peer.
+struct Pair {
     node: Endpoint,
     peer: Endpoint,
     node_dials: bool,
 }
 
-impl World {
+impl Pair {
     fn new(auth: &str, link: &str, node_dials: bool) -> Self {
         Self::of(auth, auth, link, node_dials)
     }
 
-    /// The node's own authentication, and the peer's.
+    /// Like `new`, with separate `[cluster.auth]` settings for the node and the peer.
     fn of(node: &str, peer: &str, link: &str, node_dials: bool) -> Self {
         let (node_id, peer_id) = if node_dials { (0, 3) } else { (3, 0) };
         let (node, peer) = (endpoint_with(node_id, node, link), endpoint_with(peer_id, peer, link));
         Self { node, peer, node_dials }
     }
 
-    /// A link between the two: the node's end, and the peer's.
+    /// Opens a link. Returns the node's end and the peer's end.
     fn link(&self) -> (Parts, (blocking::Sender, blocking::Receiver)) {
         let (node, peer) = self.ends();
         (parts(node, &self.node), blocking::open(peer, self.peer.outbound_limits()).unwrap())
     }
 
-    /// The same, both as they are for a driver.
+    /// Completes a handshake. Returns the node's end and the peer's end, without codecs.
     fn ends(&self) -> (Authenticated<Link>, Authenticated<Link>) {
         let (node, peer) = if self.node_dials {
             let (dialed, accepted) = shake_hands(&self.node, &self.peer);
@@ -68,7 +68,7 @@ impl World {
         (node, peer)
     }
 
-    fn hand_over(&self, parts: Parts) -> Parts {
+    fn hand_off(&self, parts: Parts) -> Parts {
         let mut taken = transfer(&self.node, &self.node, vec![parts], |results| {
             assert!(results.iter().all(Result::is_ok), "{results:?}");
         });
@@ -88,7 +88,8 @@ fn parts(end: Authenticated<Link>, endpoint: &Endpoint) -> Parts {
     (link, Inbound::new(receiving, limits.frame_size), Outbound::new(sending, limits))
 }
 
-/// A whole transfer of these links; what the successor took.
+/// Hands off `links` from `old` to `new`. Passes the predecessor's results to `check`, and returns what the
+/// successor received.
 fn transfer(
     old: &Endpoint,
     new: &Endpoint,
@@ -111,13 +112,13 @@ fn transfer(
         while let Some(next) = successor.next(new).unwrap() {
             taken.push(next);
         }
-        assert!(successor.next(new).unwrap().is_none(), "and so it stays");
+        assert!(successor.next(new).unwrap().is_none(), "expected None again after the end");
         taken
     })
 }
 
-/// Frame `number` of a direction: its length and content follow from the seed, and its checksum is
-/// the body's hash.
+/// Builds frame `number` of a stream. The seed determines its length and content, and its checksum is the
+/// hash of its body.
 fn numbered(seed: u64, number: u64) -> (GenericHeader, Bytes) {
     let mut random = Random::new(seed ^ (number << 20));
     let len = match random.below(12) {
@@ -135,34 +136,34 @@ fn numbered(seed: u64, number: u64) -> (GenericHeader, Bytes) {
 }
 
 fn check_numbered(frame: &OwnedFrame, seed: u64, number: u64) {
-    assert_eq!(frame.header.view.get(), u32::try_from(number).unwrap(), "lost, doubled or overtaken");
+    assert_eq!(frame.header.view.get(), u32::try_from(number).unwrap(), "lost, duplicated or reordered");
     assert_eq!(frame.header.checksum_body, blake3::hash(&frame.body).as_bytes()[..16]);
     let (header, body) = numbered(seed, number);
     assert_eq!(frame, &OwnedFrame::new(header, body));
 }
 
-/// What `result` has taken; nothing where it would block.
+/// Returns the bytes transferred, or 0 if the operation would block or the receive buffer is full.
 fn moved(result: io::Result<usize>) -> usize {
     match result {
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::ResourceBusy) => 0,
         result => {
             let moved = result.unwrap();
-            assert!(moved > 0, "the peer is still there");
+            assert!(moved > 0, "the peer closed the connection");
             moved
         }
     }
 }
 
 const FRAMES: u64 = 120;
-const HAND_OVERS: u32 = 10;
+const HAND_OFFS: u32 = 10;
 
-/// Both directions under way at once, and the node moves on from process to process.
-fn moves_on_in_the_middle_of_everything(auth: &str, sealed: Policy, node_dials: bool, seed: u64) {
+/// Streams frames in both directions while the node's end is handed off repeatedly at arbitrary points.
+fn hand_off_under_traffic(auth: &str, sealed: Policy, node_dials: bool, seed: u64) {
     println!("seed {seed}");
     let link =
         format!("sealed = \"{}\"\nmax_frame_size = \"1MiB\"\nsend_queue_bytes = \"8MiB\"", sealed.as_str());
-    let world = World::new(auth, &link, node_dials);
-    let (mut parts, (mut sender, mut receiver)) = world.link();
+    let pair = Pair::new(auth, &link, node_dials);
+    let (mut parts, (mut sender, mut receiver)) = pair.link();
     assert_eq!(parts.1.peer().flags.contains(Flags::SEALED), sealed == Policy::Required);
     SockRef::from(parts.0.stream()).set_send_buffer_size(16 * 1024).unwrap();
     parts.0.stream().set_nonblocking(true).unwrap();
@@ -177,7 +178,7 @@ fn moves_on_in_the_middle_of_everything(auth: &str, sealed: Policy, node_dials: 
                 let (header, body) = numbered(seed, number);
                 sender.send(&header, body).unwrap();
             }
-            sender // its end stays open
+            sender // keep the peer's end open
         });
         let received_by_peer = scope.spawn(move || {
             let (mut number, mut echoes) = (0, 0);
@@ -188,7 +189,7 @@ fn moves_on_in_the_middle_of_everything(auth: &str, sealed: Policy, node_dials: 
                         number += 1;
                     }
                     Got::Control(ControlMessage::Pong { echo }) => {
-                        assert!(echo > echoes, "pongs in order");
+                        assert!(echo > echoes, "pongs are out of order");
                         echoes += 1;
                     }
                     Got::Control(ControlMessage::Ping { .. }) => {}
@@ -199,8 +200,8 @@ fn moves_on_in_the_middle_of_everything(auth: &str, sealed: Policy, node_dials: 
         });
 
         let mut random = Random::new(seed);
-        let (mut taken, mut queued, mut hand_overs) = (0, 0, 0);
-        while taken < FRAMES || queued < FRAMES || !parts.2.is_empty() || hand_overs < HAND_OVERS {
+        let (mut taken, mut queued, mut hand_offs) = (0, 0, 0);
+        while taken < FRAMES || queued < FRAMES || !parts.2.is_empty() || hand_offs < HAND_OFFS {
             let (link, inbound, outbound) = &mut parts;
             match random.below(5) {
                 0 => {
@@ -222,7 +223,7 @@ fn moves_on_in_the_middle_of_everything(auth: &str, sealed: Policy, node_dials: 
                     }
                 }
                 2 => {
-                    inbound.find().unwrap(); // holds something back
+                    inbound.find().unwrap(); // decodes an item without consuming it
                 }
                 3 if queued < FRAMES => {
                     let (header, body) = numbered(!seed, queued);
@@ -241,12 +242,11 @@ fn moves_on_in_the_middle_of_everything(auth: &str, sealed: Policy, node_dials: 
                     thread::yield_now();
                 }
             }
-            let progress = (taken + queued) * u64::from(HAND_OVERS) / (2 * FRAMES);
-            if progress > u64::from(hand_overs)
-                || (progress == u64::from(HAND_OVERS) && hand_overs < HAND_OVERS)
+            let progress = (taken + queued) * u64::from(HAND_OFFS) / (2 * FRAMES);
+            if progress > u64::from(hand_offs) || (progress == u64::from(HAND_OFFS) && hand_offs < HAND_OFFS)
             {
-                hand_overs += 1;
-                parts = world.hand_over(parts);
+                hand_offs += 1;
+                parts = pair.hand_off(parts);
             }
         }
         received_by_peer.join().unwrap();
@@ -254,17 +254,17 @@ fn moves_on_in_the_middle_of_everything(auth: &str, sealed: Policy, node_dials: 
     });
 }
 
-/// An embedder whose operations end later may have forgotten one.
+/// An embedder with completion-based I/O may forget a buffer that is still lent. Only that link fails.
 #[test]
-fn a_link_whose_memory_is_lent_costs_no_other_one() {
+fn link_with_a_lent_buffer_fails_without_affecting_other_links() {
     watched(|| {
-        let world = World::new(AUTH, "", true);
-        let ends: Vec<_> = (0..3).map(|_| world.link()).collect();
+        let pair = Pair::new(AUTH, "", true);
+        let ends: Vec<_> = (0..3).map(|_| pair.link()).collect();
         let (mut parts, _peers): (Vec<_>, Vec<_>) = ends.into_iter().unzip();
         let _memory = parts[0].1.lend();
         parts[1].2.ping();
         let _batch = parts[1].2.lend().unwrap();
-        let taken = transfer(&world.node, &world.node, parts, |results| {
+        let taken = transfer(&pair.node, &pair.node, parts, |results| {
             assert!(
                 matches!(results, [Err(HandOffError::Lent), Err(HandOffError::Lent), Ok(())]),
                 "{results:?}"
@@ -275,32 +275,32 @@ fn a_link_whose_memory_is_lent_costs_no_other_one() {
 }
 
 #[test]
-fn nothing_is_lost_or_doubled_on_the_way() {
+fn no_frame_is_lost_or_duplicated_across_hand_offs() {
     for seed in [1, 2] {
         for node_dials in [false, true] {
             for sealed in [Policy::Required, Policy::Off] {
-                watched(move || moves_on_in_the_middle_of_everything(AUTH, sealed, node_dials, seed));
+                watched(move || hand_off_under_traffic(AUTH, sealed, node_dials, seed));
             }
         }
     }
 }
 
 #[test]
-fn nor_on_version_1_links_and_on_those_that_prove_nothing() {
+fn no_frame_is_lost_or_duplicated_on_version_1_and_unauthenticated_links() {
     for auth in [VERSION_1, DISABLED] {
-        watched(move || moves_on_in_the_middle_of_everything(auth, Policy::Optional, true, 3));
-        watched(move || moves_on_in_the_middle_of_everything(auth, Policy::Optional, false, 4));
+        watched(move || hand_off_under_traffic(auth, Policy::Optional, true, 3));
+        watched(move || hand_off_under_traffic(auth, Policy::Optional, false, 4));
     }
 }
 
-/// H-12: a migrating node has links of both kinds.
+/// H-12: a migrating node has both authenticated and unauthenticated links.
 #[test]
-fn a_migrating_node_hands_over_its_links_without_a_key() {
+fn migrating_node_hands_off_unauthenticated_links() {
     watched(|| {
         let migrating = format!("{AUTH}\nmigrating = true");
-        let [before, after] = [DISABLED, &migrating].map(|node| World::of(node, DISABLED, "", false));
+        let [before, after] = [DISABLED, &migrating].map(|node| Pair::of(node, DISABLED, "", false));
         let (parts, _peer) = before.link();
-        let given = |parts, old: &World, new: &World| {
+        let given = |parts, old: &Pair, new: &Pair| {
             let mut taken = transfer(&old.node, &new.node, vec![parts], |results| {
                 assert!(results.iter().all(Result::is_ok), "{results:?}");
             });
@@ -312,8 +312,8 @@ fn a_migrating_node_hands_over_its_links_without_a_key() {
         let parts = given(parts, &before, &after);
         let parts = given(parts, &after, &after);
         assert_eq!(parts.1.peer().authentication, Authentication::Disabled);
-        // Without that a key is asked for, of either process.
-        let authenticated = World::new(AUTH, "", false);
+        // A successor that is not migrating refuses the unauthenticated link.
+        let authenticated = Pair::new(AUTH, "", false);
         transfer(&after.node, &authenticated.node, vec![parts], |results| {
             assert!(matches!(results, [Err(HandOffError::Refused(_))]), "{results:?}");
         });
@@ -338,7 +338,7 @@ fn frame_of(len: usize, number: u32) -> (GenericHeader, Bytes) {
     (header, body.into())
 }
 
-/// What `outbound` makes of these frames, written at once.
+/// Queues all `frames` on `outbound`, and returns the bytes that it would write.
 fn written(outbound: &mut Outbound, frames: &[(GenericHeader, Bytes)]) -> Vec<u8> {
     for (header, body) in frames {
         outbound.push(header, body.clone()).unwrap();
@@ -354,9 +354,9 @@ fn written(outbound: &mut Outbound, frames: &[(GenericHeader, Bytes)]) -> Vec<u8
     bytes
 }
 
-/// Everything that an inbound can hold, at every place where a body can be cut.
+/// Cuts the incoming stream at each header and body boundary, to cover every state of an `Inbound`.
 #[test]
-fn what_was_read_ahead_travels() {
+fn buffered_input_survives_a_hand_off() {
     watched(|| {
         let frames = [frame_of(10, 1), frame_of(0, 2), frame_of(300_000, 3), frame_of(5000, 4)];
         let cuts = [
@@ -375,13 +375,13 @@ fn what_was_read_ahead_travels() {
             4 * HEADER_SIZE + 305_009,
             4 * HEADER_SIZE + 305_010,
         ];
-        // A frame has records of its own, or shares one with others.
+        // `batch` is the number of frames sealed together, which may share a record.
         for (sealed, batch) in [("off", 1), ("required", 1), ("required", 2), ("required", 4)] {
-            let world = World::new(AUTH, &format!("sealed = \"{sealed}\""), false);
-            for (cut, is_asked) in cuts.into_iter().flat_map(|cut| [(cut, false), (cut, true)]) {
-                let (node, peer) = world.ends();
-                let (link, mut inbound, outbound) = parts(node, &world.node);
-                let (_peer, _, mut sender) = parts(peer, &world.peer);
+            let pair = Pair::new(AUTH, &format!("sealed = \"{sealed}\""), false);
+            for (cut, decode_first) in cuts.into_iter().flat_map(|cut| [(cut, false), (cut, true)]) {
+                let (node, peer) = pair.ends();
+                let (link, mut inbound, outbound) = parts(node, &pair.node);
+                let (_peer, _, mut sender) = parts(peer, &pair.peer);
                 let bytes: Vec<u8> =
                     frames.chunks(batch).flat_map(|batch| written(&mut sender, batch)).collect();
                 let mut taken = Vec::new();
@@ -391,21 +391,21 @@ fn what_was_read_ahead_travels() {
                         if bytes.is_empty() {
                             return;
                         }
-                        // A body that gets memory of its own makes room, too.
+                        // `next` also frees buffer space when it moves a large body to its own allocation.
                         if let Some(Received::Frame(frame)) = inbound.next().unwrap() {
                             taken.push(frame.into_owned());
                         }
                     }
                 };
                 push(&mut inbound, &mut taken, &bytes[..cut]);
-                if is_asked {
-                    // Looks for a frame, finds one or begins a body of its own, and takes none.
+                if decode_first {
+                    // `find` decodes a frame or allocates a large body, but consumes nothing.
                     while taken.len() < 2 && cut >= 3 * HEADER_SIZE + 11 && batch < 4 {
                         taken.push(next_frame(&mut inbound));
                     }
                     inbound.find().unwrap();
                 }
-                let (_link, mut inbound, _) = world.hand_over((link, inbound, outbound));
+                let (_link, mut inbound, _) = pair.hand_off((link, inbound, outbound));
                 push(&mut inbound, &mut taken, &bytes[cut..]);
                 while taken.len() < frames.len() {
                     taken.push(next_frame(&mut inbound));
@@ -420,23 +420,23 @@ fn what_was_read_ahead_travels() {
 }
 
 #[test]
-fn a_proved_control_frame_that_nobody_has_taken_travels_and_counters_go_on() {
+fn pending_control_frame_and_counters_survive_a_hand_off() {
     watched(|| {
-        let world = World::new(AUTH, "", true);
-        let (mut parts, (mut sender, mut receiver)) = world.link();
+        let pair = Pair::new(AUTH, "", true);
+        let (mut parts, (mut sender, mut receiver)) = pair.link();
         for round in 1..=3 {
             assert_eq!(sender.ping().unwrap(), Some(round));
             while parts.1.find().unwrap().is_none() {
                 assert!(read_from(&mut parts.1, &parts.0).unwrap() > 0);
             }
-            parts = world.hand_over(parts);
+            parts = pair.hand_off(parts);
             let Some(Received::Control(ControlMessage::Ping { counter })) = parts.1.next().unwrap() else {
                 panic!("the ping is lost");
             };
             assert_eq!(counter, round);
             parts.2.pong(counter);
             assert_eq!(parts.2.ping(), Some(2 * round), "a pong and a ping each round");
-            parts = world.hand_over(parts);
+            parts = pair.hand_off(parts);
             while !parts.2.is_empty() {
                 write_to(&mut parts.2, &parts.0).unwrap();
             }
@@ -447,10 +447,10 @@ fn a_proved_control_frame_that_nobody_has_taken_travels_and_counters_go_on() {
     });
 }
 
-/// The peer does not read, so the first waiting frame is written in part; another process writes the rest. On a
-/// sealed link that is the first record, and it is not sealed again (S-4).
+/// The peer does not read, so the first queued frame is only partly written, and the successor writes the
+/// rest. On a sealed link the partly written record must not be sealed again (S-4).
 #[test]
-fn a_frame_written_in_part_is_finished_by_the_next_process() {
+fn successor_finishes_a_partly_written_frame() {
     for sealed in ["off", "required"] {
         watched(move || finishes_what_was_written_in_part(sealed));
     }
@@ -458,8 +458,8 @@ fn a_frame_written_in_part_is_finished_by_the_next_process() {
 
 fn finishes_what_was_written_in_part(sealed: &str) {
     let limits = "max_frame_size = \"1MiB\"\nsend_queue_bytes = \"16MiB\"";
-    let world = World::new(AUTH, &format!("sealed = \"{sealed}\"\n{limits}"), true);
-    let ((link, inbound, mut outbound), (_sender, mut receiver)) = world.link();
+    let pair = Pair::new(AUTH, &format!("sealed = \"{sealed}\"\n{limits}"), true);
+    let ((link, inbound, mut outbound), (_sender, mut receiver)) = pair.link();
     SockRef::from(link.stream()).set_send_buffer_size(8 * 1024).unwrap();
     link.stream().set_nonblocking(true).unwrap();
     let frames: Vec<_> = (0..40).map(|number| frame_of(90_000 + number as usize, number)).collect();
@@ -472,17 +472,17 @@ fn finishes_what_was_written_in_part(sealed: &str) {
     }
     let waiting = (outbound.queued_frames(), outbound.queued_bytes());
     assert!(waiting.1 > 0 && waiting.1 < total, "{waiting:?} of {total}");
-    assert_ne!(waiting.1 % 256, 1, "not by accident");
+    assert_ne!(waiting.1 % 256, 1, "unexpected number of queued bytes");
 
-    let (link, inbound, outbound) = world.hand_over((link, inbound, outbound));
+    let (link, inbound, outbound) = pair.hand_off((link, inbound, outbound));
     if sealed == "off" {
         assert_eq!((outbound.queued_frames(), outbound.queued_bytes()), waiting);
     } else {
-        // What is sealed counts as the bytes that it is, in no frames.
+        // Sealed records count towards the queued bytes, but not the queued frames.
         assert!(outbound.queued_frames() < waiting.0 && outbound.queued_bytes() <= waiting.1 + 80);
     }
-    // Once more, with the same records.
-    let (link, _inbound, mut outbound) = world.hand_over((link, inbound, outbound));
+    // Hand off again while the same records are still queued.
+    let (link, _inbound, mut outbound) = pair.hand_off((link, inbound, outbound));
     link.stream().set_nonblocking(false).unwrap();
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -497,12 +497,13 @@ fn finishes_what_was_written_in_part(sealed: &str) {
     });
 }
 
-/// What was sealed before goes out first, and is no frame's beginning.
+/// A record inherited from the predecessor is written first. It does not count as the start of the next
+/// frame.
 #[test]
-fn a_frame_behind_a_record_of_the_process_before_can_be_withdrawn() {
+fn frame_queued_after_an_inherited_record_can_be_withdrawn() {
     watched(|| {
-        let world = World::new(AUTH, "sealed = \"required\"", true);
-        let ((link, inbound, mut outbound), (_sender, mut receiver)) = world.link();
+        let pair = Pair::new(AUTH, "sealed = \"required\"", true);
+        let ((link, inbound, mut outbound), (_sender, mut receiver)) = pair.link();
         let [first, second, third] = [0, 1, 2].map(|number| frame_of(1000, number));
         outbound.push(&first.0, first.1.clone()).unwrap();
         let mut slices = [IoSlice::new(&[]); 4];
@@ -510,7 +511,7 @@ fn a_frame_behind_a_record_of_the_process_before_can_be_withdrawn() {
         let written = link.stream().write(&slices[0][..10]).unwrap();
         outbound.advance(written);
 
-        let (link, _inbound, outbound) = world.hand_over((link, inbound, outbound));
+        let (link, _inbound, outbound) = pair.hand_off((link, inbound, outbound));
         let shared = SharedOutbound::new(outbound, link, |_| {});
         let withdrawn = shared.queue_withdrawable(&second.0, second.1).unwrap();
         shared.queue(&third.0, third.1.clone()).unwrap();
@@ -522,13 +523,13 @@ fn a_frame_behind_a_record_of_the_process_before_can_be_withdrawn() {
     });
 }
 
-/// S-4: the step to the next secret is behind the last record of the step before, in this process or the next.
+/// S-4: the secret ratchets after every 1024 records. Hands off just before, at and just after that point.
 #[test]
-fn a_link_goes_on_around_a_step_to_the_next_secret() {
+fn link_survives_a_hand_off_around_a_key_ratchet() {
     for records in [1023, 1024, 1025] {
         watched(move || {
-            let world = World::new(AUTH, "sealed = \"required\"", true);
-            let (mut parts, (mut sender, mut receiver)) = world.link();
+            let pair = Pair::new(AUTH, "sealed = \"required\"", true);
+            let (mut parts, (mut sender, mut receiver)) = pair.link();
             let exchange =
                 |parts: &mut Parts, sender: &mut blocking::Sender, receiver: &mut blocking::Receiver| {
                     let frame = frame_of(5, 1);
@@ -546,19 +547,19 @@ fn a_link_goes_on_around_a_step_to_the_next_secret() {
                 exchange(&mut parts, &mut sender, &mut receiver);
             }
             for _ in 0..2 {
-                parts = world.hand_over(parts);
+                parts = pair.hand_off(parts);
                 exchange(&mut parts, &mut sender, &mut receiver);
             }
         });
     }
 }
 
-/// As a node does it: threads send on a shared outbound until it is taken from them.
+/// As in a node, another thread keeps sending on the `SharedOutbound` until it is taken for the hand-off.
 #[test]
-fn a_shared_outbound_is_taken_from_its_senders() {
+fn shared_outbound_is_taken_while_a_thread_sends() {
     watched(|| {
-        let world = World::new(AUTH, "max_frame_size = \"1MiB\"\nsend_queue_bytes = \"16MiB\"", false);
-        let ((link, inbound, outbound), (_sender, mut receiver)) = world.link();
+        let pair = Pair::new(AUTH, "max_frame_size = \"1MiB\"\nsend_queue_bytes = \"16MiB\"", false);
+        let ((link, inbound, outbound), (_sender, mut receiver)) = pair.link();
         link.stream().set_nonblocking(true).unwrap();
         SockRef::from(link.stream()).set_send_buffer_size(8 * 1024).unwrap();
         let shared = SharedOutbound::new(outbound, link.try_clone().unwrap(), |_| {});
@@ -596,7 +597,7 @@ fn a_shared_outbound_is_taken_from_its_senders() {
         assert_eq!((shared.stats().queued_frames, shared.stats().queued_bytes), (0, 0));
         drop(shared);
 
-        let (link, inbound, mut outbound) = world.hand_over((link, inbound, outbound));
+        let (link, inbound, mut outbound) = pair.hand_off((link, inbound, outbound));
         let (header, body) = frame_of(3000, sent);
         outbound.push(&header, body).unwrap_or_else(|full| {
             assert!(matches!(full.cause(), SendCause::Backpressure { .. }));
@@ -619,17 +620,17 @@ fn a_shared_outbound_is_taken_from_its_senders() {
 #[test]
 fn a_node_hands_off_its_listener_and_every_link() {
     watched(|| {
-        let world = World::new(AUTH, "", true);
+        let pair = Pair::new(AUTH, "", true);
         let listener = listen();
         let address = listener.local_addr().unwrap();
         let waiting = std::net::TcpStream::connect(address).unwrap(); // not accepted yet
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let links: Vec<_> = (0..4).map(|_| world.link()).collect();
+        let links: Vec<_> = (0..4).map(|_| pair.link()).collect();
         let (links, mut peers): (Vec<_>, Vec<_>) = links.into_iter().unzip();
         let addresses: Vec<_> = links.iter().map(|(link, ..)| link.peer_address()).collect();
         let taken = thread::scope(|scope| {
             scope.spawn(|| {
-                let mut predecessor = Predecessor::begin(&ours, &world.node, soon()).unwrap();
+                let mut predecessor = Predecessor::begin(&ours, &pair.node, soon()).unwrap();
                 predecessor.listener(&listener).unwrap();
                 for (link, inbound, outbound) in links {
                     predecessor.link(link, inbound, outbound).unwrap();
@@ -639,9 +640,9 @@ fn a_node_hands_off_its_listener_and_every_link() {
                 drop(listener);
             });
             let mut successor = Successor::begin(&theirs, soon()).unwrap();
-            // Another release, as after an upgrade.
+            // The successor has a newer release, as after an upgrade.
             let config = config_with(AUTH, "");
-            let replica = world.node.local().replica;
+            let replica = pair.node.local().replica;
             let endpoint = config.endpoint(replica, 8, successor.node().incarnation).unwrap();
             std::iter::from_fn(|| successor.next(&endpoint).unwrap()).collect::<Vec<_>>()
         });
@@ -652,8 +653,8 @@ fn a_node_hands_off_its_listener_and_every_link() {
             let Taken::Link { link, inbound, mut outbound } = taken else { panic!("{taken:?}") };
             assert_eq!(link.peer_address(), address);
             let flags = rustix::io::fcntl_getfd(&link).unwrap();
-            assert!(flags.contains(rustix::io::FdFlags::CLOEXEC), "no child gets it");
-            assert_eq!(inbound.peer().replica, world.peer.local().replica);
+            assert!(flags.contains(rustix::io::FdFlags::CLOEXEC), "the descriptor is not close-on-exec");
+            assert_eq!(inbound.peer().replica, pair.peer.local().replica);
             let (header, body) = frame_of(100, 1);
             outbound.push(&header, body.clone()).unwrap();
             write_to(&mut outbound, &link).unwrap();
@@ -662,10 +663,11 @@ fn a_node_hands_off_its_listener_and_every_link() {
     });
 }
 
-/// Where the successor of [`a_link_goes_to_another_process`] finds its predecessor.
+/// The environment variable that passes the path of the hand-off socket to [`successor_process`].
 const SOCKET_VARIABLE: &str = "REPLINK_TEST_HAND_OFF";
 
-/// No test by itself: it is run as another process, sends back what comes, and leaves.
+/// Not a test: this is the child process of [`link_is_handed_off_to_another_process`]. It takes the link,
+/// echoes three frames and closes gracefully.
 #[test]
 fn successor_process() {
     let Some(path) = std::env::var_os(SOCKET_VARIABLE) else { return };
@@ -687,18 +689,18 @@ fn successor_process() {
 }
 
 #[test]
-fn a_link_goes_to_another_process() {
+fn link_is_handed_off_to_another_process() {
     watched(|| {
-        let world = World::new(AUTH, "sealed = \"off\"", false);
-        let ((link, mut inbound, mut outbound), (mut sender, mut receiver)) = world.link();
+        let pair = Pair::new(AUTH, "sealed = \"off\"", false);
+        let ((link, mut inbound, mut outbound), (mut sender, mut receiver)) = pair.link();
         let frames = [frame_of(10, 1), frame_of(200_000, 2), frame_of(3000, 3)];
         let bytes: Vec<u8> = frames.iter().flat_map(wire).collect();
-        let (ahead, behind) = bytes.split_at(100_000);
+        let (ahead, rest) = bytes.split_at(100_000);
         inbound.push(ahead);
         let (header, body) = frame_of(70_000, 0);
         outbound.push(&header, body.clone()).unwrap();
 
-        let folder = tempfile::tempdir().unwrap(); // of this user alone
+        let folder = tempfile::tempdir().unwrap(); // private to this user
         let path = folder.path().join("hand-off");
         let listener = UnixListener::bind(&path).unwrap();
         let mut process = Process::new(std::env::current_exe().unwrap())
@@ -708,12 +710,12 @@ fn a_link_goes_to_another_process() {
             .spawn()
             .unwrap();
         let (stream, _) = listener.accept().unwrap();
-        let mut predecessor = Predecessor::begin(&stream, &world.node, soon()).unwrap();
+        let mut predecessor = Predecessor::begin(&stream, &pair.node, soon()).unwrap();
         predecessor.link(link, inbound, outbound).unwrap();
         predecessor.finish().unwrap();
 
         assert_eq!(receive(&mut receiver).unwrap().frame(), OwnedFrame::new(header, body));
-        sender.link().stream().write_all(behind).unwrap();
+        sender.link().stream().write_all(rest).unwrap();
         for (header, body) in frames {
             assert_eq!(receive(&mut receiver).unwrap().frame(), OwnedFrame::new(header, body));
         }
@@ -725,34 +727,34 @@ fn a_link_goes_to_another_process() {
     });
 }
 
-/// What the successor's configuration does not allow is closed, and the other links still go.
+/// A link that exceeds the successor's limits is closed, and the other links are still transferred.
 #[test]
-fn a_successor_with_other_settings_refuses_what_does_not_fit() {
+fn successor_refuses_only_the_links_that_exceed_its_limits() {
     watched(|| {
         let link = "sealed = \"off\"\nmax_frame_size = \"1MiB\"\nsend_queue_bytes = \"8MiB\"";
-        let world = World::new(AUTH, link, false);
+        let pair = Pair::new(AUTH, link, false);
         let small = endpoint_with(
             3,
             AUTH,
             "max_frame_size = \"64KiB\"\nsend_queue_bytes = \"64KiB\"\nsend_queue_frames = 4",
         );
-        let (mut under_way, mut under_way_peer) = world.link();
+        let (mut partial, mut partial_peer) = pair.link();
         let large = wire(&frame_of(500_000, 1));
-        assert_eq!(under_way.1.push(&large[..100_000]), 100_000);
-        assert!(under_way.1.next().unwrap().is_none());
-        let (mut queued, mut queued_peer) = world.link();
+        assert_eq!(partial.1.push(&large[..100_000]), 100_000);
+        assert!(partial.1.next().unwrap().is_none());
+        let (mut queued, mut queued_peer) = pair.link();
         for number in 0..3 {
             let (header, body) = frame_of(50_000, number);
             queued.2.push(&header, body).unwrap();
         }
         let (failed, mut failed_peer) = {
-            let (mut parts, peer) = world.link();
+            let (mut parts, peer) = pair.link();
             parts.1.push(&[0; 256]);
             parts.1.next().unwrap_err();
             (parts, peer)
         };
-        let (good, mut good_peer) = world.link();
-        let taken = transfer(&world.node, &small, vec![under_way, queued, failed, good], |results| {
+        let (good, mut good_peer) = pair.link();
+        let taken = transfer(&pair.node, &small, vec![partial, queued, failed, good], |results| {
             assert!(matches!(
                 results,
                 [
@@ -766,8 +768,8 @@ fn a_successor_with_other_settings_refuses_what_does_not_fit() {
         let [first, second, good] = <[_; 3]>::try_from(taken).unwrap();
         assert!(matches!(first, Taken::Refused(RefusedLink::State(StateError::Frame(_)))), "{first:?}");
         assert!(matches!(second, Taken::Refused(RefusedLink::State(StateError::Limit { .. }))), "{second:?}");
-        for (_, receiver) in [&mut under_way_peer, &mut queued_peer, &mut failed_peer] {
-            receive(receiver).unwrap_err(); // shut down
+        for (_, receiver) in [&mut partial_peer, &mut queued_peer, &mut failed_peer] {
+            receive(receiver).unwrap_err(); // the link was shut down
         }
         let Taken::Link { link, mut outbound, .. } = good else { panic!("{good:?}") };
         let (header, body) = frame_of(10, 1);

@@ -1,4 +1,5 @@
-//! A hand-off with someone in the middle who changes, repeats, swaps and cuts what goes over.
+//! Tests of the hand-off protocol against a proxy that modifies, replays, swaps and truncates its messages,
+//! and against processes that are slow, misconfigured or run by another user.
 
 use std::fs::File;
 use std::io::{IoSlice, IoSliceMut, Read, Write};
@@ -42,7 +43,7 @@ fn node() -> Endpoint {
     )
 }
 
-/// A link of the node's, with something to read, something under way and something to send.
+/// Opens an unsealed link with a partly received frame and two queued frames, the first partly written.
 fn link() -> (Parts, Peer) {
     let (node, peer) = (node(), endpoint_with(0, AUTH, ""));
     let (dialed, accepted) = shake_hands(&peer, &node);
@@ -53,7 +54,7 @@ fn link() -> (Parts, Peer) {
     let (header, body) = plain(100_000, 1);
     inbound.push(header.bytes());
     inbound.push(&body[..60_000]);
-    assert!(inbound.next().unwrap().is_none(), "under way");
+    assert!(inbound.next().unwrap().is_none(), "the frame should be incomplete");
     inbound.push(&body[60_000..90_000]);
     let mut outbound = Outbound::new(sending, limits);
     for len in [10, 20_000] {
@@ -62,12 +63,12 @@ fn link() -> (Parts, Peer) {
     }
     let mut slices = [IoSlice::new(&[])];
     outbound.slices(&mut slices);
-    link.stream().write_all(&slices[0][..100]).unwrap(); // the first frame is written in part
+    link.stream().write_all(&slices[0][..100]).unwrap(); // write part of the first frame
     outbound.advance(100);
     ((link, inbound, outbound), blocking::open(dialed.unwrap(), peer.outbound_limits()).unwrap())
 }
 
-/// The same with seals: a part of a record has come, and one is written in part.
+/// Opens a sealed link with one partly received record and one partly written record.
 fn sealed_link() -> (Parts, Peer) {
     let limits = "max_frame_size = \"1MiB\"\nsend_queue_bytes = \"1MiB\"";
     let (node, peer) = (endpoint_with(3, AUTH, limits), endpoint_with(0, AUTH, ""));
@@ -92,19 +93,19 @@ fn sealed_link() -> (Parts, Peer) {
     ((link, inbound, outbound), peer)
 }
 
-/// One message of the predecessor's.
+/// One message from the predecessor, with the descriptors attached to it.
 struct Message {
     bytes: Vec<u8>,
     descriptors: Vec<OwnedFd>,
 }
 
-/// Who stands between the two processes.
-struct Middle {
+/// A man in the middle between the predecessor and the successor.
+struct Proxy {
     predecessor: UnixStream,
     successor: UnixStream,
 }
 
-impl Middle {
+impl Proxy {
     fn message(&self) -> Message {
         let mut head = [0; HEAD_LEN];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
@@ -137,7 +138,7 @@ impl Middle {
         let (first, rest) = bytes.split_at(1);
         rustix::net::sendmsg(&self.successor, &[IoSlice::new(first)], &mut control, SendFlags::NOSIGNAL)
             .unwrap();
-        // A successor that has had enough closes.
+        // The write fails if the successor has already given up and closed.
         let _ = (&self.successor).write_all(rest);
     }
 
@@ -156,7 +157,7 @@ impl Middle {
         (&self.predecessor).write_all(&self.answer()).unwrap();
     }
 
-    /// Greeting and node.
+    /// Forwards the successor's greeting, the predecessor's node message and the answer to it.
     fn begin(&self) {
         let mut greeting = [0; 48];
         (&self.successor).read_exact(&mut greeting).unwrap();
@@ -165,7 +166,7 @@ impl Middle {
         self.forward_answer();
     }
 
-    /// All that the predecessor still says goes through.
+    /// Forwards all remaining messages unchanged, up to and including the end message (kind 4).
     fn end(&self) {
         loop {
             let message = self.message();
@@ -184,12 +185,12 @@ struct Outcome {
     end: Result<(), HandOffError>,
 }
 
-/// A transfer with someone in the middle, who has begun it.
-fn through(links: Vec<Parts>, interfere: impl FnOnce(&Middle)) -> Outcome {
+/// Hands off `links` through a [`Proxy`]. `interfere` takes over after the opening exchange.
+fn hand_off_via_proxy(links: Vec<Parts>, interfere: impl FnOnce(&Proxy)) -> Outcome {
     let (to_predecessor, predecessor) = UnixStream::pair().unwrap();
     let (to_successor, successor) = UnixStream::pair().unwrap();
-    let middle = Middle { predecessor: to_predecessor, successor: to_successor };
-    for stream in [&middle.predecessor, &middle.successor] {
+    let proxy = Proxy { predecessor: to_predecessor, successor: to_successor };
+    for stream in [&proxy.predecessor, &proxy.successor] {
         stream.set_read_timeout(Some(TEST_TIME_MAX / 2)).unwrap();
         stream.set_write_timeout(Some(TEST_TIME_MAX / 2)).unwrap();
     }
@@ -216,9 +217,9 @@ fn through(links: Vec<Parts>, interfere: impl FnOnce(&Middle)) -> Outcome {
                 }
             }
         });
-        middle.begin();
-        interfere(&middle);
-        drop(middle);
+        proxy.begin();
+        interfere(&proxy);
+        drop(proxy);
         let (taken, end) = taking.join().unwrap();
         Outcome { given: giving.join().unwrap(), taken, end }
     })
@@ -228,7 +229,8 @@ fn assert_shut_down(mut peer: Peer) {
     receive(&mut peer.1).unwrap_err();
 }
 
-/// The link is whole: what was under way arrives, and what waited.
+/// Asserts that a link from [`link`] is intact: the partly received frame completes, and the queued frames
+/// arrive.
 fn assert_works(taken: Taken, mut peer: Peer) {
     let Taken::Link { link, mut inbound, mut outbound } = taken else { panic!("{taken:?}") };
     assert_eq!(inbound.push(&[1; 10_000]), 10_000);
@@ -254,10 +256,10 @@ fn refused(taken: &Taken) -> &RefusedLink {
 }
 
 #[test]
-fn who_only_passes_it_on_changes_nothing() {
+fn hand_off_succeeds_through_a_passive_proxy() {
     watched(|| {
         let (parts, peer) = link();
-        let outcome = through(vec![parts], Middle::end);
+        let outcome = hand_off_via_proxy(vec![parts], Proxy::end);
         assert!(outcome.given[0].is_ok() && outcome.end.is_ok());
         assert_works(outcome.taken.into_iter().next().unwrap(), peer);
     });
@@ -267,19 +269,19 @@ fn who_only_passes_it_on_changes_nothing() {
 fn a_ticket_with_the_socket_of_another_link_is_refused() {
     watched(|| {
         let ((first, first_peer), (second, second_peer), (third, third_peer)) = (link(), link(), link());
-        let outcome = through(vec![first, second, third], |middle| {
-            let message = middle.message();
+        let outcome = hand_off_via_proxy(vec![first, second, third], |proxy| {
+            let message = proxy.message();
             let (other, _other_peer) = link();
-            middle.send(&message.bytes, &[other.0.as_fd()]);
-            middle.forward_answer();
-            let message = middle.message();
-            middle.send(&message.bytes, &[message.descriptors[0].as_fd()]); // its own again
-            middle.forward_answer();
-            // The socket of a link that has its own ticket.
-            let next = middle.message();
-            middle.send(&next.bytes, &[message.descriptors[0].as_fd()]);
-            middle.forward_answer();
-            middle.end();
+            proxy.send(&message.bytes, &[other.0.as_fd()]);
+            proxy.forward_answer();
+            let message = proxy.message();
+            proxy.send(&message.bytes, &[message.descriptors[0].as_fd()]); // the correct socket
+            proxy.forward_answer();
+            // The socket of the previous link, which has a different ticket.
+            let next = proxy.message();
+            proxy.send(&next.bytes, &[message.descriptors[0].as_fd()]);
+            proxy.forward_answer();
+            proxy.end();
         });
         assert!(matches!(
             &outcome.given[..],
@@ -299,29 +301,29 @@ fn a_ticket_with_the_socket_of_another_link_is_refused() {
 }
 
 #[test]
-fn a_message_is_good_once() {
+fn replayed_message_is_refused() {
     watched(|| {
         let (parts, peer) = link();
         let mut kept = None;
-        let outcome = through(vec![parts], |middle| {
-            let message = middle.message();
-            middle.forward(&message);
-            middle.forward_answer();
-            middle.forward(&message);
-            assert_eq!(middle.answer(), [1, RefusalCode::TICKET.0, 0, 0, 0, 0, 0, 0]);
+        let outcome = hand_off_via_proxy(vec![parts], |proxy| {
+            let message = proxy.message();
+            proxy.forward(&message);
+            proxy.forward_answer();
+            proxy.forward(&message);
+            assert_eq!(proxy.answer(), [1, RefusalCode::TICKET.0, 0, 0, 0, 0, 0, 0]);
             kept = Some(message);
-            middle.end();
+            proxy.end();
         });
         assert!(outcome.given[0].is_ok());
         let [taken, again] = <[_; 2]>::try_from(outcome.taken).unwrap();
         assert!(matches!(refused(&again), RefusedLink::Ticket(TicketError::Mac)));
 
-        // With the socket still open, in another transfer.
+        // Replay it in a second transfer, while the socket is still open.
         let kept = kept.unwrap();
-        let outcome = through(Vec::new(), |middle| {
-            middle.forward(&kept);
-            assert_eq!(middle.answer(), [1, RefusalCode::TICKET.0, 0, 0, 0, 0, 0, 0]);
-            middle.end();
+        let outcome = hand_off_via_proxy(Vec::new(), |proxy| {
+            proxy.forward(&kept);
+            assert_eq!(proxy.answer(), [1, RefusalCode::TICKET.0, 0, 0, 0, 0, 0, 0]);
+            proxy.end();
         });
         assert!(matches!(refused(&outcome.taken[0]), RefusedLink::Ticket(TicketError::Mac)));
         drop(kept);
@@ -333,13 +335,13 @@ fn a_message_is_good_once() {
 fn links_in_another_order_are_refused() {
     watched(|| {
         let (parts, peer) = link();
-        let outcome = through(vec![parts], |middle| {
-            let message = middle.message();
-            middle.send(&message.bytes, &[]); // uses the place up
-            assert_eq!(middle.answer()[..2], [1, RefusalCode::DESCRIPTOR.0]);
-            middle.forward(&message);
-            middle.forward_answer();
-            middle.end();
+        let outcome = hand_off_via_proxy(vec![parts], |proxy| {
+            let message = proxy.message();
+            proxy.send(&message.bytes, &[]); // consumes the ticket's sequence number
+            assert_eq!(proxy.answer()[..2], [1, RefusalCode::DESCRIPTOR.0]);
+            proxy.forward(&message);
+            proxy.forward_answer();
+            proxy.end();
         });
         assert!(matches!(outcome.given[0], Err(HandOffError::Refused(RefusalCode::TICKET))));
         assert_shut_down(peer);
@@ -357,20 +359,20 @@ fn descriptors_of_the_wrong_number_or_kind_are_refused() {
         let unconnected = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         let wrong = [file.as_fd(), datagrams.as_fd(), unix.as_fd(), listener.as_fd(), unconnected.as_fd()];
         let (links, peers): (Vec<_>, Vec<_>) = (0..wrong.len() + 4).map(|_| link()).unzip();
-        let outcome = through(links, |middle| {
+        let outcome = hand_off_via_proxy(links, |proxy| {
             for descriptor in wrong {
-                middle.send(&middle.message().bytes, &[descriptor]);
-                middle.forward_answer();
+                proxy.send(&proxy.message().bytes, &[descriptor]);
+                proxy.forward_answer();
             }
             for count in [0, 2, 8] {
-                let message = middle.message();
-                middle.send(&message.bytes, &vec![message.descriptors[0].as_fd(); count]);
-                middle.forward_answer();
+                let message = proxy.message();
+                proxy.send(&message.bytes, &vec![message.descriptors[0].as_fd(); count]);
+                proxy.forward_answer();
             }
-            middle.end();
+            proxy.end();
         });
         let (good, bad) = outcome.taken.split_last().unwrap();
-        assert!(matches!(good, Taken::Link { .. }), "after all of this: {good:?}");
+        assert!(matches!(good, Taken::Link { .. }), "expected the last link to be taken: {good:?}");
         for (index, taken) in bad.iter().enumerate() {
             let RefusedLink::Descriptor(error) = refused(taken) else { panic!("{taken:?}") };
             let is_right = match error {
@@ -396,32 +398,32 @@ fn descriptors_of_the_wrong_number_or_kind_are_refused() {
     });
 }
 
-/// A bit of the ticket or the state, at every place of its fixed parts and at some of the others. What is not changed
-/// goes over, in the same transfer.
+/// Flips one bit at every offset of the ticket and the fixed part of the state, and at 20 random offsets. An
+/// unmodified link in the same transfer must still succeed.
 #[test]
-fn what_is_changed_on_the_way_is_refused() {
+fn modified_ticket_or_state_is_refused() {
     watched(|| {
         let mut random = Random::new(5);
         let fixed = HEAD_LEN..STATE_AT + 40 + 256;
-        let places: Vec<_> = fixed.map(Some).chain([None; 20]).collect();
+        let offsets: Vec<_> = fixed.map(Some).chain([None; 20]).collect();
         for make in [link, sealed_link] {
-            // As many links at once as a process may have files for.
-            for places in places.chunks(48) {
-                let (links, peers): (Vec<_>, Vec<_>) = (0..=places.len()).map(|_| make()).unzip();
-                let outcome = through(links, |middle| {
-                    for &place in places {
-                        let mut message = middle.message();
+            // Work in chunks to stay below the file descriptor limit.
+            for offsets in offsets.chunks(48) {
+                let (links, peers): (Vec<_>, Vec<_>) = (0..=offsets.len()).map(|_| make()).unzip();
+                let outcome = hand_off_via_proxy(links, |proxy| {
+                    for &offset in offsets {
+                        let mut message = proxy.message();
                         let len = message.bytes.len();
-                        let at = place.unwrap_or_else(|| random.between(HEAD_LEN, len - 1));
+                        let at = offset.unwrap_or_else(|| random.between(HEAD_LEN, len - 1));
                         message.bytes[at] ^= 1 << random.below(8);
-                        middle.forward(&message);
-                        middle.forward_answer();
+                        proxy.forward(&message);
+                        proxy.forward_answer();
                     }
-                    middle.end();
+                    proxy.end();
                 });
                 let (last, changed) = outcome.taken.split_last().unwrap();
                 assert!(matches!(last, Taken::Link { .. }), "{last:?}");
-                assert_eq!(changed.len(), places.len());
+                assert_eq!(changed.len(), offsets.len());
                 assert!(changed.iter().all(|taken| matches!(taken, Taken::Refused(_))));
                 drop(peers);
             }
@@ -429,23 +431,23 @@ fn what_is_changed_on_the_way_is_refused() {
     });
 }
 
-/// Lengths that promise far more than there is get no memory.
+/// An oversized length field must be refused before any memory is allocated for it.
 #[test]
 fn sizes_beyond_the_limits_are_refused_before_they_are_read() {
     watched(|| {
-        for (make, places) in [(link as fn() -> _, &[4, 16, 20, 24, 28][..]), (sealed_link, &[32, 36])] {
+        for (make, offsets) in [(link as fn() -> _, &[4, 16, 20, 24, 28][..]), (sealed_link, &[32, 36])] {
             let (parts, _peer) = make();
             let mut original = None;
-            through(vec![parts], |middle| original = Some(middle.message()));
+            hand_off_via_proxy(vec![parts], |proxy| original = Some(proxy.message()));
             let original = original.unwrap();
-            let outcome = through(Vec::new(), |middle| {
-                for place in places {
+            let outcome = hand_off_via_proxy(Vec::new(), |proxy| {
+                for offset in offsets {
                     let mut bytes = original.bytes.clone();
-                    bytes[STATE_AT + place + 3] = 0xff;
-                    middle.send(&bytes, &[original.descriptors[0].as_fd()]);
-                    assert_eq!(middle.answer()[..2], [1, RefusalCode::STATE.0]);
+                    bytes[STATE_AT + offset + 3] = 0xff;
+                    proxy.send(&bytes, &[original.descriptors[0].as_fd()]);
+                    assert_eq!(proxy.answer()[..2], [1, RefusalCode::STATE.0]);
                 }
-                middle.end();
+                proxy.end();
             });
             for taken in &outcome.taken {
                 assert!(matches!(refused(taken), RefusedLink::State(StateError::Limit { .. })), "{taken:?}");
@@ -454,39 +456,39 @@ fn sizes_beyond_the_limits_are_refused_before_they_are_read() {
     });
 }
 
-/// The state's own lengths and the message's.
+/// The message length must agree with the lengths inside the state.
 #[test]
 fn a_message_shorter_or_longer_than_its_parts_is_refused() {
     watched(|| {
         let (parts, _peer) = link();
         let mut original = None;
-        through(vec![parts], |middle| original = Some(middle.message()));
+        hand_off_via_proxy(vec![parts], |proxy| original = Some(proxy.message()));
         let original = original.unwrap();
         let lengths =
             [0, 1, TICKET_LEN, TICKET_LEN + 287, TICKET_LEN + 288, original.bytes.len() - HEAD_LEN - 1];
         let longer = [&original.bytes[..], &[0]].concat();
-        let outcome = through(Vec::new(), |middle| {
+        let outcome = hand_off_via_proxy(Vec::new(), |proxy| {
             for len in lengths.into_iter().chain([longer.len() - HEAD_LEN]) {
                 let mut bytes = longer[..HEAD_LEN + len].to_vec();
                 bytes[8..16].copy_from_slice(&(len as u64).to_le_bytes());
-                middle.send(&bytes, &[original.descriptors[0].as_fd()]);
-                assert_eq!(middle.answer()[..2], [1, RefusalCode::STATE.0]);
+                proxy.send(&bytes, &[original.descriptors[0].as_fd()]);
+                assert_eq!(proxy.answer()[..2], [1, RefusalCode::STATE.0]);
             }
-            middle.end();
+            proxy.end();
         });
         assert_eq!(outcome.taken.len(), lengths.len() + 1);
     });
 }
 
 #[test]
-fn a_transfer_that_is_cut_closes_the_link() {
+fn truncated_transfer_closes_the_link() {
     watched(|| {
         for len in [0, 1, HEAD_LEN, HEAD_LEN + 1, STATE_AT, STATE_AT + 100, STATE_AT + 50_000] {
             let ((cut, cut_peer), (never, never_peer)) = (link(), link());
-            let outcome = through(vec![cut, never], |middle| {
-                let message = middle.message();
+            let outcome = hand_off_via_proxy(vec![cut, never], |proxy| {
+                let message = proxy.message();
                 if len > 0 {
-                    middle.send(&message.bytes[..len], &[message.descriptors[0].as_fd()]);
+                    proxy.send(&message.bytes[..len], &[message.descriptors[0].as_fd()]);
                 }
             });
             assert!(matches!(outcome.end, Err(HandOffError::Closed)), "{:?}", outcome.end);
@@ -501,15 +503,15 @@ fn a_transfer_that_is_cut_closes_the_link() {
 }
 
 #[test]
-fn an_answer_that_gets_lost_leaves_no_owner() {
+fn lost_answer_closes_the_link() {
     watched(|| {
         let (parts, peer) = link();
-        let outcome = through(vec![parts], |middle| {
-            middle.forward(&middle.message());
-            middle.answer(); // taken
+        let outcome = hand_off_via_proxy(vec![parts], |proxy| {
+            proxy.forward(&proxy.message());
+            proxy.answer(); // swallow the acknowledgement
         });
         assert!(matches!(outcome.given[..], [Err(HandOffError::Closed)]));
-        assert_eq!(outcome.taken.len(), 1, "for the successor it looked well");
+        assert_eq!(outcome.taken.len(), 1, "the successor should have taken the link");
         assert_shut_down(peer);
     });
 }
@@ -519,17 +521,17 @@ fn garbage_ends_the_transfer() {
     watched(|| {
         let mut random = Random::new(9);
         for round in 0..60u8 {
-            let outcome = through(Vec::new(), |middle| {
+            let outcome = hand_off_via_proxy(Vec::new(), |proxy| {
                 let mut bytes = random.bytes(HEAD_LEN);
                 if round < 30 {
                     bytes[0] = round % 6;
                     bytes[1..8].fill(0);
                 }
                 if bytes[0] == 3 {
-                    bytes[15] = 0xff; // a link of more bytes than there will ever be
+                    bytes[15] = 0xff; // a link message with an impossible length
                 }
-                middle.send(&bytes, &[]);
-                middle.successor.shutdown(Shutdown::Write).unwrap();
+                proxy.send(&bytes, &[]);
+                proxy.successor.shutdown(Shutdown::Write).unwrap();
             });
             let error = outcome.end.unwrap_err();
             assert!(matches!(error, HandOffError::Format { .. } | HandOffError::Closed), "{error}");
@@ -538,7 +540,7 @@ fn garbage_ends_the_transfer() {
 }
 
 #[test]
-fn greetings_that_are_none() {
+fn invalid_greetings_are_refused() {
     watched(|| {
         let mut random = Random::new(10);
         let mut good = [0; 48];
@@ -565,7 +567,7 @@ fn greetings_that_are_none() {
 }
 
 #[test]
-fn nobody_waits_longer_than_the_deadline() {
+fn both_roles_time_out_at_the_deadline() {
     watched(|| {
         let brief = || Instant::now() + Duration::from_millis(20);
         let (ours, theirs) = UnixStream::pair().unwrap();
@@ -574,7 +576,7 @@ fn nobody_waits_longer_than_the_deadline() {
         assert!(matches!(Successor::begin(&theirs, brief()), Err(HandOffError::TimedOut)));
         assert!(matches!(Predecessor::begin(&ours, &node, Instant::now()), Err(HandOffError::TimedOut)));
 
-        // A successor that greets, and then does nothing: the link is closed.
+        // If the successor greets and then stalls, the link is closed.
         let (ours, theirs) = UnixStream::pair().unwrap();
         let mut greeting = [1; 48];
         greeting[..16].copy_from_slice(b"replhand\x03\0\0\0\0\0\0\0");
@@ -591,7 +593,7 @@ fn nobody_waits_longer_than_the_deadline() {
     });
 }
 
-/// A successor that reads, a little at a time, and would need seconds.
+/// The deadline is absolute: a successor that keeps reading a little at a time does not extend it.
 #[test]
 fn a_slow_successor_gets_no_more_time() {
     const SLOW: usize = 900_000;
@@ -616,12 +618,12 @@ fn a_slow_successor_gets_no_more_time() {
         let mut giving =
             Predecessor::begin(&ours, &node, Instant::now() + Duration::from_millis(200)).unwrap();
         assert!(matches!(giving.link(link, inbound, outbound), Err(HandOffError::TimedOut)));
-        drop(ours); // the reader's end
-        assert!(reader.join().unwrap() < SLOW, "it was waited for");
+        drop(ours); // ends the reader thread
+        assert!(reader.join().unwrap() < SLOW, "the deadline was extended");
     });
 }
 
-/// The successor's own configuration decides.
+/// The successor checks each ticket against its own key, incarnation and policy.
 #[test]
 fn a_successor_with_another_configuration_takes_nothing() {
     watched(|| {
@@ -657,8 +659,10 @@ fn a_successor_with_another_configuration_takes_nothing() {
     });
 }
 
-/// A process of another user is told nothing, in either role. (A thread can have a user of its own, and a socket pair is
-/// its maker's at both ends.)
+/// Both roles refuse a process of another user before sending anything.
+///
+/// On Linux a thread can have its own user id, and both ends of a socket pair report the user that created
+/// it.
 #[test]
 fn a_process_of_another_user_is_refused() {
     use rustix::process::{Uid, geteuid};

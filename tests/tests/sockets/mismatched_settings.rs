@@ -1,5 +1,5 @@
-//! Every setting that two replicas can disagree on, one by one: each end that can know is told in its events, and the
-//! text names the setting.
+//! Tests each setting on which two replicas can disagree. Every end that can detect the mismatch must emit an
+//! event whose text names the setting.
 
 use bytes::Bytes;
 use replink_frame::{Command, ReplicaId};
@@ -11,19 +11,19 @@ use replink_transport::config::Config;
 use replink_transport::mesh::{CommandPolicy, Role};
 use replink_transport::node::NodeOptions;
 
-/// What two replicas have, the first of which dials.
+/// One mismatch. In each array, index 0 is the dialer and index 1 is the acceptor.
 struct Row {
-    what: &'static str,
+    name: &'static str,
     /// `[cluster.auth]` of each.
     auth: [&'static str; 2],
     /// `[cluster.link]` of each.
     link: [&'static str; 2],
-    /// What else one of them has.
+    /// Any further change to the configuration of the replica with the given index.
     change: fn(&mut Config, usize),
-    /// What the dialer sends once it is connected: a body of so many bytes.
+    /// The body length of a frame that the dialer sends once it is connected.
     sends: Option<usize>,
-    /// What each of them is told, in whichever event; nothing where it can't know.
-    told: [&'static str; 2],
+    /// Text that must appear in some event of each replica. Empty if that replica cannot detect the mismatch.
+    expected: [&'static str; 2],
 }
 
 const DISABLED: &str = "enabled = false";
@@ -33,12 +33,12 @@ const OTHER_SECRET: &str = "shared_secret = \"another secret for tests, 32 bytes
 const OTHER_APP: &str = "shared_secret = \"a secret for tests, 32 bytes or more\"\napp = \"other\"";
 const NARROW: &str = "shared_secret = \"a secret for tests, 32 bytes or more\"\nallow = [\"10.0.0.0/8\"]";
 
-/// So that a lane that never comes is missed soon.
-const IMPATIENT: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"200ms\"\n";
+/// Short timeouts, so that a missing lane is reported quickly.
+const SHORT_HEARTBEAT: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"200ms\"\n";
 
 impl Row {
-    fn new(what: &'static str, told: [&'static str; 2]) -> Self {
-        Self { what, auth: [AUTH; 2], link: [""; 2], change: |_, _| (), sends: None, told }
+    fn new(name: &'static str, expected: [&'static str; 2]) -> Self {
+        Self { name, auth: [AUTH; 2], link: [""; 2], change: |_, _| (), sends: None, expected }
     }
 
     fn auth(self, dialer: &'static str, acceptor: &'static str) -> Self {
@@ -69,18 +69,19 @@ fn rows() -> Vec<Row> {
         }),
         Row::new("app", both("cluster.auth.app")).auth(AUTH, OTHER_APP),
         Row::new("secret", both("have different secrets")).auth(OTHER_SECRET, AUTH),
-        Row::new("enabled of the acceptor alone", both("cluster.auth.enabled")).auth(DISABLED, AUTH),
-        Row::new("enabled of the dialer alone", both("cluster.auth.enabled is false")).auth(AUTH, DISABLED),
-        Row::new("enabled of a dialer of version 1", both("cluster.auth.enabled")).auth(VERSION_1, DISABLED),
+        Row::new("enabled only on the acceptor", both("cluster.auth.enabled")).auth(DISABLED, AUTH),
+        Row::new("enabled only on the dialer", both("cluster.auth.enabled is false")).auth(AUTH, DISABLED),
+        Row::new("enabled only on a version 1 dialer", both("cluster.auth.enabled"))
+            .auth(VERSION_1, DISABLED),
         Row::new("min_version", both("cluster.auth.min_version")).auth(VERSION_1, AUTH),
         Row::new("allow", ["", "cluster.auth.allow"]).auth(AUTH, NARROW),
         Row::new("sealed, which the acceptor requires", both("compare cluster.link.sealed on"))
             .link("sealed = \"off\"", "sealed = \"required\""),
         Row::new("sealed, which the dialer requires", both("compare cluster.link.sealed on"))
             .link("sealed = \"required\"", "sealed = \"off\""),
-        Row::new("sealed, which the acceptor would have", ["", "compare cluster.link.sealed and"])
+        Row::new("sealed, which the acceptor prefers", ["", "compare cluster.link.sealed and"])
             .link("sealed = \"off\"", ""),
-        Row::new("sealed, which the dialer would have", ["compare cluster.link.sealed and", ""])
+        Row::new("sealed, which the dialer prefers", ["compare cluster.link.sealed and", ""])
             .link("", "sealed = \"off\""),
         Row::new(
             "forward_secrecy, which the acceptor requires",
@@ -93,7 +94,7 @@ fn rows() -> Vec<Row> {
         )
         .link("forward_secrecy = \"required\"", "forward_secrecy = \"off\""),
         Row::new(
-            "forward_secrecy, which the dialer would have",
+            "forward_secrecy, which the dialer prefers",
             ["compare cluster.link.forward_secrecy and", ""],
         )
         .link("", "forward_secrecy = \"off\""),
@@ -103,10 +104,11 @@ fn rows() -> Vec<Row> {
         Row::new("release of the acceptor", both("cluster.releases")).change(|config, which| {
             (config.release, config.releases) = if which == 0 { (3, 3..=3) } else { (4, 0..=9) };
         }),
-        Row::new("a lane too many", both("compare cluster.link.lanes on")).link("lanes = 2", "lanes = 1"),
-        Row::new("a lane too many of links that are not sealed", both("compare cluster.link.lanes on"))
+        Row::new("dialer has more lanes", both("compare cluster.link.lanes on"))
+            .link("lanes = 2", "lanes = 1"),
+        Row::new("dialer has more lanes, unsealed", both("compare cluster.link.lanes on"))
             .link("lanes = 2\nsealed = \"off\"", "lanes = 1\nsealed = \"off\""),
-        Row::new("a lane too few", ["", "cluster.link.lanes"]).link("lanes = 1", "lanes = 2"),
+        Row::new("dialer has fewer lanes", ["", "cluster.link.lanes"]).link("lanes = 1", "lanes = 2"),
         Row::new("max_frame_size", both("cluster.link.max_frame_size"))
             .link("max_frame_size = \"1MiB\"", "max_frame_size = \"64KiB\"")
             .sends(100_000),
@@ -121,7 +123,7 @@ fn rows() -> Vec<Row> {
     ]
 }
 
-/// All that a replica was told.
+/// Returns the text of every reject, dial failure, warning and link-down event of `replica`.
 fn texts(replica: &Replica) -> Vec<String> {
     let text = |seen: &Seen| match seen {
         Seen::Rejected(refusal) => Some(refusal.explanation.clone()),
@@ -134,13 +136,13 @@ fn texts(replica: &Replica) -> Vec<String> {
 }
 
 #[test]
-fn each_end_that_can_know_is_told_which_setting_it_is() {
+fn events_name_the_mismatched_setting() {
     watched(|| {
         for row in rows() {
             let ground = Ground::new(2, "");
             let commands = CommandPolicy::default().deny(Role::Standby, Command::PREPARE);
             let start = |which: usize| {
-                let link = format!("{QUICK}{IMPATIENT}{}", row.link[which]);
+                let link = format!("{QUICK}{SHORT_HEARTBEAT}{}", row.link[which]);
                 let mut config = ground.config(row.auth[which], &link);
                 (row.change)(&mut config, which);
                 let replica = ReplicaId(u8::try_from(which).unwrap());
@@ -148,16 +150,16 @@ fn each_end_that_can_know_is_told_which_setting_it_is() {
             };
             let mut replicas = [start(0), start(1)];
             let mut sent = false;
-            poll_until(&mut replicas, row.what, |replicas| {
+            poll_until(&mut replicas, row.name, |replicas| {
                 if let Some(len) = row.sends.filter(|_| !sent && replicas[0].ups().count() > 0) {
                     let sending =
                         replicas[0].handle().send(ReplicaId(1), &prepare(1, len), Bytes::from(vec![7; len]));
                     sent = sending.is_ok();
                 }
-                let is_told = |(replica, told): (&Replica, &str)| {
-                    told.is_empty() || texts(replica).iter().any(|text| text.contains(told))
+                let is_reported = |(replica, expected): (&Replica, &str)| {
+                    expected.is_empty() || texts(replica).iter().any(|text| text.contains(expected))
                 };
-                replicas.iter().zip(row.told).all(is_told)
+                replicas.iter().zip(row.expected).all(is_reported)
             });
         }
     });

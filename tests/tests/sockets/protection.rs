@@ -1,7 +1,8 @@
-//! Nobody gets less protection than his file says without an error or a warning, by whatever way links are made: here
-//! the blocking driver, whole nodes, and codecs by hand. The crate for tokio has the same test of its
-//! own, and that for C one of what its node logs.
-#![allow(clippy::similar_names, reason = "who dials is the dialer, and what comes of it is dialed")]
+//! Tests that a link with less protection than configured always causes an error or a warning.
+//!
+//! This file covers the blocking driver, nodes, and direct use of the codecs. The tokio and C crates have
+//! their own tests for this.
+#![allow(clippy::similar_names, reason = "`dialer` is the endpoint and `dialed` is its link")]
 
 use std::net::{Ipv4Addr, TcpListener};
 
@@ -19,7 +20,8 @@ const OFF: &str = "sealed = \"off\"\n";
 const REQUIRED: &str = "sealed = \"required\"\n";
 const NO_SECRECY: &str = "forward_secrecy = \"off\"\n";
 
-/// What two ends say in `[cluster.link]`; whether there is a link, and whether each of them is to be warned of it.
+/// The `[cluster.link]` settings of the dialer and the acceptor, and whether each must warn. `None` means
+/// that the handshake must fail.
 const CASES: [(&str, &str, Option<[bool; 2]>); 7] = [
     ("", "", Some([false, false])),
     (REQUIRED, "", Some([false, false])),
@@ -31,32 +33,32 @@ const CASES: [(&str, &str, Option<[bool; 2]>); 7] = [
 ];
 
 #[test]
-fn the_blocking_driver_says_what_a_link_lacks() {
+fn blocking_driver_warns_of_missing_protection() {
     for (ours, theirs, expected) in CASES {
         let (dialer, acceptor) = (endpoint_with(0, AUTH, ours), endpoint_with(ACCEPTOR, AUTH, theirs));
         let mut up = false;
-        // The other end is another thread, whose log nobody listens to here.
-        let told = Warnings::of(|| up = shake_hands(&dialer, &acceptor).0.is_ok());
+        // This captures only the dialer's warnings, because the acceptor runs on another thread.
+        let logged = Warnings::of(|| up = shake_hands(&dialer, &acceptor).0.is_ok());
         assert_eq!(
-            (up, told.len()),
+            (up, logged.len()),
             (expected.is_some(), usize::from(expected.is_some_and(|[near, _]| near))),
-            "{told:?}"
+            "{logged:?}"
         );
-        assert!(told.iter().all(|text| text.contains("weaker than configured")), "{told:?}");
+        assert!(logged.iter().all(|text| text.contains("weaker than configured")), "{logged:?}");
     }
-    // With authentication off on both ends there is no key, no seal, and a warning of who lets in.
+    // With authentication disabled on both ends the link is unsealed, and only the acceptor warns.
     let (open, open_too) =
         (endpoint_with(0, "enabled = false", ""), endpoint_with(ACCEPTOR, "enabled = false", ""));
     let (dialed, accepted) = shake_hands(&open, &open_too);
-    let told = |endpoint: &Endpoint, peer: &Peer| endpoint.warnings(peer, false).collect::<Vec<_>>();
-    assert!(told(&open, dialed.as_ref().unwrap().peer()).is_empty());
-    let told = told(&open_too, accepted.as_ref().unwrap().peer());
-    assert!(matches!(&told[..], [only] if only.contains("without authentication")), "{told:?}");
+    let logged = |endpoint: &Endpoint, peer: &Peer| endpoint.warnings(peer, false).collect::<Vec<_>>();
+    assert!(logged(&open, dialed.as_ref().unwrap().peer()).is_empty());
+    let logged = logged(&open_too, accepted.as_ref().unwrap().peer());
+    assert!(matches!(&logged[..], [only] if only.contains("without authentication")), "{logged:?}");
     assert!(dialed.unwrap().peer().flags == Flags::NONE && accepted.unwrap().peer().flags == Flags::NONE);
 }
 
 #[test]
-fn who_drives_codecs_can_ask_what_a_link_lacks() {
+fn endpoint_reports_missing_protection_to_codec_users() {
     for (ours, theirs, expected) in CASES {
         let (dialer, acceptor) = (endpoint_with(0, AUTH, ours), endpoint_with(ACCEPTOR, AUTH, theirs));
         let (dialed, accepted) = shake_hands(&dialer, &acceptor);
@@ -76,13 +78,13 @@ fn who_drives_codecs_can_ask_what_a_link_lacks() {
 }
 
 #[test]
-fn a_node_logs_what_its_configuration_leaves_open() {
+fn node_warns_of_disabled_authentication_at_start_and_reload() {
     let ground = Ground::new(2, "");
     for (auth, is_open) in [(AUTH, false), ("enabled = false", true)] {
         let config = || ground.config(auth, "");
-        let check = |told: &[String]| {
-            let is_told = told.iter().any(|text| text.contains("authentication is disabled"));
-            assert_eq!(is_told, is_open, "{told:?}");
+        let check = |logged: &[String]| {
+            let is_logged = logged.iter().any(|text| text.contains("authentication is disabled"));
+            assert_eq!(is_logged, is_open, "{logged:?}");
         };
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let mut shards = Vec::new();
@@ -95,7 +97,7 @@ fn a_node_logs_what_its_configuration_leaves_open() {
 }
 
 #[test]
-fn nodes_say_what_a_link_lacks() {
+fn nodes_warn_of_missing_protection() {
     watched(|| {
         for (ours, theirs, expected) in CASES {
             let ground = Ground::new(2, "");
@@ -105,13 +107,13 @@ fn nodes_say_what_a_link_lacks() {
             };
             let mut nodes = [start(0, ours), start(1, theirs)];
             let Some(expected) = expected else {
-                poll_until(&mut nodes, "it is refused", |nodes| {
+                poll_until(&mut nodes, "both nodes report a reject", |nodes| {
                     nodes.iter().all(|node| node.refusals().count() > 0)
                 });
                 assert!(nodes.iter().all(|node| node.ups().count() == 0));
                 continue;
             };
-            poll_until(&mut nodes, "they are connected", |nodes| {
+            poll_until(&mut nodes, "both nodes are connected", |nodes| {
                 nodes.iter().all(|node| node.ups().count() == 1)
             });
             let weaker = |node: &Replica| {

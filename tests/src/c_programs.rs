@@ -1,4 +1,4 @@
-//! Programs in C and C++ against the library of the package `replink-c`.
+//! Compiles C and C++ test programs against the `replink-c` library.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -6,9 +6,9 @@ use std::process::Command;
 
 use crate::skipped::skipped;
 
-/// A compiler for one of the two languages.
+/// The language of a test program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "there are two")]
+#[allow(clippy::exhaustive_enums, reason = "the set of languages is fixed")]
 pub enum Language {
     /// C11.
     C,
@@ -16,31 +16,31 @@ pub enum Language {
     Cpp,
 }
 
-/// How a program gets the library.
+/// How a program is linked with the library.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "there are two")]
+#[allow(clippy::exhaustive_enums, reason = "the set of link modes is fixed")]
 pub enum Linked {
-    /// All of it is in the program.
+    /// Against `libreplink_c.a`.
     Statically,
-    /// It is loaded when the program starts.
+    /// Against the shared library, which is found through the program's rpath.
     Dynamically,
 }
 
 impl Language {
     fn compiler(self) -> String {
-        let (variable, usual) = match self {
+        let (variable, default) = match self {
             Self::C => ("CC", "cc"),
             Self::Cpp => ("CXX", "c++"),
         };
-        env::var(variable).unwrap_or_else(|_| usual.to_owned())
+        env::var(variable).unwrap_or_else(|_| default.to_owned())
     }
 
-    /// Compiles `source` to `program`, with every warning an error. `false`, with a line that says so, where this machine
-    /// has no such compiler.
+    /// Compiles `source` to `program`, with warnings as errors. If the compiler is not installed, reports the
+    /// test as skipped and returns `false`.
     ///
     /// # Panics
     ///
-    /// When it does not compile.
+    /// If compilation fails.
     pub fn compile(self, source: &Path, linked: Linked, program: &Path) -> bool {
         let compiler = self.compiler();
         let standard = if self == Self::C { "-std=gnu11" } else { "-std=c++17" };
@@ -59,18 +59,18 @@ impl Language {
         let output = match command.output() {
             Ok(output) => output,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                skipped(format_args!("there is no {compiler} here to compile {} with", source.display()));
+                skipped(format_args!("cannot compile {}: {compiler} is not installed", source.display()));
                 return false;
             }
             Err(error) => panic!("{compiler}: {error}"),
         };
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{} does not compile:\n{said}", source.display());
+        let diagnostics = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{} does not compile:\n{diagnostics}", source.display());
         true
     }
 }
 
-/// Where cargo has put the library: beside the test programs that depend on it, or above.
+/// Finds the directory with the built library: that of the test binary, or its parent.
 fn library_folder() -> PathBuf {
     let program = env::current_exe().unwrap();
     let beside = program.parent().unwrap();

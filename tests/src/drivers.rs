@@ -1,4 +1,4 @@
-//! Which driver the nodes of scenarios run on: all that they show has to hold on each.
+//! Selects the I/O driver for test nodes, so that the same tests can run on every driver.
 
 use std::env;
 #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
@@ -11,22 +11,24 @@ use replink_transport::driver::SystemDriver;
 use replink_transport::driver::io_uring::IoUringDriver;
 use replink_transport::node::{Node, Shard};
 
-/// Names one of [`shards`]' drivers; without it nodes run on what `cluster.link.driver` says.
+/// The environment variable that selects a driver in [`shards`]. If it is unset, `cluster.link.driver`
+/// applies.
 const VARIABLE: &str = "REPLINK_TEST_DRIVER";
 
-/// Where the faults begin, unless `REPLINK_TEST_SEED` says so.
+/// The fault injection seed, unless `REPLINK_TEST_SEED` overrides it.
 #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
 const SEED: u64 = 7;
 
-/// The shards of a node, on the driver that the environment variable `REPLINK_TEST_DRIVER` names:
+/// Splits `node` into `count` shards, on the driver that the environment variable `REPLINK_TEST_DRIVER`
+/// names:
 ///
-/// - `poll`, `io_uring`;
-/// - `oldest`: `io_uring` without what Linux 5.19 does not have;
-/// - `faults`: `io_uring` whose operations fail, and do less than they could.
+/// - `poll` or `io_uring`;
+/// - `oldest`: `io_uring` limited to the features of Linux 5.19;
+/// - `faults`: `io_uring` with injected errors and short transfers.
 ///
 /// # Panics
 ///
-/// When there is no such driver, or the machine has none.
+/// If the name is unknown, or the driver is unavailable on this machine.
 pub fn shards(node: Node, count: usize) -> Vec<Shard> {
     let Ok(name) = env::var(VARIABLE) else { return node.into_shards(count).unwrap() };
     let drivers = match name.as_str() {
@@ -36,7 +38,7 @@ pub fn shards(node: Node, count: usize) -> Vec<Shard> {
         "oldest" => on_rings(count, IoUringDriver::as_on_the_oldest_kernel),
         #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
         "faults" => on_rings(count, || IoUringDriver::with_faults(seed())),
-        name => panic!("{VARIABLE} is {name:?}"),
+        name => panic!("unknown driver {name:?} in {VARIABLE}"),
     };
     node.into_shards_on(drivers).unwrap()
 }
@@ -46,13 +48,13 @@ fn on_rings(count: usize, driver: impl Fn() -> std::io::Result<IoUringDriver>) -
     (0..count).map(|_| SystemDriver::IoUring(Box::new(driver().unwrap()))).collect()
 }
 
-/// Another one for each ring. A test that fails shows it.
+/// Derives a different seed for each ring, and prints it so that it appears in a failing test's output.
 #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
-#[allow(clippy::print_stderr, reason = "whoever repeats a failure needs the seed")]
+#[allow(clippy::print_stderr, reason = "the seed is needed to reproduce a failure")]
 fn seed() -> u64 {
     static RINGS: AtomicU64 = AtomicU64::new(1);
     let first = env::var("REPLINK_TEST_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(SEED);
     let seed = first.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ RINGS.fetch_add(1, Ordering::Relaxed) << 20;
-    eprintln!("faults of this ring: {seed} (REPLINK_TEST_SEED={first})");
+    eprintln!("fault seed of this ring: {seed} (REPLINK_TEST_SEED={first})");
     seed
 }

@@ -1,4 +1,5 @@
-//! Nodes, keys and randomness for tests. Nothing here is random: a failure repeats itself.
+//! Keys, configurations and in-memory handshakes for tests. All values are deterministic, so failures
+//! reproduce.
 
 use std::sync::Arc;
 
@@ -14,60 +15,60 @@ pub const SECRET: &[u8] = b"a secret for tests, 32 bytes or more";
 /// Another cluster's secret.
 pub const OTHER_SECRET: &[u8] = b"another secret, which is as long as it must be";
 
-/// The key of `secret` for the default app.
+/// Derives the key of `secret` for the default app.
 pub fn key(secret: &[u8]) -> Key {
     Key::derive(&App::default(), &Secret::new(secret.to_vec()).unwrap())
 }
 
-/// A ring that offers the first secret and accepts the others.
+/// Builds a key ring that offers the first secret and also accepts the others.
 pub fn ring(secrets: &[&[u8]]) -> Arc<KeyRing> {
     let (first, rest) = secrets.split_first().unwrap();
     Arc::new(KeyRing::new(key(first), rest.iter().map(|secret| key(secret))))
 }
 
-/// A replica of the cluster `orders`.
+/// Returns the identity of `replica` in the cluster `orders`.
 pub fn local(replica: u8) -> Local {
     Local::new(App::default(), cluster_id("orders"), ReplicaId(replica))
         .release(1)
         .incarnation(0x1000 + u64::from(replica))
 }
 
-/// Randomness made of `seed`.
+/// Builds a deterministic nonce and ephemeral secret from `seed`.
 pub fn fresh(seed: u8) -> Fresh {
     Fresh::new(Nonce::new([seed.max(1); 32]).unwrap(), EphemeralSecret::new([seed.wrapping_add(100); 32]))
 }
 
-/// A version 2 dialer for `replica` without flags.
+/// Returns a version 2 dialer configuration for `replica`, without flags.
 pub fn dialer_config(replica: u8) -> DialerConfig {
     DialerConfig::new(local(replica), ring(&[SECRET]))
 }
 
-/// An acceptor for `replica` of a cluster of three that takes version 2 only.
+/// Returns an acceptor configuration for `replica` in a cluster of three. It accepts only version 2.
 pub fn acceptor_config(replica: u8) -> AcceptorConfig {
     AcceptorConfig::new(local(replica), ring(&[SECRET]), (0..3).map(ReplicaId).collect())
 }
 
-/// A policy that supports `flags` and requires none.
+/// Returns a policy that supports `flags` and requires none.
 pub fn supports(flags: Flags) -> FlagPolicy {
     FlagPolicy::new(flags, Flags::NONE)
 }
 
-/// What the two sides of one handshake need: replica 0 dials replica 2.
+/// The inputs of both sides of a handshake in which replica 0 dials replica 2.
 #[derive(Clone, Debug)]
 pub struct Sides {
     /// Replica 0.
     pub dialer: DialerConfig,
     /// Replica 2.
     pub acceptor: AcceptorConfig,
-    /// What the dialer's end runs inside of.
+    /// The dialer's channel binding.
     pub dialer_binding: ChannelBinding,
-    /// What the acceptor's end runs inside of.
+    /// The acceptor's channel binding.
     pub acceptor_binding: ChannelBinding,
 }
 
 impl Sides {
-    /// Two sides that agree on `version` and nothing else, on a bare socket. The acceptor takes
-    /// no lower version.
+    /// Creates two sides that use `version`, without flags or channel binding. The acceptor refuses lower
+    /// versions.
     pub fn new(version: Version) -> Self {
         let mut sides = Self {
             dialer: dialer_config(0),
@@ -80,7 +81,7 @@ impl Sides {
         sides
     }
 
-    /// Version 2, both sides with `flags` as an option.
+    /// Creates two version 2 sides that support `flags` but do not require them.
     pub fn with_flags(flags: Flags) -> Self {
         let mut sides = Self::new(Version::V2);
         sides.dialer.flags = supports(flags);
@@ -88,31 +89,31 @@ impl Sides {
         sides
     }
 
-    /// The dialer's first step, with the randomness of seed 1.
+    /// Starts the dialer with `fresh(1)`, and returns its state and its Hello.
     pub fn dial(&self) -> (AwaitChallenge<()>, Hello) {
         self.dial_with(fresh(1))
     }
 
-    /// The dialer's first step.
+    /// Starts the dialer with the given nonce and ephemeral secret.
     pub fn dial_with(&self, fresh: Fresh) -> (AwaitChallenge<()>, Hello) {
         let target = DialTarget::new(self.acceptor.local.replica);
         Dialer::new(self.dialer.clone()).begin((), target, self.dialer_binding, fresh).unwrap()
     }
 
-    /// The acceptor's answer to any first frame, with the randomness of seed 2.
+    /// Passes `hello` to a new acceptor with `fresh(2)`, and returns its state and its Challenge.
     ///
     /// # Errors
     ///
-    /// [`Rejected`], as the acceptor refuses it.
+    /// [`Rejected`] if the acceptor refuses the frame.
     pub fn answer(&self, hello: &[u8; 256]) -> Result<(AwaitFinish<()>, Challenge), Box<Rejected<()>>> {
         self.answer_with(hello, Availability::Open, fresh(2))
     }
 
-    /// The acceptor's answer to any first frame.
+    /// Like [`Self::answer`], with the given availability and random values.
     ///
     /// # Errors
     ///
-    /// [`Rejected`], as the acceptor refuses it.
+    /// [`Rejected`] if the acceptor refuses the frame.
     pub fn answer_with(
         &self,
         hello: &[u8; 256],
@@ -123,7 +124,7 @@ impl Sides {
         waiting.receive(hello, availability, fresh).map_err(Box::new)
     }
 
-    /// The whole handshake.
+    /// Runs the whole handshake, which must succeed.
     pub fn run(&self) -> Run {
         let (waiting, hello) = self.dial();
         let (accepting, challenge) = self.answer(hello.bytes()).unwrap();
@@ -133,10 +134,9 @@ impl Sides {
     }
 }
 
-/// A handshake that succeeded: its frames, and what both ends hold. The acceptor can still
-/// admit or refuse.
+/// The frames and final states of a successful handshake. The acceptor has yet to admit or refuse the dialer.
 #[derive(Debug)]
-#[allow(missing_docs, reason = "the names are the protocol's")]
+#[allow(missing_docs, reason = "the names come from the protocol")]
 pub struct Run {
     pub hello: Hello,
     pub challenge: Challenge,
@@ -145,18 +145,18 @@ pub struct Run {
     pub verified: Verified<()>,
 }
 
-/// The two authenticated ends of a handshake over no link at all.
+/// Runs a handshake in memory, and returns the dialer's and the acceptor's authenticated ends.
 pub fn handshake(dialer: DialerConfig, acceptor: AcceptorConfig) -> (Authenticated<()>, Authenticated<()>) {
     let bare = ChannelBinding::None;
     let run = Sides { dialer, acceptor, dialer_binding: bare, acceptor_binding: bare }.run();
     (run.dialed, run.verified.admit())
 }
 
-/// What the acceptor itself refuses with.
+/// Unwraps a failure in which the acceptor rejected the dialer.
 ///
 /// # Panics
 ///
-/// If it was the dialer that refused (D-12).
+/// If the dialer rejected the acceptor instead (D-12).
 pub fn rejected<L>(failed: impl Into<AcceptFailed<L>>) -> Rejected<L> {
     match failed.into() {
         AcceptFailed::Rejected(rejected) => rejected,
@@ -164,11 +164,11 @@ pub fn rejected<L>(failed: impl Into<AcceptFailed<L>>) -> Rejected<L> {
     }
 }
 
-/// What the dialer refused with (D-12).
+/// Unwraps a failure in which the dialer rejected the acceptor (D-12).
 ///
 /// # Panics
 ///
-/// If it was the acceptor that refused.
+/// If the handshake succeeded, or the acceptor rejected the dialer instead.
 pub fn rejected_by_peer<T>(received: Result<T, AcceptFailed<()>>) -> PeerReject {
     match received.map(drop).unwrap_err() {
         AcceptFailed::RejectedByPeer { reject, .. } => reject,
@@ -176,7 +176,7 @@ pub fn rejected_by_peer<T>(received: Result<T, AcceptFailed<()>>) -> PeerReject 
     }
 }
 
-/// What the dialer of an established link makes of a frame that comes first on it (H-9).
+/// Has the dialer check whether `frame`, the first after the handshake, is a late reject (H-9).
 pub fn late_reject(dialed: Authenticated<()>, frame: &[u8; 256]) -> Option<PeerReject> {
     dialed.into_parts().1.split().0.into_parts().0.late_reject(frame)
 }

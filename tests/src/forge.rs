@@ -1,12 +1,12 @@
-//! MACs and keys made by hand from a secret, without the library that is under test.
+//! Computes the protocol's MACs and keys directly with BLAKE3, independently of the code under test.
 //!
-//! With the cluster's secret a [`Forge`] is an insider that breaks the protocol on purpose;
-//! with another one it is an attacker that guesses.
+//! With the cluster secret, a [`Forge`] models an insider that deliberately breaks the protocol. With any
+//! other secret, it models an outside attacker.
 
 use replink_frame::{Challenge, ControlFrame, Finish, GenericHeader, Hello, KeyId};
 use replink_handshake::ChannelBinding;
 
-/// `dir` of section 3.
+/// The direction byte in a MAC input (`dir` in section 3 of the protocol).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dir {
     /// The dialer's MAC.
@@ -15,35 +15,35 @@ pub enum Dir {
     Acceptor = 2,
 }
 
-/// Someone who holds a secret and signs whatever they like.
+/// Holds a secret and signs arbitrary frames with it, valid or not.
 #[derive(Clone, Copy, Debug)]
 pub struct Forge<'a> {
-    /// The domain.
+    /// The application name, used for domain separation.
     pub app: &'a str,
     /// The secret.
     pub secret: &'a [u8],
-    /// What the handshake runs inside of.
+    /// The channel binding that the MACs cover.
     pub binding: ChannelBinding,
 }
 
 impl<'a> Forge<'a> {
-    /// One that holds `secret`, in the default domain on a bare socket.
+    /// Creates a forge for `secret`, with the default app and no channel binding.
     pub fn new(secret: &'a [u8]) -> Self {
         Self { app: "replink", secret, binding: ChannelBinding::None }
     }
 
-    /// The MAC key of `version` 1 or 2 (H-4, H-5).
+    /// Derives the MAC key for `version` 1 or 2 (H-4, H-5).
     pub fn mac_key(&self, version: u8) -> [u8; 32] {
         self.derive(&format!(" replica-auth v{version} psk->mac-key"), &[self.secret])
     }
 
-    /// The name of the key (H-5).
+    /// Derives the key id (H-5).
     pub fn key_id(&self) -> KeyId {
         let id = self.derive(" replica-auth v2 psk->key-id", &[self.secret]);
         KeyId(id[..8].try_into().unwrap())
     }
 
-    /// H-4, for the ids and nonces of these frames.
+    /// Computes the version 1 MAC over the ids and nonces of these frames (H-4).
     pub fn mac_v1(&self, hello: &Hello, challenge: &Challenge, dir: Dir) -> [u8; 32] {
         keyed(
             &self.mac_key(1),
@@ -60,17 +60,17 @@ impl<'a> Forge<'a> {
         )
     }
 
-    /// `mac_a` of H-5.
+    /// Computes the acceptor's version 2 MAC (H-5).
     pub fn mac_a(&self, hello: &[u8; 256], challenge: &Challenge) -> [u8; 32] {
         self.mac_v2(Dir::Acceptor, &[hello, challenge.without_mac().bytes()])
     }
 
-    /// `mac_d` of H-5.
+    /// Computes the dialer's version 2 MAC (H-5).
     pub fn mac_d(&self, hello: &[u8; 256], challenge: &Challenge, finish: &Finish) -> [u8; 32] {
         self.mac_v2(Dir::Dialer, &[hello, challenge.bytes(), finish.without_mac().bytes()])
     }
 
-    /// A version 2 MAC over any frames.
+    /// Computes a version 2 MAC over arbitrary frames.
     pub fn mac_v2(&self, dir: Dir, frames: &[&[u8; 256]]) -> [u8; 32] {
         let frames: Vec<u8> = frames.iter().copied().flatten().copied().collect();
         let parts: [&[u8]; 5] =
@@ -78,19 +78,19 @@ impl<'a> Forge<'a> {
         keyed(&self.mac_key(2), &parts)
     }
 
-    /// The challenge with a right `mac_a` in place of whatever it had.
+    /// Replaces the challenge's MAC with a valid one.
     pub fn sign_challenge(&self, hello: &[u8; 256], mut challenge: Challenge) -> Challenge {
         challenge.fields_mut().mac = self.mac_a(hello, &challenge);
         challenge
     }
 
-    /// The finish with a right `mac_d` in place of whatever it had.
+    /// Replaces the finish's MAC with a valid one.
     pub fn sign_finish(&self, hello: &[u8; 256], challenge: &Challenge, mut finish: Finish) -> Finish {
         finish.fields_mut().mac = self.mac_d(hello, challenge, &finish);
         finish
     }
 
-    /// K-4, for a handshake without flag 4.
+    /// Derives the session key of a handshake without forward secrecy (K-4).
     pub fn session(&self, hello: &Hello, challenge: &Challenge, finish: &Finish) -> [u8; 32] {
         let frames = [*hello.bytes(), *challenge.bytes(), *finish.bytes()].concat();
         self.derive(" replica-auth v2 session", &[&self.mac_key(2), &frames, &self.bound(), &[0; 32]])
@@ -100,7 +100,7 @@ impl<'a> Forge<'a> {
         blake3::derive_key(&format!("{}{purpose}", self.app), &parts.concat())
     }
 
-    /// `mode || exporter`.
+    /// Encodes the channel binding as `mode || exporter`.
     fn bound(&self) -> [u8; 33] {
         let mut bound = [0; 33];
         if let ChannelBinding::TlsExporter(exporter) = self.binding {
@@ -111,12 +111,12 @@ impl<'a> Forge<'a> {
     }
 }
 
-/// A subkey of a session (K-5).
+/// Derives a subkey from a session key (K-5).
 pub fn subkey(session: &[u8; 32], label: &str) -> [u8; 32] {
     keyed(session, &[label.as_bytes()])
 }
 
-/// The control frame with a right MAC under `key`, whatever its fields say (section 4).
+/// Gives a control frame a valid MAC under `key`, whatever its other fields hold (section 4).
 pub fn sign_control(key: &[u8; 32], mut frame: ControlFrame) -> GenericHeader {
     frame.fields_mut().mac = [0; 32];
     frame.fields_mut().mac = keyed(key, &[frame.header().bytes()]);

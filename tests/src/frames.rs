@@ -1,4 +1,4 @@
-//! Frames and sessions for the codecs, without a socket.
+//! Builds frames and sessions for codec tests, without sockets.
 
 use bytes::Bytes;
 use replink_frame::{Command, CommandClass, Flags, GenericHeader, ReplicaId, Status, Version};
@@ -9,12 +9,12 @@ use replink_transport::memory::BLOCK_SIZE;
 use crate::fixtures::{Sides, acceptor_config, local};
 use crate::random::Random;
 
-/// What a link can be, as far as its codecs are concerned.
+/// The kinds of link that the codecs treat differently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkKind {
-    /// Version 2: with control frames.
+    /// Version 2, unsealed. It has control frames.
     V2,
-    /// Version 2, and every frame is sealed.
+    /// Version 2, sealed.
     Sealed,
     /// Version 1.
     V1,
@@ -22,13 +22,13 @@ pub enum LinkKind {
     Disabled,
 }
 
-/// Those whose frames go over the wire as they are.
+/// The kinds of link that send frames unencrypted.
 pub const LINK_KINDS: [LinkKind; 3] = [LinkKind::V2, LinkKind::V1, LinkKind::Disabled];
 
-/// All that there are.
+/// All kinds of link.
 pub const EVERY_KIND: [LinkKind; 4] = [LinkKind::V2, LinkKind::Sealed, LinkKind::V1, LinkKind::Disabled];
 
-/// The two ends of a link, ready for codecs. Replica 0 dialed replica 2.
+/// The session halves of both ends of a link, from which codecs are built. Replica 0 dialed replica 2.
 #[derive(Debug)]
 pub struct Ends {
     /// The dialer's halves.
@@ -38,12 +38,12 @@ pub struct Ends {
 }
 
 impl Ends {
-    /// After a handshake.
+    /// Runs an in-memory handshake for a link of this kind.
     pub fn new(kind: LinkKind) -> Self {
         let (lower, higher) = match kind {
-            LinkKind::V2 => shake(&Sides::new(Version::V2)),
-            LinkKind::Sealed => shake(&Sides::with_flags(Flags::SEALED)),
-            LinkKind::V1 => shake(&Sides::new(Version::V1)),
+            LinkKind::V2 => run_handshake(&Sides::new(Version::V2)),
+            LinkKind::Sealed => run_handshake(&Sides::with_flags(Flags::SEALED)),
+            LinkKind::V1 => run_handshake(&Sides::new(Version::V1)),
             LinkKind::Disabled => {
                 let (lower, hello) = disabled::dial((), &local(0), ReplicaId(2)).unwrap();
                 let waiting = disabled::accept((), &local(2), acceptor_config(2).roster);
@@ -53,13 +53,13 @@ impl Ends {
         Self { dialer: split(lower), acceptor: split(higher) }
     }
 
-    /// One direction: what sends, and what receives from it.
+    /// Returns the sending and receiving halves of one direction.
     pub fn direction(self, from_dialer: bool) -> (Sending, Receiving) {
         if from_dialer { (self.dialer.1, self.acceptor.0) } else { (self.acceptor.1, self.dialer.0) }
     }
 }
 
-fn shake(sides: &Sides) -> (Authenticated<()>, Authenticated<()>) {
+fn run_handshake(sides: &Sides) -> (Authenticated<()>, Authenticated<()>) {
     let run = sides.run();
     (run.dialed, run.verified.admit())
 }
@@ -69,18 +69,20 @@ fn split(link: Authenticated<()>) -> (Receiving, Sending) {
     session.split()
 }
 
-/// A dialer whose Finish the acceptor refused with `status`, and the late reject (H-9).
+/// Has the acceptor refuse a valid Finish with `status`. Returns the dialer's receiving half and the late
+/// reject (H-9).
 pub fn late_reject(version: Version, status: Status) -> (Receiving, [u8; 256]) {
     let run = Sides::new(version).run();
     let ((), reply, _) = run.verified.refuse(status, 250).into_parts();
     (split(run.dialed).0, reply)
 }
 
-/// Room for everything.
+/// Send queue limits that are too large for a test to reach.
 pub const ROOMY: OutboundLimits =
     OutboundLimits { frame_size: 8 << 20, queue_frames: 1 << 20, queue_bytes: 1 << 40 };
 
-/// A valid frame of the embedder's: every byte that is its own is random.
+/// Builds a valid application frame with a random body, and random values in every field that the embedder
+/// owns.
 pub fn frame(random: &mut Random, body_len: usize) -> (GenericHeader, Bytes) {
     let command = loop {
         let command = Command(random.array::<1>()[0]);
@@ -98,19 +100,19 @@ pub fn frame(random: &mut Random, body_len: usize) -> (GenericHeader, Bytes) {
     (header, random.bytes(body_len).into())
 }
 
-/// A plain frame with a body of `body_len` times `fill`.
+/// Builds a Prepare frame whose body is `body_len` bytes of `fill`.
 pub fn plain(body_len: usize, fill: u8) -> (GenericHeader, Bytes) {
     let header = GenericHeader::new(local(0).cluster, Command::PREPARE, body_len);
     (header, vec![fill; body_len].into())
 }
 
-/// Its bytes as they go over the wire.
+/// Returns the unsealed wire encoding of a frame.
 pub fn wire((header, body): &(GenericHeader, Bytes)) -> Vec<u8> {
     [&header.bytes()[..], body].concat()
 }
 
-/// Body lengths where something changes: nothing, what is copied into a gathered write, what gets
-/// a buffer of its own, and what does not fit the read-ahead.
+/// Picks a body length, biased towards the codecs' thresholds: an empty body, the limit for copying into a
+/// gathered write, the size that gets its own buffer, and the size of the read-ahead buffer.
 pub fn body_len(random: &mut Random) -> usize {
     let near = |random: &mut Random, len: usize| len - 2 + random.below(5);
     match random.below(16) {

@@ -1,4 +1,4 @@
-//! What the tests share: known answers, fixtures, and peers that speak the wire by hand.
+//! Shared test helpers: fixtures, known-answer vectors, loopback nodes, and peers that build frames by hand.
 #![allow(clippy::missing_panics_doc, clippy::unwrap_used, reason = "tests fail by panicking")]
 
 pub mod alone;

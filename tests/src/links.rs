@@ -1,5 +1,6 @@
-//! Endpoints made of configuration texts, and a replica that answers on loopback.
-#![allow(clippy::similar_names, reason = "who dials is the dialer, and what comes of it is dialed")]
+//! Helpers for tests of single links: endpoints built from configuration text, and an echo server on
+//! loopback.
+#![allow(clippy::similar_names, reason = "`dialer` is the endpoint and `dialed` is its link")]
 
 use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -23,17 +24,17 @@ use zeroize::Zeroizing;
 use crate::frames::plain;
 use crate::watchdog::{TEST_TIME_MAX, soon};
 
-/// The ids of the cluster `orders` on loopback: the honest dialer, one more that dials, the
-/// acceptor, and one above it. There is no replica 2.
+/// The roster of the test cluster `orders`: the honest dialer, a second dialer, the acceptor, and a replica
+/// with a higher id. Replica 2 is deliberately absent.
 pub const REPLICAS: [u8; 4] = [0, 1, 3, 4];
 
 /// The replica that accepts.
 pub const ACCEPTOR: u8 = 3;
 
-/// The secret of `[cluster.auth]` where a test has none of its own.
+/// The default contents of `[cluster.auth]`.
 pub const AUTH: &str = "shared_secret = \"a secret for tests, 32 bytes or more\"";
 
-/// Nothing but what the text says.
+/// Configuration sources without any environment variables or secret files.
 #[derive(Clone, Copy, Debug)]
 pub struct NoSources;
 
@@ -47,12 +48,12 @@ impl Sources for NoSources {
     }
 }
 
-/// Replica `replica` with these settings of `[cluster.auth]` and `[cluster.link]`.
+/// Builds the endpoint of `replica` from the contents of `[cluster.auth]` and `[cluster.link]`.
 pub fn endpoint_with(replica: u8, auth: &str, link: &str) -> Endpoint {
     config_with(auth, link).endpoint(ReplicaId(replica), 7, 0x1000 + u64::from(replica)).unwrap()
 }
 
-/// The configuration of the cluster with these settings of `[cluster.auth]` and `[cluster.link]`.
+/// Builds the cluster's configuration from the contents of `[cluster.auth]` and `[cluster.link]`.
 pub fn config_with(auth: &str, link: &str) -> Config {
     let node =
         |id: u8| format!("[[cluster.nodes]]\nid = {id}\naddress = \"127.0.0.1:{}\"\n", 7400 + u16::from(id));
@@ -62,24 +63,24 @@ pub fn config_with(auth: &str, link: &str) -> Config {
     Config::parse(&text, Path::new("/cluster.toml"), &NoSources).unwrap()
 }
 
-/// Replica `replica` with these settings of `[cluster.auth]`.
+/// Like [`endpoint_with`], with the default link settings.
 pub fn endpoint(replica: u8, auth: &str) -> Endpoint {
     endpoint_with(replica, auth, "")
 }
 
-/// Two connected sockets: who connected, and who accepted.
+/// Opens a loopback connection, and returns the client's and the server's socket.
 pub fn sockets() -> (TcpStream, TcpStream) {
     let listener = listen();
     let connected = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     (connected, listener.accept().unwrap().0)
 }
 
-/// A listener on a port that the system chose.
+/// Binds a loopback listener to an ephemeral port.
 pub fn listen() -> TcpListener {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap()
 }
 
-/// Both ends of one handshake over two connected sockets.
+/// Runs a handshake over loopback, and returns the dialer's and the acceptor's results.
 pub fn shake_hands(
     dialer: &Endpoint,
     acceptor: &Endpoint,
@@ -96,14 +97,14 @@ pub fn shake_hands(
     })
 }
 
-/// Both ends of a link that is up, open.
+/// Establishes a link, and returns the dialer's and the acceptor's blocking halves.
 pub fn open_link(dialer: &Endpoint, acceptor: &Endpoint) -> [(blocking::Sender, blocking::Receiver); 2] {
     let (dialed, accepted) = shake_hands(dialer, acceptor);
     [(dialed.unwrap(), dialer), (accepted.unwrap(), acceptor)]
         .map(|(link, endpoint)| blocking::open(link, endpoint.outbound_limits()).unwrap())
 }
 
-/// What came, owned; `None` where [`Received`] borrows nothing new.
+/// An owned version of [`Received`].
 #[derive(Debug)]
 pub enum Got {
     /// A frame.
@@ -113,7 +114,7 @@ pub enum Got {
 }
 
 impl Got {
-    /// The frame.
+    /// Returns the frame, and panics on a control message.
     pub fn frame(self) -> OwnedFrame {
         match self {
             Self::Frame(frame) => *frame,
@@ -121,7 +122,7 @@ impl Got {
         }
     }
 
-    /// The control frame.
+    /// Returns the control message, and panics on a frame.
     pub fn control(self) -> ControlMessage {
         match self {
             Self::Control(control) => control,
@@ -130,11 +131,11 @@ impl Got {
     }
 }
 
-/// The next that comes, or how the link ended.
+/// Waits for the next frame or control message.
 ///
 /// # Errors
 ///
-/// [`LinkEnd`].
+/// [`LinkEnd`] if the link ends first.
 pub fn receive(receiver: &mut blocking::Receiver) -> Result<Got, LinkEnd> {
     loop {
         match receiver.receive()? {
@@ -145,39 +146,38 @@ pub fn receive(receiver: &mut blocking::Receiver) -> Result<Got, LinkEnd> {
     }
 }
 
-/// What the peer says next, but for pings: on a slow machine one may be due at any time.
+/// Waits for the next control message. Skips pings, which can be due at any time on a slow machine.
 ///
 /// # Panics
 ///
-/// If a frame comes, or the end.
+/// If a frame arrives or the link ends.
 pub fn receive_control(receiver: &mut blocking::Receiver) -> ControlMessage {
     loop {
         match receive(receiver).unwrap().control() {
             ControlMessage::Ping { .. } => {}
-            said => return said,
+            message => return message,
         }
     }
 }
 
-/// What happened on a [`Server`].
+/// An event reported by a [`Server`].
 #[derive(Debug)]
 pub enum Event {
-    /// The connection was dead before the handshake began.
+    /// The connection failed before the handshake began.
     Dead(io::Error),
-    /// It did not become a link.
+    /// The handshake failed.
     Refused(AcceptFailure),
     /// A link is up.
     Up(Peer),
-    /// A frame came, and was sent back.
+    /// A frame arrived and was echoed.
     Frame(Box<OwnedFrame>),
-    /// The peer left, or sent another control frame.
+    /// A control message arrived.
     Control(ControlMessage),
-    /// The link is over.
+    /// The link ended.
     End(LinkEnd),
 }
 
-/// A replica that serves one connection after the other with the blocking driver and sends every
-/// frame back.
+/// An echo server on the blocking driver. It serves one connection at a time on a background thread.
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
@@ -187,7 +187,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts it. A handshake may take `handshake_time`.
+    /// Starts the server, with `handshake_time` as its handshake timeout.
     pub fn start(endpoint: Endpoint, handshake_time: Duration) -> Self {
         let listener = listen();
         let address = listener.local_addr().unwrap();
@@ -205,12 +205,12 @@ impl Server {
         Self { address, events, stopping, thread: Some(thread) }
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// A new connection to it.
+    /// Opens a TCP connection to the server, with read and write timeouts.
     pub fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address).unwrap();
         stream.set_read_timeout(Some(TEST_TIME_MAX / 2)).unwrap();
@@ -218,12 +218,12 @@ impl Server {
         stream
     }
 
-    /// What happens next.
+    /// Waits for the next event.
     pub fn event(&self) -> Event {
         self.events.recv_timeout(TEST_TIME_MAX).unwrap()
     }
 
-    /// The next event, which is a refusal.
+    /// Waits for the next event, which must be a failed handshake.
     pub fn refusal(&self) -> AcceptFailure {
         match self.event() {
             Event::Refused(failure) => failure,
@@ -231,7 +231,7 @@ impl Server {
         }
     }
 
-    /// How the link that is up ends.
+    /// Waits for the next event, which must be the end of a link.
     pub fn end(&self) -> LinkEnd {
         match self.event() {
             Event::End(end) => end,
@@ -239,7 +239,7 @@ impl Server {
         }
     }
 
-    /// Dials as `honest`, sends a frame, gets it back and leaves: the replica is well.
+    /// Asserts that the server still works: `honest` connects, has a frame echoed and closes gracefully.
     pub fn serves(&self, honest: &Endpoint) {
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
         let link = blocking::connect(honest, target, &[self.address], soon()).unwrap();
@@ -259,7 +259,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::SeqCst);
         if thread::panicking() {
-            return; // it may be waiting for a peer that hangs
+            return; // the thread may be blocked on a stalled peer
         }
         let _ = TcpStream::connect(self.address);
         if let Some(thread) = self.thread.take() {
@@ -269,55 +269,55 @@ impl Drop for Server {
 }
 
 fn serve(stream: TcpStream, endpoint: &Endpoint, handshake_time: Duration, events: &Sender<Event>) {
-    let tell = |event| {
+    let report = |event| {
         let _ = events.send(event);
     };
     let link = match Link::new(stream) {
         Ok(link) => link,
-        Err(error) => return tell(Event::Dead(error)),
+        Err(error) => return report(Event::Dead(error)),
     };
     let deadline = Instant::now() + handshake_time;
     match blocking::accept(link, endpoint, Availability::Open, deadline) {
-        Err(failure) => tell(Event::Refused(failure)),
+        Err(failure) => report(Event::Refused(failure)),
         Ok(link) => {
-            tell(Event::Up(*link.peer()));
+            report(Event::Up(*link.peer()));
             let (mut sender, mut receiver) = blocking::open(link, endpoint.outbound_limits()).unwrap();
             let end = loop {
                 match receive(&mut receiver) {
                     Ok(Got::Frame(frame)) => {
                         let _ = sender.send(&frame.header, Bytes::clone(&frame.body));
-                        tell(Event::Frame(frame));
+                        report(Event::Frame(frame));
                     }
                     Ok(Got::Control(control)) => {
                         if let ControlMessage::Ping { counter } = control {
                             let _ = sender.pong(counter);
                         }
-                        tell(Event::Control(control));
+                        report(Event::Control(control));
                     }
                     Err(end) => break end,
                 }
             };
-            tell(Event::End(end));
+            report(Event::End(end));
         }
     }
 }
 
-/// One read into a codec.
+/// Reads once from `link` into `inbound`, and returns the number of bytes.
 ///
 /// # Errors
 ///
-/// As [`Link::receive`].
+/// The same as [`Link::receive`].
 pub fn read_from(inbound: &mut Inbound, link: &Link) -> io::Result<usize> {
     let received = link.receive(inbound.room())?;
     inbound.received(received);
     Ok(received)
 }
 
-/// One write out of a codec.
+/// Writes once from `outbound` to `link`, and returns the number of bytes.
 ///
 /// # Errors
 ///
-/// What the socket says.
+/// Any socket error.
 pub fn write_to(outbound: &mut Outbound, link: &Link) -> io::Result<usize> {
     let mut slices = [IoSlice::new(&[]); SLICES_MAX];
     let count = outbound.slices(&mut slices);

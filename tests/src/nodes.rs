@@ -1,4 +1,4 @@
-//! Whole nodes on loopback, polled by the test itself: no thread, no sleep.
+//! Runs complete nodes on loopback. The test polls them itself, so it needs no threads or sleeps.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::panic::resume_unwind;
@@ -22,13 +22,15 @@ use crate::links::{AUTH, NoSources};
 use crate::raw_peer::RawLink;
 use crate::watchdog::{TEST_TIME_MAX, soon};
 
-/// How long one round of polling waits at most, for each shard.
+/// The timeout of each poll of a shard.
 const POLL: Duration = Duration::from_millis(1);
 
-/// Settings that make links come and go quickly.
+/// `[cluster.link]` settings for fast reconnects.
 pub const QUICK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"\n";
 
-/// Ports that stay ours, and configurations that name them.
+/// The network of a test cluster: one bound loopback listener per replica, and configurations that use them.
+///
+/// The listeners outlive the nodes, so a replica can restart without losing its port.
 #[derive(Debug)]
 pub struct Ground {
     addresses: Vec<SocketAddr>,
@@ -36,36 +38,36 @@ pub struct Ground {
     extra: String,
 }
 
-/// What happened on one replica, in order.
+/// An owned copy of a node's [`Event`].
 #[derive(Clone, Debug)]
-#[allow(clippy::large_enum_variant, reason = "a test has few of them")]
+#[allow(clippy::large_enum_variant, reason = "a test stores few events")]
 pub enum Seen {
     /// A link is up.
     Up(LinkUp),
-    /// A frame came.
+    /// A frame arrived, with its link, peer and lane.
     Frame(LinkId, ReplicaId, u16, OwnedFrame),
     /// A link is down.
     Down(LinkDown),
-    /// Somebody was turned away.
+    /// A handshake was rejected.
     Rejected(Refusal),
     /// A peer can't be reached.
     Unreachable(Unreachable),
-    /// Something to look at.
+    /// The node emitted a warning.
     Warning(Warning),
-    /// A link was made anew.
+    /// The first link was renewed, and the second replaces it.
     Renewed(LinkId, LinkId),
-    /// A queue has room again.
+    /// A full send queue has drained.
     Drained(LinkId),
-    /// A link went from one shard to another.
+    /// A shard adopted a link from another shard.
     Moved(LinkId),
-    /// The configuration is in force.
+    /// A reloaded configuration took effect.
     Reloaded,
-    /// A shard is at its end.
+    /// A shard stopped.
     Stopped,
 }
 
 impl Ground {
-    /// Ports for `replicas` replicas; `extra` goes into each one's table.
+    /// Binds a port for each replica. `extra` is appended to every `[[cluster.nodes]]` table.
     pub fn new(replicas: u8, extra: &str) -> Self {
         let listeners: Vec<_> =
             (0..replicas).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap()).collect();
@@ -73,13 +75,13 @@ impl Ground {
         Self { addresses, listeners: listeners.into_iter().map(Some).collect(), extra: extra.to_owned() }
     }
 
-    /// A configuration of these replicas, with settings of `[cluster.auth]` and `[cluster.link]`.
+    /// Builds the cluster's configuration from the contents of `[cluster.auth]` and `[cluster.link]`.
     pub fn config(&self, auth: &str, link: &str) -> Config {
         self.roster(auth, link, |_| Some(&self.extra))
     }
 
-    /// The same, where `extra` says what each replica's table has besides, and `None` of one that is
-    /// not on the roster.
+    /// Like [`Self::config`], but `extra` returns the additional lines of each replica's table, or `None` to
+    /// leave that replica off the roster.
     pub fn roster<'a>(&self, auth: &str, link: &str, extra: impl Fn(u8) -> Option<&'a str>) -> Config {
         let nodes = (0..self.replicas()).filter_map(|id| {
             let (address, extra) = (self.address(id), extra(id)?);
@@ -91,22 +93,22 @@ impl Ground {
         Config::parse(&text, Path::new("/cluster.toml"), &NoSources).unwrap()
     }
 
-    /// How many ports there are.
+    /// Returns the number of replicas.
     pub fn replicas(&self) -> u8 {
         u8::try_from(self.addresses.len()).unwrap()
     }
 
-    /// Where `replica` listens.
+    /// Returns the listen address of `replica`.
     pub fn address(&self, replica: u8) -> SocketAddr {
         self.addresses[usize::from(replica)]
     }
 
-    /// The process `incarnation` of `replica`, for the blocking driver.
+    /// Builds an endpoint for the blocking driver that acts as `replica` with this `incarnation`.
     pub fn endpoint(&self, replica: u8, incarnation: u64) -> Endpoint {
         self.config(AUTH, "").endpoint(ReplicaId(replica), 7, incarnation).unwrap()
     }
 
-    /// A connection to `replica` in rough hands, from the loopback address 127.0.0.`from`.
+    /// Opens a raw connection to `replica` from the loopback address 127.0.0.`from`.
     pub fn raw(&self, replica: u8, from: u8) -> RawLink {
         RawLink(connect_from(from, self.address(replica)))
     }
@@ -115,7 +117,7 @@ impl Ground {
     ///
     /// # Errors
     ///
-    /// [`DialFailure`].
+    /// [`DialFailure`] if the handshake fails.
     pub fn dial(
         &self,
         endpoint: &Endpoint,
@@ -127,36 +129,37 @@ impl Ground {
         Ok(blocking::open(dialed, endpoint.outbound_limits()).unwrap())
     }
 
-    /// A second handle to the port of `replica`.
+    /// Returns a duplicate of the listener of `replica`.
     pub fn listener(&self, replica: u8) -> TcpListener {
         self.listeners[usize::from(replica)].as_ref().unwrap().try_clone().unwrap()
     }
 
-    /// From here on nobody listens on the port of `replica`.
+    /// Drops the listener of `replica`. The port closes once no node holds a duplicate.
     pub fn close(&mut self, replica: u8) {
         self.listeners[usize::from(replica)] = None;
     }
 }
 
-/// One replica.
+/// A node under test, and the events that it has emitted.
 #[derive(Debug)]
 pub struct Replica {
-    /// Which.
+    /// The replica id.
     pub id: ReplicaId,
-    /// Its shards, in order.
+    /// The node's shards, by index.
     pub shards: Vec<Shard>,
-    /// What happened, of all shards.
+    /// The events of all shards, in the order in which they were polled.
     pub seen: Vec<Seen>,
 }
 
 impl Replica {
-    /// Starts replica `id` on its port. One that is not polled is dead to its peers: nothing speaks for it.
+    /// Starts the replica that `options` names, on its own port. It runs only while it is polled, and
+    /// otherwise appears dead to its peers.
     pub fn start(ground: &Ground, config: Config, options: NodeOptions, shards: usize) -> Self {
         let port = options.replica.0;
         Self::start_at(ground, port, config, options, shards)
     }
 
-    /// The same on the port of another one.
+    /// Like [`Self::start`], but listens on the port of replica `port`.
     pub fn start_at(ground: &Ground, port: u8, config: Config, options: NodeOptions, shards: usize) -> Self {
         let id = options.replica;
         let options = options.busy_max(Duration::ZERO);
@@ -164,12 +167,12 @@ impl Replica {
         Self::of(id, drivers::shards(node, shards))
     }
 
-    /// A replica with these shards.
+    /// Wraps existing shards.
     pub fn of(id: ReplicaId, shards: Vec<Shard>) -> Self {
         Self { id, shards, seen: Vec::new() }
     }
 
-    /// What any thread may use.
+    /// Returns the node's thread-safe handle.
     pub fn handle(&self) -> Handle {
         self.shards[0].handle()
     }
@@ -202,12 +205,12 @@ impl Replica {
         }
     }
 
-    /// How many links are up.
+    /// Returns the number of links that are up.
     pub fn links(&self) -> usize {
         self.handle().stats().links.len()
     }
 
-    /// The links that went down.
+    /// Returns the link-down events so far.
     pub fn downs(&self) -> impl Iterator<Item = &LinkDown> {
         self.seen.iter().filter_map(|seen| match seen {
             Seen::Down(down) => Some(down),
@@ -215,7 +218,7 @@ impl Replica {
         })
     }
 
-    /// The links that came up.
+    /// Returns the link-up events so far.
     pub fn ups(&self) -> impl Iterator<Item = &LinkUp> {
         self.seen.iter().filter_map(|seen| match seen {
             Seen::Up(up) => Some(up),
@@ -223,7 +226,7 @@ impl Replica {
         })
     }
 
-    /// The frames that came.
+    /// Returns the frames received so far, each with its peer and lane.
     pub fn frames(&self) -> impl Iterator<Item = (ReplicaId, u16, &OwnedFrame)> {
         self.seen.iter().filter_map(|seen| match seen {
             Seen::Frame(_, peer, lane, frame) => Some((*peer, *lane, frame)),
@@ -231,7 +234,7 @@ impl Replica {
         })
     }
 
-    /// What there was to look at.
+    /// Returns the warnings so far.
     pub fn warnings(&self) -> impl Iterator<Item = &Warning> {
         self.seen.iter().filter_map(|seen| match seen {
             Seen::Warning(warning) => Some(warning),
@@ -239,12 +242,12 @@ impl Replica {
         })
     }
 
-    /// How many things happened that `is` says yes to.
-    pub fn count(&self, is: impl Fn(&Seen) -> bool) -> usize {
-        self.seen.iter().filter(|seen| is(seen)).count()
+    /// Counts the events that match `predicate`.
+    pub fn count(&self, predicate: impl Fn(&Seen) -> bool) -> usize {
+        self.seen.iter().filter(|seen| predicate(seen)).count()
     }
 
-    /// Those who were turned away.
+    /// Returns the rejected handshakes so far.
     pub fn refusals(&self) -> impl Iterator<Item = &Refusal> {
         self.seen.iter().filter_map(|seen| match seen {
             Seen::Rejected(refusal) => Some(refusal),
@@ -262,7 +265,7 @@ pub fn start_all(ground: &Ground, auth: &str, link: &str, shards: usize) -> Vec<
     (0..ground.replicas()).map(start).collect()
 }
 
-/// Three replicas with `shards` shards each, all connected.
+/// Starts three replicas with `shards` shards each, and waits until all links are up.
 pub fn connected(shards: usize, link: &str) -> (Ground, Vec<Replica>) {
     let ground = Ground::new(3, "");
     let mut replicas = start_all(&ground, AUTH, &format!("{QUICK}{link}"), shards);
@@ -273,8 +276,8 @@ pub fn connected(shards: usize, link: &str) -> (Ground, Vec<Replica>) {
     (ground, replicas)
 }
 
-/// Replicas 0 and 1, which are linked, another process that is replica 1 at another address, and a configuration that has that
-/// one.
+/// Sets up the replacement of a replica. Returns replicas 0 and 1, which are linked, followed by a second
+/// instance of replica 1 at another address. The returned configuration has that other address.
 pub fn replaced() -> (Ground, Vec<Replica>, Config) {
     let ground = Ground::new(3, "");
     let config = ground.roster(AUTH, QUICK, |id| (id < 2).then_some(""));
@@ -284,40 +287,46 @@ pub fn replaced() -> (Ground, Vec<Replica>, Config) {
         Replica::start_at(&ground, port, config.clone(), NodeOptions::new(ReplicaId(id)), 1)
     };
     let mut replicas = vec![start(0, &config, 0), start(1, &config, 1), start(1, &moved, 2)];
-    poll_until(&mut replicas, "it is linked", |all| all[0].links() == 1 && all[1].links() == 1);
+    poll_until(&mut replicas, "replicas 0 and 1 are linked", |all| {
+        all[0].links() == 1 && all[1].links() == 1
+    });
     (ground, replicas, moved)
 }
 
-/// Polls all until `done`.
+/// Polls all replicas until `done` returns true. `what` describes the condition.
 ///
 /// # Panics
 ///
-/// When that takes too long.
+/// If the condition does not hold within half of [`TEST_TIME_MAX`].
 pub fn poll_until(replicas: &mut [Replica], what: &str, mut done: impl FnMut(&mut [Replica]) -> bool) {
     let deadline = Instant::now() + TEST_TIME_MAX / 2;
     while !done(replicas) {
-        assert!(Instant::now() < deadline, "not within {:?}: {what}\n{replicas:#?}", TEST_TIME_MAX / 2);
+        assert!(
+            Instant::now() < deadline,
+            "timed out after {:?} waiting until {what}\n{replicas:#?}",
+            TEST_TIME_MAX / 2
+        );
         for replica in &mut *replicas {
             replica.poll(POLL);
         }
     }
 }
 
-/// Polls all while `work` is done by a thread of its own, and returns what comes of it.
+/// Runs `work` on another thread, polls all replicas until it finishes, and returns its result.
 pub fn poll_while<T: Send>(replicas: &mut [Replica], work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let thread = scope.spawn(work);
-        poll_until(replicas, "the other end is done", |_| thread.is_finished());
+        poll_until(replicas, "the helper thread has finished", |_| thread.is_finished());
         thread.join().unwrap_or_else(|panic| resume_unwind(panic))
     })
 }
 
-/// A connection from the loopback address 127.0.0.`from`, which fails rather than hang.
+/// Connects from the loopback address 127.0.0.`from`, with read and write timeouts.
 pub fn connect_from(from: u8, to: SocketAddr) -> TcpStream {
     connect_from_address(Ipv4Addr::new(127, 0, 0, from).into(), to)
 }
 
-/// The same from any address of this machine.
+/// Like [`connect_from`], from any local address.
 pub fn connect_from_address(from: IpAddr, to: SocketAddr) -> TcpStream {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::new(from, 0).into()).unwrap();
@@ -327,7 +336,7 @@ pub fn connect_from_address(from: IpAddr, to: SocketAddr) -> TcpStream {
     socket.into()
 }
 
-/// A Prepare with this view and body.
+/// Builds the header of a Prepare frame with this view and a body of `body` bytes.
 pub fn prepare(view: u32, body: usize) -> GenericHeader {
     let mut header = GenericHeader::new(replink_handshake::cluster_id("orders"), Command::PREPARE, body);
     header.view = view.into();

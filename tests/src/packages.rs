@@ -1,40 +1,40 @@
-//! The packages of the workspace, as cargo tells of them.
+//! Queries the workspace's packages through `cargo metadata`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use serde_json::Value;
 
-/// Where the workspace is.
+/// Returns the root directory of the workspace.
 pub fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
-/// One package that goes to the registry.
+/// A package that is published to the registry.
 #[derive(Debug)]
 pub struct Published {
-    /// Its name.
+    /// The package name.
     pub name: String,
-    /// Where it is.
+    /// The directory of its manifest.
     pub folder: PathBuf,
-    /// All that cargo says of it.
+    /// Its entry in the output of `cargo metadata`.
     pub metadata: Value,
 }
 
 impl Published {
-    /// Whether Rust programs can depend on it.
+    /// Returns whether the package has a Rust library target.
     pub fn is_library(&self) -> bool {
         let kinds = |target: &Value| target["kind"].as_array().cloned().unwrap_or_default();
         let mut targets = self.metadata["targets"].as_array().unwrap().iter();
         targets.any(|target| kinds(target).iter().any(|kind| kind == "lib" || kind == "rlib"))
     }
 
-    /// Its own features.
+    /// Returns the features that the package declares.
     pub fn features(&self) -> Vec<&str> {
         self.metadata["features"].as_object().unwrap().keys().map(String::as_str).collect()
     }
 
-    /// Packages that it can't be built without and that are of this workspace.
+    /// Returns the packages in `published` that this one depends on, ignoring dev-dependencies.
     pub fn needs<'a>(&self, published: &'a [Self]) -> Vec<&'a str> {
         let names = dependencies(&self.metadata).filter(|(kind, _)| *kind != Some("dev"));
         let names: Vec<&str> = names.filter_map(|(_, dependency)| dependency["name"].as_str()).collect();
@@ -42,13 +42,13 @@ impl Published {
     }
 }
 
-/// Each dependency of a package, and of which kind it is; of the usual one, none.
+/// Returns each dependency of a package with its kind: `dev`, `build`, or `None` for a normal dependency.
 pub fn dependencies(package: &Value) -> impl Iterator<Item = (Option<&str>, &Value)> {
     let all = package["dependencies"].as_array().unwrap().iter();
     all.map(|dependency| (dependency["kind"].as_str(), dependency))
 }
 
-/// What `cargo` says, without a network.
+/// Runs `cargo` offline and returns its output.
 ///
 /// # Panics
 ///
@@ -57,7 +57,7 @@ pub fn cargo(arguments: &[&str]) -> Output {
     run(Command::new(env!("CARGO")).args(arguments).args(["--offline"]))
 }
 
-/// What a command says that is run at the root.
+/// Runs a command in the workspace root and returns its output.
 ///
 /// # Panics
 ///
@@ -68,23 +68,25 @@ pub fn run(command: &mut Command) -> Output {
     output
 }
 
-/// All that `cargo metadata` tells of what is built for this machine: more need not have been downloaded.
+/// Returns `cargo metadata` for the host platform only, because other platforms' dependencies may not be
+/// downloaded.
 pub fn metadata(arguments: &[&str]) -> Value {
     let version = String::from_utf8(cargo(&["-vV"]).stdout).unwrap();
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).unwrap();
-    let usual = ["metadata", "--format-version", "1", "--locked", "--filter-platform", host];
-    serde_json::from_slice(&cargo(&[&usual, arguments].concat()).stdout).unwrap()
+    let common = ["metadata", "--format-version", "1", "--locked", "--filter-platform", host];
+    serde_json::from_slice(&cargo(&[&common, arguments].concat()).stdout).unwrap()
 }
 
-/// Where the sources of a package are that we are built with.
+/// Returns the source directory of a workspace member or dependency.
 pub fn sources(package: &str) -> PathBuf {
     let metadata = metadata(&[]);
     let mut packages = metadata["packages"].as_array().unwrap().iter();
-    let found = packages.find(|found| found["name"] == package).expect("we are built with it");
+    let found =
+        packages.find(|found| found["name"] == package).expect("the package is not in the dependency graph");
     Path::new(found["manifest_path"].as_str().unwrap()).parent().unwrap().to_owned()
 }
 
-/// The packages that are published.
+/// Returns the packages that are published.
 pub fn published() -> Vec<Published> {
     let metadata = metadata(&["--no-deps"]);
     let is_published = |package: &&Value| package["publish"].is_null();

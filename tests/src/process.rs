@@ -1,11 +1,12 @@
-//! Processes that tests start, and what the system says of one; nothing where it has no `/proc`.
+//! A guard for child processes, and process statistics from `/proc`. The statistics are `None` without
+//! `/proc`.
 
 use std::fs;
 use std::process::Child;
 
-/// A process that a test has started. It ends with the test, however that ends.
+/// A child process that is killed on drop, so that it cannot outlive its test.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_structs, reason = "tests make them")]
+#[expect(clippy::exhaustive_structs, reason = "tests construct it directly")]
 pub struct Started(pub Child);
 
 impl Drop for Started {
@@ -15,13 +16,13 @@ impl Drop for Started {
     }
 }
 
-/// File descriptors that this process has open.
+/// Returns the number of file descriptors that this process has open.
 pub fn open_files() -> Option<usize> {
-    // One of them is what counts.
+    // Exclude the descriptor that `read_dir` itself opens.
     Some(fs::read_dir("/proc/self/fd").ok()?.count() - 1)
 }
 
-/// Memory of a process, in bytes: what it has now, and the most that it ever had.
+/// Returns the current and the peak resident memory of a process, in bytes.
 pub fn memory(process: u32) -> Option<(u64, u64)> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     let value = |name: &str| {
@@ -31,15 +32,15 @@ pub fn memory(process: u32) -> Option<(u64, u64)> {
     Some((value("VmRSS:")?, value("VmHWM:")?))
 }
 
-/// Time on a processor that a process has used, in hundredths of a second.
+/// Returns the user and system CPU time of a process, in hundredths of a second.
 pub fn processor_time(process: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The name, in parentheses, may contain anything.
+    // The command name is in parentheses and may contain any character.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }
 
-/// Memory of all TCP sockets of the machine, in bytes.
+/// Returns the memory used by all TCP sockets on the machine, in bytes.
 pub fn socket_memory() -> Option<u64> {
     let text = fs::read_to_string("/proc/net/sockstat").ok()?;
     let line = text.lines().find(|line| line.starts_with("TCP:"))?;

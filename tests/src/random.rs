@@ -1,19 +1,20 @@
-//! Seeded randomness: a failure names the seed that repeats it.
+//! A seeded random number generator. A failing test prints the seed that reproduces it.
 
-/// Set to one seed to repeat a failure, or to `from..to` to look further than a test does.
+/// The environment variable that overrides a test's seeds: one seed to reproduce a failure, or a range
+/// `from..to`.
 pub const SEED_VARIABLE: &str = "REPLINK_TEST_SEED";
 
-/// Splitmix64: small, fast and the same everywhere.
+/// A `SplitMix64` generator, which gives the same sequence on every platform.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// The sequence of `seed`.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Uniform over all of `u64`.
+    /// Returns a uniformly distributed `u64`.
     pub fn number(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -22,28 +23,28 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// One of `0..limit`.
+    /// Returns a number in `0..limit`.
     pub fn below(&mut self, limit: usize) -> usize {
         let scaled = (u128::from(self.number()) * limit as u128) >> 64;
         usize::try_from(scaled).unwrap()
     }
 
-    /// One of `low..=high`.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: usize, high: usize) -> usize {
         low + self.below(high - low + 1)
     }
 
-    /// True once in `times`.
+    /// Returns true with probability `1 / times`.
     pub fn once_in(&mut self, times: usize) -> bool {
         self.below(times) == 0
     }
 
-    /// One of `choices`.
+    /// Returns a random element of `choices`.
     pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
     }
 
-    /// That many bytes.
+    /// Returns `len` random bytes.
     pub fn bytes(&mut self, len: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(len + 8);
         while bytes.len() < len {
@@ -53,21 +54,21 @@ impl Random {
         bytes
     }
 
-    /// An array of them.
+    /// Returns an array of random bytes.
     pub fn array<const N: usize>(&mut self) -> [u8; N] {
         self.bytes(N).try_into().unwrap()
     }
 }
 
-/// Runs `test` with the seeds `0..count`, or with those of [`SEED_VARIABLE`]. Says which one it
-/// was when it fails.
+/// Runs `test` with the seeds `0..count`, or with those in [`SEED_VARIABLE`]. Prints the seed if `test`
+/// panics.
 pub fn for_each_seed(count: u64, mut test: impl FnMut(&mut Random)) {
     let range = match std::env::var(SEED_VARIABLE) {
         Ok(given) => parse(&given),
         Err(_) => 0..count,
     };
     for seed in range {
-        let _name = NameOnPanic(seed);
+        let _guard = PrintSeedOnPanic(seed);
         test(&mut Random::new(seed));
     }
 }
@@ -78,10 +79,10 @@ fn parse(text: &str) -> std::ops::Range<u64> {
         .map_or_else(|| number(text)..number(text) + 1, |(from, to)| number(from)..number(to))
 }
 
-struct NameOnPanic(u64);
+struct PrintSeedOnPanic(u64);
 
-impl Drop for NameOnPanic {
-    #[expect(clippy::print_stderr, reason = "this is for whoever reads the failure")]
+impl Drop for PrintSeedOnPanic {
+    #[expect(clippy::print_stderr, reason = "the seed is needed to reproduce a failure")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("the seed was {0}; repeat with {SEED_VARIABLE}={0}", self.0);

@@ -1,5 +1,6 @@
-//! A peer written by hand, byte by byte, that can do everything wrong. It shares no code with the
-//! library: frames are arrays with offsets, MACs come from [`Forge`].
+//! A peer that builds its frames byte by byte, so that a test can break any protocol rule.
+//!
+//! It shares no code with the library: frames are plain arrays, and MACs come from [`Forge`].
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -8,11 +9,11 @@ use std::time::{Duration, Instant};
 use crate::forge::{Dir, Forge, subkey};
 use crate::watchdog::TEST_TIME_MAX;
 
-/// 256 bytes of a frame's header.
+/// A 256-byte frame header.
 pub type Frame = [u8; 256];
 
-/// Offsets in a handshake frame (sections 1 and 2).
-#[allow(missing_docs, reason = "the names are the protocol's")]
+/// Field offsets in a handshake or control frame (sections 1, 2 and 4 of the protocol).
+#[allow(missing_docs, reason = "the names come from the protocol")]
 pub mod at {
     pub const CLUSTER: usize = 32;
     pub const SIZE: usize = 48;
@@ -32,8 +33,8 @@ pub mod at {
     pub const LANE: usize = 248;
 }
 
-/// Commands of the handshake and of control frames.
-#[allow(missing_docs, reason = "the names are the protocol's")]
+/// Values of the command byte.
+#[allow(missing_docs, reason = "the names come from the protocol")]
 pub mod command {
     pub const PREPARE: u8 = 6;
     pub const HELLO: u8 = 14;
@@ -44,31 +45,31 @@ pub mod command {
     pub const GOODBYE: u8 = 252;
 }
 
-/// Writes `bytes` into the frame.
+/// Writes `bytes` into the frame at `offset`.
 pub fn put(frame: &mut Frame, offset: usize, bytes: &[u8]) {
     frame[offset..offset + bytes.len()].copy_from_slice(bytes);
 }
 
-/// A peer with a secret and an id.
+/// Builds handshake and control frames for one replica.
 #[derive(Clone, Copy, Debug)]
 pub struct RawPeer<'a> {
-    /// Its id.
+    /// The replica id.
     pub replica: u8,
-    /// 1 or 2.
+    /// The protocol version, 1 or 2.
     pub version: u8,
-    /// Its secret.
+    /// Holds the secret and computes the MACs.
     pub forge: Forge<'a>,
-    /// Its nonce.
+    /// The nonce of its Hello or Challenge.
     pub nonce: [u8; 32],
 }
 
 impl<'a> RawPeer<'a> {
-    /// Replica `replica` with `secret`, in version 2.
+    /// Creates a version 2 peer.
     pub fn new(replica: u8, secret: &'a [u8]) -> Self {
         Self { replica, version: 2, forge: Forge::new(secret), nonce: [0x5a; 32] }
     }
 
-    /// A frame of 256 bytes of the cluster `orders`.
+    /// Builds a frame without a body for the cluster `orders`.
     pub fn frame(&self, command: u8) -> Frame {
         let mut frame = [0; 256];
         put(&mut frame, at::CLUSTER, &blake3::hash(b"orders").as_bytes()[..16]);
@@ -77,7 +78,7 @@ impl<'a> RawPeer<'a> {
         frame
     }
 
-    /// A right Hello.
+    /// Builds a valid Hello.
     pub fn hello(&self) -> Frame {
         let mut hello = self.frame(command::HELLO);
         put(&mut hello, at::NONCE, &self.nonce);
@@ -85,7 +86,7 @@ impl<'a> RawPeer<'a> {
         hello
     }
 
-    /// A right Challenge, as the acceptor.
+    /// Builds a valid Challenge, as the acceptor.
     pub fn challenge(&self, hello: &Frame) -> Frame {
         let mut challenge = self.frame(command::CHALLENGE);
         put(&mut challenge, at::NONCE, &self.nonce);
@@ -93,7 +94,7 @@ impl<'a> RawPeer<'a> {
         self.sign_challenge(hello, challenge)
     }
 
-    /// The Challenge with a right MAC, whatever else it says.
+    /// Gives `challenge` a valid MAC, whatever its other fields hold.
     pub fn sign_challenge(&self, hello: &Frame, mut challenge: Frame) -> Frame {
         let mac = if self.version == 1 {
             self.mac_v1(hello, &challenge, Dir::Acceptor)
@@ -105,14 +106,14 @@ impl<'a> RawPeer<'a> {
         challenge
     }
 
-    /// A right Finish, as the dialer.
+    /// Builds a valid Finish, as the dialer.
     pub fn finish(&self, hello: &Frame, challenge: &Frame) -> Frame {
         let mut finish = self.frame(command::FINISH);
         self.identify(&mut finish);
         self.sign_finish(hello, challenge, finish)
     }
 
-    /// The Finish with a right MAC, whatever else it says.
+    /// Gives `finish` a valid MAC, whatever its other fields hold.
     pub fn sign_finish(&self, hello: &Frame, challenge: &Frame, mut finish: Frame) -> Frame {
         put(&mut finish, at::MAC, &[0; 32]);
         let mac = if self.version == 1 {
@@ -124,7 +125,7 @@ impl<'a> RawPeer<'a> {
         finish
     }
 
-    /// The reject with a right MAC in the place of the Finish, as the dialer of `hello` (D-12).
+    /// Builds the authenticated reject that the dialer of `hello` sends instead of a Finish (D-12).
     pub fn dialer_reject(&self, hello: &Frame, challenge: &Frame, status: u8) -> Frame {
         let mut reject = self.frame(command::CHALLENGE);
         reject[at::STATUS] = status;
@@ -135,7 +136,7 @@ impl<'a> RawPeer<'a> {
         self.sign_dialer_reject(hello, challenge, reject)
     }
 
-    /// The dialer's reject with a right MAC, whatever else it says.
+    /// Gives the dialer's `reject` a valid MAC, whatever its other fields hold.
     pub fn sign_dialer_reject(&self, hello: &Frame, challenge: &Frame, mut reject: Frame) -> Frame {
         put(&mut reject, at::MAC, &[0; 32]);
         let mac = self.forge.mac_v2(Dir::Dialer, &[hello, challenge, &reject]);
@@ -143,7 +144,7 @@ impl<'a> RawPeer<'a> {
         reject
     }
 
-    /// A reject without a MAC.
+    /// Builds a reject without a MAC.
     pub fn reject(&self, status: u8) -> Frame {
         let mut reject = self.frame(command::CHALLENGE);
         reject[at::STATUS] = status;
@@ -159,7 +160,7 @@ impl<'a> RawPeer<'a> {
         }
     }
 
-    /// H-4.
+    /// Computes the version 1 MAC (H-4).
     fn mac_v1(&self, hello: &Frame, challenge: &Frame, dir: Dir) -> [u8; 32] {
         let message = [
             self.forge.app.as_bytes(),
@@ -174,7 +175,7 @@ impl<'a> RawPeer<'a> {
         *blake3::keyed_hash(&self.forge.mac_key(1), &message.concat()).as_bytes()
     }
 
-    /// K-4, without a shared X25519 secret.
+    /// Derives the session key of a handshake without forward secrecy (K-4).
     pub fn session(&self, hello: &Frame, challenge: &Frame, finish: &Frame) -> [u8; 32] {
         let context = format!("{} replica-auth v2 session", self.forge.app);
         let frames = [*hello, *challenge, *finish].concat();
@@ -182,12 +183,12 @@ impl<'a> RawPeer<'a> {
         blake3::derive_key(&context, &message.concat())
     }
 
-    /// A control frame from this peer with a right MAC (section 4). `label` is K-5's direction.
+    /// Builds a control frame with a valid MAC (section 4). `label` is the direction, as in K-5.
     pub fn control(&self, session: &[u8; 32], label: &str, command: u8, counter: u64, echo: u64) -> Frame {
         self.control_of(session, label, command, counter, echo, 0)
     }
 
-    /// The same of a peer that runs `release`.
+    /// Like [`Self::control`], with `release` in the header.
     pub fn control_of(
         &self,
         session: &[u8; 32],
@@ -208,12 +209,12 @@ impl<'a> RawPeer<'a> {
     }
 }
 
-/// A socket in rough hands.
+/// A TCP connection on which a test sends and reads raw bytes.
 #[derive(Debug)]
 pub struct RawLink(pub TcpStream);
 
 impl RawLink {
-    /// Sends all of it. A peer that has closed already is no mistake of ours.
+    /// Sends all of `bytes`. Ignores errors, because the peer may already have closed.
     pub fn send(&mut self, bytes: &[u8]) {
         let _ = self.0.write_all(bytes);
     }
@@ -222,19 +223,19 @@ impl RawLink {
     ///
     /// # Errors
     ///
-    /// What the socket says.
+    /// Any socket error, including an early end of stream.
     pub fn try_read(&mut self) -> io::Result<Frame> {
         let mut frame = [0; 256];
         self.0.read_exact(&mut frame)?;
         Ok(frame)
     }
 
-    /// Reads one frame.
+    /// Reads one frame, and panics on an error.
     pub fn read(&mut self) -> Frame {
         self.try_read().unwrap()
     }
 
-    /// Ends the sending direction, as a peer does that closes in peace.
+    /// Shuts down the sending direction, as in a graceful close.
     pub fn stop_sending(&self) {
         let _ = self.0.shutdown(Shutdown::Write);
     }
@@ -244,19 +245,19 @@ impl RawLink {
         socket2::SockRef::from(&self.0).set_linger(Some(Duration::ZERO)).unwrap();
     }
 
-    /// Whether nothing more comes: the peer closed, or reset the connection.
+    /// Waits for one byte. Returns true if none arrives, because of a close, a reset or the read timeout.
     pub fn is_over(&mut self) -> bool {
         matches!(self.0.read(&mut [0]), Ok(0) | Err(_))
     }
 
-    /// Sends `bytes` one by one with `pause` between them until the peer has enough. Returns how
-    /// many there were.
+    /// Sends `bytes` one at a time, up to `pause` apart, until the peer closes. Returns the number of bytes
+    /// sent.
     pub fn drip(&mut self, bytes: &[u8], pause: Duration) -> usize {
-        // What is waited for in between is the peer: no sleep.
+        // Pause in a read instead of a sleep, to notice a close at once.
         self.0.set_read_timeout(Some(pause)).unwrap();
         let started = Instant::now();
         for (sent, byte) in bytes.iter().enumerate() {
-            assert!(started.elapsed() < TEST_TIME_MAX / 2, "the peer never has enough");
+            assert!(started.elapsed() < TEST_TIME_MAX / 2, "the peer did not close the connection");
             if self.0.write_all(&[*byte]).is_err() {
                 return sent;
             }

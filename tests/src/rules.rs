@@ -1,6 +1,6 @@
-//! The rules of docs/protocol.md, as comments and pages cite them.
+//! Finds citations of the rules in `docs/internals/protocol.md` in comments and documents.
 
-/// Each rule that `text` cites, and where.
+/// Returns the byte offset and the name of each rule that `text` cites.
 pub fn cited(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let words = text.split(|char: char| !char.is_ascii_alphanumeric() && char != '-');
     words.filter(|word| is_rule(word)).map(|word| (word.as_ptr().addr() - text.as_ptr().addr(), word))

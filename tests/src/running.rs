@@ -1,4 +1,4 @@
-//! Nodes whose shards have a thread each, as in production.
+//! Runs each shard of a node on its own thread, as in production.
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use replink_transport::node::{Event, Shard};
 
 use crate::watchdog::TEST_TIME_MAX;
 
-/// Shards at work, until this is dropped.
+/// Running shard threads. Dropping this stops and joins them.
 #[derive(Debug)]
 pub struct Running {
     stopping: Arc<AtomicBool>,
@@ -30,7 +30,7 @@ impl std::fmt::Debug for Runner {
 }
 
 impl Running {
-    /// Gives each shard a thread that tells `listener` of everything, with the number of the shard.
+    /// Starts a thread for each shard. It calls `listener` with the shard's index and each event.
     pub fn start(shards: Vec<Shard>, listener: impl Fn(usize, &Event<'_>) + Clone + Send + 'static) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
         let run = |mut shard: Shard| {
@@ -38,7 +38,8 @@ impl Running {
             let thread = thread::spawn(move || {
                 while !stop.load(Ordering::SeqCst) && !shard.is_stopped() {
                     let index = shard.index();
-                    // Without a timeout of its own: whatever is missed shows.
+                    // Poll without a timeout, so that a lost wake-up hangs the test instead of going
+                    // unnoticed.
                     let mut events = shard.poll(None).unwrap();
                     while let Some(event) = events.next() {
                         listener(index, &event);
@@ -52,7 +53,7 @@ impl Running {
         Self { stopping, threads }
     }
 
-    /// Whether every shard has come to its end, by itself or by a panic.
+    /// Returns whether every shard thread has exited or panicked.
     pub fn is_over(&self) -> bool {
         self.threads.iter().all(|runner| runner.thread.as_ref().is_none_or(JoinHandle::is_finished))
     }
@@ -76,15 +77,15 @@ impl Drop for Running {
     }
 }
 
-/// Waits for something that other threads do.
+/// Waits until other threads make `done` return true. `what` describes the condition.
 ///
 /// # Panics
 ///
-/// When that takes too long.
+/// If the condition does not hold within half of [`TEST_TIME_MAX`].
 pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let deadline = Instant::now() + TEST_TIME_MAX / 2;
     while !done() {
-        assert!(Instant::now() < deadline, "not within {:?}: {what}", TEST_TIME_MAX / 2);
+        assert!(Instant::now() < deadline, "timed out after {:?} waiting until {what}", TEST_TIME_MAX / 2);
         thread::park_timeout(Duration::from_micros(200));
     }
 }

@@ -1,4 +1,4 @@
-//! Tests that are left out where a machine lacks something.
+//! Reports tests that are skipped because the machine lacks something that they need.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -6,24 +6,25 @@ use std::io::{Write, stderr};
 use std::sync::Mutex;
 use std::thread;
 
-/// What such a line begins with.
-const MARK: &str = "skipped: ";
+/// The prefix of a line that reports a skipped test.
+const PREFIX: &str = "skipped: ";
 
-/// What was said already.
-static SAID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+/// The lines printed so far, to suppress duplicates.
+static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// Says, once, that the test that runs on this thread is left out, and why. What a test prints is shown only when it fails,
-/// so this goes past the harness.
+/// Reports that the current test is skipped, and why. Writes directly to stderr, because the test harness
+/// hides the captured output of a passing test.
 pub fn skipped(why: impl Display) {
     let thread = thread::current();
     let test = thread.name().unwrap_or_default();
-    pass_on(&format!("{MARK}{test}: {why}"));
+    pass_on(&format!("{PREFIX}{test}: {why}"));
 }
 
-/// Says what the log of another test program has of such lines.
+/// Prints each line of `log` that reports a skipped test, once. Also used for the output of child test
+/// processes.
 pub(crate) fn pass_on(log: &str) {
-    for line in log.lines().filter(|line| line.starts_with(MARK)) {
-        if SAID.lock().unwrap().insert(line.to_owned()) {
+    for line in log.lines().filter(|line| line.starts_with(PREFIX)) {
+        if PRINTED.lock().unwrap().insert(line.to_owned()) {
             let _ = stderr().write_all(format!("{line}\n").as_bytes());
         }
     }

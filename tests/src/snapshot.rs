@@ -1,4 +1,4 @@
-//! Text that is compared with a committed file.
+//! Snapshot tests, which compare text with a committed file.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -14,12 +14,12 @@ pub fn check(name: &str, actual: &str) {
     let expected = std::fs::read_to_string(&path).unwrap_or_default();
     if let Some(difference) = diff(&expected, actual) {
         let path = path.display();
-        panic!("{path} has changed; UPDATE_SNAPSHOTS=1 accepts what is new:\n{difference}");
+        panic!("{path} has changed; set UPDATE_SNAPSHOTS=1 to accept the change:\n{difference}");
     }
 }
 
-/// The lines that differ, `-` for expected and `+` for actual, each block under the last
-/// `[section]` line before it; `None` if the texts are the same.
+/// Returns the lines that differ, or `None` if the texts are equal. Expected lines start with `-` and actual
+/// lines with `+`. Each block is headed by the preceding `[section]` line.
 pub fn diff(expected: &str, actual: &str) -> Option<String> {
     if expected == actual {
         return None;
@@ -54,7 +54,8 @@ pub fn diff(expected: &str, actual: &str) -> Option<String> {
     Some(text)
 }
 
-/// Length of the longest common subsequence of `old[i..]` and `new[j..]`, at `[i][j]`.
+/// Returns a table that holds, at `[i][j]`, the length of the longest common subsequence of `old[i..]` and
+/// `new[j..]`.
 fn common_suffixes(old: &[&str], new: &[&str]) -> Vec<Vec<usize>> {
     let mut common = vec![vec![0; new.len() + 1]; old.len() + 1];
     for i in (0..old.len()).rev() {

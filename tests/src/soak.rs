@@ -1,4 +1,4 @@
-//! Links and failed handshakes, one after the other, for as long as one likes.
+//! The soak workload: a long sequence of links and failed handshakes, used to find leaks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::process;
 use crate::raw_peer::{RawLink, RawPeer};
 use crate::watchdog::soon;
 
-/// Attempts that follow each other as fast as they can.
+/// `[cluster.link]` settings that redial almost at once.
 const LINK: &str = "reconnect_min = \"1ms\"\nreconnect_max = \"1ms\"\n";
 
-/// Cycles between two looks at the node.
+/// The number of cycles after which the recorded events are discarded.
 const BATCH: u64 = 100;
 
-/// A node that accepts and one that dials, whose peers come and go.
+/// An accepting node and a dialing node, whose peer keeps connecting and disconnecting.
 #[derive(Debug)]
 pub struct Soak {
     ground: Ground,
@@ -32,19 +32,20 @@ pub struct Soak {
     links: u64,
 }
 
-/// What the process holds.
+/// The resources that the process holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Held {
     /// Open file descriptors.
     pub files: usize,
-    /// Memory, in bytes.
+    /// Resident memory, in bytes.
     pub memory: u64,
 }
 
 impl Soak {
     /// Starts both nodes.
     pub fn new() -> Self {
-        // 0 dials 1, which is played; 2 is dialed by a played 1, and has no other peer.
+        // The test plays replica 1. Node 0 dials it, and it dials node 2. Nodes 0 and 2 do not know each
+        // other.
         let ground = Ground::new(3, "");
         let without = |id: u8| ground.roster(AUTH, LINK, move |other| (other != id).then_some(""));
         let start = |id: u8, config| Replica::start(&ground, config, NodeOptions::new(ReplicaId(id)), 1);
@@ -53,7 +54,8 @@ impl Soak {
         Self { ground, acceptor, dialer, peers, cycles: 0, links: 0 }
     }
 
-    /// Half of the cycles are links, half are handshakes that fail, in either role.
+    /// Runs `cycles` cycles, rounded up to a whole batch. In each role, half are links and half are failed
+    /// handshakes.
     pub fn run(&mut self, cycles: u64) {
         let end = self.cycles + cycles;
         while self.cycles < end {
@@ -62,12 +64,12 @@ impl Soak {
             let [dialing, accepting] = &self.peers;
             poll_while(&mut self.acceptor, || {
                 for cycle in cycles.clone().step_by(2) {
-                    come(ground, dialing, cycle / 2, &links);
+                    dial_acceptor(ground, dialing, cycle / 2, &links);
                 }
             });
             poll_while(&mut self.dialer, || {
                 for cycle in cycles.skip(1).step_by(2) {
-                    receive_dialer(ground, accepting, cycle / 2, &links);
+                    accept_dialer(ground, accepting, cycle / 2, &links);
                 }
             });
             self.links += links.into_inner();
@@ -79,17 +81,18 @@ impl Soak {
         }
     }
 
-    /// What is held once nothing is under way any more.
+    /// Waits for both nodes to settle, and measures the process. Returns `None` without `/proc`.
     pub fn held(&mut self) -> Option<Held> {
-        poll_until(&mut self.acceptor, "all are gone", |node| {
+        poll_until(&mut self.acceptor, "the acceptor has no connections", |node| {
             let stats = node[0].handle().stats();
             stats.links.is_empty() && stats.pending == 0
         });
-        // A descriptor stays open until the operation has ended that names it: with the next waits.
+        // A descriptor stays open until its pending operations complete, which takes a few more polls.
         (0..3).for_each(|_| self.acceptor[0].poll(Duration::from_millis(1)));
-        // The dialer tries on and on: what it has under way is taken away from it.
+        // The dialer never stops retrying. Accept its current attempt and hold it, so that the count is
+        // stable.
         let mut attempts = Vec::new();
-        poll_until(&mut self.dialer, "it dials", |node| node[0].links() == 0);
+        poll_until(&mut self.dialer, "the dialer has no link", |node| node[0].links() == 0);
         let listener = self.ground.listener(1);
         attempts.push(poll_while(&mut self.dialer, || listener.accept().unwrap()));
         drop(listener);
@@ -97,7 +100,7 @@ impl Soak {
         Some(Held { files, memory: process::memory(std::process::id())?.0 })
     }
 
-    /// Cycles so far, and how many of them were links.
+    /// Returns the number of cycles so far, and how many of them established a link.
     pub fn counts(&self) -> (u64, u64) {
         (self.cycles, self.links)
     }
@@ -109,8 +112,8 @@ impl Default for Soak {
     }
 }
 
-/// Comes to the node that accepts.
-fn come(ground: &Ground, peer: &Endpoint, cycle: u64, links: &AtomicU64) {
+/// Connects to the accepting node. Depending on `cycle`, establishes a link or fails the handshake.
+fn dial_acceptor(ground: &Ground, peer: &Endpoint, cycle: u64, links: &AtomicU64) {
     let hello = RawPeer::new(1, SECRET).hello();
     match cycle % 6 {
         0 | 2 | 4 => {
@@ -138,8 +141,9 @@ fn come(ground: &Ground, peer: &Endpoint, cycle: u64, links: &AtomicU64) {
     }
 }
 
-/// Is dialed by the other one.
-fn receive_dialer(ground: &Ground, peer: &Endpoint, cycle: u64, links: &AtomicU64) {
+/// Accepts a connection from the dialing node. Depending on `cycle`, establishes a link or fails the
+/// handshake.
+fn accept_dialer(ground: &Ground, peer: &Endpoint, cycle: u64, links: &AtomicU64) {
     let (stream, _) = ground.listener(1).accept().unwrap();
     match cycle % 4 {
         0 | 2 => {

@@ -1,5 +1,4 @@
-//! Numbered streams of frames from several threads over one link: whatever is lost, doubled,
-//! altered or out of order shows.
+//! Numbered frame streams that share a link. They detect lost, duplicated, corrupted and reordered frames.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -10,7 +9,7 @@ use replink_frame::GenericHeader;
 use crate::nodes::prepare;
 use crate::random::Random;
 
-/// The sending end of stream `stream`.
+/// Generates the frames of one stream.
 #[derive(Debug)]
 pub struct Source {
     stream: u32,
@@ -19,20 +18,20 @@ pub struct Source {
     hash: blake3::Hasher,
 }
 
-/// What arrived of each stream.
+/// Checks the order of the received frames, and keeps a count and a hash for each stream.
 #[derive(Debug, Default)]
 pub struct Sink(Mutex<BTreeMap<u32, (u64, blake3::Hasher)>>);
 
-/// How many frames a stream had, and the hash of all their bodies.
+/// The number of frames in a stream, and the hash of their bodies.
 pub type Sum = (u64, blake3::Hash);
 
 impl Source {
-    /// A stream of its own for each thread.
+    /// Creates a source. Each sending thread needs its own `stream` number.
     pub fn new(stream: u32, seed: u64) -> Self {
         Self { stream, next: 0, random: Random::new(seed), hash: blake3::Hasher::new() }
     }
 
-    /// The next frame, with a body of at most `body_max` bytes. It counts as sent.
+    /// Generates the next frame, with a body of at most `body_max` bytes, and counts it as sent.
     pub fn next(&mut self, body_max: usize) -> (GenericHeader, Bytes) {
         let len = self.random.between(0, body_max);
         let body = Bytes::from(self.random.bytes(len));
@@ -43,18 +42,18 @@ impl Source {
         (header, body)
     }
 
-    /// What was sent.
+    /// Returns the count and hash of the frames generated so far.
     pub fn sum(&self) -> Sum {
         (self.next, self.hash.finalize())
     }
 }
 
 impl Sink {
-    /// Takes a frame.
+    /// Records a received frame.
     ///
     /// # Panics
     ///
-    /// If it is not the next one of its stream.
+    /// If the frame is not the next in its stream.
     pub fn take(&self, header: &GenericHeader, body: &[u8]) {
         let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (next, hash) = streams.entry(header.view.get()).or_default();
@@ -64,13 +63,13 @@ impl Sink {
         hash.update(body);
     }
 
-    /// What arrived of a stream so far.
+    /// Returns the count and hash of the frames received on `stream`.
     pub fn sum(&self, stream: u32) -> Sum {
         let streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         streams.get(&stream).map_or((0, blake3::hash(b"")), |(count, hash)| (*count, hash.finalize()))
     }
 
-    /// How many frames arrived in all.
+    /// Returns the number of frames received on all streams.
     pub fn frames(&self) -> u64 {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).values().map(|stream| stream.0).sum()
     }

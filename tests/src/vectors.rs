@@ -1,4 +1,4 @@
-//! Known answers of the handshake, made by an implementation that shares no code with this one.
+//! Loads the known-answer vectors of the handshake, which an independent implementation generated.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer};
 /// One version 1 handshake.
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
-#[allow(missing_docs, reason = "the names are the protocol's")]
+#[allow(missing_docs, reason = "the names come from the protocol")]
 pub struct VectorV1 {
     pub app: String,
     pub cluster_name: String,
@@ -38,10 +38,10 @@ pub struct VectorV1 {
     pub finish: [u8; 256],
 }
 
-/// One version 2 handshake, and what its session key makes.
+/// One version 2 handshake, with the subkeys, records and control frame derived from its session key.
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
-#[allow(missing_docs, reason = "the names are the protocol's")]
+#[allow(missing_docs, reason = "the names come from the protocol")]
 pub struct VectorV2 {
     pub app: String,
     pub cluster_name: String,
@@ -85,7 +85,7 @@ pub struct VectorV2 {
     #[serde(deserialize_with = "bytes")]
     pub session: [u8; 32],
     pub subkeys: BTreeMap<String, String>,
-    /// From the first one of the dialer's on, on sealed links.
+    /// The dialer's first records, if the link is sealed.
     #[serde(default)]
     pub records: Vec<Record>,
     #[serde(default)]
@@ -94,10 +94,10 @@ pub struct VectorV2 {
     pub goodbye: [u8; 256],
 }
 
-/// A record (section 5).
+/// A sealed record (section 5 of the protocol).
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
-#[allow(missing_docs, reason = "the names are the protocol's")]
+#[allow(missing_docs, reason = "the names come from the protocol")]
 pub struct Record {
     pub number: u64,
     #[serde(deserialize_with = "vec")]
@@ -106,10 +106,10 @@ pub struct Record {
     pub record: Vec<u8>,
 }
 
-/// A record after many others, with the secret before and behind it.
+/// A record with a high number, and the ratchet secret before and after it.
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
-#[allow(missing_docs, reason = "the names are the protocol's")]
+#[allow(missing_docs, reason = "the names come from the protocol")]
 pub struct LaterRecord {
     pub number: u64,
     #[serde(deserialize_with = "bytes")]
@@ -122,19 +122,19 @@ pub struct LaterRecord {
     pub secret_after: [u8; 32],
 }
 
-/// All version 1 vectors.
+/// Returns all version 1 vectors.
 pub fn v1() -> Vec<VectorV1> {
     serde_json::from_str(include_str!("../vectors/handshake_v1.json")).unwrap()
 }
 
-/// All version 2 vectors.
+/// Returns all version 2 vectors.
 pub fn v2() -> Vec<VectorV2> {
     serde_json::from_str(include_str!("../vectors/handshake_v2.json")).unwrap()
 }
 
 /// Decodes hexadecimal text.
 pub fn unhex(text: &str) -> Vec<u8> {
-    assert!(text.len().is_multiple_of(2), "whole bytes");
+    assert!(text.len().is_multiple_of(2), "odd number of hex digits");
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
 }
 

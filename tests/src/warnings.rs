@@ -1,4 +1,4 @@
-//! What is logged as a warning.
+//! Captures the warnings that are logged through `tracing`.
 
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -7,7 +7,7 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
-/// All warnings, in order.
+/// A subscriber that records the text of each warning, in order.
 #[derive(Clone, Debug)]
 pub struct Warnings(Arc<Mutex<Vec<String>>>);
 
@@ -22,14 +22,14 @@ impl Default for Warnings {
 }
 
 impl Warnings {
-    /// Those that this thread logs while `work` is done.
+    /// Runs `work`, and returns the warnings that it logs on this thread.
     pub fn of(work: impl FnOnce()) -> Vec<String> {
         let warnings = Self::default();
         tracing::subscriber::with_default(warnings.clone(), work);
         warnings.all()
     }
 
-    /// Those that were logged so far.
+    /// Returns the warnings recorded so far.
     pub fn all(&self) -> Vec<String> {
         self.0.lock().unwrap().clone()
     }

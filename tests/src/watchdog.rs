@@ -1,23 +1,23 @@
-//! A bound on tests that wait for sockets: they fail, they never hang.
+//! Time limits that make a socket test fail instead of hanging.
 
 use std::panic::resume_unwind;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// What only a broken build takes longer than.
+/// The time limit for one test. It is generous, so that only a hang exceeds it.
 pub const TEST_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// A deadline that only a broken build misses.
+/// Returns a generous deadline for an operation that is expected to succeed.
 pub fn soon() -> Instant {
     Instant::now() + TEST_TIME_MAX / 2
 }
 
-/// Runs `test` in a thread of its own, and fails when it takes longer than [`TEST_TIME_MAX`].
+/// Runs `test` on its own thread, and fails if it takes longer than [`TEST_TIME_MAX`].
 ///
 /// # Panics
 ///
-/// As `test` does, or when it takes too long.
+/// If `test` panics or times out.
 pub fn watched<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'static) -> T {
     let (done, wait) = channel();
     let name = thread::current().name().unwrap_or("test").to_owned();
@@ -28,10 +28,10 @@ pub fn watched<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'static) -> 
     });
     let handle = spawned.unwrap();
     match wait.recv_timeout(TEST_TIME_MAX) {
-        // Disconnected: it panicked, and joining says how.
+        // `Disconnected` means that the test panicked. Joining propagates the panic.
         Ok(()) | Err(RecvTimeoutError::Disconnected) => {
             handle.join().unwrap_or_else(|panic| resume_unwind(panic))
         }
-        Err(RecvTimeoutError::Timeout) => panic!("the test hangs: not done after {TEST_TIME_MAX:?}"),
+        Err(RecvTimeoutError::Timeout) => panic!("the test timed out after {TEST_TIME_MAX:?}"),
     }
 }

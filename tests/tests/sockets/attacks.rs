@@ -1,5 +1,6 @@
-//! Peers that do everything wrong, over real sockets. After each of them the error says what it
-//! was, and the next honest peer is served.
+//! Tests of misbehaving peers over loopback sockets, first against an acceptor and then against a dialer.
+//!
+//! Each attack must fail with the right error, and must not affect the next honest peer.
 
 use std::io::{self, Read, Write};
 use std::thread;
@@ -20,17 +21,17 @@ use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::exchange::{AcceptFailure, DialFailure, LINGER_BYTES_MAX, Step, StreamError};
 use replink_transport::{Endpoint, InboundError, Link};
 
-/// What a handshake may take where a peer uses up all of it.
+/// The handshake timeout of the server. It is short because several tests wait for it to expire.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(1);
 
 const V1: &str = "shared_secret = \"a secret for tests, 32 bytes or more\"\nversion = 1\nmin_version = 1";
 
-/// Who attacks: an insider that holds the secret, unless it breaks that too.
+/// The attacker: replica 1, which holds the cluster secret.
 fn insider() -> RawPeer<'static> {
     RawPeer::new(1, SECRET)
 }
 
-/// A server under attack, and an honest peer that it must serve after each.
+/// A server under attack, and an honest peer that it must still serve after each attack.
 struct Target {
     server: Server,
     honest: Endpoint,
@@ -46,7 +47,7 @@ impl Target {
         Self { server, honest: endpoint(0, auth) }
     }
 
-    fn is_well(&self) {
+    fn assert_still_serves(&self) {
         if self.honest.version() == Version::V2 {
             self.server.serves(&self.honest);
             return;
@@ -57,26 +58,26 @@ impl Target {
         assert!(matches!(self.server.end(), LinkEnd::Closed));
     }
 
-    /// The attack fails in the handshake.
+    /// Runs an attack that must fail during the handshake, and returns the server's error.
     fn refuses(&self, attack: impl FnOnce(&mut RawLink)) -> AcceptFailure {
         let mut link = RawLink(self.server.connect());
         attack(&mut link);
         let failure = self.server.refusal();
-        assert!(link.is_over(), "the connection is closed");
-        self.is_well();
+        assert!(link.is_over(), "the server left the connection open");
+        self.assert_still_serves();
         failure
     }
 
-    /// The attack is turned away, and told so with `told`, which is `status` or what version 1 has
-    /// for it.
-    fn rejects(&self, told: Status, status: Status, attack: impl FnOnce(&mut RawLink)) -> Rejection {
+    /// Runs an attack that the server must reject with `status`. The reject frame must carry `wire_status`,
+    /// which differs from `status` only where version 1 has no such code.
+    fn rejects(&self, wire_status: Status, status: Status, attack: impl FnOnce(&mut RawLink)) -> Rejection {
         let failure = self.refuses(|link| {
             attack(link);
             let reject = link.read();
             assert_eq!(reject[at::COMMAND], command::CHALLENGE);
-            assert_eq!(Status(reject[at::STATUS]), told);
-            assert!(link.is_over(), "nothing but the reject");
-            link.stop_sending(); // the acceptor waits for this, for a while
+            assert_eq!(Status(reject[at::STATUS]), wire_status);
+            assert!(link.is_over(), "expected no data after the reject");
+            link.stop_sending(); // the acceptor waits briefly for our end of stream
         });
         let text = failure.to_string();
         let AcceptFailure::Rejected(rejection) = failure else { panic!("{failure:?}") };
@@ -86,7 +87,7 @@ impl Target {
         rejection
     }
 
-    /// A connection that is up, made by hand; the session key.
+    /// Completes a handshake with hand-built frames. Returns the connection and the session key.
     fn link(&self) -> (RawLink, [u8; 32]) {
         let peer = insider();
         let mut link = RawLink(self.server.connect());
@@ -100,13 +101,13 @@ impl Target {
         (link, peer.session(&hello, &challenge, &finish))
     }
 
-    /// The attack ends a link that is up.
+    /// Runs an attack on an established link, and returns why the server ended the link.
     fn ends(&self, attack: impl FnOnce(&mut RawLink, &[u8; 32])) -> LinkEnd {
         let (mut link, session) = self.link();
         attack(&mut link, &session);
         let end = self.server.end();
         drop(link);
-        self.is_well();
+        self.assert_still_serves();
         end
     }
 }
@@ -117,31 +118,31 @@ fn changed(mut frame: Frame, offset: usize, bytes: &[u8]) -> Frame {
 }
 
 #[test]
-fn a_peer_by_hand_is_a_peer() {
-    // The attacks below are only worth something if the same peer gets in when it does all right.
+fn well_behaved_raw_dialer_is_accepted() {
+    // Control case: the attacks below mean nothing unless the same peer is accepted when it behaves.
     watched(|| {
         let target = Target::new();
         let (mut link, session) = target.link();
         link.send(&insider().control(&session, "dialer->acceptor", command::PING, 1, 0));
         assert!(matches!(target.server.event(), Event::Control(ControlMessage::Ping { counter: 1 })));
-        // Its pong is byte for byte what section 4 says, from replica 3 of release 7.
+        // The pong must match section 4 of the protocol byte for byte. The server is replica 3, release 7.
         let pong = link.read();
         let acceptor = RawPeer::new(ACCEPTOR, SECRET);
         let expected = acceptor.control_of(&session, "acceptor->dialer", command::PONG, 1, 1, 7);
         assert_eq!(pong, expected);
         drop(link);
         assert!(matches!(target.server.end(), LinkEnd::Closed));
-        target.is_well();
+        target.assert_still_serves();
     });
 }
 
 #[test]
-fn a_peer_that_stops_in_the_middle() {
+fn incomplete_hello_reports_close_or_timeout() {
     watched(|| {
         let target = Target::new();
         let hello = insider().hello();
         for sent in [0, 1, 255] {
-            // It closes.
+            // The peer closes the connection.
             let failure = target.refuses(|link| {
                 link.send(&hello[..sent]);
                 link.stop_sending();
@@ -156,7 +157,7 @@ fn a_peer_that_stops_in_the_middle() {
                     "peer closed the connection after {sent} of 256 bytes of its hello; its log says why"
                 )
             );
-            // It just says nothing more.
+            // The peer stays connected but sends nothing more.
             let failure = target.refuses(|link| {
                 link.send(&hello[..sent]);
                 assert!(link.is_over());
@@ -175,7 +176,7 @@ fn a_peer_that_stops_in_the_middle() {
 }
 
 #[test]
-fn a_peer_that_stops_after_the_challenge() {
+fn incomplete_finish_reports_close_or_timeout() {
     watched(|| {
         let target = Target::new();
         let peer = insider();
@@ -207,9 +208,9 @@ fn a_peer_that_stops_after_the_challenge() {
     });
 }
 
-/// It gets the reject, and does not end the connection: nobody waits for it as long as for a handshake.
+/// If a rejected peer does not close its end, the acceptor gives up well before the handshake deadline.
 #[test]
-fn a_peer_that_is_turned_away_and_stays_is_left() {
+fn acceptor_stops_waiting_for_a_rejected_peer_to_close() {
     watched(|| {
         let (ours, theirs) = sockets();
         let mut peer = RawLink(theirs);
@@ -217,12 +218,12 @@ fn a_peer_that_is_turned_away_and_stays_is_left() {
         let (endpoint, began) = (endpoint(ACCEPTOR, AUTH), Instant::now());
         let failure = blocking::accept(Link::new(ours).unwrap(), &endpoint, Availability::Open, soon());
         assert!(matches!(failure, Err(AcceptFailure::Rejected(_))), "{failure:?}");
-        assert!(began + TEST_TIME_MAX / 4 > Instant::now(), "it had all the time of a handshake");
+        assert!(began + TEST_TIME_MAX / 4 > Instant::now(), "accept waited for the deadline");
     });
 }
 
 #[test]
-fn a_peer_that_drips_is_cut_by_the_one_deadline() {
+fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
     watched(|| {
         let target = Target::new();
         let peer = insider();
@@ -237,7 +238,7 @@ fn a_peer_that_drips_is_cut_by_the_one_deadline() {
         ));
         assert!(in_time(started));
 
-        // The time that the Hello took is not given back to the Finish.
+        // The deadline does not restart after the Hello.
         let started = Instant::now();
         let failure = target.refuses(|link| {
             let hello = peer.hello();
@@ -251,7 +252,7 @@ fn a_peer_that_drips_is_cut_by_the_one_deadline() {
 }
 
 #[test]
-fn garbage_is_told_that_it_is_no_handshake() {
+fn garbage_is_rejected_as_an_unknown_command() {
     watched(|| {
         let target = Target::new();
         let mut random = Random::new(1);
@@ -265,7 +266,7 @@ fn garbage_is_told_that_it_is_no_handshake() {
             let error = HandshakeFrameError::UnexpectedCommand { expected, found };
             assert_eq!(rejection.frame_error, Some(error));
         }
-        // What others send to a port that they take for theirs.
+        // A client of another protocol that connects to the wrong port.
         let http = b"GET / HTTP/1.1\r\nHost: replica-3.example.com\r\n\r\n";
         let failure = target.refuses(|link| {
             link.send(http);
@@ -277,7 +278,7 @@ fn garbage_is_told_that_it_is_no_handshake() {
 }
 
 #[test]
-fn a_frame_of_the_embedders_without_a_handshake() {
+fn application_frame_before_the_handshake_is_rejected() {
     watched(|| {
         let target = Target::new();
         let unknown = Status::UNKNOWN_COMMAND;
@@ -286,9 +287,9 @@ fn a_frame_of_the_embedders_without_a_handshake() {
             let size = u32::try_from(256 + body).unwrap();
             let prepare = changed(insider().frame(command::PREPARE), at::SIZE, &size.to_le_bytes());
             let rejection = target.rejects(unknown, unknown, |link| {
-                // All of it is written before anything is read: the acceptor has to take it for
-                // the reject to arrive. Of the largest it takes a part, and the system gives us
-                // the reject all the same; others would lose it with the reset.
+                // We write everything before reading, so the acceptor must drain it or a reset could destroy
+                // the reject. It drains only part of the largest body. Linux still delivers the reject after
+                // the reset, but other systems discard it.
                 let written = link.0.write_all(&[&prepare[..], &vec![7; body]].concat());
                 assert!(written.is_ok() || body > LINGER_BYTES_MAX, "{written:?}");
             });
@@ -301,7 +302,7 @@ fn a_frame_of_the_embedders_without_a_handshake() {
 }
 
 #[test]
-fn a_body_announced_before_authentication() {
+fn handshake_frame_with_a_body_is_rejected() {
     // F-2
     watched(|| {
         let target = Target::new();
@@ -315,7 +316,7 @@ fn a_body_announced_before_authentication() {
             assert_eq!(rejection.frame_error, Some(HandshakeFrameError::Size { found }));
             assert!(rejection.to_string().contains(&format!("a handshake frame of {found} bytes")));
         }
-        // In the Finish.
+        // The same check applies to the Finish.
         let rejection = target.rejects(malformed, malformed, |link| {
             let (peer, hello) = (insider(), insider().hello());
             link.send(&hello);
@@ -329,7 +330,7 @@ fn a_body_announced_before_authentication() {
 }
 
 #[test]
-fn bytes_that_must_be_zero() {
+fn nonzero_unused_bytes_are_rejected() {
     // H-10
     watched(|| {
         let target = Target::new();
@@ -358,15 +359,16 @@ fn bytes_that_must_be_zero() {
 }
 
 #[test]
-fn a_hello_of_someone_else() {
+fn invalid_hello_is_rejected_with_the_matching_status() {
     watched(|| {
         let target = Target::new();
-        let reject = |told, status, hello: Frame| target.rejects(told, status, |link| link.send(&hello));
+        let reject =
+            |wire_status, status, hello: Frame| target.rejects(wire_status, status, |link| link.send(&hello));
         let same = |status, hello| reject(status, status, hello);
 
         let rejection = same(Status::CLUSTER_MISMATCH, changed(insider().hello(), at::CLUSTER, &[0; 16]));
         assert!(rejection.authenticated && rejection.claimed == Some(ReplicaId(1)));
-        // H-1: the acceptor itself, one above it, and one that is not in the cluster.
+        // H-1: the acceptor's own id, a higher id, and an id outside the roster.
         for id in [ACCEPTOR, 4, 255] {
             same(Status::DIRECTIONAL_RULE, RawPeer::new(id, SECRET).hello());
         }
@@ -394,7 +396,7 @@ fn a_hello_of_someone_else() {
 }
 
 #[test]
-fn a_finish_that_proves_nothing() {
+fn invalid_finish_is_rejected_with_the_matching_status() {
     watched(|| {
         let target = Target::new();
         let finish = |status, make: &dyn Fn(&Frame, &Frame) -> Frame| {
@@ -412,16 +414,16 @@ fn a_finish_that_proves_nothing() {
             changed(right, at::MAC + 31, &[right[at::MAC + 31] ^ 1])
         });
         finish(mismatch, &|hello, challenge| RawPeer::new(1, OTHER_SECRET).finish(hello, challenge));
-        // The acceptor's own proof, given back.
+        // The acceptor's own MAC, reflected.
         let rejection = finish(mismatch, &|hello, challenge| {
             changed(insider().finish(hello, challenge), at::MAC, &challenge[at::MAC..at::STATUS])
         });
-        assert!(rejection.authenticated, "H-9: the late reject is the acceptor's");
-        // What the MAC covers, changed on the way.
+        assert!(rejection.authenticated, "H-9: a late reject must carry a valid MAC");
+        // Fields covered by the MAC, modified in transit.
         for offset in [56, at::FLAGS, at::KEY_ID, at::INCARNATION, at::LANE] {
             finish(mismatch, &|hello, challenge| changed(insider().finish(hello, challenge), offset, &[9]));
         }
-        // A proof of one that is not what it said in its Hello.
+        // A valid MAC over fields that contradict the Hello.
         let malformed = Status::MALFORMED_FRAME;
         finish(malformed, &|hello, challenge| {
             let other = changed(insider().finish(hello, challenge), at::LANE, &[1]);
@@ -441,16 +443,16 @@ fn a_finish_that_proves_nothing() {
         let (expected, found) = (Command::REPLICA_FINISH, Command::REPLICA_CHALLENGE);
         assert_eq!(rejection.frame_error, Some(HandshakeFrameError::UnexpectedCommand { expected, found }));
         finish(Status::UNKNOWN_COMMAND, &|hello, _| *hello);
-        // An embedder's frame instead of the proof.
+        // An application frame in place of the Finish.
         finish(Status::UNKNOWN_COMMAND, &|_, _| insider().frame(command::PREPARE));
     });
 }
 
 #[test]
-fn a_handshake_replayed() {
+fn replayed_handshake_is_rejected() {
     watched(|| {
         let target = Target::new();
-        // What an eavesdropper heard of a good one.
+        // Record a successful handshake, as an eavesdropper would.
         let peer = insider();
         let mut link = RawLink(target.server.connect());
         let hello = peer.hello();
@@ -473,12 +475,12 @@ fn a_handshake_replayed() {
 }
 
 #[test]
-fn version_1_keeps_the_same_people_out() {
+fn version_1_rejects_forged_and_malformed_finishes() {
     watched(|| {
         let target = Target::of(V1);
         let peer = RawPeer { version: 1, ..insider() };
-        let finish = |told, status, make: &dyn Fn(&Frame, &Frame) -> Frame| {
-            target.rejects(told, status, |link| {
+        let finish = |wire_status, status, make: &dyn Fn(&Frame, &Frame) -> Frame| {
+            target.rejects(wire_status, status, |link| {
                 let hello = peer.hello();
                 link.send(&hello);
                 let challenge = link.read();
@@ -488,13 +490,13 @@ fn version_1_keeps_the_same_people_out() {
         let mismatch = Status::MAC_MISMATCH;
         let other = RawPeer { version: 1, ..RawPeer::new(1, OTHER_SECRET) };
         finish(mismatch, mismatch, &|hello, challenge| other.finish(hello, challenge));
-        // Reflected: `dir` tells the two proofs apart.
+        // A reflected MAC fails because the MAC input includes the direction (`dir`).
         finish(mismatch, mismatch, &|hello, challenge| {
             changed(peer.finish(hello, challenge), at::MAC, &challenge[at::MAC..at::STATUS])
         });
         let (unknown, malformed) = (Status::UNKNOWN_COMMAND, Status::MALFORMED_FRAME);
         finish(unknown, malformed, &|hello, challenge| changed(peer.finish(hello, challenge), 255, &[1]));
-        // A good one, to see that these were bad for their own sake.
+        // Control case: the same peer is accepted with a correct Finish.
         let mut link = RawLink(target.server.connect());
         let hello = peer.hello();
         link.send(&hello);
@@ -510,7 +512,7 @@ fn version_1_keeps_the_same_people_out() {
 }
 
 #[test]
-fn a_reset_at_each_step() {
+fn acceptor_reports_a_reset_at_each_step() {
     watched(|| {
         let target = Target::new();
         let peer = insider();
@@ -530,7 +532,7 @@ fn a_reset_at_each_step() {
                 Event::Dead(error) => assert_eq!(error.kind(), io::ErrorKind::NotConnected),
                 event => panic!("{event:?}"),
             }
-            target.is_well();
+            target.assert_still_serves();
         }
         for sent in [0, 1, 255] {
             let mut link = RawLink(target.server.connect());
@@ -542,9 +544,9 @@ fn a_reset_at_each_step() {
             let failure = target.server.refusal();
             assert!(is_reset(&failure, Step::Finish), "{failure:?}");
             assert!(failure.to_string().starts_with("connection failed at the finish: "));
-            target.is_well();
+            target.assert_still_serves();
         }
-        // Without reading the challenge: it may come while the challenge goes out, or after.
+        // Reset without reading the challenge. The server may notice before, during or after sending it.
         let mut link = RawLink(target.server.connect());
         link.send(&peer.hello());
         link.reset();
@@ -556,8 +558,8 @@ fn a_reset_at_each_step() {
             Event::Dead(_) => {}
             event => panic!("{event:?}"),
         }
-        target.is_well();
-        // And once the link is up.
+        target.assert_still_serves();
+        // Reset an established link.
         let (link, _) = target.link();
         link.reset();
         let end = target.server.end();
@@ -565,12 +567,12 @@ fn a_reset_at_each_step() {
             matches!(&end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::ConnectionReset),
             "{end:?}"
         );
-        target.is_well();
+        target.assert_still_serves();
     });
 }
 
 #[test]
-fn an_insider_that_breaks_the_protocol_loses_the_link() {
+fn protocol_violation_by_an_authenticated_dialer_ends_the_link() {
     watched(|| {
         let target = Target::new();
         let frame = || insider().frame(command::PREPARE);
@@ -627,7 +629,7 @@ fn an_insider_that_breaks_the_protocol_loses_the_link() {
         assert_eq!(control("acceptor->dialer", [1, 2], 1), ControlError::Mac);
         let sender = ControlError::Sender { expected: ReplicaId(1), found: ReplicaId(0) };
         assert_eq!(control("dialer->acceptor", [1, 2], 0), sender);
-        // A counter of zero was never one.
+        // Counters start at 1, so zero is never valid.
         let end = target.ends(|link, session| {
             link.send(&insider().control(session, "dialer->acceptor", command::PING, 0, 0));
         });
@@ -642,9 +644,9 @@ fn an_insider_that_breaks_the_protocol_loses_the_link() {
     });
 }
 
-// ---- The same against a dialer.
+// ---- Attacks on a dialer.
 
-/// An acceptor written by hand that the dialer meets instead of replica 3.
+/// Runs `dialer` against a fake replica 3, whose behaviour is scripted by `acceptor`.
 fn dial(
     dialer: &Endpoint,
     handshake_time: Duration,
@@ -668,7 +670,7 @@ fn good() -> RawPeer<'static> {
     RawPeer { nonce: [0xa5; 32], ..RawPeer::new(ACCEPTOR, SECRET) }
 }
 
-/// The dialer's error when its Hello is answered with what `answer` makes of it.
+/// Returns the dialer's error when the fake acceptor replies with `answer(hello)`.
 fn dial_error(answer: impl Fn(&Frame) -> Frame + Sync) -> DialError {
     let failure = dial(&endpoint(0, AUTH), TEST_TIME_MAX / 2, |link| {
         let hello = link.read();
@@ -681,7 +683,7 @@ fn dial_error(answer: impl Fn(&Frame) -> Frame + Sync) -> DialError {
 }
 
 #[test]
-fn an_acceptor_by_hand_is_an_acceptor() {
+fn well_behaved_raw_acceptor_is_accepted() {
     watched(|| {
         let link = dial(&endpoint(0, AUTH), TEST_TIME_MAX / 2, |link| {
             let hello = link.read();
@@ -690,7 +692,7 @@ fn an_acceptor_by_hand_is_an_acceptor() {
             link.send(&challenge);
             let finish = link.read();
             let expected = RawPeer::new(0, SECRET).sign_finish(&hello, &challenge, finish);
-            assert_eq!(finish, expected, "the dialer's proof verifies by hand");
+            assert_eq!(finish, expected, "the dialer's MAC differs from the reference MAC");
             let session = good().session(&hello, &challenge, &finish);
             link.send(&good().control(&session, "acceptor->dialer", command::PING, 1, 0));
         });
@@ -702,7 +704,7 @@ fn an_acceptor_by_hand_is_an_acceptor() {
 }
 
 #[test]
-fn an_acceptor_that_stops_drips_or_resets() {
+fn dialer_reports_an_acceptor_that_closes_stalls_or_resets() {
     watched(|| {
         let dialer = endpoint(0, AUTH);
         let challenge = |link: &mut RawLink| {
@@ -736,7 +738,7 @@ fn an_acceptor_that_stops_drips_or_resets() {
                 let challenge = challenge(link);
                 link.send(&challenge[..sent]);
                 socket2::SockRef::from(&link.0).set_linger(Some(Duration::ZERO)).unwrap();
-                // The last handle goes, and with it a reset.
+                // Dropping the only handle with zero linger sends a reset.
                 link.0 = replink_tests::links::sockets().0;
             });
             let failure = failure.unwrap_err();
@@ -761,7 +763,7 @@ fn an_acceptor_that_stops_drips_or_resets() {
 }
 
 #[test]
-fn an_acceptor_that_answers_something_else() {
+fn dialer_refuses_a_malformed_challenge() {
     watched(|| {
         let frame_error = |answer: &(dyn Fn(&Frame) -> Frame + Sync)| match dial_error(answer) {
             DialError::Frame(error) => error,
@@ -769,7 +771,7 @@ fn an_acceptor_that_answers_something_else() {
         };
         let expected = Command::REPLICA_CHALLENGE;
         let unexpected = |found| HandshakeFrameError::UnexpectedCommand { expected, found };
-        // H-8: a reflected Hello, a Finish, and what an embedder sends.
+        // H-8: a reflected Hello, a Finish, an application frame and garbage.
         assert_eq!(frame_error(&|hello| *hello), unexpected(Command::REPLICA_HELLO));
         assert_eq!(frame_error(&|_| good().frame(command::FINISH)), unexpected(Command::REPLICA_FINISH));
         assert_eq!(frame_error(&|_| good().frame(command::PREPARE)), unexpected(Command::PREPARE));
@@ -796,7 +798,7 @@ fn an_acceptor_that_answers_something_else() {
 }
 
 #[test]
-fn an_acceptor_that_is_not_the_one() {
+fn dialer_refuses_a_challenge_with_the_wrong_identity_or_mac() {
     watched(|| {
         let sign = |hello: &Frame, offset: usize, bytes: &[u8]| {
             good().sign_challenge(hello, changed(good().challenge(hello), offset, bytes))
@@ -810,7 +812,7 @@ fn an_acceptor_that_is_not_the_one() {
         assert_eq!(error, DialError::WrongPeer { expected: ReplicaId(ACCEPTOR), found: ReplicaId(4) });
         let error = dial_error(|hello| RawPeer { nonce: [0; 32], ..good() }.challenge(hello));
         assert_eq!(error, DialError::ZeroNonce);
-        // H-5: no proof, another's, the dialer's, or one of other frames.
+        // H-5: a zero MAC, a MAC under another key, the dialer's MAC, and a MAC over different fields.
         let zero = dial_error(|hello| changed(good().challenge(hello), at::MAC, &[0; 32]));
         let other = dial_error(|hello| {
             let impostor = RawPeer { forge: RawPeer::new(3, OTHER_SECRET).forge, ..good() };
@@ -824,7 +826,7 @@ fn an_acceptor_that_is_not_the_one() {
         let flags = dial_error(|hello| changed(good().challenge(hello), at::FLAGS, &[1]));
         let lane = dial_error(|hello| changed(good().challenge(hello), at::LANE, &[1]));
         assert_eq!([zero, other, direction, flags, lane], [const { DialError::Mac }; 5]);
-        // Proved, and wrong: an insider's mistakes.
+        // A valid MAC over invalid fields, which only a key holder can produce.
         let error = dial_error(|hello| sign(hello, at::LANE, &[1]));
         assert_eq!(error, DialError::NotRepeated { field: "lane" });
         let error = dial_error(|hello| sign(hello, at::KEY_ID, &[1; 8]));
@@ -836,9 +838,9 @@ fn an_acceptor_that_is_not_the_one() {
 }
 
 #[test]
-fn an_acceptor_that_replays_a_challenge() {
+fn dialer_refuses_a_replayed_challenge() {
     watched(|| {
-        // Recorded from a good handshake.
+        // Record the challenge of a successful handshake.
         let (mut recorded, dialer) = (None, endpoint(0, AUTH));
         let link = dial(&dialer, TEST_TIME_MAX / 2, |link| {
             let challenge = good().challenge(&link.read());
@@ -866,14 +868,14 @@ fn a_low_order_share_is_refused() {
             });
             assert!(matches!(failure, Err(DialFailure::Handshake(DialError::LowOrderShare))), "{failure:?}");
         }
-        // One that selects no share where one is required.
+        // An acceptor that does not select forward secrecy although the dialer requires it.
         let failure = dial(&dialer, TEST_TIME_MAX / 2, |link| {
             let hello = link.read();
             link.send(&good().challenge(&hello));
         });
         assert!(matches!(failure, Err(DialFailure::Handshake(DialError::Policy { .. }))));
 
-        // And the acceptor refuses the same of a dialer.
+        // The acceptor also refuses a low-order share from a dialer.
         let server =
             Server::start(endpoint_with(ACCEPTOR, AUTH, "forward_secrecy = \"optional\""), HANDSHAKE_TIME);
         let mut link = RawLink(server.connect());
@@ -891,7 +893,7 @@ fn a_low_order_share_is_refused() {
 }
 
 #[test]
-fn a_reject_with_a_status_of_another_time() {
+fn dialer_reports_a_reject_with_an_unknown_status() {
     // H-7, section 2.1
     watched(|| {
         for (status, authenticated) in [(15, false), (77, true), (255, false)] {
@@ -912,7 +914,7 @@ fn a_reject_with_a_status_of_another_time() {
             assert!(text.contains(&format!("unknown status ({status})")), "{text}");
             assert_eq!(text.contains("a hint, not authenticated"), !authenticated, "{text}");
         }
-        // A forged one says no more than it proves.
+        // A reject with a forged MAC is reported as unauthenticated.
         let forged = dial_error(|_| {
             let reject = changed(good().reject(Status::DUPLICATE_REPLICA.0), at::NONCE, &[7; 32]);
             changed(reject, at::MAC, &[7; 32])
@@ -921,14 +923,14 @@ fn a_reject_with_a_status_of_another_time() {
     });
 }
 
-/// What comes after the handshake, made of Hello, challenge and session key.
-type After<'a> = &'a (dyn Fn(&Frame, &Frame, &[u8; 32]) -> Vec<u8> + Sync);
+/// Builds the bytes to send after the handshake from the Hello, the challenge and the session key.
+type AfterHandshake<'a> = &'a (dyn Fn(&Frame, &Frame, &[u8; 32]) -> Vec<u8> + Sync);
 
 #[test]
-fn an_acceptor_that_breaks_the_protocol_once_the_link_is_up() {
+fn protocol_violation_by_an_authenticated_acceptor_ends_the_link() {
     watched(|| {
         let dialer = endpoint(0, AUTH);
-        let end = |after: After<'_>| {
+        let end = |after: AfterHandshake<'_>| {
             let link = dial(&dialer, TEST_TIME_MAX / 2, |link| {
                 let hello = link.read();
                 let challenge = good().challenge(&hello);
@@ -971,7 +973,7 @@ fn an_acceptor_that_breaks_the_protocol_once_the_link_is_up() {
         assert!(matches!(size, LinkEnd::Violation(InboundError::Frame(FrameError::Size { .. }))));
         let truncated = end(&|_, _, _| frame(100_000).to_vec());
         assert!(matches!(truncated, LinkEnd::Truncated));
-        // What this dialer sent itself comes back as if the acceptor had sent it.
+        // The dialer's own ping, reflected.
         let reflected = end(&|_, _, session| {
             RawPeer::new(0, SECRET).control(session, "dialer->acceptor", command::PING, 1, 0).to_vec()
         });
@@ -980,8 +982,8 @@ fn an_acceptor_that_breaks_the_protocol_once_the_link_is_up() {
 }
 
 #[test]
-fn a_dialer_is_none_the_worse_for_it() {
-    // An endpoint holds nothing of a handshake that failed.
+fn endpoint_still_dials_after_failed_handshakes() {
+    // An endpoint keeps no state from a failed handshake.
     watched(|| {
         let target = Target::new();
         for answer in [0u8, 1, 14, 15, 16, 255] {
@@ -990,7 +992,7 @@ fn a_dialer_is_none_the_worse_for_it() {
                 link.send(&[answer; 300]);
             });
             assert!(matches!(failure, Err(DialFailure::Handshake(_))), "{failure:?}");
-            target.is_well();
+            target.assert_still_serves();
         }
     });
 }

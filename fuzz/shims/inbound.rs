@@ -1,3 +1,4 @@
+//! The libFuzzer entry point of the `inbound` target.
 #![no_main]
 
 #[global_allocator]

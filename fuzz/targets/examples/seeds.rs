@@ -1,7 +1,7 @@
-//! Writes the seeds of every target into `fuzz/corpus/`, made from the known answers or by hand.
+//! Writes the seed inputs of every target to `fuzz/corpus/`. Some are built from the test vectors.
 //!
-//! `cargo run --example seeds` in `fuzz/`. Seeds of an input format that changed are to be made
-//! anew and minimized with the rest, see `README.md`.
+//! Run `cargo run -p replink-fuzz --example seeds`. When a target's input format changes, update its seeds
+//! and rebuild its corpus, as `fuzz/README.md` describes.
 
 use std::fs;
 use std::path::Path;
@@ -28,15 +28,15 @@ fn main() {
     }
 }
 
-/// The seeds of every target.
+/// Returns the name and seeds of every target.
 pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 10] {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let vectors: Vec<Value> = ["handshake_v1.json", "handshake_v2.json"]
         .iter()
         .flat_map(|name| {
             let text =
-                fs::read_to_string(root.join("../../tests/vectors").join(name)).expect("the known answers");
-            serde_json::from_str::<Vec<Value>>(&text).expect("a list of known answers")
+                fs::read_to_string(root.join("../../tests/vectors").join(name)).expect("the test vectors");
+            serde_json::from_str::<Vec<Value>>(&text).expect("a list of test vectors")
         })
         .collect();
     [
@@ -53,8 +53,8 @@ pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 10] {
     ]
 }
 
-/// Connects with what was recorded and answers with what was recorded; with and without
-/// authentication, in every availability.
+/// Returns seeds that replay a recorded Hello and Finish, with and without authentication, and in every
+/// `Availability`.
 fn acceptor(vectors: &[Value]) -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for vector in vectors {
@@ -89,7 +89,8 @@ fn acceptor(vectors: &[Value]) -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Dials and gets what was recorded; on an established link too.
+/// Returns seeds that reply to a dialer with recorded frames, during the handshake and on an established
+/// link.
 fn dialer(vectors: &[Value]) -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for vector in vectors {
@@ -127,16 +128,16 @@ fn dialer(vectors: &[Value]) -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Handshakes that succeed, with talk on the link; and a single change at every turn.
+/// Returns successful handshakes followed by control frames, and variants with one change at each step.
 fn remac() -> Vec<Vec<u8>> {
-    // Sent and opened: ping, pong, goodbye; what is opened has the next counter, then an old one.
+    // For each of ping, pong and goodbye: send one, receive a valid one, then receive three invalid ones.
     let alone: Vec<u8> = (0..3)
         .flat_map(|command| {
             let send = [&[0][..], &[7; 8], &[command]].concat();
             let opened = [2, command, 1, 0, 0];
             let replayed = [2, command, 0, 0, 0];
             let spoiled = [2, command, 1, 0, 1, 12, 1, 31, 1]; // the last byte of its MAC
-            let stray = [2, command, 1, 1, 8, 1, 0, 1, 0]; // signed with bytes of another command
+            let stray = [2, command, 1, 1, 8, 1, 0, 1, 0]; // validly signed, but with a reserved byte set
             [&send[..], &opened, &replayed, &spoiled, &stray].concat()
         })
         .chain([1, 11, 0, 0, 0, 0, 0, 0])
@@ -148,8 +149,8 @@ fn remac() -> Vec<Vec<u8>> {
             [send, replayed].concat()
         })
         .collect();
-    // Either end of a counter or a MAC spoiled, a nonce reflected, a share of low order, a lane from
-    // elsewhere.
+    // No change, a corrupt counter or MAC (first or last byte), a reflected nonce, a low-order share, and a
+    // copied lane.
     let changes: [&[u8]; 8] = [
         &[],
         &[22, 1, 0, 1],
@@ -193,7 +194,7 @@ fn remac() -> Vec<Vec<u8>> {
             seeds.push([&[2, v1], &low[..], &target, &high, &handshake, &together].concat());
         }
         seeds.push([&[0, v1], &high[..], &low, &[v1, 0, 0, 0], &[0, 0, 0, 0, 1, 9, 1, 1, 1, 1]].concat());
-        // Every key of the ring, whomever it serves.
+        // Offer every key in the ring, including those for other pairs.
         for key in 0..20 {
             seeds.push([&[0, v1], &high[..], &low, &[v1, 0, 0, key], &[0, 0, 0, 0, 0], &alone].concat());
         }
@@ -203,14 +204,14 @@ fn remac() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// All switches with one key, and a few with other rings.
+/// Returns every combination of switches with a single key, and a few combinations with other rings.
 fn switches_and_keys() -> impl Iterator<Item = (u8, u8)> {
     let rings =
         [8, 0x80, 0x84, 0x88].into_iter().flat_map(|keys| (0..2).map(move |switches| (switches, keys)));
     (0..128).map(|switches| (switches, 0)).chain(rings)
 }
 
-/// A node's configuration as the targets read it.
+/// A node's configuration. `knobs` encodes it as the input bytes of a `Knobs`.
 #[derive(Clone, Copy, Default)]
 struct Node {
     replica: u8,
@@ -241,26 +242,26 @@ impl Node {
     }
 }
 
-/// A number of a known answer; 0 where a version 1 one has none.
+/// Returns a numeric field of a test vector, or 0 if the vector (of version 1) lacks it.
 fn number(vector: &Value, name: &str) -> u64 {
     vector.get(name).map_or(0, |value| value.as_u64().expect("a number"))
 }
 
-/// A frame of input as it is.
+/// Encodes an unmodified literal frame for `patch::frame`.
 fn raw(frame: &[u8]) -> Vec<u8> {
     [&[0], frame, &[0]].concat()
 }
 
-/// A frame of the pool, changed.
+/// Encodes frame `index` of the pool, with `changes`, for `patch::frame`.
 fn pooled(index: u8, changes: &[&[u8]]) -> Vec<u8> {
     [&[index + 1, changes.len() as u8], &changes.concat()[..]].concat()
 }
 
-/// Every header in a known answer.
+/// Returns every header in a test vector.
 fn frames(vector: &Value) -> Vec<Vec<u8>> {
     let named = ["hello", "challenge", "finish", "reject_busy", "goodbye"];
     let mut frames: Vec<_> = named.iter().filter_map(|name| vector.get(name)).map(unhex).collect();
-    // A record is no frame, but some begin with one; what seals it is as good as any other bytes.
+    // Some plaintexts start with a header. The sealed records serve as arbitrary bytes.
     for record in vector.get("records").and_then(Value::as_array).into_iter().flatten() {
         for part in ["plaintext", "record"].map(|part| unhex(&record[part])) {
             frames.extend(part.first_chunk::<256>().map(|frame| frame.to_vec()));
@@ -274,7 +275,7 @@ fn unhex(text: &Value) -> Vec<u8> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("a byte")).collect()
 }
 
-/// A seed is named by its hash, as the fuzzer names its own.
+/// Writes each seed to a file named by its hash, as libFuzzer does.
 fn write(root: &Path, target: &str, seeds: Vec<Vec<u8>>) {
     let folder = root.join("../corpus").join(target);
     fs::create_dir_all(&folder).expect("a folder for the seeds");

@@ -1,5 +1,7 @@
-//! An acceptor and someone who has no key but has seen other handshakes: replays, reflections and
-//! splices included, nobody gets in, and every answer is the protocol's to the byte.
+//! Fuzzes an acceptor with frames from an attacker who has no key but has recorded earlier handshakes.
+//!
+//! The attacker may replay, reflect and splice frames. It must never authenticate, and every reply must match
+//! the protocol byte for byte.
 
 use arbitrary::Unstructured;
 use replink_frame::{GenericHeader, Version};
@@ -12,7 +14,7 @@ use crate::wire::{self, Frame, Said};
 
 const STEPS: u8 = 16;
 
-/// How far a run came.
+/// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub challenges: usize,
@@ -60,7 +62,8 @@ pub fn run(data: &[u8]) -> Reached {
             let expected = knobs.judge_hello(&frame, available);
             match acceptor.begin((), knobs.channel_binding()).receive(&frame, available, draw.fresh()) {
                 Ok((state, challenge)) => {
-                    let key = expected.unwrap_or_else(|status| panic!("{status} is to be answered"));
+                    let key =
+                        expected.unwrap_or_else(|status| panic!("expected a reject with status {status}"));
                     let challenge = *challenge.bytes();
                     assert_eq!(challenge, knobs.challenge(&frame, &key, &draw));
                     assert_eq!(state.claimed().0, frame[wire::REPLICA]);
@@ -69,7 +72,7 @@ pub fn run(data: &[u8]) -> Reached {
                     reached.challenges += 1;
                 }
                 Err(rejected) => {
-                    let status = expected.err().expect("a Hello without a fault is accepted");
+                    let status = expected.err().expect("a valid Hello was rejected");
                     let refusal = Refusal::of_hello(status, available);
                     let fault = knobs.hello_fault(&frame);
                     let key = knobs.key(&frame[wire::KEY_ID], frame[wire::REPLICA]);
@@ -81,17 +84,17 @@ pub fn run(data: &[u8]) -> Reached {
             let Waiting { state, hello, challenge, key, draw } =
                 waiting.swap_remove(usize::from(choice / 2) % waiting.len());
             let frame = patch::frame(input, &pool);
-            let failed = state.receive(&frame).expect_err("nobody proves a key that he does not have");
+            let failed = state.receive(&frame).expect_err("the attacker authenticated without the key");
             let fault = knobs
                 .judge_finish(&hello, &challenge, &frame, &key, &draw)
-                .expect_err("no one can make a MAC without the key");
+                .expect_err("the attacker forged a MAC");
             match knobs.check_accept_failed(failed, &hello, fault, key, draw.nonce) {
                 Ok(reject) => {
                     pool.push(reject);
                     reached.late_rejects += 1;
                 }
                 Err(reject) => {
-                    assert!(!reject.authenticated, "no one can make a MAC without the key");
+                    assert!(!reject.authenticated, "the attacker forged a MAC");
                     reached.hints += 1;
                 }
             }
@@ -100,9 +103,8 @@ pub fn run(data: &[u8]) -> Reached {
     reached
 }
 
-/// What the fuzzer has seen on the wire: earlier handshakes of this acceptor with a peer that
-/// does hold the key, in both versions, its reject of a challenge, and a Hello of one that does not
-/// authenticate.
+/// Returns the frames that the attacker has recorded: this acceptor's handshakes with a genuine peer in both
+/// versions, that peer's reject of a challenge, and a Hello from a peer with authentication disabled.
 fn seen(knobs: &Knobs) -> Vec<Frame> {
     let sender = (0..knobs.replica).rev().find(|&id| knobs.on_roster(id)).unwrap_or(0);
     let release = *knobs.releases().start();
@@ -126,7 +128,7 @@ fn seen(knobs: &Knobs) -> Vec<Frame> {
     pool
 }
 
-/// H-12.
+/// Checks how an acceptor with authentication disabled handles `frame` (H-12).
 fn without_authentication(knobs: &Knobs, frame: &Frame, pool: &mut Vec<Frame>, reached: &mut Reached) {
     let fault = wire::handshake_fault(frame, wire::HELLO);
     let sender = frame[wire::REPLICA];
@@ -144,7 +146,7 @@ fn without_authentication(knobs: &Knobs, frame: &Frame, pool: &mut Vec<Frame>, r
         Ok(link) => {
             assert_eq!(expected, None);
             let hello = Said { sender, ..knobs.said(wire::HELLO, false) };
-            assert_eq!(frame, &hello.frame(), "the one Hello that asks for no proof");
+            assert_eq!(frame, &hello.frame(), "only the canonical unauthenticated Hello is accepted");
             let sender = replink_frame::ReplicaId(sender);
             let peer = Peer::new(sender, Side::Acceptor, Version::V1, Authentication::Disabled);
             assert_eq!(link.peer(), &peer);
@@ -159,7 +161,7 @@ fn without_authentication(knobs: &Knobs, frame: &Frame, pool: &mut Vec<Frame>, r
             reached.unauthenticated_links += 1;
         }
         Err(rejected) => {
-            let refusal = Refusal::from(expected.expect("a Hello without a fault is accepted"));
+            let refusal = Refusal::from(expected.expect("a valid Hello was rejected"));
             pool.push(knobs.check_rejected(rejected, frame, fault, refusal, None, [0; 32]));
             reached.rejects += 1;
         }

@@ -1,23 +1,24 @@
-//! AEGIS-128X2 with a tag of 128 bits and no associated data (RFC 10032), by its description: one block after the
-//! other, and without a line of the library that the code under test seals with. Only the round of AES comes from
-//! elsewhere, for a fuzzer spends most of its time here. Nothing is wiped.
+//! A reference implementation of AEGIS-128X2 (RFC 10032), with a 128-bit tag and no associated data.
+//!
+//! It shares no code with the library that replink uses. Only the AES round comes from a crate, because the
+//! fuzzer spends most of its time there. Keys are not wiped.
 
 use aes::Block as AesBlock;
 use aes::hazmat::cipher_round_par;
 
 const DEGREE: usize = 2;
 
-/// Bytes that one update takes.
+/// The number of bytes that one state update absorbs.
 const RATE: usize = 32 * DEGREE;
 
 const C0: u128 = u128::from_le_bytes(0x000101020305080d1522375990e97962_u128.to_be_bytes());
 const C1: u128 = u128::from_le_bytes(0xdb3d18556dc22ff12011314273b528dd_u128.to_be_bytes());
 
-/// The blocks of each of the parallel states.
+/// The eight blocks of each parallel state.
 #[derive(Clone)]
 struct State([[u128; 8]; DEGREE]);
 
-/// Ciphertext and tag.
+/// Returns the ciphertext and the tag.
 pub fn encrypt(key: &[u8; 16], nonce: &[u8; 16], plaintext: &[u8]) -> (Vec<u8>, [u8; 16]) {
     let mut state = State::new(key, nonce);
     let mut ciphertext = Vec::with_capacity(plaintext.len());
@@ -29,7 +30,7 @@ pub fn encrypt(key: &[u8; 16], nonce: &[u8; 16], plaintext: &[u8]) -> (Vec<u8>, 
     (ciphertext, state.tag(plaintext.len()))
 }
 
-/// Plaintext, and the tag that the ciphertext has to have.
+/// Returns the plaintext and the expected tag, which the caller must verify.
 pub fn decrypt(key: &[u8; 16], nonce: &[u8; 16], ciphertext: &[u8]) -> (Vec<u8>, [u8; 16]) {
     let mut state = State::new(key, nonce);
     let mut plaintext = Vec::with_capacity(ciphertext.len());
@@ -67,7 +68,7 @@ impl State {
         }
     }
 
-    /// What the next bytes are combined with.
+    /// Returns the keystream for the next `RATE` bytes.
     fn stream(&self) -> [u128; 2 * DEGREE] {
         let [one, other] = &self.0;
         let first = |s: &[u128; 8]| s[6] ^ s[1] ^ (s[2] & s[3]);
@@ -89,7 +90,7 @@ impl State {
     }
 }
 
-/// `AESRound` of each block with its key.
+/// Applies `AESRound` to each block with the corresponding key.
 fn rounds(blocks: &mut [u128; 8], keys: [u128; 8]) {
     let to_aes = |block: u128| AesBlock::from(block.to_le_bytes());
     let mut changed = blocks.map(to_aes).into();
@@ -99,7 +100,7 @@ fn rounds(blocks: &mut [u128; 8], keys: [u128; 8]) {
     }
 }
 
-/// Zeros follow a `part` that is short.
+/// Splits `part` into blocks, padding it with zeros to `RATE` bytes.
 fn blocks(part: &[u8]) -> [u128; 2 * DEGREE] {
     let mut padded = [0; RATE];
     padded[..part.len()].copy_from_slice(part);

@@ -1,9 +1,11 @@
-//! Any text as a `cluster.toml`: a configuration that keeps every promise of its fields, or errors
-//! that say where and what; and no secret in either.
+//! Parses arbitrary text as `cluster.toml`.
 //!
-//! The first two bytes of input choose the environment and the file's place, the rest is the
-//! text. Four bytes that TOML knows no use for stand for secrets in it, so that a mutation
-//! moves a secret as a whole.
+//! The result must be a configuration that satisfies its documented invariants, or errors that give a
+//! location and a remedy. Neither may reveal a secret.
+//!
+//! The first two input bytes choose the environment and the file's path, and the rest is the text. Four
+//! control characters that TOML forbids are placeholders for secrets, so that a mutation moves a secret as a
+//! whole.
 
 use std::collections::HashSet;
 use std::io;
@@ -27,18 +29,18 @@ const IN_OLD_FILE: usize = 4;
 const IN_ENVIRONMENT: usize = 5;
 
 const SECRETS: [&str; 6] = [
-    // Of letters, so that it may stand anywhere.
+    // Only letters, so it is also valid as a bare key or a host name.
     "hQzXwVjKpYbGfRtNmDcLsHvTqZkWxJyPgBnFdMrCwSxQ",
-    // With characters that end a word, a number, a string or a line.
+    // Contains characters that end a token or a string, or start a comment.
     "9JzK+w/Xq3vV.Hc=7TmP#bY2:Rk,Wd]8Gs'Nf-Lx=",
-    // Too short to be one.
+    // Too short to be a valid secret.
     "uVfJzQpWkXyBhGnTrMdC",
     "tKvGqZrYxWbJnPdMfHcLgSwTzQkRyVjXhBmNpDsFcGzW",
     "yNwXjRbQzTkPvHgMdLfScWqGxZrJnKtYpVhBmDwFsCzX",
     "bXqWzKjVyTgPnRdHfMcLsGvQtZwJxNkYrBpFhDmSwCzK",
 ];
 
-/// What stands for a secret in the input; the second is the first with an escape in it.
+/// The placeholders and their expansions. The second is the first secret written with a TOML escape.
 const PLACEHOLDERS: [(char, &str); 4] = [
     ('\u{1}', SECRETS[INLINE]),
     ('\u{2}', "\\u0068QzXwVjKpYbGfRtNmDcLsHvTqZkWxJyPgBnFdMrCwSxQ"),
@@ -46,13 +48,13 @@ const PLACEHOLDERS: [(char, &str); 4] = [
     ('\u{4}', SECRETS[SHORT]),
 ];
 
-/// So much of a secret, in bytes, is told from all other text.
+/// A substring of this many bytes identifies a secret.
 const TELLING_LEN: usize = 8;
 
-/// Of more mistakes there is only the number.
+/// The number of errors that `ConfigErrors` displays. It only counts the rest.
 const MISTAKES_SHOWN: usize = 50;
 
-/// How far a run came.
+/// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub valid: usize,
@@ -88,12 +90,12 @@ pub fn run(data: &[u8]) -> Reached {
             format!("{errors}\n{errors:?}")
         }
     };
-    // What the input holds of secrets without those placeholders is its own affair.
+    // Ignore secrets that the input spells out itself, without a placeholder.
     let mut telling = Telling::in_text(&shown);
     telling.remove(Telling::in_text(&raw));
     assert!(!telling.0[IN_FILE] && !telling.0[IN_OLD_FILE] && !telling.0[IN_ENVIRONMENT], "{shown}");
     match &result {
-        // The name of a cluster is no secret however much it looks like one.
+        // A secret used as the cluster name, app name or host name is public.
         Ok(config) if open_texts(config).any(|text| Telling::in_text(&text).0.contains(&true)) => {}
         _ => assert!(!telling.0[INLINE] && !telling.0[BASE64], "a secret in\n{shown}"),
     }
@@ -106,20 +108,20 @@ pub fn run(data: &[u8]) -> Reached {
     reached
 }
 
-/// What a configuration may show of its text.
+/// Returns the strings from the file that a configuration may display.
 fn open_texts(config: &Config) -> impl Iterator<Item = String> {
     let addresses = config.nodes.iter().map(|node| &node.address).chain(&config.listen);
     [config.name.clone(), config.auth.app.to_string()].into_iter().chain(addresses.map(Address::to_string))
 }
 
-/// Of which secrets there is something in a text.
+/// For each entry of `SECRETS`, whether a text contains part of it.
 struct Telling([bool; SECRETS.len()]);
 
-/// The parts of all secrets, and the secret that each is of; sorted.
+/// Every `TRACE_LEN`-byte substring of the secrets, with the index of its secret, sorted for binary search.
 static PARTS: LazyLock<Vec<([u8; TELLING_LEN], usize)>> = LazyLock::new(|| {
     let mut parts = Vec::new();
     for (index, secret) in SECRETS.iter().enumerate() {
-        // Parts of the one with characters that end a word may be words of their own.
+        // Skip this secret: the parser splits it into tokens, and may quote one of them.
         if index != BASE64 {
             let secret = secret.to_ascii_lowercase();
             let windows = secret.as_bytes().windows(TELLING_LEN);
@@ -134,7 +136,7 @@ impl Telling {
     fn in_text(text: &str) -> Self {
         let mut found = [false; SECRETS.len()];
         found[BASE64] = text.contains(SECRETS[BASE64]);
-        // Host names are shown in lower case.
+        // Ignore case, because host names are displayed in lower case.
         for part in text.to_ascii_lowercase().as_bytes().windows(TELLING_LEN) {
             if let Ok(at) = PARTS.binary_search_by(|(known, _)| known[..].cmp(part)) {
                 found[PARTS[at].1] = true;
@@ -148,7 +150,7 @@ impl Telling {
     }
 }
 
-/// Whether the one short secret stands in a line that is for secrets, and nowhere else.
+/// Whether the short secret occurs exactly once, as the value of a key that holds secrets.
 fn is_in_secret_line(raw: &str) -> bool {
     let keys = ["shared_secret", "shared_secret_file", "accept_secrets", "accept_secret_files", "pairwise"];
     let for_secrets = |line: &str| {
@@ -167,7 +169,7 @@ fn check_errors(errors: &ConfigErrors, path: &Path, text: &str) {
     for error in errors {
         assert!(!error.problem.is_empty() && !error.cure.is_empty(), "{error}");
         if error.file.as_deref() != Some(path) {
-            // In the file of pair secrets, which comes last and has no keys.
+            // Errors in the pair secrets file come last, and name no TOML key.
             assert!(error.key.is_empty() && text.contains("pairwise"), "{error}");
             last = u32::MAX;
             continue;
@@ -180,7 +182,7 @@ fn check_errors(errors: &ConfigErrors, path: &Path, text: &str) {
     }
     let (shown, count) = (errors.to_string(), errors.iter().count());
     let more = count.checked_sub(MISTAKES_SHOWN).filter(|&more| more > 0);
-    assert_eq!(shown.split('\n').count(), count.min(MISTAKES_SHOWN + 1), "one mistake per line");
+    assert_eq!(shown.split('\n').count(), count.min(MISTAKES_SHOWN + 1), "one error per line");
     let ends_with =
         |more| ["and", "and over"].iter().any(|and| shown.ends_with(&format!("\n{and} {more} more")));
     assert!(more.is_none_or(ends_with), "{shown}");
@@ -195,11 +197,7 @@ fn check_config(config: &Config, path: &Path, sources: &Fake, reached: &mut Reac
     assert!(!nodes.is_empty());
     let ids: HashSet<ReplicaId> = nodes.iter().map(|node| node.id).collect();
     let addresses: HashSet<_> = nodes.iter().map(|node| spelled_once(&node.address)).collect();
-    assert_eq!(
-        (ids.len(), addresses.len()),
-        (nodes.len(), nodes.len()),
-        "no id and no address is there twice"
-    );
+    assert_eq!((ids.len(), addresses.len()), (nodes.len(), nodes.len()), "ids and addresses must be unique");
     assert!(config.replica_id.is_none_or(|id| ids.contains(&id)));
     for node in nodes {
         assert_eq!(config.node(node.id), Some(node));
@@ -237,7 +235,7 @@ fn check_config(config: &Config, path: &Path, sources: &Fake, reached: &mut Reac
 
     check_keys(config, path, sources, reached);
     for &id in &ids {
-        let endpoint = config.endpoint(id, 1, 2).expect("what is valid can be run");
+        let endpoint = config.endpoint(id, 1, 2).expect("a valid configuration must give an endpoint");
         assert_eq!(endpoint.local().cluster, *cluster);
         let keys = auth.keys.as_ref().map_or(0, |ring| ring.ids().len());
         for &peer in &ids {
@@ -252,7 +250,7 @@ fn check_config(config: &Config, path: &Path, sources: &Fake, reached: &mut Reac
     }
 }
 
-/// The same for all spellings of an address.
+/// Returns a canonical spelling of `address`.
 fn spelled_once(address: &Address) -> String {
     match address {
         Address::Ip(address) => format!("{}:{}", address.ip().to_canonical(), address.port()),
@@ -274,7 +272,7 @@ fn check_keys(config: &Config, path: &Path, sources: &Fake, reached: &mut Reache
         SecretSource::File(file) => {
             reached.files += 1;
             assert!(file.is_absolute() || file.starts_with(path.parent().expect("a file")));
-            let mut secret = sources.secret_file(file).expect("it was read").to_vec();
+            let mut secret = sources.secret_file(file).expect("the parser read this file").to_vec();
             if secret.ends_with(b"\n") {
                 secret.pop();
                 secret.pop_if(|last| *last == b'\r');
@@ -283,7 +281,7 @@ fn check_keys(config: &Config, path: &Path, sources: &Fake, reached: &mut Reache
         }
         SecretSource::Environment => {
             reached.environment += 1;
-            Some(sources.environment(SECRET_VARIABLE).expect("it was read").to_vec())
+            Some(sources.environment(SECRET_VARIABLE).expect("the parser read this variable").to_vec())
         }
         _ => unreachable!("none of the files has pair secrets"),
     };
@@ -298,30 +296,30 @@ fn check_keys(config: &Config, path: &Path, sources: &Fake, reached: &mut Reache
     }
 }
 
-/// Nothing is skipped over, and there is one source of the secret.
+/// Checks that an unknown table is an error, and that the secret must have exactly one source.
 fn check_strictness(config: &Config, text: &str, path: &Path, sources: &Fake) {
     let with_table = format!("{text}\n[surprise]\n");
-    let errors = Config::parse(&with_table, path, sources).expect_err("an unknown key is a mistake");
+    let errors = Config::parse(&with_table, path, sources).expect_err("an unknown key must be an error");
     assert_eq!(errors.iter().map(|error| error.key.as_str()).collect::<Vec<_>>(), ["surprise"]);
 
     let other = Fake { environment: if sources.environment == 0 { 1 } else { 0 } };
     let parsed = Config::parse(text, path, &other);
     if sources.environment == 0 {
-        // A first secret is fine where there was none.
+        // Setting the variable is valid only if the file has no secret.
         assert_eq!(parsed.is_ok(), config.auth.keys.is_none(), "a second source of the secret");
     } else {
         assert_eq!(parsed.is_ok(), !config.auth.enabled, "no secret");
     }
 }
 
-/// An environment and a file system that exist only here.
+/// A fake environment and file system.
 struct Fake {
     environment: u8,
 }
 
 impl Sources for Fake {
     fn environment(&self, name: &str) -> Option<Zeroizing<Vec<u8>>> {
-        // Asked for where a path begins with it, and not set.
+        // The parser looks this up when a path starts with it. Leave it unset.
         if name == "CREDENTIALS_DIRECTORY" {
             return None;
         }
@@ -337,7 +335,7 @@ impl Sources for Fake {
     }
 
     fn secret_file(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
-        // What is there has no secret for its name.
+        // No file exists whose path contains a secret.
         if path.to_str().is_some_and(|path| Telling::in_text(path).0.contains(&true)) {
             return Err(io::Error::from(io::ErrorKind::NotFound).into());
         }

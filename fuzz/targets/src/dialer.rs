@@ -1,6 +1,7 @@
-//! A dialer and someone who has no key but has seen other handshakes: nobody passes for the
-//! acceptor, no reject of his counts as authenticated, and on an established link he can't make
-//! a control frame or a late reject, nor use one twice.
+//! Fuzzes a dialer with frames from an attacker who has no key but has recorded earlier handshakes.
+//!
+//! The attacker must never pass for the acceptor, and its rejects must never count as authenticated. On an
+//! established link it must not be able to forge or replay a control frame or a late reject.
 
 use arbitrary::Unstructured;
 use replink_frame::{ReplicaId, Version};
@@ -13,7 +14,7 @@ use crate::wire::{self, Frame};
 
 const STEPS: u8 = 16;
 
-/// How far a run came.
+/// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub failures: usize,
@@ -24,7 +25,7 @@ pub struct Reached {
     pub unauthenticated_links: usize,
 }
 
-/// A link that came up with the acceptor that is meant, and what that one sent on it.
+/// A link with the genuine acceptor, and the frames that this acceptor sent on it.
 struct Link {
     end: End,
     controls: Vec<Frame>,
@@ -62,9 +63,9 @@ pub fn run(data: &[u8]) -> Reached {
                 pool.push(dialing.dialed.hello);
                 let frame = patch::frame(input, &pool);
                 match knobs.answer(dialing, &frame) {
-                    Ok(_) => panic!("the peer has proved a key that it does not have"),
+                    Ok(_) => panic!("the attacker authenticated without the key"),
                     Err(DialFault::Rejected(reject)) => {
-                        assert!(!reject.authenticated, "no one can make a MAC without the key");
+                        assert!(!reject.authenticated, "the attacker forged a MAC");
                         reached.rejects += 1;
                     }
                     Err(
@@ -73,7 +74,7 @@ pub fn run(data: &[u8]) -> Reached {
                         | DialFault::Policy
                         | DialFault::Release
                         | DialFault::LowOrderShare,
-                    ) => panic!("these come behind the MAC"),
+                    ) => panic!("this error is only possible after the MAC has verified"),
                     Err(_) => reached.failures += 1,
                 }
             }
@@ -82,14 +83,14 @@ pub fn run(data: &[u8]) -> Reached {
     reached
 }
 
-/// The acceptor that is meant; it holds the key.
+/// Returns the configuration of the genuine acceptor, which holds the key.
 fn honest(knobs: &Knobs, target: Target) -> Knobs {
     let release = *knobs.releases().start();
     Knobs { replica: target.peer, release, incarnation: !knobs.incarnation, ..*knobs }
 }
 
-/// What the fuzzer has seen on the wire: an earlier handshake of the same two in either version,
-/// and rejects.
+/// Returns the frames that the attacker has recorded: a handshake between the same two nodes in each version,
+/// and rejects with and without a MAC.
 fn seen(knobs: &Knobs, target: Target) -> Vec<Frame> {
     let dialer = Knobs { supported: knobs.supported & !wire::SHARE, required: 0, ..*knobs };
     let acceptor = honest(knobs, target);
@@ -108,9 +109,9 @@ fn seen(knobs: &Knobs, target: Target) -> Vec<Frame> {
     pool
 }
 
-/// A link with the acceptor that is meant; `None` where the two can't agree.
+/// Establishes a link with the genuine acceptor. Returns `None` if the two configurations are incompatible.
 fn establish(knobs: &Knobs, target: Target, step: u8, pool: &mut Vec<Frame>) -> Option<Link> {
-    // What X25519 does is for another target, which is slower for it.
+    // Skip X25519, which is slow. The `remac` target covers it.
     let knobs = Knobs { supported: knobs.supported & !wire::SHARE, ..*knobs };
     let dialing = knobs.dial(&knobs.dialer(), target, Draw::new(Drawer::Dialer, step))?;
     let (key, hello) = (dialing.key, dialing.dialed.hello);
@@ -132,7 +133,8 @@ fn establish(knobs: &Knobs, target: Target, step: u8, pool: &mut Vec<Frame>) -> 
     Some(Link { end, controls, late_reject: Some(reject) })
 }
 
-/// A frame comes on an established link; or this end sends one, which may come back.
+/// Delivers an attacker's frame on an established link, or sends a control frame that the attacker may
+/// reflect later.
 fn deliver(
     link: &mut Link,
     input: &mut arbitrary::Unstructured<'_>,
@@ -145,7 +147,7 @@ fn deliver(
     }
     let frame = patch::frame(input, pool);
     if link.end.deliver(&frame) {
-        assert!(link.controls.contains(&frame), "no one can make a MAC without the key");
+        assert!(link.controls.contains(&frame), "the attacker forged a MAC");
         reached.controls += 1;
     }
     if let Some(reject) = link.end.late_reject(&frame) {
@@ -155,7 +157,7 @@ fn deliver(
     }
 }
 
-/// H-12.
+/// Checks a dialer with authentication disabled, and the link that it brings up (H-12).
 fn without_authentication(
     knobs: &Knobs,
     target: Target,
@@ -173,7 +175,11 @@ fn without_authentication(
     };
     assert!(knobs.replica < target.peer, "H-1");
     let hello = *hello.bytes();
-    assert_eq!(hello, knobs.said(wire::HELLO, false).frame(), "a nonce of zero and nothing else");
+    assert_eq!(
+        hello,
+        knobs.said(wire::HELLO, false).frame(),
+        "the nonce and all optional fields must be zero"
+    );
     let replica = ReplicaId(target.peer);
     let peer = Peer::new(replica, Side::Dialer, Version::V1, Authentication::Disabled);
     let dialed = Dialed { hello, key: None, binding: knobs.binding(), challenge: None };

@@ -1,7 +1,10 @@
-//! The pump of handshakes: a dialer with several addresses, and whoever is there. Bytes come in any pieces;
-//! time, ends, errors and calls that don't fit come in any order. Whatever happens, nothing panics, no byte
-//! behind a frame is wanted, everything is bounded and over at its deadline, nobody without a key comes up,
-//! and an honest pair that nobody disturbs always does.
+//! Fuzzes the sans-I/O handshake drivers `Dialing`, `Accepting` and `Leaving`.
+//!
+//! A dialer tries up to three addresses. The input chooses what listens at each one and scripts the events:
+//! partial reads and writes, timeouts, EOFs, errors, corrupted bytes and unexpected calls, in any order.
+//!
+//! No driver may panic, read past the end of a frame, exceed its limits or outlive its deadline. A peer
+//! without the key never gets a link, and two compatible, undisturbed peers always do.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,28 +28,28 @@ use replink_transport::{Endpoint, EndpointSettings};
 use crate::node::{Draw, Drawer};
 use crate::patch::byte;
 
-/// How long a handshake may take.
+/// The handshake timeout.
 const TIME: Duration = Duration::from_secs(6);
 
 const FRAME: usize = 256;
 
-/// More than any exchange here can take.
+/// More steps than any exchange in this target needs.
 const STEPS_MAX: usize = 200_000;
 
-/// What is read at once of what is thrown away.
+/// The most bytes that one read discards while the acceptor lingers after a reject.
 const DISCARDED_AT_ONCE: usize = 64 * 1024;
 
 const DIALER: u8 = 0;
 const ACCEPTOR: u8 = 2;
 
-/// How far a run came.
+/// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub up: usize,
     pub unproved: usize,
     pub moved_on: usize,
     pub key_retries: usize,
-    /// D-12.
+    /// Handshakes that the dialer rejected (D-12).
     pub refused: usize,
     pub rejected: usize,
     pub refused_late: usize,
@@ -57,18 +60,19 @@ pub struct Reached {
 
 static KEYS: LazyLock<[Arc<KeyRing>; 3]> = LazyLock::new(|| {
     let key = |byte: u8| Key::derive(&App::default(), &Secret::new(vec![byte; 32]).expect("long"));
-    // Of the acceptor; of a dialer in a rotation; of one whose keys nobody has.
+    // The acceptor's ring, the ring of a dialer in mid-rotation, and a ring whose keys the acceptor does not
+    // have.
     [KeyRing::new(key(1), []), KeyRing::new(key(2), [key(1)]), KeyRing::new(key(2), [key(3)])].map(Arc::new)
 });
 
-/// The two ends, straight from the input.
+/// The configurations of both ends, as one input byte each.
 struct Ends {
     dialer: u8,
     acceptor: u8,
 }
 
 impl Ends {
-    /// Which ring; 3 for none (H-12).
+    /// Returns the dialer's index into `KEYS`, or 3 if it has authentication disabled (H-12).
     fn ring(&self) -> usize {
         usize::from(self.dialer & 3)
     }
@@ -93,7 +97,7 @@ impl Ends {
         }
     }
 
-    /// Whether a peer that has proved itself is refused all the same.
+    /// Whether the acceptor's caller refuses the peer after it has authenticated.
     fn judges(&self) -> bool {
         self.acceptor & 0x40 != 0
     }
@@ -123,7 +127,8 @@ impl Ends {
         Some([Endpoint::new(dialer).ok()?, Endpoint::new(acceptor).ok()?])
     }
 
-    /// Whether an honest dialer gets its link at an honest acceptor (H-6, H-11, H-12, D-6, D-12).
+    /// Whether the two configurations are compatible, so that an undisturbed handshake succeeds (H-6, H-11,
+    /// H-12, D-6, D-12).
     fn agree(&self) -> bool {
         let [dialing, accepting] = self.policies();
         let offered = if self.v1() { Flags::NONE } else { dialing.offered() };
@@ -138,21 +143,21 @@ impl Ends {
     }
 }
 
-/// What is at an address.
+/// The behaviour of the host at one of the dialer's addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Place {
     Honest,
-    /// Somebody without a key says what he likes.
+    /// An attacker without the key, which sends arbitrary bytes.
     Wild,
     Refuses,
     Swallows,
 }
 
-/// The number of a connection. Each end drops its own when it gives the connection up.
+/// Stands in for a socket. The reference count shows whether the dialer still holds the connection.
 type Number = Rc<u32>;
 
 /// The acceptor's end of a connection.
-#[expect(clippy::large_enum_variant, reason = "there is one")]
+#[expect(clippy::large_enum_variant, reason = "only one value exists at a time")]
 enum FarEnd {
     Wild,
     ShakingHands(Accepting<Number>),
@@ -160,16 +165,16 @@ enum FarEnd {
     Over,
 }
 
-/// The dialer's last connection.
+/// The dialer's most recent connection.
 struct Connection {
-    /// The dialer has it too, while it holds the connection.
+    /// Shared with the dialer for as long as it holds the connection.
     number: Number,
     place: Place,
-    /// To the acceptor, and to the dialer.
+    /// The bytes in flight to the acceptor (index 0) and to the dialer (index 1).
     pipes: [VecDeque<u8>; 2],
-    /// Which direction has ended.
+    /// Whether each pipe has reached EOF.
     ended: [bool; 2],
-    /// What acceptor and dialer have read of handshakes.
+    /// The number of handshake bytes read from each pipe.
     read: [usize; 2],
     far: FarEnd,
 }
@@ -221,7 +226,7 @@ fn address(index: u8) -> SocketAddr {
 }
 
 impl World {
-    /// One line of the script. Whether it disturbs an honest pair.
+    /// Runs one scripted action. Returns whether it may make an otherwise valid handshake fail.
     fn act(&mut self, input: &mut Unstructured<'_>) -> bool {
         let (action, size) = (byte(input), usize::from(byte(input)) + 1);
         let is_dialer = action & 0x80 != 0;
@@ -251,7 +256,7 @@ impl World {
                 connection.place != Place::Wild
             }
             5 => {
-                // Behind all that is under way, so that it is behind a frame as well as in its place.
+                // Append to the bytes in flight, so that garbage can follow a frame as well as replace one.
                 let bytes: Vec<u8> = (0..size).map_while(|_| input.arbitrary().ok()).collect();
                 let Some(connection) = &mut self.connection else { return false };
                 connection.pipes[usize::from(is_dialer)].extend(bytes);
@@ -272,14 +277,14 @@ impl World {
         }
     }
 
-    /// A driver that is late tells of operations that nobody waits for any more.
+    /// Reports completions that the exchange is not waiting for, as a late I/O driver would.
     fn call_what_does_not_fit(&mut self, is_dialer: bool) {
         let now = self.now;
         if !matches!(self.dialing.want(), Want::Connect { .. }) {
             let stray = Draw::new(Drawer::Dialer, u8::MAX).fresh();
             let number = Rc::new(u32::MAX);
             self.dialing.connected(Rc::clone(&number), ChannelBinding::None, stray, now);
-            assert_eq!(Rc::strong_count(&number), 1, "nobody keeps it");
+            assert_eq!(Rc::strong_count(&number), 1, "the dialer must drop an unexpected connection");
         }
         self.one(is_dialer, |exchange| {
             match exchange.want() {
@@ -297,7 +302,7 @@ impl World {
         });
     }
 
-    /// Does something with both ends.
+    /// Applies `act` to both ends.
     fn each(&mut self, mut act: impl FnMut(&mut dyn Exchange<Link = Number>)) {
         for is_dialer in [false, true] {
             self.one(is_dialer, &mut act);
@@ -315,7 +320,7 @@ impl World {
         }
     }
 
-    /// The dialer goes on, with at most `piece` bytes. Whether anything happened.
+    /// Advances the dialer by one operation of at most `piece` bytes. Returns whether it made progress.
     fn near(&mut self, piece: usize) -> bool {
         assert!(self.dialing.until() <= self.deadline);
         let now = self.now;
@@ -323,7 +328,7 @@ impl World {
         match self.dialing.want() {
             Want::Connect { address } => return self.connect(address),
             Want::Write { link, bytes } => {
-                let connection = connection.expect("it is connected");
+                let connection = connection.expect("an open connection");
                 assert_eq!(*link, connection.number);
                 assert!((1..=FRAME).contains(&bytes.len()));
                 let count = piece.min(bytes.len());
@@ -331,20 +336,20 @@ impl World {
                 self.dialing.written(count, now);
             }
             Want::Read { link, at_most } => {
-                let connection = connection.expect("it is connected");
+                let connection = connection.expect("an open connection");
                 assert_eq!(*link, connection.number);
                 let Some(bytes) = connection.take(1, at_most, piece) else { return false };
                 self.dialing.received(&bytes, now);
             }
             Want::Done => return false,
-            want => panic!("a dialer does not want {want:?}"),
+            want => panic!("a dialer must not request {want:?}"),
         }
-        // What the dialer has sent comes before the end.
+        // The acceptor still reads the bytes in flight before it sees EOF.
         self.note_given_up();
         true
     }
 
-    /// The dialer's direction ends where it has given the connection up.
+    /// Signals EOF to the acceptor if the dialer has dropped the connection.
     fn note_given_up(&mut self) {
         if let Some(connection) = &mut self.connection {
             connection.ended[0] |= Rc::strong_count(&connection.number) == 1;
@@ -354,7 +359,7 @@ impl World {
     fn connect(&mut self, address: SocketAddr) -> bool {
         let index = match address {
             SocketAddr::V4(address) => usize::from(address.ip().octets()[3]),
-            SocketAddr::V6(_) => panic!("there is none"),
+            SocketAddr::V6(_) => panic!("this target uses only IPv4 addresses"),
         };
         let place = self.places[index];
         match place {
@@ -385,7 +390,7 @@ impl World {
         true
     }
 
-    /// The acceptor goes on, with at most `piece` bytes. Whether anything happened.
+    /// Advances the acceptor by one operation of at most `piece` bytes. Returns whether it made progress.
     fn far(&mut self, piece: usize) -> bool {
         let now = self.now;
         let Some(connection) = &mut self.connection else { return false };
@@ -411,7 +416,7 @@ impl World {
                     }
                 }
                 Want::Done => self.finish_far(),
-                want => panic!("an acceptor does not want {want:?}"),
+                want => panic!("an acceptor must not request {want:?}"),
             },
             FarEnd::Leaving(leaving, discarded) => match leaving.want() {
                 Want::Write { bytes, .. } => {
@@ -424,9 +429,9 @@ impl World {
                     leaving.sending_ended();
                 }
                 Want::Discard { at_most, .. } => {
-                    assert!(*discarded + at_most <= LINGER_BYTES_MAX, "bounded");
+                    assert!(*discarded + at_most <= LINGER_BYTES_MAX, "lingering exceeded its byte limit");
                     let pipe = &mut connection.pipes[0];
-                    // Somebody who sends without end is one whose bytes are all alike.
+                    // Simulate a peer that sends an endless stream of zeros.
                     let endless = piece == FRAME && connection.place == Place::Honest;
                     let count = if endless { at_most.min(DISCARDED_AT_ONCE) } else { piece.min(pipe.len()) };
                     if count == 0 && !connection.ended[0] {
@@ -438,13 +443,13 @@ impl World {
                     self.reached.lingered_to_the_bound += usize::from(*discarded == LINGER_BYTES_MAX);
                 }
                 Want::Done => self.finish_far(),
-                want => panic!("who leaves does not want {want:?}"),
+                want => panic!("a lingering connection must not request {want:?}"),
             },
         }
         true
     }
 
-    /// The acceptor's end is done, or given up.
+    /// Finishes or abandons the acceptor's current exchange, and checks its outcome.
     fn finish_far(&mut self) {
         let Some(connection) = &mut self.connection else { return };
         let (now, deadline) = (self.now, self.deadline);
@@ -476,7 +481,9 @@ impl World {
                     match failure {
                         AcceptFailure::RejectedByPeer(_) => self.reached.refused += 1,
                         AcceptFailure::Left(_) => self.reached.left += 1,
-                        AcceptFailure::Rejected(_) => panic!("the peer is owed a reject"),
+                        AcceptFailure::Rejected(_) => {
+                            panic!("the acceptor failed without sending its reject")
+                        }
                         _ => {}
                     }
                     connection.ended[1] = true;
@@ -491,7 +498,7 @@ impl World {
         };
     }
 
-    /// Both ends go on until they are done; time passes where neither can.
+    /// Runs both ends to completion, and advances the clock whenever neither can make progress.
     fn settle(&mut self) {
         for _ in 0..STEPS_MAX {
             let moved = self.near(FRAME) | self.far(FRAME);
@@ -499,11 +506,11 @@ impl World {
                 continue;
             }
             if let Want::Done = self.dialing.want() {
-                // Nobody waits longer than the deadlines say.
+                // Every exchange must be done once its deadline has passed.
                 let end = self.now + 2 * TIME;
                 self.each(|exchange| {
                     exchange.timed_out(end);
-                    assert!(matches!(exchange.want(), Want::Done), "it ends at its deadline");
+                    assert!(matches!(exchange.want(), Want::Done), "the exchange outlived its deadline");
                 });
                 self.finish_far();
                 self.finish_far();
@@ -514,27 +521,28 @@ impl World {
             self.reached.timed_out += 1;
             self.note_given_up();
         }
-        panic!("it does not end");
+        panic!("the exchange does not terminate");
     }
 
     fn judge(mut self, disturbed: bool) -> Reached {
         let keys = if self.ends.v1() || matches!(self.ends.ring(), 0 | 3) { 1 } else { 2 };
-        assert!(self.connections <= keys * self.places.len() as u32, "bounded");
+        assert!(self.connections <= keys * self.places.len() as u32, "too many connections");
         let place = self.connection.as_ref().map(|connection| connection.place);
         let number = self.connection.as_ref().map(|connection| &connection.number);
         let honest = self.places.contains(&Place::Honest);
-        // Without a proof (H-12) whoever takes the Hello is a peer.
+        // With authentication disabled (H-12), the dialer takes any host that accepts the connection for its
+        // peer.
         let expected =
             self.ends.agree() && (honest || self.ends.ring() == 3 && self.places.contains(&Place::Wild));
         match self.dialing.finish() {
             Ok(authenticated) => {
                 assert_eq!(Some(authenticated.link()), number);
-                assert!(self.ends.ring() == 3 || place == Some(Place::Honest), "nobody has proved a key");
+                assert!(self.ends.ring() == 3 || place == Some(Place::Honest), "linked with the attacker");
                 assert!(disturbed || expected);
                 self.reached.up += usize::from(self.ends.ring() != 3);
                 self.reached.unproved += usize::from(self.ends.ring() == 3);
                 if !disturbed && self.ends.ring() != 3 {
-                    assert_eq!(self.proved, usize::from(!self.ends.judges()), "both ends are up");
+                    assert_eq!(self.proved, usize::from(!self.ends.judges()), "both ends must be up");
                 }
                 self.reached.moved_on += usize::from(self.places.first() != Some(&Place::Honest));
                 self.reached.key_retries += usize::from(self.ends.ring() == 1);
@@ -545,7 +553,7 @@ impl World {
                 let nowhere = matches!(failure, DialFailure::NoAddress);
                 assert_eq!(self.places.is_empty(), nowhere, "{failure}, {:?}", self.places);
                 if let DialFailure::Handshake(DialError::Rejected(reject)) = &failure {
-                    assert!(!reject.authenticated || place == Some(Place::Honest), "nobody has a key");
+                    assert!(!reject.authenticated || place == Some(Place::Honest), "forged reject");
                 }
             }
         }
@@ -554,15 +562,15 @@ impl World {
 }
 
 impl Connection {
-    /// What comes next on a pipe; nothing at its end; `None` while there is nothing.
+    /// Reads from pipe `to`. Returns an empty vector at EOF, and `None` if the read would block.
     fn take(&mut self, to: usize, at_most: usize, piece: usize) -> Option<Vec<u8>> {
-        assert_eq!(at_most, FRAME - self.read[to] % FRAME, "the rest of the frame, and nothing behind it");
+        assert_eq!(at_most, FRAME - self.read[to] % FRAME, "a read must end at the frame boundary");
         let count = at_most.min(piece).min(self.pipes[to].len());
         if count == 0 && !self.ended[to] {
             return None;
         }
         self.read[to] += count;
-        assert!(self.read[to] <= FRAME * (2 - to), "a challenge, or a Hello and a Finish");
+        assert!(self.read[to] <= FRAME * (2 - to), "read more than the handshake's frames");
         Some(self.pipes[to].drain(..count).collect())
     }
 }

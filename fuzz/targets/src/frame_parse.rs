@@ -1,5 +1,7 @@
-//! Any 256 bytes as every kind of frame: each reading agrees with the tables of the protocol,
-//! byte for byte and error for error, and no bytes are two kinds of frame.
+//! Parses 256 arbitrary bytes as every kind of frame.
+//!
+//! Each parser must agree with the protocol's tables on every field and every error, and at most one kind of
+//! frame may accept the bytes.
 
 use replink_frame::{
     Challenge, ClusterId, Command, ControlFrame, Finish, FrameError, GenericHeader, HandshakeFrameError,
@@ -8,12 +10,12 @@ use replink_frame::{
 
 use crate::wire::{self, Frame, HandshakeFault, LinkFault};
 
-/// How many readings accepted the frame.
+/// Returns the number of frame kinds that accepted the input: 0 or 1.
 pub fn run(data: &[u8]) -> usize {
     let mut frame = [0; 256];
     let len = data.len().min(256);
     frame[..len].copy_from_slice(&data[..len]);
-    // What follows the frame chooses the limit.
+    // The four bytes after the header are the frame size limit.
     let limit = match data.get(256..260) {
         Some(bytes) => u32::from_le_bytes(bytes.try_into().expect("four bytes")),
         None => 1 << 20,
@@ -23,7 +25,7 @@ pub fn run(data: &[u8]) -> usize {
     let mut other = own;
     other[15] ^= 1;
     let found = handshake(&frame) + link(&frame, own, limit);
-    assert!(found <= 1, "the frame is of {found} kinds at once");
+    assert!(found <= 1, "the bytes parsed as {found} kinds of frame");
     assert_eq!(link(&frame, other, limit), 0, "F-3");
     found
 }
@@ -78,7 +80,7 @@ fn handshake(frame: &Frame) -> usize {
                     1
                 }
                 Err(error) => {
-                    let expected = expected.unwrap_or_else(|| panic!("{error} where nothing is wrong"));
+                    let expected = expected.unwrap_or_else(|| panic!("a valid frame was refused: {error}"));
                     assert_eq!(handshake_fault(error), expected);
                     assert_eq!(error.status().0, expected.status());
                     assert!(error.to_string().is_ascii());
@@ -130,7 +132,7 @@ fn link(frame: &Frame, cluster: [u8; 16], limit: u32) -> usize {
     found + usize::from(admitted.contains(&true))
 }
 
-/// The code's error as the protocol's fault.
+/// Converts the parser's error to the reference implementation's type.
 pub fn handshake_fault(error: HandshakeFrameError) -> HandshakeFault {
     match error {
         HandshakeFrameError::UnexpectedCommand { found: Command(found), .. } => {
@@ -139,11 +141,12 @@ pub fn handshake_fault(error: HandshakeFrameError) -> HandshakeFault {
         HandshakeFrameError::Size { found } => HandshakeFault::Size(found),
         HandshakeFrameError::UnsupportedVersion { found } => HandshakeFault::Version(found),
         HandshakeFrameError::UnusedByte { offset } => HandshakeFault::Unused(offset),
-        other => panic!("{other} is not known here"),
+        other => panic!("unexpected error: {other}"),
     }
 }
 
-/// The code's error as the protocol's fault; `limit` is the one that must be named.
+/// Converts the parser's error to the reference implementation's type, and checks that a size error reports
+/// `limit`.
 pub fn link_fault(error: FrameError, limit: u32) -> LinkFault {
     match error {
         FrameError::Size { found, limit: named } => {
@@ -153,6 +156,6 @@ pub fn link_fault(error: FrameError, limit: u32) -> LinkFault {
         FrameError::Cluster { .. } => LinkFault::Cluster,
         FrameError::Command { found } => LinkFault::Command(found.0),
         FrameError::UnusedByte { offset } => LinkFault::Unused(offset),
-        other => panic!("{other} is not known here"),
+        other => panic!("unexpected error: {other}"),
     }
 }

@@ -1,23 +1,24 @@
-//! How bytes get into a receiving codec: all ways that there are.
+//! Feeds bytes to an `Inbound` codec through each of its receive APIs.
 
 use replink_transport::Inbound;
 use replink_transport::memory::{Block, ReceiveMemory};
 
-/// One way, and what else is done on the occasion.
+/// A method of feeding bytes, and a housekeeping call (such as `relax`) to make first.
 #[derive(Clone, Copy)]
 pub struct Giving {
     way: u8,
     tidying: u8,
 }
 
-/// What became of bytes that were given.
+/// The result of one [`Feed::feed`] call.
 #[derive(Clone, Copy, Default)]
 pub struct Given {
     pub taken: usize,
-    /// How many the codec had room for.
+    /// The number of bytes that the codec had capacity for.
     pub room: usize,
-    /// The memory was lent; it was somebody else's.
+    /// Whether the bytes were received into memory that the codec lent out.
     pub lent: bool,
+    /// Whether they were received into memory that the caller supplied.
     pub foreign: bool,
 }
 
@@ -30,18 +31,20 @@ const ROOM_PARTLY: u8 = 4;
 const LEND_PARTLY: u8 = 5;
 
 impl Giving {
-    /// 0 pushes, and does nothing else.
+    /// Decodes an input byte. 0 selects a plain `push` without housekeeping.
     pub fn new(choice: u8) -> Self {
         Self { way: choice % WAYS, tidying: choice / WAYS }
     }
 
-    /// Gives the first bytes of `chunk`. `index` counts the calls: what is given in part is not given
-    /// in vain for ever.
+    /// Feeds a prefix of `chunk` to the codec.
+    ///
+    /// `index` counts the calls. It varies the length of partial feeds, so that repeated calls always make
+    /// progress.
     pub fn give(self, inbound: &mut Inbound, chunk: &[u8], index: usize) -> Given {
         if let Some(block) = self.tidy(inbound, index)
             && inbound.holds_nothing()
         {
-            return receive_elsewhere(inbound, block.into(), chunk); // its own block, once more
+            return receive_elsewhere(inbound, block.into(), chunk); // reuse the block that the codec just gave up
         }
         let part = &chunk[..chunk.len() * (index % 3) / 2];
         match self.way {
@@ -66,7 +69,7 @@ impl Giving {
         }
     }
 
-    /// Whether each call is made in the same way, so that it gives all that there is room for.
+    /// Makes the selected housekeeping call. Returns the codec's block if the caller should receive into it.
     fn tidy(self, inbound: &mut Inbound, index: usize) -> Option<Block> {
         match self.tidying {
             1 => inbound.relax(),
@@ -88,7 +91,7 @@ fn receive(inbound: &mut Inbound, bytes: &[u8]) -> Given {
     let most = inbound.receive_max();
     let places = inbound.room();
     let room = places.iter().map(|place| place.len()).sum();
-    assert!(room <= most, "no more is asked for");
+    assert!(room <= most, "the buffers exceed `receive_max`");
     let taken = fill(places, bytes);
     inbound.received(taken);
     Given { taken, room, ..Given::default() }
@@ -96,9 +99,13 @@ fn receive(inbound: &mut Inbound, bytes: &[u8]) -> Given {
 
 fn receive_lent(inbound: &mut Inbound, bytes: &[u8]) -> Given {
     let mut memory = inbound.lend();
-    assert!(!matches!(inbound.find(), Ok(Some(_))), "nothing is to be found meanwhile");
+    assert!(!matches!(inbound.find(), Ok(Some(_))), "found a frame while the memory is lent");
     assert!(inbound.take().is_none() && inbound.give_up_block().is_none() && !inbound.holds_nothing());
-    assert_eq!((inbound.push(bytes), inbound.receive_max()), (0, 0), "nor to be received");
+    assert_eq!(
+        (inbound.push(bytes), inbound.receive_max()),
+        (0, 0),
+        "accepted bytes while the memory is lent"
+    );
     assert!(inbound.room().iter().all(|place| place.is_empty()));
     inbound.relax();
     let room = memory.room();
@@ -108,7 +115,7 @@ fn receive_lent(inbound: &mut Inbound, bytes: &[u8]) -> Given {
     Given { taken, room, lent: true, foreign: false }
 }
 
-/// For a codec that holds nothing.
+/// Receives into caller-supplied memory. The codec must be empty.
 fn receive_elsewhere(inbound: &mut Inbound, mut memory: ReceiveMemory, bytes: &[u8]) -> Given {
     let room = memory.room().min(inbound.receive_max());
     let taken = fill(memory.slices(), &bytes[..bytes.len().min(room)]);

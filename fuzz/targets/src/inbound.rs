@@ -1,6 +1,8 @@
-//! The codecs of an established link, both roles and both versions: a list of frames, valid and
-//! not, and what the receiving codec makes of their bytes however they arrive; what the sending
-//! codec makes of the same frames however they are written.
+//! Fuzzes both codecs of an unsealed link, in both roles and both protocol versions.
+//!
+//! The input scripts a sequence of valid and invalid frames. `Inbound` must deliver exactly the frames before
+//! the first violation, however the bytes are chunked. `Outbound` must write the frames that it accepts
+//! unchanged, however it is drained.
 
 pub(crate) mod delivery;
 pub(crate) mod pair;
@@ -14,34 +16,34 @@ use self::delivery::{Delivery, Style};
 use self::pair::Pair;
 use self::script::Script;
 
-/// How far a run came.
+/// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub frames: usize,
-    /// Frames whose body is large enough for memory of its own.
+    /// Frames whose body is large enough to get its own allocation.
     pub large: usize,
     pub controls: usize,
     pub violations: usize,
     pub late_rejects: usize,
-    /// Streams that end within a frame.
+    /// Streams that end in the middle of a frame.
     pub cut: usize,
-    /// Streams that do not fit into the read-ahead.
+    /// Streams longer than the read-ahead buffer.
     pub long: usize,
     pub v1: usize,
     pub over_sockets: usize,
-    /// Frames that the sending codec took, refused as invalid, and refused as too many.
+    /// Frames that `Outbound` queued, refused as invalid, and refused because its queue was full.
     pub queued: usize,
     pub refused: usize,
     pub backpressure: usize,
-    /// Chunks for which memory was lent, and that came in somebody else's; those that had more room, and
-    /// that had nothing.
+    /// Chunks received into lent memory, and into caller-supplied memory. Then feeds that were partial or
+    /// empty.
     pub lent: usize,
     pub foreign: usize,
     pub partly: usize,
     pub nothing: usize,
-    /// Frames that were looked for, and not taken at once.
+    /// Frames that `find` reported before they were taken.
     pub found: usize,
-    /// Frames that were queued while others were lent.
+    /// Frames queued while a batch was lent.
     pub behind: usize,
 }
 
@@ -49,7 +51,8 @@ pub fn run(data: &[u8]) -> Reached {
     run_measured(data, || 0)
 }
 
-/// `allocated` says how many bytes this process has allocated; where nobody counts, always 0.
+/// Like [`run`], and also checks memory use. `allocated` returns the bytes that the process has allocated, or
+/// always 0 if there is no counting allocator.
 pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
     let input = &mut Unstructured::new(data);
     let mut reached = Reached::default();
@@ -61,7 +64,7 @@ pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
     script.play();
     let (stream, limit) = script.finish(first.over_sockets());
 
-    // Two ways to arrive, and one outcome: what the protocol says.
+    // Deliver the stream in two different ways. Both must give the outcome that the protocol specifies.
     let expected = pair.judge(&stream, limit);
     expected.count(&stream, &mut reached);
     for style in [first, second] {

@@ -1,13 +1,13 @@
-//! The bodies of the fuzz targets, and what they judge the code by.
+//! The fuzz targets, and the reference implementation that they compare replink with.
 //!
-//! [`wire`], [`mac`], [`records`] and [`aegis`] say once more what `docs/protocol.md` says, by offsets and
-//! formulas and without a line of the crates under test, so that a target can compare whole frames and exact
-//! outcomes instead of only waiting for a panic. [`node`] makes the nodes under test from the
-//! input, [`patch`] makes frames from it. [`giving`] and [`writing`] move the codecs' bytes, in all ways that
-//! there are.
+//! [`wire`], [`mac`], [`records`] and [`aegis`] reimplement `docs/internals/protocol.md` from its offsets and
+//! formulas, and share no code with the crates under test. A target can therefore check whole frames and
+//! exact outcomes, not only the absence of panics. [`node`] builds the nodes under test from the input, and
+//! [`patch`] builds frames from it. [`feed`] and [`writer`] move bytes into and out of the codecs through
+//! each of their APIs.
 //!
-//! A target is a function `run(data)` here and a shim in `../shims/`; so `cargo test` can
-//! run the corpus without the fuzzer. See `../README.md`.
+//! A target is a `run(data)` function here plus a shim in `../shims/`, so `cargo test` can replay its corpus
+//! without libFuzzer. See `../README.md`.
 #![forbid(unsafe_code)]
 
 pub mod acceptor;

@@ -1,5 +1,5 @@
-//! One end of an established link: what it exports, signs and opens, and how it reads a late
-//! reject (K-5, section 4, H-9).
+//! Checks one end of an established link against the protocol: exported keys (K-5), control frames (section
+//! 4) and late rejects (H-9).
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -18,8 +18,8 @@ use crate::node::{CLUSTER, Draw, Drawer, Knobs};
 use crate::patch::byte;
 use crate::wire::{self, Frame, LinkFault};
 
-/// What a dialer needs to read a reject: its Hello, its key if it has one, and on an established
-/// link the challenge that brought it up.
+/// The state that a dialer needs to verify a reject: its Hello, its key if it has one, and the challenge if
+/// the link is established.
 #[derive(Clone, Copy)]
 pub struct Dialed {
     pub hello: Frame,
@@ -29,7 +29,7 @@ pub struct Dialed {
 }
 
 impl Dialed {
-    /// H-7: a challenge as a reject.
+    /// Parses `frame` as a reject, which is a challenge with a nonzero status (H-7).
     pub fn read_reject(&self, frame: &Frame) -> Option<PeerReject> {
         let v2 = frame[wire::VERSION] == 2;
         let fault = wire::handshake_fault(frame, wire::CHALLENGE);
@@ -45,8 +45,8 @@ impl Dialed {
         ))
     }
 
-    /// H-9: a challenge as the late reject of one who has proved himself. He is still the same,
-    /// and his proof is about the same handshake; in version 2 there is one.
+    /// Parses `frame` as a late reject (H-9). It must come from the replica that sent the challenge. In
+    /// version 2 it must also repeat the challenge's nonce and carry a valid MAC.
     pub fn read_late_reject(&self, frame: &Frame) -> Option<PeerReject> {
         let mut reject = self.read_reject(frame)?;
         if let Some(challenge) = &self.challenge {
@@ -63,7 +63,7 @@ impl Dialed {
     }
 }
 
-/// A handshake between two nodes that goes well: its frames, and the link of either.
+/// Runs a successful handshake. Returns its three frames, the dialer's link and the acceptor's link.
 pub fn shake_hands(dialer: &Knobs, acceptor: &Knobs) -> ([Frame; 3], Authenticated<()>, Authenticated<()>) {
     let (theirs, ours) = (Draw::new(Drawer::Acceptor, 1), Draw::new(Drawer::Dialer, 1));
     let to = DialTarget::new(ReplicaId(acceptor.replica));
@@ -87,7 +87,7 @@ enum Violation {
     Counter { last: u64, found: u64 },
 }
 
-/// The end under test, and what must be true of it.
+/// The link end under test, with the reference state that it is checked against.
 pub struct End {
     knobs: Knobs,
     peer: Peer,
@@ -105,7 +105,8 @@ struct Subkeys {
 }
 
 impl End {
-    /// `session` is the key of K-4, if there is one.
+    /// Checks a new link's peer and exported keys. `session` is the session key (K-4), which only version 2
+    /// has.
     pub fn new(
         link: Authenticated<()>,
         knobs: &Knobs,
@@ -134,17 +135,17 @@ impl End {
         Self { knobs: *knobs, peer, keys, dialed, sent: 0, received: 0, receiving, sending }
     }
 
-    /// Who is at the other end.
+    /// Returns the peer at the other end.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// The counter of the last control frame that was opened.
+    /// Returns the counter of the last control frame that was accepted.
     pub fn received(&self) -> u64 {
         self.received
     }
 
-    /// A control frame from this end, as the input chooses; none in version 1.
+    /// Creates and checks a control frame of the kind that the input chooses. Returns `None` in version 1.
     pub fn send(&mut self, input: &mut Unstructured<'_>) -> Option<Frame> {
         let number: u64 = input.arbitrary().unwrap_or(0);
         let (frame, command, echo, reason) = match byte(input) % 3 {
@@ -172,15 +173,15 @@ impl End {
         Some(expected)
     }
 
-    /// Signs what the peer is to have sent, if there is a key to sign with.
+    /// Signs `frame` with the peer's control key, if the link has one.
     pub fn sign_as_peer(&self, frame: &mut Frame) {
         if let Some(keys) = &self.keys {
             sign(frame, &keys.receive);
         }
     }
 
-    /// Hands a frame to everything on this end that reads frames; whether a control frame was
-    /// opened.
+    /// Passes `frame` to the header check and to the control frame verifier. Returns whether it was accepted
+    /// as a control frame.
     pub fn deliver(&mut self, frame: &Frame) -> bool {
         let header = GenericHeader::view(frame);
         let fault = wire::embedder_fault(frame, &CLUSTER, 4096, self.peer.version == Version::V1);
@@ -210,7 +211,7 @@ impl End {
                     }
                     ControlError::Mac => Violation::Mac,
                     ControlError::Counter { last, found } => Violation::Counter { last, found },
-                    other => panic!("{other} is not known here"),
+                    other => panic!("unexpected error: {other}"),
                 };
                 assert_eq!(expected, Err(error));
                 false
@@ -241,7 +242,7 @@ impl End {
         })
     }
 
-    /// Hands a frame to this end as the first on the link (H-9).
+    /// Passes `frame` to this end as the first frame of the link, where it may be a late reject (H-9).
     pub fn late_reject(&self, frame: &Frame) -> Option<PeerReject> {
         let expected = self.dialed.as_ref().and_then(|dialed| dialed.read_late_reject(frame));
         let read = self.receiving.control().late_reject(frame);
@@ -253,7 +254,7 @@ impl End {
     }
 }
 
-/// A control frame of `knobs`'s node, not yet signed.
+/// Builds an unsigned control frame from the node that `knobs` describes.
 pub fn control(knobs: &Knobs, command: u8, counter: u64) -> Frame {
     let mut frame = knobs.said(command, false).frame();
     frame[wire::RELEASE].copy_from_slice(&knobs.release.to_le_bytes());
@@ -261,12 +262,12 @@ pub fn control(knobs: &Knobs, command: u8, counter: u64) -> Frame {
     frame
 }
 
-/// The longest body of [`prepare`].
+/// The longest body that [`prepare`] supports.
 pub const BODY_MAX: usize = 256 * 1024 - 256;
 
-/// A Prepare with a body of `len` bytes. Those of different numbers differ all over.
+/// Builds a Prepare frame with a body of `len` bytes. The contents depend on `number` throughout.
 pub fn prepare(number: u8, len: usize) -> (Frame, Bytes) {
-    // Made once: a fuzzer counts each step of a loop.
+    // Computed once, because the fuzzer's instrumentation makes every loop iteration expensive.
     static PATTERN: LazyLock<Vec<u8>> =
         LazyLock::new(|| (0..BODY_MAX + 256).map(|at| (at ^ at >> 8 ^ at >> 16) as u8).collect());
     let mut header = [number; 256];

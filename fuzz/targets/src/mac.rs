@@ -1,24 +1,25 @@
-//! H-4, H-5, K-4, K-5 and the MAC of section 4, from the formulas.
+//! A reference implementation of the MACs and key derivations: H-4, H-5, K-4, K-5 and the control MAC of
+//! section 4.
 
 use crate::wire::{self, Frame};
 
-/// `app`.
+/// The protocol's `app` parameter.
 pub const APP: &str = "replink";
 
-/// What the handshake runs inside of: `mode` and `exporter`.
+/// The channel binding: the protocol's `mode` and `exporter`.
 #[derive(Clone, Copy)]
 pub struct Binding {
     pub mode: u8,
     pub exporter: [u8; 32],
 }
 
-/// What H-4 and H-5 derive from one secret.
+/// The keys that H-4 and H-5 derive from one secret.
 #[derive(Clone, Copy)]
 pub struct Keys {
     pub v1: [u8; 32],
     pub v2: [u8; 32],
     pub id: [u8; 8],
-    /// Of `docs/hand-off.md`.
+    /// The key for ticket MACs (`docs/internals/hand-off.md`).
     pub hand_off: [u8; 32],
 }
 
@@ -41,7 +42,7 @@ impl Keys {
         }
     }
 
-    /// H-4. `direction` is 1 for the dialer's.
+    /// Computes a version 1 MAC (H-4). `direction` is 1 for the dialer's MAC and 2 for the acceptor's.
     pub fn v1(
         &self,
         hello: &Frame,
@@ -67,7 +68,7 @@ impl Keys {
         )
     }
 
-    /// `mac_a` of H-5, and of H-7.
+    /// Computes `mac_a` for a challenge (H-5) or a reject (H-7).
     pub fn acceptor(&self, hello: &Frame, challenge: &Frame, binding: Binding) -> [u8; 32] {
         let challenge = wire::without_mac(challenge);
         let app = APP.as_bytes();
@@ -75,7 +76,7 @@ impl Keys {
         keyed(&self.v2, &[app, b" replica-auth v2", &[2], hello, &challenge, &tail])
     }
 
-    /// `mac_d` of H-5, and of D-12: then `finish` is a reject.
+    /// Computes `mac_d` for a Finish (H-5), or for a dialer's reject passed as `finish` (D-12).
     pub fn dialer(&self, hello: &Frame, challenge: &Frame, finish: &Frame, binding: Binding) -> [u8; 32] {
         let finish = wire::without_mac(finish);
         let app = APP.as_bytes();
@@ -83,7 +84,7 @@ impl Keys {
         keyed(&self.v2, &[app, b" replica-auth v2", &[1], hello, challenge, &finish, &tail])
     }
 
-    /// K-4.
+    /// Derives the session key (K-4).
     pub fn session(&self, frames: [&Frame; 3], binding: Binding, shared: &[u8; 32]) -> [u8; 32] {
         let [hello, challenge, finish] = frames;
         let tail = [&[binding.mode][..], &binding.exporter, shared].concat();
@@ -91,20 +92,20 @@ impl Keys {
     }
 }
 
-/// Whether `received` is `mac`, without a comparison that the fuzzer could learn `mac` from: it
-/// reads along what `memcmp` compares, and would then hold a MAC that it is not to know.
+/// Compares two MACs without `memcmp`. libFuzzer intercepts `memcmp`, and would learn the correct MAC from
+/// it.
 pub fn same(received: &[u8], mac: [u8; 32]) -> bool {
     blake3::Hash::from_slice(received).expect("a MAC's length") == blake3::Hash::from_bytes(mac)
 }
 
-/// The same for a record's tag.
+/// Like [`same`], for a record's tag.
 pub fn same_tag(received: &[u8], tag: [u8; 16]) -> bool {
     let mut padded = [0; 32];
     padded[..16].copy_from_slice(&tag);
     same(&[received, &[0; 16]].concat(), padded)
 }
 
-/// The MAC of a ticket (`docs/hand-off.md`).
+/// Computes the MAC of a ticket (`docs/internals/hand-off.md`).
 pub fn ticket(
     key: &Keys,
     nonce: &[u8; 32],
@@ -123,17 +124,17 @@ pub fn ticket(
     )
 }
 
-/// K-3.
+/// Derives the secret of a pair of replicas from the root secret (K-3).
 pub fn pair_secret(root: &[u8], low: u8, high: u8) -> [u8; 32] {
     derive(" replica-auth v2 pair-secret", &[root, &[low, high]])
 }
 
-/// K-5, and what section 5 makes of a record secret.
+/// Derives a subkey from the session key (K-5) or from a record secret (section 5).
 pub fn subkey(session: &[u8; 32], label: &str) -> [u8; 32] {
     keyed(session, &[label.as_bytes()])
 }
 
-/// Section 4: over the header without its mac.
+/// Computes the MAC of a control frame, over the header with its MAC field zeroed (section 4).
 pub fn control(key: &[u8; 32], frame: &Frame) -> [u8; 32] {
     keyed(key, &[&wire::without_mac(frame)])
 }

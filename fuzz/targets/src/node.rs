@@ -1,4 +1,5 @@
-//! The nodes under test, and what the protocol has them say.
+//! Builds the dialers and acceptors under test from the input, and computes the frames and outcomes that the
+//! protocol requires of them.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -19,22 +20,23 @@ use crate::mac::{Binding, Keys, pair_secret, same};
 use crate::patch::byte;
 use crate::wire::{self, Frame, HandshakeFault, Said};
 
-/// The first is that of some known answers.
+/// The first secret also appears in the test vectors.
 const SECRETS: [&[u8]; 3] = [
     b"0123456789abcdef0123456789abcdef",
     b"another secret, which is as long as it must be",
     b"a third secret, for a rotation within a rotation",
 ];
 
-/// The cluster `orders`, that of some known answers.
+/// The id of the cluster `orders`, which also appears in the test vectors.
 pub static CLUSTER: LazyLock<[u8; 16]> =
     LazyLock::new(|| blake3::hash(b"orders").as_bytes()[..16].try_into().expect("sixteen bytes"));
 static KEYS: LazyLock<[Keys; 3]> = LazyLock::new(|| SECRETS.map(Keys::new));
 
-/// With a peer of these ids a node in pairwise mode has a secret.
+/// The peers for which a node in pairwise mode has a secret.
 const PAIRED: std::ops::Range<u8> = 0..6;
 
-/// One key of a ring: of a shared secret, or of a root secret's pair (K-3).
+/// One key in a ring. It derives from `SECRETS[secret]` directly, or from that root's secret for `pair`
+/// (K-3).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Held {
     secret: usize,
@@ -42,7 +44,7 @@ struct Held {
 }
 
 impl Held {
-    /// From the formulas.
+    /// Derives the keys with the reference implementation.
     fn keys(self) -> Keys {
         thread_local! {
             static PAIRS: RefCell<HashMap<Held, Keys>> = RefCell::default();
@@ -52,13 +54,13 @@ impl Held {
         PAIRS.with_borrow_mut(|pairs| *pairs.entry(self).or_insert_with(derive))
     }
 
-    /// From the code under test.
+    /// Derives the key with the code under test.
     fn key(self) -> Key {
         let app = App::default();
         let secret = Secret::new(SECRETS[self.secret].to_vec()).expect("long");
         let secret = match self.pair {
             None => secret,
-            // In either order, and ready-made or not, it is the same secret.
+            // Use both constructors, and reverse the order of the ids. The secret must be the same.
             Some((low, high)) if low % 2 == 0 => {
                 Secret::for_pair(&app, &secret, ReplicaId(high), ReplicaId(low))
             }
@@ -75,14 +77,14 @@ impl Held {
     }
 }
 
-/// A node's configuration, straight from the input.
+/// A node's configuration, decoded directly from the input.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 pub struct Knobs {
     pub replica: u8,
-    /// Bit 0 version 1, bit 1 no authentication, bit 2 inside of TLS, bits 3 and 4 the roster,
-    /// bits 5 and 6 the releases that are talked to.
+    /// Bit 0: version 1. Bit 1: authentication disabled. Bit 2: inside TLS. Bits 3 and 4: the roster. Bits 5
+    /// and 6: the accepted releases.
     pub switches: u8,
-    /// Which ring; bit 7 pairwise mode.
+    /// Selects the key ring. Bit 7 selects pairwise mode.
     pub keys: u8,
     pub supported: u16,
     pub required: u16,
@@ -92,14 +94,15 @@ pub struct Knobs {
 
 impl Knobs {
     pub fn read(input: &mut Unstructured<'_>) -> Self {
-        input.arbitrary().expect("integers come from any input, zero from none")
+        input.arbitrary().expect("integers decode from any input")
     }
 
     fn switch(&self, bit: u8) -> bool {
         self.switches >> bit & 1 != 0
     }
 
-    /// As an acceptor the lowest version, as a dialer the one to ask for.
+    /// Whether the node uses version 1: as its minimum version when it accepts, and in its Hello when it
+    /// dials.
     pub fn v1(&self) -> bool {
         self.switch(0)
     }
@@ -144,14 +147,14 @@ impl Knobs {
         self.supported | self.required
     }
 
-    /// As a dialer: inside of TLS seals only where they are required (S-6).
+    /// Returns the flags in this node's Hello. Inside TLS it offers sealing only if it requires it (S-6).
     fn asked_for(&self) -> u16 {
         let declined = if self.switch(2) { wire::SEALED & !self.required } else { 0 };
         self.offered() & !declined
     }
 
-    /// The ring: the offered key first, then up to two of a rotation. In pairwise mode so for
-    /// every pair, and with the most keys one of a pair of others and a shared one.
+    /// Lists the ring: the offered key, then up to two more as in a rotation. In pairwise mode each pair has
+    /// such a list, and the largest ring also holds a key for two other replicas and a shared key.
     fn held(&self) -> impl Iterator<Item = Held> {
         let (first, count) = (usize::from(self.keys & 0x7f) % 3, usize::from(self.keys & 0x7f) / 3 % 3);
         let secrets = (0..=count).map(move |step| (first + step) % 3);
@@ -167,18 +170,18 @@ impl Knobs {
         shared.chain(paired).chain(more.into_iter().filter(move |_| pairwise && count == 2))
     }
 
-    /// The keys of the ring, whomever they serve.
+    /// Returns all keys in the ring, for any peer.
     pub fn keys(&self) -> impl Iterator<Item = Keys> {
         self.held().map(Held::keys)
     }
 
-    /// The keys that serve between this node and `peer`, the offered one first (K-3).
+    /// Returns the keys that are valid between this node and `peer`, the offered one first (K-3).
     pub fn serving(&self, peer: u8) -> impl Iterator<Item = Keys> {
         let replica = self.replica;
         self.held().filter(move |held| held.serves(replica, peer)).map(Held::keys)
     }
 
-    /// The key with this id, if it serves between this node and `peer`.
+    /// Returns the key with this id, if it is valid between this node and `peer`.
     pub fn key(&self, id: &[u8], peer: u8) -> Option<Keys> {
         self.serving(peer).find(|key| key.id == id)
     }
@@ -237,7 +240,7 @@ impl Knobs {
         )
     }
 
-    /// A frame of this node.
+    /// Returns the fields that are common to all frames from this node.
     pub fn said(&self, command: u8, v2: bool) -> Said {
         Said {
             command,
@@ -250,7 +253,7 @@ impl Knobs {
         }
     }
 
-    /// The Hello of this node as a dialer.
+    /// Builds the Hello that this node must send as a dialer.
     pub fn hello(&self, v2: bool, key: &Keys, lane: u16, draw: &Draw) -> Frame {
         let flags = self.asked_for();
         let ephemeral = if v2 && flags & wire::SHARE != 0 { draw.share() } else { [0; 32] };
@@ -258,15 +261,15 @@ impl Knobs {
         Said { nonce: draw.nonce, flags, key_id: key.id, ephemeral, lane, ..hello }.frame()
     }
 
-    /// What is wrong with a Hello as a frame. Bytes that are not zero don't count below the
-    /// lowest version: that comes before them.
+    /// Returns the layout error that this acceptor must report for a Hello. The minimum version is checked
+    /// before the unused bytes, so it hides an error in them.
     pub fn hello_fault(&self, frame: &Frame) -> Option<HandshakeFault> {
         let too_low = frame[wire::VERSION] == 0 && !self.v1();
         wire::handshake_fault(frame, wire::HELLO)
             .filter(|fault| !(too_low && matches!(fault, HandshakeFault::Unused(_))))
     }
 
-    /// H-11: the key that the handshake goes on with, or the status that the Hello is refused with.
+    /// Applies H-11 to a Hello. Returns the key to continue with, or the status to reject it with.
     pub fn judge_hello(&self, frame: &Frame, availability: Availability) -> Result<Keys, u8> {
         if let Some(fault) = wire::handshake_fault(frame, wire::HELLO) {
             return Err(self.hello_fault(frame).map_or(6, |_| fault.status()));
@@ -275,7 +278,7 @@ impl Knobs {
         let anonymous = wire::is_zero(&frame[wire::NONCE]);
         let sender = frame[wire::REPLICA];
         let refused = [
-            (!v2 && !self.v1() && !anonymous, 6), // H-12: an anonymous one learns of auth_required
+            (!v2 && !self.v1() && !anonymous, 6), // H-12: an unauthenticated Hello gets auth_required instead
             (frame[wire::CLUSTER] != *CLUSTER, 2),
             (sender >= self.replica, 3),
             (!self.on_roster(sender), 8),
@@ -301,7 +304,7 @@ impl Knobs {
         }
     }
 
-    /// The challenge that a Hello is answered with.
+    /// Builds the challenge that this node must send in reply to `hello`.
     pub fn challenge(&self, hello: &Frame, key: &Keys, draw: &Draw) -> Frame {
         let v2 = hello[wire::VERSION] == 2;
         let flags = wire::u16_at(hello, wire::FLAGS) & self.offered();
@@ -318,8 +321,7 @@ impl Knobs {
         frame
     }
 
-    /// The reject that a peer is owed whose first frame was `first`, proved with `key` if there
-    /// is one (H-7).
+    /// Builds the reject for a peer whose first frame was `first`, with a MAC if there is a `key` (H-7).
     pub fn reject(&self, first: &Frame, refusal: Refusal, key: Option<Keys>, nonce: [u8; 32]) -> Frame {
         let version = if first[wire::COMMAND] == wire::HELLO { first[wire::VERSION] } else { 0 };
         let mut said = self.said(wire::CHALLENGE, version == 2);
@@ -342,7 +344,8 @@ impl Knobs {
         frame
     }
 
-    /// What comes of a Finish: the X25519 secret of K-4, or why there is no link.
+    /// Computes the expected outcome of a Finish: the X25519 shared secret (K-4), or the reason for refusing
+    /// it.
     pub fn judge_finish(
         &self,
         hello: &Frame,
@@ -361,7 +364,7 @@ impl Knobs {
         let proved = if v2 {
             same(&finish[wire::MAC], key.dialer(hello, challenge, finish, self.binding()))
         } else {
-            // K-2: any key of the ring.
+            // K-2: version 1 accepts any key in the ring.
             let mac = |key: Keys| key.v1(hello, challenge, self.replica, self.binding(), 1);
             self.serving(hello[wire::REPLICA]).any(|key| same(&finish[wire::MAC], mac(key)))
         };
@@ -384,14 +387,15 @@ impl Knobs {
         draw.agree(hello).ok_or(FinishFault::Status(14))
     }
 
-    /// The key that a Finish is proved with, where it is: of version 1 the one of the ring that fits (K-2).
+    /// Returns the key that authenticates a Finish. In version 1 that is whichever key in the ring matches
+    /// its MAC (K-2).
     pub fn key_of_finish(&self, hello: &Frame, challenge: &Frame, finish: &Frame, key: &Keys) -> Keys {
         let mac = |key: &Keys| key.v1(hello, challenge, self.replica, self.binding(), 1);
         let fits = |key: &Keys| hello[wire::VERSION] == 0 && same(&finish[wire::MAC], mac(key));
         self.serving(hello[wire::REPLICA]).find(fits).unwrap_or(*key)
     }
 
-    /// D-12: what a reject in the place of the Finish is.
+    /// Computes the expected outcome of a reject that the dialer sent instead of a Finish (D-12).
     fn judge_dialer_reject(
         &self,
         hello: &Frame,
@@ -422,7 +426,7 @@ impl Knobs {
         }
     }
 
-    /// D-12: the reject that this node, a dialer, sends in the place of its Finish.
+    /// Builds the reject that this node, as a dialer, sends instead of its Finish (D-12).
     pub fn dialer_reject(&self, hello: &Frame, challenge: &Frame, key: &Keys, status: u8) -> Frame {
         let said = Said {
             status,
@@ -436,7 +440,7 @@ impl Knobs {
         frame
     }
 
-    /// The Finish that a challenge is answered with.
+    /// Builds the Finish that this node must send in reply to `challenge`.
     pub fn finish(&self, hello: &Frame, challenge: &Frame, key: &Keys) -> Frame {
         let v2 = hello[wire::VERSION] == 2;
         let said = Said {
@@ -455,8 +459,8 @@ impl Knobs {
         frame
     }
 
-    /// Checks what came of a Finish that makes no link: the late reject that it owes the peer, or what
-    /// the peer said instead of a Finish.
+    /// Checks a failed Finish against `expected`. Returns the acceptor's late reject, or as `Err` the reject
+    /// that the dialer sent instead of a Finish.
     pub fn check_accept_failed(
         &self,
         failed: AcceptFailed<()>,
@@ -479,11 +483,11 @@ impl Knobs {
             (AcceptFailed::Rejected(rejected), FinishFault::Status(status)) => {
                 Ok(self.check_rejected(rejected, hello, None, status.into(), Some(key), nonce))
             }
-            (failed, expected) => panic!("{failed:?} where {expected:?} is to be"),
+            (failed, expected) => panic!("expected {expected:?}, got {failed:?}"),
         }
     }
 
-    /// Checks every byte and every word of a refusal; the reject frame that it owes the peer.
+    /// Checks a reject frame byte for byte, and the `Rejection` that reports it. Returns the frame.
     pub fn check_rejected(
         &self,
         rejected: Rejected<()>,
@@ -517,16 +521,16 @@ impl Knobs {
     }
 }
 
-/// Why a Finish, or what came in its place, makes no link.
+/// Why the dialer's second frame does not establish a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FinishFault {
     Frame(HandshakeFault),
     Status(u8),
-    /// The dialer says why it does not go on (D-12).
+    /// The dialer sent a reject (D-12).
     ByPeer(PeerReject),
 }
 
-/// Why a peer is refused.
+/// The status and retry delay of a reject.
 #[derive(Clone, Copy)]
 pub struct Refusal {
     pub status: u8,
@@ -540,7 +544,7 @@ impl From<u8> for Refusal {
 }
 
 impl Refusal {
-    /// With the delay that `availability` names.
+    /// Creates the refusal of a Hello, taking the retry delay from `availability`.
     pub fn of_hello(status: u8, availability: Availability) -> Self {
         let retry_after = match (status, availability) {
             (9, Availability::Busy { retry_after_ms }) => retry_after_ms,
@@ -551,15 +555,15 @@ impl Refusal {
     }
 }
 
-/// Which end of a handshake draws.
+/// The end of a handshake that a [`Randomness`] belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Drawer {
     Dialer = 0xd1,
     Acceptor = 0xac,
 }
 
-/// The randomness of one side of one handshake. No two nonces of a run are the same; the exponent
-/// always is, for X25519 is what takes the time.
+/// The "random" values of one end in one handshake. Nonces are unique within a run. The X25519 private key is
+/// fixed per role, so that its slow public share is computed only once.
 #[derive(Clone, Copy)]
 pub struct Draw {
     pub nonce: [u8; 32],
@@ -572,7 +576,7 @@ static SHARES: LazyLock<[[u8; 32]; 2]> = LazyLock::new(|| {
 });
 
 impl Draw {
-    /// The `count`-th of `side`.
+    /// Returns the values for handshake number `count` of `side`.
     pub fn new(side: Drawer, count: u8) -> Self {
         let mut nonce = [side as u8; 32];
         nonce[31] = count;
@@ -587,14 +591,14 @@ impl Draw {
         SHARES[usize::from(self.side == Drawer::Acceptor)]
     }
 
-    /// K-4: the secret shared with the sender of `frame`, unless it is all zero.
+    /// Computes the X25519 secret shared with the sender of `frame` (K-4). Returns `None` if it is all zeros.
     pub fn agree(&self, frame: &Frame) -> Option<[u8; 32]> {
         let shared = x25519_dalek::x25519([self.side as u8; 32], wire::array(frame, wire::EPHEMERAL));
         (shared != [0; 32]).then_some(shared)
     }
 }
 
-/// From one or five bytes of input.
+/// Decodes an `Availability` from one or five input bytes.
 pub fn availability(input: &mut Unstructured<'_>) -> Availability {
     match byte(input) % 4 {
         2 => Availability::Busy { retry_after_ms: input.arbitrary().unwrap_or(0) },
@@ -603,7 +607,7 @@ pub fn availability(input: &mut Unstructured<'_>) -> Availability {
     }
 }
 
-/// Whom a dialer is to dial, straight from the input.
+/// The peer, lane and key to dial with, decoded directly from the input.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 pub struct Target {
     pub peer: u8,
@@ -613,11 +617,11 @@ pub struct Target {
 
 impl Target {
     pub fn read(input: &mut Unstructured<'_>) -> Self {
-        input.arbitrary().expect("integers come from any input, zero from none")
+        input.arbitrary().expect("integers decode from any input")
     }
 }
 
-/// Why a dialer gives up after the challenge.
+/// Why a dialer fails after receiving the challenge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DialFault {
     Frame(HandshakeFault),
@@ -635,7 +639,8 @@ pub enum DialFault {
 }
 
 impl DialFault {
-    /// D-12: the status that a proved acceptor is told.
+    /// Returns the status of the reject that the dialer sends, which it does only to an authenticated
+    /// acceptor (D-12).
     pub fn told(&self) -> Option<u8> {
         match self {
             Self::Policy => Some(13),
@@ -663,12 +668,12 @@ impl From<DialError> for DialFault {
             DialError::Policy { .. } => Self::Policy,
             DialError::Release { .. } => Self::Release,
             DialError::LowOrderShare => Self::LowOrderShare,
-            other => panic!("{other} comes before the challenge"),
+            other => panic!("unexpected error after the challenge: {other}"),
         }
     }
 }
 
-/// A handshake that a dialer under test has begun.
+/// A handshake in which the dialer under test has sent its Hello.
 pub struct Dialing {
     pub state: AwaitChallenge<()>,
     pub target: Target,
@@ -677,11 +682,12 @@ pub struct Dialing {
     pub dialed: Dialed,
 }
 
-/// A challenge accepted: the link's end and the Finish that is owed.
+/// The result of an accepted challenge: the dialer's end of the link, and the Finish to send.
 pub type Up = (End, Frame);
 
 impl Knobs {
-    /// Begins a handshake; `None` if it is one that this node must not begin.
+    /// Starts a handshake and checks the Hello. Returns `None` if the protocol forbids this node to dial
+    /// `target`.
     pub fn dial(&self, dialer: &Dialer, target: Target, draw: Draw) -> Option<Dialing> {
         let key_index = usize::from(target.key_index);
         let key = self.serving(target.peer).nth(key_index);
@@ -709,15 +715,15 @@ impl Knobs {
                         let count = self.serving(target.peer).count();
                         assert_eq!((keys, key.is_none()), (count, true));
                     }
-                    other => panic!("{other} before anything was received"),
+                    other => panic!("unexpected error before the Hello: {other}"),
                 }
                 None
             }
         }
     }
 
-    /// What the protocol has this node, a dialer, make of the answer: the X25519 secret of K-4, or
-    /// why it gives up.
+    /// Computes the expected outcome of a challenge: the X25519 shared secret (K-4), or the reason why the
+    /// dialer fails.
     fn judge_challenge(&self, dialing: &Dialing, frame: &Frame) -> Result<[u8; 32], DialFault> {
         let Dialing { target, draw, dialed, .. } = dialing;
         let hello = &dialed.hello;
@@ -762,7 +768,8 @@ impl Knobs {
         draw.agree(frame).ok_or(DialFault::LowOrderShare)
     }
 
-    /// The key that a challenge is proved with: of version 1 the one of the ring that fits, if one does (K-2).
+    /// Returns the key that authenticates a challenge. In version 1 that is whichever key in the ring matches
+    /// its MAC, if any (K-2).
     fn key_of_challenge(&self, dialing: &Dialing, frame: &Frame) -> Keys {
         let Dialing { target, key, dialed, .. } = dialing;
         let mac = |key: &Keys| key.v1(&dialed.hello, frame, target.peer, self.binding(), 2);
@@ -770,14 +777,15 @@ impl Knobs {
         self.serving(target.peer).find(fits).unwrap_or(*key)
     }
 
-    /// Hands the answer to a dialer under test, and checks everything that comes of it.
+    /// Passes `frame` to the dialer under test as the reply to its Hello, and checks the outcome.
     pub fn answer(&self, dialing: Dialing, frame: &Frame) -> Result<Up, DialFault> {
         let expected = self.judge_challenge(&dialing, frame);
         let key = self.key_of_challenge(&dialing, frame);
         let Dialing { state, target, dialed, .. } = dialing;
         match state.receive(frame) {
             Ok((link, finish)) => {
-                let shared = expected.unwrap_or_else(|fault| panic!("{fault:?} is to end this"));
+                let shared =
+                    expected.unwrap_or_else(|fault| panic!("expected the dial to fail with {fault:?}"));
                 let hello = &dialed.hello;
                 let finish = *finish.bytes();
                 assert_eq!(finish, self.finish(hello, frame, &key));
@@ -802,7 +810,7 @@ impl Knobs {
     }
 }
 
-/// What an end must know of its peer, whose last frame but the Finish was `theirs`.
+/// Builds the `Peer` that an end must report. `theirs` is the peer's Hello or challenge.
 pub fn peer(replica: u8, side: Side, key: &Keys, theirs: &Frame, challenge: &Frame) -> Peer {
     let version = if theirs[wire::VERSION] == 2 { Version::V2 } else { Version::V1 };
     let proved = Authentication::PreSharedKey(KeyId(key.id));

@@ -1,8 +1,10 @@
-//! Any text as a file of pair secrets: the keys of the pairs that it names, or each line that is wrong; and no secret in
-//! what is told of it. What it is to be says a second reading of docs/configuration.md.
+//! Parses arbitrary text as a pair secrets file.
 //!
-//! The first byte of input says which replica the configuration is for, the rest is the text. Bytes that are no text stand
-//! for secrets in it, so that a mutation moves a secret as a whole.
+//! The result must match a reference parser written from `docs/configuration.md`: the same keys, or errors on
+//! the same lines. No output may reveal a secret.
+//!
+//! The first input byte chooses the replica, and the rest is the text. Bytes that are invalid in UTF-8 are
+//! placeholders for secrets, so that a mutation moves a secret as a whole.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,28 +15,28 @@ use zeroize::Zeroizing;
 
 use crate::mac::Keys;
 
-/// Of `cluster.nodes`.
+/// The replica ids in `cluster.nodes`.
 const NODES: [u8; 3] = [0, 1, 2];
-/// Most secrets of a pair.
+/// The most secrets that one pair may have.
 const OF_A_PAIR_MAX: usize = 8;
 /// The number of errors that the loader keeps.
 const ERRORS_MAX: usize = 1000;
 const PATH: &str = "/etc/replink/pairs";
-/// So many digits of a secret are told from all other text.
+/// A substring of this many digits identifies a secret.
 const TELLING_LEN: usize = 12;
 
-/// How far a run came.
+/// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub valid: usize,
-    /// Files with several secrets for a pair, and with some for replicas that are not there.
+    /// Files with several secrets for one pair, and files with secrets for replicas outside the roster.
     pub several: usize,
     pub unused: usize,
-    /// Files of a replica that has yet to join.
+    /// Files of a replica that is not in the roster yet.
     pub joining: usize,
-    /// Files that could be read, and are not what the cluster needs.
+    /// Well-formed files that belong to another replica or lack a peer.
     pub unfit: usize,
-    /// What is wrong: the first line, others, secrets of two pairs, and one too many.
+    /// Errors: a bad header, a bad line, one secret used by two pairs, and too many secrets for one pair.
     pub header: usize,
     pub lines: usize,
     pub of_two_pairs: usize,
@@ -66,7 +68,7 @@ pub fn run(data: &[u8]) -> Reached {
     match read {
         Err(mut lines) => {
             lines.truncate(ERRORS_MAX);
-            let errors = result.expect_err("a line is wrong");
+            let errors = result.expect_err("an invalid file was accepted");
             assert!(errors.iter().all(|error| error.file.as_deref() == Some(Path::new(PATH))), "{errors}");
             assert_eq!(errors.iter().map(|error| error.line).collect::<Vec<_>>(), lines, "{errors}");
         }
@@ -78,7 +80,7 @@ pub fn run(data: &[u8]) -> Reached {
             reached.unfit += usize::from(!fits);
             match result {
                 Ok(config) => {
-                    assert!(fits, "not what this cluster needs");
+                    assert!(fits, "accepted a file that does not match the roster");
                     file.check(&config, &mut reached);
                 }
                 Err(errors) => assert!(!fits, "{errors}"),
@@ -100,13 +102,14 @@ fn configuration(replica: Option<u8>) -> String {
     text
 }
 
-/// The secret that a byte stands for. Those of odd bytes are written with large letters.
+/// Expands a placeholder byte to a hexadecimal secret. An odd byte gives the same secret as the even byte
+/// before it, in upper case.
 fn digits(byte: u8) -> Vec<u8> {
     let secret = blake3::hash(&[byte | 1]).to_hex();
     if byte.is_multiple_of(2) { secret.as_bytes().to_vec() } else { secret.to_uppercase().into_bytes() }
 }
 
-/// What is told holds nothing of the secrets that the input did not spell out itself.
+/// Checks that `shown` contains no part of a secret that came from a placeholder.
 fn check_silence(shown: &str, raw: &[u8]) {
     let shown = shown.to_lowercase();
     for &byte in raw.iter().filter(|byte| matches!(byte, 0xc0..=0xc1 | 0xf5..=0xfd)).collect::<BTreeSet<_>>()
@@ -119,15 +122,16 @@ fn check_silence(shown: &str, raw: &[u8]) {
     }
 }
 
-/// A file whose lines are all right.
+/// A well-formed file, as the reference parser reads it.
 struct Reading {
     owner: u8,
-    /// Peers and the ids of their keys, as they come.
+    /// The peer and key id of each line, in file order.
     keys: Vec<(u8, [u8; 8])>,
 }
 
 impl Reading {
-    /// Or the lines that are wrong; `None` where it is no text.
+    /// Parses a file, or returns the line number of each error. An error that concerns the whole file has
+    /// `None`.
     fn of(bytes: &[u8], reached: &mut Reached) -> Result<Self, Vec<Option<u32>>> {
         let text = std::str::from_utf8(bytes).map_err(|_| vec![None])?;
         if text.starts_with('\u{feff}') {
@@ -176,11 +180,11 @@ impl Reading {
         assert_eq!(pairwise.unused, unused.iter().copied().collect::<Vec<_>>());
 
         let ring = config.auth.keys.as_ref().expect("the keys of the pairs");
-        // Those of replicas that are yet to come serve nobody.
+        // The ring also holds the keys for replicas outside the roster, although no link uses them.
         let ids: BTreeSet<_> = self.keys.iter().map(|(_, id)| *id).collect();
         assert_eq!(ring.ids().map(|id| id.0).collect::<BTreeSet<_>>(), ids);
         let endpoint = config.endpoint(ReplicaId(self.owner), 1, 2);
-        assert_eq!(endpoint.is_ok(), NODES.contains(&self.owner), "who has yet to join can't be run");
+        assert_eq!(endpoint.is_ok(), NODES.contains(&self.owner), "only a roster member can run");
         let Ok(endpoint) = endpoint else {
             reached.joining += 1;
             return;
@@ -196,7 +200,7 @@ impl Reading {
     }
 }
 
-/// A replica id.
+/// Parses a decimal replica id.
 fn number(text: &str) -> Option<u8> {
     let value = text.bytes().try_fold(0_u32, |value, digit| {
         digit.is_ascii_digit().then(|| (value * 10 + u32::from(digit - b'0')).min(1000))
@@ -204,7 +208,7 @@ fn number(text: &str) -> Option<u8> {
     if text.is_empty() { None } else { value.try_into().ok() }
 }
 
-/// A peer, and the id of the key with it.
+/// Parses one line into a peer and the id of its key.
 fn read_line(text: &str) -> Option<(u8, [u8; 8])> {
     let text = text.split_once('#').map_or(text, |(before, _)| before);
     let words: Vec<_> = text
@@ -219,7 +223,7 @@ fn read_line(text: &str) -> Option<(u8, [u8; 8])> {
     Some((number(peer)?, Keys::new(&secret).id))
 }
 
-/// There is one file, and nothing in the environment.
+/// A fake file system with a single file, and an empty environment.
 struct Fake<'a>(&'a [u8]);
 
 impl Sources for Fake<'_> {

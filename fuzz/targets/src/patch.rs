@@ -1,22 +1,22 @@
-//! Frames made from the input: whole, or changed field by field.
+//! Builds frames from the fuzzer's input, either from raw bytes or by changing fields of a known frame.
 
 use arbitrary::Unstructured;
 
 use crate::wire::{FIELDS, Frame};
 
-/// One byte of input; 0 when there is none left.
+/// Reads one input byte, or 0 if the input is exhausted.
 pub fn byte(input: &mut Unstructured<'_>) -> u8 {
     input.arbitrary().unwrap_or(0)
 }
 
-/// As many bytes of input, zeros when there are none left.
+/// Reads `N` input bytes, padded with zeros if the input is exhausted.
 pub fn bytes<const N: usize>(input: &mut Unstructured<'_>) -> [u8; N] {
     input.arbitrary().unwrap_or([0; N])
 }
 
-/// One of the pool's frames, or 256 bytes of input; then changed.
+/// Takes a frame from `pool` or 256 bytes from the input, then applies [`change`] to it.
 ///
-/// The pool is what the fuzzer has seen: it may replay, reflect and splice it.
+/// `pool` holds the frames that the attacker has recorded, and may replay, reflect and splice.
 pub fn frame(input: &mut Unstructured<'_>, pool: &[Frame]) -> Frame {
     let mut frame = match byte(input) {
         0 => bytes(input),
@@ -26,7 +26,7 @@ pub fn frame(input: &mut Unstructured<'_>, pool: &[Frame]) -> Frame {
     frame
 }
 
-/// Up to seven changes: a field set, spoiled, or taken from another frame.
+/// Makes up to seven changes. Each one overwrites a field, corrupts it, or copies it from a frame in `pool`.
 pub fn change(input: &mut Unstructured<'_>, frame: &mut Frame, pool: &[Frame]) {
     for _ in 0..byte(input) % 8 {
         let field = FIELDS[usize::from(byte(input)) % FIELDS.len()].clone();
@@ -46,7 +46,7 @@ pub fn change(input: &mut Unstructured<'_>, frame: &mut Frame, pool: &[Frame]) {
                 let other = &pool[usize::from(byte(input)) % pool.len()];
                 frame[field.clone()].copy_from_slice(&other[field]);
             }
-            // Another field of the same length: a nonce in the place of a MAC, say.
+            // Copy from a different field, for example a nonce over a MAC.
             _ => {
                 let from = FIELDS[usize::from(byte(input)) % FIELDS.len()].clone();
                 let other = &pool[usize::from(byte(input)) % pool.len()];

@@ -1,19 +1,18 @@
-//! Section 5 once more: the keys of a direction, and what a stream of records holds. Not a line of it is the
-//! library's.
+//! A reference implementation of sealed records (protocol section 5), which shares no code with replink.
 
 use crate::aegis;
 use crate::mac;
 
-/// S-3.
+/// The longest ciphertext in one record (S-3).
 pub const CIPHERTEXT_MAX: usize = 65_536;
-/// Bytes in front of the ciphertext and behind it.
+/// A record is a length prefix, the ciphertext and a tag.
 const HEAD_LEN: usize = 4;
 const TAG_LEN: usize = 16;
 pub const OVERHEAD: usize = HEAD_LEN + TAG_LEN;
-/// S-4.
+/// The number of records after which the secret is ratcheted (S-4).
 const STEP: u64 = 1024;
 
-/// Labels of K-5.
+/// The subkey labels of the two directions (K-5).
 pub const FROM_DIALER: &str = "record dialer->acceptor";
 pub const FROM_ACCEPTOR: &str = "record acceptor->dialer";
 
@@ -25,7 +24,7 @@ pub struct Direction {
 }
 
 impl Direction {
-    /// `secret` is that of the step which the record of this number is in.
+    /// Starts at record `number`. `secret` must be the ratcheted secret that applies to that record.
     pub fn new(secret: [u8; 32], number: u64) -> Self {
         Self { secret, number }
     }
@@ -38,7 +37,7 @@ impl Direction {
         self.number
     }
 
-    /// The next record; its number is used by that.
+    /// Seals the next record, which uses up its number.
     pub fn seal(&mut self, plaintext: &[u8]) -> Vec<u8> {
         let (key, nonce) = self.key_and_nonce();
         let (ciphertext, tag) = aegis::encrypt(&key, &nonce, plaintext);
@@ -47,7 +46,7 @@ impl Direction {
         [&head[..], &ciphertext, &tag].concat()
     }
 
-    /// What the next record holds, if it is that.
+    /// Opens the next record. Returns `None` if its tag does not verify.
     pub fn open(&mut self, ciphertext: &[u8], tag: &[u8]) -> Option<Vec<u8>> {
         let (key, nonce) = self.key_and_nonce();
         let (plaintext, expected) = aegis::decrypt(&key, &nonce, ciphertext);
@@ -57,7 +56,7 @@ impl Direction {
         })
     }
 
-    /// Goes on to this number, which is not below the next one.
+    /// Advances to record `number`, which must not be in the past.
     pub fn skip_to(&mut self, number: u64) {
         while self.number < number {
             self.advance();
@@ -80,28 +79,28 @@ impl Direction {
     }
 }
 
-/// A record that verified: where it ends in the stream of records and what it holds in that of frames.
+/// A verified record: its end offsets in the sealed stream and in the plaintext.
 #[derive(Clone, Copy)]
 pub struct Record {
     pub end: usize,
     pub plaintext_end: usize,
 }
 
-/// What is wrong with a stream of records.
+/// An error in a stream of records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecordFault {
     Length(u32),
     Tag,
 }
 
-/// What opening one record after the other gives.
+/// The result of opening a stream of records up to its end or its first error.
 #[derive(Default)]
 pub struct Opened {
     pub records: Vec<Record>,
     pub plaintext: Vec<u8>,
-    /// What ends the link, and how much of the stream has to be there to see it.
+    /// The error that ends the link, and the number of stream bytes needed to detect it.
     pub fault: Option<(RecordFault, usize)>,
-    /// Whether a first record is missing, and four zeros are in its place (H-9).
+    /// Whether the stream starts with a zero length, as a late reject sent in clear does (H-9).
     pub begins_clear: bool,
 }
 
@@ -110,8 +109,8 @@ impl Opened {
         Self::default().and_rest_of(stream, direction)
     }
 
-    /// The same of a stream that is another one behind the first `untouched` bytes: what was opened of these is not opened
-    /// again, for that takes most of the time.
+    /// Opens a `stream` that shares its first `untouched` bytes with this one. Reuses the records in that
+    /// prefix, because opening them dominates the run time.
     pub fn of_changed(&self, untouched: usize, stream: &[u8], direction: Direction) -> Self {
         let records = self.records[..self.whole_in(untouched)].to_vec();
         let plaintext = records.last().map_or(0, |record| record.plaintext_end);
@@ -144,18 +143,18 @@ impl Opened {
         opened
     }
 
-    /// Where what verified ends in the stream.
+    /// Returns the stream offset at which the verified records end.
     pub fn end(&self) -> usize {
         self.records.last().map_or(0, |record| record.end)
     }
 
-    /// How much of the stream has to be there for so many bytes of frames.
+    /// Returns the number of stream bytes needed to obtain `plaintext_end` bytes of plaintext.
     pub fn needed_for(&self, plaintext_end: usize) -> usize {
         let whole = self.records.partition_point(|record| record.plaintext_end < plaintext_end);
         if plaintext_end == 0 { 0 } else { self.records[whole].end }
     }
 
-    /// How many records are whole in the first `taken` bytes.
+    /// Returns the number of complete records in the first `taken` bytes.
     pub fn whole_in(&self, taken: usize) -> usize {
         self.records.partition_point(|record| record.end <= taken)
     }

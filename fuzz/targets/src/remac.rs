@@ -1,7 +1,10 @@
-//! Past authentication: the input decides what frames say, and they are signed with the right key
-//! for all that. By hand against an acceptor, by hand against a dialer, and between the two
-//! without the key. What was changed after it was signed is refused; what is signed is judged
-//! by its content; and two ends that are up agree on everything.
+//! Fuzzes the checks that follow authentication, by recomputing the MAC of each mutated frame with the right
+//! key.
+//!
+//! There are three modes: crafted frames against an acceptor, crafted frames against a dialer, and an
+//! attacker without the key between two real ends. A frame changed after signing must be refused. A correctly
+//! signed frame must be accepted or refused by its content. Two ends that establish a link must agree on all
+//! of its parameters.
 
 use arbitrary::Unstructured;
 use replink_frame::{Status, Version};
@@ -15,7 +18,7 @@ use crate::wire::{self, Frame};
 
 const STEPS: usize = 20;
 
-/// How far a run came.
+/// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub dialed: usize,
@@ -40,7 +43,7 @@ pub fn run(data: &[u8]) -> Reached {
     reached
 }
 
-/// A signed frame: changed before the signature, and whether it was once more after it.
+/// Mutates `frame`, signs it, and mutates it again. Returns whether it changed after signing.
 fn signed(
     input: &mut Unstructured<'_>,
     frame: &mut Frame,
@@ -54,13 +57,13 @@ fn signed(
     *frame != genuine
 }
 
-/// The frames of a peer that is made by hand, against an acceptor. `None` where it ends early.
+/// Sends crafted frames to an acceptor. Returns `None` if no link is established.
 fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
     let knobs = Knobs { switches: byte(input) & !2, ..Knobs::read(input) };
     let hand = Knobs { switches: knobs.switches, ..Knobs::read(input) };
     let Target { lane, key_index, peer: version } = Target::read(input);
     let v2 = version % 4 != 1;
-    // Any key of the acceptor's: one that does not serve between these two, as well.
+    // Offer any of the acceptor's keys, including one that is not valid for this pair.
     let offered = knobs.keys().nth(key_index.into()).or(knobs.serving(hand.replica).next())?;
     let draw = Draw::new(Drawer::Dialer, 1);
     let mut hello = hand.hello(v2, &offered, lane, &draw);
@@ -74,7 +77,7 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
     let (state, challenge) = match state.receive(&hello, available, draw.fresh()) {
         Ok((state, challenge)) => (state, *challenge.bytes()),
         Err(rejected) => {
-            let refusal = Refusal::of_hello(expected.err().expect("nothing is wrong"), available);
+            let refusal = Refusal::of_hello(expected.err().expect("a valid Hello was rejected"), available);
             let fault = knobs.hello_fault(&hello);
             let key = knobs.key(&hello[wire::KEY_ID], hello[wire::REPLICA]);
             let reply = knobs.check_rejected(rejected, &hello, fault, refusal, key, draw.nonce);
@@ -82,10 +85,10 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
             return None;
         }
     };
-    let key = expected.expect("nothing is wrong with the Hello that was accepted");
+    let key = expected.expect("an invalid Hello was accepted");
     assert_eq!(challenge, knobs.challenge(&hello, &key, &draw));
 
-    // Whoever dials is the one whom the Hello names.
+    // Continue as the dialer that the mutated Hello describes.
     let dialer = Knobs {
         replica: hello[wire::REPLICA],
         release: wire::u32_at(&hello, wire::RELEASE),
@@ -106,7 +109,7 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
     let verified = match state.receive(&finish) {
         Ok(verified) => verified,
         Err(failed) => {
-            let fault = expected.expect_err("a Finish without a fault is accepted");
+            let fault = expected.expect_err("a valid Finish was rejected");
             match knobs.check_accept_failed(failed, &hello, fault, key, draw.nonce) {
                 Ok(_) => reached.refused += 1,
                 Err(reject) => {
@@ -118,7 +121,7 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
         }
     };
     assert!(!(v2 && tampered), "H-5: every byte is authenticated");
-    let shared = expected.expect("nothing is wrong with the Finish that was accepted");
+    let shared = expected.expect("an invalid Finish was accepted");
     reached.verified += 1;
     reached.shared += usize::from(shared != [0; 32]);
     let proved = knobs.key_of_finish(&hello, &challenge, &finish, &key);
@@ -147,7 +150,7 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
     Some(())
 }
 
-/// The frames of a peer that is made by hand, against a dialer.
+/// Sends crafted frames to a dialer. Returns `None` if no link is established.
 fn against_dialer(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
     let knobs = Knobs { switches: byte(input) & !2, ..Knobs::read(input) };
     let hand = Knobs::read(input);
@@ -167,7 +170,7 @@ fn against_dialer(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option
     };
     let sign = |frame: &mut Frame| sign_challenge(&hand, &hello, frame, &key);
     let pool = [hello, challenge];
-    // What it would have said is signed too, and may be what comes out in the end.
+    // The original frame is validly signed too, and the two rounds of mutation may cancel out.
     let tampered = signed(input, &mut challenge, &pool, sign) && challenge != pool[1];
     let (mut end, finish) = match knobs.answer(dialing, &challenge) {
         Ok(up) => up,
@@ -205,7 +208,7 @@ fn sign_challenge(acceptor: &Knobs, hello: &Frame, challenge: &mut Frame, key: &
     challenge[wire::MAC].copy_from_slice(&mac);
 }
 
-/// Frames of a peer made by hand, on an established link.
+/// Exchanges control frames and late rejects with a crafted peer on an established link.
 fn talk(
     input: &mut Unstructured<'_>,
     end: &mut End,
@@ -245,13 +248,13 @@ fn talk(
     }
 }
 
-/// Two ends, and someone without the key between them.
+/// Runs two real ends, with an attacker between them who does not have the key.
 fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
     let switches = byte(input) & !2;
     let dialer = Knobs { switches, ..Knobs::read(input) };
     let target = Target::read(input);
     let acceptor = Knobs::read(input);
-    // Now and then they differ in everything, but that goes nowhere.
+    // Fully independent configurations rarely get far, so most cases share some settings.
     let acceptor = match byte(input) % 8 {
         1 => acceptor,
         2 => Knobs { replica: target.peer, switches: switches ^ 4, ..acceptor },
@@ -271,12 +274,12 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
     let state = acceptor.acceptor().begin((), acceptor.channel_binding());
     let (state, challenge, their_key) = match state.receive(&their_hello, available, draw.fresh()) {
         Ok((state, challenge)) => {
-            let their_key = expected.expect("nothing is wrong with the Hello that was accepted");
+            let their_key = expected.expect("an invalid Hello was accepted");
             assert_eq!(challenge.bytes(), &acceptor.challenge(&their_hello, &their_key, &draw));
             (state, *challenge.bytes(), their_key)
         }
         Err(rejected) => {
-            let refusal = Refusal::of_hello(expected.err().expect("nothing is wrong"), available);
+            let refusal = Refusal::of_hello(expected.err().expect("a valid Hello was rejected"), available);
             let fault = acceptor.hello_fault(&their_hello);
             let their_key = acceptor.key(&their_hello[wire::KEY_ID], their_hello[wire::REPLICA]);
             let reply =
@@ -298,37 +301,37 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
 
     let answered = dialer.answer(dialing, &their_challenge);
     let untouched = their_hello == hello && their_challenge == challenge;
-    assert!(answered.is_err() || untouched, "H-4, H-5: the dialer has proof of what was said");
+    assert!(answered.is_err() || untouched, "H-4, H-5: the dialer accepted a modified handshake");
     let (mut near, finish) = match answered {
         Ok(up) => up,
         Err(fault) => {
             reached.refused += 1;
             let mut told = None;
             if let Some(status) = fault.told() {
-                assert!(untouched, "only a proved acceptor is told");
+                assert!(untouched, "only an authenticated acceptor gets a reject");
                 let reject = dialer.dialer_reject(&hello, &challenge, &key, status);
                 heard.push(reject);
                 told = Some(reject);
             }
-            // He has a challenge all the same, and may make up a Finish.
+            // The acceptor is still waiting, so the attacker can try to forge a Finish.
             let finish = patch::frame(input, &heard);
             let expected = acceptor.judge_finish(&their_hello, &challenge, &finish, &their_key, &draw);
-            let fault = expected.expect_err("no one can make a MAC without the key");
-            let failed = state.receive(&finish).expect_err("no one can make a MAC without the key");
+            let fault = expected.expect_err("the attacker forged a MAC");
+            let failed = state.receive(&finish).expect_err("the attacker forged a MAC");
             let said = acceptor.check_accept_failed(failed, &their_hello, fault, their_key, draw.nonce);
             let proved = said.err().is_some_and(|reject| reject.authenticated);
             assert!(!proved || Some(finish) == told, "D-12: every byte is authenticated");
 
-            // Once more, and the reject gets through.
+            // Repeat the handshake, and this time deliver the dialer's reject unchanged.
             if let Some(reject) = told {
                 let state = acceptor.acceptor().begin((), acceptor.channel_binding());
                 let (state, _) = state.receive(&their_hello, available, draw.fresh()).expect("as before");
                 let fault = acceptor
                     .judge_finish(&hello, &challenge, &reject, &their_key, &draw)
-                    .expect_err("it is no Finish");
-                let failed = state.receive(&reject).expect_err("it is no Finish");
+                    .expect_err("a reject is not a Finish");
+                let failed = state.receive(&reject).expect_err("a reject is not a Finish");
                 let said = acceptor.check_accept_failed(failed, &hello, fault, their_key, draw.nonce);
-                assert!(said.expect_err("a reject").authenticated, "D-12: so has the acceptor");
+                assert!(said.expect_err("a reject").authenticated, "D-12: the dialer's reject must verify");
                 reached.dialer_rejects += 1;
             }
             return None;
@@ -343,12 +346,12 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
     let verified = match state.receive(&their_finish) {
         Ok(verified) => verified,
         Err(failed) => {
-            let fault = expected.expect_err("a Finish without a fault is accepted");
-            assert_ne!(their_finish, finish, "the dialer's own Finish is accepted");
+            let fault = expected.expect_err("a valid Finish was rejected");
+            assert_ne!(their_finish, finish, "the genuine Finish was rejected");
             let reply = match acceptor.check_accept_failed(failed, &hello, fault, their_key, draw.nonce) {
                 Ok(reply) => reply,
                 Err(reject) => {
-                    assert!(!reject.authenticated, "D-12: the dialer has made none");
+                    assert!(!reject.authenticated, "D-12: the attacker forged a dialer's reject");
                     reached.refused += 1;
                     return None;
                 }
@@ -359,15 +362,15 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
             return None;
         }
     };
-    let shared = expected.expect("nothing is wrong with the Finish that was accepted");
-    assert_eq!(their_finish, finish, "H-4, H-5: so has the acceptor");
+    let shared = expected.expect("an invalid Finish was accepted");
+    assert_eq!(their_finish, finish, "H-4, H-5: the acceptor accepted a modified Finish");
     reached.both += 1;
     reached.shared += usize::from(shared != [0; 32]);
     let v2 = hello[wire::VERSION] == 2;
     let proved = acceptor.key_of_finish(&hello, &challenge, &finish, &key);
     let peer = peer(dialer.replica, Side::Acceptor, &proved, &hello, &challenge);
     let session = key.session([&hello, &challenge, &finish], acceptor.binding(), &shared);
-    // Either end is compared with one and the same session key, exports included.
+    // Both ends are checked against the same session key, including the keys that they export.
     let mut far = End::new(verified.admit(), &acceptor, peer, v2.then_some(session), None);
     agree(&near, &far, &dialer, &acceptor);
 
@@ -384,8 +387,8 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
             sent[from].extend(frame);
         }
         if choice & 4 == 0 {
-            // The last frame, an earlier one, or what he makes of them.
-            let mut frame = *heard.last().expect("the Hello, at the least");
+            // Deliver the latest frame, or one that the attacker builds from the recorded frames.
+            let mut frame = *heard.last().expect("at least the Hello");
             if choice & 8 != 0 {
                 frame = patch::frame(input, &heard);
             }
@@ -399,7 +402,7 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
     Some(())
 }
 
-/// What each end knows of the other is what that one is.
+/// Checks that each end's view of its peer matches that peer's configuration.
 fn agree(near: &End, far: &End, dialer: &Knobs, acceptor: &Knobs) {
     let (of_acceptor, of_dialer) = (near.peer(), far.peer());
     assert_eq!((of_acceptor.replica.0, of_dialer.replica.0), (acceptor.replica, dialer.replica));

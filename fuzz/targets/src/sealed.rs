@@ -1,6 +1,9 @@
-//! A sealed link: what an honest end sends or anyone who holds its keys, how someone on the way changes it, and what
-//! of it the other end hands up. What that is to be says a second reading of section 5, to the byte: nothing that
-//! was changed, repeated, left out or moved, and nothing behind it.
+//! Fuzzes the codecs of a sealed link.
+//!
+//! The sender is either the real `Outbound` codec or a misbehaving peer that holds the keys. An attacker on
+//! the path then tampers with the records. The receiver's output must match the reference implementation of
+//! protocol section 5 exactly: it delivers nothing from the first modified, repeated, dropped or reordered
+//! record onwards.
 
 mod arrival;
 mod reading;
@@ -17,29 +20,30 @@ use crate::giving::Giving;
 use crate::inbound::pair::Pair;
 use crate::patch::byte;
 
-/// The largest frame of the link, in bytes.
+/// The link's frame size limit in bytes.
 const FRAME_LIMIT: u32 = 256 * 1024;
 
-/// How far a run came.
+/// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub frames: usize,
     pub controls: usize,
-    /// Links whose records are sealed by the codec, and such that are cut anywhere.
+    /// Streams sealed by `Outbound`, and streams with record boundaries at arbitrary offsets.
     pub by_codec: usize,
     pub cut_anywhere: usize,
-    /// Records of the greatest length, and of a single byte.
+    /// Records of the maximum length, and records of one byte.
     pub full_record: usize,
     pub tiny_record: usize,
-    /// Records that lie wholly within a large body whose header came before, and such that end behind one.
+    /// Records that lie entirely inside a large body, and records that start in a large body and end after
+    /// it.
     pub body_record: usize,
     pub beyond_body: usize,
-    /// Headers, and bodies, that are not whole in one record.
+    /// Headers and bodies that span records.
     pub split_header: usize,
     pub split_frame: usize,
-    /// Links on which the secret steps.
+    /// Streams long enough to ratchet the record secret.
     pub stepped: usize,
-    /// What someone did on the way.
+    /// The attacker's edits, by kind.
     pub flipped: usize,
     pub dropped: usize,
     pub repeated: usize,
@@ -47,10 +51,10 @@ pub struct Reached {
     pub spliced: usize,
     pub dripped: usize,
     pub cut: usize,
-    /// Streams that arrive as they were sent.
+    /// Streams that arrive unchanged.
     pub honest: usize,
-    /// What ends links: a tag, a length, a frame in records that ought not to be there, a refusal in clear, one that is
-    /// forged or in the wrong place.
+    /// The errors that end a link, in order: a bad tag, a bad length, an invalid frame in a valid record, a
+    /// genuine late reject, a forged one, one after the first record, and a handshake frame inside a record.
     pub broken_tag: usize,
     pub broken_length: usize,
     pub frame_fault: usize,
@@ -58,9 +62,9 @@ pub struct Reached {
     pub forged_reject: usize,
     pub late: usize,
     pub inside: usize,
-    /// Streams that only lack their end.
+    /// Streams that are valid but truncated.
     pub short: usize,
-    /// Chunks for which memory was lent, and that came in somebody else's.
+    /// Chunks received into lent memory, and into caller-supplied memory.
     pub lent: usize,
     pub foreign: usize,
 }
@@ -69,7 +73,8 @@ pub fn run(data: &[u8]) -> Reached {
     run_measured(data, || 0)
 }
 
-/// `allocated` says how many bytes this process has allocated; where nobody counts, always 0.
+/// Like [`run`], and also checks memory use. `allocated` returns the bytes that the process has allocated, or
+/// always 0 if there is no counting allocator.
 pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
     let input = &mut Unstructured::new(data);
     let mut reached = Reached::default();
@@ -82,8 +87,11 @@ pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
     let cuts_anywhere = choice & 2 != 0;
     let sent = Sender::new(&pair, cuts_anywhere, input).play();
     let honest = Reading::of(&pair, &sent.bytes, FRAME_LIMIT);
-    assert!(honest.ends_whole() && honest.plaintext() == sent.plaintext, "what is sealed is what was sent");
-    assert!(cuts_anywhere || honest.fault().is_none(), "an honest end breaks no rule");
+    assert!(
+        honest.ends_whole() && honest.plaintext() == sent.plaintext,
+        "the records must open to the sent frames"
+    );
+    assert!(cuts_anywhere || honest.fault().is_none(), "the codec's own output must be valid");
     reached.by_codec += usize::from(!cuts_anywhere);
     reached.cut_anywhere += usize::from(cuts_anywhere);
     honest.count(&mut reached);
@@ -91,7 +99,8 @@ pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
     let Tampering { bytes, deeds } = Tampering::read(input, &pair, &sent.bytes, &honest);
     let untouched = same_until(&bytes, &sent.bytes);
     let expected = honest.of_changed(&pair, untouched, &bytes, FRAME_LIMIT);
-    // The promise, without a word of how it is kept: what came whole ahead of the first change, and no more.
+    // The security property, independent of the record format: exactly the items that were complete before
+    // the first changed byte are delivered.
     let whole = honest.ready_in(untouched);
     assert_eq!(expected.items().len(), whole);
     assert!(expected.same_items(&honest, whole));
@@ -103,9 +112,9 @@ pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
     reached
 }
 
-/// How many bytes two streams have in common before the first that differs.
+/// Returns the length of the longest common prefix.
 fn same_until(one: &[u8], other: &[u8]) -> usize {
-    const PART: usize = 1024; // a fuzzer counts each step of a loop
+    const PART: usize = 1024; // compare in chunks, because instrumented loop iterations are slow
     let same = one.chunks(PART).zip(other.chunks(PART)).take_while(|(one, other)| one == other);
     let at = same.map(|(part, _)| part.len()).sum::<usize>();
     at + one[at..].iter().zip(&other[at..]).take_while(|(one, other)| one == other).count()

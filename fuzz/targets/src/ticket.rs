@@ -1,6 +1,11 @@
-//! Tickets of format 2: what is issued for a link that was used, byte for byte; what becomes of one that someone
-//! changed, with and without the key; and that who redeems one goes on with the very next control frame and record.
-//! And [whole links](whole), which go from process to process with their tickets and with all that is under way on them.
+//! Fuzzes hand-off tickets (format 2).
+//!
+//! The ticket issued for a used link must match `docs/internals/hand-off.md` byte for byte. A modified
+//! ticket, with or without a recomputed MAC, must get the documented result. A redeemed ticket must continue
+//! with the next control counter and record number.
+//!
+//! If the top bit of the first input byte is set, [`live_link`] instead hands off a whole link with its
+//! buffered data.
 
 mod forgery;
 mod state;
@@ -22,15 +27,15 @@ use crate::patch::byte;
 use crate::records::{Direction, OVERHEAD};
 use crate::wire;
 
-/// Up to here a ticket is fields, behind it its MAC.
+/// The length of a ticket's fields. The MAC follows them.
 const FIELDS_LEN: usize = 224;
-/// S-4: from here on there is no number.
+/// The exclusive upper bound of record numbers (S-4).
 const NUMBERS_END: u64 = 1 << 63;
 
 const SOCKET: &[u8] = b"a socket";
 const PAYLOAD: [&[u8]; 2] = [b"what travels", b" along"];
 
-/// Where fields begin, and how long they are.
+/// The offset and length of each field that `change` can modify.
 const FIELDS: [(usize, usize); 23] = [
     (0, 1),
     (1, 1),
@@ -57,20 +62,20 @@ const FIELDS: [(usize, usize); 23] = [
     (224, 32),
 ];
 
-/// How far a run came.
+/// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub v1: usize,
     pub unsealed: usize,
     pub sealed: usize,
-    /// Links on which a secret has stepped.
+    /// Links whose record secret has been ratcheted.
     pub stepped: usize,
-    /// Tickets that are good as they were issued, and such that are good with other fields.
+    /// Tickets redeemed as issued, and tickets redeemed with changed fields and a recomputed MAC.
     pub redeemed: usize,
     pub signed_anew: usize,
-    /// Links whose numbers are at their end.
+    /// Links that ran out of record numbers.
     pub last_number: usize,
-    /// Why others are not.
+    /// Refused tickets, by error.
     pub length: usize,
     pub format: usize,
     pub field: usize,
@@ -78,11 +83,11 @@ pub struct Reached {
     pub mac: usize,
     pub terms: usize,
     pub elsewhere: usize,
-    /// Whole links that went on in another process, and such that did so more than once.
+    /// Live links that were handed off, and those handed off more than once.
     pub handed_over: usize,
     pub handed_on: usize,
-    /// What they had with them: a control frame that was found, the beginning of a large body, frames that nobody took,
-    /// records that were not opened, records that were not sent, frames that wait, and the rest of one.
+    /// Hand-offs whose state held, in order: a decoded control frame, a partial large body, undelivered
+    /// frames, unopened records, unsent records, queued frames, and a partly written frame.
     pub with_control: usize,
     pub with_body: usize,
     pub with_unread: usize,
@@ -90,7 +95,8 @@ pub struct Reached {
     pub with_unsent: usize,
     pub with_waiting: usize,
     pub with_rest: usize,
-    /// Links that were refused for their state and for their ticket, and such with another state that was signed anew.
+    /// Links refused for their state, links refused for their ticket, and links accepted with a changed,
+    /// re-signed state.
     pub state_refused: usize,
     pub ticket_refused: usize,
     pub forged: usize,
@@ -120,17 +126,17 @@ pub fn run(data: &[u8]) -> Reached {
         let other = Pair::sealed(true);
         issuer
             .issue(other.halves(), &other.near().local(), &near.ring(), &binding)
-            .expect("a link of its own");
+            .expect("a ticket for the other link");
     }
     let issued =
-        issuer.issue(used.halves, &near.local(), &near.ring(), &binding).expect("a link of this node");
+        issuer.issue(used.halves, &near.local(), &near.ring(), &binding).expect("a ticket for this link");
     let key = near.keys().next().expect("a key");
     let sign = |fields: &[u8], nonce: &[u8; 32], index: u64, socket: &[u8], payload: &[u8]| {
         mac::ticket(&key, nonce, index, socket, fields, payload)
     };
     let payload = PAYLOAD.concat();
     let genuine = [&expected[..], &sign(&expected, &nonce, index, SOCKET, &payload)].concat();
-    assert_eq!(issued.bytes(), genuine, "as docs/hand-off.md says");
+    assert_eq!(issued.bytes(), genuine, "the ticket differs from docs/internals/hand-off.md");
 
     let mut ticket = genuine.clone();
     for _ in 0..byte(input) % 4 {
@@ -157,7 +163,7 @@ pub fn run(data: &[u8]) -> Reached {
     reached
 }
 
-/// Where a ticket is redeemed.
+/// The values outside a ticket that its MAC covers.
 struct Place<'a> {
     socket: &'a [u8],
     payload: &'a [&'a [u8]],
@@ -178,7 +184,7 @@ fn redeem(ticket: &[u8], genuine: &[u8], knobs: &Knobs, place: &Place<'_>, reach
     let expected = judge(ticket, knobs, place);
     match result {
         Ok((receiving, sending)) => {
-            assert_eq!(expected, None, "it is to be refused");
+            assert_eq!(expected, None, "an invalid ticket was redeemed");
             reached.redeemed += usize::from(ticket == genuine);
             reached.signed_anew += usize::from(ticket != genuine);
             go_on(ticket, (receiving, sending), reached);
@@ -200,7 +206,7 @@ fn redeem(ticket: &[u8], genuine: &[u8], knobs: &Knobs, place: &Place<'_>, reach
     }
 }
 
-/// A link after some use, in the hands of its near end.
+/// The near end of a link that has sent and received some control frames and records.
 struct Used {
     halves: Halves,
     sent: u64,
@@ -232,11 +238,11 @@ impl Used {
             return Self { halves, sent, received, sealed: 0, opened: 0 };
         };
         let mut record = [0; 1 + OVERHEAD];
-        (0..sealed).for_each(|_| sealer.seal([&[1][..]], &mut record).expect("numbers are left"));
+        (0..sealed).for_each(|_| sealer.seal([&[1][..]], &mut record).expect("record numbers remain"));
         let (_, far) = far.into_parts();
         let mut far = far.expect("a sealed link");
         for _ in 0..opened {
-            far.seal([&[2][..]], &mut record).expect("numbers are left");
+            far.seal([&[2][..]], &mut record).expect("record numbers remain");
             let tag = record[5..].try_into().expect("sixteen bytes");
             opener.open(&record[4..5], tag, &mut [0]).expect("the next record");
         }
@@ -246,7 +252,7 @@ impl Used {
         Self { halves, sent, received, sealed, opened }
     }
 
-    /// The fields of its ticket.
+    /// Builds the expected fields of this link's ticket.
     fn ticket(&self, pair: &Pair) -> [u8; FIELDS_LEN] {
         let (near, far) = (pair.near(), pair.far());
         let v2 = !pair.is_v1();
@@ -281,7 +287,7 @@ impl Used {
     }
 }
 
-/// One change of a field, or of a byte.
+/// Changes one field of the ticket, or one byte of it.
 fn change(input: &mut Unstructured<'_>, ticket: &mut [u8]) {
     let (from, len) = FIELDS[usize::from(byte(input)) % FIELDS.len()];
     let value = byte(input);
@@ -291,7 +297,7 @@ fn change(input: &mut Unstructured<'_>, ticket: &mut [u8]) {
         1 => field.fill(value),
         2 => field[0] = value,
         3 => field[len - 1] = value,
-        // Numbers at the edges of what there is.
+        // Boundary values for counters and record numbers.
         4 => {
             let edge =
                 [NUMBERS_END - 1, NUMBERS_END, NUMBERS_END - 2, 1024, 1023, u64::MAX][usize::from(value) % 6];
@@ -304,7 +310,7 @@ fn change(input: &mut Unstructured<'_>, ticket: &mut [u8]) {
     }
 }
 
-/// Who redeems: the node itself, or with another configuration.
+/// Returns the configuration of the redeeming node: the issuer's, with the differences that `choice` selects.
 fn redeemer(near: Knobs, choice: u8) -> Knobs {
     let set = |bit: u8| choice >> bit & 1 != 0;
     let required = if set(1) { wire::SEALED } else { 0 } | if set(7) { wire::SHARE } else { 0 };
@@ -318,7 +324,7 @@ fn redeemer(near: Knobs, choice: u8) -> Knobs {
     }
 }
 
-/// What becomes of a ticket, as `docs/hand-off.md` says; `None` where it is redeemed.
+/// Returns the error that `docs/internals/hand-off.md` specifies for a ticket, or `None` if it is valid.
 fn judge(ticket: &[u8], knobs: &Knobs, place: &Place<'_>) -> Option<TicketError> {
     if ticket.len() != TICKET_LEN {
         return Some(TicketError::Length { found: ticket.len() });
@@ -363,7 +369,7 @@ fn judge(ticket: &[u8], knobs: &Knobs, place: &Place<'_>) -> Option<TicketError>
     refused.into_iter().find(|(refused, _)| *refused).map(|(_, error)| error)
 }
 
-/// The first field that no ticket has, or a byte of it.
+/// Returns the offset of the first invalid field or nonzero unused byte.
 fn wrong_field(fields: &[u8; FIELDS_LEN]) -> Option<usize> {
     let stray = |from: usize, to: usize| (from..to).find(|&at| fields[at] != 0);
     let v2 = fields[2] == 2;
@@ -389,7 +395,7 @@ fn wrong_field(fields: &[u8; FIELDS_LEN]) -> Option<usize> {
     })
 }
 
-/// The next control frame and the next record of each direction are those that the ticket says.
+/// Checks that each direction resumes with the control counter and record number in the ticket.
 fn go_on(ticket: &[u8], (mut receiving, mut sending): Halves, reached: &mut Reached) {
     let fields: &[u8; FIELDS_LEN] = ticket.first_chunk().expect("long enough");
     let key = |at: usize| -> [u8; 32] { fields[at..at + 32].try_into().expect("32 bytes") };

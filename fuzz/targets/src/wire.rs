@@ -1,8 +1,9 @@
-//! Sections 1, 2 and 4 of the protocol by their offsets.
+//! A reference implementation of the frame layouts in protocol sections 1, 2 and 4, written with plain byte
+//! offsets.
 
 use std::ops::Range;
 
-/// A header, which is all that a handshake or control frame has.
+/// A frame header. Handshake and control frames have no body.
 pub type Frame = [u8; 256];
 
 pub const CHECKSUM: Range<usize> = 0..16;
@@ -41,8 +42,8 @@ pub const GOODBYE: u8 = 252;
 pub const SHARE: u16 = 4;
 pub const SEALED: u16 = 8;
 
-/// Every field that a fuzzed frame is changed in: the header's, the handshake's, the control
-/// frame's, and parts of what is reserved.
+/// The byte ranges that `patch::change` modifies: the fields of the generic header, of handshake frames and
+/// of control frames, and some reserved bytes. The corpora depend on this order.
 pub const FIELDS: [Range<usize>; 26] = [
     CHECKSUM,
     CHECKSUM_BODY,
@@ -92,14 +93,14 @@ pub fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().all(|&byte| byte == 0)
 }
 
-/// The frame with its mac field zeroed: `zero(f)` of H-5.
+/// Returns the frame with its MAC field zeroed: `zero(f)` in H-5.
 pub fn without_mac(frame: &Frame) -> Frame {
     let mut copy = *frame;
     copy[MAC].fill(0);
     copy
 }
 
-/// What a handshake frame says; [`Said::frame`] writes it down.
+/// The fields of a handshake frame. [`Said::frame`] encodes them.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Said {
     pub command: u8,
@@ -109,7 +110,7 @@ pub struct Said {
     pub nonce: [u8; 32],
     pub mac: [u8; 32],
     pub status: u8,
-    /// From here on version 2 only.
+    /// This field and the following ones are encoded only in version 2.
     pub release: u32,
     pub flags: u16,
     pub retry_after: u32,
@@ -143,7 +144,7 @@ impl Said {
     }
 }
 
-/// The offset of the first byte that is set where `may_be_set` has nothing.
+/// Returns the offset of the first nonzero byte outside `may_be_set`.
 fn first_stray(frame: &Frame, may_be_set: &[Range<usize>]) -> Option<usize> {
     let mut left = *frame;
     for range in may_be_set {
@@ -152,7 +153,7 @@ fn first_stray(frame: &Frame, may_be_set: &[Range<usize>]) -> Option<usize> {
     left.iter().position(|&byte| byte != 0)
 }
 
-/// What is wrong with a handshake frame, in the order in which H-11 asks.
+/// An error in a handshake frame. The variants are in the order in which H-11 checks them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HandshakeFault {
     Command(u8),
@@ -162,7 +163,7 @@ pub enum HandshakeFault {
 }
 
 impl HandshakeFault {
-    /// Section 2.1.
+    /// Returns the status that this error is rejected with (section 2.1).
     pub fn status(self) -> u8 {
         match self {
             Self::Command(_) => 1,
@@ -172,7 +173,7 @@ impl HandshakeFault {
     }
 }
 
-/// H-10: the table of section 2 for `command`, one of the three.
+/// Checks `frame` against the table in section 2 (H-10). `command` is `HELLO`, `CHALLENGE` or `FINISH`.
 pub fn handshake_fault(frame: &Frame, command: u8) -> Option<HandshakeFault> {
     if frame[COMMAND] != command {
         return Some(HandshakeFault::Command(frame[COMMAND]));
@@ -216,7 +217,8 @@ pub fn handshake_fault(frame: &Frame, command: u8) -> Option<HandshakeFault> {
             if v2 {
                 used.extend([NONCE, MAC]);
             }
-            // Busy, Draining, and the codes that a later version may give a delay.
+            // `retry_after` is allowed for Busy, for Draining, and for statuses that a later version may
+            // define.
             if v2 && (status == 9 || status == 10 || status > 14) {
                 used.push(RETRY_AFTER);
             }
@@ -232,18 +234,18 @@ pub fn handshake_fault(frame: &Frame, command: u8) -> Option<HandshakeFault> {
     first_stray(frame, &used).map(HandshakeFault::Unused)
 }
 
-/// Whether it is a reject: H-7.
+/// Whether `frame` is a reject (H-7).
 pub fn is_reject(frame: &Frame) -> bool {
     frame[COMMAND] == CHALLENGE && frame[STATUS] != 0
 }
 
-/// D-12: what is wrong with a reject in the place of a Finish. It has no nonce.
+/// Checks a reject that a dialer sends instead of its Finish (D-12). Its nonce must be zero.
 pub fn dialer_reject_fault(frame: &Frame) -> Option<HandshakeFault> {
     let nonce = || NONCE.clone().find(|&at| frame[at] != 0).map(HandshakeFault::Unused);
     handshake_fault(frame, CHALLENGE).or_else(nonce)
 }
 
-/// What is wrong with a frame of an established link.
+/// An error in a frame on an established link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkFault {
     Size(u32),
@@ -252,7 +254,7 @@ pub enum LinkFault {
     Unused(usize),
 }
 
-/// Section 4.
+/// Checks the layout of a control frame (section 4).
 pub fn control_fault(frame: &Frame, cluster: &[u8; 16]) -> Option<LinkFault> {
     let command = frame[COMMAND];
     if u32_at(frame, SIZE) != 256 {
@@ -273,7 +275,8 @@ pub fn control_fault(frame: &Frame, cluster: &[u8; 16]) -> Option<LinkFault> {
     first_stray(frame, &used).map(LinkFault::Unused)
 }
 
-/// Section 1, for the embedder's frames: F-1, F-3, the commands and F-4.
+/// Checks the header of an embedder's frame (section 1): size (F-1), cluster (F-3), command and reserved
+/// bytes (F-4).
 pub fn embedder_fault(frame: &Frame, cluster: &[u8; 16], limit: u32, v1: bool) -> Option<LinkFault> {
     let (command, size) = (frame[COMMAND], u32_at(frame, SIZE));
     if size < 256 || size > limit {

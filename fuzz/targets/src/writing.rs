@@ -1,4 +1,4 @@
-//! How bytes get out of a sending codec: all ways that there are.
+//! Drains bytes from an `Outbound` codec through each of its write APIs.
 
 use std::io::IoSlice;
 
@@ -8,29 +8,31 @@ use replink_transport::memory::{SEND_MAX, SendBatch};
 
 use crate::records::{CIPHERTEXT_MAX, OVERHEAD};
 
-/// Most bytes of records that wait to be written: eight of the longest.
+/// The most sealed bytes that can wait to be written: eight records of the maximum size.
 const SEALED_MAX: usize = 8 * (CIPHERTEXT_MAX + OVERHEAD);
 
-/// Others than these are [`Outbound::slices`].
+/// Values of `method` in [`Writer::write`]. Any other value writes directly with [`Outbound::slices`].
 const LEND: u8 = 1;
 const LEND_FOR_LONG: u8 = 2;
 const RELAX: u8 = 3;
 
-/// Whoever writes what a codec has.
+/// Plays the part of the I/O driver that writes a codec's output.
 #[derive(Default)]
 pub struct Writing {
-    /// What it has not given back yet.
+    /// A batch that the codec has lent and that has not been returned yet.
     lent: Option<SendBatch>,
 }
 
 impl Writing {
-    /// Whether something is lent.
+    /// Whether the writer holds a lent batch.
     pub fn has_some(&self) -> bool {
         self.lent.is_some()
     }
 
-    /// One write of at most `most` bytes in at most `slots` pieces; returns what was written. With 0 at once,
-    /// others lend it, for as long as it takes to write, or until the next call.
+    /// Writes at most `most` bytes from at most `slots` slices, and returns them.
+    ///
+    /// `LEND` borrows a batch and returns it within this call. `LEND_UNTIL_NEXT_CALL` only borrows it, and
+    /// the next call writes it. `RELAX` releases spare memory and then writes directly.
     pub fn write(&mut self, outbound: &mut Outbound, way: u8, slots: usize, most: usize) -> Vec<u8> {
         if way == RELAX {
             outbound.relax();
@@ -43,13 +45,13 @@ impl Writing {
         }
         let waiting = outbound.queued_bytes();
         let Some(batch) = outbound.lend() else {
-            assert_eq!(waiting, 0, "what waits is lent");
+            assert_eq!(waiting, 0, "`lend` returned nothing although bytes are queued");
             return Vec::new();
         };
         if is_sealed(outbound) {
-            assert!((1..=SEALED_MAX).contains(&batch.len()), "some of what waits is sealed, and lent");
+            assert!((1..=SEALED_MAX).contains(&batch.len()), "a sealed batch is empty or too large");
         } else {
-            assert_eq!(batch.len() as u64, waiting, "all that waits is lent");
+            assert_eq!(batch.len() as u64, waiting, "the batch must hold all queued bytes");
         }
         if way == LEND {
             return give_back(outbound, batch, slots, most);
@@ -65,19 +67,22 @@ fn write_at_once(outbound: &mut Outbound, slots: usize, most: usize) -> Vec<u8> 
     let count = outbound.slices(&mut slices);
     let mut bytes = joined(&slices[..count]);
     if is_sealed {
-        assert!(count == usize::from(waiting > 0) && bytes.len() <= SEALED_MAX, "records lie together");
+        assert!(count == usize::from(waiting > 0) && bytes.len() <= SEALED_MAX, "records must be contiguous");
     } else {
         let whole = [waiting, SEND_MAX as u64].contains(&(bytes.len() as u64));
-        assert!((count == slots || whole) && bytes.len() <= SEND_MAX, "nothing is forgotten");
+        assert!((count == slots || whole) && bytes.len() <= SEND_MAX, "the slices omit queued bytes");
     }
     bytes.truncate(most);
     outbound.advance(bytes.len());
     bytes
 }
 
-/// Writes of it what there are slots for, and gives it back.
+/// Writes as much of `batch` as `slots` and `most` allow, and returns the batch to the codec.
 fn give_back(outbound: &mut Outbound, mut batch: SendBatch, slots: usize, most: usize) -> Vec<u8> {
-    assert!(outbound.lend().is_none() && outbound.slices(&mut [IoSlice::new(&[])]) == 0, "it is lent once");
+    assert!(
+        outbound.lend().is_none() && outbound.slices(&mut [IoSlice::new(&[])]) == 0,
+        "bytes were lent twice"
+    );
     outbound.relax();
     assert_eq!(outbound.queued_bytes() == 0, batch.is_empty());
     let all = batch.iter().collect::<Vec<_>>().concat();
@@ -86,20 +91,20 @@ fn give_back(outbound: &mut Outbound, mut batch: SendBatch, slots: usize, most: 
     let count = batch.slices(&mut slices, most);
     let bytes = joined(&slices[..count]);
     assert!(bytes.len() <= most && all.starts_with(&bytes));
-    assert!(count == slots || bytes.len() == most.min(all.len()), "nothing is forgotten");
+    assert!(count == slots || bytes.len() == most.min(all.len()), "the slices omit queued bytes");
     assert_eq!(batch.can_be_shared(), !is_sealed(outbound), "S-4");
     if slots % 2 == 1 && batch.can_be_shared() {
         let shared = batch.share(slots);
         assert!(shared.concat().starts_with(&bytes));
         outbound.take_back(batch, bytes.len());
-        assert!(all.starts_with(&shared.concat()), "what is shared stays as it is");
+        assert!(all.starts_with(&shared.concat()), "shared bytes changed after `take_back`");
     } else {
         outbound.take_back(batch, bytes.len());
     }
     bytes
 }
 
-/// Where what is lent and written is records.
+/// Whether the codec's output is sealed records instead of plain frames.
 fn is_sealed(outbound: &Outbound) -> bool {
     outbound.peer().flags.contains(Flags::SEALED)
 }

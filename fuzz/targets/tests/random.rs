@@ -1,8 +1,9 @@
-//! Inputs that a generator makes of the committed ones, for where there is no fuzzer: each target gets some for
-//! a while. It is blind to what they reach, and only as good as what it begins with.
+//! Runs each target briefly on random mutations of its corpus and seeds. This needs no libFuzzer, but has no
+//! coverage feedback.
 //!
-//! `REPLINK_FUZZ_SECONDS` is how long each target takes (2), `REPLINK_FUZZ_SEED` what the inputs are made of (1),
-//! `REPLINK_FUZZ_TARGET` the only one to run. A failure says how to repeat it.
+//! `REPLINK_FUZZ_SECONDS` sets the time per target (default 2), `REPLINK_FUZZ_SEED` seeds the generator
+//! (default 1), and `REPLINK_FUZZ_TARGET` selects a single target. A failure prints the settings that
+//! reproduce it.
 
 use std::env;
 use std::time::{Duration, Instant};
@@ -12,14 +13,15 @@ mod support;
 
 use support::inputs;
 
-/// Counts for the targets that measure. This file has one test, so nobody else allocates meanwhile.
+/// Counts allocations for the targets that check memory use. This binary has only one test, so no other test
+/// disturbs the count.
 #[global_allocator]
 static MEMORY: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
 
-/// Most inputs for each target.
+/// The most inputs per target.
 const INPUTS_MAX: u64 = 1_000_000;
 
-/// Longest input, in bytes.
+/// The longest input in bytes.
 const LEN_MAX: usize = 2048;
 
 type Target = (&'static str, fn(&[u8]));
@@ -38,7 +40,7 @@ const TARGETS: [Target; 10] = [
 ];
 
 #[test]
-fn every_target_holds_for_inputs_that_nobody_chose() {
+fn every_target_passes_on_random_mutations() {
     let number = |name: &str, default| match env::var(name) {
         Ok(text) => text.parse().expect("a number"),
         Err(_) => default,
@@ -62,7 +64,7 @@ fn every_target_holds_for_inputs_that_nobody_chose() {
     }
 }
 
-/// Says on a failure what led to it.
+/// Prints the seed and the input if it is dropped during a panic.
 struct Told<'a> {
     target: &'a str,
     seed: u64,
@@ -79,7 +81,7 @@ impl Drop for Told<'_> {
     }
 }
 
-/// One of the pool, changed in a few places; now and then bytes without a pattern.
+/// Returns an input from `pool` with a few mutations, or occasionally purely random bytes.
 fn make(pool: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     if random.below(16) == 0 {
         let len = random.below(400);
@@ -131,7 +133,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Below `limit`, which is not 0.
+    /// Returns a number in `0..limit`. `limit` must not be 0.
     fn below(&mut self, limit: usize) -> usize {
         (self.number() % limit as u64) as usize
     }

@@ -1,9 +1,9 @@
-//! Of the target `config`.
+//! Seeds for the `config` target.
 
-/// Every key with its default, then each of them with other values, alone; and the mistakes that
-/// operators make.
+/// Returns files that set every key, files that set one key to each of several values, and common operator
+/// errors.
 pub fn seeds() -> Vec<Vec<u8>> {
-    // What `config::run` reads before the text: the environment, and where the file is.
+    // `config::run` reads two bytes before the text: the environment and the file's path.
     let seed = |environment: u8, text: String| [&[environment, 0], text.as_bytes()].concat();
     let text = |cluster: &str, auth: &str, link: &str, nodes: &str| {
         format!("[cluster]\nname = \"orders\"\n{cluster}[cluster.auth]\n{auth}[cluster.link]\n{link}{nodes}")
@@ -69,7 +69,7 @@ const ADDRESSES: [&str; 8] = [
     "\u{1}:80",
 ];
 
-/// A key, and values for it; the first is valid.
+/// Keys and their values to try. The first value of each key is valid.
 type Settings = &'static [(&'static str, &'static [&'static str])];
 const CLUSTER: Settings = &[
     ("replica_id", &["0", "0x1", "2", "-1", "256", "\"0\""]),
@@ -103,7 +103,7 @@ const LINK: Settings = &[
     ("reconnect_max", &["\"2s\"", "\"1ms\""]),
 ];
 
-/// Settings that go together, at their limits and beyond.
+/// Settings that constrain each other, at and beyond their limits.
 const CONFLICTS: [&str; 6] = [
     "reconnect_min = \"2s\"\nreconnect_max = \"2s\"\n",
     "reconnect_min = \"2s\"\nreconnect_max = \"1s\"\n",
@@ -113,14 +113,14 @@ const CONFLICTS: [&str; 6] = [
     "max_frame_size = \"1MiB\"\nsend_queue_bytes = \"1048575B\"\n",
 ];
 
-/// One address in two spellings; two nodes with one id.
+/// Duplicate nodes: one address in two spellings, or one id used twice.
 const TWINS: [&str; 3] = [
     "[[cluster.nodes]], id = 0, address = \"A.b:1\", [[cluster.nodes]], id = 1, address = \"a.b.:1\"",
     "[[cluster.nodes]], id = 0, address = \"10.0.0.1:1\", [[cluster.nodes]], id = 1, address = \"[::ffff:10.0.0.1]:1\"",
     "[[cluster.nodes]], id = 0, address = \"a:1\", [[cluster.nodes]], id = 0, address = \"b:1\"",
 ];
 
-/// What may go wrong around a secret.
+/// Valid and invalid ways to specify a secret.
 const SECRETS: [&str; 28] = [
     "shared_secret_file = \"cluster.key\"\naccept_secret_files = [\"old.key\", \"exact.key\", \"cluster.key\"]",
     "shared_secret_file = \"exact.key\"",

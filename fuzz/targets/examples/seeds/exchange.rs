@@ -1,20 +1,20 @@
-//! Seeds of the exchange: all pairs of ends, each kind of address before an honest one, pieces of all sizes,
-//! and each disturbance at each step.
+//! Seeds for the `exchange` target: combinations of configurations and hosts, different chunk sizes, and each
+//! disturbance at each step.
 
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
-    // Rings and versions of a dialer, with what it offers; an acceptor's authentication, flags and versions.
+    // Every ring, version and flag policy of the dialer, against four acceptor configurations.
     for dialer in 0..32 {
         for acceptor in [0, 1, 4, 12] {
             seeds.push(vec![dialer, acceptor, 1]);
         }
     }
-    // Busy, draining, and refused when it is proved: as they are, and drip by drip.
+    // Busy, draining, and refusing after authentication: with whole frames, and byte by byte.
     for acceptor in [0x20, 0x30, 0x40] {
         seeds.push(vec![0, acceptor, 1]);
         seeds.push([vec![0, acceptor, 1], [0, 0, 1, 0].repeat(300)].concat());
     }
-    // Each kind of address before an honest one.
+    // Each kind of host before an honest one.
     for first in 0..4 {
         for dialer in [0, 1] {
             seeds.push(vec![dialer, 0, 2 | first << 2]);
@@ -23,7 +23,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
             }
         }
     }
-    // Somebody without a key says something, in pieces, and closes or not.
+    // An attacker sends garbage in pieces, with or without EOF.
     for (end, said) in [b"HTTP/1.1 400 Bad Request\r\n\r\n".repeat(10), vec![0; 256], vec![15; 300]]
         .into_iter()
         .flat_map(|said| [false, true].map(|end| (end, said.clone())))
@@ -37,7 +37,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         seed.extend(if end { &[0x84, 0][..] } else { &[] });
         seeds.push(seed);
     }
-    // Pieces, and one disturbance behind so many steps: by time, error, end, bytes, a bit, a call.
+    // One disturbance after `steps` steps: a timeout, an error, EOF, extra bytes, a flipped bit or an
+    // unexpected call.
     for steps in 0..8 {
         for disturbance in [2, 3, 4, 5, 6, 7].into_iter().flat_map(|action| [action, action | 0x80]) {
             let head = [if steps < 6 { 4 } else { 3 }, 0, 2];

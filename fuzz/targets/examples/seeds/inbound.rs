@@ -1,8 +1,8 @@
-//! Of the target `inbound`.
+//! Seeds for the `inbound` target.
 
-/// Frames of every size, control frames, and every violation, arriving in every way.
+/// Returns frames of every size class, control frames and every violation, each delivered in several ways.
 pub fn seeds() -> Vec<Vec<u8>> {
-    // Command, and two bytes for the length of the body.
+    // The step, the command, and two bytes that choose the body's length.
     let frame = |fine: u8, kind: u8| vec![0, 6, fine, kind];
     let changed = |fine: u8, kind: u8, change: &[u8]| [&[2, 6, fine, kind, 1], change].concat();
     let frames: Vec<u8> = (0..9).filter(|&kind| kind != 5).flat_map(|kind| frame(100, kind)).collect();
@@ -10,7 +10,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let by_hand: Vec<u8> = (0..3).flat_map(|command| [4, command, 1, 0, 0]).collect();
     let again = |times: u8| [7, times];
     let write = |len: u16| [&[8, 7][..], &len.to_le_bytes()].concat();
-    // Lent for as long as the write takes, and until the next one; after memory was let go.
+    // `method` 1 lends for one write, 2 lends until the next write, and 3 calls `relax` first.
     let lend = |way: u8, len: u16| [&[8, 70 * way + 8][..], &len.to_le_bytes()].concat();
     let scripts = [
         frames.clone(),
@@ -23,7 +23,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         [&frame(10, 7)[..], &frame(1, 1), &frame(200, 7), &again(1)].concat(),
         [&frame(0, 4)[..], &frame(1, 4), &frame(0, 5), &frame(1, 5)].concat(),
         [&frame(128, 6)[..], &again(9), &frame(128, 8), &again(30)].concat(),
-        // A wrong size, cluster, command, reserved byte; before and after the signature.
+        // A wrong size, cluster, command or reserved byte. Then control frames changed before and after
+        // signing.
         [&frame(5, 1)[..], &changed(5, 1, &[3, 1, 1, 255]), &frame(5, 1)].concat(),
         [&frame(5, 1)[..], &changed(5, 1, &[2, 1, 0, 1])].concat(),
         [&frame(5, 1)[..], &changed(5, 1, &[6, 2, 249])].concat(),
@@ -32,16 +33,16 @@ pub fn seeds() -> Vec<Vec<u8>> {
         [&controls[..], &[4, 0, 1, 1, 7, 2, 9, 0]].concat(),
         [&controls[..], &[4, 0, 1, 0, 1, 12, 1, 9, 1]].concat(),
         [&controls[..], &[4, 0, 0, 0, 0]].concat(),
-        // A late reject, first and not; a handshake frame.
+        // A late reject as the first frame and as a later one, then another handshake frame.
         vec![5, 0, 9, 250, 0, 0, 0, 0],
         vec![5, 0, 11, 0, 0, 0, 0, 1, 12, 1, 9, 1],
         [&frame(5, 1)[..], &[5, 0, 11, 0, 0, 0, 0, 0]].concat(),
         [&frame(5, 1)[..], &[5, 3, 0]].concat(),
-        // Garbage, and an end within a frame.
+        // Garbage, and streams that end in the middle of a frame.
         [&frame(5, 1)[..], &[6, 4, 1, 2, 3, 4], &frame(5, 1)].concat(),
         [&frame(5, 3)[..], &[9, 77]].concat(),
         [&frame(5, 1)[..], &[9, 77]].concat(),
-        // What is queued while other frames are lent.
+        // Frames queued while a batch is lent.
         [&frame(5, 1)[..], &lend(1, 77), &lend(2, 0), &frames, &controls, &lend(0, 900), &frame(0, 3)]
             .concat(),
         [
@@ -54,11 +55,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
             &frame(1, 8),
         ]
         .concat(),
-        // More than may wait.
+        // More frames than the queue accepts.
         [&frame(5, 1)[..], &[73, 0], &again(20), &[73, 1, 0, 0, 0, 0, 0, 0, 0, 0], &write(500), &[73, 2, 3]]
             .concat(),
     ];
-    // Chunks: everything, small, large, around a large body, around the read-ahead, about a header.
+    // Chunk sizes: huge, small, medium, and close to a large body, to the read-ahead buffer and to a header.
     let chunks: [[u8; 6]; 6] = [
         [0, 0, 0, 0, 0, 0],
         [1, 0, 1, 30, 1, 255],
@@ -72,7 +73,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for (index, script) in scripts.iter().enumerate() {
         for (turn, (limit, queue)) in limits.into_iter().enumerate() {
-            // Every way of giving, with everything that is done besides.
+            // Combine every feed method with every housekeeping call.
             let ways = |at: usize| {
                 let mut chunks = chunks[at % 6];
                 for (place, kind) in chunks.iter_mut().step_by(2).enumerate() {

@@ -1,6 +1,6 @@
-//! Of the target `pair_file`.
+//! Seeds for the `pair_file` target.
 
-/// Files that are right, each alone with one thing that is not, and what rotations leave.
+/// Returns valid files, files with one error each, and files in the middle of a key rotation.
 pub fn seeds() -> Vec<Vec<u8>> {
     let head = |replica: &str| format!("pair secrets of replica {replica}, app replink\n").into_bytes();
     let line = |peer: &str, secret: u8| [peer.as_bytes(), b" ", &[secret], b"\n"].concat();

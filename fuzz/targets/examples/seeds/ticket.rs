@@ -1,15 +1,16 @@
-//! Of the target `ticket`.
+//! Seeds for the `ticket` target.
 
-/// Every kind of link with every amount of use; each field changed in every way, signed anew and not; and everything
-/// that can be otherwise where it is redeemed.
+/// Returns every kind of link after different amounts of traffic, every change to every field with and
+/// without a recomputed MAC, and every mismatch at the redeemer.
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for kind in 0..8_u8 {
-        // Sent, received, sealed, opened, and which ticket of the transfer.
+        // Control frames sent and received, records sealed and opened, and the ticket's index in the
+        // hand-off.
         for uses in [[0, 0, 0, 0, 0], [1, 2, 1, 2, 1], [2, 1, 3, 4, 2], [0, 0, 4, 5, 0], [1, 1, 5, 3, 0]] {
             let head = [&[kind][..], &uses].concat();
             seeds.push([&head[..], &[0, 0, 0]].concat());
-            // What is otherwise where it is redeemed, and who redeems.
+            // Vary the binding and the redeemer's configuration, one bit at a time.
             for bit in 0..if uses[4] == 0 { 0 } else { 8 } {
                 seeds.push([&head[..], &[0, 1 << bit, 0]].concat());
                 seeds.push([&head[..], &[0, 0, 1 << bit]].concat());
@@ -31,7 +32,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Every kind of link with something under way everywhere, handed over twice; and then with each change on the way.
+/// Returns every kind of live link with data buffered in both directions, handed off twice, and with each
+/// forgery.
 fn whole_links() -> Vec<Vec<u8>> {
     let (come, control_comes, arrive, take, queue, control, write, hand_over) = (0, 1, 2, 3, 4, 5, 6, 7);
     let receiving: [&[u8]; 3] = [

@@ -1,4 +1,4 @@
-//! How bytes arrive at the receiving codec under test, and what comes out of it.
+//! Delivers a byte stream to the `Inbound` codec under test, and checks its output and its memory use.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -17,13 +17,13 @@ use crate::giving::{Given, Giving};
 use crate::patch::byte;
 use crate::wire;
 
-/// Chunks that are as small as the input wants them; later ones are larger, for the time it takes.
+/// After this many chunks, each chunk is at least 4 KiB. This bounds the run time.
 const SMALL_CHUNKS_MAX: usize = 2048;
 
-/// Beside a block and one frame, in bytes: what owns them.
+/// The bookkeeping bytes that the codec may allocate in addition to a block and one frame.
 const SMALL_CHANGE: usize = 1024;
 
-/// In which chunks bytes come, and what the embedder does with its frames.
+/// How the stream is chunked, and how the embedder consumes frames.
 #[derive(Clone, Copy)]
 pub struct Style {
     chunks: [(u8, u8); 3],
@@ -40,7 +40,7 @@ impl Style {
         self.choice >> 6 == 3
     }
 
-    /// The size of a chunk, in bytes, above zero.
+    /// Returns the length of chunk `index` in bytes, which is never zero.
     fn chunk_len(self, index: usize) -> usize {
         let (kind, fine) = self.chunks[index % self.chunks.len()];
         let fine = usize::from(fine);
@@ -55,7 +55,7 @@ impl Style {
         if index < SMALL_CHUNKS_MAX { len } else { len.max(4096) }
     }
 
-    /// How it is given.
+    /// Returns the method of feeding chunk `index`.
     fn giving(self, index: usize) -> Giving {
         Giving::new(self.chunks[index % self.chunks.len()].0 / 6)
     }
@@ -68,35 +68,35 @@ impl Style {
         }
     }
 
-    /// How often a frame is looked for before it is taken.
+    /// Returns how often to call `find` before taking item `index`.
     fn finds(self, index: usize) -> usize {
         if self.choice & 4 == 0 { 0 } else { 1 + index % 2 }
     }
 
-    /// Whether one is looked for, and not taken before more has come.
+    /// Whether to call `find` before chunk `index` arrives, leaving the frame in the codec.
     fn finds_early(self, index: usize) -> bool {
         self.choice & 4 != 0 && index.is_multiple_of(3)
     }
 
-    /// How many bodies the embedder keeps.
+    /// Returns the number of bodies that the embedder keeps alive.
     fn kept_max(self) -> usize {
         [0, 1, 5, usize::MAX][usize::from(self.choice >> 3 & 3)]
     }
 
-    /// Whether a frame is taken out, or looked at where it is.
+    /// Whether the embedder takes ownership of body `index`, instead of borrowing it.
     fn takes(self, index: usize) -> bool {
         self.choice & 32 != 0 || index % 3 == 1
     }
 }
 
-/// When frames are asked for.
+/// When the embedder polls for frames.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Appetite {
-    /// All of them after each chunk.
+    /// Takes all available frames after each chunk.
     Eager,
-    /// None until there is no room.
+    /// Takes frames only when the codec is full.
     Lazy,
-    /// One after each chunk.
+    /// Takes one frame after each chunk.
     Slow,
 }
 
@@ -108,9 +108,9 @@ pub struct Delivery<'a> {
     style: Style,
     reached: &'a mut Reached,
     allocated: &'a dyn Fn() -> usize,
-    /// What was allocated before the codec was made.
+    /// The process's allocated bytes before the codec was created.
     allocated_before: usize,
-    /// Bytes that the codec took, and items that it gave.
+    /// The number of bytes that the codec has accepted, and of items that it has delivered.
     taken: usize,
     given: usize,
     kept: VecDeque<(Bytes, Range<usize>)>,
@@ -163,7 +163,7 @@ impl<'a> Delivery<'a> {
         self.check_memory();
         drop(self.inbound);
         for (body, range) in self.kept {
-            assert!(body == self.stream[range], "what was taken stays");
+            assert!(body == self.stream[range], "an owned body changed");
         }
     }
 
@@ -178,7 +178,7 @@ impl<'a> Delivery<'a> {
             let given = self.style.giving(index).give(&mut self.inbound, chunk, index);
             index += 1;
             assert!(given.taken <= chunk.len());
-            assert!(given.room > 0 || !emptied, "there is room once all was taken");
+            assert!(given.room > 0 || !emptied, "a drained codec must have capacity");
             self.count(given, chunk.len());
             self.taken += given.taken;
             self.check_memory();
@@ -187,7 +187,7 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    /// As [`Delivery::push_all`], through a socket.
+    /// Like [`Delivery::push_all`], but through a loopback socket.
     fn receive_all(&mut self) -> Result<(), InboundError> {
         sockets::with(|sockets| {
             let (mut index, mut emptied) = (0, true);
@@ -209,7 +209,7 @@ impl<'a> Delivery<'a> {
                         }
                         Err(error) => {
                             assert_eq!(error.kind(), ErrorKind::ResourceBusy);
-                            assert!(!emptied, "there is room once all was taken");
+                            assert!(!emptied, "a drained codec must have capacity");
                             true
                         }
                     };
@@ -226,7 +226,7 @@ impl<'a> Delivery<'a> {
         })
     }
 
-    /// One read into the codec's memory, where it is or lent.
+    /// Reads once from the socket, alternating between the codec's own buffers and lent memory.
     fn receive(&mut self, link: &Link, index: usize) -> io::Result<usize> {
         if index.is_multiple_of(2) {
             let received = sockets::retry(|| link.receive(self.inbound.room()))?;
@@ -246,7 +246,7 @@ impl<'a> Delivery<'a> {
         self.reached.nothing += usize::from(given.taken == 0);
     }
 
-    /// Takes items, as is the embedder's way; whether all that have come were taken.
+    /// Takes items according to the [`Pace`]. Returns whether the codec is known to be drained.
     fn consume(&mut self, full: bool) -> Result<bool, InboundError> {
         match self.style.appetite() {
             Appetite::Slow => self.take().map(|took| !took),
@@ -260,14 +260,15 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    /// The next item, if it has come; or whether what has come ends the link.
+    /// Returns the next expected item if it has arrived completely, and whether the codec must report an
+    /// error instead.
     fn next(&self) -> (Option<&'a Item>, bool) {
         let next = self.expected.items.get(self.given);
         let fails = next.is_none() && self.expected.fault.is_some() && self.expected.end + 256 <= self.taken;
         (next.filter(|item| item.end() <= self.taken), fails)
     }
 
-    /// Looks for an item, which stays where it is.
+    /// Checks `Inbound::find`, which leaves the item in the codec.
     fn find(&mut self) {
         let (next, fails) = self.next();
         let expected = next.map(|item| match item {
@@ -287,13 +288,13 @@ impl<'a> Delivery<'a> {
         let taken = self.style.takes(index).then_some(index);
         let kept = match self.inbound.next().inspect_err(|_| assert!(fails))? {
             None => {
-                assert!(!fails, "what is wrong is told at once");
-                assert!(!has_come, "what has come is given");
+                assert!(!fails, "a violation must be reported immediately");
+                assert!(!has_come, "a complete item must be delivered");
                 return Ok(false);
             }
             Some(received) => {
-                assert!(has_come, "nothing is given that has not come");
-                compare(received, next.expect("it has come"), self.stream, index, taken.is_some())
+                assert!(has_come, "delivered an item before it had arrived");
+                compare(received, next.expect("checked above"), self.stream, index, taken.is_some())
             }
         };
         if let Some((body, range)) = kept {
@@ -310,12 +311,12 @@ impl<'a> Delivery<'a> {
         }
         self.kept.push_back((body, range));
         if self.kept.len() > self.style.kept_max() {
-            let (body, range) = self.kept.pop_front().expect("one at least");
-            assert!(body == self.stream[range], "what was taken stays");
+            let (body, range) = self.kept.pop_front().expect("just pushed");
+            assert!(body == self.stream[range], "an owned body changed");
         }
     }
 
-    /// A link that failed stays so, whatever else comes.
+    /// Checks that a failed codec keeps returning the same error, whatever else it receives.
     fn check_failed(&mut self, error: InboundError) {
         for index in 0..8 {
             assert_eq!(self.inbound.find(), Err(error));
@@ -327,7 +328,7 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// What a codec that nothing lies in keeps.
+    /// Checks that an empty codec has released its buffers after `relax`.
     fn check_relaxed(&self) {
         if self.style.kept_max() == 0 && self.inbound.holds_nothing() {
             let allocated = (self.allocated)().saturating_sub(self.allocated_before);
@@ -335,8 +336,8 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// What lies here is a block and one frame at most. What is held is no more: a body that nobody took is
-    /// memory for the next, and no other body is under way meanwhile.
+    /// Checks that the codec buffers and allocates at most one block and one frame. A body that the embedder
+    /// did not take does not add to this, because its memory is reused for the next body.
     fn check_memory(&self) {
         let most = BLOCK_SIZE + self.limit as usize;
         let given = self.given.checked_sub(1).map_or(0, |last| self.expected.items[last].end());
@@ -348,7 +349,8 @@ impl<'a> Delivery<'a> {
     }
 }
 
-/// Compares what came, the `index`-th, with what was to come; its body, if it `is_taken` out.
+/// Checks that `received`, the item at `index`, matches the expected `item`. If `is_taken`, returns the owned
+/// body and its range in `stream`.
 pub fn compare(
     received: Received<'_>,
     item: &Item,
@@ -368,10 +370,10 @@ pub fn compare(
             if !is_taken {
                 #[expect(
                     clippy::forget_non_drop,
-                    reason = "for as long as nothing happens when it is dropped"
+                    reason = "tests that the codec does not rely on a destructor"
                 )]
                 if index.is_multiple_of(2) {
-                    mem::forget(frame); // the codec goes on behind it, whatever becomes of it
+                    mem::forget(frame); // the codec must advance even if the frame is leaked
                 }
                 return None;
             }
@@ -385,6 +387,6 @@ pub fn compare(
             assert!(taken == body);
             Some((taken, range.start + 256..range.end))
         }
-        (received, _) => panic!("{received:?} where the other kind was sent"),
+        (received, _) => panic!("wrong kind of item: {received:?}"),
     }
 }

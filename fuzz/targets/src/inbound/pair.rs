@@ -1,4 +1,4 @@
-//! A link between two replicas with a fixed key, and what the protocol makes of its bytes.
+//! A link between two replicas with a fixed key, and a reference decoder for its byte stream.
 
 use std::ops::Range;
 
@@ -21,10 +21,10 @@ const DIALER: Knobs =
     Knobs { replica: 1, switches: 0, keys: 0, supported: 0, required: 0, release: 6, incarnation: 0x1001 };
 const ACCEPTOR: Knobs = Knobs { replica: 2, release: 7, incarnation: 0x1002, ..DIALER };
 
-/// What codecs are made of.
+/// The two halves of a session, from which the codecs are built.
 pub type Halves = (Receiving, Sending);
 
-/// Two ends; the one under test is *near*, its peer *far*.
+/// The two ends of a link. *Near* is the end under test, and *far* is its peer.
 pub struct Pair {
     v1: bool,
     sealed: bool,
@@ -33,9 +33,9 @@ pub struct Pair {
     pub hello: Frame,
     pub challenge: Frame,
     pub finish: Frame,
-    /// What the far end signs control frames with; none in version 1 (H-13).
+    /// The key that the far end signs control frames with. Version 1 has none (H-13).
     pub signing: Option<[u8; 32]>,
-    /// K-4.
+    /// The session key (K-4).
     session: [u8; 32],
 }
 
@@ -45,7 +45,7 @@ impl Pair {
         Self::new(choice & 1 != 0, false, choice & 2 != 0)
     }
 
-    /// A sealed link of version 2.
+    /// Creates a sealed version 2 link.
     pub fn sealed(near_dials: bool) -> Self {
         Self::new(false, true, near_dials)
     }
@@ -65,20 +65,20 @@ impl Pair {
         pair
     }
 
-    /// What the records to the near end are made with, or those from there.
+    /// Returns the initial record state of the direction towards the near end, or away from it.
     pub fn records(&self, to_near: bool) -> Direction {
         let label = if self.near_dials == to_near { records::FROM_ACCEPTOR } else { records::FROM_DIALER };
         Direction::new(mac::subkey(&self.session, label), 0)
     }
 
-    /// What control frames to the near end are signed with, or those from there. In version 2.
+    /// Returns the version 2 control key of the direction towards the near end, or away from it.
     pub fn control_key(&self, to_near: bool) -> [u8; 32] {
         let from_acceptor = self.near_dials == to_near;
         let label = if from_acceptor { "control acceptor->dialer" } else { "control dialer->acceptor" };
         mac::subkey(&self.session, label)
     }
 
-    /// A control frame to the near end, or from there. `value` is the echo of a pong and the reason of a goodbye.
+    /// Builds a signed control frame to or from the near end. `value` is a pong's echo or a goodbye's reason.
     pub fn control(&self, to_near: bool, command: u8, counter: u64, value: u8) -> Frame {
         let mut frame = link::control(&if to_near { self.far() } else { self.near() }, command, counter);
         match command {
@@ -103,37 +103,37 @@ impl Pair {
         self.v1
     }
 
-    /// The far end.
+    /// Returns the far end's configuration.
     pub fn far(&self) -> Knobs {
         let knobs = if self.near_dials { ACCEPTOR } else { DIALER };
         Knobs { switches: self.v1.into(), ..knobs }
     }
 
-    /// The near end.
+    /// Returns the near end's configuration.
     pub fn near(&self) -> Knobs {
         let knobs = if self.near_dials { DIALER } else { ACCEPTOR };
         Knobs { switches: self.v1.into(), ..knobs }
     }
 
-    /// Both halves of the near end's session.
+    /// Returns both halves of the near end's session.
     pub fn halves(&self) -> Halves {
         let (_, (receiving, sending), _) = self.shake_hands();
         (receiving, sending)
     }
 
-    /// What the near end receives with. Every one is of the same session, and new.
+    /// Returns the near end's receiving half. Each call gives a fresh copy of the same session.
     pub fn receiving(&self) -> Receiving {
         let (_, (receiving, _), _) = self.shake_hands();
         receiving
     }
 
-    /// What the far end sends with.
+    /// Returns the far end's sending half.
     pub fn sending(&self) -> Sending {
         let (.., (_, sending)) = self.shake_hands();
         sending
     }
 
-    /// The frames, and the halves of the near and of the far end.
+    /// Runs the handshake. Returns its frames, the near end's halves and the far end's halves.
     fn shake_hands(&self) -> ((Frame, Frame, Frame), Halves, Halves) {
         let (switches, supported) = (self.v1.into(), if self.sealed { wire::SEALED } else { 0 });
         let dialer = Knobs { switches, supported, ..DIALER };
@@ -144,19 +144,19 @@ impl Pair {
         ((hello, challenge, finish), near.split(), far.split())
     }
 
-    /// The far end's reject of the Finish, as if it were the acceptor.
+    /// Builds the late reject that the far end would send as the acceptor.
     pub fn late_reject(&self, refusal: Refusal) -> Frame {
         let key = DIALER.keys().next();
         self.far().reject(&self.hello, refusal, key, Draw::new(Drawer::Acceptor, 1).nonce)
     }
 
-    /// What the near end must make of `stream`.
+    /// Computes the output that the near end must produce for `stream`.
     pub fn judge(&self, stream: &[u8], limit: u32) -> Expected {
         let (mut items, mut at, mut counter) = (Vec::new(), 0, 0);
         while let Some((header, rest)) = stream[at..].split_first_chunk::<256>() {
             let len = match header[wire::COMMAND] {
                 wire::HELLO | wire::CHALLENGE | wire::FINISH => {
-                    // In records there is no late reject.
+                    // A late reject is never inside a record.
                     let fault = self.judge_handshake(header, at == 0 && !self.sealed);
                     return Expected { items, end: at, fault: Some(fault) };
                 }
@@ -184,13 +184,14 @@ impl Pair {
         Expected { items, end: at, fault: None }
     }
 
-    /// H-9: a handshake frame on the link, or before the records of a sealed one.
+    /// Classifies a handshake frame that arrives on the link, or before the first record of a sealed link
+    /// (H-9).
     pub fn judge_handshake(&self, header: &Frame, first: bool) -> Fault {
         let reject = if first { self.read_late_reject(header) } else { None };
         reject.map_or(Fault::Handshake(header[wire::COMMAND]), Fault::LateReject)
     }
 
-    /// H-9: only a dialer is refused late.
+    /// Parses a late reject, which only a dialer can receive (H-9).
     fn read_late_reject(&self, frame: &Frame) -> Option<PeerReject> {
         let key = DIALER.keys().next();
         let challenge = Some(self.challenge);
@@ -223,19 +224,19 @@ impl Pair {
     }
 }
 
-/// What comes out of a stream: these, then nothing or a fault.
+/// The expected output for a stream: a list of items, optionally followed by an error.
 pub struct Expected {
     pub items: Vec<Item>,
-    /// Where the last item ends.
+    /// The stream offset at which the last item ends.
     pub end: usize,
-    /// What is wrong with the header there.
+    /// The error in the header at offset `end`, if any.
     pub fault: Option<Fault>,
 }
 
 pub enum Item {
-    /// One of the embedder's frames, and where it lies in the stream.
+    /// An embedder's frame and its range in the stream.
     Frame(Range<usize>),
-    /// A control frame, and where it ends.
+    /// A control frame and its end offset in the stream.
     Control(ControlMessage, usize),
 }
 
@@ -263,7 +264,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The code's error as a fault; `limit` is the one that must be named.
+    /// Converts the codec's error, and checks that a size error reports `limit`.
     pub fn of(error: InboundError, limit: u32) -> Self {
         assert!(!error.to_string().is_empty());
         match error {
@@ -277,7 +278,7 @@ impl Fault {
             InboundError::LateReject(reject) => Self::LateReject(reject),
             InboundError::Record(RecordError::Length { found }) => Self::Record(RecordFault::Length(found)),
             InboundError::Record(RecordError::Tag) => Self::Record(RecordFault::Tag),
-            other => panic!("{other} is not known here"),
+            other => panic!("unexpected error: {other}"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The sending codec under test, and what must wait in it.
+//! The `Outbound` codec under test, with a model of its send queue.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -17,7 +17,7 @@ use crate::node::{CLUSTER, Knobs};
 use crate::wire::{self, Frame};
 use crate::writing::Writing;
 
-/// Control frames that may wait beyond the limits.
+/// The number of control frames that may be queued beyond the queue's limits.
 const CONTROL_FRAMES_MAX: usize = 64;
 
 pub struct Queue {
@@ -26,13 +26,13 @@ pub struct Queue {
     limits: OutboundLimits,
     far: Knobs,
     signing: Option<[u8; 32]>,
-    /// The counter of the last control frame, and how many of them were goodbyes.
+    /// The counter of the last control frame, and the number of goodbyes queued so far.
     counter: u64,
     goodbyes: usize,
-    /// Every byte that was ever queued, and how many of them are written.
+    /// Every byte queued so far, and how many of them have been written.
     bytes: Vec<u8>,
     written: usize,
-    /// Where in `bytes` each waiting frame ends.
+    /// The end offset in `bytes` of each frame that is still queued.
     ends: VecDeque<usize>,
 }
 
@@ -60,12 +60,12 @@ impl Queue {
         }
     }
 
-    /// The counter of the last control frame.
+    /// Returns the counter of the last control frame.
     pub fn counter(&self) -> u64 {
         self.counter
     }
 
-    /// One of the embedder's frames.
+    /// Pushes an embedder's frame, and checks that the codec accepts or refuses it as the model predicts.
     pub fn push(&mut self, header: &Frame, body: &Bytes, reached: &mut Reached) {
         let (frames, waiting) = (self.ends.len(), (self.bytes.len() - self.written) as u64);
         let size = wire::u32_at(header, wire::SIZE);
@@ -100,7 +100,7 @@ impl Queue {
                         assert_eq!((named, bytes), (frames, waiting));
                         reached.backpressure += 1;
                     }
-                    other => panic!("{other} is not known here"),
+                    other => panic!("unexpected error: {other}"),
                 }
                 let (given_back, same_body) = error.into_frame();
                 assert_eq!(given_back.bytes(), header);
@@ -110,7 +110,7 @@ impl Queue {
         self.check();
     }
 
-    /// A control frame; what goes over the wire, if anything does.
+    /// Queues a control frame. Returns its expected bytes, or `None` if the codec did not queue it.
     pub fn control(&mut self, kind: ControlKind) -> Option<Frame> {
         let before = self.outbound.queued_frames();
         let mut frame = match kind {
@@ -141,7 +141,7 @@ impl Queue {
         };
         let room = self.limits.queue_frames as usize + CONTROL_FRAMES_MAX + self.goodbyes;
         assert!(queued || !goodbye && before >= self.limits.queue_frames as usize);
-        assert!(!queued || goodbye || before < room, "a peer that does not read makes nothing grow");
+        assert!(!queued || goodbye || before < room, "control frames must not grow the queue without bound");
         if !queued {
             return None;
         }
@@ -155,14 +155,14 @@ impl Queue {
         Some(frame)
     }
 
-    /// Writes up to `len` bytes of what `slots` slices show.
+    /// Writes at most `len` bytes from at most `slots` slices.
     pub fn write(&mut self, way: u8, slots: usize, len: usize) {
         let bytes = self.writing.write(&mut self.outbound, way, slots, len);
-        assert!(self.bytes[self.written..].starts_with(&bytes), "what is written is what was queued");
+        assert!(self.bytes[self.written..].starts_with(&bytes), "written bytes differ from queued bytes");
         self.wrote(bytes.len());
     }
 
-    /// Writes all that waits, to a socket as well as to memory.
+    /// Writes everything that is queued, through the loopback socket if `over_sockets` is set.
     pub fn drain(&mut self, over_sockets: bool) {
         while self.written < self.bytes.len() {
             if over_sockets && !self.writing.has_some() {
@@ -179,9 +179,9 @@ impl Queue {
             let mut slices = [IoSlice::new(&[]); 64];
             let count = self.outbound.slices(&mut slices);
             let write = || sockets.far.write_gathered(&slices[..count]);
-            let len = sockets::retry(write).expect("a socket that works");
+            let len = sockets::retry(write).expect("a working socket");
             let received = sockets.receive(len);
-            assert!(len > 0 && self.bytes[self.written..].starts_with(&received), "what was queued");
+            assert!(len > 0 && self.bytes[self.written..].starts_with(&received), "wrong bytes were sent");
             self.outbound.advance(len);
             len
         });

@@ -1,4 +1,4 @@
-//! What the far end sends: frames, valid and not, as the input has them.
+//! Decodes the input into the stream that the far end sends: valid frames, invalid frames and garbage.
 
 use arbitrary::Unstructured;
 use bytes::Bytes;
@@ -14,14 +14,14 @@ use crate::node::{CLUSTER, Refusal};
 use crate::patch::{self, byte, change};
 use crate::wire::{self, Frame};
 
-/// Longest stream, in bytes: more than the read-ahead holds twice.
+/// The longest stream in bytes, which is more than twice the read-ahead buffer.
 const STREAM_MAX: usize = 640 * 1024;
 const STEPS_MAX: usize = 64;
 
-/// From this size on a body may get memory of its own.
+/// A body of at least this size may get its own allocation.
 const LARGE_BODY: usize = 16 * 1024;
 
-/// The frame limits; the last but seldom, for what it costs.
+/// The frame size limits to choose from. The largest appears only once, because it is slow.
 const LIMITS: [u32; 8] =
     [256, 300, 4096, 256 + LARGE_BODY as u32, 64 * 1024, 64 * 1024, 64 * 1024, 512 * 1024];
 
@@ -32,9 +32,9 @@ pub struct Script<'a, 'b> {
     limit: u32,
     queue: Queue,
     stream: Vec<u8>,
-    /// The highest counter that was signed, through the queue or by hand.
+    /// The highest control counter signed so far, by the codec or by `crafted_control`.
     counter: u64,
-    /// What was sent, to be sent again or spliced.
+    /// Earlier headers, for replaying and splicing.
     pool: Vec<Frame>,
     last: Option<(Frame, Bytes)>,
 }
@@ -70,7 +70,7 @@ impl<'a, 'b> Script<'a, 'b> {
         }
     }
 
-    /// The bytes that arrive at the near end, and its frame limit.
+    /// Drains the send queue. Returns the stream for the near end, and that end's frame size limit.
     pub fn finish(mut self, over_sockets: bool) -> (Vec<u8>, u32) {
         self.queue.drain(over_sockets);
         (self.stream, self.limit)
@@ -93,7 +93,7 @@ impl<'a, 'b> Script<'a, 'b> {
                     1 => ControlKind::Pong { echo: self.input.arbitrary().unwrap_or(0) },
                     _ => ControlKind::Goodbye { reason: byte(self.input) },
                 };
-                // Now and then more than a peer has to put up with.
+                // Occasionally send more control frames than the queue accepts.
                 let times = if choice / 10 == 7 { 80 } else { 1 };
                 for _ in 0..times {
                     if let Some(frame) = self.queue.control(kind) {
@@ -146,7 +146,7 @@ impl<'a, 'b> Script<'a, 'b> {
         }
     }
 
-    /// A valid header without a body, each byte that is the embedder's set.
+    /// Builds a valid header, except for its size, with pseudo-random bytes in all of the embedder's fields.
     fn embedder_frame(&mut self) -> Frame {
         let command = byte(self.input);
         let mut frame = [0; 256];
@@ -158,7 +158,7 @@ impl<'a, 'b> Script<'a, 'b> {
         frame
     }
 
-    /// A body for `header`, which is told of it.
+    /// Builds a body and writes the frame's size into `header`.
     fn body(&mut self, header: &mut Frame) -> Bytes {
         let fine = usize::from(byte(self.input));
         let most = self.limit as usize - 256;
@@ -194,7 +194,7 @@ impl<'a, 'b> Script<'a, 'b> {
         }
     }
 
-    /// A control frame that is changed before it is signed, and perhaps after that.
+    /// Builds a control frame whose fields the input may change both before and after it is signed.
     fn control_by_hand(&mut self) -> Frame {
         let command = wire::PING.saturating_add(byte(self.input) % 4);
         let counter = self.counter.wrapping_add((byte(self.input) % 4).into());
@@ -210,7 +210,7 @@ impl<'a, 'b> Script<'a, 'b> {
     }
 }
 
-/// Bytes that tell where in which body they belong.
+/// Fills `bytes` with a pseudo-random pattern, so that misplaced bytes are detected.
 fn fill(bytes: &mut [u8], seed: u64) {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     for word in bytes.chunks_mut(8) {

@@ -1,4 +1,4 @@
-//! A connection over loopback, for what the codecs do with sockets themselves.
+//! A loopback TCP connection, for running the codecs against real sockets.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read, Write};
@@ -6,7 +6,8 @@ use std::net::{TcpListener, TcpStream};
 
 use replink_transport::Link;
 
-/// Two ends that do not block. Both are used again and again: a run leaves nothing in them.
+/// Both non-blocking ends of the connection. They are reused across inputs, so each run must read all that it
+/// sends.
 pub struct Sockets {
     pub near: Link,
     pub far: Link,
@@ -21,7 +22,7 @@ pub fn with<T>(use_them: impl FnOnce(&mut Sockets) -> T) -> T {
     SOCKETS.with_borrow_mut(use_them)
 }
 
-/// Repeats what would block.
+/// Repeats `call` until it no longer returns `WouldBlock`.
 pub fn retry<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -33,29 +34,29 @@ pub fn retry<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
 
 impl Sockets {
     fn new() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port of loopback");
-        let far = TcpStream::connect(listener.local_addr().expect("it is bound")).expect("it listens");
-        let (near, _) = listener.accept().expect("it was connected to");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free loopback port");
+        let far = TcpStream::connect(listener.local_addr().expect("local address")).expect("connect");
+        let (near, _) = listener.accept().expect("accept");
         let [near, far] = [near, far].map(|stream| {
-            stream.set_nonblocking(true).expect("a socket that works");
+            stream.set_nonblocking(true).expect("a working socket");
             Link::new(stream).expect("connected")
         });
         Self { near, far }
     }
 
-    /// Sends from the far end as much as there is room for.
+    /// Sends as much of `bytes` from the far end as the socket accepts, and returns the count.
     pub fn send(&self, bytes: &[u8]) -> usize {
         let mut stream = self.far.stream();
-        retry(|| stream.write(bytes)).expect("a socket that works")
+        retry(|| stream.write(bytes)).expect("a working socket")
     }
 
-    /// Receives at the near end as many bytes as were sent.
+    /// Receives exactly `len` bytes at the near end.
     pub fn receive(&self, len: usize) -> Vec<u8> {
         let (mut bytes, mut done) = (vec![0; len], 0);
         let mut stream = self.near.stream();
         while done < len {
-            let received = retry(|| stream.read(&mut bytes[done..])).expect("a socket that works");
-            assert!(received > 0, "the other end is open");
+            let received = retry(|| stream.read(&mut bytes[done..])).expect("a working socket");
+            assert!(received > 0, "unexpected EOF");
             done += received;
         }
         bytes

@@ -1,4 +1,4 @@
-//! How a stream of records arrives, and what is handed up of it and when.
+//! Feeds a stream of records to the `Inbound` codec under test, and checks which items it delivers and when.
 
 use replink_frame::Command;
 use replink_transport::memory::BLOCK_SIZE;
@@ -11,11 +11,11 @@ use crate::inbound::delivery::compare;
 use crate::inbound::pair::{Fault, Item, Pair};
 use crate::wire;
 
-/// What a link may hold, in bytes: a block for records and one for frames, and a frame, or the body of one that nobody
-/// took.
+/// The most bytes that the codec may allocate: one block for records, one for plaintext, and one frame (or
+/// the spare body of an earlier frame).
 const HELD_MAX: usize = 2 * BLOCK_SIZE + FRAME_LIMIT as usize + SMALL_CHANGE;
 
-/// What a link holds on which nothing comes: what opens records, and what owns the rest.
+/// The most bytes that an idle codec may allocate, for its cipher state and bookkeeping.
 const SMALL_CHANGE: usize = 2 * 1024;
 
 pub struct Arrival<'a> {
@@ -26,7 +26,8 @@ pub struct Arrival<'a> {
     reached: &'a mut Reached,
     allocated: &'a dyn Fn() -> usize,
     allocated_before: usize,
-    /// Bytes that the codec took, items that it gave, records that counted as life.
+    /// The bytes that the codec has accepted, the items that it has delivered, and the records that it has
+    /// reported as signs of liveness.
     taken: usize,
     given: usize,
     alive: usize,
@@ -54,7 +55,7 @@ impl<'a> Arrival<'a> {
             error.map(|error| Fault::of(error, FRAME_LIMIT)),
             self.expected.fault().map(|(fault, _)| fault)
         );
-        assert_eq!(self.given, self.expected.items().len(), "what has come is handed up");
+        assert_eq!(self.given, self.expected.items().len(), "every complete item must be delivered");
         match error {
             Some(error) => self.stays_failed(error),
             None => {
@@ -77,22 +78,23 @@ impl<'a> Arrival<'a> {
             }
             let rest = &self.stream[self.taken..];
             let (len, giving) = self.chunks[index % self.chunks.len()];
-            // Many small ones take their time.
+            // Enlarge late chunks to bound the run time.
             let len = if index < 2048 { len } else { len.max(4096) };
             let given = giving.give(&mut self.inbound, &rest[..rest.len().min(len)], index);
-            assert!(given.room > 0 || !emptied, "there is room once all was taken");
+            assert!(given.room > 0 || !emptied, "a drained codec must have capacity");
             self.taken += given.taken;
             self.reached.lent += usize::from(given.lent);
             self.reached.foreign += usize::from(given.foreign);
             self.check_memory();
-            // Now and then what was found stays for the next time.
+            // Occasionally leave the available items in the codec until the next chunk.
             emptied = index % 5 != 4;
             if emptied { self.take_all()? } else { self.find() }
         }
         self.take_all()
     }
 
-    /// The next item, if it has come; or whether what has come ends the link.
+    /// Returns the next expected item if it has arrived completely, and whether the codec must report an
+    /// error instead.
     fn next(&self) -> (Option<&'a Item>, bool) {
         let expected = self.expected;
         let next = expected.items().get(self.given).filter(|_| self.given < expected.ready_in(self.taken));
@@ -101,7 +103,7 @@ impl<'a> Arrival<'a> {
         (next, fails)
     }
 
-    /// Looks for an item, which stays where it is.
+    /// Checks `Inbound::find`, which leaves the item in the codec.
     fn find(&mut self) {
         let (next, fails) = self.next();
         let expected = next.map(|item| match item {
@@ -119,27 +121,27 @@ impl<'a> Arrival<'a> {
             let (next, fails) = self.next();
             let index = self.given;
             let is_taken = index.is_multiple_of(2);
-            match self.inbound.next().inspect_err(|_| assert!(fails, "nothing is wrong yet"))? {
+            match self.inbound.next().inspect_err(|_| assert!(fails, "premature error"))? {
                 None => {
-                    assert!(next.is_none() && !fails, "what has come is told at once");
+                    assert!(next.is_none() && !fails, "an item or error must be reported immediately");
                     break;
                 }
                 Some(received) => {
-                    let item = next.expect("nothing is handed up before its record has come and verified");
+                    let item = next.expect("delivered an item before its record was verified");
                     _ = compare(received, item, self.expected.plaintext(), index, is_taken);
                 }
             }
             self.given += 1;
             self.check_memory();
         }
-        // C-1: a record that verified is life, and nothing else is.
+        // C-1: only a verified record shows that the peer is alive.
         let opened = self.expected.records_in(self.taken);
         assert_eq!(self.inbound.take_life(), opened > self.alive);
         self.alive = opened;
         Ok(())
     }
 
-    /// S-3: nothing of that direction is opened any more, whatever comes.
+    /// Checks that the codec opens no more records after an error, whatever it receives (S-3).
     fn stays_failed(&mut self, error: InboundError) {
         self.inbound.take_life();
         for index in 0..4 {
@@ -147,7 +149,7 @@ impl<'a> Arrival<'a> {
             assert!(self.inbound.take().is_none());
             let chunk = &self.stream[..self.stream.len().min(BLOCK_SIZE / 2)];
             self.chunks[index % 3].1.give(&mut self.inbound, chunk, index);
-            assert!(!self.inbound.take_life(), "garbage is no life");
+            assert!(!self.inbound.take_life(), "garbage must not count as liveness");
             self.check_memory();
         }
     }

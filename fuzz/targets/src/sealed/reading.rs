@@ -1,28 +1,29 @@
-//! What must come of a stream of records: the frames of those that verify, and when.
+//! The reference result for a stream of records: the frames in its verified records, and the offset at which
+//! each becomes available.
 
 use super::Reached;
 use crate::inbound::pair::{Expected, Fault, Item, Pair};
 use crate::records::{CIPHERTEXT_MAX, Opened, RecordFault};
 
-/// From this size on bodies that have not come as a whole get memory of their own.
+/// A body of at least this size gets its own allocation if it arrives in pieces.
 const LARGE_BODY: usize = 16 * 1024;
 
 pub struct Reading {
     opened: Opened,
     judged: Expected,
-    /// What ends the link, and how much of the stream has to be there to see it.
+    /// The error that ends the link, and the number of stream bytes needed to detect it.
     fault: Option<(Fault, usize)>,
-    /// Bytes of the stream.
+    /// The length of the stream in bytes.
     len: usize,
 }
 
 impl Reading {
-    /// Of what comes to the near end.
+    /// Decodes a stream that is sent to the near end.
     pub fn of(pair: &Pair, stream: &[u8], limit: u32) -> Self {
         Self::of_opened(pair, stream, limit, Opened::of(stream, pair.records(true)))
     }
 
-    /// Of a stream that is another one behind the first `untouched` bytes.
+    /// Decodes a `stream` that shares its first `untouched` bytes with this one.
     pub fn of_changed(&self, pair: &Pair, untouched: usize, stream: &[u8], limit: u32) -> Self {
         let opened = self.opened.of_changed(untouched, stream, pair.records(true));
         Self::of_opened(pair, stream, limit, opened)
@@ -31,7 +32,7 @@ impl Reading {
     fn of_opened(pair: &Pair, stream: &[u8], limit: u32, opened: Opened) -> Self {
         let judged = pair.judge(&opened.plaintext, limit);
         let fault = match judged.fault {
-            // A header is looked at when it is whole.
+            // A header is checked only once it is complete.
             Some(fault) => Some((fault, opened.needed_for(judged.end + 256))),
             None => record_fault(pair, stream, &opened),
         };
@@ -50,32 +51,32 @@ impl Reading {
         self.fault
     }
 
-    /// Where each record ends in the stream.
+    /// Returns the end offset of each record in the stream.
     pub fn record_ends(&self) -> impl Iterator<Item = usize> {
         self.opened.records.iter().map(|record| record.end)
     }
 
-    /// Whether the stream is records, one behind the other, to its end.
+    /// Whether the stream consists entirely of complete, valid records.
     pub fn ends_whole(&self) -> bool {
         self.opened.fault.is_none() && self.opened.end() == self.len
     }
 
-    /// Whether neither a frame nor a record has come in part.
+    /// Whether the stream ends with neither a partial frame nor a partial record.
     pub fn is_at_frame_boundary(&self) -> bool {
         self.judged.end == self.opened.plaintext.len() && self.opened.end() == self.len
     }
 
-    /// How many items have come as a whole with the first `taken` bytes.
+    /// Returns the number of items that the first `taken` stream bytes complete.
     pub fn ready_in(&self, taken: usize) -> usize {
         self.judged.items.partition_point(|item| self.opened.needed_for(item.end()) <= taken)
     }
 
-    /// How many records have.
+    /// Returns the number of records that the first `taken` stream bytes complete.
     pub fn records_in(&self, taken: usize) -> usize {
         self.opened.whole_in(taken)
     }
 
-    /// Whether the first `count` items are the same here and there.
+    /// Whether the first `count` items are identical in both streams.
     pub fn same_items(&self, other: &Self, count: usize) -> bool {
         let end = count.checked_sub(1).map_or(0, |last| self.judged.items[last].end());
         self.plaintext()[..end] == other.plaintext()[..end]
@@ -111,7 +112,7 @@ impl Reading {
         reached.stepped += usize::from(self.opened.records.len() >= 1024);
     }
 
-    /// Counts how the link ends.
+    /// Records in `reached` how the link ends.
     pub fn count_end(&self, reached: &mut Reached) {
         let is_clear = self.opened.begins_clear;
         let counter = match self.fault {
@@ -129,7 +130,8 @@ impl Reading {
     }
 }
 
-/// S-3; and H-9: four zeros in the place of a dialer's first record are the beginning of a refusal.
+/// Classifies a record error (S-3). At a dialer, a zero length instead of the first record starts a late
+/// reject (H-9).
 fn record_fault(pair: &Pair, stream: &[u8], opened: &Opened) -> Option<(Fault, usize)> {
     let (fault, at) = opened.fault?;
     if !(opened.begins_clear && pair.near_dials()) {

@@ -1,5 +1,7 @@
-//! Who sends on the link: the sending codec, in all the ways in which it is written; or someone with its keys who
-//! cuts records anywhere and puts into them what no honest end would.
+//! Produces the records that the far end sends.
+//!
+//! The sender is either the real `Outbound` codec, drained through each of its APIs, or a peer with the same
+//! keys that splits records anywhere and may seal invalid frames.
 
 use arbitrary::Unstructured;
 use replink_frame::{GenericHeader, GoodbyeReason};
@@ -17,7 +19,7 @@ use crate::writing::Writing;
 
 const STEPS_MAX: usize = 48;
 const PLAINTEXT_MAX: usize = 384 * 1024;
-/// Records of a single byte: more than one secret is for.
+/// The most records that may be tiny. It exceeds 1024, so that the secret is ratcheted.
 const TINY_RECORDS: usize = 1100;
 
 pub struct Sender<'a, 'b> {
@@ -29,13 +31,13 @@ pub struct Sender<'a, 'b> {
     controls: u64,
 }
 
-#[expect(clippy::large_enum_variant, reason = "there is one of them")]
+#[expect(clippy::large_enum_variant, reason = "only one value exists at a time")]
 enum End {
     Codec { outbound: Outbound, writing: Writing },
     Cutting { control: SendingControl, sealer: RecordSealer, cuts: [usize; 3], sealed: usize, count: usize },
 }
 
-/// What was sent, as frames and as records.
+/// The sent stream, as plaintext frames and as sealed records.
 #[derive(Default)]
 pub struct Sent {
     pub plaintext: Vec<u8>,
@@ -99,7 +101,7 @@ impl<'a, 'b> Sender<'a, 'b> {
     fn send(&mut self) {
         let len = usize::from(byte(self.input)) << (byte(self.input) % 11);
         let near = byte(self.input) & 7 == 0;
-        // Near the size from which on a body has memory, and records, of its own.
+        // Around the threshold at which a body gets its own allocation and its own records.
         let len = if near { len + 16 * 1024 - 128 } else { len }.min(link::BODY_MAX);
         let times = [1, 1, 1, 2, 7, 40, 100, 300][usize::from(byte(self.input) % 8)];
         for _ in 0..times {
@@ -109,7 +111,7 @@ impl<'a, 'b> Sender<'a, 'b> {
             let (header, body) = link::prepare(self.frames as u8, len);
             self.frames += 1;
             if let End::Codec { outbound, .. } = &mut self.end {
-                outbound.push(GenericHeader::view(&header), body.clone()).expect("there is room");
+                outbound.push(GenericHeader::view(&header), body.clone()).expect("the queue is unlimited");
             }
             self.sent.plaintext.extend_from_slice(&header);
             self.sent.plaintext.extend_from_slice(&body);
@@ -118,7 +120,7 @@ impl<'a, 'b> Sender<'a, 'b> {
 
     fn control(&mut self, command: u8, value: u8) {
         let frame = match &mut self.end {
-            // What it makes is compared with a second opinion by the target `inbound`; here it is what verifies.
+            // The `inbound` target checks the encoding of control frames. Here they only have to verify.
             End::Codec { outbound, .. } => {
                 let queued = outbound.queued_frames();
                 match command {
@@ -126,7 +128,7 @@ impl<'a, 'b> Sender<'a, 'b> {
                     wire::PONG => outbound.pong(value.into()),
                     _ => outbound.goodbye(GoodbyeReason(value)),
                 }
-                assert_eq!(outbound.queued_frames(), queued + 1, "no limit is reached");
+                assert_eq!(outbound.queued_frames(), queued + 1, "the queue is unlimited");
                 self.controls += 1;
                 self.pair.control(true, command, self.controls, value)
             }
@@ -142,7 +144,7 @@ impl<'a, 'b> Sender<'a, 'b> {
         self.sent.plaintext.extend_from_slice(&frame);
     }
 
-    /// One write that takes `most` bytes at most, or records of so many bytes.
+    /// Writes at most `most` bytes from the codec, or seals that much plaintext into records.
     fn write(&mut self, way: u8, slots: usize, most: usize) {
         match &mut self.end {
             End::Codec { outbound, writing } => {
@@ -152,13 +154,15 @@ impl<'a, 'b> Sender<'a, 'b> {
                 let until = sealed.saturating_add(most.max(1)).min(self.sent.plaintext.len());
                 while *sealed < until {
                     let len = cuts[*count % cuts.len()].min(until - *sealed);
-                    // Not more tiny ones than it takes to step.
+                    // Enlarge later records to bound the run time.
                     let len = if *count < TINY_RECORDS { len } else { len.max(4096).min(until - *sealed) };
                     let from = self.sent.bytes.len();
                     self.sent.bytes.resize(from + len + OVERHEAD, 0xaa);
                     let (first, second) =
                         self.sent.plaintext[*sealed..][..len].split_at(len / (1 + slots % 3));
-                    sealer.seal([first, second], &mut self.sent.bytes[from..]).expect("numbers are left");
+                    sealer
+                        .seal([first, second], &mut self.sent.bytes[from..])
+                        .expect("record numbers remain");
                     *sealed += len;
                     *count += 1;
                 }
@@ -166,7 +170,7 @@ impl<'a, 'b> Sender<'a, 'b> {
         }
     }
 
-    /// What no honest end puts into a record: a handshake frame, a header that is changed, a few bytes of anything.
+    /// Appends plaintext that no honest peer sends: a handshake frame, a mutated header, or garbage.
     fn stray(&mut self) {
         let pair = self.pair;
         let pool = [pair.hello, pair.challenge, pair.finish, reject(pair)];
@@ -186,7 +190,7 @@ impl<'a, 'b> Sender<'a, 'b> {
     }
 }
 
-/// The refusal that the far end sends as an acceptor, behind the Finish.
+/// Builds the late reject that the far end, as the acceptor, sends after the Finish.
 pub fn reject(pair: &Pair) -> Frame {
     pair.late_reject(Refusal { status: 11, retry_after: 0 })
 }

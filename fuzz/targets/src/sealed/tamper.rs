@@ -1,5 +1,7 @@
-//! What someone on the way makes of the records: he sees all of them, those of the other direction and of another
-//! link of the same replicas, and has no key.
+//! An attacker on the path who edits the stream of records.
+//!
+//! The attacker has no key. It sees all records of this link in both directions, and those of another link
+//! between the same replicas.
 
 use arbitrary::Unstructured;
 
@@ -13,7 +15,7 @@ use crate::wire::Frame;
 
 const EDITS_MAX: u8 = 3;
 
-/// What arrives.
+/// The stream after the attacker's edits.
 pub struct Tampering {
     pub bytes: Vec<u8>,
     pub deeds: Deeds,
@@ -49,7 +51,7 @@ impl Tampering {
 fn change(input: &mut Unstructured<'_>, pair: &Pair, records: &mut Vec<Vec<u8>>, deeds: &mut Deeds) {
     let kind = byte(input);
     let at = usize::from(input.arbitrary::<u16>().unwrap_or(0));
-    // Between records, behind the last one too; or one of them.
+    // `between` is a gap between records or at either end. `first` and `second` are record indices.
     let between = at % (records.len() + 1);
     let (first, fine) = (between.min(records.len().saturating_sub(1)), byte(input));
     let second = if records.is_empty() { 0 } else { (first + usize::from(fine % 4)) % records.len() };
@@ -103,7 +105,7 @@ fn change(input: &mut Unstructured<'_>, pair: &Pair, records: &mut Vec<Vec<u8>>,
             records.truncate(first + 1);
             deeds.cut += 1;
         }
-        // Bytes within a record are left out, or come twice.
+        // Delete or duplicate some bytes inside a record.
         _ => {
             let record = &mut records[first];
             let from = place(record.len(), kind >> 4, input.arbitrary().unwrap_or(0));
@@ -118,7 +120,7 @@ fn change(input: &mut Unstructured<'_>, pair: &Pair, records: &mut Vec<Vec<u8>>,
     }
 }
 
-/// In the length, at the beginning of the ciphertext, in the tag, or anywhere.
+/// Chooses an offset in a record: in its length, near the start of its ciphertext, in its tag, or anywhere.
 fn place(len: usize, which: u8, at: u16) -> usize {
     let at = usize::from(at);
     let place = match which % 4 {
@@ -130,7 +132,8 @@ fn place(len: usize, which: u8, at: u16) -> usize {
     place.min(len.saturating_sub(1))
 }
 
-/// A record as long as `record`, genuine for its number: of the other direction, or of another link.
+/// Seals a record with the length of `record` and the right `number`, but for the other direction or another
+/// link.
 fn elsewhere(pair: &Pair, which: u8, number: u64, record: &[u8]) -> Vec<u8> {
     let plaintext = vec![which; record.len().saturating_sub(OVERHEAD).max(1)];
     let mut direction = match which % 2 {

@@ -1,4 +1,4 @@
-//! What someone between two processes makes of the state of a link.
+//! An attacker between two processes who modifies the serialized state of a link.
 
 use arbitrary::Unstructured;
 
@@ -6,10 +6,12 @@ use super::state::{HEAD_LEN, State};
 use crate::link;
 use crate::patch::{self, byte};
 
-/// Lengths at which something is otherwise: a header, a large body, a record, a block, all that may be sealed.
+/// Boundary lengths: one byte, a header, a large body, a record without and with its overhead, a block, the
+/// largest body, and the limit on unsent records.
 const EDGES: [usize; 8] = [1, 256, 16 * 1024, 65_536, 65_556, 128 * 1024, link::BODY_MAX, 524_448];
 
-/// The bytes of `state` after so many `changes`. Most of them leave its lengths adding up.
+/// Applies `changes` mutations to `state` and serializes it. Most mutations keep the length fields
+/// consistent.
 pub fn forge(input: &mut Unstructured<'_>, mut state: State, changes: u8) -> Vec<u8> {
     let mut spoiled = Vec::new();
     for _ in 0..changes {

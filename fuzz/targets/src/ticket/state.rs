@@ -1,41 +1,42 @@
-//! "State of a link" of `docs/hand-off.md` once more, by its table.
+//! A reference implementation of the section "State of a link" in `docs/internals/hand-off.md`.
 
 use replink_transport::OutboundLimits;
 
 use crate::node::CLUSTER;
 use crate::wire::{self, Frame};
 
-/// The fixed bytes, and the header of the large body.
+/// The length of the fixed fields plus the header of the large body.
 pub const HEAD_LEN: usize = 40 + 256;
 
-/// Most bytes that were received, of plaintext and of ciphertext each; and of records that are to be sent.
+/// The limit on received plaintext and, separately, on received ciphertext. `UNSENT_MAX` limits the unsent
+/// records.
 const RECEIVED_MAX: usize = 128 * 1024;
 const UNSENT_MAX: usize = 524_448;
 
-/// Frames that may wait beyond a queue's limit: pings and pongs, and a goodbye.
+/// The number of frames that may be queued beyond the limit: 64 pings and pongs, and one goodbye.
 const CONTROL_FRAMES: u64 = 65;
 
-/// What goes with a ticket.
+/// The buffered data that accompanies a ticket.
 #[derive(Clone, PartialEq, Eq)]
 pub struct State {
     pub begun: bool,
-    /// Its kind, and its counter, echo or reason.
+    /// A decoded control frame that was not delivered yet: its kind, and its counter, echo or reason.
     pub control: (u8, u64),
     pub is_sealed: bool,
-    /// Of the large body.
+    /// The header of the large body that is being received.
     pub header: Option<Frame>,
-    /// `d`, `u`, `r`, `c` and `w`.
+    /// This field and the next four are the parts that the document calls `d`, `u`, `r`, `c` and `w`.
     pub body: Vec<u8>,
     pub unread: Vec<u8>,
     pub unopened: Vec<u8>,
     pub unsent: Vec<u8>,
     pub waiting: Vec<u8>,
-    /// Of the frames that wait.
+    /// The sizes of the frames in `waiting`.
     pub sizes: Vec<u32>,
 }
 
 impl State {
-    /// `None` where these bytes are no state, whoever reads them.
+    /// Parses a state. Returns `None` if it is malformed regardless of the successor's configuration.
     pub fn read(bytes: &[u8]) -> Option<Self> {
         let (head, mut rest) = bytes.split_at_checked(HEAD_LEN)?;
         let number = |at: usize, len: usize| {
@@ -50,7 +51,7 @@ impl State {
         let (begun, control, is_sealed) = (head[0] == 1, (head[1], number(8, 8)), head[3] == 1);
         let state =
             Self { begun, control, is_sealed, header, body, unread, unopened, unsent, waiting, sizes };
-        // So marks are 0 or 1, unused bytes are zero, and nothing is behind it.
+        // The round trip checks that flags are 0 or 1, that unused bytes are zero, and that no bytes follow.
         (state.bytes() == bytes && state.is_possible()).then_some(state)
     }
 
@@ -77,7 +78,7 @@ impl State {
         .concat()
     }
 
-    /// Whether a successor with these `limits` takes it, for a link of this kind.
+    /// Whether a successor with these `limits` must accept this state for a link of this kind.
     pub fn is_taken(&self, limits: OutboundLimits, is_v1: bool, is_sealed: bool) -> bool {
         let frames_max = u64::from(limits.queue_frames) + CONTROL_FRAMES;
         let bytes_max = limits.queue_bytes.max(limits.frame_size.into()) + 256 * frames_max;
@@ -97,7 +98,7 @@ impl State {
             None => self.body.is_empty(),
             Some(header) => 256 + self.body.len() <= wire::u32_at(header, wire::SIZE) as usize,
         };
-        // Only the first one can have begun to go out.
+        // Only the first frame can be partly written, and so shorter than a header.
         let sizes = (0..).zip(&self.sizes).all(|(index, &size)| size >= if index == 0 { 1 } else { 256 });
         let all: u64 = self.sizes.iter().copied().map(u64::from).sum();
         control && records && body && sizes && all == self.waiting.len() as u64

@@ -1,5 +1,7 @@
-//! A real predecessor and a real successor, and the messages between them as `docs/hand-off.md` has them. Each of the two has
-//! a Unix socket of its own, so that one thread can be both.
+//! Runs a real `Predecessor` and `Successor`, and checks their messages against `docs/internals/hand-off.md`.
+//!
+//! Each has its own Unix socket pair and this module relays between them, so they can run in turn on one
+//! thread.
 
 use std::io::{IoSlice, Read, Write};
 use std::mem::MaybeUninit;
@@ -19,32 +21,32 @@ const NODE: u8 = 1;
 const LINK: u8 = 3;
 const END: u8 = 4;
 
-/// The answer to what is taken.
+/// The successor's reply to a message that it accepts.
 const TAKEN: [u8; 8] = [0; 8];
 
-/// Only what is broken takes as long.
+/// A timeout that only a hang can reach.
 const TIME: Duration = Duration::from_secs(60);
 
-/// A successor that has greeted, and knows who the predecessor is.
+/// A hand-off in which the successor has sent its greeting and received the node message.
 pub struct Transfer<'a> {
     successor: Successor<'a>,
-    /// The other end of its socket.
+    /// The other end of the successor's socket.
     stream: UnixStream,
     greeting: [u8; 48],
-    /// The first message, head and body.
+    /// The node message, including its header.
     node: Vec<u8>,
     link: &'a Link,
 }
 
 impl Transfer<'_> {
-    /// Lets `work` hand over `link`, which is one of this `node`.
+    /// Starts a hand-off of `link`, which belongs to `node`, and passes it to `work`.
     pub fn with<T>(node: &Knobs, link: &Link, work: impl FnOnce(Transfer<'_>) -> T) -> T {
         let (mut stream, its) = UnixStream::pair().expect("two sockets");
         let (incarnation, release) = (node.incarnation.to_le_bytes(), node.release.to_le_bytes());
         let node =
             [&head(NODE, 32)[..], &incarnation, &release, &[node.replica, 0, 0, 0], &*CLUSTER].concat();
-        stream.write_all(&node).expect("there is room");
-        let successor = Successor::begin(&its, Instant::now() + TIME).expect("a predecessor as it has to be");
+        stream.write_all(&node).expect("the socket buffer has space");
+        let successor = Successor::begin(&its, Instant::now() + TIME).expect("a valid node message");
         let mut greeting = [0; 48];
         stream.read_exact(&mut greeting).expect("a greeting");
         assert_eq!(&greeting[..16], b"replhand\x03\0\0\0\0\0\0\0");
@@ -55,37 +57,42 @@ impl Transfer<'_> {
         self.greeting.last_chunk().expect("long enough")
     }
 
-    /// What a ticket knows the link's socket by.
+    /// Returns the socket identity that the ticket is bound to: both addresses and the socket cookie.
     pub fn socket(&self) -> Vec<u8> {
         let address = |address: SocketAddr| {
-            let IpAddr::V4(ip) = address.ip() else { panic!("the link is one of IPv4") };
+            let IpAddr::V4(ip) = address.ip() else { panic!("expected an IPv4 link") };
             [&[4][..], &ip.octets(), &[0; 12], &address.port().to_le_bytes(), &[0; 4]].concat()
         };
-        let local = self.link.stream().local_addr().expect("it is bound");
+        let local = self.link.stream().local_addr().expect("local address");
         let cookie = sockopt::socket_cookie(self.link).expect("a socket").to_le_bytes();
         [&address(local)[..], &address(self.link.peer_address()), &cookie].concat()
     }
 
-    /// The body of the message in which a predecessor gives these codecs away: ticket and state.
+    /// Passes the codecs to a predecessor, and returns the body of its link message: the ticket and the
+    /// state.
     pub fn give(&self, endpoint: &Endpoint, inbound: Inbound, outbound: Outbound) -> Vec<u8> {
         let (mut stream, its) = UnixStream::pair().expect("two sockets");
-        stream.write_all(&[&self.greeting[..], &TAKEN, &TAKEN, &TAKEN].concat()).expect("there is room");
+        stream
+            .write_all(&[&self.greeting[..], &TAKEN, &TAKEN, &TAKEN].concat())
+            .expect("the socket buffer has space");
         let mut sent = Vec::new();
         let read = || stream.read_to_end(&mut sent);
         beside(read, || {
-            let its = its; // closed, whatever happens
-            let mut predecessor = Predecessor::begin(&its, endpoint, Instant::now() + TIME).expect("greeted");
+            let its = its; // moved here so that it is closed even on a panic
+            let mut predecessor =
+                Predecessor::begin(&its, endpoint, Instant::now() + TIME).expect("a greeting");
             let link = self.link.try_clone().expect("a descriptor");
-            predecessor.link(link, inbound, outbound).expect("a link that is whole");
-            predecessor.finish().expect("it is answered");
+            predecessor.link(link, inbound, outbound).expect("a transferable link");
+            predecessor.finish().expect("a reply");
         });
         let link = sent.strip_prefix(&self.node[..]).and_then(|rest| rest.strip_suffix(&head(END, 0)));
-        let (link_head, body) = link.expect("the node comes first, and the end last").split_at(16);
+        let (link_head, body) = link.expect("a node message, then an end message").split_at(16);
         assert_eq!(link_head, head(LINK, body.len()));
         body.to_vec()
     }
 
-    /// What the successor makes of a link with this `body`. Whatever that is, the transfer goes on behind it.
+    /// Sends the successor a link message with this `body`, and returns its verdict. The hand-off must
+    /// continue to its end message either way.
     pub fn take(mut self, endpoint: &Endpoint, body: &[u8]) -> Result<(Inbound, Outbound), RefusedLink> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let (mut control, descriptors) = (SendAncillaryBuffer::new(&mut space), [self.link.as_fd()]);
@@ -96,29 +103,30 @@ impl Transfer<'_> {
         let write = || (&self.stream).write_all(&[body, &head(END, 0)].concat());
         let taken = beside(write, || {
             let taken = [(); 2].map(|()| self.successor.next(endpoint));
-            self.stream.shutdown(Shutdown::Write).expect("it is open"); // nobody waits for room
+            self.stream.shutdown(Shutdown::Write).expect("an open socket"); // unblocks the writing thread
             taken
         });
-        let (taken, answer) = match taken.map(|taken| taken.expect("messages as they have to be")) {
+        let (taken, answer) = match taken.map(|taken| taken.expect("well-formed messages")) {
             [Some(Taken::Link { inbound, outbound, .. }), None] => (Ok((inbound, outbound)), [0, 0]),
             [Some(Taken::Refused(why @ RefusedLink::State(_))), None] => (Err(why), [1, 2]),
             [Some(Taken::Refused(why @ RefusedLink::Ticket(_))), None] => (Err(why), [1, 3]),
-            other => panic!("{other:?} is neither a link nor its refusal, with the end behind it"),
+            other => panic!("expected a link or a refusal, then the end; got {other:?}"),
         };
         let mut answers = [0; 24];
-        self.stream.read_exact(&mut answers).expect("an answer to each");
+        self.stream.read_exact(&mut answers).expect("a reply to each message");
         assert_eq!(answers[..], [&TAKEN[..], &answer, &[0; 6], &TAKEN].concat());
         taken
     }
 }
 
-/// Does `work` while another thread `moves` its bytes, which may be more than a socket holds.
+/// Runs `work` while another thread runs `moves`, because the data may not fit into the socket's buffer.
 fn beside<T, U: Send>(moves: impl FnOnce() -> U + Send, work: impl FnOnce() -> T) -> T {
     thread::scope(|scope| {
         let moving = scope.spawn(moves);
         let done = work();
-        // The scope does not wait for all of a thread's end, and a sanitizer would take what that has yet to free for a leak.
-        moving.join().expect("it only moves bytes");
+        // Join explicitly. The scope does not wait for the thread's destructors, and the sanitizer would
+        // report their memory as leaked.
+        moving.join().expect("the I/O thread panicked");
         done
     })
 }

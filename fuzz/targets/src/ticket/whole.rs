@@ -1,6 +1,8 @@
-//! A link that is handed over in the middle of whatever it does, any number of times. What comes out of it and what it sends is
-//! what would have without that; what goes between the processes is what `docs/hand-off.md` says; and a state that was changed
-//! is taken only with a new MAC, and only where the page allows it.
+//! Hands off a live link at arbitrary points, any number of times.
+//!
+//! The link must deliver and send the same frames as without a hand-off. The messages between the processes
+//! must match `docs/internals/hand-off.md`. A modified state may be accepted only if its MAC was recomputed
+//! and that document allows it.
 
 use arbitrary::Unstructured;
 use replink_frame::{GenericHeader, Version};
@@ -23,17 +25,17 @@ use crate::{link, mac, wire};
 
 const STEPS_MAX: usize = 32;
 
-/// Most bytes of frames in each direction.
+/// The most frame bytes in each direction.
 const STREAM_MAX: usize = 320 * 1024;
 
-/// Those of the first process; and less, for one that follows it.
+/// The limits of the first process, then two tighter sets that a successor may have.
 const LIMITS: [OutboundLimits; 3] = [
     OutboundLimits { frame_size: 256 * 1024, queue_frames: 128, queue_bytes: 1 << 20 },
     OutboundLimits { frame_size: 256 * 1024, queue_frames: 1, queue_bytes: 1 << 20 },
     OutboundLimits { frame_size: 1024, queue_frames: 2, queue_bytes: 1024 },
 ];
 
-/// The near end of a link, in whichever process has it.
+/// The near end of the link, in the process that currently owns it.
 struct Process {
     inbound: Inbound,
     outbound: Outbound,
@@ -45,24 +47,24 @@ struct Process {
 #[derive(Default)]
 struct Stream {
     frames: Vec<u8>,
-    /// What goes over the wire of them.
+    /// The bytes on the wire: the frames themselves, or their records.
     bytes: Vec<u8>,
-    /// Of the last control frame.
+    /// The counter of the last control frame.
     counter: u64,
 }
 
 struct Course<'a> {
     pair: &'a Pair,
     coming: Stream,
-    /// What seals that.
+    /// Seals the incoming stream.
     records: Direction,
-    /// Bytes of it that have arrived, its frames, and how many of them were handed up.
+    /// The incoming bytes that have arrived, the items in that stream, and the number delivered so far.
     arrived: usize,
     items: Vec<Item>,
     handed_up: usize,
     going: Stream,
-    /// Whether nobody knows any more what is to come of the link: its state was forged, or a process has too little room for
-    /// its frames. It must not panic or hang all the same.
+    /// Set when the link's output can no longer be predicted, because its state was forged or its frame limit
+    /// shrank. The link must still not panic or hang.
     is_astray: bool,
 }
 
@@ -117,7 +119,7 @@ impl<'a> Course<'a> {
         }
     }
 
-    /// The far end sends `frame`; on a sealed link in records of this length.
+    /// Appends `frame` to the incoming stream. A sealed link splits it into records of `record_len` bytes.
     fn comes(&mut self, frame: &[u8], record_len: usize) {
         self.coming.frames.extend_from_slice(frame);
         if self.pair.is_sealed() {
@@ -128,7 +130,7 @@ impl<'a> Course<'a> {
         self.items = self.pair.judge(&self.coming.frames, LIMITS[0].frame_size).items;
     }
 
-    /// At most `len` more bytes arrive; how many did.
+    /// Feeds at most `len` more incoming bytes to the codec. Returns how many it accepted.
     fn arrive(&mut self, process: &mut Process, len: usize, giving: Giving, index: usize) -> usize {
         let rest = &self.coming.bytes[self.arrived..];
         let taken = giving.give(&mut process.inbound, &rest[..len.min(rest.len())], index).taken;
@@ -136,7 +138,7 @@ impl<'a> Course<'a> {
         taken
     }
 
-    /// Takes at most so many frames, and finds the one behind them.
+    /// Takes at most `count` items, then calls `find`, so that the codec may hold a decoded item.
     fn take(&mut self, process: &mut Process, count: usize) {
         for _ in 0..count {
             let Ok(Some(received)) = process.inbound.next() else { break };
@@ -146,7 +148,7 @@ impl<'a> Course<'a> {
                 self.handed_up += 1;
             }
         }
-        assert!(process.inbound.find().is_ok() || self.is_astray, "an honest end breaks no rule");
+        assert!(process.inbound.find().is_ok() || self.is_astray, "a valid stream caused an error");
     }
 
     fn queue(&mut self, process: &mut Process, len: usize, times: u8) {
@@ -178,7 +180,7 @@ impl<'a> Course<'a> {
         self.going.bytes.append(&mut writing.write(outbound, way / 65, 1 + usize::from(way % 65), most));
     }
 
-    /// The next process, unless it has refused the link.
+    /// Hands the link to a new process. Returns `None` if that process refuses it.
     fn hand_over(
         &mut self,
         mut process: Process,
@@ -198,8 +200,8 @@ impl<'a> Course<'a> {
             let (ticket, genuine) = given.split_at(TICKET_LEN);
             let (fields, mac) = ticket.split_at(FIELDS_LEN);
             let sign = |state| mac::ticket(&key, transfer.nonce(), 0, &transfer.socket(), fields, state);
-            assert!(mac::same(mac, sign(genuine)), "the ticket is for this socket and this state");
-            let state = State::read(genuine).expect("a state as the page has it");
+            assert!(mac::same(mac, sign(genuine)), "the MAC must cover this socket and state");
+            let state = State::read(genuine).expect("a well-formed state");
             self.check(&state, reached);
 
             let bytes = forge(input, state, changes);
@@ -210,7 +212,7 @@ impl<'a> Course<'a> {
             let is_proved = is_signed || !is_forged;
             let taken = transfer.take(&self.endpoint(limits), &[fields, &mac, &bytes].concat());
             match &taken {
-                Ok(_) => assert!(is_fit && is_proved, "it is to be refused"),
+                Ok(_) => assert!(is_fit && is_proved, "an invalid state was accepted"),
                 Err(RefusedLink::State(why)) => assert!(!is_fit, "{why}"),
                 Err(why) => assert!(!is_proved, "{why}"),
             }
@@ -234,19 +236,19 @@ impl<'a> Course<'a> {
         let near = self.pair.near();
         let mut settings = EndpointSettings::new(near.local(), Some(near.ring()), near.roster());
         (settings.min_version, settings.limits) = (Version::V1, limits);
-        Endpoint::new(settings).expect("settings that fit together")
+        Endpoint::new(settings).expect("valid settings")
     }
 
-    /// A state has what is under way, each byte where the page has it.
+    /// Checks that each part of `state` holds the right range of the data in flight.
     fn check(&self, state: &State, reached: &mut Reached) {
         let has_control = state.control.0 != 0;
         let found = self.handed_up + usize::from(has_control);
         let from = found.checked_sub(1).map_or(0, |last| self.items[last].end());
         let header = state.header.as_ref().map_or(&[][..], |header| header);
         let received = [header, &state.body, &state.unread].concat();
-        assert!(self.coming.frames[from..].starts_with(&received), "what has come and was not handed up");
-        assert!(self.coming.bytes[..self.arrived].ends_with(&state.unopened), "records as they have come");
-        assert!(self.going.frames.ends_with(&state.waiting), "what waits was queued last");
+        assert!(self.coming.frames[from..].starts_with(&received), "wrong undelivered plaintext");
+        assert!(self.coming.bytes[..self.arrived].ends_with(&state.unopened), "wrong unopened records");
+        assert!(self.going.frames.ends_with(&state.waiting), "wrong queued frames");
         if !state.is_sealed {
             assert_eq!(from + received.len(), self.arrived);
             assert_eq!(self.going.bytes.len() + state.waiting.len(), self.going.frames.len());
@@ -260,20 +262,20 @@ impl<'a> Course<'a> {
         reached.with_rest += usize::from(state.sizes.first().is_some_and(|&size| size < 256));
     }
 
-    /// All that is under way arrives, in both directions.
+    /// Drains both directions, and checks that no data was lost or changed.
     fn finish(mut self, process: &mut Process) {
         self.take(process, usize::MAX);
         while self.arrived < self.coming.bytes.len() && process.inbound.find().is_ok() {
             assert!(
                 self.arrive(process, usize::MAX, Giving::new(1), 0) > 0,
-                "there is room once all was taken"
+                "a drained codec must have capacity"
             );
             self.take(process, usize::MAX);
         }
         while !process.outbound.is_empty() {
             let written = self.going.bytes.len();
             self.write(process, usize::MAX, 32);
-            assert!(self.going.bytes.len() > written, "what waits can be written");
+            assert!(self.going.bytes.len() > written, "a write must make progress");
         }
         assert_eq!(process.outbound.queued_frames(), 0);
         if self.is_astray {
@@ -281,18 +283,18 @@ impl<'a> Course<'a> {
         }
         assert!(
             self.handed_up == self.items.len() && process.inbound.is_at_frame_boundary(),
-            "nothing is lost"
+            "incoming frames were lost"
         );
         let Stream { frames, bytes, .. } = self.going;
         if self.pair.is_sealed() {
-            // S-4: so no number was used twice, and none left out.
+            // S-4: the stream opens only if no record number was reused or skipped.
             let opened = Opened::of(&bytes, self.pair.records(false));
             assert!(
                 opened.end() == bytes.len() && opened.plaintext == frames,
-                "what is sealed is what was queued"
+                "the records must open to the queued frames"
             );
         } else {
-            assert!(bytes == frames, "what is written is what was queued");
+            assert!(bytes == frames, "written bytes differ from queued bytes");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Runs the committed corpora and all seeds without the fuzzer, and sees to it that they still lead
-//! where the targets are interesting: an input format that changed leaves them behind silently.
+//! Replays the committed corpora and the seeds, and checks that they still reach each target's interesting
+//! cases. Without this check, a change to an input format would silently make them useless.
 
 use crate::support::inputs;
 
@@ -19,8 +19,8 @@ macro_rules! reaches {
                 let reached: Vec<_> = inputs.iter().map(|input| replink_fuzz::$target::run(input)).collect();
                 $(
                     let count = reached.iter().filter(|reached| reached.$field > 0).count();
-                    assert!(count > 0, "no input has {}", stringify!($field));
-                    println!("{count} of {} inputs have {}", reached.len(), stringify!($field));
+                    assert!(count > 0, "no input reaches `{}`", stringify!($field));
+                    println!("{count} of {} inputs reach `{}`", reached.len(), stringify!($field));
                 )+
             }
         }

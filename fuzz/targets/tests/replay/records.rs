@@ -1,4 +1,4 @@
-//! The targets' own reading of section 5 against known answers: a reading that is wrong judges nothing.
+//! Checks the targets' reference implementation of records against the test vectors.
 
 use std::fs;
 use std::path::Path;
@@ -8,10 +8,10 @@ use replink_fuzz::records::{Direction, FROM_DIALER, OVERHEAD, Opened};
 use serde_json::Value;
 
 #[test]
-fn the_second_reading_is_that_of_the_known_answers() {
+fn reference_records_match_the_test_vectors() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/vectors/handshake_v2.json");
-    let text = fs::read_to_string(path).expect("the known answers");
-    let vectors: Vec<Value> = serde_json::from_str(&text).expect("a list of known answers");
+    let text = fs::read_to_string(path).expect("the test vectors");
+    let vectors: Vec<Value> = serde_json::from_str(&text).expect("a list of test vectors");
     let sealed = vectors.iter().filter(|vector| vector.get("records").is_some());
     let mut checked = 0;
     for vector in sealed {

@@ -1,13 +1,13 @@
-//! What the tests give to the targets.
+//! Loads the inputs that the tests pass to the targets.
 
 use std::fs;
 use std::path::Path;
 
 #[path = "../../examples/seeds.rs"]
-#[allow(dead_code, reason = "as an example it also writes them")]
+#[allow(dead_code, reason = "only the example writes the seeds to disk")]
 mod seeds;
 
-/// The committed corpus, then the seeds.
+/// Returns the committed corpus of `target` and its seeds.
 pub fn inputs(target: &str) -> [Vec<Vec<u8>>; 2] {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus").join(target);
     let files = fs::read_dir(folder).expect("a corpus");

@@ -143,9 +143,9 @@ fn remac() -> Vec<Vec<u8>> {
         .chain([1, 11, 0, 0, 0, 0, 0, 0])
         .collect();
     let together: Vec<u8> = (0..6)
-        .flat_map(|turn: u8| {
-            let send = [&[turn % 2][..], &[9; 8], &[turn % 3]].concat();
-            let replayed = [&[turn % 2 + 2 + 8][..], &pooled(3, &[])].concat();
+        .flat_map(|round: u8| {
+            let send = [&[round % 2][..], &[9; 8], &[round % 3]].concat();
+            let replayed = [&[round % 2 + 2 + 8][..], &pooled(3, &[])].concat();
             [send, replayed].concat()
         })
         .collect();
@@ -174,12 +174,12 @@ fn remac() -> Vec<Vec<u8>> {
             ..Node::default()
         };
         let (low, high) = (node(1, 6).knobs(), node(2, 7).knobs());
-        let changed = |turn: usize, at: usize, change: &[u8]| match change {
-            change if turn == at && !change.is_empty() => [&[1], change].concat(),
+        let changed = |round: usize, at: usize, change: &[u8]| match change {
+            change if round == at && !change.is_empty() => [&[1], change].concat(),
             _ => vec![0],
         };
-        for (turn, change) in (0..4).flat_map(|turn| changes.iter().map(move |change| (turn, change))) {
-            let at = |at| changed(turn, at, change);
+        for (round, change) in (0..4).flat_map(|round| changes.iter().map(move |change| (round, change))) {
+            let at = |at| changed(round, at, change);
             // Bytes: switches, both nodes, version, lane, key; Hello, availability, Finish, choice.
             let target = [v1, 0, 0, 0];
             let handshake = [&at(0)[..], &[0], &at(1), &at(2), &[0]].concat();

@@ -8,9 +8,9 @@ use replink_frame::{GenericHeader, Version};
 use replink_handshake::{Authentication, Availability, AwaitFinish, Peer, Side, disabled};
 
 use crate::mac::Keys;
-use crate::node::{Draw, Drawer, Knobs, Refusal, availability};
+use crate::node::{Knobs, Randomness, Refusal, Role, availability};
 use crate::patch::{self, byte};
-use crate::wire::{self, Frame, Said};
+use crate::wire::{self, Frame, HandshakeFields};
 
 const STEPS: u8 = 16;
 
@@ -29,13 +29,13 @@ struct Waiting {
     hello: Frame,
     challenge: Frame,
     key: Keys,
-    draw: Draw,
+    randomness: Randomness,
 }
 
 pub fn run(data: &[u8]) -> Reached {
     let input = &mut Unstructured::new(data);
     let knobs = Knobs::read(input);
-    let mut pool = seen(&knobs);
+    let mut pool = recorded_frames(&knobs);
     let mut reached = Reached::default();
     if knobs.disabled() {
         for _ in 0..STEPS {
@@ -58,17 +58,17 @@ pub fn run(data: &[u8]) -> Reached {
         if choice.is_multiple_of(2) || waiting.is_empty() {
             let available = availability(input);
             let frame = patch::frame(input, &pool);
-            let draw = Draw::new(Drawer::Acceptor, step);
-            let expected = knobs.judge_hello(&frame, available);
-            match acceptor.begin((), knobs.channel_binding()).receive(&frame, available, draw.fresh()) {
+            let randomness = Randomness::new(Role::Acceptor, step);
+            let expected = knobs.expected_for_hello(&frame, available);
+            match acceptor.begin((), knobs.channel_binding()).receive(&frame, available, randomness.fresh()) {
                 Ok((state, challenge)) => {
                     let key =
                         expected.unwrap_or_else(|status| panic!("expected a reject with status {status}"));
                     let challenge = *challenge.bytes();
-                    assert_eq!(challenge, knobs.challenge(&frame, &key, &draw));
+                    assert_eq!(challenge, knobs.challenge(&frame, &key, &randomness));
                     assert_eq!(state.claimed().0, frame[wire::REPLICA]);
                     pool.push(challenge);
-                    waiting.push(Waiting { state, hello: frame, challenge, key, draw });
+                    waiting.push(Waiting { state, hello: frame, challenge, key, randomness });
                     reached.challenges += 1;
                 }
                 Err(rejected) => {
@@ -76,19 +76,19 @@ pub fn run(data: &[u8]) -> Reached {
                     let refusal = Refusal::of_hello(status, available);
                     let fault = knobs.hello_fault(&frame);
                     let key = knobs.key(&frame[wire::KEY_ID], frame[wire::REPLICA]);
-                    pool.push(knobs.check_rejected(rejected, &frame, fault, refusal, key, draw.nonce));
+                    pool.push(knobs.check_rejected(rejected, &frame, fault, refusal, key, randomness.nonce));
                     reached.rejects += 1;
                 }
             }
         } else {
-            let Waiting { state, hello, challenge, key, draw } =
+            let Waiting { state, hello, challenge, key, randomness } =
                 waiting.swap_remove(usize::from(choice / 2) % waiting.len());
             let frame = patch::frame(input, &pool);
             let failed = state.receive(&frame).expect_err("the attacker authenticated without the key");
             let fault = knobs
-                .judge_finish(&hello, &challenge, &frame, &key, &draw)
+                .expected_for_finish(&hello, &challenge, &frame, &key, &randomness)
                 .expect_err("the attacker forged a MAC");
-            match knobs.check_accept_failed(failed, &hello, fault, key, draw.nonce) {
+            match knobs.check_accept_failed(failed, &hello, fault, key, randomness.nonce) {
                 Ok(reject) => {
                     pool.push(reject);
                     reached.late_rejects += 1;
@@ -105,7 +105,7 @@ pub fn run(data: &[u8]) -> Reached {
 
 /// Returns the frames that the attacker has recorded: this acceptor's handshakes with a genuine peer in both
 /// versions, that peer's reject of a challenge, and a Hello from a peer with authentication disabled.
-fn seen(knobs: &Knobs) -> Vec<Frame> {
+fn recorded_frames(knobs: &Knobs) -> Vec<Frame> {
     let sender = (0..knobs.replica).rev().find(|&id| knobs.on_roster(id)).unwrap_or(0);
     let release = *knobs.releases().start();
     let dialer = Knobs { replica: sender, release, supported: knobs.supported & !wire::SHARE, ..*knobs };
@@ -113,17 +113,18 @@ fn seen(knobs: &Knobs) -> Vec<Frame> {
     let (mut pool, mut refused) = (Vec::new(), None);
     for v2 in [false, true] {
         let count = u8::from(v2);
-        let hello = dialer.hello(v2, &key, 0, &Draw::new(Drawer::Dialer, count));
-        let draw = Draw::new(Drawer::Acceptor, u8::MAX - count);
-        let challenge = knobs.challenge(&hello, &key, &draw);
+        let hello = dialer.hello(v2, &key, 0, &Randomness::new(Role::Dialer, count));
+        let randomness = Randomness::new(Role::Acceptor, u8::MAX - count);
+        let challenge = knobs.challenge(&hello, &key, &randomness);
         let finish = dialer.finish(&hello, &challenge, &key);
-        let reject = knobs.reject(&hello, Refusal { status: 9, retry_after: 250 }, Some(key), draw.nonce);
+        let reject =
+            knobs.reject(&hello, Refusal { status: 9, retry_after: 250 }, Some(key), randomness.nonce);
         pool.extend([hello, challenge, finish, reject]);
         if v2 {
             refused = Some(dialer.dialer_reject(&hello, &challenge, &key, 13));
         }
     }
-    pool.push(dialer.said(wire::HELLO, false).frame());
+    pool.push(dialer.fields(wire::HELLO, false).frame());
     pool.extend(refused);
     pool
 }
@@ -145,7 +146,7 @@ fn without_authentication(knobs: &Knobs, frame: &Frame, pool: &mut Vec<Frame>, r
     match disabled::accept((), &knobs.local(), knobs.roster()).receive(frame, Availability::Open) {
         Ok(link) => {
             assert_eq!(expected, None);
-            let hello = Said { sender, ..knobs.said(wire::HELLO, false) };
+            let hello = HandshakeFields { sender, ..knobs.fields(wire::HELLO, false) };
             assert_eq!(frame, &hello.frame(), "only the canonical unauthenticated Hello is accepted");
             let sender = replink_frame::ReplicaId(sender);
             let peer = Peer::new(sender, Side::Acceptor, Version::V1, Authentication::Disabled);

@@ -49,10 +49,10 @@ const PLACEHOLDERS: [(char, &str); 4] = [
 ];
 
 /// A substring of this many bytes identifies a secret.
-const TELLING_LEN: usize = 8;
+const TRACE_LEN: usize = 8;
 
 /// The number of errors that `ConfigErrors` displays. It only counts the rest.
-const MISTAKES_SHOWN: usize = 50;
+const ERRORS_SHOWN: usize = 50;
 
 /// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
@@ -62,16 +62,17 @@ pub struct Reached {
     pub files: usize,
     pub environment: usize,
     pub disabled: usize,
-    pub mistakes: usize,
-    pub secrets_in_mistakes: usize,
+    pub errors: usize,
+    pub secrets_in_errors: usize,
 }
 
 pub fn run(data: &[u8]) -> Reached {
     let mut reached = Reached::default();
-    let &[environment, place, ref raw @ ..] = data else { return reached };
+    let &[environment, location, ref raw @ ..] = data else { return reached };
     let sources = Fake { environment: environment % 5 };
-    let path =
-        Path::new(["/etc/replink/cluster.toml", "cluster.toml", "conf/cluster.toml"][usize::from(place % 3)]);
+    let path = Path::new(
+        ["/etc/replink/cluster.toml", "cluster.toml", "conf/cluster.toml"][usize::from(location % 3)],
+    );
     let raw = String::from_utf8_lossy(raw);
     let text = PLACEHOLDERS.iter().fold(raw.to_string(), |text, (byte, secret)| text.replace(*byte, secret));
 
@@ -84,22 +85,22 @@ pub fn run(data: &[u8]) -> Reached {
             format!("{config:?}")
         }
         Err(errors) => {
-            reached.mistakes = errors.iter().count();
-            reached.secrets_in_mistakes = raw.contains(['\u{1}', '\u{2}', '\u{3}', '\u{4}']).into();
+            reached.errors = errors.iter().count();
+            reached.secrets_in_errors = raw.contains(['\u{1}', '\u{2}', '\u{3}', '\u{4}']).into();
             check_errors(errors, path, &text);
             format!("{errors}\n{errors:?}")
         }
     };
     // Ignore secrets that the input spells out itself, without a placeholder.
-    let mut telling = Telling::in_text(&shown);
-    telling.remove(Telling::in_text(&raw));
-    assert!(!telling.0[IN_FILE] && !telling.0[IN_OLD_FILE] && !telling.0[IN_ENVIRONMENT], "{shown}");
+    let mut traces = SecretTraces::in_text(&shown);
+    traces.remove(SecretTraces::in_text(&raw));
+    assert!(!traces.0[IN_FILE] && !traces.0[IN_OLD_FILE] && !traces.0[IN_ENVIRONMENT], "{shown}");
     match &result {
         // A secret used as the cluster name, app name or host name is public.
-        Ok(config) if open_texts(config).any(|text| Telling::in_text(&text).0.contains(&true)) => {}
-        _ => assert!(!telling.0[INLINE] && !telling.0[BASE64], "a secret in\n{shown}"),
+        Ok(config) if public_strings(config).any(|text| SecretTraces::in_text(&text).0.contains(&true)) => {}
+        _ => assert!(!traces.0[INLINE] && !traces.0[BASE64], "a secret in\n{shown}"),
     }
-    assert!(!telling.0[SHORT] || !is_in_secret_line(&raw), "a secret in\n{shown}");
+    assert!(!traces.0[SHORT] || !is_in_secret_line(&raw), "a secret in\n{shown}");
     let again = match Config::parse(&text, path, &sources) {
         Ok(config) => format!("{config:?}"),
         Err(errors) => format!("{errors}\n{errors:?}"),
@@ -109,22 +110,22 @@ pub fn run(data: &[u8]) -> Reached {
 }
 
 /// Returns the strings from the file that a configuration may display.
-fn open_texts(config: &Config) -> impl Iterator<Item = String> {
+fn public_strings(config: &Config) -> impl Iterator<Item = String> {
     let addresses = config.nodes.iter().map(|node| &node.address).chain(&config.listen);
     [config.name.clone(), config.auth.app.to_string()].into_iter().chain(addresses.map(Address::to_string))
 }
 
 /// For each entry of `SECRETS`, whether a text contains part of it.
-struct Telling([bool; SECRETS.len()]);
+struct SecretTraces([bool; SECRETS.len()]);
 
 /// Every `TRACE_LEN`-byte substring of the secrets, with the index of its secret, sorted for binary search.
-static PARTS: LazyLock<Vec<([u8; TELLING_LEN], usize)>> = LazyLock::new(|| {
+static PARTS: LazyLock<Vec<([u8; TRACE_LEN], usize)>> = LazyLock::new(|| {
     let mut parts = Vec::new();
     for (index, secret) in SECRETS.iter().enumerate() {
         // Skip this secret: the parser splits it into tokens, and may quote one of them.
         if index != BASE64 {
             let secret = secret.to_ascii_lowercase();
-            let windows = secret.as_bytes().windows(TELLING_LEN);
+            let windows = secret.as_bytes().windows(TRACE_LEN);
             parts.extend(windows.map(|part| (part.try_into().expect("its length"), index)));
         }
     }
@@ -132,12 +133,12 @@ static PARTS: LazyLock<Vec<([u8; TELLING_LEN], usize)>> = LazyLock::new(|| {
     parts
 });
 
-impl Telling {
+impl SecretTraces {
     fn in_text(text: &str) -> Self {
         let mut found = [false; SECRETS.len()];
         found[BASE64] = text.contains(SECRETS[BASE64]);
         // Ignore case, because host names are displayed in lower case.
-        for part in text.to_ascii_lowercase().as_bytes().windows(TELLING_LEN) {
+        for part in text.to_ascii_lowercase().as_bytes().windows(TRACE_LEN) {
             if let Ok(at) = PARTS.binary_search_by(|(known, _)| known[..].cmp(part)) {
                 found[PARTS[at].1] = true;
             }
@@ -181,8 +182,8 @@ fn check_errors(errors: &ConfigErrors, path: &Path, text: &str) {
         assert!(!error.to_string().contains(char::is_control), "{error:?}");
     }
     let (shown, count) = (errors.to_string(), errors.iter().count());
-    let more = count.checked_sub(MISTAKES_SHOWN).filter(|&more| more > 0);
-    assert_eq!(shown.split('\n').count(), count.min(MISTAKES_SHOWN + 1), "one error per line");
+    let more = count.checked_sub(ERRORS_SHOWN).filter(|&more| more > 0);
+    assert_eq!(shown.split('\n').count(), count.min(ERRORS_SHOWN + 1), "one error per line");
     let ends_with =
         |more| ["and", "and over"].iter().any(|and| shown.ends_with(&format!("\n{and} {more} more")));
     assert!(more.is_none_or(ends_with), "{shown}");
@@ -196,7 +197,7 @@ fn check_config(config: &Config, path: &Path, sources: &Fake, reached: &mut Reac
 
     assert!(!nodes.is_empty());
     let ids: HashSet<ReplicaId> = nodes.iter().map(|node| node.id).collect();
-    let addresses: HashSet<_> = nodes.iter().map(|node| spelled_once(&node.address)).collect();
+    let addresses: HashSet<_> = nodes.iter().map(|node| canonical(&node.address)).collect();
     assert_eq!((ids.len(), addresses.len()), (nodes.len(), nodes.len()), "ids and addresses must be unique");
     assert!(config.replica_id.is_none_or(|id| ids.contains(&id)));
     for node in nodes {
@@ -251,7 +252,7 @@ fn check_config(config: &Config, path: &Path, sources: &Fake, reached: &mut Reac
 }
 
 /// Returns a canonical spelling of `address`.
-fn spelled_once(address: &Address) -> String {
+fn canonical(address: &Address) -> String {
     match address {
         Address::Ip(address) => format!("{}:{}", address.ip().to_canonical(), address.port()),
         name => name.to_string().replace(".:", ":"),
@@ -336,7 +337,7 @@ impl Sources for Fake {
 
     fn secret_file(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
         // No file exists whose path contains a secret.
-        if path.to_str().is_some_and(|path| Telling::in_text(path).0.contains(&true)) {
+        if path.to_str().is_some_and(|path| SecretTraces::in_text(path).0.contains(&true)) {
             return Err(io::Error::from(io::ErrorKind::NotFound).into());
         }
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();

@@ -8,7 +8,7 @@ use replink_frame::{ReplicaId, Version};
 use replink_handshake::{Authentication, DialError, Peer, Side, disabled};
 
 use crate::link::{self, Dialed, End};
-use crate::node::{DialFault, Draw, Drawer, Knobs, Refusal, Target};
+use crate::node::{DialFault, Knobs, Randomness, Refusal, Role, Target};
 use crate::patch::{self, byte};
 use crate::wire::{self, Frame};
 
@@ -37,7 +37,7 @@ pub fn run(data: &[u8]) -> Reached {
     let knobs = Knobs::read(input);
     let target = Target::read(input);
     let mut reached = Reached::default();
-    let mut pool = seen(&knobs, target);
+    let mut pool = recorded_frames(&knobs, target);
     if knobs.disabled() {
         without_authentication(&knobs, target, input, &mut pool, &mut reached);
         return reached;
@@ -57,7 +57,7 @@ pub fn run(data: &[u8]) -> Reached {
             }
             (3, Some(link)) => deliver(link, input, &mut pool, &mut reached),
             _ => {
-                let Some(dialing) = knobs.dial(&dialer, target, Draw::new(Drawer::Dialer, step)) else {
+                let Some(dialing) = knobs.dial(&dialer, target, Randomness::new(Role::Dialer, step)) else {
                     break;
                 };
                 pool.push(dialing.dialed.hello);
@@ -91,20 +91,21 @@ fn honest(knobs: &Knobs, target: Target) -> Knobs {
 
 /// Returns the frames that the attacker has recorded: a handshake between the same two nodes in each version,
 /// and rejects with and without a MAC.
-fn seen(knobs: &Knobs, target: Target) -> Vec<Frame> {
+fn recorded_frames(knobs: &Knobs, target: Target) -> Vec<Frame> {
     let dialer = Knobs { supported: knobs.supported & !wire::SHARE, required: 0, ..*knobs };
     let acceptor = honest(knobs, target);
     let key = knobs.serving(target.peer).chain(knobs.keys()).next().expect("a ring has a key");
     let mut pool = Vec::new();
     for v2 in [false, true] {
-        let draw = Draw::new(Drawer::Acceptor, u8::MAX - u8::from(v2));
-        let hello = dialer.hello(v2, &key, target.lane, &Draw::new(Drawer::Dialer, u8::MAX - u8::from(v2)));
-        let challenge = acceptor.challenge(&hello, &key, &draw);
+        let randomness = Randomness::new(Role::Acceptor, u8::MAX - u8::from(v2));
+        let hello =
+            dialer.hello(v2, &key, target.lane, &Randomness::new(Role::Dialer, u8::MAX - u8::from(v2)));
+        let challenge = acceptor.challenge(&hello, &key, &randomness);
         let finish = dialer.finish(&hello, &challenge, &key);
         let busy = Refusal { status: 9, retry_after: 250 };
-        let proved = acceptor.reject(&hello, busy, Some(key), draw.nonce);
-        let unproved = acceptor.reject(&hello, 7.into(), None, draw.nonce);
-        pool.extend([challenge, hello, finish, proved, unproved]);
+        let authenticated = acceptor.reject(&hello, busy, Some(key), randomness.nonce);
+        let unauthenticated = acceptor.reject(&hello, 7.into(), None, randomness.nonce);
+        pool.extend([challenge, hello, finish, authenticated, unauthenticated]);
     }
     pool
 }
@@ -113,13 +114,13 @@ fn seen(knobs: &Knobs, target: Target) -> Vec<Frame> {
 fn establish(knobs: &Knobs, target: Target, step: u8, pool: &mut Vec<Frame>) -> Option<Link> {
     // Skip X25519, which is slow. The `remac` target covers it.
     let knobs = Knobs { supported: knobs.supported & !wire::SHARE, ..*knobs };
-    let dialing = knobs.dial(&knobs.dialer(), target, Draw::new(Drawer::Dialer, step))?;
+    let dialing = knobs.dial(&knobs.dialer(), target, Randomness::new(Role::Dialer, step))?;
     let (key, hello) = (dialing.key, dialing.dialed.hello);
     let acceptor = honest(&knobs, target);
-    let draw = Draw::new(Drawer::Acceptor, step);
-    let challenge = acceptor.challenge(&hello, &key, &draw);
+    let randomness = Randomness::new(Role::Acceptor, step);
+    let challenge = acceptor.challenge(&hello, &key, &randomness);
     let (end, finish) = knobs.answer(dialing, &challenge).ok()?;
-    let reject = acceptor.reject(&hello, 11.into(), Some(key), draw.nonce);
+    let reject = acceptor.reject(&hello, 11.into(), Some(key), randomness.nonce);
     pool.extend([hello, challenge, finish, reject]);
     let mut controls = Vec::new();
     if !knobs.v1() {
@@ -177,7 +178,7 @@ fn without_authentication(
     let hello = *hello.bytes();
     assert_eq!(
         hello,
-        knobs.said(wire::HELLO, false).frame(),
+        knobs.fields(wire::HELLO, false).frame(),
         "the nonce and all optional fields must be zero"
     );
     let replica = ReplicaId(target.peer);

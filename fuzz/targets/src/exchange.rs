@@ -25,7 +25,7 @@ use replink_transport::exchange::{
 };
 use replink_transport::{Endpoint, EndpointSettings};
 
-use crate::node::{Draw, Drawer};
+use crate::node::{Randomness, Role};
 use crate::patch::byte;
 
 /// The handshake timeout.
@@ -46,7 +46,7 @@ const ACCEPTOR: u8 = 2;
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Reached {
     pub up: usize,
-    pub unproved: usize,
+    pub unauthenticated: usize,
     pub moved_on: usize,
     pub key_retries: usize,
     /// Handshakes that the dialer rejected (D-12).
@@ -98,7 +98,7 @@ impl Ends {
     }
 
     /// Whether the acceptor's caller refuses the peer after it has authenticated.
-    fn judges(&self) -> bool {
+    fn refuses_late(&self) -> bool {
         self.acceptor & 0x40 != 0
     }
 
@@ -129,7 +129,7 @@ impl Ends {
 
     /// Whether the two configurations are compatible, so that an undisturbed handshake succeeds (H-6, H-11,
     /// H-12, D-6, D-12).
-    fn agree(&self) -> bool {
+    fn are_compatible(&self) -> bool {
         let [dialing, accepting] = self.policies();
         let offered = if self.v1() { Flags::NONE } else { dialing.offered() };
         let key_is_known = self.ring() < 2;
@@ -145,31 +145,31 @@ impl Ends {
 
 /// The behaviour of the host at one of the dialer's addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Place {
+enum Host {
     Honest,
     /// An attacker without the key, which sends arbitrary bytes.
-    Wild,
+    Attacker,
     Refuses,
-    Swallows,
+    BlackHole,
 }
 
 /// Stands in for a socket. The reference count shows whether the dialer still holds the connection.
-type Number = Rc<u32>;
+type ConnectionId = Rc<u32>;
 
 /// The acceptor's end of a connection.
 #[expect(clippy::large_enum_variant, reason = "only one value exists at a time")]
 enum FarEnd {
-    Wild,
-    ShakingHands(Accepting<Number>),
-    Leaving(Leaving<Number>, usize),
-    Over,
+    Attacker,
+    Handshake(Accepting<ConnectionId>),
+    Leaving(Leaving<ConnectionId>, usize),
+    Closed,
 }
 
 /// The dialer's most recent connection.
 struct Connection {
     /// Shared with the dialer for as long as it holds the connection.
-    number: Number,
-    place: Place,
+    number: ConnectionId,
+    host: Host,
     /// The bytes in flight to the acceptor (index 0) and to the dialer (index 1).
     pipes: [VecDeque<u8>; 2],
     /// Whether each pipe has reached EOF.
@@ -182,13 +182,13 @@ struct Connection {
 struct World {
     ends: Ends,
     acceptor: Endpoint,
-    places: Vec<Place>,
+    hosts: Vec<Host>,
     now: Instant,
     deadline: Instant,
-    dialing: Dialing<Number>,
+    dialing: Dialing<ConnectionId>,
     connection: Option<Connection>,
     connections: u32,
-    proved: usize,
+    authenticated: usize,
     reached: Reached,
 }
 
@@ -196,29 +196,39 @@ pub fn run(data: &[u8]) -> Reached {
     let input = &mut Unstructured::new(data);
     let ends = Ends { dialer: byte(input), acceptor: byte(input) };
     let choice = byte(input);
-    let places: Vec<_> = (1..=choice % 4)
+    let hosts: Vec<_> = (1..=choice % 4)
         .map(|index| match choice >> (2 * index) & 3 {
-            0 => Place::Honest,
-            1 => Place::Wild,
-            2 => Place::Refuses,
-            _ => Place::Swallows,
+            0 => Host::Honest,
+            1 => Host::Attacker,
+            2 => Host::Refuses,
+            _ => Host::BlackHole,
         })
         .collect();
     let Some([dialer, acceptor]) = ends.endpoints() else { return Reached::default() };
     let now = Instant::now();
     let deadline = now + TIME;
-    let addresses = (0..).take(places.len()).map(address).collect();
+    let addresses = (0..).take(hosts.len()).map(address).collect();
     let target = DialTarget::new(ReplicaId(ACCEPTOR));
     let dialing = Dialing::new(&dialer, target, addresses, deadline, now);
-    let (connection, connections, proved, reached) = (None, 0, 0, Reached::default());
-    let mut world =
-        World { ends, acceptor, places, now, deadline, dialing, connection, connections, proved, reached };
+    let (connection, connections, authenticated, reached) = (None, 0, 0, Reached::default());
+    let mut world = World {
+        ends,
+        acceptor,
+        hosts,
+        now,
+        deadline,
+        dialing,
+        connection,
+        connections,
+        authenticated,
+        reached,
+    };
     let mut disturbed = false;
     while !input.is_empty() {
         disturbed |= world.act(input);
     }
     world.settle();
-    world.judge(disturbed)
+    world.check_outcome(disturbed)
 }
 
 fn address(index: u8) -> SocketAddr {
@@ -233,9 +243,9 @@ impl World {
         match action % 8 {
             0 | 1 => {
                 if action % 8 == 0 {
-                    self.near(size)
+                    self.step_dialer(size)
                 } else {
-                    self.far(size)
+                    self.step_acceptor(size)
                 };
                 false
             }
@@ -253,14 +263,14 @@ impl World {
             4 => {
                 let Some(connection) = &mut self.connection else { return false };
                 connection.ended[usize::from(is_dialer)] = true;
-                connection.place != Place::Wild
+                connection.host != Host::Attacker
             }
             5 => {
                 // Append to the bytes in flight, so that garbage can follow a frame as well as replace one.
                 let bytes: Vec<u8> = (0..size).map_while(|_| input.arbitrary().ok()).collect();
                 let Some(connection) = &mut self.connection else { return false };
                 connection.pipes[usize::from(is_dialer)].extend(bytes);
-                connection.place != Place::Wild
+                connection.host != Host::Attacker
             }
             6 => {
                 let Some(connection) = &mut self.connection else { return false };
@@ -271,17 +281,17 @@ impl World {
                 true
             }
             _ => {
-                self.call_what_does_not_fit(is_dialer);
+                self.make_unexpected_calls(is_dialer);
                 false
             }
         }
     }
 
     /// Reports completions that the exchange is not waiting for, as a late I/O driver would.
-    fn call_what_does_not_fit(&mut self, is_dialer: bool) {
+    fn make_unexpected_calls(&mut self, is_dialer: bool) {
         let now = self.now;
         if !matches!(self.dialing.want(), Want::Connect { .. }) {
-            let stray = Draw::new(Drawer::Dialer, u8::MAX).fresh();
+            let stray = Randomness::new(Role::Dialer, u8::MAX).fresh();
             let number = Rc::new(u32::MAX);
             self.dialing.connected(Rc::clone(&number), ChannelBinding::None, stray, now);
             assert_eq!(Rc::strong_count(&number), 1, "the dialer must drop an unexpected connection");
@@ -303,25 +313,25 @@ impl World {
     }
 
     /// Applies `act` to both ends.
-    fn each(&mut self, mut act: impl FnMut(&mut dyn Exchange<Link = Number>)) {
+    fn each(&mut self, mut act: impl FnMut(&mut dyn Exchange<Link = ConnectionId>)) {
         for is_dialer in [false, true] {
             self.one(is_dialer, &mut act);
         }
     }
 
-    fn one(&mut self, is_dialer: bool, act: impl FnOnce(&mut dyn Exchange<Link = Number>)) {
+    fn one(&mut self, is_dialer: bool, act: impl FnOnce(&mut dyn Exchange<Link = ConnectionId>)) {
         if is_dialer {
             return act(&mut self.dialing);
         }
         match self.connection.as_mut().map(|connection| &mut connection.far) {
-            Some(FarEnd::ShakingHands(accepting)) => act(accepting),
+            Some(FarEnd::Handshake(accepting)) => act(accepting),
             Some(FarEnd::Leaving(leaving, _)) => act(leaving),
-            Some(FarEnd::Wild | FarEnd::Over) | None => {}
+            Some(FarEnd::Attacker | FarEnd::Closed) | None => {}
         }
     }
 
     /// Advances the dialer by one operation of at most `piece` bytes. Returns whether it made progress.
-    fn near(&mut self, piece: usize) -> bool {
+    fn step_dialer(&mut self, piece: usize) -> bool {
         assert!(self.dialing.until() <= self.deadline);
         let now = self.now;
         let connection = self.connection.as_mut();
@@ -345,12 +355,12 @@ impl World {
             want => panic!("a dialer must not request {want:?}"),
         }
         // The acceptor still reads the bytes in flight before it sees EOF.
-        self.note_given_up();
+        self.propagate_close();
         true
     }
 
     /// Signals EOF to the acceptor if the dialer has dropped the connection.
-    fn note_given_up(&mut self) {
+    fn propagate_close(&mut self) {
         if let Some(connection) = &mut self.connection {
             connection.ended[0] |= Rc::strong_count(&connection.number) == 1;
         }
@@ -361,44 +371,39 @@ impl World {
             SocketAddr::V4(address) => usize::from(address.ip().octets()[3]),
             SocketAddr::V6(_) => panic!("this target uses only IPv4 addresses"),
         };
-        let place = self.places[index];
-        match place {
-            Place::Swallows => return false,
-            Place::Refuses => self.dialing.failed(io::ErrorKind::ConnectionRefused.into(), self.now),
-            Place::Honest | Place::Wild => {
+        let host = self.hosts[index];
+        match host {
+            Host::BlackHole => return false,
+            Host::Refuses => self.dialing.failed(io::ErrorKind::ConnectionRefused.into(), self.now),
+            Host::Honest | Host::Attacker => {
                 self.finish_far();
                 self.connections += 1;
                 let number = Rc::new(self.connections);
-                let fresh = Draw::new(Drawer::Dialer, *number as u8).fresh();
+                let fresh = Randomness::new(Role::Dialer, *number as u8).fresh();
                 self.dialing.connected(Rc::clone(&number), ChannelBinding::None, fresh, self.now);
-                let far = match place {
-                    Place::Honest => {
+                let far = match host {
+                    Host::Honest => {
                         let (binding, deadline) = (ChannelBinding::None, self.now + TIME);
-                        FarEnd::ShakingHands(Accepting::new(
-                            Rc::new(*number),
-                            &self.acceptor,
-                            binding,
-                            deadline,
-                        ))
+                        FarEnd::Handshake(Accepting::new(Rc::new(*number), &self.acceptor, binding, deadline))
                     }
-                    _ => FarEnd::Wild,
+                    _ => FarEnd::Attacker,
                 };
                 let (pipes, ended, read) = Default::default();
-                self.connection = Some(Connection { number, place, pipes, ended, read, far });
+                self.connection = Some(Connection { number, host, pipes, ended, read, far });
             }
         }
         true
     }
 
     /// Advances the acceptor by one operation of at most `piece` bytes. Returns whether it made progress.
-    fn far(&mut self, piece: usize) -> bool {
+    fn step_acceptor(&mut self, piece: usize) -> bool {
         let now = self.now;
         let Some(connection) = &mut self.connection else { return false };
         match &mut connection.far {
-            FarEnd::Wild | FarEnd::Over => return false,
-            FarEnd::ShakingHands(accepting) => match accepting.want() {
+            FarEnd::Attacker | FarEnd::Closed => return false,
+            FarEnd::Handshake(accepting) => match accepting.want() {
                 Want::Answer => {
-                    let fresh = Draw::new(Drawer::Acceptor, *connection.number as u8).fresh();
+                    let fresh = Randomness::new(Role::Acceptor, *connection.number as u8).fresh();
                     accepting.answer(self.ends.availability(), fresh, now);
                 }
                 Want::Write { link, bytes } => {
@@ -411,7 +416,7 @@ impl World {
                 Want::Read { link, at_most } => {
                     assert_eq!(*link, connection.number);
                     let Some(bytes) = connection.take(0, at_most, piece) else { return false };
-                    if let FarEnd::ShakingHands(accepting) = &mut connection.far {
+                    if let FarEnd::Handshake(accepting) = &mut connection.far {
                         accepting.received(&bytes, now);
                     }
                 }
@@ -432,7 +437,7 @@ impl World {
                     assert!(*discarded + at_most <= LINGER_BYTES_MAX, "lingering exceeded its byte limit");
                     let pipe = &mut connection.pipes[0];
                     // Simulate a peer that sends an endless stream of zeros.
-                    let endless = piece == FRAME && connection.place == Place::Honest;
+                    let endless = piece == FRAME && connection.host == Host::Honest;
                     let count = if endless { at_most.min(DISCARDED_AT_ONCE) } else { piece.min(pipe.len()) };
                     if count == 0 && !connection.ended[0] {
                         return false;
@@ -453,9 +458,9 @@ impl World {
     fn finish_far(&mut self) {
         let Some(connection) = &mut self.connection else { return };
         let (now, deadline) = (self.now, self.deadline);
-        connection.far = match std::mem::replace(&mut connection.far, FarEnd::Over) {
-            FarEnd::ShakingHands(accepting) => match accepting.finish() {
-                Accepted::Proved(verified) if self.ends.judges() => {
+        connection.far = match std::mem::replace(&mut connection.far, FarEnd::Closed) {
+            FarEnd::Handshake(accepting) => match accepting.finish() {
+                Accepted::Proved(verified) if self.ends.refuses_late() => {
                     self.reached.refused_late += 1;
                     FarEnd::Leaving(
                         Leaving::new(verified.refuse(Status::DUPLICATE_REPLICA, 0), deadline, now),
@@ -464,12 +469,12 @@ impl World {
                 }
                 Accepted::Proved(verified) => {
                     assert_eq!(verified.peer().replica, ReplicaId(DIALER));
-                    self.proved += 1;
-                    FarEnd::Over
+                    self.authenticated += 1;
+                    FarEnd::Closed
                 }
                 Accepted::Unproved(_) => {
                     assert!(!self.ends.acceptor_authenticates());
-                    FarEnd::Over
+                    FarEnd::Closed
                 }
                 Accepted::Rejected(leaving) => {
                     assert!(leaving.until() <= now + LINGER_TIME_MAX);
@@ -487,12 +492,12 @@ impl World {
                         _ => {}
                     }
                     connection.ended[1] = true;
-                    FarEnd::Over
+                    FarEnd::Closed
                 }
             },
             FarEnd::Leaving(..) => {
                 connection.ended[1] = true;
-                FarEnd::Over
+                FarEnd::Closed
             }
             far => far,
         };
@@ -501,7 +506,7 @@ impl World {
     /// Runs both ends to completion, and advances the clock whenever neither can make progress.
     fn settle(&mut self) {
         for _ in 0..STEPS_MAX {
-            let moved = self.near(FRAME) | self.far(FRAME);
+            let moved = self.step_dialer(FRAME) | self.step_acceptor(FRAME);
             if moved {
                 continue;
             }
@@ -519,41 +524,45 @@ impl World {
             self.now = self.now.max(self.dialing.until());
             self.dialing.timed_out(self.now);
             self.reached.timed_out += 1;
-            self.note_given_up();
+            self.propagate_close();
         }
         panic!("the exchange does not terminate");
     }
 
-    fn judge(mut self, disturbed: bool) -> Reached {
+    fn check_outcome(mut self, disturbed: bool) -> Reached {
         let keys = if self.ends.v1() || matches!(self.ends.ring(), 0 | 3) { 1 } else { 2 };
-        assert!(self.connections <= keys * self.places.len() as u32, "too many connections");
-        let place = self.connection.as_ref().map(|connection| connection.place);
+        assert!(self.connections <= keys * self.hosts.len() as u32, "too many connections");
+        let host = self.connection.as_ref().map(|connection| connection.host);
         let number = self.connection.as_ref().map(|connection| &connection.number);
-        let honest = self.places.contains(&Place::Honest);
+        let honest = self.hosts.contains(&Host::Honest);
         // With authentication disabled (H-12), the dialer takes any host that accepts the connection for its
         // peer.
-        let expected =
-            self.ends.agree() && (honest || self.ends.ring() == 3 && self.places.contains(&Place::Wild));
+        let expected = self.ends.are_compatible()
+            && (honest || self.ends.ring() == 3 && self.hosts.contains(&Host::Attacker));
         match self.dialing.finish() {
             Ok(authenticated) => {
                 assert_eq!(Some(authenticated.link()), number);
-                assert!(self.ends.ring() == 3 || place == Some(Place::Honest), "linked with the attacker");
+                assert!(self.ends.ring() == 3 || host == Some(Host::Honest), "linked with the attacker");
                 assert!(disturbed || expected);
                 self.reached.up += usize::from(self.ends.ring() != 3);
-                self.reached.unproved += usize::from(self.ends.ring() == 3);
+                self.reached.unauthenticated += usize::from(self.ends.ring() == 3);
                 if !disturbed && self.ends.ring() != 3 {
-                    assert_eq!(self.proved, usize::from(!self.ends.judges()), "both ends must be up");
+                    assert_eq!(
+                        self.authenticated,
+                        usize::from(!self.ends.refuses_late()),
+                        "both ends must be up"
+                    );
                 }
-                self.reached.moved_on += usize::from(self.places.first() != Some(&Place::Honest));
+                self.reached.moved_on += usize::from(self.hosts.first() != Some(&Host::Honest));
                 self.reached.key_retries += usize::from(self.ends.ring() == 1);
             }
             Err(failure) => {
                 assert!(disturbed || !expected, "{failure}");
                 assert!(!failure.to_string().is_empty());
-                let nowhere = matches!(failure, DialFailure::NoAddress);
-                assert_eq!(self.places.is_empty(), nowhere, "{failure}, {:?}", self.places);
+                let no_address = matches!(failure, DialFailure::NoAddress);
+                assert_eq!(self.hosts.is_empty(), no_address, "{failure}, {:?}", self.hosts);
                 if let DialFailure::Handshake(DialError::Rejected(reject)) = &failure {
-                    assert!(!reject.authenticated || place == Some(Place::Honest), "forged reject");
+                    assert!(!reject.authenticated || host == Some(Host::Honest), "forged reject");
                 }
             }
         }

@@ -44,7 +44,7 @@ pub struct Reached {
     /// Frames that `find` reported before they were taken.
     pub found: usize,
     /// Frames queued while a batch was lent.
-    pub behind: usize,
+    pub queued_while_lent: usize,
 }
 
 pub fn run(data: &[u8]) -> Reached {
@@ -65,7 +65,7 @@ pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
     let (stream, limit) = script.finish(first.over_sockets());
 
     // Deliver the stream in two different ways. Both must give the outcome that the protocol specifies.
-    let expected = pair.judge(&stream, limit);
+    let expected = pair.expected_output(&stream, limit);
     expected.count(&stream, &mut reached);
     for style in [first, second] {
         reached.over_sockets += usize::from(style.over_sockets());

@@ -14,7 +14,7 @@ use replink_handshake::{
 
 use crate::frame_parse::link_fault;
 use crate::mac::{self, Binding, Keys, same};
-use crate::node::{CLUSTER, Draw, Drawer, Knobs};
+use crate::node::{CLUSTER, Knobs, Randomness, Role};
 use crate::patch::byte;
 use crate::wire::{self, Frame, LinkFault};
 
@@ -36,12 +36,12 @@ impl Dialed {
         if fault.is_some() || frame[wire::VERSION] != self.hello[wire::VERSION] || frame[wire::STATUS] == 0 {
             return None;
         }
-        let proved = |key: Keys| same(&frame[wire::MAC], key.acceptor(&self.hello, frame, self.binding));
+        let verifies = |key: Keys| same(&frame[wire::MAC], key.acceptor(&self.hello, frame, self.binding));
         Some(PeerReject::new(
             ReplicaId(frame[wire::REPLICA]),
             Status(frame[wire::STATUS]),
             wire::u32_at(frame, wire::RETRY_AFTER),
-            v2 && !wire::is_zero(&frame[wire::NONCE]) && self.key.is_some_and(proved),
+            v2 && !wire::is_zero(&frame[wire::NONCE]) && self.key.is_some_and(verifies),
         ))
     }
 
@@ -64,8 +64,8 @@ impl Dialed {
 }
 
 /// Runs a successful handshake. Returns its three frames, the dialer's link and the acceptor's link.
-pub fn shake_hands(dialer: &Knobs, acceptor: &Knobs) -> ([Frame; 3], Authenticated<()>, Authenticated<()>) {
-    let (theirs, ours) = (Draw::new(Drawer::Acceptor, 1), Draw::new(Drawer::Dialer, 1));
+pub fn handshake(dialer: &Knobs, acceptor: &Knobs) -> ([Frame; 3], Authenticated<()>, Authenticated<()>) {
+    let (theirs, ours) = (Randomness::new(Role::Acceptor, 1), Randomness::new(Role::Dialer, 1));
     let to = DialTarget::new(ReplicaId(acceptor.replica));
     let begun = dialer.dialer().begin((), to, ChannelBinding::None, ours.fresh());
     let (dialing, hello) = begun.expect("a target to dial");
@@ -188,7 +188,7 @@ impl End {
         let checked = ReplicatedHeader::check(header, self.receiving.cluster(), 4096, self.peer.version);
         assert_eq!(checked.err().map(|error| link_fault(error, 4096)), fault);
 
-        let expected = self.judge(frame);
+        let expected = self.expected_for_control(frame);
         match self.receiving.control_mut().open_control(header) {
             Ok(control) => {
                 assert_eq!(expected, Ok(control));
@@ -219,7 +219,7 @@ impl End {
         }
     }
 
-    fn judge(&self, frame: &Frame) -> Result<ControlMessage, Violation> {
+    fn expected_for_control(&self, frame: &Frame) -> Result<ControlMessage, Violation> {
         if let Some(fault) = wire::control_fault(frame, &CLUSTER) {
             return Err(Violation::Frame(fault));
         }
@@ -256,7 +256,7 @@ impl End {
 
 /// Builds an unsigned control frame from the node that `knobs` describes.
 pub fn control(knobs: &Knobs, command: u8, counter: u64) -> Frame {
-    let mut frame = knobs.said(command, false).frame();
+    let mut frame = knobs.fields(command, false).frame();
     frame[wire::RELEASE].copy_from_slice(&knobs.release.to_le_bytes());
     frame[wire::COUNTER].copy_from_slice(&counter.to_le_bytes());
     frame

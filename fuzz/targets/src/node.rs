@@ -18,7 +18,7 @@ use crate::frame_parse::handshake_fault;
 use crate::link::{Dialed, End};
 use crate::mac::{Binding, Keys, pair_secret, same};
 use crate::patch::byte;
-use crate::wire::{self, Frame, HandshakeFault, Said};
+use crate::wire::{self, Frame, HandshakeFault, HandshakeFields};
 
 /// The first secret also appears in the test vectors.
 const SECRETS: [&[u8]; 3] = [
@@ -38,16 +38,16 @@ const PAIRED: std::ops::Range<u8> = 0..6;
 /// One key in a ring. It derives from `SECRETS[secret]` directly, or from that root's secret for `pair`
 /// (K-3).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Held {
+struct RingEntry {
     secret: usize,
     pair: Option<(u8, u8)>,
 }
 
-impl Held {
+impl RingEntry {
     /// Derives the keys with the reference implementation.
     fn keys(self) -> Keys {
         thread_local! {
-            static PAIRS: RefCell<HashMap<Held, Keys>> = RefCell::default();
+            static PAIRS: RefCell<HashMap<RingEntry, Keys>> = RefCell::default();
         }
         let Some((low, high)) = self.pair else { return KEYS[self.secret] };
         let derive = || Keys::new(&pair_secret(SECRETS[self.secret], low, high));
@@ -155,30 +155,31 @@ impl Knobs {
 
     /// Lists the ring: the offered key, then up to two more as in a rotation. In pairwise mode each pair has
     /// such a list, and the largest ring also holds a key for two other replicas and a shared key.
-    fn held(&self) -> impl Iterator<Item = Held> {
+    fn entries(&self) -> impl Iterator<Item = RingEntry> {
         let (first, count) = (usize::from(self.keys & 0x7f) % 3, usize::from(self.keys & 0x7f) / 3 % 3);
         let secrets = (0..=count).map(move |step| (first + step) % 3);
         let (pairwise, replica) = (self.keys & 0x80 != 0, self.replica);
-        let shared = secrets.clone().filter(move |_| !pairwise).map(|secret| Held { secret, pair: None });
+        let shared =
+            secrets.clone().filter(move |_| !pairwise).map(|secret| RingEntry { secret, pair: None });
         let paired = secrets.flat_map(move |secret| {
             let peers = PAIRED.filter(move |&peer| pairwise && peer != replica);
-            peers.map(move |peer| Held { secret, pair: Some((peer.min(replica), peer.max(replica))) })
+            peers.map(move |peer| RingEntry { secret, pair: Some((peer.min(replica), peer.max(replica))) })
         });
         let others = (replica.wrapping_add(1), replica.wrapping_add(2));
         let others = (others.0.min(others.1), others.0.max(others.1));
-        let more = [Held { secret: first, pair: Some(others) }, Held { secret: first, pair: None }];
+        let more = [RingEntry { secret: first, pair: Some(others) }, RingEntry { secret: first, pair: None }];
         shared.chain(paired).chain(more.into_iter().filter(move |_| pairwise && count == 2))
     }
 
     /// Returns all keys in the ring, for any peer.
     pub fn keys(&self) -> impl Iterator<Item = Keys> {
-        self.held().map(Held::keys)
+        self.entries().map(RingEntry::keys)
     }
 
     /// Returns the keys that are valid between this node and `peer`, the offered one first (K-3).
     pub fn serving(&self, peer: u8) -> impl Iterator<Item = Keys> {
         let replica = self.replica;
-        self.held().filter(move |held| held.serves(replica, peer)).map(Held::keys)
+        self.entries().filter(move |entry| entry.serves(replica, peer)).map(RingEntry::keys)
     }
 
     /// Returns the key with this id, if it is valid between this node and `peer`.
@@ -198,21 +199,21 @@ impl Knobs {
 
     pub fn ring(&self) -> Arc<KeyRing> {
         thread_local! {
-            static RINGS: RefCell<HashMap<Vec<Held>, Arc<KeyRing>>> = RefCell::default();
+            static RINGS: RefCell<HashMap<Vec<RingEntry>, Arc<KeyRing>>> = RefCell::default();
         }
-        let held: Vec<_> = self.held().collect();
-        let derive = |held: &Vec<Held>| {
-            let mut keys = held.iter().map(|held| held.key());
+        let entries: Vec<_> = self.entries().collect();
+        let derive = |entries: &Vec<RingEntry>| {
+            let mut keys = entries.iter().map(|entry| entry.key());
             let offered = keys.next().expect("a ring has a key");
             let ring = KeyRing::new(offered, keys);
-            assert!(ring.ids().map(|id| id.0).eq(held.iter().map(|held| held.keys().id)));
+            assert!(ring.ids().map(|id| id.0).eq(entries.iter().map(|entry| entry.keys().id)));
             Arc::new(ring)
         };
-        RINGS.with_borrow_mut(|rings| match rings.get(&held) {
+        RINGS.with_borrow_mut(|rings| match rings.get(&entries) {
             Some(ring) => Arc::clone(ring),
             None => {
-                let ring = derive(&held);
-                rings.insert(held, Arc::clone(&ring));
+                let ring = derive(&entries);
+                rings.insert(entries, Arc::clone(&ring));
                 ring
             }
         })
@@ -241,24 +242,24 @@ impl Knobs {
     }
 
     /// Returns the fields that are common to all frames from this node.
-    pub fn said(&self, command: u8, v2: bool) -> Said {
-        Said {
+    pub fn fields(&self, command: u8, v2: bool) -> HandshakeFields {
+        HandshakeFields {
             command,
             v2,
             cluster: *CLUSTER,
             sender: self.replica,
             release: self.release,
             incarnation: self.incarnation,
-            ..Said::default()
+            ..HandshakeFields::default()
         }
     }
 
     /// Builds the Hello that this node must send as a dialer.
-    pub fn hello(&self, v2: bool, key: &Keys, lane: u16, draw: &Draw) -> Frame {
+    pub fn hello(&self, v2: bool, key: &Keys, lane: u16, randomness: &Randomness) -> Frame {
         let flags = self.asked_for();
-        let ephemeral = if v2 && flags & wire::SHARE != 0 { draw.share() } else { [0; 32] };
-        let hello = self.said(wire::HELLO, v2);
-        Said { nonce: draw.nonce, flags, key_id: key.id, ephemeral, lane, ..hello }.frame()
+        let ephemeral = if v2 && flags & wire::SHARE != 0 { randomness.share() } else { [0; 32] };
+        let hello = self.fields(wire::HELLO, v2);
+        HandshakeFields { nonce: randomness.nonce, flags, key_id: key.id, ephemeral, lane, ..hello }.frame()
     }
 
     /// Returns the layout error that this acceptor must report for a Hello. The minimum version is checked
@@ -270,7 +271,7 @@ impl Knobs {
     }
 
     /// Applies H-11 to a Hello. Returns the key to continue with, or the status to reject it with.
-    pub fn judge_hello(&self, frame: &Frame, availability: Availability) -> Result<Keys, u8> {
+    pub fn expected_for_hello(&self, frame: &Frame, availability: Availability) -> Result<Keys, u8> {
         if let Some(fault) = wire::handshake_fault(frame, wire::HELLO) {
             return Err(self.hello_fault(frame).map_or(6, |_| fault.status()));
         }
@@ -305,13 +306,15 @@ impl Knobs {
     }
 
     /// Builds the challenge that this node must send in reply to `hello`.
-    pub fn challenge(&self, hello: &Frame, key: &Keys, draw: &Draw) -> Frame {
+    pub fn challenge(&self, hello: &Frame, key: &Keys, randomness: &Randomness) -> Frame {
         let v2 = hello[wire::VERSION] == 2;
         let flags = wire::u16_at(hello, wire::FLAGS) & self.offered();
-        let ephemeral = if v2 && flags & wire::SHARE != 0 { draw.share() } else { [0; 32] };
+        let ephemeral = if v2 && flags & wire::SHARE != 0 { randomness.share() } else { [0; 32] };
         let lane = wire::u16_at(hello, wire::LANE);
-        let said = self.said(wire::CHALLENGE, v2);
-        let mut frame = Said { nonce: draw.nonce, flags, key_id: key.id, ephemeral, lane, ..said }.frame();
+        let fields = self.fields(wire::CHALLENGE, v2);
+        let mut frame =
+            HandshakeFields { nonce: randomness.nonce, flags, key_id: key.id, ephemeral, lane, ..fields }
+                .frame();
         let mac = if v2 {
             key.acceptor(hello, &frame, self.binding())
         } else {
@@ -324,39 +327,39 @@ impl Knobs {
     /// Builds the reject for a peer whose first frame was `first`, with a MAC if there is a `key` (H-7).
     pub fn reject(&self, first: &Frame, refusal: Refusal, key: Option<Keys>, nonce: [u8; 32]) -> Frame {
         let version = if first[wire::COMMAND] == wire::HELLO { first[wire::VERSION] } else { 0 };
-        let mut said = self.said(wire::CHALLENGE, version == 2);
-        said.status = refusal.status;
+        let mut fields = self.fields(wire::CHALLENGE, version == 2);
+        fields.status = refusal.status;
         match version {
-            0 if refusal.status > 5 => said.status = 1,
+            0 if refusal.status > 5 => fields.status = 1,
             2 => {
-                said.retry_after = refusal.retry_after;
-                said.key_id = wire::array(first, wire::KEY_ID);
-                said.lane = wire::u16_at(first, wire::LANE);
+                fields.retry_after = refusal.retry_after;
+                fields.key_id = wire::array(first, wire::KEY_ID);
+                fields.lane = wire::u16_at(first, wire::LANE);
                 if let Some(key) = key {
-                    said.nonce = nonce;
-                    said.mac = key.acceptor(first, &said.frame(), self.binding());
+                    fields.nonce = nonce;
+                    fields.mac = key.acceptor(first, &fields.frame(), self.binding());
                 }
             }
             _ => {}
         }
-        let mut frame = said.frame();
+        let mut frame = fields.frame();
         frame[wire::VERSION] = version;
         frame
     }
 
     /// Computes the expected outcome of a Finish: the X25519 shared secret (K-4), or the reason for refusing
     /// it.
-    pub fn judge_finish(
+    pub fn expected_for_finish(
         &self,
         hello: &Frame,
         challenge: &Frame,
         finish: &Frame,
         key: &Keys,
-        draw: &Draw,
+        randomness: &Randomness,
     ) -> Result<[u8; 32], FinishFault> {
         let v2 = hello[wire::VERSION] == 2;
         if v2 && wire::is_reject(finish) {
-            return Err(self.judge_dialer_reject(hello, challenge, finish, key));
+            return Err(self.expected_for_dialer_reject(hello, challenge, finish, key));
         }
         if let Some(fault) = wire::handshake_fault(finish, wire::FINISH) {
             return Err(FinishFault::Frame(fault));
@@ -384,19 +387,19 @@ impl Knobs {
         if wire::u16_at(challenge, wire::FLAGS) & wire::SHARE == 0 {
             return Ok([0; 32]);
         }
-        draw.agree(hello).ok_or(FinishFault::Status(14))
+        randomness.agree(hello).ok_or(FinishFault::Status(14))
     }
 
     /// Returns the key that authenticates a Finish. In version 1 that is whichever key in the ring matches
     /// its MAC (K-2).
-    pub fn key_of_finish(&self, hello: &Frame, challenge: &Frame, finish: &Frame, key: &Keys) -> Keys {
+    pub fn finish_key(&self, hello: &Frame, challenge: &Frame, finish: &Frame, key: &Keys) -> Keys {
         let mac = |key: &Keys| key.v1(hello, challenge, self.replica, self.binding(), 1);
         let fits = |key: &Keys| hello[wire::VERSION] == 0 && same(&finish[wire::MAC], mac(key));
         self.serving(hello[wire::REPLICA]).find(fits).unwrap_or(*key)
     }
 
     /// Computes the expected outcome of a reject that the dialer sent instead of a Finish (D-12).
-    fn judge_dialer_reject(
+    fn expected_for_dialer_reject(
         &self,
         hello: &Frame,
         challenge: &Frame,
@@ -428,13 +431,13 @@ impl Knobs {
 
     /// Builds the reject that this node, as a dialer, sends instead of its Finish (D-12).
     pub fn dialer_reject(&self, hello: &Frame, challenge: &Frame, key: &Keys, status: u8) -> Frame {
-        let said = Said {
+        let fields = HandshakeFields {
             status,
             key_id: key.id,
             lane: wire::u16_at(hello, wire::LANE),
-            ..self.said(wire::CHALLENGE, true)
+            ..self.fields(wire::CHALLENGE, true)
         };
-        let mut frame = said.frame();
+        let mut frame = fields.frame();
         let mac = key.dialer(hello, challenge, &frame, self.binding());
         frame[wire::MAC].copy_from_slice(&mac);
         frame
@@ -443,13 +446,13 @@ impl Knobs {
     /// Builds the Finish that this node must send in reply to `challenge`.
     pub fn finish(&self, hello: &Frame, challenge: &Frame, key: &Keys) -> Frame {
         let v2 = hello[wire::VERSION] == 2;
-        let said = Said {
+        let fields = HandshakeFields {
             flags: wire::u16_at(challenge, wire::FLAGS),
             key_id: key.id,
             lane: wire::u16_at(hello, wire::LANE),
-            ..self.said(wire::FINISH, v2)
+            ..self.fields(wire::FINISH, v2)
         };
-        let mut frame = said.frame();
+        let mut frame = fields.frame();
         let mac = if v2 {
             key.dialer(hello, challenge, &frame, self.binding())
         } else {
@@ -557,7 +560,7 @@ impl Refusal {
 
 /// The end of a handshake that a [`Randomness`] belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Drawer {
+pub enum Role {
     Dialer = 0xd1,
     Acceptor = 0xac,
 }
@@ -565,19 +568,19 @@ pub enum Drawer {
 /// The "random" values of one end in one handshake. Nonces are unique within a run. The X25519 private key is
 /// fixed per role, so that its slow public share is computed only once.
 #[derive(Clone, Copy)]
-pub struct Draw {
+pub struct Randomness {
     pub nonce: [u8; 32],
-    side: Drawer,
+    side: Role,
 }
 
 static SHARES: LazyLock<[[u8; 32]; 2]> = LazyLock::new(|| {
-    [Drawer::Dialer, Drawer::Acceptor]
+    [Role::Dialer, Role::Acceptor]
         .map(|side| x25519_dalek::x25519([side as u8; 32], x25519_dalek::X25519_BASEPOINT_BYTES))
 });
 
-impl Draw {
+impl Randomness {
     /// Returns the values for handshake number `count` of `side`.
-    pub fn new(side: Drawer, count: u8) -> Self {
+    pub fn new(side: Role, count: u8) -> Self {
         let mut nonce = [side as u8; 32];
         nonce[31] = count;
         Self { nonce, side }
@@ -588,7 +591,7 @@ impl Draw {
     }
 
     pub fn share(&self) -> [u8; 32] {
-        SHARES[usize::from(self.side == Drawer::Acceptor)]
+        SHARES[usize::from(self.side == Role::Acceptor)]
     }
 
     /// Computes the X25519 secret shared with the sender of `frame` (K-4). Returns `None` if it is all zeros.
@@ -641,7 +644,7 @@ pub enum DialFault {
 impl DialFault {
     /// Returns the status of the reject that the dialer sends, which it does only to an authenticated
     /// acceptor (D-12).
-    pub fn told(&self) -> Option<u8> {
+    pub fn reject_status(&self) -> Option<u8> {
         match self {
             Self::Policy => Some(13),
             Self::Release => Some(12),
@@ -678,7 +681,7 @@ pub struct Dialing {
     pub state: AwaitChallenge<()>,
     pub target: Target,
     pub key: Keys,
-    pub draw: Draw,
+    pub randomness: Randomness,
     pub dialed: Dialed,
 }
 
@@ -688,21 +691,21 @@ pub type Up = (End, Frame);
 impl Knobs {
     /// Starts a handshake and checks the Hello. Returns `None` if the protocol forbids this node to dial
     /// `target`.
-    pub fn dial(&self, dialer: &Dialer, target: Target, draw: Draw) -> Option<Dialing> {
+    pub fn dial(&self, dialer: &Dialer, target: Target, randomness: Randomness) -> Option<Dialing> {
         let key_index = usize::from(target.key_index);
         let key = self.serving(target.peer).nth(key_index);
         let to = DialTarget::new(ReplicaId(target.peer)).lane(target.lane).key_index(key_index);
-        match dialer.begin((), to, self.channel_binding(), draw.fresh()) {
+        match dialer.begin((), to, self.channel_binding(), randomness.fresh()) {
             Ok((state, hello)) => {
                 assert!(self.replica < target.peer, "H-1");
                 assert!(!self.v1() || (self.offered() == 0 && target.lane == 0), "H-13");
                 let key = key.expect("a key with this index");
                 let hello = *hello.bytes();
-                assert_eq!(hello, self.hello(!self.v1(), &key, target.lane, &draw));
+                assert_eq!(hello, self.hello(!self.v1(), &key, target.lane, &randomness));
                 assert_eq!(wire::handshake_fault(&hello, wire::HELLO), None);
                 let binding = self.binding();
                 let dialed = Dialed { hello, key: Some(key), binding, challenge: None };
-                Some(Dialing { state, target, key, draw, dialed })
+                Some(Dialing { state, target, key, randomness, dialed })
             }
             Err(failed) => {
                 assert_eq!(failed.reply, None);
@@ -724,10 +727,10 @@ impl Knobs {
 
     /// Computes the expected outcome of a challenge: the X25519 shared secret (K-4), or the reason why the
     /// dialer fails.
-    fn judge_challenge(&self, dialing: &Dialing, frame: &Frame) -> Result<[u8; 32], DialFault> {
-        let Dialing { target, draw, dialed, .. } = dialing;
+    fn expected_for_challenge(&self, dialing: &Dialing, frame: &Frame) -> Result<[u8; 32], DialFault> {
+        let Dialing { target, randomness, dialed, .. } = dialing;
         let hello = &dialed.hello;
-        let key = self.key_of_challenge(dialing, frame);
+        let key = self.challenge_key(dialing, frame);
         if let Some(fault) = wire::handshake_fault(frame, wire::CHALLENGE) {
             return Err(DialFault::Frame(fault));
         }
@@ -744,7 +747,7 @@ impl Knobs {
             key.v1(hello, frame, target.peer, self.binding(), 2)
         };
         let selected = wire::u16_at(frame, wire::FLAGS);
-        let unproved = [
+        let unauthenticated_checks = [
             (frame[wire::CLUSTER] != *CLUSTER, DialFault::Cluster),
             (frame[wire::REPLICA] != target.peer, DialFault::WrongPeer),
             (wire::is_zero(&frame[wire::NONCE]), DialFault::ZeroNonce),
@@ -759,18 +762,18 @@ impl Knobs {
             (!self.releases().contains(&release), DialFault::Release),
         ];
         let proved = proved.into_iter().filter(|_| v2);
-        if let Some((_, fault)) = unproved.into_iter().chain(proved).find(|(wrong, _)| *wrong) {
+        if let Some((_, fault)) = unauthenticated_checks.into_iter().chain(proved).find(|(wrong, _)| *wrong) {
             return Err(fault);
         }
         if selected & wire::SHARE == 0 {
             return Ok([0; 32]);
         }
-        draw.agree(frame).ok_or(DialFault::LowOrderShare)
+        randomness.agree(frame).ok_or(DialFault::LowOrderShare)
     }
 
     /// Returns the key that authenticates a challenge. In version 1 that is whichever key in the ring matches
     /// its MAC, if any (K-2).
-    fn key_of_challenge(&self, dialing: &Dialing, frame: &Frame) -> Keys {
+    fn challenge_key(&self, dialing: &Dialing, frame: &Frame) -> Keys {
         let Dialing { target, key, dialed, .. } = dialing;
         let mac = |key: &Keys| key.v1(&dialed.hello, frame, target.peer, self.binding(), 2);
         let fits = |key: &Keys| self.v1() && same(&frame[wire::MAC], mac(key));
@@ -779,8 +782,8 @@ impl Knobs {
 
     /// Passes `frame` to the dialer under test as the reply to its Hello, and checks the outcome.
     pub fn answer(&self, dialing: Dialing, frame: &Frame) -> Result<Up, DialFault> {
-        let expected = self.judge_challenge(&dialing, frame);
-        let key = self.key_of_challenge(&dialing, frame);
+        let expected = self.expected_for_challenge(&dialing, frame);
+        let key = self.challenge_key(&dialing, frame);
         let Dialing { state, target, dialed, .. } = dialing;
         match state.receive(frame) {
             Ok((link, finish)) => {
@@ -800,10 +803,12 @@ impl Knobs {
                 let proved = failed.error.is_proved();
                 let fault = DialFault::from(failed.error);
                 assert_eq!(expected, Err(fault.clone()));
-                assert_eq!(proved, fault.told().is_some());
-                let told = fault.told().map(|status| self.dialer_reject(&dialed.hello, frame, &key, status));
-                assert_eq!(failed.reply, told);
-                assert!(told.is_none_or(|reject| wire::dialer_reject_fault(&reject).is_none()));
+                assert_eq!(proved, fault.reject_status().is_some());
+                let reply = fault
+                    .reject_status()
+                    .map(|status| self.dialer_reject(&dialed.hello, frame, &key, status));
+                assert_eq!(failed.reply, reply);
+                assert!(reply.is_none_or(|reject| wire::dialer_reject_fault(&reject).is_none()));
                 Err(fault)
             }
         }

@@ -18,12 +18,12 @@ use crate::mac::Keys;
 /// The replica ids in `cluster.nodes`.
 const NODES: [u8; 3] = [0, 1, 2];
 /// The most secrets that one pair may have.
-const OF_A_PAIR_MAX: usize = 8;
+const SECRETS_PER_PAIR_MAX: usize = 8;
 /// The number of errors that the loader keeps.
 const ERRORS_MAX: usize = 1000;
 const PATH: &str = "/etc/replink/pairs";
 /// A substring of this many digits identifies a secret.
-const TELLING_LEN: usize = 12;
+const TRACE_LEN: usize = 12;
 
 /// Counts the cases that one input reached.
 #[derive(Clone, Copy, Default, Debug)]
@@ -57,14 +57,14 @@ pub fn run(data: &[u8]) -> Reached {
     if bytes.len() > SECRET_FILE_BYTES_MAX {
         return reached; // refused unread
     }
-    let read = Reading::of(&bytes, &mut reached);
+    let read = PairFile::of(&bytes, &mut reached);
     let result =
         Config::parse(&configuration(replica), Path::new("/etc/replink/cluster.toml"), &Fake(&bytes));
     let shown = match &result {
         Ok(config) => format!("{config:?}"),
         Err(errors) => format!("{errors}\n{errors:?}"),
     };
-    check_silence(&shown, raw);
+    check_no_secret_leaks(&shown, raw);
     match read {
         Err(mut lines) => {
             lines.truncate(ERRORS_MAX);
@@ -110,12 +110,12 @@ fn digits(byte: u8) -> Vec<u8> {
 }
 
 /// Checks that `shown` contains no part of a secret that came from a placeholder.
-fn check_silence(shown: &str, raw: &[u8]) {
+fn check_no_secret_leaks(shown: &str, raw: &[u8]) {
     let shown = shown.to_lowercase();
     for &byte in raw.iter().filter(|byte| matches!(byte, 0xc0..=0xc1 | 0xf5..=0xfd)).collect::<BTreeSet<_>>()
     {
         let secret = digits(byte).to_ascii_lowercase();
-        for part in secret.windows(TELLING_LEN) {
+        for part in secret.windows(TRACE_LEN) {
             let part = std::str::from_utf8(part).expect("digits");
             assert!(!shown.contains(part), "a secret in\n{shown}");
         }
@@ -123,13 +123,13 @@ fn check_silence(shown: &str, raw: &[u8]) {
 }
 
 /// A well-formed file, as the reference parser reads it.
-struct Reading {
+struct PairFile {
     owner: u8,
     /// The peer and key id of each line, in file order.
     keys: Vec<(u8, [u8; 8])>,
 }
 
-impl Reading {
+impl PairFile {
     /// Parses a file, or returns the line number of each error. An error that concerns the whole file has
     /// `None`.
     fn of(bytes: &[u8], reached: &mut Reached) -> Result<Self, Vec<Option<u32>>> {
@@ -157,7 +157,7 @@ impl Reading {
                     reached.of_two_pairs += 1;
                 }
                 Some((peer, _))
-                    if keys.iter().filter(|(other, _)| *other == peer).count() == OF_A_PAIR_MAX =>
+                    if keys.iter().filter(|(other, _)| *other == peer).count() == SECRETS_PER_PAIR_MAX =>
                 {
                     reached.too_many += 1;
                 }

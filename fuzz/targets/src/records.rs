@@ -106,7 +106,7 @@ pub struct Opened {
 
 impl Opened {
     pub fn of(stream: &[u8], direction: Direction) -> Self {
-        Self::default().and_rest_of(stream, direction)
+        Self::default().open_rest(stream, direction)
     }
 
     /// Opens a `stream` that shares its first `untouched` bytes with this one. Reuses the records in that
@@ -115,14 +115,14 @@ impl Opened {
         let records = self.records[..self.whole_in(untouched)].to_vec();
         let plaintext = records.last().map_or(0, |record| record.plaintext_end);
         let same = Self { records, plaintext: self.plaintext[..plaintext].to_vec(), ..Self::default() };
-        same.and_rest_of(stream, direction)
+        same.open_rest(stream, direction)
     }
 
-    fn and_rest_of(self, stream: &[u8], mut direction: Direction) -> Self {
+    fn open_rest(self, stream: &[u8], mut direction: Direction) -> Self {
         let mut opened = self;
         let mut at = opened.end();
         direction.skip_to(opened.records.len() as u64);
-        while let Some((head, behind)) = stream[at..].split_first_chunk::<HEAD_LEN>() {
+        while let Some((head, rest)) = stream[at..].split_first_chunk::<HEAD_LEN>() {
             let announced = u32::from_le_bytes(*head);
             let len = announced as usize;
             if !(1..=CIPHERTEXT_MAX).contains(&len) {
@@ -130,7 +130,7 @@ impl Opened {
                 opened.fault = Some((RecordFault::Length(announced), at + HEAD_LEN));
                 break;
             }
-            let Some(record) = behind.get(..len + TAG_LEN) else { break };
+            let Some(record) = rest.get(..len + TAG_LEN) else { break };
             let (ciphertext, tag) = record.split_at(len);
             at += len + OVERHEAD;
             let Some(plaintext) = direction.open(ciphertext, tag) else {

@@ -12,7 +12,7 @@ use replink_handshake::Side;
 
 use crate::link::{self, Dialed, End};
 use crate::mac::Keys;
-use crate::node::{DialFault, Draw, Drawer, Knobs, Refusal, Target, availability, peer};
+use crate::node::{DialFault, Knobs, Randomness, Refusal, Role, Target, availability, peer};
 use crate::patch::{self, byte, change};
 use crate::wire::{self, Frame};
 
@@ -28,7 +28,7 @@ pub struct Reached {
     pub shared: usize,
     pub controls: usize,
     pub violations: usize,
-    pub proved_rejects: usize,
+    pub authenticated_rejects: usize,
     pub dialer_rejects: usize,
 }
 
@@ -38,7 +38,7 @@ pub fn run(data: &[u8]) -> Reached {
     let _ = match byte(input) % 3 {
         0 => against_acceptor(input, &mut reached),
         1 => against_dialer(input, &mut reached),
-        _ => between(input, &mut reached),
+        _ => man_in_the_middle(input, &mut reached),
     };
     reached
 }
@@ -60,33 +60,33 @@ fn signed(
 /// Sends crafted frames to an acceptor. Returns `None` if no link is established.
 fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
     let knobs = Knobs { switches: byte(input) & !2, ..Knobs::read(input) };
-    let hand = Knobs { switches: knobs.switches, ..Knobs::read(input) };
+    let crafted = Knobs { switches: knobs.switches, ..Knobs::read(input) };
     let Target { lane, key_index, peer: version } = Target::read(input);
     let v2 = version % 4 != 1;
     // Offer any of the acceptor's keys, including one that is not valid for this pair.
-    let offered = knobs.keys().nth(key_index.into()).or(knobs.serving(hand.replica).next())?;
-    let draw = Draw::new(Drawer::Dialer, 1);
-    let mut hello = hand.hello(v2, &offered, lane, &draw);
-    let pool = [hello, hand.said(wire::FINISH, v2).frame()];
+    let offered = knobs.keys().nth(key_index.into()).or(knobs.serving(crafted.replica).next())?;
+    let randomness = Randomness::new(Role::Dialer, 1);
+    let mut hello = crafted.hello(v2, &offered, lane, &randomness);
+    let pool = [hello, crafted.fields(wire::FINISH, v2).frame()];
     change(input, &mut hello, &pool);
     let available = availability(input);
 
-    let draw = Draw::new(Drawer::Acceptor, 1);
-    let expected = knobs.judge_hello(&hello, available);
+    let randomness = Randomness::new(Role::Acceptor, 1);
+    let expected = knobs.expected_for_hello(&hello, available);
     let state = knobs.acceptor().begin((), knobs.channel_binding());
-    let (state, challenge) = match state.receive(&hello, available, draw.fresh()) {
+    let (state, challenge) = match state.receive(&hello, available, randomness.fresh()) {
         Ok((state, challenge)) => (state, *challenge.bytes()),
         Err(rejected) => {
             let refusal = Refusal::of_hello(expected.err().expect("a valid Hello was rejected"), available);
             let fault = knobs.hello_fault(&hello);
             let key = knobs.key(&hello[wire::KEY_ID], hello[wire::REPLICA]);
-            let reply = knobs.check_rejected(rejected, &hello, fault, refusal, key, draw.nonce);
-            reached.proved_rejects += usize::from(!wire::is_zero(&reply[wire::MAC]));
+            let reply = knobs.check_rejected(rejected, &hello, fault, refusal, key, randomness.nonce);
+            reached.authenticated_rejects += usize::from(!wire::is_zero(&reply[wire::MAC]));
             return None;
         }
     };
     let key = expected.expect("an invalid Hello was accepted");
-    assert_eq!(challenge, knobs.challenge(&hello, &key, &draw));
+    assert_eq!(challenge, knobs.challenge(&hello, &key, &randomness));
 
     // Continue as the dialer that the mutated Hello describes.
     let dialer = Knobs {
@@ -105,12 +105,12 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
         };
         finish[wire::MAC].copy_from_slice(&mac);
     });
-    let expected = knobs.judge_finish(&hello, &challenge, &finish, &key, &draw);
+    let expected = knobs.expected_for_finish(&hello, &challenge, &finish, &key, &randomness);
     let verified = match state.receive(&finish) {
         Ok(verified) => verified,
         Err(failed) => {
             let fault = expected.expect_err("a valid Finish was rejected");
-            match knobs.check_accept_failed(failed, &hello, fault, key, draw.nonce) {
+            match knobs.check_accept_failed(failed, &hello, fault, key, randomness.nonce) {
                 Ok(_) => reached.refused += 1,
                 Err(reject) => {
                     assert!(!(tampered && reject.authenticated), "D-12: every byte is authenticated");
@@ -124,8 +124,8 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
     let shared = expected.expect("an invalid Finish was accepted");
     reached.verified += 1;
     reached.shared += usize::from(shared != [0; 32]);
-    let proved = knobs.key_of_finish(&hello, &challenge, &finish, &key);
-    let peer = peer(dialer.replica, Side::Acceptor, &proved, &hello, &challenge);
+    let verified_with = knobs.finish_key(&hello, &challenge, &finish, &key);
+    let peer = peer(dialer.replica, Side::Acceptor, &verified_with, &hello, &challenge);
     assert_eq!(verified.peer(), &peer);
 
     let choice = byte(input);
@@ -135,7 +135,7 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
         let rejected = verified.refuse(Status(status), retry_after);
         let retry_after = if matches!(status, 9 | 10) { retry_after } else { 0 };
         let refusal = Refusal { status, retry_after };
-        let reply = knobs.check_rejected(rejected, &hello, None, refusal, Some(key), draw.nonce);
+        let reply = knobs.check_rejected(rejected, &hello, None, refusal, Some(key), randomness.nonce);
         let dialed = Dialed { hello, key: Some(key), binding: knobs.binding(), challenge: Some(challenge) };
         let read = dialed.read_reject(&reply).expect("a late reject");
         assert_eq!(read.authenticated, v2, "H-7");
@@ -144,8 +144,8 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
     let session = v2.then(|| key.session([&hello, &challenge, &finish], knobs.binding(), &shared));
     let mut end = End::new(verified.admit(), &knobs, peer, session, None);
     let pool = [hello, challenge, finish];
-    talk(input, &mut end, &dialer, &pool, reached, |_, _| {
-        knobs.reject(&hello, 11.into(), Some(key), draw.nonce)
+    exchange_controls(input, &mut end, &dialer, &pool, reached, |_, _| {
+        knobs.reject(&hello, 11.into(), Some(key), randomness.nonce)
     });
     Some(())
 }
@@ -153,22 +153,22 @@ fn against_acceptor(input: &mut Unstructured<'_>, reached: &mut Reached) -> Opti
 /// Sends crafted frames to a dialer. Returns `None` if no link is established.
 fn against_dialer(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
     let knobs = Knobs { switches: byte(input) & !2, ..Knobs::read(input) };
-    let hand = Knobs::read(input);
+    let crafted = Knobs::read(input);
     let target = Target::read(input);
-    let hand = Knobs { replica: target.peer, switches: knobs.switches, ..hand };
-    let dialing = knobs.dial(&knobs.dialer(), target, Draw::new(Drawer::Dialer, 1))?;
+    let crafted = Knobs { replica: target.peer, switches: knobs.switches, ..crafted };
+    let dialing = knobs.dial(&knobs.dialer(), target, Randomness::new(Role::Dialer, 1))?;
     let (key, hello) = (dialing.key, dialing.dialed.hello);
-    let draw = Draw::new(Drawer::Acceptor, 1);
+    let randomness = Randomness::new(Role::Acceptor, 1);
 
     let choice = byte(input);
     let mut challenge = match choice % 4 {
         1 => {
             let retry_after = input.arbitrary().unwrap_or(0);
-            hand.reject(&hello, Refusal { status: choice >> 2, retry_after }, Some(key), draw.nonce)
+            crafted.reject(&hello, Refusal { status: choice >> 2, retry_after }, Some(key), randomness.nonce)
         }
-        _ => hand.challenge(&hello, &key, &draw),
+        _ => crafted.challenge(&hello, &key, &randomness),
     };
-    let sign = |frame: &mut Frame| sign_challenge(&hand, &hello, frame, &key);
+    let sign = |frame: &mut Frame| sign_challenge(&crafted, &hello, frame, &key);
     let pool = [hello, challenge];
     // The original frame is validly signed too, and the two rounds of mutation may cancel out.
     let tampered = signed(input, &mut challenge, &pool, sign) && challenge != pool[1];
@@ -176,7 +176,7 @@ fn against_dialer(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option
         Ok(up) => up,
         Err(DialFault::Rejected(reject)) => {
             assert!(!(tampered && reject.authenticated), "H-7");
-            reached.proved_rejects += usize::from(reject.authenticated);
+            reached.authenticated_rejects += usize::from(reject.authenticated);
             return None;
         }
         Err(_) => {
@@ -187,10 +187,10 @@ fn against_dialer(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option
     reached.dialed += 1;
     assert!(knobs.v1() || !tampered, "H-5: every byte is authenticated");
     reached.shared += usize::from(end.peer().flags.0 & wire::SHARE != 0);
-    talk(input, &mut end, &hand, &[hello, challenge, finish], reached, |input, pool| {
+    exchange_controls(input, &mut end, &crafted, &[hello, challenge, finish], reached, |input, pool| {
         let status = byte(input).max(1);
         let retry_after = input.arbitrary().unwrap_or(0);
-        let mut frame = hand.reject(&hello, Refusal { status, retry_after }, Some(key), draw.nonce);
+        let mut frame = crafted.reject(&hello, Refusal { status, retry_after }, Some(key), randomness.nonce);
         signed(input, &mut frame, pool, sign);
         frame
     });
@@ -209,10 +209,10 @@ fn sign_challenge(acceptor: &Knobs, hello: &Frame, challenge: &mut Frame, key: &
 }
 
 /// Exchanges control frames and late rejects with a crafted peer on an established link.
-fn talk(
+fn exchange_controls(
     input: &mut Unstructured<'_>,
     end: &mut End,
-    hand: &Knobs,
+    crafted: &Knobs,
     pool: &[Frame],
     reached: &mut Reached,
     late_reject: impl Fn(&mut Unstructured<'_>, &[Frame]) -> Frame,
@@ -228,12 +228,12 @@ fn talk(
             1 => {
                 let frame = late_reject(input, pool);
                 let read = end.late_reject(&frame);
-                reached.proved_rejects += usize::from(read.is_some_and(|reject| reject.authenticated));
+                reached.authenticated_rejects += usize::from(read.is_some_and(|reject| reject.authenticated));
             }
             _ => {
                 let command = wire::PING.saturating_add(byte(input) % 4);
                 let counter = end.received().wrapping_add((byte(input) % 4).into());
-                let mut frame = link::control(hand, command, counter);
+                let mut frame = link::control(crafted, command, counter);
                 let mut genuine = frame;
                 signed(input, &mut frame, pool, |frame| {
                     end.sign_as_peer(frame);
@@ -249,7 +249,7 @@ fn talk(
 }
 
 /// Runs two real ends, with an attacker between them who does not have the key.
-fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
+fn man_in_the_middle(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
     let switches = byte(input) & !2;
     let dialer = Knobs { switches, ..Knobs::read(input) };
     let target = Target::read(input);
@@ -262,20 +262,20 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
         _ => Knobs { replica: target.peer, switches: switches & 7, ..acceptor },
     };
 
-    let dialing = dialer.dial(&dialer.dialer(), target, Draw::new(Drawer::Dialer, 1))?;
+    let dialing = dialer.dial(&dialer.dialer(), target, Randomness::new(Role::Dialer, 1))?;
     let (key, hello) = (dialing.key, dialing.dialed.hello);
     let mut their_hello = hello;
-    let mut heard = vec![hello];
-    change(input, &mut their_hello, &heard);
+    let mut recorded = vec![hello];
+    change(input, &mut their_hello, &recorded);
 
-    let draw = Draw::new(Drawer::Acceptor, 1);
+    let randomness = Randomness::new(Role::Acceptor, 1);
     let available = availability(input);
-    let expected = acceptor.judge_hello(&their_hello, available);
+    let expected = acceptor.expected_for_hello(&their_hello, available);
     let state = acceptor.acceptor().begin((), acceptor.channel_binding());
-    let (state, challenge, their_key) = match state.receive(&their_hello, available, draw.fresh()) {
+    let (state, challenge, their_key) = match state.receive(&their_hello, available, randomness.fresh()) {
         Ok((state, challenge)) => {
             let their_key = expected.expect("an invalid Hello was accepted");
-            assert_eq!(challenge.bytes(), &acceptor.challenge(&their_hello, &their_key, &draw));
+            assert_eq!(challenge.bytes(), &acceptor.challenge(&their_hello, &their_key, &randomness));
             (state, *challenge.bytes(), their_key)
         }
         Err(rejected) => {
@@ -283,21 +283,21 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
             let fault = acceptor.hello_fault(&their_hello);
             let their_key = acceptor.key(&their_hello[wire::KEY_ID], their_hello[wire::REPLICA]);
             let reply =
-                acceptor.check_rejected(rejected, &their_hello, fault, refusal, their_key, draw.nonce);
+                acceptor.check_rejected(rejected, &their_hello, fault, refusal, their_key, randomness.nonce);
             let mut their_reply = reply;
-            heard.push(reply);
-            change(input, &mut their_reply, &heard);
+            recorded.push(reply);
+            change(input, &mut their_reply, &recorded);
             if let Err(DialFault::Rejected(reject)) = dialer.answer(dialing, &their_reply) {
                 let untouched = their_hello == hello && their_reply == reply;
                 assert!(!reject.authenticated || untouched, "H-7");
-                reached.proved_rejects += usize::from(reject.authenticated);
+                reached.authenticated_rejects += usize::from(reject.authenticated);
             }
             return None;
         }
     };
-    heard.push(challenge);
+    recorded.push(challenge);
     let mut their_challenge = challenge;
-    change(input, &mut their_challenge, &heard);
+    change(input, &mut their_challenge, &recorded);
 
     let answered = dialer.answer(dialing, &their_challenge);
     let untouched = their_hello == hello && their_challenge == challenge;
@@ -306,49 +306,57 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
         Ok(up) => up,
         Err(fault) => {
             reached.refused += 1;
-            let mut told = None;
-            if let Some(status) = fault.told() {
+            let mut sent_reject = None;
+            if let Some(status) = fault.reject_status() {
                 assert!(untouched, "only an authenticated acceptor gets a reject");
                 let reject = dialer.dialer_reject(&hello, &challenge, &key, status);
-                heard.push(reject);
-                told = Some(reject);
+                recorded.push(reject);
+                sent_reject = Some(reject);
             }
             // The acceptor is still waiting, so the attacker can try to forge a Finish.
-            let finish = patch::frame(input, &heard);
-            let expected = acceptor.judge_finish(&their_hello, &challenge, &finish, &their_key, &draw);
+            let finish = patch::frame(input, &recorded);
+            let expected =
+                acceptor.expected_for_finish(&their_hello, &challenge, &finish, &their_key, &randomness);
             let fault = expected.expect_err("the attacker forged a MAC");
             let failed = state.receive(&finish).expect_err("the attacker forged a MAC");
-            let said = acceptor.check_accept_failed(failed, &their_hello, fault, their_key, draw.nonce);
-            let proved = said.err().is_some_and(|reject| reject.authenticated);
-            assert!(!proved || Some(finish) == told, "D-12: every byte is authenticated");
+            let outcome =
+                acceptor.check_accept_failed(failed, &their_hello, fault, their_key, randomness.nonce);
+            let authenticated = outcome.err().is_some_and(|reject| reject.authenticated);
+            assert!(!authenticated || Some(finish) == sent_reject, "D-12: every byte is authenticated");
 
             // Repeat the handshake, and this time deliver the dialer's reject unchanged.
-            if let Some(reject) = told {
+            if let Some(reject) = sent_reject {
                 let state = acceptor.acceptor().begin((), acceptor.channel_binding());
-                let (state, _) = state.receive(&their_hello, available, draw.fresh()).expect("as before");
+                let (state, _) =
+                    state.receive(&their_hello, available, randomness.fresh()).expect("as before");
                 let fault = acceptor
-                    .judge_finish(&hello, &challenge, &reject, &their_key, &draw)
+                    .expected_for_finish(&hello, &challenge, &reject, &their_key, &randomness)
                     .expect_err("a reject is not a Finish");
                 let failed = state.receive(&reject).expect_err("a reject is not a Finish");
-                let said = acceptor.check_accept_failed(failed, &hello, fault, their_key, draw.nonce);
-                assert!(said.expect_err("a reject").authenticated, "D-12: the dialer's reject must verify");
+                let outcome =
+                    acceptor.check_accept_failed(failed, &hello, fault, their_key, randomness.nonce);
+                assert!(
+                    outcome.expect_err("a reject").authenticated,
+                    "D-12: the dialer's reject must verify"
+                );
                 reached.dialer_rejects += 1;
             }
             return None;
         }
     };
     reached.dialed += 1;
-    heard.push(finish);
+    recorded.push(finish);
     let mut their_finish = finish;
-    change(input, &mut their_finish, &heard);
+    change(input, &mut their_finish, &recorded);
 
-    let expected = acceptor.judge_finish(&hello, &challenge, &their_finish, &their_key, &draw);
+    let expected = acceptor.expected_for_finish(&hello, &challenge, &their_finish, &their_key, &randomness);
     let verified = match state.receive(&their_finish) {
         Ok(verified) => verified,
         Err(failed) => {
             let fault = expected.expect_err("a valid Finish was rejected");
             assert_ne!(their_finish, finish, "the genuine Finish was rejected");
-            let reply = match acceptor.check_accept_failed(failed, &hello, fault, their_key, draw.nonce) {
+            let reply = match acceptor.check_accept_failed(failed, &hello, fault, their_key, randomness.nonce)
+            {
                 Ok(reply) => reply,
                 Err(reject) => {
                     assert!(!reject.authenticated, "D-12: the attacker forged a dialer's reject");
@@ -367,12 +375,12 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
     reached.both += 1;
     reached.shared += usize::from(shared != [0; 32]);
     let v2 = hello[wire::VERSION] == 2;
-    let proved = acceptor.key_of_finish(&hello, &challenge, &finish, &key);
-    let peer = peer(dialer.replica, Side::Acceptor, &proved, &hello, &challenge);
+    let verified_with = acceptor.finish_key(&hello, &challenge, &finish, &key);
+    let peer = peer(dialer.replica, Side::Acceptor, &verified_with, &hello, &challenge);
     let session = key.session([&hello, &challenge, &finish], acceptor.binding(), &shared);
     // Both ends are checked against the same session key, including the keys that they export.
     let mut far = End::new(verified.admit(), &acceptor, peer, v2.then_some(session), None);
-    agree(&near, &far, &dialer, &acceptor);
+    check_agreement(&near, &far, &dialer, &acceptor);
 
     let mut sent = [Vec::new(), Vec::new()];
     for _ in 0..STEPS {
@@ -383,14 +391,14 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
         let from = usize::from(choice & 1);
         if choice & 2 == 0 {
             let frame = if from == 0 { near.send(input) } else { far.send(input) };
-            heard.extend(frame);
+            recorded.extend(frame);
             sent[from].extend(frame);
         }
         if choice & 4 == 0 {
             // Deliver the latest frame, or one that the attacker builds from the recorded frames.
-            let mut frame = *heard.last().expect("at least the Hello");
+            let mut frame = *recorded.last().expect("at least the Hello");
             if choice & 8 != 0 {
-                frame = patch::frame(input, &heard);
+                frame = patch::frame(input, &recorded);
             }
             let to = if from == 0 { &mut far } else { &mut near };
             let opened = to.deliver(&frame);
@@ -403,7 +411,7 @@ fn between(input: &mut Unstructured<'_>, reached: &mut Reached) -> Option<()> {
 }
 
 /// Checks that each end's view of its peer matches that peer's configuration.
-fn agree(near: &End, far: &End, dialer: &Knobs, acceptor: &Knobs) {
+fn check_agreement(near: &End, far: &End, dialer: &Knobs, acceptor: &Knobs) {
     let (of_acceptor, of_dialer) = (near.peer(), far.peer());
     assert_eq!((of_acceptor.replica.0, of_dialer.replica.0), (acceptor.replica, dialer.replica));
     assert_eq!((of_acceptor.side, of_dialer.side), (Side::Dialer, Side::Acceptor));
@@ -412,11 +420,11 @@ fn agree(near: &End, far: &End, dialer: &Knobs, acceptor: &Knobs) {
     assert_eq!(of_acceptor.flags, of_dialer.flags);
     assert_eq!(of_acceptor.lane, of_dialer.lane);
     let v2 = of_acceptor.version == Version::V2;
-    let told = |number: u64| if v2 { number } else { 0 };
-    assert_eq!(u64::from(of_acceptor.release), told(acceptor.release.into()));
-    assert_eq!(u64::from(of_dialer.release), told(dialer.release.into()));
-    assert_eq!(of_acceptor.incarnation, told(acceptor.incarnation));
-    assert_eq!(of_dialer.incarnation, told(dialer.incarnation));
+    let if_v2 = |number: u64| if v2 { number } else { 0 };
+    assert_eq!(u64::from(of_acceptor.release), if_v2(acceptor.release.into()));
+    assert_eq!(u64::from(of_dialer.release), if_v2(dialer.release.into()));
+    assert_eq!(of_acceptor.incarnation, if_v2(acceptor.incarnation));
+    assert_eq!(of_dialer.incarnation, if_v2(dialer.incarnation));
     let (flags, offered) = (of_acceptor.flags.0, dialer.offered() & acceptor.offered());
     assert_eq!(flags & !offered, 0);
     assert_eq!((dialer.required | acceptor.required) & !flags, 0);

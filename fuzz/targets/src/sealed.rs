@@ -6,17 +6,17 @@
 //! record onwards.
 
 mod arrival;
-mod reading;
+mod reference;
 mod sender;
 mod tamper;
 
 use arbitrary::Unstructured;
 
 use self::arrival::Arrival;
-use self::reading::Reading;
+use self::reference::Reference;
 use self::sender::Sender;
-use self::tamper::{Deeds, Tampering};
-use crate::giving::Giving;
+use self::tamper::Tampering;
+use crate::feed::Feed;
 use crate::inbound::pair::Pair;
 use crate::patch::byte;
 
@@ -49,7 +49,7 @@ pub struct Reached {
     pub repeated: usize,
     pub swapped: usize,
     pub spliced: usize,
-    pub dripped: usize,
+    pub garbled: usize,
     pub cut: usize,
     /// Streams that arrive unchanged.
     pub honest: usize,
@@ -82,11 +82,11 @@ pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
     let pair = Pair::sealed(choice & 1 != 0);
     let chunks = [0; 3].map(|_| {
         let (len, choice) = (usize::from(byte(input)), byte(input));
-        (1 + (len << (choice % 12)), Giving::new(choice / 12))
+        (1 + (len << (choice % 12)), Feed::new(choice / 12))
     });
     let cuts_anywhere = choice & 2 != 0;
     let sent = Sender::new(&pair, cuts_anywhere, input).play();
-    let honest = Reading::of(&pair, &sent.bytes, FRAME_LIMIT);
+    let honest = Reference::of(&pair, &sent.bytes, FRAME_LIMIT);
     assert!(
         honest.ends_whole() && honest.plaintext() == sent.plaintext,
         "the records must open to the sent frames"
@@ -96,8 +96,8 @@ pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
     reached.cut_anywhere += usize::from(cuts_anywhere);
     honest.count(&mut reached);
 
-    let Tampering { bytes, deeds } = Tampering::read(input, &pair, &sent.bytes, &honest);
-    let untouched = same_until(&bytes, &sent.bytes);
+    let Tampering { bytes, edits } = Tampering::read(input, &pair, &sent.bytes, &honest);
+    let untouched = common_prefix_len(&bytes, &sent.bytes);
     let expected = honest.of_changed(&pair, untouched, &bytes, FRAME_LIMIT);
     // The security property, independent of the record format: exactly the items that were complete before
     // the first changed byte are delivered.
@@ -105,7 +105,7 @@ pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
     assert_eq!(expected.items().len(), whole);
     assert!(expected.same_items(&honest, whole));
     reached.honest += usize::from(bytes == sent.bytes);
-    deeds.count(&mut reached);
+    edits.count(&mut reached);
     expected.count_end(&mut reached);
 
     Arrival::new(&pair, &bytes, chunks, &expected, &mut reached, &allocated).run();
@@ -113,21 +113,9 @@ pub fn run_measured(data: &[u8], allocated: impl Fn() -> usize) -> Reached {
 }
 
 /// Returns the length of the longest common prefix.
-fn same_until(one: &[u8], other: &[u8]) -> usize {
+fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
     const PART: usize = 1024; // compare in chunks, because instrumented loop iterations are slow
     let same = one.chunks(PART).zip(other.chunks(PART)).take_while(|(one, other)| one == other);
     let at = same.map(|(part, _)| part.len()).sum::<usize>();
     at + one[at..].iter().zip(&other[at..]).take_while(|(one, other)| one == other).count()
-}
-
-impl Deeds {
-    fn count(&self, reached: &mut Reached) {
-        reached.flipped += self.flipped;
-        reached.dropped += self.dropped;
-        reached.repeated += self.repeated;
-        reached.swapped += self.swapped;
-        reached.spliced += self.spliced;
-        reached.dripped += self.dripped;
-        reached.cut += self.cut;
-    }
 }

@@ -8,9 +8,9 @@
 //! buffered data.
 
 mod forgery;
+mod live_link;
 mod state;
 mod transfer;
-mod whole;
 
 use arbitrary::Unstructured;
 use replink_frame::{ClusterId, Flags, GenericHeader, KeyId, ReplicaId, Version};
@@ -72,7 +72,7 @@ pub struct Reached {
     pub stepped: usize,
     /// Tickets redeemed as issued, and tickets redeemed with changed fields and a recomputed MAC.
     pub redeemed: usize,
-    pub signed_anew: usize,
+    pub re_signed: usize,
     /// Links that ran out of record numbers.
     pub last_number: usize,
     /// Refused tickets, by error.
@@ -112,10 +112,10 @@ pub fn run(data: &[u8]) -> Reached {
         _ => Pair::sealed(choice & 4 != 0),
     };
     if choice & 0x80 != 0 {
-        whole::play(&pair, input, &mut reached);
+        live_link::play(&pair, input, &mut reached);
         return reached;
     }
-    let used = Used::read(&pair, input, &mut reached);
+    let used = UsedLink::read(&pair, input, &mut reached);
     let near = pair.near();
     let expected = used.ticket(&pair);
 
@@ -143,7 +143,7 @@ pub fn run(data: &[u8]) -> Reached {
         change(input, &mut ticket);
     }
     let choice = byte(input);
-    let place = Place {
+    let context = Context {
         socket: if choice & 2 == 0 { SOCKET } else { b"b socket" },
         payload: if choice & 4 == 0 { &PAYLOAD[..] } else { &PAYLOAD[..1] },
         nonce: [7 + u8::from(choice & 8 != 0); 32],
@@ -151,7 +151,13 @@ pub fn run(data: &[u8]) -> Reached {
     };
     if choice & 1 != 0 {
         let (fields, end) = ticket.split_at_mut(FIELDS_LEN);
-        end.copy_from_slice(&sign(fields, &place.nonce, place.index, place.socket, &place.payload.concat()));
+        end.copy_from_slice(&sign(
+            fields,
+            &context.nonce,
+            context.index,
+            context.socket,
+            &context.payload.concat(),
+        ));
     }
     match choice >> 5 {
         6 => ticket.truncate(usize::from(byte(input))),
@@ -159,35 +165,35 @@ pub fn run(data: &[u8]) -> Reached {
         _ => {}
     }
     let knobs = redeemer(near, byte(input));
-    redeem(&ticket, &genuine, &knobs, &place, &mut reached);
+    redeem(&ticket, &genuine, &knobs, &context, &mut reached);
     reached
 }
 
 /// The values outside a ticket that its MAC covers.
-struct Place<'a> {
+struct Context<'a> {
     socket: &'a [u8],
     payload: &'a [&'a [u8]],
     nonce: [u8; 32],
     index: u64,
 }
 
-fn redeem(ticket: &[u8], genuine: &[u8], knobs: &Knobs, place: &Place<'_>, reached: &mut Reached) {
+fn redeem(ticket: &[u8], genuine: &[u8], knobs: &Knobs, context: &Context<'_>, reached: &mut Reached) {
     let min_version = if knobs.v1() { Version::V1 } else { Version::V2 };
     let terms = TicketTerms::new(knobs.local(), knobs.ring(), knobs.roster())
         .min_version(min_version)
         .required(Flags(knobs.required));
-    let mut redeemer = TicketRedeemer::new(Nonce::new(place.nonce).expect("not zero"));
-    assert_eq!(redeemer.nonce(), &place.nonce);
-    (0..place.index).for_each(|_| _ = redeemer.advance());
-    let binding = TicketBinding { socket: place.socket, payload: place.payload };
+    let mut redeemer = TicketRedeemer::new(Nonce::new(context.nonce).expect("not zero"));
+    assert_eq!(redeemer.nonce(), &context.nonce);
+    (0..context.index).for_each(|_| _ = redeemer.advance());
+    let binding = TicketBinding { socket: context.socket, payload: context.payload };
     let result = redeemer.advance().redeem(ticket, &terms, &binding);
-    let expected = judge(ticket, knobs, place);
+    let expected = expected_error(ticket, knobs, context);
     match result {
         Ok((receiving, sending)) => {
             assert_eq!(expected, None, "an invalid ticket was redeemed");
             reached.redeemed += usize::from(ticket == genuine);
-            reached.signed_anew += usize::from(ticket != genuine);
-            go_on(ticket, (receiving, sending), reached);
+            reached.re_signed += usize::from(ticket != genuine);
+            check_resumption(ticket, (receiving, sending), reached);
         }
         Err(error) => {
             assert!(!error.to_string().is_empty());
@@ -207,7 +213,7 @@ fn redeem(ticket: &[u8], genuine: &[u8], knobs: &Knobs, place: &Place<'_>, reach
 }
 
 /// The near end of a link that has sent and received some control frames and records.
-struct Used {
+struct UsedLink {
     halves: Halves,
     sent: u64,
     received: u64,
@@ -215,7 +221,7 @@ struct Used {
     opened: u64,
 }
 
-impl Used {
+impl UsedLink {
     fn read(pair: &Pair, input: &mut Unstructured<'_>, reached: &mut Reached) -> Self {
         let counts = [0, 1, 5, 1023, 1024, 1030];
         let mut count = |most: usize| counts[usize::from(byte(input)) % most];
@@ -325,7 +331,7 @@ fn redeemer(near: Knobs, choice: u8) -> Knobs {
 }
 
 /// Returns the error that `docs/internals/hand-off.md` specifies for a ticket, or `None` if it is valid.
-fn judge(ticket: &[u8], knobs: &Knobs, place: &Place<'_>) -> Option<TicketError> {
+fn expected_error(ticket: &[u8], knobs: &Knobs, context: &Context<'_>) -> Option<TicketError> {
     if ticket.len() != TICKET_LEN {
         return Some(TicketError::Length { found: ticket.len() });
     }
@@ -344,8 +350,8 @@ fn judge(ticket: &[u8], knobs: &Knobs, place: &Place<'_>) -> Option<TicketError>
     let Some(key) = knobs.keys().find(|key| key.id == id) else {
         return Some(TicketError::UnknownKey(KeyId(id.try_into().expect("eight bytes"))));
     };
-    let payload = place.payload.concat();
-    let expected = mac::ticket(&key, &place.nonce, place.index, place.socket, fields, &payload);
+    let payload = context.payload.concat();
+    let expected = mac::ticket(&key, &context.nonce, context.index, context.socket, fields, &payload);
     if !mac::same(&ticket[FIELDS_LEN..], expected) {
         return Some(TicketError::Mac);
     }
@@ -396,7 +402,7 @@ fn wrong_field(fields: &[u8; FIELDS_LEN]) -> Option<usize> {
 }
 
 /// Checks that each direction resumes with the control counter and record number in the ticket.
-fn go_on(ticket: &[u8], (mut receiving, mut sending): Halves, reached: &mut Reached) {
+fn check_resumption(ticket: &[u8], (mut receiving, mut sending): Halves, reached: &mut Reached) {
     let fields: &[u8; FIELDS_LEN] = ticket.first_chunk().expect("long enough");
     let key = |at: usize| -> [u8; 32] { fields[at..at + 32].try_into().expect("32 bytes") };
     let peer = *receiving.peer();
@@ -442,12 +448,12 @@ fn go_on(ticket: &[u8], (mut receiving, mut sending): Halves, reached: &mut Reac
             reached.last_number += 1;
         }
         assert_eq!(opener.number(), receives.number());
-        let is_over = receives.number() >= NUMBERS_END;
+        let is_exhausted = receives.number() >= NUMBERS_END;
         let record = receives.clone().seal(b"def");
         let mut opened = [0; 3];
         let tag = record[7..].try_into().expect("sixteen bytes");
         let result = opener.open(&record[4..7], tag, &mut opened);
-        if is_over {
+        if is_exhausted {
             assert_eq!((result, opened), (Err(RecordError::Numbers), [0; 3]), "S-4");
             break;
         }

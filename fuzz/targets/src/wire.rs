@@ -100,9 +100,9 @@ pub fn without_mac(frame: &Frame) -> Frame {
     copy
 }
 
-/// The fields of a handshake frame. [`Said::frame`] encodes them.
+/// The fields of a handshake frame. [`HandshakeFields::frame`] encodes them.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Said {
+pub struct HandshakeFields {
     pub command: u8,
     pub v2: bool,
     pub cluster: [u8; 16],
@@ -120,7 +120,7 @@ pub struct Said {
     pub lane: u16,
 }
 
-impl Said {
+impl HandshakeFields {
     pub fn frame(&self) -> Frame {
         let mut frame = [0; 256];
         frame[CLUSTER].copy_from_slice(&self.cluster);

@@ -53,25 +53,25 @@ fn every_target_passes_on_random_mutations() {
         }
         let pool = inputs(target).concat();
         let deadline = Instant::now() + Duration::from_secs(seconds);
-        let mut made = 0;
-        while made < INPUTS_MAX && Instant::now() < deadline {
-            let input = make(&pool, &mut Random::new(seed, made));
-            let _told = Told { target, seed, input: &input };
+        let mut count = 0;
+        while count < INPUTS_MAX && Instant::now() < deadline {
+            let input = mutate(&pool, &mut Random::new(seed, count));
+            let _report = FailureReport { target, seed, input: &input };
             run(&input);
-            made += 1;
+            count += 1;
         }
-        println!("{target}: {made} inputs");
+        println!("{target}: {count} inputs");
     }
 }
 
 /// Prints the seed and the input if it is dropped during a panic.
-struct Told<'a> {
+struct FailureReport<'a> {
     target: &'a str,
     seed: u64,
     input: &'a [u8],
 }
 
-impl Drop for Told<'_> {
+impl Drop for FailureReport<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let Self { target, seed, input } = self;
@@ -82,7 +82,7 @@ impl Drop for Told<'_> {
 }
 
 /// Returns an input from `pool` with a few mutations, or occasionally purely random bytes.
-fn make(pool: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
+fn mutate(pool: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     if random.below(16) == 0 {
         let len = random.below(400);
         return random.bytes(len);

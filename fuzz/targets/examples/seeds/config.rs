@@ -40,7 +40,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     for lines in CONFLICTS {
         seeds.push(seed(1, text("", "", lines, NODES)));
     }
-    for nodes in TWINS {
+    for nodes in DUPLICATES {
         seeds.push(seed(1, text("", "", "", &nodes.replace(", ", "\n"))));
     }
     for line in SECRETS {
@@ -114,7 +114,7 @@ const CONFLICTS: [&str; 6] = [
 ];
 
 /// Duplicate nodes: one address in two spellings, or one id used twice.
-const TWINS: [&str; 3] = [
+const DUPLICATES: [&str; 3] = [
     "[[cluster.nodes]], id = 0, address = \"A.b:1\", [[cluster.nodes]], id = 1, address = \"a.b.:1\"",
     "[[cluster.nodes]], id = 0, address = \"10.0.0.1:1\", [[cluster.nodes]], id = 1, address = \"[::ffff:10.0.0.1]:1\"",
     "[[cluster.nodes]], id = 0, address = \"a:1\", [[cluster.nodes]], id = 0, address = \"b:1\"",

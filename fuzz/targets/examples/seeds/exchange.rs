@@ -24,12 +24,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
         }
     }
     // An attacker sends garbage in pieces, with or without EOF.
-    for (end, said) in [b"HTTP/1.1 400 Bad Request\r\n\r\n".repeat(10), vec![0; 256], vec![15; 300]]
+    for (end, garbage) in [b"HTTP/1.1 400 Bad Request\r\n\r\n".repeat(10), vec![0; 256], vec![15; 300]]
         .into_iter()
-        .flat_map(|said| [false, true].map(|end| (end, said.clone())))
+        .flat_map(|garbage| [false, true].map(|end| (end, garbage.clone())))
     {
         let mut seed = vec![0, 0, 2 | 1 << 2, 0, 255, 0, 255];
-        for piece in said.chunks(200) {
+        for piece in garbage.chunks(200) {
             seed.extend([0x85, piece.len() as u8 - 1]);
             seed.extend(piece);
         }

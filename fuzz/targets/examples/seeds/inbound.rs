@@ -7,15 +7,15 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let changed = |fine: u8, kind: u8, change: &[u8]| [&[2, 6, fine, kind, 1], change].concat();
     let frames: Vec<u8> = (0..9).filter(|&kind| kind != 5).flat_map(|kind| frame(100, kind)).collect();
     let controls = [&[3, 0][..], &[3, 1, 7, 0, 0, 0, 0, 0, 0, 0], &[3, 2, 1]].concat();
-    let by_hand: Vec<u8> = (0..3).flat_map(|command| [4, command, 1, 0, 0]).collect();
+    let crafted: Vec<u8> = (0..3).flat_map(|command| [4, command, 1, 0, 0]).collect();
     let again = |times: u8| [7, times];
     let write = |len: u16| [&[8, 7][..], &len.to_le_bytes()].concat();
     // `method` 1 lends for one write, 2 lends until the next write, and 3 calls `relax` first.
-    let lend = |way: u8, len: u16| [&[8, 70 * way + 8][..], &len.to_le_bytes()].concat();
+    let lend = |method: u8, len: u16| [&[8, 70 * method + 8][..], &len.to_le_bytes()].concat();
     let scripts = [
         frames.clone(),
         [&frames[..], &controls, &frames].concat(),
-        [&controls[..], &by_hand].concat(),
+        [&controls[..], &crafted].concat(),
         [&frame(0, 0)[..], &again(255), &write(1000), &frame(9, 1)].concat(),
         [&frame(200, 2)[..], &again(20), &write(60_000), &controls].concat(),
         [&frame(0, 3)[..], &again(40), &write(777)].concat(),
@@ -72,18 +72,18 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let limits = [(4, 0), (7, 0), (4, 0b01010), (6, 0b11100), (2, 0b10001), (3, 0b00110)];
     let mut seeds = Vec::new();
     for (index, script) in scripts.iter().enumerate() {
-        for (turn, (limit, queue)) in limits.into_iter().enumerate() {
+        for (round, (limit, queue)) in limits.into_iter().enumerate() {
             // Combine every feed method with every housekeeping call.
-            let ways = |at: usize| {
+            let methods = |at: usize| {
                 let mut chunks = chunks[at % 6];
-                for (place, kind) in chunks.iter_mut().step_by(2).enumerate() {
-                    *kind += 6 * (((at + 3 * index + place * turn) % 7 + 7 * (index % 6)) % 42) as u8;
+                for (position, kind) in chunks.iter_mut().step_by(2).enumerate() {
+                    *kind += 6 * (((at + 3 * index + position * round) % 7 + 7 * (index % 6)) % 42) as u8;
                 }
                 chunks
             };
-            let style = |at: usize| [&ways(at)[..], &[choices[(at + index) % 6]]].concat();
-            let ends = ((index + turn) % 4) as u8;
-            let pair = [&[ends][..], &style(turn), &style(turn + index + 1), &[limit, queue]].concat();
+            let style = |at: usize| [&methods(at)[..], &[choices[(at + index) % 6]]].concat();
+            let ends = ((index + round) % 4) as u8;
+            let pair = [&[ends][..], &style(round), &style(round + index + 1), &[limit, queue]].concat();
             seeds.push([&pair[..], script].concat());
         }
     }

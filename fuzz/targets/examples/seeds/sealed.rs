@@ -9,7 +9,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let write = |most: u8, shift: u8, slots: u8| vec![6, most, shift, slots];
     let all = write(255, 11, 64);
     // `method` 1 lends for one write, 2 lends until the next write, and 3 calls `relax` first.
-    let lend = |way: u8, most: u8, shift: u8| write(most, shift, 65 * way + 20);
+    let lend = |method: u8, most: u8, shift: u8| write(most, shift, 65 * method + 20);
     let scripts = [
         [send(0, 0, 1, 0), all.clone(), send(9, 0, 1, 4), all.clone(), send(1, 0, 1, 0), all.clone()]
             .concat(),
@@ -43,8 +43,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
             let done = |edits: &[u8]| [&plain[..], script, &stop, edits].concat();
             seeds.push(done(&[0]));
             // Combine every feed method with every housekeeping call.
-            for way in (0..21).filter(|way| way % 4 == choice) {
-                let chunks = [0, 7, 14].map(|more| 12 * ((way + more) % 21));
+            for method in (0..21).filter(|method| method % 4 == choice) {
+                let chunks = [0, 7, 14].map(|more| 12 * ((method + more) % 21));
                 let head = head([255, 11 + chunks[0], 100, 3 + chunks[1], 17, chunks[2]]);
                 seeds.push([&head[..], script, &stop, &[0]].concat());
             }

@@ -20,26 +20,27 @@ pub fn seeds() -> Vec<Vec<u8>> {
             seeds.push([&head[..], &[0, 7 << 5, 100, 0]].concat());
         }
         for field in (0..23).filter(|field| kind < 4 || (field + kind) % 3 == 0) {
-            for (value, way) in [(0, 1), (1, 2), (1, 0), (0x90, 3), (0, 4), (1, 4), (2, 4), (3, 4), (9, 5)] {
+            for (value, method) in [(0, 1), (1, 2), (1, 0), (0x90, 3), (0, 4), (1, 4), (2, 4), (3, 4), (9, 5)]
+            {
                 for signed in [0, 1] {
-                    let edit = [1, field, value, way];
+                    let edit = [1, field, value, method];
                     seeds.push([&[kind, 1, 1, 1, 1, 0][..], &edit, &[signed, 0]].concat());
                 }
             }
         }
     }
-    seeds.extend(whole_links());
+    seeds.extend(live_links());
     seeds
 }
 
 /// Returns every kind of live link with data buffered in both directions, handed off twice, and with each
 /// forgery.
-fn whole_links() -> Vec<Vec<u8>> {
-    let (come, control_comes, arrive, take, queue, control, write, hand_over) = (0, 1, 2, 3, 4, 5, 6, 7);
+fn live_links() -> Vec<Vec<u8>> {
+    let (peer_frame, peer_control, arrive, take, queue, control, write, hand_over) = (0, 1, 2, 3, 4, 5, 6, 7);
     let receiving: [&[u8]; 3] = [
-        &[control_comes, 0, 0, come, 9, 0, 255, arrive, 200, 1, 0, take, 0],
-        &[come, 200, 7, 40, come, 1, 0, 255, arrive, 200, 6, 2, take, 1],
-        &[come, 200, 7, 255, control_comes, 1, 5, arrive, 255, 8, 3, take, 0],
+        &[peer_control, 0, 0, peer_frame, 9, 0, 255, arrive, 200, 1, 0, take, 0],
+        &[peer_frame, 200, 7, 40, peer_frame, 1, 0, 255, arrive, 200, 6, 2, take, 1],
+        &[peer_frame, 200, 7, 255, peer_control, 1, 5, arrive, 255, 8, 3, take, 0],
     ];
     let sending = [queue, 9, 0, 3, queue, 200, 7, 1, control, 0, 0, write, 100, 1, 9, queue, 1, 0, 1];
     let mut seeds = Vec::new();
@@ -49,8 +50,8 @@ fn whole_links() -> Vec<Vec<u8>> {
             seeds.push([&used[..], &[write, 10, 0, 5, hand_over, 0]].concat());
             seeds.push([&used[..], &[hand_over, 0x10]].concat());
             for change in (0..8).filter(|_| kind < 0x84) {
-                for (signed, place) in [(0, 0), (4, 1), (4, 3)] {
-                    seeds.push([&used[..], &[hand_over, 1 | signed, change, place, 1]].concat());
+                for (signed, position) in [(0, 0), (4, 1), (4, 3)] {
+                    seeds.push([&used[..], &[hand_over, 1 | signed, change, position, 1]].concat());
                 }
             }
         }

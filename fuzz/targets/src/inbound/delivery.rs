@@ -13,7 +13,7 @@ use replink_transport::{Found, Inbound, InboundError, Link, Received};
 
 use super::pair::{Expected, Fault, Item, Pair};
 use super::{Reached, sockets};
-use crate::giving::{Given, Giving};
+use crate::feed::{Fed, Feed};
 use crate::patch::byte;
 use crate::wire;
 
@@ -21,7 +21,7 @@ use crate::wire;
 const SMALL_CHUNKS_MAX: usize = 2048;
 
 /// The bookkeeping bytes that the codec may allocate in addition to a block and one frame.
-const SMALL_CHANGE: usize = 1024;
+const BOOKKEEPING_MAX: usize = 1024;
 
 /// How the stream is chunked, and how the embedder consumes frames.
 #[derive(Clone, Copy)]
@@ -56,15 +56,15 @@ impl Style {
     }
 
     /// Returns the method of feeding chunk `index`.
-    fn giving(self, index: usize) -> Giving {
-        Giving::new(self.chunks[index % self.chunks.len()].0 / 6)
+    fn feed(self, index: usize) -> Feed {
+        Feed::new(self.chunks[index % self.chunks.len()].0 / 6)
     }
 
-    fn appetite(self) -> Appetite {
+    fn pace(self) -> Pace {
         match self.choice & 3 {
-            0 | 1 => Appetite::Eager,
-            2 => Appetite::Lazy,
-            _ => Appetite::Slow,
+            0 | 1 => Pace::Eager,
+            2 => Pace::Lazy,
+            _ => Pace::Slow,
         }
     }
 
@@ -91,7 +91,7 @@ impl Style {
 
 /// When the embedder polls for frames.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Appetite {
+enum Pace {
     /// Takes all available frames after each chunk.
     Eager,
     /// Takes frames only when the codec is full.
@@ -112,7 +112,7 @@ pub struct Delivery<'a> {
     allocated_before: usize,
     /// The number of bytes that the codec has accepted, and of items that it has delivered.
     taken: usize,
-    given: usize,
+    delivered: usize,
     kept: VecDeque<(Bytes, Range<usize>)>,
 }
 
@@ -140,7 +140,7 @@ impl<'a> Delivery<'a> {
             allocated,
             allocated_before,
             taken: 0,
-            given: 0,
+            delivered: 0,
             kept: VecDeque::new(),
         }
     }
@@ -149,7 +149,7 @@ impl<'a> Delivery<'a> {
         let arrived = if self.style.over_sockets() { self.receive_all() } else { self.push_all() };
         let error = arrived.and_then(|()| self.take_all()).err();
         assert_eq!(error.map(|error| Fault::of(error, self.limit)), self.expected.fault);
-        assert_eq!(self.given, self.expected.items.len());
+        assert_eq!(self.delivered, self.expected.items.len());
         match error {
             Some(error) => self.check_failed(error),
             None => {
@@ -175,14 +175,14 @@ impl<'a> Delivery<'a> {
             if self.style.finds_early(index) {
                 self.find();
             }
-            let given = self.style.giving(index).give(&mut self.inbound, chunk, index);
+            let fed = self.style.feed(index).feed(&mut self.inbound, chunk, index);
             index += 1;
-            assert!(given.taken <= chunk.len());
-            assert!(given.room > 0 || !emptied, "a drained codec must have capacity");
-            self.count(given, chunk.len());
-            self.taken += given.taken;
+            assert!(fed.taken <= chunk.len());
+            assert!(fed.room > 0 || !emptied, "a drained codec must have capacity");
+            self.count(fed, chunk.len());
+            self.taken += fed.taken;
             self.check_memory();
-            emptied = self.consume(given.taken < chunk.len())?;
+            emptied = self.consume(fed.taken < chunk.len())?;
         }
         Ok(())
     }
@@ -239,19 +239,19 @@ impl<'a> Delivery<'a> {
         result
     }
 
-    fn count(&mut self, given: Given, len: usize) {
-        self.reached.lent += usize::from(given.lent);
-        self.reached.foreign += usize::from(given.foreign);
-        self.reached.partly += usize::from(given.taken < len.min(given.room));
-        self.reached.nothing += usize::from(given.taken == 0);
+    fn count(&mut self, fed: Fed, len: usize) {
+        self.reached.lent += usize::from(fed.lent);
+        self.reached.foreign += usize::from(fed.foreign);
+        self.reached.partly += usize::from(fed.taken < len.min(fed.room));
+        self.reached.nothing += usize::from(fed.taken == 0);
     }
 
     /// Takes items according to the [`Pace`]. Returns whether the codec is known to be drained.
     fn consume(&mut self, full: bool) -> Result<bool, InboundError> {
-        match self.style.appetite() {
-            Appetite::Slow => self.take().map(|took| !took),
-            Appetite::Lazy if !full => Ok(false),
-            Appetite::Eager | Appetite::Lazy => self.take_all().map(|()| true),
+        match self.style.pace() {
+            Pace::Slow => self.take().map(|took| !took),
+            Pace::Lazy if !full => Ok(false),
+            Pace::Eager | Pace::Lazy => self.take_all().map(|()| true),
         }
     }
 
@@ -263,7 +263,7 @@ impl<'a> Delivery<'a> {
     /// Returns the next expected item if it has arrived completely, and whether the codec must report an
     /// error instead.
     fn next(&self) -> (Option<&'a Item>, bool) {
-        let next = self.expected.items.get(self.given);
+        let next = self.expected.items.get(self.delivered);
         let fails = next.is_none() && self.expected.fault.is_some() && self.expected.end + 256 <= self.taken;
         (next.filter(|item| item.end() <= self.taken), fails)
     }
@@ -281,26 +281,26 @@ impl<'a> Delivery<'a> {
 
     /// Takes one item, if there is one.
     fn take(&mut self) -> Result<bool, InboundError> {
-        let index = self.given;
+        let index = self.delivered;
         let (next, fails) = self.next();
-        let has_come = next.is_some();
+        let has_arrived = next.is_some();
         (0..self.style.finds(index)).for_each(|_| self.find());
         let taken = self.style.takes(index).then_some(index);
         let kept = match self.inbound.next().inspect_err(|_| assert!(fails))? {
             None => {
                 assert!(!fails, "a violation must be reported immediately");
-                assert!(!has_come, "a complete item must be delivered");
+                assert!(!has_arrived, "a complete item must be delivered");
                 return Ok(false);
             }
             Some(received) => {
-                assert!(has_come, "delivered an item before it had arrived");
+                assert!(has_arrived, "delivered an item before it had arrived");
                 compare(received, next.expect("checked above"), self.stream, index, taken.is_some())
             }
         };
         if let Some((body, range)) = kept {
             self.keep(body, range);
         }
-        self.given += 1;
+        self.delivered += 1;
         self.check_memory();
         Ok(true)
     }
@@ -323,7 +323,7 @@ impl<'a> Delivery<'a> {
             assert!(self.inbound.take().is_none());
             assert_eq!(self.inbound.next().map(|received| received.is_some()), Err(error));
             let chunk = &self.stream[..self.stream.len().min(BLOCK_SIZE / 2)];
-            self.taken += self.style.giving(index).give(&mut self.inbound, chunk, index).taken;
+            self.taken += self.style.feed(index).feed(&mut self.inbound, chunk, index).taken;
             self.check_memory();
         }
     }
@@ -332,7 +332,7 @@ impl<'a> Delivery<'a> {
     fn check_relaxed(&self) {
         if self.style.kept_max() == 0 && self.inbound.holds_nothing() {
             let allocated = (self.allocated)().saturating_sub(self.allocated_before);
-            assert!(allocated <= SMALL_CHANGE, "{allocated} bytes are kept");
+            assert!(allocated <= BOOKKEEPING_MAX, "{allocated} bytes are kept");
         }
     }
 
@@ -340,11 +340,11 @@ impl<'a> Delivery<'a> {
     /// did not take does not add to this, because its memory is reused for the next body.
     fn check_memory(&self) {
         let most = BLOCK_SIZE + self.limit as usize;
-        let given = self.given.checked_sub(1).map_or(0, |last| self.expected.items[last].end());
-        assert!(self.taken - given <= most, "{} bytes are held", self.taken - given);
+        let delivered = self.delivered.checked_sub(1).map_or(0, |last| self.expected.items[last].end());
+        assert!(self.taken - delivered <= most, "{} bytes are held", self.taken - delivered);
         if self.style.kept_max() == 0 {
             let allocated = (self.allocated)().saturating_sub(self.allocated_before);
-            assert!(allocated <= most + SMALL_CHANGE, "{allocated} bytes are allocated");
+            assert!(allocated <= most + BOOKKEEPING_MAX, "{allocated} bytes are allocated");
         }
     }
 }

@@ -12,7 +12,7 @@ use super::Reached;
 use crate::frame_parse::link_fault;
 use crate::link::{self, Dialed};
 use crate::mac::{self, same};
-use crate::node::{CLUSTER, Draw, Drawer, Knobs, Refusal};
+use crate::node::{CLUSTER, Knobs, Randomness, Refusal, Role};
 use crate::patch::byte;
 use crate::records::{self, Direction, RecordFault};
 use crate::wire::{self, Frame, LinkFault};
@@ -55,7 +55,7 @@ impl Pair {
         let (signing, session) = (None, [0; 32]);
         let mut pair = Self { v1, sealed, near_dials, hello, challenge, finish, signing, session };
         (pair.hello, pair.challenge, pair.finish) = {
-            let (frames, ..) = pair.shake_hands();
+            let (frames, ..) = pair.handshake();
             frames
         };
         let key = DIALER.keys().next().expect("a key");
@@ -117,28 +117,28 @@ impl Pair {
 
     /// Returns both halves of the near end's session.
     pub fn halves(&self) -> Halves {
-        let (_, (receiving, sending), _) = self.shake_hands();
+        let (_, (receiving, sending), _) = self.handshake();
         (receiving, sending)
     }
 
     /// Returns the near end's receiving half. Each call gives a fresh copy of the same session.
     pub fn receiving(&self) -> Receiving {
-        let (_, (receiving, _), _) = self.shake_hands();
+        let (_, (receiving, _), _) = self.handshake();
         receiving
     }
 
     /// Returns the far end's sending half.
     pub fn sending(&self) -> Sending {
-        let (.., (_, sending)) = self.shake_hands();
+        let (.., (_, sending)) = self.handshake();
         sending
     }
 
     /// Runs the handshake. Returns its frames, the near end's halves and the far end's halves.
-    fn shake_hands(&self) -> ((Frame, Frame, Frame), Halves, Halves) {
+    fn handshake(&self) -> ((Frame, Frame, Frame), Halves, Halves) {
         let (switches, supported) = (self.v1.into(), if self.sealed { wire::SEALED } else { 0 });
         let dialer = Knobs { switches, supported, ..DIALER };
         let acceptor = Knobs { switches, supported, ..ACCEPTOR };
-        let ([hello, challenge, finish], dialed, answered) = link::shake_hands(&dialer, &acceptor);
+        let ([hello, challenge, finish], dialed, answered) = link::handshake(&dialer, &acceptor);
         let (((), dialed), ((), answered)) = (dialed.into_parts(), answered.into_parts());
         let (near, far) = if self.near_dials { (dialed, answered) } else { (answered, dialed) };
         ((hello, challenge, finish), near.split(), far.split())
@@ -147,26 +147,28 @@ impl Pair {
     /// Builds the late reject that the far end would send as the acceptor.
     pub fn late_reject(&self, refusal: Refusal) -> Frame {
         let key = DIALER.keys().next();
-        self.far().reject(&self.hello, refusal, key, Draw::new(Drawer::Acceptor, 1).nonce)
+        self.far().reject(&self.hello, refusal, key, Randomness::new(Role::Acceptor, 1).nonce)
     }
 
     /// Computes the output that the near end must produce for `stream`.
-    pub fn judge(&self, stream: &[u8], limit: u32) -> Expected {
+    pub fn expected_output(&self, stream: &[u8], limit: u32) -> Expected {
         let (mut items, mut at, mut counter) = (Vec::new(), 0, 0);
         while let Some((header, rest)) = stream[at..].split_first_chunk::<256>() {
             let len = match header[wire::COMMAND] {
                 wire::HELLO | wire::CHALLENGE | wire::FINISH => {
                     // A late reject is never inside a record.
-                    let fault = self.judge_handshake(header, at == 0 && !self.sealed);
+                    let fault = self.handshake_frame_fault(header, at == 0 && !self.sealed);
                     return Expected { items, end: at, fault: Some(fault) };
                 }
-                wire::PING | wire::PONG | wire::GOODBYE => match self.judge_control(header, &mut counter) {
-                    Ok(control) => {
-                        items.push(Item::Control(control, at + 256));
-                        256
+                wire::PING | wire::PONG | wire::GOODBYE => {
+                    match self.expected_for_control(header, &mut counter) {
+                        Ok(control) => {
+                            items.push(Item::Control(control, at + 256));
+                            256
+                        }
+                        Err(fault) => return Expected { items, end: at, fault: Some(fault) },
                     }
-                    Err(fault) => return Expected { items, end: at, fault: Some(fault) },
-                },
+                }
                 _ => {
                     if let Some(fault) = wire::embedder_fault(header, &CLUSTER, limit, self.v1) {
                         return Expected { items, end: at, fault: Some(Fault::Frame(fault)) };
@@ -186,7 +188,7 @@ impl Pair {
 
     /// Classifies a handshake frame that arrives on the link, or before the first record of a sealed link
     /// (H-9).
-    pub fn judge_handshake(&self, header: &Frame, first: bool) -> Fault {
+    pub fn handshake_frame_fault(&self, header: &Frame, first: bool) -> Fault {
         let reject = if first { self.read_late_reject(header) } else { None };
         reject.map_or(Fault::Handshake(header[wire::COMMAND]), Fault::LateReject)
     }
@@ -199,7 +201,7 @@ impl Pair {
         dialed.read_late_reject(frame).filter(|_| self.near_dials)
     }
 
-    fn judge_control(&self, frame: &Frame, counter: &mut u64) -> Result<ControlMessage, Fault> {
+    fn expected_for_control(&self, frame: &Frame, counter: &mut u64) -> Result<ControlMessage, Fault> {
         if let Some(fault) = wire::control_fault(frame, &CLUSTER) {
             return Err(Fault::ControlFrame(fault));
         }

@@ -15,14 +15,14 @@ use crate::link;
 use crate::mac;
 use crate::node::{CLUSTER, Knobs};
 use crate::wire::{self, Frame};
-use crate::writing::Writing;
+use crate::writer::Writer;
 
 /// The number of control frames that may be queued beyond the queue's limits.
 const CONTROL_FRAMES_MAX: usize = 64;
 
 pub struct Queue {
     outbound: Outbound,
-    writing: Writing,
+    writer: Writer,
     limits: OutboundLimits,
     far: Knobs,
     signing: Option<[u8; 32]>,
@@ -48,7 +48,7 @@ impl Queue {
         let outbound = Outbound::new(pair.sending(), limits);
         Self {
             outbound,
-            writing: Writing::default(),
+            writer: Writer::default(),
             limits,
             far: pair.far(),
             signing: pair.signing,
@@ -81,7 +81,7 @@ impl Queue {
                 self.bytes.extend_from_slice(body);
                 self.ends.push_back(self.bytes.len());
                 reached.queued += 1;
-                reached.behind += usize::from(self.writing.has_some());
+                reached.queued_while_lent += usize::from(self.writer.holds_batch());
             }
             Err(error) => {
                 assert!(!error.to_string().is_empty());
@@ -156,8 +156,8 @@ impl Queue {
     }
 
     /// Writes at most `len` bytes from at most `slots` slices.
-    pub fn write(&mut self, way: u8, slots: usize, len: usize) {
-        let bytes = self.writing.write(&mut self.outbound, way, slots, len);
+    pub fn write(&mut self, method: u8, slots: usize, len: usize) {
+        let bytes = self.writer.write(&mut self.outbound, method, slots, len);
         assert!(self.bytes[self.written..].starts_with(&bytes), "written bytes differ from queued bytes");
         self.wrote(bytes.len());
     }
@@ -165,7 +165,7 @@ impl Queue {
     /// Writes everything that is queued, through the loopback socket if `over_sockets` is set.
     pub fn drain(&mut self, over_sockets: bool) {
         while self.written < self.bytes.len() {
-            if over_sockets && !self.writing.has_some() {
+            if over_sockets && !self.writer.holds_batch() {
                 self.write_to_socket();
             } else {
                 self.write(0, 16, usize::MAX);

@@ -103,7 +103,7 @@ impl<'a, 'b> Script<'a, 'b> {
                 }
             }
             4 => {
-                let frame = self.control_by_hand();
+                let frame = self.crafted_control();
                 self.append(&frame, &[]);
             }
             5 => {
@@ -195,7 +195,7 @@ impl<'a, 'b> Script<'a, 'b> {
     }
 
     /// Builds a control frame whose fields the input may change both before and after it is signed.
-    fn control_by_hand(&mut self) -> Frame {
+    fn crafted_control(&mut self) -> Frame {
         let command = wire::PING.saturating_add(byte(self.input) % 4);
         let counter = self.counter.wrapping_add((byte(self.input) % 4).into());
         let mut frame = link::control(&self.pair.far(), command, counter);

@@ -17,9 +17,9 @@ thread_local! {
     static SOCKETS: RefCell<Sockets> = RefCell::new(Sockets::new());
 }
 
-/// Calls `use_them` with this thread's sockets.
-pub fn with<T>(use_them: impl FnOnce(&mut Sockets) -> T) -> T {
-    SOCKETS.with_borrow_mut(use_them)
+/// Calls `action` with this thread's sockets.
+pub fn with<T>(action: impl FnOnce(&mut Sockets) -> T) -> T {
+    SOCKETS.with_borrow_mut(action)
 }
 
 /// Repeats `call` until it no longer returns `WouldBlock`.

@@ -4,32 +4,32 @@ use replink_frame::Command;
 use replink_transport::memory::BLOCK_SIZE;
 use replink_transport::{Found, Inbound, InboundError};
 
-use super::reading::Reading;
+use super::reference::Reference;
 use super::{FRAME_LIMIT, Reached};
-use crate::giving::Giving;
+use crate::feed::Feed;
 use crate::inbound::delivery::compare;
 use crate::inbound::pair::{Fault, Item, Pair};
 use crate::wire;
 
 /// The most bytes that the codec may allocate: one block for records, one for plaintext, and one frame (or
 /// the spare body of an earlier frame).
-const HELD_MAX: usize = 2 * BLOCK_SIZE + FRAME_LIMIT as usize + SMALL_CHANGE;
+const HELD_MAX: usize = 2 * BLOCK_SIZE + FRAME_LIMIT as usize + BOOKKEEPING_MAX;
 
 /// The most bytes that an idle codec may allocate, for its cipher state and bookkeeping.
-const SMALL_CHANGE: usize = 2 * 1024;
+const BOOKKEEPING_MAX: usize = 2 * 1024;
 
 pub struct Arrival<'a> {
     inbound: Inbound,
     stream: &'a [u8],
-    chunks: [(usize, Giving); 3],
-    expected: &'a Reading,
+    chunks: [(usize, Feed); 3],
+    expected: &'a Reference,
     reached: &'a mut Reached,
     allocated: &'a dyn Fn() -> usize,
     allocated_before: usize,
     /// The bytes that the codec has accepted, the items that it has delivered, and the records that it has
     /// reported as signs of liveness.
     taken: usize,
-    given: usize,
+    delivered: usize,
     alive: usize,
 }
 
@@ -37,16 +37,27 @@ impl<'a> Arrival<'a> {
     pub fn new(
         pair: &Pair,
         stream: &'a [u8],
-        chunks: [(usize, Giving); 3],
-        expected: &'a Reading,
+        chunks: [(usize, Feed); 3],
+        expected: &'a Reference,
         reached: &'a mut Reached,
         allocated: &'a dyn Fn() -> usize,
     ) -> Self {
         let receiving = pair.receiving();
         let allocated_before = allocated();
         let inbound = Inbound::new(receiving, FRAME_LIMIT);
-        let (taken, given, alive) = (0, 0, 0);
-        Self { inbound, stream, chunks, expected, reached, allocated, allocated_before, taken, given, alive }
+        let (taken, delivered, alive) = (0, 0, 0);
+        Self {
+            inbound,
+            stream,
+            chunks,
+            expected,
+            reached,
+            allocated,
+            allocated_before,
+            taken,
+            delivered,
+            alive,
+        }
     }
 
     pub fn run(mut self) {
@@ -55,7 +66,7 @@ impl<'a> Arrival<'a> {
             error.map(|error| Fault::of(error, FRAME_LIMIT)),
             self.expected.fault().map(|(fault, _)| fault)
         );
-        assert_eq!(self.given, self.expected.items().len(), "every complete item must be delivered");
+        assert_eq!(self.delivered, self.expected.items().len(), "every complete item must be delivered");
         match error {
             Some(error) => self.stays_failed(error),
             None => {
@@ -64,7 +75,7 @@ impl<'a> Arrival<'a> {
                 let nothing = self.inbound.holds_nothing();
                 assert!(nothing || !self.expected.is_at_frame_boundary());
                 if self.expected.is_at_frame_boundary() {
-                    assert!(self.held() <= SMALL_CHANGE, "{} bytes are kept", self.held());
+                    assert!(self.held() <= BOOKKEEPING_MAX, "{} bytes are kept", self.held());
                 }
             }
         }
@@ -77,14 +88,14 @@ impl<'a> Arrival<'a> {
                 break;
             }
             let rest = &self.stream[self.taken..];
-            let (len, giving) = self.chunks[index % self.chunks.len()];
+            let (len, feed) = self.chunks[index % self.chunks.len()];
             // Enlarge late chunks to bound the run time.
             let len = if index < 2048 { len } else { len.max(4096) };
-            let given = giving.give(&mut self.inbound, &rest[..rest.len().min(len)], index);
-            assert!(given.room > 0 || !emptied, "a drained codec must have capacity");
-            self.taken += given.taken;
-            self.reached.lent += usize::from(given.lent);
-            self.reached.foreign += usize::from(given.foreign);
+            let fed = feed.feed(&mut self.inbound, &rest[..rest.len().min(len)], index);
+            assert!(fed.room > 0 || !emptied, "a drained codec must have capacity");
+            self.taken += fed.taken;
+            self.reached.lent += usize::from(fed.lent);
+            self.reached.foreign += usize::from(fed.foreign);
             self.check_memory();
             // Occasionally leave the available items in the codec until the next chunk.
             emptied = index % 5 != 4;
@@ -97,8 +108,9 @@ impl<'a> Arrival<'a> {
     /// error instead.
     fn next(&self) -> (Option<&'a Item>, bool) {
         let expected = self.expected;
-        let next = expected.items().get(self.given).filter(|_| self.given < expected.ready_in(self.taken));
-        let fails = self.given == expected.items().len();
+        let next =
+            expected.items().get(self.delivered).filter(|_| self.delivered < expected.ready_in(self.taken));
+        let fails = self.delivered == expected.items().len();
         let fails = fails && expected.fault().is_some_and(|(_, needed)| needed <= self.taken);
         (next, fails)
     }
@@ -119,7 +131,7 @@ impl<'a> Arrival<'a> {
     fn take_all(&mut self) -> Result<(), InboundError> {
         loop {
             let (next, fails) = self.next();
-            let index = self.given;
+            let index = self.delivered;
             let is_taken = index.is_multiple_of(2);
             match self.inbound.next().inspect_err(|_| assert!(fails, "premature error"))? {
                 None => {
@@ -131,7 +143,7 @@ impl<'a> Arrival<'a> {
                     _ = compare(received, item, self.expected.plaintext(), index, is_taken);
                 }
             }
-            self.given += 1;
+            self.delivered += 1;
             self.check_memory();
         }
         // C-1: only a verified record shows that the peer is alive.
@@ -148,7 +160,7 @@ impl<'a> Arrival<'a> {
             assert_eq!(self.inbound.find(), Err(error));
             assert!(self.inbound.take().is_none());
             let chunk = &self.stream[..self.stream.len().min(BLOCK_SIZE / 2)];
-            self.chunks[index % 3].1.give(&mut self.inbound, chunk, index);
+            self.chunks[index % 3].1.feed(&mut self.inbound, chunk, index);
             assert!(!self.inbound.take_life(), "garbage must not count as liveness");
             self.check_memory();
         }

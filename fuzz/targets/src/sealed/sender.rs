@@ -15,7 +15,7 @@ use crate::node::Refusal;
 use crate::patch::{self, byte};
 use crate::records::{CIPHERTEXT_MAX, OVERHEAD};
 use crate::wire::{self, Frame};
-use crate::writing::Writing;
+use crate::writer::Writer;
 
 const STEPS_MAX: usize = 48;
 const PLAINTEXT_MAX: usize = 384 * 1024;
@@ -33,7 +33,7 @@ pub struct Sender<'a, 'b> {
 
 #[expect(clippy::large_enum_variant, reason = "only one value exists at a time")]
 enum End {
-    Codec { outbound: Outbound, writing: Writing },
+    Codec { outbound: Outbound, writer: Writer },
     Cutting { control: SendingControl, sealer: RecordSealer, cuts: [usize; 3], sealed: usize, count: usize },
 }
 
@@ -55,7 +55,7 @@ impl<'a, 'b> Sender<'a, 'b> {
         } else {
             let (queue_frames, queue_bytes) = (u32::MAX, u64::MAX);
             let limits = OutboundLimits { frame_size: FRAME_LIMIT, queue_frames, queue_bytes };
-            End::Codec { outbound: Outbound::new(sending, limits), writing: Writing::default() }
+            End::Codec { outbound: Outbound::new(sending, limits), writer: Writer::default() }
         };
         Self { pair, input, end, sent: Sent::default(), frames: 0, controls: 0 }
     }
@@ -81,17 +81,17 @@ impl<'a, 'b> Sender<'a, 'b> {
                     let slots = byte(self.input);
                     self.write(slots / 65, 1 + usize::from(slots % 65), most);
                 }
-                7 => self.stray(),
+                7 => self.send_invalid(),
                 _ => break,
             }
         }
-        while self.waits() {
+        while self.has_pending() {
             self.write(0, 32, usize::MAX);
         }
         self.sent
     }
 
-    fn waits(&self) -> bool {
+    fn has_pending(&self) -> bool {
         match &self.end {
             End::Codec { outbound, .. } => !outbound.is_empty(),
             End::Cutting { sealed, .. } => *sealed < self.sent.plaintext.len(),
@@ -145,10 +145,10 @@ impl<'a, 'b> Sender<'a, 'b> {
     }
 
     /// Writes at most `most` bytes from the codec, or seals that much plaintext into records.
-    fn write(&mut self, way: u8, slots: usize, most: usize) {
+    fn write(&mut self, method: u8, slots: usize, most: usize) {
         match &mut self.end {
-            End::Codec { outbound, writing } => {
-                self.sent.bytes.extend(writing.write(outbound, way, slots, most));
+            End::Codec { outbound, writer } => {
+                self.sent.bytes.extend(writer.write(outbound, method, slots, most));
             }
             End::Cutting { sealer, cuts, sealed, count, .. } => {
                 let until = sealed.saturating_add(most.max(1)).min(self.sent.plaintext.len());
@@ -171,7 +171,7 @@ impl<'a, 'b> Sender<'a, 'b> {
     }
 
     /// Appends plaintext that no honest peer sends: a handshake frame, a mutated header, or garbage.
-    fn stray(&mut self) {
+    fn send_invalid(&mut self) {
         let pair = self.pair;
         let pool = [pair.hello, pair.challenge, pair.finish, reject(pair)];
         let choice = byte(self.input);

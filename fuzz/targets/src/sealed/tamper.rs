@@ -5,8 +5,8 @@
 
 use arbitrary::Unstructured;
 
-use super::reading::Reading;
-use super::sender;
+use super::reference::Reference;
+use super::{Reached, sender};
 use crate::inbound::pair::Pair;
 use crate::mac;
 use crate::patch::{self, byte};
@@ -18,37 +18,49 @@ const EDITS_MAX: u8 = 3;
 /// The stream after the attacker's edits.
 pub struct Tampering {
     pub bytes: Vec<u8>,
-    pub deeds: Deeds,
+    pub edits: EditCounts,
 }
 
 #[derive(Default)]
-pub struct Deeds {
+pub struct EditCounts {
     pub flipped: usize,
     pub dropped: usize,
     pub repeated: usize,
     pub swapped: usize,
     pub spliced: usize,
-    pub dripped: usize,
+    pub garbled: usize,
     pub cut: usize,
 }
 
+impl EditCounts {
+    pub fn count(&self, reached: &mut Reached) {
+        reached.flipped += self.flipped;
+        reached.dropped += self.dropped;
+        reached.repeated += self.repeated;
+        reached.swapped += self.swapped;
+        reached.spliced += self.spliced;
+        reached.garbled += self.garbled;
+        reached.cut += self.cut;
+    }
+}
+
 impl Tampering {
-    pub fn read(input: &mut Unstructured<'_>, pair: &Pair, sent: &[u8], honest: &Reading) -> Self {
+    pub fn read(input: &mut Unstructured<'_>, pair: &Pair, sent: &[u8], honest: &Reference) -> Self {
         let mut records = Vec::new();
         let mut from = 0;
         for end in honest.record_ends() {
             records.push(sent[from..end].to_vec());
             from = end;
         }
-        let mut deeds = Deeds::default();
+        let mut edits = EditCounts::default();
         for _ in 0..byte(input) % (EDITS_MAX + 1) {
-            change(input, pair, &mut records, &mut deeds);
+            change(input, pair, &mut records, &mut edits);
         }
-        Self { bytes: records.concat(), deeds }
+        Self { bytes: records.concat(), edits }
     }
 }
 
-fn change(input: &mut Unstructured<'_>, pair: &Pair, records: &mut Vec<Vec<u8>>, deeds: &mut Deeds) {
+fn change(input: &mut Unstructured<'_>, pair: &Pair, records: &mut Vec<Vec<u8>>, edits: &mut EditCounts) {
     let kind = byte(input);
     let at = usize::from(input.arbitrary::<u16>().unwrap_or(0));
     // `between` is a gap between records or at either end. `first` and `second` are record indices.
@@ -64,77 +76,77 @@ fn change(input: &mut Unstructured<'_>, pair: &Pair, records: &mut Vec<Vec<u8>>,
             };
             patch::change(input, &mut frame, &[pair.hello, pair.challenge, pair.finish]);
             records.insert(if fine & 4 == 0 { 0 } else { between }, frame.to_vec());
-            deeds.spliced += 1;
+            edits.spliced += 1;
         }
         7 => {
             let len = usize::from(fine % 24);
             let garbage = input.bytes(len).unwrap_or_default().to_vec();
             records.insert(between, garbage);
-            deeds.dripped += 1;
+            edits.garbled += 1;
         }
         _ if records.is_empty() => {}
         0 => {
             let record = &mut records[first];
-            let place = place(record.len(), kind >> 4, input.arbitrary().unwrap_or(0));
-            if let Some(byte) = record.get_mut(place) {
+            let offset = offset_in(record.len(), kind >> 4, input.arbitrary().unwrap_or(0));
+            if let Some(byte) = record.get_mut(offset) {
                 *byte ^= 1 << (fine % 8);
-                deeds.flipped += 1;
+                edits.flipped += 1;
             }
         }
         1 => {
             records.remove(first);
-            deeds.dropped += 1;
+            edits.dropped += 1;
         }
         2 => {
             let again = records[first].clone();
             records.insert((second + 1).min(records.len()), again);
-            deeds.repeated += 1;
+            edits.repeated += 1;
         }
         3 => {
             records.swap(first, second);
-            deeds.swapped += usize::from(first != second);
+            edits.swapped += usize::from(first != second);
         }
         4 => {
-            records[first] = elsewhere(pair, fine, first as u64, &records[first]);
-            deeds.spliced += 1;
+            records[first] = foreign_record(pair, fine, first as u64, &records[first]);
+            edits.spliced += 1;
         }
         5 => {
             let record = &mut records[first];
-            let len = place(record.len(), kind >> 4, input.arbitrary().unwrap_or(0));
+            let len = offset_in(record.len(), kind >> 4, input.arbitrary().unwrap_or(0));
             record.truncate(len);
             records.truncate(first + 1);
-            deeds.cut += 1;
+            edits.cut += 1;
         }
         // Delete or duplicate some bytes inside a record.
         _ => {
             let record = &mut records[first];
-            let from = place(record.len(), kind >> 4, input.arbitrary().unwrap_or(0));
+            let from = offset_in(record.len(), kind >> 4, input.arbitrary().unwrap_or(0));
             let to = (from + 1 + usize::from(fine % 20)).min(record.len());
             let some: Vec<u8> = record.drain(from.min(to)..to).collect();
             if fine & 0x80 != 0 {
                 let twice = [&some[..], &some].concat();
                 record.splice(from..from, twice);
             }
-            deeds.dripped += 1;
+            edits.garbled += 1;
         }
     }
 }
 
 /// Chooses an offset in a record: in its length, near the start of its ciphertext, in its tag, or anywhere.
-fn place(len: usize, which: u8, at: u16) -> usize {
+fn offset_in(len: usize, which: u8, at: u16) -> usize {
     let at = usize::from(at);
-    let place = match which % 4 {
+    let offset = match which % 4 {
         0 => at % 4,
         1 => 4 + at % 32,
         2 => len.saturating_sub(1 + at % 16),
         _ => at * 257 % len.max(1),
     };
-    place.min(len.saturating_sub(1))
+    offset.min(len.saturating_sub(1))
 }
 
 /// Seals a record with the length of `record` and the right `number`, but for the other direction or another
 /// link.
-fn elsewhere(pair: &Pair, which: u8, number: u64, record: &[u8]) -> Vec<u8> {
+fn foreign_record(pair: &Pair, which: u8, number: u64, record: &[u8]) -> Vec<u8> {
     let plaintext = vec![which; record.len().saturating_sub(OVERHEAD).max(1)];
     let mut direction = match which % 2 {
         0 => pair.records(false),

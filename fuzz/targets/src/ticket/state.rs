@@ -52,7 +52,7 @@ impl State {
         let state =
             Self { begun, control, is_sealed, header, body, unread, unopened, unsent, waiting, sizes };
         // The round trip checks that flags are 0 or 1, that unused bytes are zero, and that no bytes follow.
-        (state.bytes() == bytes && state.is_possible()).then_some(state)
+        (state.bytes() == bytes && state.is_consistent()).then_some(state)
     }
 
     pub fn bytes(&self) -> Vec<u8> {
@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Whether a successor with these `limits` must accept this state for a link of this kind.
-    pub fn is_taken(&self, limits: OutboundLimits, is_v1: bool, is_sealed: bool) -> bool {
+    pub fn is_accepted(&self, limits: OutboundLimits, is_v1: bool, is_sealed: bool) -> bool {
         let frames_max = u64::from(limits.queue_frames) + CONTROL_FRAMES;
         let bytes_max = limits.queue_bytes.max(limits.frame_size.into()) + 256 * frames_max;
         let fits = |header| wire::embedder_fault(&header, &CLUSTER, limits.frame_size, is_v1).is_none();
@@ -91,7 +91,7 @@ impl State {
             && self.waiting.len() as u64 <= bytes_max
     }
 
-    fn is_possible(&self) -> bool {
+    fn is_consistent(&self) -> bool {
         let control = matches!(self.control, (0, 0) | (1 | 2, _) | (3, 0..=255));
         let records = self.is_sealed || self.unopened.is_empty() && self.unsent.is_empty();
         let body = match &self.header {

@@ -41,12 +41,12 @@ pub struct Transfer<'a> {
 impl Transfer<'_> {
     /// Starts a hand-off of `link`, which belongs to `node`, and passes it to `work`.
     pub fn with<T>(node: &Knobs, link: &Link, work: impl FnOnce(Transfer<'_>) -> T) -> T {
-        let (mut stream, its) = UnixStream::pair().expect("two sockets");
+        let (mut stream, other_end) = UnixStream::pair().expect("two sockets");
         let (incarnation, release) = (node.incarnation.to_le_bytes(), node.release.to_le_bytes());
         let node =
             [&head(NODE, 32)[..], &incarnation, &release, &[node.replica, 0, 0, 0], &*CLUSTER].concat();
         stream.write_all(&node).expect("the socket buffer has space");
-        let successor = Successor::begin(&its, Instant::now() + TIME).expect("a valid node message");
+        let successor = Successor::begin(&other_end, Instant::now() + TIME).expect("a valid node message");
         let mut greeting = [0; 48];
         stream.read_exact(&mut greeting).expect("a greeting");
         assert_eq!(&greeting[..16], b"replhand\x03\0\0\0\0\0\0\0");
@@ -71,16 +71,16 @@ impl Transfer<'_> {
     /// Passes the codecs to a predecessor, and returns the body of its link message: the ticket and the
     /// state.
     pub fn give(&self, endpoint: &Endpoint, inbound: Inbound, outbound: Outbound) -> Vec<u8> {
-        let (mut stream, its) = UnixStream::pair().expect("two sockets");
+        let (mut stream, other_end) = UnixStream::pair().expect("two sockets");
         stream
             .write_all(&[&self.greeting[..], &TAKEN, &TAKEN, &TAKEN].concat())
             .expect("the socket buffer has space");
         let mut sent = Vec::new();
         let read = || stream.read_to_end(&mut sent);
-        beside(read, || {
-            let its = its; // moved here so that it is closed even on a panic
+        with_io_thread(read, || {
+            let other_end = other_end; // moved here so that it is closed even on a panic
             let mut predecessor =
-                Predecessor::begin(&its, endpoint, Instant::now() + TIME).expect("a greeting");
+                Predecessor::begin(&other_end, endpoint, Instant::now() + TIME).expect("a greeting");
             let link = self.link.try_clone().expect("a descriptor");
             predecessor.link(link, inbound, outbound).expect("a transferable link");
             predecessor.finish().expect("a reply");
@@ -101,7 +101,7 @@ impl Transfer<'_> {
         let sent = sendmsg(&self.stream, &[IoSlice::new(&link_head)], &mut control, SendFlags::empty());
         assert_eq!(sent, Ok(link_head.len()));
         let write = || (&self.stream).write_all(&[body, &head(END, 0)].concat());
-        let taken = beside(write, || {
+        let taken = with_io_thread(write, || {
             let taken = [(); 2].map(|()| self.successor.next(endpoint));
             self.stream.shutdown(Shutdown::Write).expect("an open socket"); // unblocks the writing thread
             taken
@@ -120,7 +120,7 @@ impl Transfer<'_> {
 }
 
 /// Runs `work` while another thread runs `moves`, because the data may not fit into the socket's buffer.
-fn beside<T, U: Send>(moves: impl FnOnce() -> U + Send, work: impl FnOnce() -> T) -> T {
+fn with_io_thread<T, U: Send>(moves: impl FnOnce() -> U + Send, work: impl FnOnce() -> T) -> T {
     thread::scope(|scope| {
         let moving = scope.spawn(moves);
         let done = work();

@@ -30,16 +30,16 @@ macro_rules! reaches {
 reaches! {
     acceptor: challenges rejects late_rejects unauthenticated_links;
     dialer: failures rejects links controls late_rejects unauthenticated_links;
-    remac: dialed verified refused both shared controls violations proved_rejects;
-    exchange: up unproved moved_on key_retries refused rejected refused_late lingered_to_the_bound left timed_out;
+    remac: dialed verified refused both shared controls violations authenticated_rejects;
+    exchange: up unauthenticated moved_on key_retries refused rejected refused_late lingered_to_the_bound left timed_out;
     inbound: frames large controls violations late_rejects cut long v1 over_sockets queued refused backpressure
-        lent foreign partly nothing found behind;
+        lent foreign partly nothing found queued_while_lent;
     sealed: frames controls by_codec cut_anywhere full_record tiny_record body_record beyond_body split_header
-        split_frame stepped flipped dropped repeated swapped spliced dripped cut honest broken_tag broken_length
+        split_frame stepped flipped dropped repeated swapped spliced garbled cut honest broken_tag broken_length
         frame_fault clear_reject forged_reject late inside short lent foreign;
-    ticket: v1 unsealed sealed stepped redeemed signed_anew last_number length format field key mac terms elsewhere
+    ticket: v1 unsealed sealed stepped redeemed re_signed last_number length format field key mac terms elsewhere
         handed_over handed_on with_control with_body with_unread with_unopened with_unsent with_waiting with_rest
         state_refused ticket_refused forged;
-    config: valid inline files environment disabled mistakes secrets_in_mistakes;
+    config: valid inline files environment disabled errors secrets_in_errors;
     pair_file: valid several unused joining unfit header lines of_two_pairs too_many;
 }

@@ -5,14 +5,14 @@ use replink_transport::memory::{Block, ReceiveMemory};
 
 /// A method of feeding bytes, and a housekeeping call (such as `relax`) to make first.
 #[derive(Clone, Copy)]
-pub struct Giving {
-    way: u8,
-    tidying: u8,
+pub struct Feed {
+    method: u8,
+    housekeeping: u8,
 }
 
 /// The result of one [`Feed::feed`] call.
 #[derive(Clone, Copy, Default)]
-pub struct Given {
+pub struct Fed {
     pub taken: usize,
     /// The number of bytes that the codec had capacity for.
     pub room: usize,
@@ -22,7 +22,7 @@ pub struct Given {
     pub foreign: bool,
 }
 
-const WAYS: u8 = 7;
+const METHODS: u8 = 7;
 const PUSH: u8 = 0;
 const ROOM: u8 = 1;
 const LEND: u8 = 2;
@@ -30,27 +30,27 @@ const FOREIGN: u8 = 3;
 const ROOM_PARTLY: u8 = 4;
 const LEND_PARTLY: u8 = 5;
 
-impl Giving {
+impl Feed {
     /// Decodes an input byte. 0 selects a plain `push` without housekeeping.
     pub fn new(choice: u8) -> Self {
-        Self { way: choice % WAYS, tidying: choice / WAYS }
+        Self { method: choice % METHODS, housekeeping: choice / METHODS }
     }
 
     /// Feeds a prefix of `chunk` to the codec.
     ///
     /// `index` counts the calls. It varies the length of partial feeds, so that repeated calls always make
     /// progress.
-    pub fn give(self, inbound: &mut Inbound, chunk: &[u8], index: usize) -> Given {
-        if let Some(block) = self.tidy(inbound, index)
+    pub fn feed(self, inbound: &mut Inbound, chunk: &[u8], index: usize) -> Fed {
+        if let Some(block) = self.housekeep(inbound, index)
             && inbound.holds_nothing()
         {
-            return receive_elsewhere(inbound, block.into(), chunk); // reuse the block that the codec just gave up
+            return receive_foreign(inbound, block.into(), chunk); // reuse the block that the codec just gave up
         }
         let part = &chunk[..chunk.len() * (index % 3) / 2];
-        match self.way {
+        match self.method {
             PUSH => {
                 let taken = inbound.push(chunk);
-                Given { taken, room: taken, ..Given::default() }
+                Fed { taken, room: taken, ..Fed::default() }
             }
             ROOM => receive(inbound, chunk),
             LEND => receive_lent(inbound, chunk),
@@ -60,18 +60,18 @@ impl Giving {
                     1 => ReceiveMemory::with_len(chunk.len() + 1),
                     _ => Block::new().into(),
                 };
-                receive_elsewhere(inbound, memory, chunk)
+                receive_foreign(inbound, memory, chunk)
             }
             ROOM_PARTLY => receive(inbound, part),
             FOREIGN | LEND_PARTLY => receive_lent(inbound, part),
-            _ => Self { way: (index * 5 % usize::from(WAYS - 1)) as u8, tidying: 0 }
-                .give(inbound, chunk, index),
+            _ => Self { method: (index * 5 % usize::from(METHODS - 1)) as u8, housekeeping: 0 }
+                .feed(inbound, chunk, index),
         }
     }
 
     /// Makes the selected housekeeping call. Returns the codec's block if the caller should receive into it.
-    fn tidy(self, inbound: &mut Inbound, index: usize) -> Option<Block> {
-        match self.tidying {
+    fn housekeep(self, inbound: &mut Inbound, index: usize) -> Option<Block> {
+        match self.housekeeping {
             1 => inbound.relax(),
             2 => return inbound.give_up_block(),
             3 if index.is_multiple_of(3) => inbound.relax(),
@@ -87,17 +87,17 @@ impl Giving {
     }
 }
 
-fn receive(inbound: &mut Inbound, bytes: &[u8]) -> Given {
+fn receive(inbound: &mut Inbound, bytes: &[u8]) -> Fed {
     let most = inbound.receive_max();
-    let places = inbound.room();
-    let room = places.iter().map(|place| place.len()).sum();
+    let buffers = inbound.room();
+    let room = buffers.iter().map(|buffer| buffer.len()).sum();
     assert!(room <= most, "the buffers exceed `receive_max`");
-    let taken = fill(places, bytes);
+    let taken = fill(buffers, bytes);
     inbound.received(taken);
-    Given { taken, room, ..Given::default() }
+    Fed { taken, room, ..Fed::default() }
 }
 
-fn receive_lent(inbound: &mut Inbound, bytes: &[u8]) -> Given {
+fn receive_lent(inbound: &mut Inbound, bytes: &[u8]) -> Fed {
     let mut memory = inbound.lend();
     assert!(!matches!(inbound.find(), Ok(Some(_))), "found a frame while the memory is lent");
     assert!(inbound.take().is_none() && inbound.give_up_block().is_none() && !inbound.holds_nothing());
@@ -106,28 +106,28 @@ fn receive_lent(inbound: &mut Inbound, bytes: &[u8]) -> Given {
         (0, 0),
         "accepted bytes while the memory is lent"
     );
-    assert!(inbound.room().iter().all(|place| place.is_empty()));
+    assert!(inbound.room().iter().all(|buffer| buffer.is_empty()));
     inbound.relax();
     let room = memory.room();
     let taken = fill(memory.slices(), bytes);
     assert!(memory.received(taken).collect::<Vec<_>>().concat() == bytes[..taken]);
     inbound.take_back(memory, taken);
-    Given { taken, room, lent: true, foreign: false }
+    Fed { taken, room, lent: true, foreign: false }
 }
 
 /// Receives into caller-supplied memory. The codec must be empty.
-fn receive_elsewhere(inbound: &mut Inbound, mut memory: ReceiveMemory, bytes: &[u8]) -> Given {
+fn receive_foreign(inbound: &mut Inbound, mut memory: ReceiveMemory, bytes: &[u8]) -> Fed {
     let room = memory.room().min(inbound.receive_max());
     let taken = fill(memory.slices(), &bytes[..bytes.len().min(room)]);
     inbound.take_back(memory, taken);
-    Given { taken, room, lent: false, foreign: true }
+    Fed { taken, room, lent: false, foreign: true }
 }
 
-fn fill(places: [&mut [u8]; 2], bytes: &[u8]) -> usize {
+fn fill(buffers: [&mut [u8]; 2], bytes: &[u8]) -> usize {
     let mut rest = bytes;
-    for place in places {
-        let len = place.len().min(rest.len());
-        place[..len].copy_from_slice(&rest[..len]);
+    for buffer in buffers {
+        let len = buffer.len().min(rest.len());
+        buffer[..len].copy_from_slice(&rest[..len]);
         rest = &rest[len..];
     }
     bytes.len() - rest.len()

@@ -14,13 +14,13 @@ use super::forgery::forge;
 use super::state::State;
 use super::transfer::Transfer;
 use super::{FIELDS_LEN, Reached};
-use crate::giving::Giving;
+use crate::feed::Feed;
 use crate::inbound::delivery::compare;
 use crate::inbound::pair::{Item, Pair};
 use crate::inbound::sockets;
 use crate::patch::byte;
 use crate::records::{Direction, Opened};
-use crate::writing::Writing;
+use crate::writer::Writer;
 use crate::{link, mac, wire};
 
 const STEPS_MAX: usize = 32;
@@ -39,7 +39,7 @@ const LIMITS: [OutboundLimits; 3] = [
 struct Process {
     inbound: Inbound,
     outbound: Outbound,
-    writing: Writing,
+    writer: Writer,
     limits: OutboundLimits,
 }
 
@@ -53,87 +53,98 @@ struct Stream {
     counter: u64,
 }
 
-struct Course<'a> {
+struct Scenario<'a> {
     pair: &'a Pair,
-    coming: Stream,
+    incoming: Stream,
     /// Seals the incoming stream.
     records: Direction,
     /// The incoming bytes that have arrived, the items in that stream, and the number delivered so far.
     arrived: usize,
     items: Vec<Item>,
-    handed_up: usize,
-    going: Stream,
+    delivered: usize,
+    outgoing: Stream,
     /// Set when the link's output can no longer be predicted, because its state was forged or its frame limit
     /// shrank. The link must still not panic or hang.
-    is_astray: bool,
+    is_unpredictable: bool,
 }
 
 pub fn play(pair: &Pair, input: &mut Unstructured<'_>, reached: &mut Reached) {
     let ((receiving, sending), limits) = (pair.halves(), LIMITS[0]);
     let (inbound, outbound) = (Inbound::new(receiving, limits.frame_size), Outbound::new(sending, limits));
-    let mut process = Process { inbound, outbound, writing: Writing::default(), limits };
-    let mut course = Course::new(pair);
+    let mut process = Process { inbound, outbound, writer: Writer::default(), limits };
+    let mut scenario = Scenario::new(pair);
     for index in 0..STEPS_MAX {
         if input.is_empty() {
             break;
         }
         match byte(input) % 8 {
-            0 => course.frame_comes(length(input), 1 + (usize::from(byte(input)) << 8)),
-            1 => course.control_comes(wire::PING + byte(input) % 3, byte(input)),
-            2 => _ = course.arrive(&mut process, length(input), Giving::new(byte(input)), index),
-            3 => course.take(&mut process, byte(input).into()),
-            4 => course.queue(&mut process, length(input), byte(input)),
-            5 => course.control(&mut process, wire::PING + byte(input) % 2, byte(input)),
-            6 => course.write(&mut process, length(input), byte(input)),
-            _ if course.is_astray => break,
-            _ => match course.hand_over(process, input, reached) {
+            0 => scenario.peer_sends_frame(length(input), 1 + (usize::from(byte(input)) << 8)),
+            1 => scenario.peer_sends_control(wire::PING + byte(input) % 3, byte(input)),
+            2 => _ = scenario.arrive(&mut process, length(input), Feed::new(byte(input)), index),
+            3 => scenario.take(&mut process, byte(input).into()),
+            4 => scenario.queue(&mut process, length(input), byte(input)),
+            5 => scenario.control(&mut process, wire::PING + byte(input) % 2, byte(input)),
+            6 => scenario.write(&mut process, length(input), byte(input)),
+            _ if scenario.is_unpredictable => break,
+            _ => match scenario.hand_over(process, input, reached) {
                 Some(next) => process = next,
                 None => return,
             },
         }
     }
-    course.finish(&mut process);
+    scenario.finish(&mut process);
 }
 
 fn length(input: &mut Unstructured<'_>) -> usize {
     (usize::from(byte(input)) << (byte(input) % 11)).min(link::BODY_MAX)
 }
 
-impl<'a> Course<'a> {
+impl<'a> Scenario<'a> {
     fn new(pair: &'a Pair) -> Self {
-        let (coming, going, records) = (Stream::default(), Stream::default(), pair.records(true));
-        Self { pair, coming, records, arrived: 0, items: Vec::new(), handed_up: 0, going, is_astray: false }
-    }
-
-    fn frame_comes(&mut self, len: usize, record_len: usize) {
-        if self.coming.frames.len() + len <= STREAM_MAX {
-            let (header, body) = link::prepare(self.items.len() as u8, len);
-            self.comes(&[&header[..], &body].concat(), record_len.max(len / 16));
+        let (incoming, outgoing, records) = (Stream::default(), Stream::default(), pair.records(true));
+        Self {
+            pair,
+            incoming,
+            records,
+            arrived: 0,
+            items: Vec::new(),
+            delivered: 0,
+            outgoing,
+            is_unpredictable: false,
         }
     }
 
-    fn control_comes(&mut self, command: u8, value: u8) {
+    fn peer_sends_frame(&mut self, len: usize, record_len: usize) {
+        if self.incoming.frames.len() + len <= STREAM_MAX {
+            let (header, body) = link::prepare(self.items.len() as u8, len);
+            self.peer_sends(&[&header[..], &body].concat(), record_len.max(len / 16));
+        }
+    }
+
+    fn peer_sends_control(&mut self, command: u8, value: u8) {
         if !self.pair.is_v1() {
-            self.coming.counter += 1;
-            self.comes(&self.pair.control(true, command, self.coming.counter, value), 256);
+            self.incoming.counter += 1;
+            self.peer_sends(&self.pair.control(true, command, self.incoming.counter, value), 256);
         }
     }
 
     /// Appends `frame` to the incoming stream. A sealed link splits it into records of `record_len` bytes.
-    fn comes(&mut self, frame: &[u8], record_len: usize) {
-        self.coming.frames.extend_from_slice(frame);
+    fn peer_sends(&mut self, frame: &[u8], record_len: usize) {
+        self.incoming.frames.extend_from_slice(frame);
         if self.pair.is_sealed() {
-            frame.chunks(record_len).for_each(|part| self.coming.bytes.append(&mut self.records.seal(part)));
+            frame
+                .chunks(record_len)
+                .for_each(|part| self.incoming.bytes.append(&mut self.records.seal(part)));
         } else {
-            self.coming.bytes.extend_from_slice(frame);
+            self.incoming.bytes.extend_from_slice(frame);
         }
-        self.items = self.pair.judge(&self.coming.frames, LIMITS[0].frame_size).items;
+        self.items = self.pair.expected_output(&self.incoming.frames, LIMITS[0].frame_size).items;
     }
 
     /// Feeds at most `len` more incoming bytes to the codec. Returns how many it accepted.
-    fn arrive(&mut self, process: &mut Process, len: usize, giving: Giving, index: usize) -> usize {
-        let rest = &self.coming.bytes[self.arrived..];
-        let taken = giving.give(&mut process.inbound, &rest[..len.min(rest.len())], index).taken;
+    fn arrive(&mut self, process: &mut Process, len: usize, feed: Feed, index: usize) -> usize {
+        let rest = &self.incoming.bytes[self.arrived..];
+        let taken = feed.feed(&mut process.inbound, &rest[..len.min(rest.len())], index).taken;
         self.arrived += taken;
         taken
     }
@@ -142,24 +153,24 @@ impl<'a> Course<'a> {
     fn take(&mut self, process: &mut Process, count: usize) {
         for _ in 0..count {
             let Ok(Some(received)) = process.inbound.next() else { break };
-            if !self.is_astray {
-                let (index, frames) = (self.handed_up, &self.coming.frames);
+            if !self.is_unpredictable {
+                let (index, frames) = (self.delivered, &self.incoming.frames);
                 _ = compare(received, &self.items[index], frames, index, index.is_multiple_of(3));
-                self.handed_up += 1;
+                self.delivered += 1;
             }
         }
-        assert!(process.inbound.find().is_ok() || self.is_astray, "a valid stream caused an error");
+        assert!(process.inbound.find().is_ok() || self.is_unpredictable, "a valid stream caused an error");
     }
 
     fn queue(&mut self, process: &mut Process, len: usize, times: u8) {
         for number in 0..times {
             let (header, body) = link::prepare(number, len);
-            if self.going.frames.len() + len > STREAM_MAX
+            if self.outgoing.frames.len() + len > STREAM_MAX
                 || process.outbound.push(GenericHeader::view(&header), body.clone()).is_err()
             {
                 break;
             }
-            self.going.frames.extend_from_slice(&[&header[..], &body].concat());
+            self.outgoing.frames.extend_from_slice(&[&header[..], &body].concat());
         }
     }
 
@@ -170,14 +181,24 @@ impl<'a> Course<'a> {
             _ => process.outbound.pong(echo.into()),
         }
         if process.outbound.queued_frames() > queued {
-            self.going.counter += 1;
-            self.going.frames.extend_from_slice(&self.pair.control(false, command, self.going.counter, echo));
+            self.outgoing.counter += 1;
+            self.outgoing.frames.extend_from_slice(&self.pair.control(
+                false,
+                command,
+                self.outgoing.counter,
+                echo,
+            ));
         }
     }
 
-    fn write(&mut self, process: &mut Process, most: usize, way: u8) {
-        let Process { outbound, writing, .. } = process;
-        self.going.bytes.append(&mut writing.write(outbound, way / 65, 1 + usize::from(way % 65), most));
+    fn write(&mut self, process: &mut Process, most: usize, method: u8) {
+        let Process { outbound, writer, .. } = process;
+        self.outgoing.bytes.append(&mut writer.write(
+            outbound,
+            method / 65,
+            1 + usize::from(method % 65),
+            most,
+        ));
     }
 
     /// Hands the link to a new process. Returns `None` if that process refuses it.
@@ -187,7 +208,7 @@ impl<'a> Course<'a> {
         input: &mut Unstructured<'_>,
         reached: &mut Reached,
     ) -> Option<Process> {
-        if process.writing.has_some() {
+        if process.writer.holds_batch() {
             self.write(&mut process, 0, 0);
         }
         let choice = byte(input);
@@ -208,13 +229,14 @@ impl<'a> Course<'a> {
             let is_forged = bytes != genuine;
             let mac = sign(if is_signed { &bytes } else { genuine });
             let (is_v1, is_sealed) = (self.pair.is_v1(), self.pair.is_sealed());
-            let is_fit = State::read(&bytes).is_some_and(|state| state.is_taken(limits, is_v1, is_sealed));
-            let is_proved = is_signed || !is_forged;
+            let is_acceptable =
+                State::read(&bytes).is_some_and(|state| state.is_accepted(limits, is_v1, is_sealed));
+            let mac_is_valid = is_signed || !is_forged;
             let taken = transfer.take(&self.endpoint(limits), &[fields, &mac, &bytes].concat());
             match &taken {
-                Ok(_) => assert!(is_fit && is_proved, "an invalid state was accepted"),
-                Err(RefusedLink::State(why)) => assert!(!is_fit, "{why}"),
-                Err(why) => assert!(!is_proved, "{why}"),
+                Ok(_) => assert!(is_acceptable && mac_is_valid, "an invalid state was accepted"),
+                Err(RefusedLink::State(why)) => assert!(!is_acceptable, "{why}"),
+                Err(why) => assert!(!mac_is_valid, "{why}"),
             }
             (taken, is_forged)
         };
@@ -227,9 +249,9 @@ impl<'a> Course<'a> {
             Err(_) => &mut reached.ticket_refused,
         };
         *counter += 1;
-        self.is_astray = is_forged || limits.frame_size < LIMITS[0].frame_size;
+        self.is_unpredictable = is_forged || limits.frame_size < LIMITS[0].frame_size;
         let (inbound, outbound) = taken.ok()?;
-        Some(Process { inbound, outbound, writing: Writing::default(), limits })
+        Some(Process { inbound, outbound, writer: Writer::default(), limits })
     }
 
     fn endpoint(&self, limits: OutboundLimits) -> Endpoint {
@@ -242,16 +264,16 @@ impl<'a> Course<'a> {
     /// Checks that each part of `state` holds the right range of the data in flight.
     fn check(&self, state: &State, reached: &mut Reached) {
         let has_control = state.control.0 != 0;
-        let found = self.handed_up + usize::from(has_control);
+        let found = self.delivered + usize::from(has_control);
         let from = found.checked_sub(1).map_or(0, |last| self.items[last].end());
         let header = state.header.as_ref().map_or(&[][..], |header| header);
         let received = [header, &state.body, &state.unread].concat();
-        assert!(self.coming.frames[from..].starts_with(&received), "wrong undelivered plaintext");
-        assert!(self.coming.bytes[..self.arrived].ends_with(&state.unopened), "wrong unopened records");
-        assert!(self.going.frames.ends_with(&state.waiting), "wrong queued frames");
+        assert!(self.incoming.frames[from..].starts_with(&received), "wrong undelivered plaintext");
+        assert!(self.incoming.bytes[..self.arrived].ends_with(&state.unopened), "wrong unopened records");
+        assert!(self.outgoing.frames.ends_with(&state.waiting), "wrong queued frames");
         if !state.is_sealed {
             assert_eq!(from + received.len(), self.arrived);
-            assert_eq!(self.going.bytes.len() + state.waiting.len(), self.going.frames.len());
+            assert_eq!(self.outgoing.bytes.len() + state.waiting.len(), self.outgoing.frames.len());
         }
         reached.with_control += usize::from(has_control);
         reached.with_body += usize::from(state.header.is_some());
@@ -265,27 +287,27 @@ impl<'a> Course<'a> {
     /// Drains both directions, and checks that no data was lost or changed.
     fn finish(mut self, process: &mut Process) {
         self.take(process, usize::MAX);
-        while self.arrived < self.coming.bytes.len() && process.inbound.find().is_ok() {
+        while self.arrived < self.incoming.bytes.len() && process.inbound.find().is_ok() {
             assert!(
-                self.arrive(process, usize::MAX, Giving::new(1), 0) > 0,
+                self.arrive(process, usize::MAX, Feed::new(1), 0) > 0,
                 "a drained codec must have capacity"
             );
             self.take(process, usize::MAX);
         }
         while !process.outbound.is_empty() {
-            let written = self.going.bytes.len();
+            let written = self.outgoing.bytes.len();
             self.write(process, usize::MAX, 32);
-            assert!(self.going.bytes.len() > written, "a write must make progress");
+            assert!(self.outgoing.bytes.len() > written, "a write must make progress");
         }
         assert_eq!(process.outbound.queued_frames(), 0);
-        if self.is_astray {
+        if self.is_unpredictable {
             return;
         }
         assert!(
-            self.handed_up == self.items.len() && process.inbound.is_at_frame_boundary(),
+            self.delivered == self.items.len() && process.inbound.is_at_frame_boundary(),
             "incoming frames were lost"
         );
-        let Stream { frames, bytes, .. } = self.going;
+        let Stream { frames, bytes, .. } = self.outgoing;
         if self.pair.is_sealed() {
             // S-4: the stream opens only if no record number was reused or skipped.
             let opened = Opened::of(&bytes, self.pair.records(false));

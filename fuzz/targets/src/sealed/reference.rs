@@ -8,16 +8,16 @@ use crate::records::{CIPHERTEXT_MAX, Opened, RecordFault};
 /// A body of at least this size gets its own allocation if it arrives in pieces.
 const LARGE_BODY: usize = 16 * 1024;
 
-pub struct Reading {
+pub struct Reference {
     opened: Opened,
-    judged: Expected,
+    output: Expected,
     /// The error that ends the link, and the number of stream bytes needed to detect it.
     fault: Option<(Fault, usize)>,
     /// The length of the stream in bytes.
     len: usize,
 }
 
-impl Reading {
+impl Reference {
     /// Decodes a stream that is sent to the near end.
     pub fn of(pair: &Pair, stream: &[u8], limit: u32) -> Self {
         Self::of_opened(pair, stream, limit, Opened::of(stream, pair.records(true)))
@@ -30,13 +30,13 @@ impl Reading {
     }
 
     fn of_opened(pair: &Pair, stream: &[u8], limit: u32, opened: Opened) -> Self {
-        let judged = pair.judge(&opened.plaintext, limit);
-        let fault = match judged.fault {
+        let output = pair.expected_output(&opened.plaintext, limit);
+        let fault = match output.fault {
             // A header is checked only once it is complete.
-            Some(fault) => Some((fault, opened.needed_for(judged.end + 256))),
+            Some(fault) => Some((fault, opened.needed_for(output.end + 256))),
             None => record_fault(pair, stream, &opened),
         };
-        Self { opened, judged, fault, len: stream.len() }
+        Self { opened, output, fault, len: stream.len() }
     }
 
     pub fn plaintext(&self) -> &[u8] {
@@ -44,7 +44,7 @@ impl Reading {
     }
 
     pub fn items(&self) -> &[Item] {
-        &self.judged.items
+        &self.output.items
     }
 
     pub fn fault(&self) -> Option<(Fault, usize)> {
@@ -63,12 +63,12 @@ impl Reading {
 
     /// Whether the stream ends with neither a partial frame nor a partial record.
     pub fn is_at_frame_boundary(&self) -> bool {
-        self.judged.end == self.opened.plaintext.len() && self.opened.end() == self.len
+        self.output.end == self.opened.plaintext.len() && self.opened.end() == self.len
     }
 
     /// Returns the number of items that the first `taken` stream bytes complete.
     pub fn ready_in(&self, taken: usize) -> usize {
-        self.judged.items.partition_point(|item| self.opened.needed_for(item.end()) <= taken)
+        self.output.items.partition_point(|item| self.opened.needed_for(item.end()) <= taken)
     }
 
     /// Returns the number of records that the first `taken` stream bytes complete.
@@ -78,7 +78,7 @@ impl Reading {
 
     /// Whether the first `count` items are identical in both streams.
     pub fn same_items(&self, other: &Self, count: usize) -> bool {
-        let end = count.checked_sub(1).map_or(0, |last| self.judged.items[last].end());
+        let end = count.checked_sub(1).map_or(0, |last| self.output.items[last].end());
         self.plaintext()[..end] == other.plaintext()[..end]
     }
 
@@ -139,6 +139,6 @@ fn record_fault(pair: &Pair, stream: &[u8], opened: &Opened) -> Option<(Fault, u
     }
     let frame = stream.first_chunk::<256>()?;
     let is_handshake = matches!(frame[crate::wire::COMMAND], crate::wire::HELLO..=crate::wire::FINISH);
-    let fault = if is_handshake { pair.judge_handshake(frame, true) } else { Fault::Record(fault) };
+    let fault = if is_handshake { pair.handshake_frame_fault(frame, true) } else { Fault::Record(fault) };
     Some((fault, 256))
 }

@@ -13,19 +13,19 @@ const SEALED_MAX: usize = 8 * (CIPHERTEXT_MAX + OVERHEAD);
 
 /// Values of `method` in [`Writer::write`]. Any other value writes directly with [`Outbound::slices`].
 const LEND: u8 = 1;
-const LEND_FOR_LONG: u8 = 2;
+const LEND_UNTIL_NEXT_CALL: u8 = 2;
 const RELAX: u8 = 3;
 
 /// Plays the part of the I/O driver that writes a codec's output.
 #[derive(Default)]
-pub struct Writing {
+pub struct Writer {
     /// A batch that the codec has lent and that has not been returned yet.
     lent: Option<SendBatch>,
 }
 
-impl Writing {
+impl Writer {
     /// Whether the writer holds a lent batch.
-    pub fn has_some(&self) -> bool {
+    pub fn holds_batch(&self) -> bool {
         self.lent.is_some()
     }
 
@@ -33,15 +33,15 @@ impl Writing {
     ///
     /// `LEND` borrows a batch and returns it within this call. `LEND_UNTIL_NEXT_CALL` only borrows it, and
     /// the next call writes it. `RELAX` releases spare memory and then writes directly.
-    pub fn write(&mut self, outbound: &mut Outbound, way: u8, slots: usize, most: usize) -> Vec<u8> {
-        if way == RELAX {
+    pub fn write(&mut self, outbound: &mut Outbound, method: u8, slots: usize, most: usize) -> Vec<u8> {
+        if method == RELAX {
             outbound.relax();
         }
         if let Some(batch) = self.lent.take() {
             return give_back(outbound, batch, slots, most);
         }
-        if !matches!(way, LEND | LEND_FOR_LONG) {
-            return write_at_once(outbound, slots, most);
+        if !matches!(method, LEND | LEND_UNTIL_NEXT_CALL) {
+            return write_directly(outbound, slots, most);
         }
         let waiting = outbound.queued_bytes();
         let Some(batch) = outbound.lend() else {
@@ -53,7 +53,7 @@ impl Writing {
         } else {
             assert_eq!(batch.len() as u64, waiting, "the batch must hold all queued bytes");
         }
-        if way == LEND {
+        if method == LEND {
             return give_back(outbound, batch, slots, most);
         }
         self.lent = Some(batch);
@@ -61,7 +61,7 @@ impl Writing {
     }
 }
 
-fn write_at_once(outbound: &mut Outbound, slots: usize, most: usize) -> Vec<u8> {
+fn write_directly(outbound: &mut Outbound, slots: usize, most: usize) -> Vec<u8> {
     let (waiting, is_sealed) = (outbound.queued_bytes(), is_sealed(outbound));
     let mut slices = vec![IoSlice::new(&[]); slots];
     let count = outbound.slices(&mut slices);

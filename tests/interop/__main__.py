@@ -1,6 +1,6 @@
 """An independent client of the protocol: python3 tests/interop [REPLINK [SCENARIO...]]
 
-Alone it checks its algorithms and the files of tests/vectors. With the command `replink` it runs its scenarios too.
+It always checks its own cryptography and tests/vectors. Given a `replink` binary, it also runs the scenarios.
 """
 
 import argparse
@@ -18,7 +18,7 @@ import scenarios
 from serve import Serve
 
 
-SECONDS_MAX = 50  # in all: what it starts, it also ends
+SECONDS_MAX = 50  # for the whole run; raising lets the scenarios stop the servers that they started
 
 
 def too_long(*_):
@@ -27,9 +27,9 @@ def too_long(*_):
 
 def main():
     options = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    options.add_argument("replink", nargs="?", help="the command to run the scenarios with")
-    options.add_argument("scenario", nargs="*", help="only these")
-    options.add_argument("--loopback", default="127.0.0.1", help="where all ends listen")
+    options.add_argument("replink", nargs="?", help="the replink binary to run the scenarios against")
+    options.add_argument("scenario", nargs="*", help="the scenarios to run (default: all)")
+    options.add_argument("--loopback", default="127.0.0.1", help="the loopback address to listen on")
     options = options.parse_args()
     signal.signal(signal.SIGALRM, too_long)
     signal.alarm(SECONDS_MAX)

@@ -1,4 +1,4 @@
-"""AEGIS-128X2 in plain Python, from RFC 10032, with tags of 16 bytes. Neither fast nor constant in time."""
+"""AEGIS-128X2 (RFC 10032) with 16-byte tags, in pure Python. For tests only: it is slow and not constant-time."""
 
 import hmac
 
@@ -7,7 +7,7 @@ FIBONACCI = bytes.fromhex("000101020305080d1522375990e97962"), bytes.fromhex("db
 
 
 def _tables():
-    """For each byte of a column what SubBytes and MixColumns make of it, as one word of four bytes."""
+    """Build the AES T-tables: for each row, SubBytes and MixColumns of every byte value, as a 32-bit column."""
     double = [value << 1 ^ (0x11B if value & 0x80 else 0) for value in range(256)]
     power, logarithm, value = [], [0] * 256, 1
     for exponent in range(255):
@@ -32,7 +32,7 @@ ROW0, ROW1, ROW2, ROW3 = _tables()
 
 
 def _aes_round(block, key):
-    """One round of AES on 16 bytes, which are one little-endian number here."""
+    """Apply one AES round. The block and the key are 128-bit little-endian integers."""
     b = block.to_bytes(16, "little")
     return key ^ (
         (ROW0[b[0]] ^ ROW1[b[5]] ^ ROW2[b[10]] ^ ROW3[b[15]])
@@ -64,7 +64,7 @@ class _State:
         self.update(words[:2], words[2:])
 
     def stream(self):
-        """What the next 64 bytes are XORed with."""
+        """Return the next 64 bytes of keystream."""
         return b"".join(word.to_bytes(16, "little") for word in (
             *(v[6] ^ v[1] ^ v[2] & v[3] for v in self.lanes), *(v[2] ^ v[5] ^ v[6] & v[7] for v in self.lanes)))
 
@@ -81,12 +81,12 @@ class _State:
 
 
 def seal(key, nonce, message, associated=b""):
-    """The ciphertext with its tag behind it."""
+    """Return the ciphertext followed by its tag."""
     return _run(key, nonce, message, associated, opening=False)
 
 
 def open(key, nonce, sealed, associated=b""):
-    """The message, or None if the tag does not verify."""
+    """Return the plaintext, or None if the tag does not verify."""
     opened = _run(key, nonce, sealed[:-16], associated, opening=True)
     return opened[:-16] if hmac.compare_digest(opened[-16:], sealed[-16:]) else None
 

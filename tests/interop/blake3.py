@@ -1,4 +1,4 @@
-"""BLAKE3 in plain Python, from its specification: hash, keyed hash and key derivation, 32 bytes each."""
+"""BLAKE3 in pure Python, written from its specification: hash, keyed hash and key derivation, with 32-byte output."""
 
 INITIAL = (0x6A09E667, 0xBB67AE85, 0x3C6EF372, 0xA54FF53A, 0x510E527F, 0x9B05688C, 0x1F83D9AB, 0x5BE0CD19)
 PERMUTATION = (2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8)
@@ -30,10 +30,10 @@ def _tree(message, key, mode):
 
 
 def _subtree(chunks, first, key, mode):
-    """The last compression of this subtree, not made yet: only the root's has the flag that says so."""
+    """Return the arguments of the subtree's last compression. The caller runs it, adding ROOT if this is the root."""
     if len(chunks) == 1:
         return _chunk(chunks[0], first, key, mode)
-    left = 1 << (len(chunks) - 1).bit_length() - 1  # the largest power of two that leaves something for the right
+    left = 1 << (len(chunks) - 1).bit_length() - 1  # the largest power of two below len(chunks)
     children = _subtree(chunks[:left], first, key, mode), _subtree(chunks[left:], first + left, key, mode)
     return key, [word for child in children for word in _compress(*child)], 0, BLOCK_BYTES, mode | PARENT
 

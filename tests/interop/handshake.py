@@ -1,4 +1,4 @@
-"""The handshake, both roles and both versions: section 3 of docs/protocol.md."""
+"""The handshake in both roles and both versions (section 3 of docs/internals/protocol.md)."""
 
 import hmac
 import os
@@ -12,11 +12,11 @@ DIALER, ACCEPTOR = b"\1", b"\2"
 
 
 class Rejected(Exception):
-    """The other end says no: why, and whether its MAC proves that it says so."""
+    """The peer sent a reject. `authenticated` says whether its MAC verified."""
 
-    def __init__(self, frame, proved):
-        super().__init__(f"rejected with status {frame.handshake.status}, {'proved' if proved else 'a hint'}")
-        self.frame, self.status, self.proved = frame, frame.handshake.status, proved
+    def __init__(self, frame, authenticated):
+        super().__init__(f"rejected with status {frame.handshake.status}, authenticated: {authenticated}")
+        self.frame, self.status, self.authenticated = frame, frame.handshake.status, authenticated
 
 
 class Key:
@@ -28,13 +28,13 @@ class Key:
 
 
 def pair_secret(root, one, other, app="replink"):
-    """K-3"""
+    """Derive the secret of a pair of replicas from the root secret (K-3)."""
     return derive(app.encode() + b" replica-auth v2 pair-secret", root + bytes(sorted((one, other))))
 
 
 @dataclass
 class End:
-    """What one process says of itself in each of its handshakes."""
+    """The identity, key and channel binding that one process uses in all of its handshakes."""
 
     cluster: str
     replica: int
@@ -49,44 +49,44 @@ class End:
         return bytes([self.mode]) + self.exporter
 
     def frame(self, command, version, handshake):
-        """Version 1 has nothing behind the status, and no release."""
+        """Build a handshake frame. Version 1 has no release, and no fields after the status."""
         if version == 1:
             handshake = Handshake(nonce=handshake.nonce, mac=handshake.mac, status=handshake.status)
         return Header(cluster=cluster_id(self.cluster), command=command, replica=self.replica,
                       release=self.release if version == 2 else 0, reserved_command=handshake.pack())
 
-    def proof(self, direction, *frames):
-        """H-5: over all frames until now, the last of them with its mac set to zero."""
+    def mac_v2(self, direction, *frames):
+        """Compute a version 2 MAC over all frames so far, with the last frame's MAC zeroed (H-5)."""
         *before, last = frames
         covered = b"".join(before) + without_mac(last)
         return keyed(self.key.mac_keys[2], self.key.app + b" replica-auth v2" + direction + covered + self.binding)
 
-    def proof_of_version_1(self, direction, dialer, acceptor, nonces):
-        """H-4"""
+    def mac_v1(self, direction, dialer, acceptor, nonces):
+        """Compute a version 1 MAC (H-4)."""
         return keyed(self.key.mac_keys[1], self.key.app + b" replica-auth v1" + cluster_id(self.cluster)
                      + bytes([dialer, acceptor]) + nonces + self.binding + direction)
 
     def session(self, hello, challenge, finish, shared):
-        """K-4"""
+        """Derive the session key (K-4)."""
         return derive(self.key.app + b" replica-auth v2 session",
                       self.key.mac_keys[2] + hello + challenge + finish + self.binding + shared)
 
 
 def without_mac(frame):
     header = Header.unpack(frame)
-    return header.but(reserved_command=header.handshake.but(mac=bytes(32)).pack()).pack()
+    return header.replace(reserved_command=header.handshake.replace(mac=bytes(32)).pack()).pack()
 
 
 def with_mac(header, mac):
-    return header.but(reserved_command=header.handshake.but(mac=mac).pack()).pack()
+    return header.replace(reserved_command=header.handshake.replace(mac=mac).pack()).pack()
 
 
-def same(one, other, what):
+def assert_equal(one, other, what):
     assert one == other, f"{what}: {one!r} is not {other!r}"
 
 
 class Dialing:
-    """One handshake as dialer. `finish` takes the challenge and gives the Finish; `session` is there then."""
+    """One handshake as the dialer. Send `hello`, then call `finish`, which returns the Finish and sets `session`."""
 
     def __init__(self, end, acceptor, version=2, flags=0, lane=0, nonce=None, private=None):
         self.end, self.acceptor, self.version, self.flags = end, acceptor, version, flags
@@ -97,101 +97,99 @@ class Dialing:
                                    incarnation=end.incarnation, lane=lane)
         self.hello = end.frame(REPLICA_HELLO, version, self.handshake).pack()
 
-    def proves(self, challenge):
-        """Whether the acceptor's MAC is right, be it of a challenge, a reject or a late reject."""
-        said = Header.unpack(challenge)
+    def verifies(self, challenge):
+        """Return whether the acceptor's MAC verifies on a challenge, a reject or a late reject."""
+        fields = Header.unpack(challenge)
         if self.version == 1:
-            mac = self.end.proof_of_version_1(ACCEPTOR, self.end.replica, self.acceptor,
-                                              self.nonce + said.handshake.nonce)
+            mac = self.end.mac_v1(ACCEPTOR, self.end.replica, self.acceptor, self.nonce + fields.handshake.nonce)
         else:
-            mac = self.end.proof(ACCEPTOR, self.hello, challenge)
-        return hmac.compare_digest(mac, said.handshake.mac)
+            mac = self.end.mac_v2(ACCEPTOR, self.hello, challenge)
+        return hmac.compare_digest(mac, fields.handshake.mac)
 
     def finish(self, challenge):
-        header, said = Header.unpack(challenge), Header.unpack(challenge).handshake
-        same(header.command, REPLICA_CHALLENGE, "command")
-        if said.status:
-            raise Rejected(header, self.version == 2 and any(said.mac) and self.proves(challenge))
-        same(said.version, 0 if self.version == 1 else 2, "version")
-        same(header.replica, self.acceptor, "sender")
-        same(header.cluster, cluster_id(self.end.cluster), "cluster")
-        assert self.proves(challenge), "the challenge's MAC does not verify"
+        header, fields = Header.unpack(challenge), Header.unpack(challenge).handshake
+        assert_equal(header.command, REPLICA_CHALLENGE, "command")
+        if fields.status:
+            raise Rejected(header, self.version == 2 and any(fields.mac) and self.verifies(challenge))
+        assert_equal(fields.version, 0 if self.version == 1 else 2, "version")
+        assert_equal(header.replica, self.acceptor, "sender")
+        assert_equal(header.cluster, cluster_id(self.end.cluster), "cluster")
+        assert self.verifies(challenge), "the challenge's MAC does not verify"
         if self.version == 1:
-            mac = self.end.proof_of_version_1(DIALER, self.end.replica, self.acceptor, self.nonce + said.nonce)
+            mac = self.end.mac_v1(DIALER, self.end.replica, self.acceptor, self.nonce + fields.nonce)
             return self.end.frame(REPLICA_FINISH, 1, Handshake(mac=mac)).pack()
-        same((said.key_id, said.lane), (self.end.key.id, self.handshake.lane), "key and lane")
-        same(said.flags & ~self.flags, 0, "flags that were not offered")
-        same(any(said.ephemeral), bool(said.flags & EPHEMERAL), "a share")
-        self.selected = said.flags
+        assert_equal((fields.key_id, fields.lane), (self.end.key.id, self.handshake.lane), "key and lane")
+        assert_equal(fields.flags & ~self.flags, 0, "flags that were not offered")
+        assert_equal(any(fields.ephemeral), bool(fields.flags & EPHEMERAL), "presence of the X25519 share")
+        self.selected = fields.flags
         self.challenge = challenge
-        header = self.end.frame(REPLICA_FINISH, 2, self.handshake.but(
-            nonce=bytes(32), flags=said.flags, ephemeral=bytes(32)))
-        finish = with_mac(header, self.end.proof(DIALER, self.hello, challenge, header.pack()))
-        shared = x25519(self.private, said.ephemeral) if said.flags & EPHEMERAL else bytes(32)
+        header = self.end.frame(REPLICA_FINISH, 2, self.handshake.replace(
+            nonce=bytes(32), flags=fields.flags, ephemeral=bytes(32)))
+        finish = with_mac(header, self.end.mac_v2(DIALER, self.hello, challenge, header.pack()))
+        shared = x25519(self.private, fields.ephemeral) if fields.flags & EPHEMERAL else bytes(32)
         self.session = self.end.session(self.hello, challenge, finish, shared)
         return finish
 
     def refusal(self, challenge, status):
-        """D-12: what a dialer sends in the place of its Finish."""
-        header = self.end.frame(REPLICA_CHALLENGE, 2, self.handshake.but(
+        """Build the reject that a dialer sends instead of its Finish (D-12)."""
+        header = self.end.frame(REPLICA_CHALLENGE, 2, self.handshake.replace(
             nonce=bytes(32), flags=0, ephemeral=bytes(32), status=status))
-        return with_mac(header, self.end.proof(DIALER, self.hello, challenge, header.pack()))
+        return with_mac(header, self.end.mac_v2(DIALER, self.hello, challenge, header.pack()))
 
 
 class Accepting:
-    """One handshake as acceptor, from the Hello on. `take` takes the Finish; `session` is there then."""
+    """One handshake as the acceptor of `hello`. Send `challenge()`, then pass the Finish to `take` to set `session`."""
 
     def __init__(self, end, hello, select=0, nonce=None, private=None):
         self.end, self.hello = end, hello
         self.header = Header.unpack(hello)
-        self.said = self.header.handshake
-        self.version = self.said.version or 1
+        self.fields = self.header.handshake
+        self.version = self.fields.version or 1
         self.nonce = nonce or os.urandom(32)
         self.private = private or os.urandom(32)
-        self.selected = self.said.flags & select
-        same(self.header.command, REPLICA_HELLO, "command")
-        same(self.header.cluster, cluster_id(end.cluster), "cluster")
+        self.selected = self.fields.flags & select
+        assert_equal(self.header.command, REPLICA_HELLO, "command")
+        assert_equal(self.header.cluster, cluster_id(end.cluster), "cluster")
         assert self.header.replica < end.replica, "the lower id dials"
-        same(self.header.pack(), end.frame(REPLICA_HELLO, self.version, self.said).but(
-            replica=self.header.replica, release=self.header.release).pack(), "a byte that has no use")
+        assert_equal(self.header.pack(), end.frame(REPLICA_HELLO, self.version, self.fields).replace(
+            replica=self.header.replica, release=self.header.release).pack(), "unused bytes")
 
     def challenge(self):
         share = x25519(self.private) if self.selected & EPHEMERAL else bytes(32)
-        self.challenged = self._answer(Handshake(flags=self.selected, ephemeral=share))
-        return self.challenged
+        self.challenge_frame = self._answer(Handshake(flags=self.selected, ephemeral=share))
+        return self.challenge_frame
 
-    def reject(self, status, retry_after_ms=0, proved=True):
-        """H-7, also as a late reject."""
+    def reject(self, status, retry_after_ms=0, authenticated=True):
+        """Build a reject (H-7), which can also serve as a late reject."""
         answer = self._answer(Handshake(status=status, retry_after_ms=retry_after_ms))
-        if proved and self.version == 2:
+        if authenticated and self.version == 2:
             return answer
         header = Header.unpack(answer)
-        return header.but(reserved_command=header.handshake.but(nonce=bytes(32), mac=bytes(32)).pack()).pack()
+        return header.replace(reserved_command=header.handshake.replace(nonce=bytes(32), mac=bytes(32)).pack()).pack()
 
     def _answer(self, handshake):
-        header = self.end.frame(REPLICA_CHALLENGE, self.version, handshake.but(
-            nonce=self.nonce, version=2, key_id=self.said.key_id, incarnation=self.end.incarnation,
-            lane=self.said.lane))
+        header = self.end.frame(REPLICA_CHALLENGE, self.version, handshake.replace(
+            nonce=self.nonce, version=2, key_id=self.fields.key_id, incarnation=self.end.incarnation,
+            lane=self.fields.lane))
         if self.version == 1:
-            mac = self.end.proof_of_version_1(ACCEPTOR, self.header.replica, self.end.replica,
-                                              self.said.nonce + self.nonce)
+            mac = self.end.mac_v1(ACCEPTOR, self.header.replica, self.end.replica, self.fields.nonce + self.nonce)
         else:
-            mac = self.end.proof(ACCEPTOR, self.hello, header.pack())
+            mac = self.end.mac_v2(ACCEPTOR, self.hello, header.pack())
         return with_mac(header, mac)
 
     def take(self, finish):
-        header, said = Header.unpack(finish), Header.unpack(finish).handshake
-        if header.command == REPLICA_CHALLENGE and said.status:
+        header, fields = Header.unpack(finish), Header.unpack(finish).handshake
+        if header.command == REPLICA_CHALLENGE and fields.status:
             raise Rejected(header, hmac.compare_digest(
-                said.mac, self.end.proof(DIALER, self.hello, self.challenged, finish)))
+                fields.mac, self.end.mac_v2(DIALER, self.hello, self.challenge_frame, finish)))
         if self.version == 1:
-            mac = self.end.proof_of_version_1(DIALER, self.header.replica, self.end.replica,
-                                              self.said.nonce + self.nonce)
+            mac = self.end.mac_v1(DIALER, self.header.replica, self.end.replica, self.fields.nonce + self.nonce)
             expected = Handshake(mac=mac)
         else:
-            expected = self.said.but(mac=self.end.proof(DIALER, self.hello, self.challenged, finish),
-                                     nonce=bytes(32), flags=self.selected, ephemeral=bytes(32))
-        same(header.pack(), self.header.but(command=REPLICA_FINISH, reserved_command=expected.pack()).pack(), "finish")
+            expected = self.fields.replace(mac=self.end.mac_v2(DIALER, self.hello, self.challenge_frame, finish),
+                                           nonce=bytes(32), flags=self.selected, ephemeral=bytes(32))
+        expected = self.header.replace(command=REPLICA_FINISH, reserved_command=expected.pack())
+        assert_equal(header.pack(), expected.pack(), "finish")
         if self.version == 2:
-            shared = x25519(self.private, self.said.ephemeral) if self.selected & EPHEMERAL else bytes(32)
-            self.session = self.end.session(self.hello, self.challenged, finish, shared)
+            shared = x25519(self.private, self.fields.ephemeral) if self.selected & EPHEMERAL else bytes(32)
+            self.session = self.end.session(self.hello, self.challenge_frame, finish, shared)

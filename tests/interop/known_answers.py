@@ -1,4 +1,4 @@
-"""The files of tests/vectors, made anew by this client, byte for byte."""
+"""Recomputes the test vectors in tests/vectors with this client, and compares them byte for byte."""
 
 import json
 from pathlib import Path
@@ -12,7 +12,7 @@ DIRECTORY = Path(__file__).parent.parent / "vectors"
 
 
 def check():
-    """How many cases there are, or an AssertionError."""
+    """Check every test vector and return their number. Raises AssertionError on a mismatch."""
     cases = [(version, case) for version in (1, 2)
              for case in json.loads((DIRECTORY / f"handshake_v{version}.json").read_text())]
     for version, case in cases:
@@ -23,66 +23,67 @@ def check():
 def _handshake(version, case):
     secret = bytes.fromhex(case["secret"])
     if case.get("pairwise"):
-        same(pair_secret(bytes.fromhex(case["root_secret"]), case["dialer"], case["acceptor"], case["app"]), secret)
+        root = bytes.fromhex(case["root_secret"])
+        assert_equal(pair_secret(root, case["dialer"], case["acceptor"], case["app"]), secret)
     key = Key(secret, case["app"])
-    same(key.mac_keys[version], case["mac_key"])
-    same(cluster_id(case["cluster_name"]), case["cluster_id"])
+    assert_equal(key.mac_keys[version], case["mac_key"])
+    assert_equal(cluster_id(case["cluster_name"]), case["cluster_id"])
     dialer, acceptor = (
         End(case["cluster_name"], case[role], key, case.get("release", 0), case.get(f"incarnation_{role[0]}", 0),
             case["mode"], bytes.fromhex(case["exporter"]))
         for role in ("dialer", "acceptor"))
 
-    def drawn(role):
+    def randomness(role):
         private = case.get(f"ephemeral_secret_{role}")
         return {"nonce": bytes.fromhex(case[f"nonce_{role}"]), "private": private and bytes.fromhex(private)}
 
     flags = case.get("flags", 0)
-    dialing = Dialing(dialer, acceptor.replica, version, flags, case.get("lane", 0), **drawn("d"))
-    same(dialing.hello, case["hello"])
-    accepting = Accepting(acceptor, dialing.hello, select=flags, **drawn("a"))
-    same(accepting.challenge(), case["challenge"])
-    finish = dialing.finish(accepting.challenged)
-    same(finish, case["finish"])
+    dialing = Dialing(dialer, acceptor.replica, version, flags, case.get("lane", 0), **randomness("d"))
+    assert_equal(dialing.hello, case["hello"])
+    accepting = Accepting(acceptor, dialing.hello, select=flags, **randomness("a"))
+    assert_equal(accepting.challenge(), case["challenge"])
+    finish = dialing.finish(accepting.challenge_frame)
+    assert_equal(finish, case["finish"])
     accepting.take(finish)
     if version == 2:
-        same(accepting.session, dialing.session)
-        same(dialing.session, case["session"])
+        assert_equal(accepting.session, dialing.session)
+        assert_equal(dialing.session, case["session"])
         _reject(dialing, accepting, case)
         _link(dialing, case)
 
 
 def _reject(dialing, accepting, case):
     expected = Header.unpack(bytes.fromhex(case["reject_busy"])).handshake
-    same(accepting.reject(expected.status, expected.retry_after_ms), case["reject_busy"])
+    assert_equal(accepting.reject(expected.status, expected.retry_after_ms), case["reject_busy"])
     try:
         dialing.finish(bytes.fromhex(case["reject_busy"]))
-        raise AssertionError("a reject was taken for a challenge")
+        raise AssertionError("a reject was accepted as a challenge")
     except Rejected as rejected:
-        assert rejected.proved
+        assert rejected.authenticated
 
 
 def _link(dialing, case):
     for label, subkey in case["subkeys"].items():
-        same(keyed(dialing.session, label.encode()), subkey)
+        assert_equal(keyed(dialing.session, label.encode()), subkey)
 
     goodbye = Header.unpack(bytes.fromhex(case["goodbye"]))
-    same(goodbye.command, LINK_GOODBYE)
-    unproved = goodbye.but(reserved_command=goodbye.control.but(mac=bytes(32)).pack()).pack()
+    assert_equal(goodbye.command, LINK_GOODBYE)
+    without_mac = goodbye.replace(reserved_command=goodbye.control.replace(mac=bytes(32)).pack()).pack()
     way = "dialer->acceptor" if goodbye.replica == case["dialer"] else "acceptor->dialer"
-    same(keyed(bytes.fromhex(case["subkeys"][f"control {way}"]), unproved), goodbye.control.mac)
+    assert_equal(keyed(bytes.fromhex(case["subkeys"][f"control {way}"]), without_mac), goodbye.control.mac)
 
     sealing = Direction(bytes.fromhex(case["subkeys"]["record dialer->acceptor"]))
     opening = Direction(bytes.fromhex(case["subkeys"]["record dialer->acceptor"]))
     for record in case.get("records", []):
-        same(sealing.number, record["number"])
-        same(sealing.seal(bytes.fromhex(record["plaintext"])), record["record"])
-        same(opening.open(bytes.fromhex(record["record"])[4:]), record["plaintext"])
+        assert_equal(sealing.number, record["number"])
+        assert_equal(sealing.seal(bytes.fromhex(record["plaintext"])), record["record"])
+        assert_equal(opening.open(bytes.fromhex(record["record"])[4:]), record["plaintext"])
     for record in case.get("records_much_later", []):
         later = Direction(bytes.fromhex(record["secret"]), record["number"])
-        same(later.seal(bytes.fromhex(record["plaintext"])), record["record"])
-        same(later.secret, record["secret_after"])
+        assert_equal(later.seal(bytes.fromhex(record["plaintext"])), record["record"])
+        assert_equal(later.secret, record["secret_after"])
 
 
-def same(one, other):
+def assert_equal(one, other):
     one, other = (value.hex() if isinstance(value, bytes) else value for value in (one, other))
     assert one == other, f"{one} is not {other}"

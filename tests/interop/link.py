@@ -1,4 +1,4 @@
-"""A link over a socket, once its handshake is done: frames, control frames and records, with a thread that listens."""
+"""An established link over a socket: frames, control frames and records, with a background thread that receives."""
 
 import queue
 import threading
@@ -12,7 +12,7 @@ DEADLINE_SECONDS = 10
 
 
 class Ended(Exception):
-    """The stream ended, and what was wrong with it."""
+    """The stream ended. The message says how."""
 
 
 def read_exactly(sock, count):
@@ -26,7 +26,7 @@ def read_exactly(sock, count):
 
 
 class Link:
-    """`handshake` is a Dialing or an Accepting that is over. Pings and a goodbye are answered while `answering` is set."""
+    """A link after a completed Dialing or Accepting. It replies to pings and goodbyes while `answering` is set."""
 
     def __init__(self, sock, handshake, answering=True):
         self.sock, self.handshake, self.answering = sock, handshake, answering
@@ -57,13 +57,13 @@ class Link:
                       replica=self.end.replica, release=self.end.release, reserved_command=reserved).pack() + body
 
     def control(self, command, echo=0, reason=0, counter=None):
-        """Sends a control frame, and says which counter it has."""
+        """Send a control frame and return its counter."""
         with self.lock:
             self.counter = counter or self.counter + 1
-            said = Control(counter=self.counter, echo=echo, reason=reason)
-            mac = keyed(self.control_out, self.frame(command, reserved=said.pack()))
-            self._write(self.frame(command, reserved=said.but(mac=mac).pack()))
-            return said.counter
+            fields = Control(counter=self.counter, echo=echo, reason=reason)
+            mac = keyed(self.control_out, self.frame(command, reserved=fields.pack()))
+            self._write(self.frame(command, reserved=fields.replace(mac=mac).pack()))
+            return fields.counter
 
     def write(self, stream, record_bytes=RECORD_BYTES):
         with self.lock:
@@ -76,7 +76,7 @@ class Link:
         self.sock.sendall(stream)
 
     def receive(self, command=None):
-        """The next frame, (header, body), but for pings and, where one command is asked for, others than that."""
+        """Return the next frame other than a ping as (header, body). With `command`, skip all other frames."""
         while True:
             item = self.arrived.get(timeout=DEADLINE_SECONDS)
             if isinstance(item, Exception):
@@ -86,13 +86,13 @@ class Link:
                 return item
 
     def leave(self, reason=0):
-        """C-3: a goodbye, then all that still comes until the other end's."""
+        """Close gracefully: send a goodbye, then discard frames until the peer's goodbye (C-3)."""
         self.leaving = True
         self.control(LINK_GOODBYE, reason=reason)
         self.receive(LINK_GOODBYE)
 
     def ended(self):
-        """Waits for the end of the stream, and says what was the last frame before it."""
+        """Wait for the end of the stream, and return the header of the last frame, if any."""
         last = None
         try:
             while True:
@@ -122,17 +122,17 @@ class Link:
             if self.answering:
                 self.sock.close()
             self.arrived.put(error if isinstance(error, Ended) else Ended(str(error)))
-        except Exception as error:  # a check above: whoever receives next has to see it
+        except Exception as error:  # a failed check; `receive` raises it in the main thread
             self.arrived.put(error)
 
     def _check_control(self, header, body):
-        said = header.control
-        unproved = header.but(reserved_command=said.but(mac=bytes(32)).pack()).pack()
-        assert keyed(self.control_back, unproved) == said.mac, "the MAC of a control frame does not verify"
-        assert said.counter > self.counter_back, "a control frame was repeated"
-        assert not body and not any(said.unused + said.unused_too)
-        assert header.command == LINK_PONG or said.echo == 0
-        self.counter_back = said.counter
+        fields = header.control
+        without_mac = header.replace(reserved_command=fields.replace(mac=bytes(32)).pack()).pack()
+        assert keyed(self.control_back, without_mac) == fields.mac, "the MAC of a control frame does not verify"
+        assert fields.counter > self.counter_back, "a control frame was repeated"
+        assert not body and not any(fields.unused + fields.unused_tail)
+        assert header.command == LINK_PONG or fields.echo == 0
+        self.counter_back = fields.counter
 
     def _read(self, count, first=False):
         if not self.sealed:
@@ -152,15 +152,15 @@ class Link:
         return taken
 
     def late_reject(self):
-        """The status of a late reject, whose MAC is checked."""
+        """Receive a late reject, verify its MAC and return its status."""
         header, _ = self.receive()
-        assert header.command == REPLICA_CHALLENGE and header.handshake.status, "this is no reject"
+        assert header.command == REPLICA_CHALLENGE and header.handshake.status, "expected a reject"
         if self.version == 2:
             assert header.handshake.nonce == Header.unpack(self.handshake.challenge).handshake.nonce, "D-7"
-            assert self.handshake.proves(header.pack()), "the late reject's MAC does not verify"
+            assert self.handshake.verifies(header.pack()), "the late reject's MAC does not verify"
         return header.handshake.status
 
 
-def has(flags):
-    """What events call the two flags."""
+def flag_fields(flags):
+    """Return the JSON event fields that correspond to the handshake `flags`."""
     return {"sealed": bool(flags & SEALED), "forward_secret": bool(flags & EPHEMERAL)}

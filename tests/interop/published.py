@@ -1,10 +1,10 @@
-"""Published test vectors of the three algorithms, so that what this client shows does not rest on itself alone."""
+"""Checks this client's BLAKE3, X25519 and AEGIS-128X2 against their published test vectors."""
 
 import aegis
 import blake3
 from x25519 import x25519
 
-# From test_vectors.json of BLAKE3: input bytes, then what hash, keyed hash and key derivation give.
+# From BLAKE3's test_vectors.json: the input length, then the hash, the keyed hash and the derived key.
 BLAKE3 = """
 0 af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262
   92b2b75604ed3c761f9d6f62392c8a9227ad0ea3f09573e783f1498a4ed60d26
@@ -29,7 +29,7 @@ BLAKE3 = """
   b07f01e518e702f7ccb44a267e9e112d403a7b3f4883a47ffbed4b48339b3c34
 """
 
-# RFC 7748, section 5.2: scalar, coordinate, result; then section 6.1: both private keys, both shares, what they share.
+# RFC 7748, section 5.2: scalar, coordinate and result, twice. Section 6.1: private keys, public keys, shared secret.
 X25519 = """
 a546e36bf0527c9d3b16154b82465edd62144c0ac1fc5a18506a2244ba449ac4
 e6db6867583030db3594c1a424b15f7c726624ec26b3353b10a903a6d0ab1c4c
@@ -54,7 +54,7 @@ AEGIS_MESSAGE = """
 
 
 def check():
-    """Every published answer, or an AssertionError."""
+    """Check every vector. Raises AssertionError on a mismatch."""
     words = BLAKE3.split()
     for at in range(0, len(words), 4):
         message = bytes(index % 251 for index in range(int(words[at])))
@@ -77,4 +77,4 @@ def check():
     assert aegis.open(key, nonce, sealed, associated) == message
     for at in (0, len(message) - 1, len(message), len(sealed) - 1):
         changed = sealed[:at] + bytes([sealed[at] ^ 1]) + sealed[at + 1:]
-        assert aegis.open(key, nonce, changed, associated) is None, f"byte {at} was changed"
+        assert aegis.open(key, nonce, changed, associated) is None, f"a change to byte {at} was not detected"

@@ -1,4 +1,4 @@
-"""Records: section 5 of docs/protocol.md."""
+"""Sealed records (section 5 of docs/internals/protocol.md)."""
 
 import aegis
 from blake3 import keyed
@@ -33,5 +33,5 @@ class Direction:
         return len(plaintext).to_bytes(4, "little") + self._next(aegis.seal, plaintext)
 
     def open(self, ciphertext):
-        """What a record has behind its length, opened; None if it is broken."""
+        """Open the bytes that follow a record's length prefix. Return None if the tag does not verify."""
         return self._next(aegis.open, ciphertext)

@@ -1,10 +1,10 @@
-"""What this client and `replink serve` do with each other. Each scenario is a function that takes a way to start one."""
+"""Scenarios between this client and `replink serve`. Each one takes `start`, which launches a server."""
 
 import socket
 
 from blake3 import hash
 from handshake import Accepting, Dialing, End, Key, Rejected, pair_secret, with_mac
-from link import Link, has, read_exactly
+from link import Link, flag_fields, read_exactly
 from serve import CLUSTER, SECRET, SERVED
 from wire import (EPHEMERAL, HEADER_BYTES, LINK_GOODBYE, LINK_PING, LINK_PONG, PREPARE, PREPARE_OK, REPLICA_FINISH,
                   SEALED, STATUSES, Handshake, Header, cluster_id)
@@ -17,8 +17,8 @@ def client(replica=0, secret=SECRET, **options):
     return End(CLUSTER, replica, Key(secret), **options)
 
 
-def works(link):
-    """A link carries what it should: prepares, their answers, control frames of both ends, and a goodbye."""
+def check_traffic(link):
+    """Check that the link carries prepares and their replies and, in version 2, answers a ping."""
     for size in (0, 1, 700):
         body = bytes(index * 7 & 0xFF for index in range(size))
         link.send(PREPARE, body, view=size + 1)
@@ -32,7 +32,7 @@ def works(link):
 def dials(serve, dialing, **expected):
     link = serve.dial(dialing)
     serve.event("up", peer=0, version=dialing.version, **expected)
-    works(link)
+    check_traffic(link)
     return link
 
 
@@ -44,106 +44,108 @@ def accepts(serve, end, select=0, version=2, **expected):
     accepting.take(read_exactly(sock, HEADER_BYTES))
     link = Link(sock, accepting)
     serve.event("up", peer=2, version=version, **expected)
-    works(link)
+    check_traffic(link)
     return link
 
 
-def refused(serve, dialing, status, proved=True, source=None):
-    """The answer to a Hello is this reject."""
+def refused(serve, dialing, status, authenticated=True, source=None):
+    """Send the Hello, and check that the server rejects it with `status`."""
     try:
         dialing.finish(serve.answer(dialing.hello, source))
     except Rejected as rejected:
-        assert (STATUSES[rejected.status], rejected.proved) == (status, proved), f"{rejected}, not {status}"
+        found = STATUSES[rejected.status], rejected.authenticated
+        assert found == (status, authenticated), f"{rejected}, not {status}"
         serve.event("rejected", by="us")
         return rejected
-    raise AssertionError(f"taken, and not refused with {status}")
+    raise AssertionError(f"accepted, but expected a reject with {status}")
 
 
 def both_roles_with_each_flag(start):
-    """Sealed or not, with or without forward secrecy; who dials and who accepts."""
+    """Links come up in both roles, with and without sealing and forward secrecy."""
     with start() as serve:
         for flags in (0, EPHEMERAL, SEALED, BOTH):
             dialing = Dialing(client(), SERVED, flags=flags)
-            link = dials(serve, dialing, lane=0, **has(flags))
+            link = dials(serve, dialing, lane=0, **flag_fields(flags))
             assert dialing.selected == flags
             link.leave()
             serve.event("down", peer=0, reason="goodbye_shutdown")
-            accepts(serve, client(2), select=flags, **has(flags)).leave()
+            accepts(serve, client(2), select=flags, **flag_fields(flags)).leave()
             serve.event("down", peer=2, reason="goodbye_shutdown")
 
 
 def policies(start):
-    """What is off there is not selected and not offered."""
+    """A feature that is off is neither offered nor selected, and a peer without a required one is rejected."""
     with start(link=OFF) as serve:
-        dials(serve, Dialing(client(), SERVED, flags=BOTH), **has(0))
-        accepting = accepts(serve, client(2), select=BOTH, **has(0)).handshake
-        assert accepting.said.flags == 0
+        dials(serve, Dialing(client(), SERVED, flags=BOTH), **flag_fields(0))
+        accepting = accepts(serve, client(2), select=BOTH, **flag_fields(0)).handshake
+        assert accepting.fields.flags == 0
     with start(link='sealed = "required"') as serve:
         refused(serve, Dialing(client(), SERVED, flags=EPHEMERAL), "policy_mismatch")
-        # D-12: here it is the dialer, and finds out from the challenge.
+        # D-12: as the dialer, the server sees the mismatch in the challenge and rejects it.
         with serve.accept() as sock:
             accepting = Accepting(client(2), read_exactly(sock, HEADER_BYTES), select=EPHEMERAL)
             sock.sendall(accepting.challenge())
             try:
                 accepting.take(read_exactly(sock, HEADER_BYTES))
-                raise AssertionError("it went on without a seal")
+                raise AssertionError("the server accepted an unsealed link")
             except Rejected as rejected:
-                assert (STATUSES[rejected.status], rejected.proved) == ("policy_mismatch", True)
+                assert (STATUSES[rejected.status], rejected.authenticated) == ("policy_mismatch", True)
 
 
 def version_1(start):
     with start(auth="min_version = 1\nversion = 1") as serve:
-        dials(serve, Dialing(client(), SERVED, version=1), **has(0)).sock.close()
-        accepts(serve, client(2), version=1, **has(0)).sock.close()
-        dials(serve, Dialing(client(), SERVED, flags=BOTH), **has(BOTH)).leave()
-        # A reason without a version 1 code is told as unknown_command.
-        refused(serve, Dialing(client(5), SERVED, version=1), "directional_rule", proved=False)
-        refused(serve, Dialing(End("another", 0, Key(SECRET)), SERVED, version=1), "cluster_mismatch", proved=False)
+        dials(serve, Dialing(client(), SERVED, version=1), **flag_fields(0)).sock.close()
+        accepts(serve, client(2), version=1, **flag_fields(0)).sock.close()
+        dials(serve, Dialing(client(), SERVED, flags=BOTH), **flag_fields(BOTH)).leave()
+        # A status that version 1 does not define is sent as unknown_command.
+        refused(serve, Dialing(client(5), SERVED, version=1), "directional_rule", authenticated=False)
+        other_cluster = End("another", 0, Key(SECRET))
+        refused(serve, Dialing(other_cluster, SERVED, version=1), "cluster_mismatch", authenticated=False)
         bad = Dialing(client(secret=b"another secret, which is long enough"), SERVED, version=1)
         challenge = serve.answer(bad.hello)
-        assert not bad.proves(challenge)
+        assert not bad.verifies(challenge)
     with start() as serve:
-        refused(serve, Dialing(client(), SERVED, version=1), "unknown_command", proved=False)
+        refused(serve, Dialing(client(), SERVED, version=1), "unknown_command", authenticated=False)
 
 
 def rotation(start):
-    """K-2: the acceptor uses the key that is named; the dialer goes through its ring."""
+    """K-2: the acceptor uses the key that the Hello names, and the dialer tries each key in its ring."""
     old, new = b"the old secret of this cluster, 32 bytes", b"the new secret of this cluster, 32 bytes"
     files = {"new.key": new, "old.key": old}
     with start(auth='shared_secret_file = "new.key"\naccept_secret_files = ["old.key"]', files=files) as serve:
         for secret in (old, new):
             dials(serve, Dialing(client(secret=secret), SERVED, flags=BOTH), key_id=Key(secret).id.hex()).leave()
-        refused(serve, Dialing(client(), SERVED, flags=BOTH), "unknown_key", proved=False)
+        refused(serve, Dialing(client(), SERVED, flags=BOTH), "unknown_key", authenticated=False)
         with serve.accept() as sock:
             accepting = Accepting(client(2, old), read_exactly(sock, HEADER_BYTES))
-            assert accepting.said.key_id == Key(new).id
-            sock.sendall(accepting.reject(STATUSES.index("unknown_key"), proved=False))
+            assert accepting.fields.key_id == Key(new).id
+            sock.sendall(accepting.reject(STATUSES.index("unknown_key"), authenticated=False))
         link = accepts(serve, client(2, old), select=BOTH, key_id=Key(old).id.hex())
-        assert link.handshake.said.key_id == Key(old).id
+        assert link.handshake.fields.key_id == Key(old).id
     # D-6: a version 1 Hello names no key.
     auth = 'shared_secret_file = "new.key"\naccept_secret_files = ["old.key"]\nmin_version = 1\nversion = 1'
     with start(auth=auth, files=files) as serve:
         accepts(serve, client(2, old), version=1, key_id=Key(old).id.hex())
         first = Dialing(client(secret=old), SERVED, version=1)
-        assert not first.proves(serve.answer(first.hello)), "the first challenge is made with the key that is offered"
+        assert not first.verifies(serve.answer(first.hello)), "the first challenge must use the offered key"
         dials(serve, Dialing(client(secret=old), SERVED, version=1), key_id=Key(old).id.hex())
 
 
 def pair_secrets(start):
-    """K-3"""
+    """K-3: each pair of replicas authenticates with its own secret."""
     root = b"the root secret, which stays offline"
     pairs = {peer: pair_secret(root, SERVED, peer) for peer in (0, 2)}
     lines = "".join(f"{peer} {secret.hex()}\n" for peer, secret in pairs.items())
     files = {"pairs": f"pair secrets of replica {SERVED}, app replink\n{lines}".encode()}
     with start(auth='pairwise = "pairs"', files=files) as serve:
-        dials(serve, Dialing(client(secret=pairs[0]), SERVED, flags=BOTH), **has(BOTH)).leave()
-        accepts(serve, client(2, pairs[2]), select=BOTH, **has(BOTH)).leave()
-        # Replica 2's secret does not speak for replica 0.
-        refused(serve, Dialing(client(secret=pairs[2]), SERVED, flags=BOTH), "unknown_key", proved=False)
+        dials(serve, Dialing(client(secret=pairs[0]), SERVED, flags=BOTH), **flag_fields(BOTH)).leave()
+        accepts(serve, client(2, pairs[2]), select=BOTH, **flag_fields(BOTH)).leave()
+        # Replica 2's secret cannot authenticate replica 0.
+        refused(serve, Dialing(client(secret=pairs[2]), SERVED, flags=BOTH), "unknown_key", authenticated=False)
 
 
 def without_authentication(start):
-    """H-12, D-9: a Hello without a nonce is all there is. Two ends that differ both find out."""
+    """H-12, D-9: the handshake is a single Hello without a nonce. If only one end authenticates, it is rejected."""
     def open_link(sock, end):
         handshake = Dialing(end, SERVED, version=1)
         return Link(sock, handshake)
@@ -152,52 +154,52 @@ def without_authentication(start):
     with start(auth="enabled = false", files={"none": b""}) as serve:
         sock = serve.connect()
         sock.sendall(hello)
-        serve.event("up", peer=0, version=1, **has(0))
-        works(open_link(sock, client()))
-        refused(serve, Dialing(client(), SERVED, version=1), "unknown_command", proved=False)
-        refused(serve, Dialing(client(), SERVED), "policy_mismatch", proved=False)
+        serve.event("up", peer=0, version=1, **flag_fields(0))
+        check_traffic(open_link(sock, client()))
+        refused(serve, Dialing(client(), SERVED, version=1), "unknown_command", authenticated=False)
+        refused(serve, Dialing(client(), SERVED), "policy_mismatch", authenticated=False)
         sock = serve.accept()
-        assert read_exactly(sock, HEADER_BYTES) == Header.unpack(hello).but(replica=SERVED).pack()
-        works(open_link(sock, client(2)))
+        assert read_exactly(sock, HEADER_BYTES) == Header.unpack(hello).replace(replica=SERVED).pack()
+        check_traffic(open_link(sock, client(2)))
     with start() as serve:
         answer = Header.unpack(serve.answer(hello)).handshake
         assert answer == Handshake(status=STATUSES.index("auth_required"))
 
 
 def migrating(start):
-    """H-12: the key first, and without it only after a refusal, on the next connection."""
+    """H-12: a migrating server dials with its key first, and reconnects without it only after a reject."""
     with start(auth="migrating = true") as serve:
-        dials(serve, Dialing(client(), SERVED, flags=BOTH), **has(BOTH)).leave()
+        dials(serve, Dialing(client(), SERVED, flags=BOTH), **flag_fields(BOTH)).leave()
         sock = serve.connect()
         sock.sendall(Header(cluster=cluster_id(CLUSTER), command=14, replica=0).pack())
-        works(Link(sock, Dialing(client(), SERVED, version=1)))
+        check_traffic(Link(sock, Dialing(client(), SERVED, version=1)))
         with serve.accept() as sock:
             accepting = Accepting(client(2), read_exactly(sock, HEADER_BYTES))
-            assert accepting.version == 2 and any(accepting.said.nonce)
-            sock.sendall(accepting.reject(STATUSES.index("policy_mismatch"), proved=False))
+            assert accepting.version == 2 and any(accepting.fields.nonce)
+            sock.sendall(accepting.reject(STATUSES.index("policy_mismatch"), authenticated=False))
         sock = serve.accept()
         assert not any(Header.unpack(read_exactly(sock, HEADER_BYTES)).reserved_command)
-        works(Link(sock, Dialing(client(2), SERVED, version=1)))
+        check_traffic(Link(sock, Dialing(client(2), SERVED, version=1)))
 
 
 def rejects(start):
-    """H-11: each check of a Hello has its status, in that order, and a proof where the key is known."""
+    """H-11: a Hello is checked in order, each check has its status, and the reject has a MAC if the key is known."""
     with start(cluster='releases = "3..=5"') as serve:
         end = client(release=4)
         good = Dialing(end, SERVED, flags=BOTH)
 
-        def altered(expected, proved=True, header=None, **handshake):
+        def altered(expected, authenticated=True, header=None, **handshake):
             dialing = Dialing(end, SERVED, flags=BOTH)
             hello = Header.unpack(dialing.hello)
-            hello = hello.but(reserved_command=hello.handshake.but(**handshake).pack(), **header or {})
+            hello = hello.replace(reserved_command=hello.handshake.replace(**handshake).pack(), **header or {})
             dialing.hello = hello.pack()
             if hello.command != 14 or handshake.get("version", 2) != 2:
-                dialing.version = 1  # the answer has the shape of that one
-            return refused(serve, dialing, expected, proved)
+                dialing.version = 1  # the reply is not a version 2 frame
+            return refused(serve, dialing, expected, authenticated)
 
-        altered("unknown_command", proved=False, header={"command": REPLICA_FINISH})
+        altered("unknown_command", authenticated=False, header={"command": REPLICA_FINISH})
         altered("malformed_frame", header={"size": 257})
-        altered("unsupported_version", proved=False, version=3)
+        altered("unsupported_version", authenticated=False, version=3)
         altered("malformed_frame", unused=b"\0\0\1\0\0\0")
         altered("malformed_frame", status=1)
         altered("malformed_frame", header={"view": 1})
@@ -206,28 +208,28 @@ def rejects(start):
         altered("directional_rule", header={"replica": 1})
         altered("directional_rule", header={"replica": 2})
         altered("auth_required", nonce=bytes(32))
-        altered("unknown_key", proved=False, key_id=b"unknown!")
+        altered("unknown_key", authenticated=False, key_id=b"unknown!")
         altered("release_mismatch", header={"release": 6})
-        # The first that fails decides.
+        # The first failing check determines the status.
         altered("cluster_mismatch", header={"cluster": bytes(16), "replica": 2}, nonce=bytes(32))
-        altered("auth_required", proved=False, nonce=bytes(32), key_id=b"unknown!")
-        # D-3: an unknown flag is none.
-        dials(serve, Dialing(end, SERVED, flags=BOTH | 0x8003), **has(BOTH)).leave()
+        altered("auth_required", authenticated=False, nonce=bytes(32), key_id=b"unknown!")
+        # D-3: unknown flags are ignored.
+        dials(serve, Dialing(end, SERVED, flags=BOTH | 0x8003), **flag_fields(BOTH)).leave()
         assert good.finish(serve.answer(good.hello))
 
 
 def not_on_the_roster(start):
-    """H-1: a lower id is not enough, nor is the key."""
+    """H-1: a replica outside the roster is rejected, even with a lower id and the right key."""
     with start(roster=(SERVED, 2)) as serve:
         refused(serve, Dialing(client(), SERVED, flags=BOTH), "not_allowed")
 
 
 def busy(start):
-    """A stranger's address, once others like it have taken most of what is not kept for the roster."""
+    """An address outside the roster is rejected as busy once most of the unreserved pending slots are in use."""
     with start(auth="max_pending = 8\nmax_pending_per_address = 8") as serve:
-        stranger = ".".join([*serve.loopback.split(".")[:3], "254"])
-        idle = [serve.connect(stranger) for _ in range(3)]
-        rejected = refused(serve, Dialing(client(), SERVED, flags=BOTH), "busy", source=stranger)
+        unknown_source = ".".join([*serve.loopback.split(".")[:3], "254"])
+        idle = [serve.connect(unknown_source) for _ in range(3)]
+        rejected = refused(serve, Dialing(client(), SERVED, flags=BOTH), "busy", source=unknown_source)
         assert 250 <= rejected.frame.handshake.retry_after_ms <= 5000
         dials(serve, Dialing(client(), SERVED, flags=BOTH)).leave()
         for sock in idle:
@@ -237,7 +239,7 @@ def busy(start):
 def draining(start):
     with start() as serve:
         link = dials(serve, Dialing(client(), SERVED, flags=BOTH))
-        link.answering = False  # so it waits for this end's goodbye
+        link.answering = False  # keeps the server waiting for this end's goodbye
         serve.stop()
         link.receive(LINK_GOODBYE)
         rejected = refused(serve, Dialing(client(), SERVED, flags=BOTH), "draining")
@@ -248,7 +250,7 @@ def draining(start):
 
 
 def late_rejects(start):
-    """H-9, D-7: in clear where the first record would be, with the nonce of the challenge and a MAC."""
+    """H-9, D-7: a late reject is sent in clear instead of the first record, with the challenge's nonce and a MAC."""
     with start() as serve:
         for flags in (0, BOTH):
             for change in ("mac", "lane"):
@@ -257,61 +259,61 @@ def late_rejects(start):
                     sock.sendall(dialing.hello)
                     finish = Header.unpack(dialing.finish(read_exactly(sock, HEADER_BYTES)))
                     if change == "mac":
-                        finish = finish.but(reserved_command=finish.handshake.but(mac=bytes(32)).pack()).pack()
+                        finish = finish.replace(reserved_command=finish.handshake.replace(mac=bytes(32)).pack()).pack()
                     else:
-                        finish = finish.but(reserved_command=finish.handshake.but(lane=1).pack())
-                        finish = with_mac(finish, dialing.end.proof(b"\1", dialing.hello, dialing.challenge,
-                                                                    finish.pack()))
+                        finish = finish.replace(reserved_command=finish.handshake.replace(lane=1).pack())
+                        finish = with_mac(finish, dialing.end.mac_v2(b"\1", dialing.hello, dialing.challenge,
+                                                                     finish.pack()))
                     sock.sendall(finish)
                     status = Link(sock, dialing).late_reject()
                     assert STATUSES[status] == {"mac": "mac_mismatch", "lane": "malformed_frame"}[change]
-        # D-11: another process of a replica whose link answers pings.
+        # D-11: a second process is rejected while the first one's link answers pings.
         first = dials(serve, Dialing(client(), SERVED, flags=BOTH))
         second = serve.dial(Dialing(client(), SERVED, flags=BOTH))
         assert STATUSES[second.late_reject()] == "duplicate_replica"
-        works(first)
-        # The same process again takes over.
-        works(serve.dial(Dialing(first.end, SERVED, flags=BOTH)))
+        check_traffic(first)
+        # A new link from the same process replaces the old one.
+        check_traffic(serve.dial(Dialing(first.end, SERVED, flags=BOTH)))
         assert first.receive(LINK_GOODBYE)[0].control.reason == 1
-        # It is told in the other direction too.
-        for proved in (True, False):
+        # As the dialer, the server honours a late reject only if its MAC verifies.
+        for authenticated in (True, False):
             sock = serve.accept()
             accepting = Accepting(client(2), read_exactly(sock, HEADER_BYTES), select=BOTH)
             sock.sendall(accepting.challenge())
             accepting.take(read_exactly(sock, HEADER_BYTES))
-            sock.sendall(accepting.reject(STATUSES.index("duplicate_replica"), proved=proved))
-            serve.event("down", peer=2, reason="late_reject" if proved else "violation")
+            sock.sendall(accepting.reject(STATUSES.index("duplicate_replica"), authenticated=authenticated))
+            serve.event("down", peer=2, reason="late_reject" if authenticated else "violation")
             sock.close()
 
 
 def refusal_by_the_dialer(start):
-    """D-12"""
+    """D-12: the server reports a dialer's reject, and whether its MAC verified."""
     with start() as serve:
-        for proved in (True, False):
+        for authenticated in (True, False):
             dialing = Dialing(client(), SERVED, flags=BOTH)
             with serve.connect() as sock:
                 sock.sendall(dialing.hello)
                 refusal = dialing.refusal(read_exactly(sock, HEADER_BYTES), STATUSES.index("policy_mismatch"))
-                sock.sendall(refusal if proved else with_mac(Header.unpack(refusal), bytes(32)))
-                serve.event("rejected", by="peer", peer=0, status="policy_mismatch", authenticated=proved)
+                sock.sendall(refusal if authenticated else with_mac(Header.unpack(refusal), bytes(32)))
+                serve.event("rejected", by="peer", peer=0, status="policy_mismatch", authenticated=authenticated)
 
 
 def lanes(start):
-    """Two links of each pair side by side, in both roles. One leaves, and the other stays."""
+    """Each pair has two parallel links, in both roles. Closing one does not affect the other."""
     with start(link="lanes = 2") as serve:
         dialer, acceptor = client(), client(2)
         dialed = [dials(serve, Dialing(dialer, SERVED, flags=BOTH, lane=lane), lane=lane) for lane in (0, 1)]
         accepted = [accepts(serve, acceptor, select=BOTH) for _ in dialed]
-        assert {link.handshake.said.lane for link in accepted} == {0, 1}
+        assert {link.handshake.fields.lane for link in accepted} == {0, 1}
         for link in dialed + accepted:
-            works(link)
+            check_traffic(link)
         dialed[0].leave()
         serve.event("down", peer=0, lane=0, reason="goodbye_shutdown")
-        works(dialed[1])
+        check_traffic(dialed[1])
 
 
 def many_records(start):
-    """Past the 1024 records of one secret in both directions, and frames cut wherever records end."""
+    """Both directions ratchet their secret after 1024 records, and frames may be split across records anywhere."""
     with start() as serve:
         link = serve.dial(Dialing(client(), SERVED, flags=BOTH))
         frame = link.frame(PREPARE, b"a body that is cut in two")
@@ -329,7 +331,7 @@ def many_records(start):
 
 
 def broken_records(start):
-    """S-3: what was changed, repeated, dropped, reflected or cut out of the order ends the link, and nothing comes out."""
+    """S-3: a changed, repeated, dropped or reflected record, or one with an invalid length, ends the link."""
     def changed(link, record):
         return record[:-1] + bytes([record[-1] ^ 1])
 
@@ -360,12 +362,12 @@ def broken_records(start):
 
 
 def control_frames(start):
-    """Section 4: a wrong MAC or counter is a violation, which the other end says in its goodbye."""
+    """Section 4: a wrong MAC or counter is a violation, which the server reports in its goodbye."""
     with start() as serve:
         for flags in (0, BOTH):
             for reserved in ("mac", "counter"):
                 link = serve.dial(Dialing(client(), SERVED, flags=flags))
-                works(link)
+                check_traffic(link)
                 if reserved == "mac":
                     link.send(LINK_PING, reserved=bytes([9]) + bytes(127))
                 else:
@@ -381,11 +383,11 @@ def control_frames(start):
         # F-3 and F-4: another cluster's frame, and a reserved byte.
         for change in ({"cluster": bytes(16)}, {"reserved_frame": b"\1" + bytes(65)}, {"size": 255}, {"command": 0}):
             link = serve.dial(Dialing(client(), SERVED, flags=BOTH))
-            link.write(Header.unpack(link.frame(PREPARE)).but(**change).pack())
+            link.write(Header.unpack(link.frame(PREPARE)).replace(**change).pack())
             assert link.ended().control.reason == 5
             serve.event("down", peer=0, reason="violation")
 
 
-ALL = [both_roles_with_each_flag, policies, version_1, rotation, pair_secrets, without_authentication, migrating, rejects,
-       not_on_the_roster, busy, draining, late_rejects, refusal_by_the_dialer, lanes, many_records, broken_records,
-       control_frames]
+ALL = [both_roles_with_each_flag, policies, version_1, rotation, pair_secrets, without_authentication, migrating,
+       rejects, not_on_the_roster, busy, draining, late_rejects, refusal_by_the_dialer, lanes, many_records,
+       broken_records, control_frames]

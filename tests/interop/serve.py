@@ -1,4 +1,4 @@
-"""`replink serve` as a process, its configuration and its events."""
+"""Runs `replink serve` as a child process with a generated configuration, and collects its events."""
 
 import itertools
 import json
@@ -16,9 +16,9 @@ from wire import HEADER_BYTES
 
 CLUSTER = "interop"
 SECRET = b"a secret of this test alone, long enough"
-# Below those that systems make connections from: nobody takes one before it is listened on.
+# Below the ephemeral range, so that no outgoing connection takes a port before the server binds it.
 PORTS = itertools.count(7400)
-SERVED = 1  # it takes links from replica 0 and dials replica 2, which are both this client
+SERVED = 1  # the server's id; it accepts replica 0 and dials replica 2, and this client plays both
 
 
 def listen(loopback):
@@ -26,11 +26,11 @@ def listen(loopback):
         try:
             return socket.create_server((loopback, port))
         except OSError:
-            pass  # somebody has it
+            pass  # the port is in use
 
 
 class Serve:
-    """One replica, and this client's two places in its roster. All of it on one address of loopback."""
+    """A running server whose roster has this client as replicas 0 and 2. All of them use one loopback address."""
 
     def __init__(self, command, loopback, auth="", link="", cluster="", secret=SECRET, files=None,
                  roster=(0, SERVED, 2)):
@@ -56,7 +56,7 @@ class Serve:
             [command, "serve", "--config", directory / "cluster.toml", "--replica-id", str(SERVED), "--events", "json"],
             stdout=subprocess.PIPE, stderr=(directory / "log").open("wb"), text=True,
             env={name: value for name, value in os.environ.items() if "REPLINK" not in name and name != "RUST_LOG"})
-        self.events, self.told = [], threading.Condition()
+        self.events, self.events_changed = [], threading.Condition()
         threading.Thread(target=self._read_events, daemon=True).start()
         self.event("listening")
 
@@ -74,20 +74,20 @@ class Serve:
 
     def _read_events(self):
         for line in self.process.stdout:
-            with self.told:
+            with self.events_changed:
                 self.events.append(json.loads(line))
-                self.told.notify_all()
+                self.events_changed.notify_all()
 
     def event(self, name, **expected):
-        """Waits for an event with these fields, and takes it out of the list."""
+        """Wait for an event with these fields, remove it from the list and return it."""
         until = time.monotonic() + DEADLINE_SECONDS
-        with self.told:
+        with self.events_changed:
             while True:
                 for event in self.events:
                     if event["event"] == name and expected.items() <= event.items():
                         self.events.remove(event)
                         return event
-                assert self.told.wait(until - time.monotonic()), f"no event {name} with {expected}"
+                assert self.events_changed.wait(until - time.monotonic()), f"no event {name} with {expected}"
 
     def connect(self, source=None):
         return socket.create_connection((self.loopback, self.port), DEADLINE_SECONDS, (source or self.loopback, 0))
@@ -98,14 +98,14 @@ class Serve:
         return sock
 
     def dial(self, dialing, **options):
-        """A whole handshake as dialer, and the link that comes of it."""
+        """Complete a handshake as the dialer, and return the link."""
         sock = self.connect()
         sock.sendall(dialing.hello)
         sock.sendall(dialing.finish(read_exactly(sock, HEADER_BYTES)))
         return Link(sock, dialing, **options)
 
     def answer(self, frame, source=None):
-        """What comes back for one frame of 256 bytes."""
+        """Send one 256-byte frame on a new connection, and return the reply."""
         with self.connect(source) as sock:
             sock.sendall(frame)
             return read_exactly(sock, HEADER_BYTES)

@@ -1,4 +1,4 @@
-"""Frames: sections 1, 2 and 4 of docs/protocol.md."""
+"""Frame layouts (sections 1, 2 and 4 of docs/internals/protocol.md)."""
 
 import struct
 from dataclasses import dataclass, fields, replace
@@ -24,7 +24,7 @@ def cluster_id(name):
 
 
 class Layout:
-    """A dataclass whose fields lie one behind the other, as `FORMAT` says."""
+    """A base for dataclasses whose fields are packed in order, according to the `struct` format in `FORMAT`."""
 
     def pack(self):
         return struct.pack(self.FORMAT, *(getattr(self, field.name) for field in fields(self)))
@@ -33,7 +33,7 @@ class Layout:
     def unpack(cls, data):
         return cls(*struct.unpack(cls.FORMAT, data))
 
-    def but(self, **changes):
+    def replace(self, **changes):
         return replace(self, **changes)
 
 
@@ -84,4 +84,4 @@ class Control(Layout):
     reason: int = 0
     unused: bytes = bytes(15)
     mac: bytes = bytes(32)
-    unused_too: bytes = bytes(64)
+    unused_tail: bytes = bytes(64)

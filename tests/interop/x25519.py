@@ -1,11 +1,11 @@
-"""X25519 in plain Python, from RFC 7748. Not constant in time: for tests only."""
+"""X25519 (RFC 7748) in pure Python. For tests only: it is not constant-time."""
 
 PRIME = 2**255 - 19
 BASE = (9).to_bytes(32, "little")
 
 
 def x25519(private, share=BASE):
-    """The public share of a private key, or what it has in common with the other end's share."""
+    """Return the secret shared with the owner of `share`, or by default the public key of `private`."""
     scalar = int.from_bytes(private, "little") & ~7 & (1 << 254) - 1 | 1 << 254
     x1 = int.from_bytes(share, "little") & (1 << 255) - 1
     x2, z2, x3, z3 = 1, 0, x1, 1

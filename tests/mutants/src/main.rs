@@ -1,14 +1,16 @@
-//! Changes of the source that no test notices, tried in minutes: `replink-mutants [--since REVISION] [FILES…]`, which are
-//! patterns as cargo-mutants takes them. Without any it is the pure part; with a revision, the lines that have changed since.
+//! Finds source mutations that no test detects: `replink-mutants [--since REVISION] [FILES…]`.
 //!
-//! What is changed, and how, says cargo-mutants. It builds the tests once for each change; this builds them once with all
-//! changes, each behind a question whether it is on, and then runs for each one the tests that come by it. What is
-//! evaluated when a program is compiled can't ask, and is left out.
+//! `FILES` are cargo-mutants globs, and default to the sans-I/O code. `--since` tests only the lines that
+//! changed after a revision.
 //!
-//! It goes on where it was stopped: `outcomes` in `target/mutants` has what came of each change, and a line that is taken
-//! out there is tried again. `tests/mutants/survivors` says of those that may survive why.
+//! cargo-mutants supplies the list of mutants, but it would rebuild the tests for each one. This tool builds
+//! once, with every mutant behind a run-time switch, and then runs only the tests that reach each mutant.
+//! Mutants in constant expressions cannot be switched at run time, so they are skipped.
+//!
+//! Results are appended to `target/mutants/outcomes`, so an interrupted run resumes. Delete a line there to
+//! test that mutant again. `tests/mutants/survivors` lists the mutants that may survive, with reasons.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "says what it does and finds")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool that prints its results")]
 
 mod mutant;
 mod tree;
@@ -24,34 +26,34 @@ use mutant::Mutant;
 use tree::Tree;
 use trial::{Outcome, Tests};
 
-/// Why nothing was found out.
+/// An error that ends the run.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// In the place of an outcome where a change doesn't compile, or is one of what the compiler evaluates.
+/// The outcome recorded for a mutant that does not compile or is in a constant expression.
 const NOT_BUILT: &str = "NotBuilt";
 
-/// The same where the fast tests notice nothing, and the others have yet to be run.
+/// The outcome recorded for a mutant that survived the fast tests and has not met the slow ones yet.
 const LATER: &str = "Later";
 
-/// What no test has noticed.
+/// The outcomes in which no test detected the mutant.
 const SURVIVES: [&str; 3] = ["Missed", "Unreached", LATER];
 
-/// Frames, handshakes, records, the codecs and the memory that they lend, exchanges, gate and mesh.
-const PURE: [&str; 3] = [
+/// The default files: frames, handshakes, records, the codecs and their buffers, exchanges, the gate and the
+/// mesh.
+const SANS_IO: [&str; 2] = [
     "crates/{frame,handshake}/src/**/*.rs",
     "crates/transport/src/{inbound,outbound,memory,exchange,gate,mesh}/**/*.rs",
-    "crates/transport/src/outbound/shared.rs",
 ];
 
-/// What `cargo test` takes for the tests of the pure part, and of those that the targets of the fuzzer are held to.
+/// The `cargo test` arguments that select the tests of the sans-I/O code, and the replay of the fuzz corpora.
 const TESTS: [&str; 2] = [
     "-p replink-frame -p replink-handshake -p replink-transport -p replink-tests -p replink-simulation --lib \
      --test mesh --test config --test handshake --test codecs --test sockets --test memory --test seeds",
     "-p replink-fuzz --test replay",
 ];
 
-/// Changes that may survive: under a line with the reason, each as cargo-mutants calls it, without its line and column, and
-/// with `×2` behind it where there are two of that name.
+/// The mutants that may survive, grouped under comments that give the reason. Each line is a cargo-mutants
+/// name without its line and column. A suffix such as `×2` allows that many survivors of the same name.
 const SURVIVORS: &str = include_str!("../survivors");
 
 fn main() -> ExitCode {
@@ -61,7 +63,7 @@ fn main() -> ExitCode {
         _ => None,
     };
     if files.is_empty() {
-        files = PURE.map(str::to_owned).into();
+        files = SANS_IO.map(str::to_owned).into();
     }
     match try_all(&files, since.as_deref()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -94,42 +96,42 @@ fn try_all(files: &[String], since: Option<&str>) -> Result<(), Failure> {
             writeln!(file, "{NOT_BUILT} {}", mutant.name)?;
         }
     }
-    println!("{} changes, {} of them in the build", mutants.len(), tree.built.len());
-    let tests = Tests::look(&programs, &folder.join("tests"))?;
-    println!("{} tests pass without a change", tests.len());
+    println!("{} mutants, {} of them built", mutants.len(), tree.built.len());
+    let tests = Tests::profile(&programs, &folder.join("tests"))?;
+    println!("{} tests pass without a mutant", tests.len());
 
-    // What survives takes all tests that there are: first comes what the fast ones find, and of that what nobody has
-    // explained.
+    // A survivor has to pass every test, which is slow. So run only the fast tests first, starting with the
+    // mutants that `survivors` does not list.
     let explained = explained(SURVIVORS);
-    let mut in_turn: Vec<_> = (1..).zip(&mutants).collect();
-    in_turn.sort_by_key(|(_, mutant)| explained.contains_key(mutant.without_position().as_str()));
+    let mut ordered: Vec<_> = (1..).zip(&mutants).collect();
+    ordered.sort_by_key(|(_, mutant)| explained.contains_key(mutant.without_position().as_str()));
     for (number, mutant) in
-        in_turn.into_iter().filter(|(_, mutant)| !known.contains_key(mutant.name.as_str()))
+        ordered.into_iter().filter(|(_, mutant)| !known.contains_key(mutant.name.as_str()))
     {
-        match tests.judge(number, true)? {
+        match tests.run_mutant(number, true)? {
             Outcome::Missed | Outcome::Unreached => writeln!(file, "{LATER} {}", mutant.name)?,
             outcome => writeln!(file, "{outcome:?} {}", mutant.name)?,
         }
     }
-    // Where it is known why they find nothing the others are spared.
+    // Run the slow tests only for survivors that `survivors` does not explain.
     let found = fs::read_to_string(&outcomes)?;
     let found = by_name(&found);
     let unexplained = unexplained(&mutants, &found, SURVIVORS);
     let is_left = |name: &str| found.get(name) == Some(&LATER) && unexplained.contains(name);
     let left: Vec<_> = (1..).zip(&mutants).filter(|(_, mutant)| is_left(&mutant.name)).collect();
-    println!("{} are left for the tests that take longer", left.len());
+    println!("{} mutants remain for the slow tests", left.len());
     for (number, mutant) in left {
-        writeln!(file, "{:?} {}", tests.judge(number, false)?, mutant.name)?;
+        writeln!(file, "{:?} {}", tests.run_mutant(number, false)?, mutant.name)?;
     }
     report(&mutants, &fs::read_to_string(&outcomes)?, SURVIVORS)
 }
 
-/// What came of each change: the last that was written counts.
+/// Parses the outcomes file into a map from mutant name to outcome. The last line for a name wins.
 fn by_name(outcomes: &str) -> BTreeMap<&str, &str> {
     outcomes.lines().filter_map(|line| line.split_once(' ')).map(|(outcome, name)| (name, outcome)).collect()
 }
 
-/// The lines of the list of survivors, and how many changes of that name each one stands for.
+/// Parses the survivors file into a map from name to the number of survivors that it allows.
 fn explained<'a>(survivors: &'a str) -> BTreeMap<&'a str, usize> {
     let counted = |line: &'a str| {
         let (name, many) = line.rsplit_once(" ×")?;
@@ -138,8 +140,8 @@ fn explained<'a>(survivors: &'a str) -> BTreeMap<&'a str, usize> {
     survivors.lines().map(|line| counted(line).unwrap_or((line, 1))).collect()
 }
 
-/// The changes that no test notices, of which more survive than the list of survivors explains: which of them are the others
-/// can't be told.
+/// Returns the survivors whose name has more survivors than the file allows. It includes all mutants of such
+/// a name, because the file does not say which of them it means.
 fn unexplained<'a>(
     mutants: &'a [Mutant],
     outcomes: &BTreeMap<&str, &str>,
@@ -156,7 +158,7 @@ fn unexplained<'a>(
     surviving.into_values().flatten().collect()
 }
 
-/// Says what came of all. That no test notices a change is an error, unless the list of survivors says why.
+/// Prints the unexplained survivors and a count of each outcome. Fails if any survivor is unexplained.
 fn report(mutants: &[Mutant], outcomes: &str, survivors: &str) -> Result<(), Failure> {
     let outcomes = by_name(outcomes);
     let unexplained = unexplained(mutants, &outcomes, survivors);
@@ -173,30 +175,33 @@ fn report(mutants: &[Mutant], outcomes: &str, survivors: &str) -> Result<(), Fai
     println!("{counts:?}");
     match unexplained.len() {
         0 => Ok(()),
-        many => Err(format!("{many} survive, and nobody says why, or not of so many").into()),
+        many => {
+            Err(format!("{many} mutants survive; add tests, or explain them in tests/mutants/survivors")
+                .into())
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mutant::{Genre, Place, Span};
+    use crate::mutant::{Genre, Position, Span};
 
-    /// The same change in three places of one function.
+    /// Returns the same mutation at three positions in one function.
     fn three() -> Vec<Mutant> {
         let mutant = |line| Mutant {
             name: format!("a.rs:{line}:5: replace < with <= in f"),
             file: "a.rs".to_owned(),
             genre: Genre::BinaryOperator,
             replacement: "<=".to_owned(),
-            span: Span { start: Place { line, column: 5 } },
+            span: Span { start: Position { line, column: 5 } },
         };
         [1, 2, 3].map(mutant).into()
     }
 
-    /// One that makes no difference says nothing of the next one beside it.
+    /// Explaining one survivor must not excuse another of the same name.
     #[test]
-    fn a_line_explains_as_many_as_it_says() {
+    fn survivors_entry_explains_only_its_count() {
         let noticed = "Caught a.rs:1:5: replace < with <= in f\n";
         let survive = format!(
             "{noticed}Missed a.rs:2:5: replace < with <= in f\n{LATER} a.rs:3:5: replace < with <= in f\n"

@@ -1,4 +1,4 @@
-//! The changes, as cargo-mutants lists them.
+//! Obtains the list of mutants from cargo-mutants.
 
 use std::fs::File;
 use std::path::Path;
@@ -8,20 +8,20 @@ use serde::Deserialize;
 
 use crate::Failure;
 
-/// One change of the source.
+/// One mutation of the source, in cargo-mutants' JSON format.
 #[derive(Deserialize, Clone, Debug)]
 pub(crate) struct Mutant {
-    /// Says where it is and what it does; also what it is found by in the outcomes.
+    /// The position and a description. It is also the key in the outcomes file.
     pub(crate) name: String,
     pub(crate) file: String,
     pub(crate) genre: Genre,
-    /// What stands there instead.
+    /// The text that replaces the original code.
     pub(crate) replacement: String,
     pub(crate) span: Span,
 }
 
 impl Mutant {
-    /// Its name, which stays the same when other lines come before it.
+    /// Returns the name without its line and column, so that edits elsewhere in the file do not change it.
     pub(crate) fn without_position(&self) -> String {
         let described = self.name.strip_prefix(&self.file).and_then(|rest| rest.split_once(": "));
         format!("{}: {}", self.file, described.map_or("", |(_, change)| change))
@@ -40,17 +40,18 @@ pub(crate) enum Genre {
 
 #[derive(Deserialize, Clone, Copy, Debug)]
 pub(crate) struct Span {
-    pub(crate) start: Place,
+    pub(crate) start: Position,
 }
 
-/// Line and column, both from 1.
+/// A line and a column, both starting at 1.
 #[derive(Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Position {
     pub(crate) line: usize,
     pub(crate) column: usize,
 }
 
-/// Those of the files that these patterns mean; with a `diff`, those in the lines that it has changed.
+/// Lists the mutants in the files that match the globs `files`. With a `diff`, lists only those in changed
+/// lines.
 pub(crate) fn list(root: &Path, files: &[String], diff: Option<&Path>) -> Result<Vec<Mutant>, Failure> {
     let mut cargo = Command::new("cargo");
     cargo.current_dir(root).args(["mutants", "--list", "--json", "--workspace"]);
@@ -62,24 +63,18 @@ pub(crate) fn list(root: &Path, files: &[String], diff: Option<&Path>) -> Result
     }
     let output = cargo.output()?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(
-            format!("cargo mutants lists nothing (cargo install cargo-mutants --locked): {said}").into()
-        );
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("`cargo mutants --list` failed (is cargo-mutants installed?): {stderr}").into());
     }
     let mutants: Vec<Mutant> = serde_json::from_slice(&output.stdout)?;
-    if mutants.is_empty() { Err(format!("nothing to change in {files:?}").into()) } else { Ok(mutants) }
+    if mutants.is_empty() { Err(format!("no mutants in {files:?}").into()) } else { Ok(mutants) }
 }
 
-/// Writes what has changed in the sources of the crates `since` a revision into `file`.
+/// Writes the diff of the crates' sources since revision `since` to `file`.
 pub(crate) fn write_diff(root: &Path, since: &str, file: &Path) -> Result<(), Failure> {
     let mut git = Command::new("git");
     git.current_dir(root)
         .args(["diff", "--no-color", since, "--", "crates/*.rs"])
         .stdout(File::create(file)?);
-    if git.status()?.success() {
-        Ok(())
-    } else {
-        Err(format!("git knows of no changes since {since}").into())
-    }
+    if git.status()?.success() { Ok(()) } else { Err(format!("`git diff {since}` failed").into()) }
 }

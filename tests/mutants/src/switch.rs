@@ -1,5 +1,6 @@
 
-/// Put behind the root of each package that is changed, by `replink-mutants`.
+/// The run-time switch that `replink-mutants` appends to the `lib.rs` of each mutated package. Because this
+/// file is appended, it cannot start with a module comment.
 mod mutants_switch {
     extern crate std;
 
@@ -8,9 +9,10 @@ mod mutants_switch {
     use self::std::io::Write as _;
     use self::std::sync::{Mutex, OnceLock};
 
-    /// Which change is on.
+    /// The number of the active mutant, or 0 for none.
     static ON: OnceLock<u32> = OnceLock::new();
-    /// Those that were asked for, where somebody wants to know.
+    /// The mutants that this process has reached. They are tracked only if `REPLINK_MUTANTS_ASKED` names a
+    /// file to log them to.
     static ASKED: OnceLock<Option<Mutex<BTreeSet<u32>>>> = OnceLock::new();
 
     pub fn mutated(number: u32) -> bool {

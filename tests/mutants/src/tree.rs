@@ -1,4 +1,4 @@
-//! A copy of the working tree with the changes in it, and its tests, built.
+//! Copies the working tree, inserts the mutants into the copy, and builds its tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,32 +12,32 @@ use crate::Failure;
 use crate::mutant::Mutant;
 use crate::weave::weave;
 
-/// What asks whether a change is on, and tells which ones were asked for.
+/// The source of `crate::mutated`, which selects the active mutant and logs the mutants that a test reaches.
 const SWITCH: &str = include_str!("switch.rs");
 
-/// How often changes may turn out not to compile: the compiler finds some only when others are gone.
+/// The most build attempts. The compiler reports some errors only after others are fixed.
 const ROUNDS_MAX: usize = 30;
 
 pub(crate) struct Tree<'a> {
     original: &'a Path,
     folder: PathBuf,
     mutants: &'a [Mutant],
-    /// Numbers of those that are in the copy.
+    /// The numbers of the mutants that are in the copy.
     pub(crate) built: BTreeSet<u32>,
 }
 
-/// A program with tests.
+/// A test binary.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct TestProgram {
     pub(crate) path: PathBuf,
     pub(crate) package_folder: PathBuf,
 }
 
-/// Where in a file of the copy each change stands.
+/// For each file in the copy, the byte range and number of each mutant.
 type Ranges = BTreeMap<String, Vec<(Range<usize>, u32)>>;
 
 impl<'a> Tree<'a> {
-    /// With those of `mutants` that `can_be_built`, as far as is known.
+    /// Prepares a copy with the `mutants` whose name satisfies `can_be_built`.
     pub(crate) fn new(
         original: &'a Path,
         folder: PathBuf,
@@ -48,7 +48,8 @@ impl<'a> Tree<'a> {
         Self { original, folder, mutants, built: known.map(|(number, _)| number).collect() }
     }
 
-    /// Builds the tests of each `cargo test` with these arguments. What doesn't compile is left out.
+    /// Builds the tests that each `cargo test` argument list selects. Removes mutants that do not compile,
+    /// and retries.
     pub(crate) fn build(&mut self, commands: &[&str]) -> Result<Vec<TestProgram>, Failure> {
         for _ in 0..ROUNDS_MAX {
             let ranges = self.write()?;
@@ -66,16 +67,16 @@ impl<'a> Tree<'a> {
             for error in &errors {
                 let culprits = culprits(error, &ranges);
                 if culprits.is_empty() {
-                    return Err(format!("not for any of the changes: {}", error["rendered"]).into());
+                    return Err(format!("compile error outside all mutants: {}", error["rendered"]).into());
                 }
                 self.built.retain(|number| !culprits.contains(number));
             }
-            eprintln!("{} errors; {} changes are left", errors.len(), self.built.len());
+            eprintln!("{} errors; {} mutants remain", errors.len(), self.built.len());
         }
-        Err(format!("the changes still don't compile after {ROUNDS_MAX} rounds").into())
+        Err(format!("the mutants still don't compile after {ROUNDS_MAX} rounds").into())
     }
 
-    /// Writes what is different now, so that little is compiled again.
+    /// Writes the copy. Skips unchanged files, so that cargo rebuilds as little as possible.
     fn write(&mut self) -> Result<Ranges, Failure> {
         let mut files = BTreeMap::<&str, Vec<(u32, &Mutant)>>::new();
         for (number, mutant) in (1..).zip(self.mutants).filter(|(number, _)| self.built.contains(number)) {
@@ -88,7 +89,7 @@ impl<'a> Tree<'a> {
         let (mut ranges, mut built) = (Ranges::new(), BTreeSet::new());
         for name in String::from_utf8(listed.stdout)?.split_terminator('\0') {
             let mut bytes = match fs::read(self.original.join(name)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // deleted, and not yet told to git
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // deleted, but still in git's index
                 bytes => bytes?,
             };
             if let Some(mutants) = files.get(name) {
@@ -125,17 +126,19 @@ impl<'a> Tree<'a> {
             .args(arguments.split_whitespace())
             .output()?;
         for line in output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-            let mut told: Value = serde_json::from_slice(line)?;
+            let mut message: Value = serde_json::from_slice(line)?;
             if let (Some(path), Some(manifest)) =
-                (told["executable"].as_str(), told["manifest_path"].as_str())
-                && told["profile"]["test"] == true
+                (message["executable"].as_str(), message["manifest_path"].as_str())
+                && message["profile"]["test"] == true
             {
                 let package_folder = Path::new(manifest).parent().unwrap_or(&self.folder).to_owned();
                 programs.insert(TestProgram { path: path.into(), package_folder });
             }
-            // The last ones only count the others.
-            if told["message"]["level"] == "error" && told["message"]["spans"] != Value::Array(Vec::new()) {
-                errors.push(told["message"].take());
+            // Errors without spans are only summaries.
+            if message["message"]["level"] == "error"
+                && message["message"]["spans"] != Value::Array(Vec::new())
+            {
+                errors.push(message["message"].take());
             }
         }
         if !output.status.success() && errors.is_empty() {
@@ -145,7 +148,7 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// The changes that an error is about: those in whose text it is, or else the innermost around it.
+/// Returns the mutants that caused a compile error: the innermost one around each of its spans.
 fn culprits(error: &Value, ranges: &Ranges) -> BTreeSet<u32> {
     let spans = error["spans"].as_array().into_iter().flatten();
     let mut found = BTreeSet::new();

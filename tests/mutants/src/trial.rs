@@ -1,4 +1,4 @@
-//! Which tests notice a change.
+//! Runs the tests that reach a mutant, to find out whether any of them detects it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,58 +11,58 @@ use serde::{Deserialize, Serialize};
 use crate::Failure;
 use crate::tree::TestProgram;
 
-/// What a fast test takes at most, where it tells what it comes by.
+/// The longest that a test may take during profiling to count as fast.
 const FAST_MAX: Duration = Duration::from_secs(1);
 
-/// What came of a change.
+/// The result of testing one mutant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
-    /// A test fails.
+    /// A test failed.
     Caught,
-    /// The tests don't end.
-    Endless,
-    /// Tests come by, and all of those that were run pass.
+    /// The tests timed out.
+    TimedOut,
+    /// Tests reach the mutant, and all that ran passed.
     Missed,
-    /// No test comes by.
+    /// No test reaches the mutant.
     Unreached,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Test {
     name: String,
-    takes: Duration,
-    /// The changes that it asks for.
-    asks: BTreeSet<u32>,
+    duration: Duration,
+    /// The numbers of the mutants that the test reaches.
+    reaches: BTreeSet<u32>,
 }
 
-/// What is known of a program as it was built at this time.
+/// The cached profile of a test binary. It is valid while the binary's modification time equals `built`.
 #[derive(Serialize, Deserialize)]
-struct Looked {
+struct Profile {
     built: SystemTime,
     tests: Vec<Test>,
 }
 
-/// The tests of some programs, the fastest first.
+/// The tests of all binaries, fastest first.
 pub(crate) struct Tests<'a>(Vec<(&'a TestProgram, Test)>);
 
 impl<'a> Tests<'a> {
-    /// Runs each test by itself, without a change, to see how long it takes and what it comes by. What is known of a
-    /// program is kept in `folder`.
-    pub(crate) fn look(programs: &'a [TestProgram], folder: &Path) -> Result<Self, Failure> {
+    /// Runs each test alone and without a mutant, to record its duration and the mutants that it reaches.
+    /// Caches the results for each binary in `folder`.
+    pub(crate) fn profile(programs: &'a [TestProgram], folder: &Path) -> Result<Self, Failure> {
         fs::create_dir_all(folder)?;
         let mut all = Vec::new();
         for program in programs {
             let built = fs::metadata(&program.path)?.modified()?;
             let known = folder.join(program.path.file_name().unwrap_or_default()).with_extension("json");
-            let kept = fs::read(&known).ok().and_then(|bytes| serde_json::from_slice::<Looked>(&bytes).ok());
-            let looked = match kept.filter(|looked| looked.built == built) {
-                Some(looked) => looked,
-                None => Looked { built, tests: program.look(&folder.join("asked"))? },
+            let kept = fs::read(&known).ok().and_then(|bytes| serde_json::from_slice::<Profile>(&bytes).ok());
+            let profile = match kept.filter(|profile| profile.built == built) {
+                Some(profile) => profile,
+                None => Profile { built, tests: program.profile(&folder.join("asked"))? },
             };
-            fs::write(known, serde_json::to_vec(&looked)?)?;
-            all.extend(looked.tests.into_iter().map(|test| (program, test)));
+            fs::write(known, serde_json::to_vec(&profile)?)?;
+            all.extend(profile.tests.into_iter().map(|test| (program, test)));
         }
-        all.sort_by_key(|(_, test)| test.takes);
+        all.sort_by_key(|(_, test)| test.duration);
         Ok(Self(all))
     }
 
@@ -70,22 +70,22 @@ impl<'a> Tests<'a> {
         self.0.len()
     }
 
-    /// Runs those tests that come by this change, the fastest first, until one fails. Only such as are `fast`, or only the
-    /// others.
-    pub(crate) fn judge(&self, number: u32, fast: bool) -> Result<Outcome, Failure> {
-        let comes_by =
-            |(_, test): &&(_, Test)| test.asks.contains(&number) && fast == (test.takes <= FAST_MAX);
-        let coming_by: Vec<_> = self.0.iter().filter(comes_by).collect();
-        let (mut rest, mut at_once) = (&coming_by[..], 4);
+    /// Runs the tests that reach mutant `number`, fastest first, until one fails. `fast` selects either the
+    /// fast tests or the slow ones.
+    pub(crate) fn run_mutant(&self, number: u32, fast: bool) -> Result<Outcome, Failure> {
+        let selects =
+            |(_, test): &&(_, Test)| test.reaches.contains(&number) && fast == (test.duration <= FAST_MAX);
+        let selected: Vec<_> = self.0.iter().filter(selects).collect();
+        let (mut rest, mut batch_len) = (&selected[..], 4);
         while !rest.is_empty() {
-            let (now, later) = rest.split_at(rest.len().min(at_once));
-            (rest, at_once) = (later, at_once * 4);
+            let (now, later) = rest.split_at(rest.len().min(batch_len));
+            (rest, batch_len) = (later, batch_len * 4);
             let mut programs = BTreeMap::<&TestProgram, Vec<&Test>>::new();
             for (program, test) in now {
                 programs.entry(program).or_default().push(test);
             }
             for (program, tests) in programs {
-                let usual: Duration = tests.iter().map(|test| test.takes).sum();
+                let usual: Duration = tests.iter().map(|test| test.duration).sum();
                 let mut arguments = vec!["--exact"];
                 arguments.extend(tests.iter().map(|test| test.name.as_str()));
                 let run = |at_most| {
@@ -94,46 +94,47 @@ impl<'a> Tests<'a> {
                 };
                 let mut ended = run(usual * 3 + Duration::from_secs(5))?;
                 if let Some(124 | 137) = ended {
-                    // It may only be slow, on a machine with other things to do.
+                    // The machine may only be busy, so retry with a longer timeout.
                     ended = run(usual * 10 + Duration::from_secs(30))?;
                 }
                 match ended {
                     Some(0) => {}
-                    Some(124 | 137) => return Ok(Outcome::Endless),
+                    Some(124 | 137) => return Ok(Outcome::TimedOut),
                     _ => return Ok(Outcome::Caught),
                 }
             }
         }
-        let reached = self.0.iter().any(|(_, test)| test.asks.contains(&number));
+        let reached = self.0.iter().any(|(_, test)| test.reaches.contains(&number));
         Ok(if reached { Outcome::Missed } else { Outcome::Unreached })
     }
 }
 
 impl TestProgram {
-    fn look(&self, asked: &Path) -> Result<Vec<Test>, Failure> {
+    fn profile(&self, reached_log: &Path) -> Result<Vec<Test>, Failure> {
         let listed = self.command(&["--list", "--format=terse"], Duration::from_secs(60)).output()?;
         let mut tests = Vec::new();
         for name in String::from_utf8(listed.stdout)?.lines().filter_map(|line| line.strip_suffix(": test")) {
-            let _ = fs::remove_file(asked);
+            let _ = fs::remove_file(reached_log);
             let began = Instant::now();
             let mut run = self.command(&["--exact", name], Duration::from_secs(120));
-            if !run.env("REPLINK_MUTANTS_ASKED", asked).output()?.status.success() {
-                eprintln!("left out, for it fails without a change: {name} of {}", self.path.display());
+            if !run.env("REPLINK_MUTANTS_ASKED", reached_log).output()?.status.success() {
+                eprintln!("skipped, because it fails without a mutant: {name} of {}", self.path.display());
                 continue;
             }
-            let takes = began.elapsed();
-            let asks = fs::read_to_string(asked).unwrap_or_default();
-            let asks = asks.lines().map(str::parse).collect::<Result<_, _>>()?;
-            tests.push(Test { name: name.to_owned(), takes, asks });
+            let duration = began.elapsed();
+            let reaches = fs::read_to_string(reached_log).unwrap_or_default();
+            let reaches = reaches.lines().map(str::parse).collect::<Result<_, _>>()?;
+            tests.push(Test { name: name.to_owned(), duration, reaches });
         }
         Ok(tests)
     }
 
-    /// Runs it where `cargo test` would. By a command that ends it in time.
+    /// Builds a command that runs the binary in its package's directory, as `cargo test` does, under
+    /// `timeout`.
     fn command(&self, arguments: &[&str], at_most: Duration) -> Command {
         let mut command = Command::new("timeout");
         command.arg("--kill-after=1").arg(at_most.as_secs().to_string()).arg(&self.path).args(arguments);
-        // All two thousand would take longer than a test may.
+        // Limit the simulation: 2,000 seeds would exceed the timeout.
         command.env("REPLINK_SEEDS", "200").current_dir(&self.package_folder);
         command
     }

@@ -1,7 +1,7 @@
-//! All changes of a file in its text, each behind a question whether it is on.
+//! Inserts all mutants of a file into its source text, each behind a run-time switch.
 //!
-//! Only text is put in, and nothing taken out: `a < b` becomes `(if crate::mutated(7) { a <= b } else { a < b })`. What is
-//! evaluated when a program is compiled can't ask, and stays as it is.
+//! Text is only added, never removed: `a < b` becomes `(if crate::mutated(7) { a <= b } else { a < b })`.
+//! Constant expressions cannot call the switch, so they stay unchanged.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,28 +12,28 @@ use syn::visit::{self, Visit};
 use syn::{Arm, Block, Expr, ExprBinary, ExprRepeat, ExprStruct, ExprUnary, ReturnType, Signature};
 
 use crate::Failure;
-use crate::mutant::{Genre, Mutant, Place};
+use crate::mutant::{Genre, Mutant, Position};
 
-/// A file with changes in it.
+/// A source file with its mutants inserted.
 pub(crate) struct Woven {
     pub(crate) text: String,
-    /// Where in `text` each change stands, with what it surrounds.
+    /// The number of each mutant, and its byte range in `text` including the original code that it wraps.
     pub(crate) ranges: Vec<(Range<usize>, u32)>,
 }
 
-/// Puts those of `mutants` into `source` that can be asked for; each has its number.
+/// Inserts those of the numbered `mutants` into `source` that can be switched at run time.
 pub(crate) fn weave(source: &str, mutants: &[(u32, &Mutant)]) -> Result<Woven, Failure> {
-    let mut places = BTreeMap::<(Genre, Place), Vec<(u32, &str)>>::new();
+    let mut pending = BTreeMap::<(Genre, Position), Vec<(u32, &str)>>::new();
     for (number, mutant) in mutants {
-        let place = (mutant.genre, mutant.span.start);
-        places.entry(place).or_default().push((*number, &mutant.replacement));
+        let position = (mutant.genre, mutant.span.start);
+        pending.entry(position).or_default().push((*number, &mutant.replacement));
     }
-    let mut weaver = Weaver { source, places, constant: 0, insertions: Vec::new() };
+    let mut weaver = Weaver { source, pending, constant: 0, insertions: Vec::new() };
     weaver.visit_file(&syn::parse_file(source)?);
     Ok(weaver.finish())
 }
 
-/// Text around a piece of the source, for the sake of one change.
+/// The text that one mutant adds before and after a range of the source.
 struct Insertion {
     around: Range<usize>,
     before: String,
@@ -43,10 +43,10 @@ struct Insertion {
 
 struct Weaver<'a> {
     source: &'a str,
-    places: BTreeMap<(Genre, Place), Vec<(u32, &'a str)>>,
-    /// In how many things that are evaluated by the compiler this is.
+    pending: BTreeMap<(Genre, Position), Vec<(u32, &'a str)>>,
+    /// The nesting depth of constant contexts at the current node.
     constant: usize,
-    /// Of those around the same piece the outer one is first.
+    /// If two insertions wrap the same range, the outer one comes first.
     insertions: Vec<Insertion>,
 }
 
@@ -55,8 +55,8 @@ impl Weaver<'_> {
         if self.constant > 0 {
             return Vec::new();
         }
-        let place = Place { line: start.line, column: start.column + 1 };
-        let found = self.places.remove(&(genre, place)).unwrap_or_default();
+        let position = Position { line: start.line, column: start.column + 1 };
+        let found = self.pending.remove(&(genre, position)).unwrap_or_default();
         found.into_iter().map(|(number, text)| (number, text.to_owned())).collect()
     }
 
@@ -68,14 +68,14 @@ impl Weaver<'_> {
         self.insertions.push(Insertion { around, before, after, number });
     }
 
-    /// `instead` where the change is on, and else what stands there.
+    /// Wraps the expression at `around`, so that `instead` replaces it while mutant `number` is active.
     fn alternative(&mut self, around: Range<usize>, number: u32, instead: &str) {
         self.insert(around, number, format!("(if crate::mutated({number}) {{ {instead} }} else {{ "), " })");
     }
 
     fn function(&mut self, signature: &Signature, block: &Block, visit: impl FnOnce(&mut Self)) {
         self.constant += usize::from(signature.constness.is_some());
-        // What stands for `impl Trait` is one type.
+        // An `impl Trait` result has a single concrete type, which an inserted `return` would contradict.
         let one_type =
             matches!(&signature.output, ReturnType::Type(_, result) if self.text(result).contains("impl "));
         if let Some(first) = block.stmts.first().filter(|_| !one_type) {
@@ -96,8 +96,8 @@ impl Weaver<'_> {
     }
 
     fn finish(self) -> Woven {
-        // What ends somewhere ends before the next begins there. Of two around the same piece the outer one begins first
-        // and ends last.
+        // At any offset, insertions close before others open. Of two that wrap the same range, the outer one
+        // opens first and closes last.
         let mut events = Vec::new();
         for (order, insertion) in (1_i64..).zip(&self.insertions) {
             events.push(((insertion.around.start, order), insertion));
@@ -125,7 +125,7 @@ impl Weaver<'_> {
     }
 }
 
-/// Whether this binds names for what stands behind it: then it can't be in parentheses.
+/// Whether `expression` is a `let` or a chain that contains one. Those cannot be put in parentheses.
 fn binds(expression: &Expr) -> bool {
     match expression {
         Expr::Let(_) => true,
@@ -212,9 +212,9 @@ impl<'ast> Visit<'ast> for Weaver<'_> {
     }
 
     fn visit_expr_match(&mut self, whole: &'ast syn::ExprMatch) {
-        // Where no arm takes everything else, none that has no guard can go.
-        let takes_rest = |arm: &Arm| arm.guard.is_none() && matches!(arm.pat, syn::Pat::Wild(_));
-        if !whole.arms.iter().any(takes_rest) {
+        // Without a wildcard arm, disabling an unguarded arm would make the match non-exhaustive.
+        let is_wildcard = |arm: &Arm| arm.guard.is_none() && matches!(arm.pat, syn::Pat::Wild(_));
+        if !whole.arms.iter().any(is_wildcard) {
             for arm in whole.arms.iter().filter(|arm| arm.guard.is_none()) {
                 self.take(Genre::MatchArm, arm.span().start());
             }
@@ -252,7 +252,7 @@ mod tests {
 
     fn mutant(genre: Genre, line: usize, column: usize, replacement: &str) -> Mutant {
         let (name, file, replacement) = (String::new(), String::new(), replacement.to_owned());
-        Mutant { name, file, genre, replacement, span: Span { start: Place { line, column } } }
+        Mutant { name, file, genre, replacement, span: Span { start: Position { line, column } } }
     }
 
     fn woven(source: &str, mutants: &[Mutant]) -> String {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_change_stands_beside_what_is_there() {
+    fn each_genre_is_inserted_beside_the_original_code() {
         use Genre::{BinaryOperator, FnValue, MatchArm, MatchArmGuard, StructField, UnaryOperator};
         for (source, genre, column, replacement, expected) in [
             (
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn one_within_another_is_left_as_it_was_where_the_outer_one_is_on() {
+    fn outer_mutant_uses_the_unmutated_inner_expression() {
         let both = [12, 16].map(|column| mutant(Genre::BinaryOperator, 1, column, "-"));
         let expected = "fn f() { (if crate::mutated(2) { a + b - c } else { \
                         (if crate::mutated(1) { a - b } else { a + b }) + c }) }";
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn an_arm_stays_without_which_a_match_would_have_a_gap() {
+    fn arms_needed_for_exhaustiveness_are_not_mutated() {
         let source = "fn f() { match a { _ if b => c, None => d, Some(_) => e } }";
         let arms = [20, 33, 44].map(|column| mutant(Genre::MatchArm, 1, column, ""));
         let expected = source.replace("if b", "if !crate::mutated(1) && (b)");
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_compiler_evaluates_stays() {
+    fn constant_expressions_are_not_mutated() {
         let source = "const A: u8 = 1 + 2; const fn f() -> u8 { 1 + 2 } static B: [u8; 1 + 2] = [0; 1 + 2];";
         let all: Vec<_> =
             (1..source.len()).map(|column| mutant(Genre::BinaryOperator, 1, column, "-")).collect();

@@ -54,10 +54,6 @@ pub fn run(data: &[u8]) -> Reached {
             _ => bytes.push(byte),
         }
     }
-    if bytes.len() > SECRET_FILE_BYTES_MAX {
-        return reached; // refused unread
-    }
-    let read = PairFile::of(&bytes, &mut reached);
     let result =
         Config::parse(&configuration(replica), Path::new("/etc/replink/cluster.toml"), &Fake(&bytes));
     let shown = match &result {
@@ -65,7 +61,11 @@ pub fn run(data: &[u8]) -> Reached {
         Err(errors) => format!("{errors}\n{errors:?}"),
     };
     check_no_secret_leaks(&shown, raw);
-    match read {
+    if bytes.len() > SECRET_FILE_BYTES_MAX {
+        assert!(result.is_err(), "an oversized file was accepted");
+        return reached;
+    }
+    match PairFile::of(&bytes, &mut reached) {
         Err(mut lines) => {
             lines.truncate(ERRORS_MAX);
             let errors = result.expect_err("an invalid file was accepted");

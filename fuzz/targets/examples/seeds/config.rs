@@ -37,6 +37,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     for (key, value) in LINK.iter().flat_map(|(key, values)| values.iter().map(move |value| (key, value))) {
         seeds.push(seed(1, text("", "", &format!("{key} = {value}\n"), NODES)));
     }
+    for line in SPELLINGS {
+        seeds.push(seed(1, text("", "", &format!("{line}\n"), NODES)));
+    }
     for lines in CONFLICTS {
         seeds.push(seed(1, text("", "", lines, NODES)));
     }
@@ -101,6 +104,20 @@ const LINK: Settings = &[
     ("heartbeat_timeout", &["\"5s\"", "\"0s\"", "\"1us\""]),
     ("reconnect_min", &["\"50ms\"", "\"3s\"", "\"0s\""]),
     ("reconnect_max", &["\"2s\"", "\"1ms\""]),
+];
+
+/// Alternative spellings of `[cluster.link]` values, both accepted and ambiguous.
+const SPELLINGS: [&str; 10] = [
+    "heartbeat_timeout = \"1m30s\"",
+    "heartbeat_timeout = \"1.5 Minutes\"",
+    "heartbeat_timeout = \"1,5s\"",
+    "heartbeat_timeout = \"5M\"",
+    "max_frame_size = \"1.5 mb\"",
+    "max_frame_size = 65536",
+    "max_frame_size = \"64M\"",
+    "sealed = \"Required\"",
+    "lanes = \"2\"",
+    "lanes = 2.0",
 ];
 
 /// Settings that constrain each other, at and beyond their limits.

@@ -27,6 +27,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
         b"pair secrets of replica 0, app other\n".to_vec(),
         String::from_utf8_lossy(&head("0")).replace('\n', "\r\n").into_bytes(),
         Vec::new(),
+        // Blanks around the header are allowed. Other damage from copying and pasting is not.
+        [b" \tpair secrets of replica 0, app replink \t\r\n".to_vec(), both.clone()].concat(),
+        [b"```\n".to_vec(), head("0"), both.clone(), b"```\n".to_vec()].concat(),
+        [head("0"), line("1\u{a0}", 0xc0), line("2", 0xf5)].concat(),
+        // More errors than the loader keeps, and more bytes than it reads.
+        [head("0"), b"x\n".repeat(1002)].concat(),
+        [head("0"), both.clone(), b"#".to_vec(), vec![0xf7; 1024]].concat(),
     ];
     files.iter().flat_map(|file| [3, 0, 1].map(|replica| [&[replica], &file[..]].concat())).collect()
 }

@@ -11,7 +11,7 @@ use replink_transport::config::Config;
 use replink_transport::driver::Token;
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
 use replink_transport::node::{
-    EndedStats, Event, Handle, LinkDown, LinkUp, NodeOptions, RejectedBy, Resolver, Shard, Warning,
+    EndedStats, Event, Handle, LinkDown, LinkUp, NodeOptions, Refusal, RejectedBy, Resolver, Shard, Warning,
     with_drivers,
 };
 
@@ -349,20 +349,7 @@ impl Watcher<'_> {
     ) -> Result<(), Broken> {
         let (id, shard) = (self.id, self.index);
         match event {
-            Event::Up(up) => {
-                let end = self.check_peer(&up)?;
-                self.note(format_args!("{} up: {} lane {}", up.link, up.peer.replica, up.peer.lane));
-                ledger.up((id, up.link), shard, end, (up.peer.replica, up.peer.lane), self.now())?;
-                ledger.told.linked(id, up.peer.replica);
-                if up.peer.authentication == Authentication::Disabled {
-                    ledger.mark_unauthenticated((id, up.link))?;
-                }
-                if up.peer.version == Version::V1 {
-                    let is_proved = up.peer.authentication != Authentication::Disabled;
-                    self.count(if is_proved { "link of version 1" } else { "link without authentication" });
-                    ledger.weaken((id, up.link))?;
-                }
-            }
+            Event::Up(up) => self.check_up(&up, ledger)?,
             Event::Frame { link, frame, .. } => {
                 let stamp = read_stamp(frame.header(), frame.body());
                 if frame.body().len() > 256 * 1024 {
@@ -434,24 +421,7 @@ impl Watcher<'_> {
                 self.note(format_args!("{link} adopted"));
                 ledger.adopted((id, link), shard)?;
             }
-            Event::Rejected(refusal) => {
-                self.count("rejected");
-                if refusal.status == Status::DUPLICATE_REPLICA && is_intruder(refusal.address.ip()) {
-                    self.count("the intruder is refused");
-                }
-                if refusal.status == Status::DUPLICATE_REPLICA && refusal.by == RejectedBy::Peer {
-                    let state = self.network.lock();
-                    ledger.rivals.refused(id, state.identity(id).replica, state.now());
-                }
-                self.tell(refusal.peer.filter(|_| refusal.by == RejectedBy::Peer), ledger)?;
-                self.note(format_args!(
-                    "rejected, by {}: {} at {} -- {}",
-                    refusal.by.as_str(),
-                    refusal.status,
-                    refusal.address,
-                    refusal.explanation
-                ));
-            }
+            Event::Rejected(refusal) => self.check_refusal(&refusal, ledger)?,
             Event::Unreachable(unreachable) => {
                 self.count("told of an unreachable peer");
                 self.tell(Some(unreachable.peer), ledger)?;
@@ -470,6 +440,44 @@ impl Watcher<'_> {
             Event::Stopped => self.note(format_args!("stopped")),
             other => return Err(format!("an event that the simulation does not know: {other:?}")),
         }
+        Ok(())
+    }
+
+    fn check_up(&self, up: &LinkUp, ledger: &mut Ledger) -> Result<(), Broken> {
+        let (id, shard) = (self.id, self.index);
+        let end = self.check_peer(up)?;
+        self.note(format_args!("{} up: {} lane {}", up.link, up.peer.replica, up.peer.lane));
+        ledger.up((id, up.link), shard, end, (up.peer.replica, up.peer.lane), self.now())?;
+        ledger.told.linked(id, up.peer.replica);
+        if up.peer.authentication == Authentication::Disabled {
+            ledger.mark_unauthenticated((id, up.link))?;
+        }
+        if up.peer.version == Version::V1 {
+            let is_proved = up.peer.authentication != Authentication::Disabled;
+            self.count(if is_proved { "link of version 1" } else { "link without authentication" });
+            ledger.weaken((id, up.link))?;
+        }
+        Ok(())
+    }
+
+    fn check_refusal(&self, refusal: &Refusal, ledger: &mut Ledger) -> Result<(), Broken> {
+        let id = self.id;
+        self.count("rejected");
+        if refusal.status == Status::DUPLICATE_REPLICA && is_intruder(refusal.address.ip()) {
+            self.count("the intruder is refused");
+        }
+        if refusal.status == Status::DUPLICATE_REPLICA && refusal.by == RejectedBy::Peer {
+            let state = self.network.lock();
+            ledger.rivals.refused(id, state.identity(id).replica, state.now());
+        }
+        self.tell(refusal.peer.filter(|_| refusal.by == RejectedBy::Peer), ledger)?;
+        self.note(format_args!(
+            "rejected, by {}: {} at {} -- {}",
+            refusal.by.as_str(),
+            refusal.status,
+            refusal.address,
+            refusal.explanation
+        ));
         Ok(())
     }
 

@@ -481,12 +481,12 @@ mod dialer {
     fn the_next_address_starts_again_with_the_first_key() {
         let now = Instant::now();
         let dialer = Endpoint::new(settings(DIALER, &[KEY, 1])).unwrap();
-        let stranger = Endpoint::new(settings(ACCEPTOR, &[99])).unwrap();
+        let other_key = Endpoint::new(settings(ACCEPTOR, &[99])).unwrap();
         let mut dialing = dial(&dialer, 2, now);
         for _ in 0..2 {
             assert_eq!(connects_to(&mut dialing), Some(address(1)));
             let hello = hello(&mut dialing, now);
-            let reject = answer(&stranger, Availability::Open, &hello, now);
+            let reject = answer(&other_key, Availability::Open, &hello, now);
             feed(&mut dialing, &reject, 256, now);
         }
         assert_eq!(connects_to(&mut dialing), Some(address(2)));
@@ -496,7 +496,7 @@ mod dialer {
         let mut dialing = dial(&dialer, 1, now);
         for _ in 0..2 {
             let hello = hello(&mut dialing, now);
-            let reject = answer(&stranger, Availability::Open, &hello, now);
+            let reject = answer(&other_key, Availability::Open, &hello, now);
             feed(&mut dialing, &reject, 256, now);
         }
         assert!(matches!(dialing.want(), Want::Done));

@@ -60,18 +60,18 @@ pub const RETRY_AFTER_MS_MAX: u32 = 5_000;
 /// use replink_transport::handshake::Availability;
 ///
 /// let roster: [IpAddr; 2] = ["10.0.0.1".parse()?, "10.0.0.2".parse()?];
-/// let stranger: IpAddr = "192.0.2.1".parse()?;
+/// let unknown: IpAddr = "192.0.2.1".parse()?;
 /// let mut terms = Terms::new();
 /// terms.max_pending_per_address = 1;
 /// let mut gate = Gate::new(terms, roster);
 ///
 /// let now = Instant::now();
-/// let slot = gate.admit(stranger, now).map_err(|_| "refused")?; // may be read until its deadline
+/// let slot = gate.admit(unknown, now).map_err(|_| "refused")?; // may be read until its deadline
 /// assert_eq!(gate.availability(&slot, now), Availability::Open);
-/// assert!(matches!(gate.admit(stranger, now), Err(Refused::Address { pending: 1 }))); // close it unread
+/// assert!(matches!(gate.admit(unknown, now), Err(Refused::Address { pending: 1 }))); // close it unread
 /// assert!(gate.admit(roster[0], now).is_ok());
 /// gate.release(slot); // its handshake failed
-/// assert!(gate.admit(stranger, now).is_ok());
+/// assert!(gate.admit(unknown, now).is_ok());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]

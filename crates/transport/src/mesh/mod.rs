@@ -782,8 +782,8 @@ impl Mesh {
         let up: Vec<_> =
             self.up_links().map(|(id, link)| (id, self.settings.close_reason(&link.peer))).collect();
         let mut handed_off = 0;
-        for (id, close_reason) in up {
-            if let Some(reason) = close_reason {
+        for (id, retired) in up {
+            if let Some(reason) = retired {
                 // After `KEY_RETIRED` the dialer would keep the link until a successor is up, but this
                 // process admits no more links.
                 let is_accepted = self.links.get(&id).is_some_and(|link| link.peer.side == Side::Acceptor);

@@ -120,7 +120,7 @@ impl Model for Scenario {
                 })?;
             }
             Move::Refused(index, reject) => {
-                next.set_outcome(index, |made| Outcome::RejectReceived(Some(made), reject))?
+                next.set_outcome(index, |made| Outcome::RejectReceived(Some(made), reject))?;
             }
             Move::NextKey(index) => {
                 let dialing = &mut next.dialers[index];

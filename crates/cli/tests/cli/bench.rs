@@ -1,4 +1,4 @@
-//! `replink bench`: the shape of what it shows. How fast anything is, no test says.
+//! Tests the output format and arguments of `replink bench`. No test asserts on speed.
 
 use crate::support::process::{finish, replink};
 use serde_json::Value;
@@ -21,15 +21,15 @@ const NAMES: [&str; 14] = [
 ];
 
 #[test]
-fn json_has_every_figure_of_link_and_raw() {
+fn json_reports_every_result_for_link_and_raw_tcp() {
     for (driver, more) in [("blocking", &[][..]), ("poll", &[]), ("auto", &["--shards", "2", "--unpinned"])] {
         let bench =
             finish(replink().args(["bench", "--driver", driver, "--json", "--seconds", "0.1"]).args(more));
         assert!(bench.status.success(), "{driver}: {}", bench.stderr);
-        assert!(!bench.stderr.contains("ERROR"), "nothing is wrong with what is measured: {}", bench.stderr);
+        assert!(!bench.stderr.contains("ERROR"), "the benchmark logged an error: {}", bench.stderr);
         let found: Value = serde_json::from_str(&bench.stdout).unwrap();
         assert_eq!(found["driver"], driver);
-        // A machine with one core pins nothing.
+        // A single-core machine does not pin threads.
         assert!(
             found["pinned"].is_boolean() && !(more.contains(&"--unpinned") && found["pinned"] == true),
             "{found}"
@@ -52,7 +52,7 @@ fn json_has_every_figure_of_link_and_raw() {
                 _ => "GB/s",
             };
             assert_eq!(result["unit"], unit);
-            // A window may be shorter than the steps of the processor's clock.
+            // A run may be shorter than the CPU clock's resolution, so check only that the fields exist.
             let cpu = &result["cpu_seconds_per_gb"];
             assert_eq!(unit == "GB/s", cpu.get("link").is_some() && cpu.get("raw").is_some(), "{result}");
         }
@@ -60,7 +60,7 @@ fn json_has_every_figure_of_link_and_raw() {
 }
 
 #[test]
-fn the_table_has_every_figure_and_says_how_to_read_it() {
+fn table_shows_every_result_and_a_legend() {
     let bench = finish(replink().args(["bench", "--driver", "blocking", "--seconds", "0.1"]));
     assert!(bench.status.success(), "{}", bench.stderr);
     for expected in NAMES.iter().chain(&[
@@ -76,8 +76,8 @@ fn the_table_has_every_figure_and_says_how_to_read_it() {
 }
 
 #[test]
-fn refuses_what_it_can_not_measure() {
-    for (arguments, said) in [
+fn invalid_arguments_are_refused() {
+    for (arguments, expected) in [
         (["--driver", "tcp"], "--driver"),
         (["--seconds", "0"], "--seconds"),
         (["--seconds", "NaN"], "--seconds"),
@@ -86,16 +86,16 @@ fn refuses_what_it_can_not_measure() {
     ] {
         let bench = finish(replink().arg("bench").args(arguments));
         assert_eq!(bench.status.code(), Some(1), "{arguments:?}");
-        assert!(bench.stderr.contains(said), "{}", bench.stderr);
+        assert!(bench.stderr.contains(expected), "{}", bench.stderr);
     }
     let bench = finish(replink().args(["bench", "--driver", "blocking", "--busy-poll", "50us"]));
     assert_eq!(bench.status.code(), Some(1));
     assert!(bench.stderr.contains("busy_poll"), "{}", bench.stderr);
 }
 
-/// A driver that is not there is an error that says so; one that is there is measured.
+/// Whether `io_uring` is available depends on the machine, so both outcomes are valid.
 #[test]
-fn a_driver_is_measured_or_said_to_be_unavailable() {
+fn io_uring_is_measured_or_reported_as_unavailable() {
     let bench = finish(replink().args(["bench", "--driver", "io_uring", "--json", "--seconds", "0.1"]));
     if bench.status.success() {
         assert_eq!(serde_json::from_str::<Value>(&bench.stdout).unwrap()["driver"], "io_uring");

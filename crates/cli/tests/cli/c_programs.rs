@@ -1,4 +1,4 @@
-//! `replink serve` against replicas in C and C++.
+//! Tests `replink serve` against replicas written in C and C++.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -7,7 +7,7 @@ use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish};
 use replink_tests::c_programs::{Language, Linked};
 
-/// The program leads as replica `id`, the served one follows, in both roles of the handshake.
+/// Runs the program as the primary and `replink serve` as the backup, once in each handshake role.
 fn against_serve(language: Language, source: &str, linked: Linked) {
     let cluster =
         Cluster::new("", "send_queue_frames = 16\nreconnect_min = \"5ms\"\nreconnect_max = \"50ms\"");
@@ -36,11 +36,11 @@ fn against_serve(language: Language, source: &str, linked: Linked) {
 }
 
 #[test]
-fn a_replica_in_c() {
+fn c_replica_interoperates() {
     against_serve(Language::C, "replica.c", Linked::Dynamically);
 }
 
 #[test]
-fn a_replica_in_cpp() {
+fn cpp_replica_interoperates() {
     against_serve(Language::Cpp, "replica.cpp", Linked::Statically);
 }

@@ -1,4 +1,4 @@
-//! `check`, `keygen` and `probe` as an operator uses them.
+//! Tests `replink check`, and the basic use of `keygen` and `probe`.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -53,7 +53,7 @@ fn check_shows_the_effective_configuration_and_never_a_secret() {
 }
 
 #[test]
-fn check_says_in_json_that_a_replica_can_not_be() {
+fn check_reports_an_unknown_replica_id_in_json() {
     let cluster = Cluster::new("", "");
     let shown = check(&cluster, &["--json", "--replica-id", "9"]);
     let report: Value = serde_json::from_str(&shown.stdout).unwrap();
@@ -61,9 +61,9 @@ fn check_says_in_json_that_a_replica_can_not_be() {
     assert!(report["errors"][0]["problem"].as_str().unwrap().contains('9'), "{report}");
 }
 
-/// Whoever may write to it may turn authentication off, also where no secret stands in it.
+/// Anyone who can write the file can disable authentication, even if it contains no secret.
 #[test]
-fn check_warns_of_a_configuration_that_everybody_may_change() {
+fn check_warns_of_a_world_writable_configuration() {
     let cluster = Cluster::new("", "");
     for (mode, warnings) in [(0o644, 0), (0o666, 1)] {
         std::fs::set_permissions(cluster.config(), std::fs::Permissions::from_mode(mode)).unwrap();
@@ -78,9 +78,9 @@ fn check_warns_of_a_configuration_that_everybody_may_change() {
     }
 }
 
-/// Most likely it is another file.
+/// A file with this many errors is probably not a configuration at all.
 #[test]
-fn check_does_not_list_mistakes_without_end() {
+fn check_limits_the_number_of_errors_shown() {
     let cluster = Cluster::new("", "");
     std::fs::write(cluster.config(), "x\n".repeat(10_000)).unwrap();
     let shown = check(&cluster, &[]);
@@ -90,7 +90,7 @@ fn check_does_not_list_mistakes_without_end() {
 }
 
 #[test]
-fn check_names_file_line_key_and_cure_of_every_mistake() {
+fn check_reports_file_line_key_and_hint_for_every_error() {
     let cluster = Cluster::new("", "");
     let auth = format!("shared_secret = \"{MARKER}\"\nmin_version = 3\nsared = 1");
     cluster.write_config(&auth, "lanes = 0\nencryption = \"required\"");
@@ -121,12 +121,12 @@ fn check_names_file_line_key_and_cure_of_every_mistake() {
 }
 
 #[test]
-fn check_lists_what_is_worth_a_second_look() {
+fn check_warns_of_version_1_and_public_addresses() {
     let cluster = Cluster::new("", "");
     let mut toml = std::fs::read_to_string(cluster.config()).unwrap();
     toml = toml
         .replace(&cluster.addresses[1].to_string(), "8.8.8.8:7400")
-        // Behind a router: the address that peers dial is not the one that it listens on.
+        // Behind NAT, the address that peers dial differs from the listen address.
         .replace("[cluster.auth]", "listen = \"10.0.0.5:7400\"\n[cluster.auth]\nmin_version = 1");
     std::fs::write(cluster.config(), toml).unwrap();
     for (replica, expected) in
@@ -147,7 +147,7 @@ fn check_lists_what_is_worth_a_second_look() {
 }
 
 #[test]
-fn check_shows_where_it_dials_from_which_releases_get_in_and_that_it_migrates() {
+fn check_shows_source_address_releases_and_migration() {
     let cluster = Cluster::new("migrating = true", "link_max_age = \"6h\"");
     let toml = std::fs::read_to_string(cluster.config()).unwrap();
     let own = "release = 6\nreleases = \"3..=5\"\n[cluster.auth]";
@@ -168,9 +168,9 @@ fn check_shows_where_it_dials_from_which_releases_get_in_and_that_it_migrates() 
     }
 }
 
-/// `--resolve` looks names up, and without it nobody is asked.
+/// Without `--resolve`, `check` makes no DNS queries.
 #[test]
-fn check_looks_names_up_where_it_is_told_to() {
+fn check_resolves_names_only_on_request() {
     let cluster = Cluster::new("allow = [\"10.0.0.0/8\"]", "");
     let toml = std::fs::read_to_string(cluster.config()).unwrap();
     let port = cluster.addresses[0].port();
@@ -192,7 +192,7 @@ fn check_looks_names_up_where_it_is_told_to() {
     let resolved = report(&["--json", "--replica-id", "0", "--resolve"]);
     let found = resolved["nodes"][0]["resolved"].as_array().unwrap();
     assert!(found.contains(&"127.0.0.1".into()) || found.contains(&"::1".into()), "{found:?}");
-    assert_eq!(resolved["nodes"][2]["resolved"], Value::Null, "it is no name");
+    assert_eq!(resolved["nodes"][2]["resolved"], Value::Null, "an IP address needs no lookup");
     let warnings = resolved["warnings"].to_string();
     for expected in
         [format!("localhost:{port} resolves to "), "no-such-name.invalid:7400 can't be resolved: ".to_owned()]
@@ -209,7 +209,7 @@ fn probe(cluster: &Cluster, arguments: &[&str]) -> (Option<i32>, Value) {
 }
 
 #[test]
-fn probe_tells_up_rejected_unreachable_and_misconfigured_apart() {
+fn probe_distinguishes_up_rejected_unreachable_and_misconfigured() {
     let cluster = Cluster::new("", "");
     let toml = std::fs::read_to_string(cluster.config()).unwrap();
     let own = toml.replace("[cluster.auth]", "release = 3\n[cluster.auth]");
@@ -229,7 +229,7 @@ fn probe_tells_up_rejected_unreachable_and_misconfigured_apart() {
     );
     assert_eq!(report["incarnation"].as_str().unwrap().len(), 16);
 
-    // A probe in the name of a replica that is connected leaves its link alone.
+    // Probing with the ID of a connected replica does not disturb that replica's link.
     let mut peer = peer::dial(cluster.addresses[1], 0, 2);
     serve.event("up");
     let (code, report) = probe(&cluster, &as_zero);
@@ -242,7 +242,7 @@ fn probe_tells_up_rejected_unreachable_and_misconfigured_apart() {
     assert_eq!((code, &report["status"]), (Some(2), &"unknown_key".into()));
     assert_eq!((&report["authenticated"], &report["by"]), (&false.into(), &"peer".into()));
 
-    // Of all these probes none was a link.
+    // None of the probes counted as a link.
     drop(peer);
     serve.event("down");
     serve.signal("TERM");

@@ -1,4 +1,4 @@
-//! What shells and manuals are given is what they take.
+//! Tests that shells accept the generated completions, and that the manual pages render.
 
 use std::fs;
 use std::path::Path;
@@ -7,18 +7,18 @@ use std::process::{Command, Output, Stdio};
 use crate::support::process::{finish, replink};
 use replink_tests::skipped::skipped;
 
-/// What a program says, or nothing where it is not installed.
+/// Runs `program` on `file`. Reports a skip and returns `None` if it is not installed.
 fn run(program: &str, arguments: &[&str], file: &Path) -> Option<Output> {
     let mut command = Command::new(program);
     let output = command.args(arguments).arg(file).env("LC_ALL", "C.UTF-8").stdin(Stdio::null()).output();
     if output.is_err() {
-        skipped(format_args!("there is no {program} here"));
+        skipped(format_args!("{program} is not installed"));
     }
     output.ok()
 }
 
 #[test]
-fn shells_take_their_completions() {
+fn completions_are_valid_in_each_shell() {
     let folder = tempfile::tempdir().unwrap();
     let checks = [("bash", "-n"), ("zsh", "-n"), ("fish", "-n"), ("elvish", "-compileonly")];
     for (shell, check) in checks.into_iter().chain([("powershell", "")]) {
@@ -27,7 +27,7 @@ fn shells_take_their_completions() {
         for shown in ["status", "rotate", "print-frames"] {
             assert!(completions.stdout.contains(shown), "{shell} has no {shown}");
         }
-        assert!(!completions.stdout.contains("demo-replica"), "{shell} is told of what is hidden");
+        assert!(!completions.stdout.contains("demo-replica"), "{shell} completes a hidden subcommand");
         let script = folder.path().join(shell);
         fs::write(&script, completions.stdout).unwrap();
         if check.is_empty() {
@@ -39,7 +39,7 @@ fn shells_take_their_completions() {
     assert_eq!(finish(replink().args(["completions", "cmd"])).status.code(), Some(1));
 }
 
-/// Bash itself is asked what it would complete.
+/// Calls the completion function in a real bash.
 #[test]
 fn bash_completes_subcommands_and_options() {
     let folder = tempfile::tempdir().unwrap();
@@ -51,8 +51,8 @@ ask replink sta
 ask replink status --w
 "#;
     fs::write(&script, completions + ask).unwrap();
-    let Some(said) = run("bash", &[], &script) else { return };
-    assert_eq!(String::from_utf8_lossy(&said.stdout), "status\n--watch\n", "{said:?}");
+    let Some(output) = run("bash", &[], &script) else { return };
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "status\n--watch\n", "{output:?}");
 }
 
 #[test]

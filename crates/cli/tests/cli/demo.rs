@@ -1,4 +1,4 @@
-//! `replink demo`: real processes, a real file, real failures.
+//! Tests `replink demo`, including its handling of a full disk, signals and a killed replica.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,8 @@ use crate::support::process::{PATIENCE, Running, finish, replink};
 use replink_tests::skipped::skipped;
 
 #[test]
-fn replicates_its_own_executable_and_turns_impostors_away() {
-    // Where there is no other program, as in a small container.
+fn replicates_its_own_executable_and_rejects_impostors() {
+    // The demo must need no other program, as in a minimal container.
     let demo = finish(replink().arg("demo").env("PATH", ""));
     assert!(demo.status.success(), "{}\n{}", demo.stdout, demo.stderr);
     for expected in [
@@ -58,9 +58,9 @@ fn replicates_any_file_in_frames_of_any_size() {
     }
 }
 
-/// What the demo says of the recording is not said of any: without seals it finds what is carried, and fails.
+/// Shows that the eavesdropper check is real: on unsealed links it finds plaintext and fails the demo.
 #[test]
-fn a_recording_of_links_that_are_not_sealed_fails_it() {
+fn eavesdropper_check_fails_on_unsealed_links() {
     let directory = tempfile::tempdir().unwrap();
     let input = directory.path().join("input");
     for (size, seen) in [(100_001, "content of the file and frame headers"), (7, "frame headers")] {
@@ -71,15 +71,15 @@ fn a_recording_of_links_that_are_not_sealed_fails_it() {
         };
         let not_sealed = demo("off");
         assert_eq!(not_sealed.status.code(), Some(1), "{}", not_sealed.stdout);
-        let said = format!("demo failed: an eavesdropper on the links of replica 0 can read {seen}");
-        assert!(not_sealed.stderr.contains(&said), "{}", not_sealed.stderr);
+        let expected = format!("demo failed: an eavesdropper on the links of replica 0 can read {seen}");
+        assert!(not_sealed.stderr.contains(&expected), "{}", not_sealed.stderr);
         assert!(!not_sealed.stdout.contains("all checks passed"), "{}", not_sealed.stdout);
         assert!(demo("required").stdout.contains("reads nothing: the "));
     }
 }
 
 #[test]
-fn refuses_what_it_can_not_do() {
+fn invalid_arguments_are_refused() {
     for arguments in [["--driver", "tcp"], ["--shards", "0"], ["--replicas", "1"], ["--frame-size", "256B"]] {
         let demo = finish(replink().arg("demo").args(arguments));
         assert_eq!(demo.status.code(), Some(1), "{arguments:?}");
@@ -87,9 +87,9 @@ fn refuses_what_it_can_not_do() {
     }
 }
 
-/// A driver that is not there is an error that says so, before any replica is started.
+/// An unavailable driver must be reported before any replica starts.
 #[test]
-fn a_driver_moves_the_bytes_or_is_said_to_be_unavailable() {
+fn io_uring_works_or_is_reported_as_unavailable() {
     let demo = finish(replink().args(["demo", "--replicas", "2", "--driver", "io_uring"]));
     if !demo.status.success() {
         assert!(demo.stderr.contains("demo failed: with --driver io_uring: "), "{}", demo.stderr);
@@ -97,36 +97,37 @@ fn a_driver_moves_the_bytes_or_is_said_to_be_unavailable() {
     }
 }
 
-/// In a view of the file system of its own, where there is a small disk.
+/// Uses a small tmpfs in a private mount namespace.
 #[test]
-fn a_full_disk_fails_it_with_a_clear_message() {
+fn full_disk_fails_the_demo_with_a_clear_message() {
     let directory = tempfile::tempdir().unwrap();
     let [input, disk] = ["input", "disk"].map(|name| directory.path().join(name));
     fs::File::create(&input).unwrap().set_len(8 << 20).unwrap();
     fs::create_dir(&disk).unwrap();
     let script = "mount -t tmpfs -o size=1m disk \"$TMPDIR\" || exit 99; exec \"$@\"";
     let mut demo = Command::new("unshare");
-    // One that hangs is killed with its replicas.
+    // If the demo hangs, the PID namespace ensures that its replicas are killed with it.
     demo.args(["--mount", "--pid", "--fork", "--kill-child"]);
     demo.args(["sh", "-c", script, "sh", env!("CARGO_BIN_EXE_replink"), "demo", "--input"]);
     demo.arg(&input).env("TMPDIR", &disk).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let Ok(demo) = demo.spawn() else { return skipped("there is no unshare here") };
+    let Ok(demo) = demo.spawn() else { return skipped("unshare is not installed") };
     let began = Instant::now();
     let demo = Running::new(demo).finish();
     if demo.status.code() == Some(99) || demo.stderr.starts_with("unshare:") {
-        return skipped(format_args!("there can be no small disk here (unshare, mount): {}", demo.stderr));
+        return skipped(format_args!("cannot mount a tmpfs (unshare, mount): {}", demo.stderr));
     }
     assert_eq!(demo.status.code(), Some(1), "{}", demo.stderr);
     assert!(demo.stderr.contains("can't write its copy: "), "{}", demo.stderr);
     assert!(began.elapsed() < PATIENCE, "it must not hang");
 }
 
-/// The processes that `parent` started: their ids and command lines.
+/// Returns the PID and command line of each child of `parent`.
 fn children(parent: u32) -> Vec<(u32, Vec<String>)> {
     let entries = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
     let read = |id: u32| {
         let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-        // The name, in parentheses, may hold anything; state and parent follow it.
+        // The command name is in parentheses and may contain any character. The state and parent PID follow
+        // it.
         let is_child = stat.rsplit(") ").next()?.split(' ').nth(1)?.parse() == Ok(parent);
         let line = fs::read(format!("/proc/{id}/cmdline")).ok()?;
         let words = line.split(|&byte| byte == 0).map(|word| String::from_utf8_lossy(word).into_owned());
@@ -135,8 +136,8 @@ fn children(parent: u32) -> Vec<(u32, Vec<String>)> {
     entries.filter_map(|entry| read(entry.file_name().to_str()?.parse().ok()?)).collect()
 }
 
-/// Waits until the backup has begun to write, and gives its process id.
-fn backup_under_way(demo: u32, replica: &str) -> u32 {
+/// Waits until the backup has started writing, and returns its PID.
+fn wait_for_backup(demo: u32, replica: &str) -> u32 {
     let deadline = Instant::now() + PATIENCE;
     let after = |words: &[String], option: &str| {
         words.iter().position(|word| word == option).map(|at| words[at + 1].clone())
@@ -157,7 +158,7 @@ fn backup_under_way(demo: u32, replica: &str) -> u32 {
 }
 
 #[test]
-fn a_signal_ends_it_with_all_that_it_has_made() {
+fn sigterm_stops_the_demo_and_removes_its_processes_and_files() {
     let directory = tempfile::tempdir().unwrap();
     let input = directory.path().join("input");
     fs::File::create(&input).unwrap().set_len(1 << 30).unwrap();
@@ -172,20 +173,20 @@ fn a_signal_ends_it_with_all_that_it_has_made() {
         .spawn();
     let demo = Running::new(demo.unwrap());
     let id = demo.id();
-    backup_under_way(id, "1");
+    wait_for_backup(id, "1");
     demo.signal("TERM");
     let demo = demo.finish();
     assert_eq!(demo.status.code(), Some(1));
     assert!(demo.stderr.contains("interrupted"), "{}", demo.stderr);
-    assert_eq!(children(id), [], "no process is left behind");
-    assert_eq!(fs::read_dir(temporary).unwrap().count(), 0, "nor its folder with the key");
+    assert_eq!(children(id), [], "a process was left behind");
+    assert_eq!(fs::read_dir(temporary).unwrap().count(), 0, "the key directory was left behind");
 }
 
 #[test]
-fn a_killed_backup_fails_it_with_a_clear_message() {
+fn killed_backup_fails_the_demo_with_a_clear_message() {
     let directory = tempfile::tempdir().unwrap();
     let input = directory.path().join("input");
-    // Holes cost no disk, and take long enough to replicate.
+    // A sparse file uses no disk space, but takes long enough to replicate.
     fs::File::create(&input).unwrap().set_len(1 << 30).unwrap();
     let demo = replink()
         .args(["demo", "--frame-size", "4KiB", "--input"])
@@ -195,7 +196,7 @@ fn a_killed_backup_fails_it_with_a_clear_message() {
         .spawn();
     let demo = Running::new(demo.unwrap());
     let id = demo.id();
-    let backup = backup_under_way(id, "2");
+    let backup = wait_for_backup(id, "2");
     assert!(Command::new("kill").args(["-KILL", &backup.to_string()]).status().unwrap().success());
     let killed = Instant::now();
     let demo = demo.finish();
@@ -203,5 +204,5 @@ fn a_killed_backup_fails_it_with_a_clear_message() {
     assert!(killed.elapsed() < PATIENCE, "it must not hang");
     assert!(demo.stderr.contains("replica 2 ended unexpectedly"), "{}", demo.stderr);
     assert!(demo.stderr.contains("signal: 9"), "{}", demo.stderr);
-    assert_eq!(children(id), [], "no process is left behind");
+    assert_eq!(children(id), [], "a process was left behind");
 }

@@ -1,6 +1,6 @@
-//! What strangers without a key can do to a replica from many addresses at once: the bounds that docs/security.md
-//! states ("What a flood can do"), measured on a process.
-#![allow(clippy::float_cmp, reason = "whole numbers")]
+//! Floods a replica with unauthenticated connections from many loopback addresses, and checks that it stays
+//! responsive and bounded. See "Floods" in `docs/security.md`.
+#![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
 use std::fs;
 use std::io::Write;
@@ -18,10 +18,10 @@ use replink_tests::nodes::connect_from;
 use replink_tests::raw_peer::RawPeer;
 use replink_tests::skipped::skipped;
 
-/// How long they are at it.
+/// The duration of the flood.
 const FLOOD: Duration = Duration::from_secs(4);
 
-/// The bounds of docs/security.md.
+/// The limits on resource use and latency during the flood.
 const LOG_BYTES_MAX: usize = 32 * 1024;
 const EVENT_BYTES_MAX: usize = 32 * 1024;
 const DESCRIPTORS_MAX: usize = 256 + 64 + 64;
@@ -29,17 +29,17 @@ const MEMORY_MAX: usize = 64 << 20;
 const SCRAPE_MAX: Duration = Duration::from_secs(1);
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// Ends the flood, also where an assertion fails.
-struct Over<'a>(&'a AtomicBool);
+/// Stops the flood on drop, so that a failed assertion does not leave it running.
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-/// Descriptors and resident bytes of a process; `None` where this user may not look.
-fn held(process: u32) -> Option<(usize, usize)> {
+/// Returns a process's descriptor count and resident bytes, or `None` if `/proc` denies access.
+fn resource_usage(process: u32) -> Option<(usize, usize)> {
     let descriptors = fs::read_dir(format!("/proc/{process}/fd")).ok()?.count();
     let pages = fs::read_to_string(format!("/proc/{process}/statm")).ok()?;
     let resident: usize = pages.split(' ').nth(1)?.parse().ok()?;
@@ -47,8 +47,8 @@ fn held(process: u32) -> Option<(usize, usize)> {
 }
 
 #[test]
-fn strangers_stop_silence_and_slow_down_nothing() {
-    // Strangers come from 127.0.0.10 and on, which are no replica's.
+fn flood_does_not_disrupt_links_metrics_or_logs() {
+    // The flood comes from 127.0.0.10 and up, which are not in the roster.
     let cluster = Cluster::new("", "");
     let metrics = free_addresses(1)[0];
     let mut command = serve_command(&cluster.config(), 1);
@@ -56,9 +56,9 @@ fn strangers_stop_silence_and_slow_down_nothing() {
     let process = serve.id();
     let mut link = peer::dial(cluster.addresses[1], 0, 2);
     serve.event("up");
-    let before = held(process);
+    let before = resource_usage(process);
     if before.is_none() {
-        skipped("descriptors and memory: this user may not look at another process");
+        skipped("descriptors and memory: cannot inspect the replica's process");
     }
 
     let over = AtomicBool::new(false);
@@ -78,7 +78,7 @@ fn strangers_stop_silence_and_slow_down_nothing() {
                     let from = 10 + flooder * 120 + u8::try_from(count % 120).unwrap();
                     let mut stream = connect_from(from, to);
                     let _ = stream.write_all(kinds[count % kinds.len()]);
-                    // Some stay, most go at once.
+                    // Keep a quarter of the connections open, and close the rest at once.
                     if count % 4 == 0 {
                         open.push(stream);
                     }
@@ -88,7 +88,7 @@ fn strangers_stop_silence_and_slow_down_nothing() {
                 }
             });
         }
-        let _over = Over(&over);
+        let _over = StopOnDrop(&over);
         let started = Instant::now();
         while started.elapsed() < FLOOD {
             let asked = Instant::now();
@@ -97,12 +97,13 @@ fn strangers_stop_silence_and_slow_down_nothing() {
             assert_eq!(samples.find("replink_links"), Some(1.0));
             scrapes += 1;
             link.exchange_prepare(scrapes, b"while strangers are at it");
-            if let (Some((descriptors, memory)), Some((_, at_first))) = (held(process), before) {
+            if let (Some((descriptors, memory)), Some((_, at_first))) = (resource_usage(process), before) {
                 assert!(descriptors <= DESCRIPTORS_MAX, "{descriptors} descriptors");
-                assert!(memory <= at_first + MEMORY_MAX, "{at_first} bytes were held, and now {memory}");
+                assert!(memory <= at_first + MEMORY_MAX, "memory grew from {at_first} to {memory} bytes");
             }
         }
-        // A real one, from its address of the roster. The link that it had is over: else that would have to leave first.
+        // A real replica can still connect from its roster address. Close its old link first, or the new one
+        // would wait for it to drain.
         drop(link);
         let asked = Instant::now();
         let mut newer = peer::dial(cluster.addresses[1], 0, 2);

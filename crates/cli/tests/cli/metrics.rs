@@ -1,5 +1,5 @@
-//! `serve --metrics`, scraped as Prometheus does it.
-#![allow(clippy::float_cmp, reason = "whole numbers")]
+//! Tests the metrics and health endpoints of `replink serve --metrics`.
+#![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -16,13 +16,13 @@ use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::raw_peer::{RawPeer, command};
 
-/// A replica that works and can open no more files is not to be restarted for it.
+/// A failed health check would make a supervisor restart a replica whose links still work.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_replica_without_descriptors_says_how_it_is() {
+fn health_check_answers_when_descriptors_are_exhausted() {
     let cluster = Cluster::new("", "");
     let address = free_addresses(1)[0];
-    // The one that dials nobody: what it has open stays as it is, once all of it has started.
+    // Replica 2 dials no peer, so its descriptors are stable once it has fully started.
     let mut serve = Running::serve(&cluster.config(), 2, &["--metrics", &address.to_string()]);
     serve.signal("HUP");
     serve.event("reloaded");
@@ -30,7 +30,7 @@ fn a_replica_without_descriptors_says_how_it_is() {
     let open = || -> Vec<usize> {
         let entries = std::fs::read_dir(format!("/proc/{process}/fd")).unwrap();
         let numbers = entries.map(|entry| entry.unwrap().file_name().to_str().unwrap().parse().unwrap());
-        // Above are some that shells keep for themselves and hand down.
+        // Ignore high descriptors inherited from a shell.
         numbers.filter(|&number| number < 100).collect()
     };
     let limit = open().into_iter().max().unwrap() + 1;
@@ -38,7 +38,7 @@ fn a_replica_without_descriptors_says_how_it_is() {
         .args(["--pid", &process.to_string(), &format!("--nofile={limit}:")])
         .status();
     assert!(limited.unwrap().success());
-    // They say nothing, and take what numbers are left below.
+    // Use up the remaining descriptors with idle connections.
     let (mut idle, begun) = (Vec::new(), Instant::now());
     for taken in open().len()..limit {
         idle.push(connect(address));
@@ -51,15 +51,15 @@ fn a_replica_without_descriptors_says_how_it_is() {
         let answer = http(address, "GET /healthz HTTP/1.1\r\n\r\n");
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     }
-    // Without a descriptor that is kept for it, an answer waits until their five seconds are over.
+    // Without a reserved descriptor, the response would wait for the idle connections' 5 s timeout.
     let waited = begun.elapsed();
     assert!(waited < Duration::from_secs(5), "{waited:?}");
 }
 
-/// It would be a node that nobody can ask how it is.
+/// At every descriptor limit, a replica either answers health checks or fails to start.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_replica_that_can_not_show_how_it_is_does_not_start() {
+fn replica_does_not_start_without_a_working_health_check() {
     let cluster = Cluster::new("", "");
     let address = free_addresses(1)[0];
     let mut started = Vec::new();
@@ -94,7 +94,7 @@ fn a_running_serve_shows_its_links_keys_and_handshakes() {
     let mut serve =
         Running::serve(&cluster.config(), 1, &["--metrics", &address.to_string(), "--shards", "3"]);
     let before = Samples::scrape(address);
-    // What was not seen yet is there, and nothing is linked but this voter.
+    // Series exist with the value 0 before their first event. One voter alone is not ready.
     for zero in [
         "replink_handshakes_total{status=\"mac_mismatch\",by=\"us\"}",
         "replink_dial_failures_total{peer=\"2\",reason=\"silent\"}",
@@ -120,7 +120,7 @@ fn a_running_serve_shows_its_links_keys_and_handshakes() {
     for view in 0..3 {
         peer.exchange_prepare(view, b"counted");
     }
-    // Its ping is answered, which shows how long it took.
+    // The round-trip time appears once the peer has answered a ping.
     let samples = loop {
         peer.exchange_prepare(9, b"");
         let samples = Samples::scrape(address);
@@ -137,7 +137,7 @@ fn a_running_serve_shows_its_links_keys_and_handshakes() {
     assert!(of_link("received_frames_total") >= 4.0 && of_link("sent_frames_total") >= 4.0);
     assert!(of_link("received_bytes_total") >= 4.0 * 256.0 + 3.0 * 7.0);
     assert!(of_link("reads_total") >= 1.0 && of_link("writes_total") >= 1.0);
-    // The last answer may be here before its writer has counted it as written.
+    // The last acknowledgement may arrive before the sender has updated its queue counters.
     assert!(of_link("queue_frames") <= 1.0 && of_link("queue_bytes") <= 256.0);
     assert_eq!(of_link("shard"), up["shard"].as_f64().unwrap());
     assert!(of_link("up_seconds") > 0.0 && of_link("round_trip_smoothed_seconds") > 0.0);
@@ -148,7 +148,7 @@ fn a_running_serve_shows_its_links_keys_and_handshakes() {
     assert_eq!(samples.get("replink_handshake_seconds_count"), 1.0);
     assert!(page("/readyz").starts_with("HTTP/1.1 200"), "two voters of three");
 
-    // A configuration that is taken, and one that is not.
+    // One successful reload and one failed reload.
     cluster.write_config("shared_secret_file = \"cluster.key\"", "heartbeat_interval = \"30ms\"");
     serve.signal("HUP");
     assert_eq!(serve.event("reloaded")["changed"][0], "cluster.link.heartbeat_interval");
@@ -161,7 +161,7 @@ fn a_running_serve_shows_its_links_keys_and_handshakes() {
     }
     assert_ne!(hash(&samples), first_hash);
 
-    // Somebody with another key.
+    // A client with the wrong key.
     let impostor = RawPeer::new(0, OTHER_SECRET);
     let mut stream = connect(cluster.addresses[1]);
     stream.write_all(&impostor.hello()).unwrap();
@@ -170,7 +170,7 @@ fn a_running_serve_shows_its_links_keys_and_handshakes() {
     let samples = Samples::scrape(address);
     assert_eq!(samples.get("replink_handshakes_total{status=\"unknown_key\",by=\"us\"}"), 1.0);
 
-    // The link ends: its series are gone, what it did is not.
+    // When the link ends, its series disappear but the node's totals remain.
     let frames = samples.get("replink_received_frames_total");
     drop(peer);
     serve.event("down");
@@ -187,7 +187,7 @@ fn a_running_serve_shows_its_links_keys_and_handshakes() {
     ] {
         assert_eq!(http(address, request).split(' ').nth(1), Some(status), "{request}");
     }
-    // Those that say nothing, or stay after their answer, keep nobody out.
+    // Idle connections, before or after a request, do not block other clients.
     let mut idle: Vec<_> = (0..40).map(|_| connect(address)).collect();
     for asks in &mut idle[..20] {
         asks.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
@@ -200,7 +200,7 @@ fn a_running_serve_shows_its_links_keys_and_handshakes() {
 }
 
 #[test]
-fn counters_never_go_backwards_while_links_come_and_go() {
+fn counters_never_decrease_while_links_come_and_go() {
     let cluster = Cluster::new("", "");
     let address = free_addresses(1)[0];
     let mut serve = Running::serve(&cluster.config(), 1, &["--metrics", &address.to_string()]);
@@ -237,7 +237,7 @@ fn counters_never_go_backwards_while_links_come_and_go() {
     assert_eq!(last.get("replink_received_frames_total"), 40.0);
     assert!(last.get("replink_received_bytes_total") >= 40.0 * 1256.0);
 
-    // A link that another one took over counts all the while that it is leaving.
+    // A superseded link still counts towards the totals while it drains.
     let mut older = peer::dial(cluster.addresses[1], 0, 2);
     older.exchange_prepare(1, b"");
     let mut newer = peer::dial(cluster.addresses[1], 0, 2);
@@ -252,11 +252,11 @@ fn counters_never_go_backwards_while_links_come_and_go() {
 }
 
 #[test]
-fn a_peer_that_was_taken_out_leaves_no_troubles_behind() {
+fn removing_a_peer_clears_its_failure_metrics() {
     let cluster = Cluster::new("", "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"");
     let (config, address) = (cluster.config(), free_addresses(1)[0]);
     let mut serve = Running::serve(&config, 0, &["--metrics", &address.to_string()]);
-    let troubles_of = |peer: &str| {
+    let failures_of = |peer: &str| {
         let samples = Samples::scrape(address);
         ["refusal", "down"].map(|kind| {
             let name = format!("replink_peer_last_{kind}_seconds");
@@ -268,7 +268,7 @@ fn a_peer_that_was_taken_out_leaves_no_troubles_behind() {
     }
     let _second = Running::serve(&config, 2, &[]);
     serve.event("up");
-    assert_eq!(["1", "2"].map(troubles_of), [[true, false]; 2]);
+    assert_eq!(["1", "2"].map(failures_of), [[true, false]; 2]);
 
     let all = std::fs::read_to_string(&config).unwrap();
     let (others, _) = all.split_once("[[cluster.nodes]]\nid = 2\n").unwrap();
@@ -276,17 +276,17 @@ fn a_peer_that_was_taken_out_leaves_no_troubles_behind() {
     serve.signal("HUP");
     // Its link ends after the reload.
     serve.event("down");
-    assert_eq!(["1", "2"].map(troubles_of), [[true, false], [false, false]]);
+    assert_eq!(["1", "2"].map(failures_of), [[true, false], [false, false]]);
 
-    // Whoever has its number later begins anew.
+    // A replica added later with the same ID starts with no history.
     std::fs::write(&config, all).unwrap();
     serve.signal("HUP");
     serve.event("up");
-    assert_eq!(troubles_of("2"), [false, false]);
+    assert_eq!(failures_of("2"), [false, false]);
 }
 
 #[test]
-fn metrics_that_strangers_can_reach_are_warned_of() {
+fn metrics_on_all_addresses_raise_a_warning() {
     let cluster = Cluster::new("", "");
     let mut serve = Running::serve(&cluster.config(), 1, &["--metrics", "0.0.0.0:0"]);
     let warning = serve.event_where("warning", |warning| warning["kind"] == "metrics_address");

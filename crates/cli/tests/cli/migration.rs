@@ -1,6 +1,6 @@
-//! From no authentication to a key, and from one shared key to pair secrets: replica by replica, under load, as
-//! docs/procedures.md says that it is done.
-#![allow(clippy::float_cmp, reason = "whole numbers")]
+//! Rolling migrations under load, as described in `docs/operating.md`: from no authentication to a shared
+//! key, and from a shared key to pair secrets.
+#![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,14 +20,14 @@ const MAJORITY: usize = 3;
 
 const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
 
-/// Three processes that acknowledge, and replica 0 inside the test, which sends them Prepares without a pause. Each has
-/// a configuration of its own.
+/// Three `replink serve` processes, and an in-process replica 0 that sends them Prepares continuously. Each
+/// has its own configuration file.
 struct Operated {
     cluster: Cluster,
     serves: BTreeMap<u8, Running>,
     metrics: BTreeMap<u8, SocketAddr>,
     load: Option<Load>,
-    /// Of processes that have ended.
+    /// The events of processes that have exited.
     history: History,
 }
 
@@ -62,7 +62,7 @@ impl Operated {
         self.load = Some(Load::start(self.config(0)));
     }
 
-    /// Restarts replica 0, when all that it has sent is acknowledged. Gives what it has seen.
+    /// Restarts replica 0 once all its Prepares are acknowledged, and returns its report.
     fn restart_load(&mut self, auth: &str) -> Report {
         let report = self.load.take().unwrap().stop();
         self.cluster.write_config_of(0, auth, LINK);
@@ -90,16 +90,16 @@ impl Operated {
         if let Some(serve) = self.serves.get_mut(&replica) {
             serve.signal("HUP");
             let reloaded = serve.event("reloaded");
-            let told = reloaded["changed"].as_array().unwrap();
-            assert!(told.iter().any(|key| key == changed), "{reloaded}");
+            let changed_keys = reloaded["changed"].as_array().unwrap();
+            assert!(changed_keys.iter().any(|key| key == changed), "{reloaded}");
         } else {
             self.load.as_ref().unwrap().handle.reload(self.config(replica)).unwrap();
         }
         self.settle();
     }
 
-    /// As an operator does between two steps: waits until each has all its links, and work goes on over those of
-    /// replica 0.
+    /// Waits, as an operator would between steps, until the mesh is complete and all of replica 0's links
+    /// carry traffic.
     fn settle(&mut self) {
         self.wait_until("each replica has all its links", |all| {
             all.history_up_to_now().all_are_linked(REPLICAS)
@@ -119,7 +119,7 @@ impl Operated {
     fn wait_until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
         let deadline = Instant::now() + PATIENCE;
         while !done(self) {
-            assert!(Instant::now() < deadline, "not in time: {what}");
+            assert!(Instant::now() < deadline, "timed out waiting until {what}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -134,7 +134,7 @@ impl Operated {
         history
     }
 
-    /// The key of the last link that each of the processes says it has had with each other replica.
+    /// Returns the key ID of the most recent link, by reporting replica and peer.
     fn keys(&mut self) -> BTreeMap<(u8, u8), Value> {
         let mut keys = BTreeMap::new();
         for (&replica, serve) in &mut self.serves {
@@ -147,7 +147,7 @@ impl Operated {
         keys
     }
 
-    /// Whether all links are as `right` says, by their keys.
+    /// Returns whether every link's key ID satisfies `right`.
     fn keys_are(&mut self, right: impl Fn(&Value) -> bool) -> bool {
         self.keys().values().all(right)
     }
@@ -156,7 +156,7 @@ impl Operated {
         self.metrics.values().map(|&address| Samples::scrape(address).get(metric)).sum()
     }
 
-    /// Ends all. Gives what replica 0 has seen, and how many replicas were linked at the worst moment.
+    /// Stops the cluster. Returns replica 0's report and the result of [`History::fewest_linked`].
     fn end(mut self) -> (Report, (usize, String)) {
         self.settle();
         let fewest = self.history_up_to_now().fewest_linked(REPLICAS);
@@ -169,7 +169,7 @@ impl Operated {
         (report, fewest)
     }
 
-    /// One handshake as replica 0 with replica 1.
+    /// Probes replica 1 as replica 0, and returns the exit code and the report.
     fn probe(&self, auth: &str) -> (Option<i32>, Value) {
         self.cluster.write_config_of(9, auth, LINK);
         let mut probe = replink();
@@ -183,20 +183,19 @@ const OFF: &str = "enabled = false";
 const MIGRATING: &str = "shared_secret_file = \"cluster.key\"\nmigrating = true";
 const SHARED: &str = "shared_secret_file = \"cluster.key\"";
 
-/// What is under way to a process that ends, and what it has answered and not written, goes down with a link that has no
-/// goodbye (H-13): the end that stays can't know how much of it arrived. So replica 0 sends again what was not
-/// acknowledged, and that is all that has to be: each Prepare has its `PrepareOk` in the end, in order.
+/// An unauthenticated link has no goodbye (H-13), so a restart loses the frames in flight. Replica 0 resends
+/// unacknowledged Prepares, and each must eventually get its `PrepareOk`, in order.
 #[test]
-fn three_processes_get_a_key_without_an_outage() {
+fn authentication_is_enabled_without_an_outage() {
     let mut operated = Operated::start(OFF);
     assert!(operated.keys_are(Value::is_null));
-    // Each with peers that have a key already, and with peers that have none yet.
+    // This order mixes peers that already have the key with peers that do not.
     for replica in [2, 3, 1] {
         operated.restart(replica, MIGRATING);
         let serve = operated.serves.get_mut(&replica).unwrap();
         assert!(serve.count("warning", |warning| warning["kind"] == "unauthenticated") > 0);
     }
-    assert_eq!(operated.sum("replink_unauthenticated_links"), 3.0, "those with replica 0");
+    assert_eq!(operated.sum("replink_unauthenticated_links"), 3.0, "only replica 0's links lack a key");
     let before = operated.restart_load(MIGRATING);
     assert_eq!(before.downs.len(), 3, "each was restarted once: {:?}", before.downs);
     assert!(before.acknowledged > 1000, "{}", before.acknowledged);
@@ -214,13 +213,17 @@ fn three_processes_get_a_key_without_an_outage() {
     assert_eq!(operated.probe(SHARED).0, Some(0));
 
     let (report, (fewest, when)) = operated.end();
-    assert_eq!(fewest, MAJORITY, "at {when}: one replica was away at a time");
-    assert_eq!((report.downs, report.refused, report.sent_again), (vec![], vec![], 0), "no link was touched");
+    assert_eq!(fewest, MAJORITY, "at {when}: only one replica may be down at a time");
+    assert_eq!(
+        (report.downs, report.refused, report.sent_again),
+        (vec![], vec![], 0),
+        "the reloads must not affect any link"
+    );
     assert!(report.acknowledged > 1000, "{}", report.acknowledged);
 }
 
 #[test]
-fn three_processes_go_from_a_shared_key_to_pair_secrets() {
+fn shared_key_is_replaced_by_pair_secrets_without_an_outage() {
     let mut operated = Operated::start(SHARED);
     let shared = operated.keys()[&(1, 0)].clone();
     assert!(shared.is_string() && operated.keys_are(|key| *key == shared));
@@ -240,7 +243,7 @@ fn three_processes_go_from_a_shared_key_to_pair_secrets() {
     assert!(operated.keys_are(|key| *key == shared), "every link stays");
     for replica in [1, 3, 0, 2] {
         operated.reload(replica, &pairs(replica), "cluster.auth secrets");
-        operated.wait_until("its links have pairs' keys", |all| {
+        operated.wait_until("the replica's links use pair secrets", |all| {
             let keys = all.keys();
             let mut of_replica = keys.iter().filter(|((one, other), _)| [one, other].contains(&&replica));
             of_replica.all(|(_, key)| key.is_string() && *key != shared)

@@ -1,5 +1,6 @@
-//! Outputs that nobody reads, that are full or gone: a replica goes on, counts what is lost, and ends when asked to.
-#![allow(clippy::float_cmp, reason = "whole numbers")]
+//! Tests logging and output failures. When an output is unread, full or closed, a replica keeps running,
+//! counts the dropped lines and still handles signals. The same holds while a reload or a DNS lookup hangs.
+#![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Lines};
@@ -20,7 +21,7 @@ use replink_tests::free_addresses::free_addresses;
 use replink_tests::skipped::skipped;
 use serde_json::Value;
 
-/// A replica 1 whose outputs are the test's affair; killed at the end.
+/// Replica 1, with stdout and stderr chosen by the test. Killed on drop.
 struct Serve {
     child: Child,
     metrics: SocketAddr,
@@ -41,12 +42,12 @@ impl Serve {
             assert!(Instant::now() < deadline, "no metrics");
             thread::sleep(Duration::from_millis(5));
         }
-        // The port is open before anything answers there, and that is after the replica's own.
+        // The metrics port opens early. A successful scrape shows that the replica is listening too.
         Samples::scrape(metrics);
         Self { child, metrics }
     }
 
-    /// Waits until so many events or lines were dropped.
+    /// Waits until the drop counter `name` reaches `count`.
     fn wait_for_dropped(&self, name: &str, count: f64) {
         let deadline = Instant::now() + PATIENCE;
         while Samples::scrape(self.metrics).get(name) < count {
@@ -67,7 +68,7 @@ impl Serve {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return (status, asked.elapsed());
             }
-            assert!(asked.elapsed() < PATIENCE, "SIGTERM does not end it");
+            assert!(asked.elapsed() < PATIENCE, "still running after SIGTERM");
             thread::sleep(Duration::from_millis(5));
         }
     }
@@ -94,7 +95,7 @@ fn gone() -> Stdio {
 }
 
 #[test]
-fn an_output_that_is_full_or_gone_ends_nothing_and_is_counted() {
+fn full_or_closed_output_is_counted_and_not_fatal() {
     let cluster = Cluster::new("", "");
     for (which, output, metric) in [
         ("stdout", full(), "replink_events_dropped_total"),
@@ -116,11 +117,11 @@ fn an_output_that_is_full_or_gone_ends_nothing_and_is_counted() {
 }
 
 #[test]
-fn an_output_that_nobody_reads_stops_neither_links_nor_signals() {
+fn unread_output_blocks_neither_links_nor_signals() {
     let cluster = Cluster::new("", "");
     let mut serve = Serve::start(&cluster, Stdio::piped(), Stdio::piped());
     let mut peer = peer::dial(cluster.addresses[1], 0, 2);
-    // Each is an event of about 100 bytes: more than the pipe takes, and then more than waits for it.
+    // Each Prepare prints an event of about 100 bytes. Fill the pipe, and then the queue behind it.
     let mut view = 0;
     while Samples::scrape(serve.metrics).get("replink_events_dropped_total") < 100.0 {
         for _ in 0..500 {
@@ -131,7 +132,7 @@ fn an_output_that_nobody_reads_stops_neither_links_nor_signals() {
     }
     peer.exchange_prepare(view, b"still up");
 
-    // Once somebody reads, one event says how many there are not.
+    // Once reading resumes, one warning reports how many events were dropped.
     let stdout = BufReader::new(serve.child.stdout.take().unwrap());
     let (events, read) = channel();
     thread::spawn(move || {
@@ -145,17 +146,17 @@ fn an_output_that_nobody_reads_stops_neither_links_nor_signals() {
             break event;
         }
     };
-    let told: f64 = warning["message"].as_str().unwrap().split(' ').next().unwrap().parse().unwrap();
-    assert_eq!(told, Samples::scrape(serve.metrics).get("replink_events_dropped_total"));
+    let reported: f64 = warning["message"].as_str().unwrap().split(' ').next().unwrap().parse().unwrap();
+    assert_eq!(reported, Samples::scrape(serve.metrics).get("replink_events_dropped_total"));
 
-    drop(peer); // else its goodbye is waited for
-    // Nobody has read the log up to now.
+    drop(peer); // otherwise shutdown waits for its goodbye
+    // stderr has still not been read.
     let (status, took) = serve.terminate();
     assert!(status.success() && took < Duration::from_secs(7), "{status} after {took:?}");
 }
 
 #[test]
-fn logs_are_json_where_asked_for_and_a_bad_level_is_an_error() {
+fn logs_can_be_json_and_an_invalid_level_is_an_error() {
     let cluster = Cluster::new("", "");
     let child = serve(&cluster)
         .args(["--log", "json"])
@@ -175,7 +176,7 @@ fn logs_are_json_where_asked_for_and_a_bad_level_is_an_error() {
         assert!(line["level"].is_string() && line["timestamp"].is_string(), "{line}");
     }
 
-    // So is why it does not start, whatever is logged besides.
+    // A startup error is JSON too, and is printed even with logging off.
     cluster.write_config("shared_secret = \"short\"\nmax_pending = 0", "");
     let finished = finish(serve(&cluster).args(["--log", "json"]).env("REPLINK_LOG", "off"));
     assert_eq!(finished.status.code(), Some(1));
@@ -192,9 +193,9 @@ fn logs_are_json_where_asked_for_and_a_bad_level_is_an_error() {
     );
 }
 
-/// A shell has it for whatever else is started there.
+/// `RUST_LOG` may be set in the shell for another program.
 #[test]
-fn a_level_that_is_meant_for_another_program_stops_nothing() {
+fn unrecognized_rust_log_is_only_a_warning() {
     let cluster = Cluster::new("", "");
     let finished =
         finish(replink().args(["check", "--config"]).arg(cluster.config()).env("RUST_LOG", "hyper"));
@@ -203,12 +204,12 @@ fn a_level_that_is_meant_for_another_program_stops_nothing() {
 }
 
 #[test]
-fn a_report_that_can_not_be_written_is_a_failure() {
+fn commands_fail_when_stdout_cannot_be_written() {
     let cluster = Cluster::new("", "");
     let config = cluster.config();
     let config = config.to_str().unwrap();
     let pairs = cluster.path("pairs");
-    let nobody = free_addresses(1)[0].to_string();
+    let unused_address = free_addresses(1)[0].to_string();
     let commands: [&[&str]; 11] = [
         &["--version"],
         &["probe", "--help"],
@@ -218,7 +219,7 @@ fn a_report_that_can_not_be_written_is_a_failure() {
         &["keygen", "--pairwise", "--config", config, "--out", pairs.to_str().unwrap()],
         &["probe", "--config", config, "--replica-id", "0", "--peer", "1"],
         &["bench", "--seconds", "0.01", "--driver", "poll", "--unpinned"],
-        &["status", "--json", "--metrics", &nobody],
+        &["status", "--json", "--metrics", &unused_address],
         &["completions", "bash"],
         &["man"],
     ];
@@ -228,27 +229,27 @@ fn a_report_that_can_not_be_written_is_a_failure() {
             let ended = child.wait_with_output().unwrap();
             let stderr = String::from_utf8_lossy(&ended.stderr);
             assert_eq!(ended.status.code(), Some(1), "{arguments:?}: {stderr}");
-            let said = ["can't write", "key IDs can't be printed", "already exists"];
-            assert!(said.iter().any(|said| stderr.contains(said)), "{arguments:?}: {stderr}");
+            let expected = ["can't write", "key IDs can't be printed", "already exists"];
+            assert!(expected.iter().any(|expected| stderr.contains(expected)), "{arguments:?}: {stderr}");
         }
     }
-    // Nor does it matter that the reason can't be said.
+    // The exit code is the same when the error message cannot be written.
     let status = replink().arg("check").args(["--config", "nowhere"]).stderr(full()).status().unwrap();
     assert_eq!(status.code(), Some(1));
 }
 
-/// A file that hangs whoever opens it, as one of a network's file system may: what takes signals is not that thread.
+/// Opening a file can hang, for example on a network file system. Signals must be handled on another thread.
 #[test]
-fn a_reload_that_hangs_stops_no_signal() {
+fn hanging_reload_does_not_block_signals() {
     let class = InitFlags::FAN_CLASS_CONTENT | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK;
     let Ok(openings) = Fanotify::init(class, EventFFlags::O_RDONLY) else {
-        skipped("who opens a file can't be made to wait here (fanotify, CAP_SYS_ADMIN)");
+        skipped("cannot block file opens (fanotify, CAP_SYS_ADMIN)");
         return;
     };
     let cluster = Cluster::new("", "");
     let serve = Running::serve(&cluster.config(), 1, &[]);
     let mut peer = peer::dial(cluster.addresses[1], 0, 2);
-    // Whoever opens it from now on waits for an answer, which never comes.
+    // From now on, opening the file waits for a permission response that never comes.
     let directory = File::open(cluster.path("")).unwrap();
     openings
         .mark(MarkFlags::FAN_MARK_ADD, MaskFlags::FAN_OPEN_PERM, directory, Some("cluster.toml"))
@@ -273,7 +274,7 @@ fn a_reload_that_hangs_stops_no_signal() {
     assert!(serve.finish().status.success());
 }
 
-/// What `serve` writes of its log on a terminal.
+/// Runs `serve` with stderr on a terminal, and returns the log.
 fn log_on_a_terminal(cluster: &Cluster, no_color: Option<&str>) -> String {
     let terminal = Terminal::new(80);
     let mut command = serve(cluster);
@@ -282,7 +283,7 @@ fn log_on_a_terminal(cluster: &Cluster, no_color: Option<&str>) -> String {
         command.env("NO_COLOR", value);
     }
     let mut child = command.spawn().unwrap();
-    // The child alone has its end of the terminal, so that reading ends with it.
+    // Close our copy of the child's end, so that reading ends when the child exits.
     drop(command);
     let mut started = BufReader::new(child.stdout.take().unwrap()).lines();
     assert!(started.next().unwrap().unwrap().contains("listening"));
@@ -294,9 +295,9 @@ fn log_on_a_terminal(cluster: &Cluster, no_color: Option<&str>) -> String {
 }
 
 #[test]
-fn a_log_on_a_terminal_is_colored_unless_no_color_says_no() {
+fn terminal_log_is_colored_unless_no_color_is_set() {
     let cluster = Cluster::new("", "");
-    // By no-color.org: whatever it says, unless that is nothing.
+    // Per no-color.org, any non-empty value disables color.
     for (no_color, colored) in [(None, true), (Some(""), true), (Some("1"), false), (Some("0"), false)] {
         let log = log_on_a_terminal(&cluster, no_color);
         assert!(log.contains("INFO"), "{log}");
@@ -304,10 +305,10 @@ fn a_log_on_a_terminal_is_colored_unless_no_color_says_no() {
     }
 }
 
-/// Where a name server swallows what it is asked, the start waits for the replica's own name, and can be ended. Runs in
-/// namespaces of its own.
+/// Startup waits for the replica's own name to resolve. SIGTERM must work even if the DNS server never
+/// answers.
 #[test]
-fn a_start_that_waits_for_a_name_can_be_ended() {
+fn sigterm_interrupts_a_hanging_lookup_at_startup() {
     let cluster = Cluster::new("", "");
     let Some((mut serve, _)) = without_a_name_server(&cluster, 1) else { return };
     let (status, deadline) = (format!("/proc/{}/status", serve.child.id()), Instant::now() + PATIENCE);
@@ -326,15 +327,15 @@ fn a_start_that_waits_for_a_name_can_be_ended() {
     assert!(status.success() && took < Duration::from_secs(2), "{status} after {took:?}");
 }
 
-/// It waits for nobody else's: who has an address is served at once, a reload is taken, and so is the end.
+/// A hanging lookup of a peer's name delays neither startup, nor a reload, nor shutdown.
 #[test]
-fn a_start_waits_for_no_name_of_a_peer() {
+fn startup_does_not_wait_for_a_peers_name() {
     let cluster = Cluster::new("", "");
     let Some((mut serve, mut lines)) = without_a_name_server(&cluster, 0) else { return };
     let mut wait_for = |event: &str| {
         let began = Instant::now();
         let wanted = format!("\"event\":\"{event}\"");
-        assert!(lines.any(|line| line.unwrap().contains(&wanted)), "it has ended");
+        assert!(lines.any(|line| line.unwrap().contains(&wanted)), "the replica exited");
         assert!(began.elapsed() < Duration::from_secs(2), "{event} after {:?}", began.elapsed());
     };
     wait_for("listening");
@@ -344,8 +345,8 @@ fn a_start_waits_for_no_name_of_a_peer() {
     assert!(status.success() && took < Duration::from_secs(2), "{status} after {took:?}");
 }
 
-/// Replica 1, where replica `named` has a name, and the name server swallows what it is asked. `None` where there can be
-/// no namespaces.
+/// Starts replica 1 in private namespaces whose DNS server never answers. Replica `named` has a host name in
+/// the roster. Returns `None` if namespaces are unavailable.
 fn without_a_name_server(cluster: &Cluster, named: u8) -> Option<(Serve, Lines<BufReader<ChildStdout>>)> {
     let toml = std::fs::read_to_string(cluster.config()).unwrap();
     let address = cluster.addresses[usize::from(named)].to_string();
@@ -354,7 +355,7 @@ fn without_a_name_server(cluster: &Cluster, named: u8) -> Option<(Serve, Lines<B
     std::fs::write(cluster.config(), with_name).unwrap();
     let resolver = cluster.path("resolv.conf");
     std::fs::write(&resolver, "nameserver 192.0.2.1\n").unwrap();
-    // Packets to the name server go to nobody, and no error comes back.
+    // Queries go to a MAC address that no interface has, so they vanish without an error.
     let script = "ip link set lo up && ip link add swallow type veth peer name nobody && \
                   ip addr add 192.0.2.2/24 dev swallow && ip link set nobody up && ip link set swallow up && \
                   ip neigh add 192.0.2.1 lladdr 02:00:00:00:00:01 dev swallow && \
@@ -371,7 +372,7 @@ fn without_a_name_server(cluster: &Cluster, named: u8) -> Option<(Serve, Lines<B
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     if lines.next().and_then(Result::ok).as_deref() != Some("prepared") {
-        skipped("there can be no namespaces here");
+        skipped("cannot create namespaces");
         let _ = child.wait();
         return None;
     }

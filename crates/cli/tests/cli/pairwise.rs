@@ -1,4 +1,4 @@
-//! Pair secrets from `keygen` to links, to rotation, to a thief (K-3).
+//! Tests pair secrets (K-3): generation, checking, rotation, roster changes and a stolen file.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,22 +10,22 @@ use serde_json::Value;
 
 const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
 
-/// A cluster of three with pair secrets in `keys`, and what `keygen` said of them.
+/// A three-replica cluster with pair secrets in `keys/`, and the output of the `keygen` that wrote them.
 struct Pairs {
     cluster: Cluster,
     configs: [PathBuf; 3],
-    said: Finished,
+    keygen_output: Finished,
 }
 
 impl Pairs {
     fn new() -> Self {
         let cluster = Cluster::new("", "");
-        // Nothing of what it names is there yet.
+        // `keygen` must accept a configuration whose key file does not exist yet.
         let auth = |replica| format!("pairwise = \"keys/replica-{replica}.keys\"");
         let configs = [0, 1, 2].map(|replica| cluster.write_config_of(replica, &auth(replica), LINK));
-        let said = keygen(&configs[0], &cluster.path("keys"));
-        assert!(said.status.success(), "{}", said.stderr);
-        Self { cluster, configs, said }
+        let keygen_output = keygen(&configs[0], &cluster.path("keys"));
+        assert!(keygen_output.status.success(), "{}", keygen_output.stderr);
+        Self { cluster, configs, keygen_output }
     }
 
     fn file(&self, replica: u8) -> PathBuf {
@@ -36,13 +36,13 @@ impl Pairs {
         fs::read_to_string(self.file(replica)).unwrap().lines().map(str::to_owned).collect()
     }
 
-    /// The secret that comes first for `peer` in the file of `replica`.
+    /// Returns the first secret for `peer` in `replica`'s file.
     fn secret(&self, replica: u8, peer: u8) -> String {
         let line = self.lines(replica).into_iter().find(|line| line.starts_with(&format!("{peer} ")));
         line.unwrap().split_once(' ').unwrap().1.to_owned()
     }
 
-    /// Gives `replica` these secrets with `peer`, and leaves its others.
+    /// Replaces the secrets for `peer` in `replica`'s file.
     fn set(&self, replica: u8, peer: u8, secrets: &[&str]) {
         let mut lines = self.lines(replica);
         lines.retain(|line| !line.starts_with(&format!("{peer} ")));
@@ -69,7 +69,7 @@ fn report(config: &Path, arguments: &[&str]) -> Value {
     serde_json::from_str(&shown.stdout).unwrap()
 }
 
-/// The keys of a replica's configuration with a peer, as `check` shows them.
+/// Returns the key IDs that `check` shows for `peer`.
 fn key_ids(config: &Path, peer: usize) -> Vec<String> {
     let ids = &report(config, &[])["nodes"][peer]["key_ids"];
     ids.as_array().unwrap().iter().map(|id| id.as_str().unwrap().to_owned()).collect()
@@ -84,7 +84,7 @@ fn probe(config: &Path, replica: u8, peer: u8) -> (Option<i32>, Value) {
 }
 
 #[track_caller]
-fn assert_silent(secrets: &[String], texts: &[&str]) {
+fn assert_no_secrets(secrets: &[String], texts: &[&str]) {
     for text in texts {
         assert!(secrets.iter().all(|secret| !text.contains(&secret[..8])), "a secret in\n{text}");
     }
@@ -106,17 +106,24 @@ fn keygen_writes_one_private_file_for_each_replica() {
     }
     let mode = fs::metadata(pairs.cluster.path("keys")).unwrap().permissions().mode();
     assert_eq!(mode & 0o7777, 0o700);
-    assert_eq!(fs::read_dir(pairs.cluster.path("keys")).unwrap().count(), 3, "the root is in no file");
+    assert_eq!(
+        fs::read_dir(pairs.cluster.path("keys")).unwrap().count(),
+        3,
+        "the root secret must not be stored"
+    );
     let mut secrets = pairs.secrets();
-    assert_silent(&secrets, &[&pairs.said.stdout, &pairs.said.stderr]);
+    assert_no_secrets(&secrets, &[&pairs.keygen_output.stdout, &pairs.keygen_output.stderr]);
     secrets.sort_unstable();
     secrets.dedup();
     assert_eq!(secrets.len(), 3);
-    // What it says is what check says.
+    // `keygen` and `check` print the same key IDs.
     for (config, peer) in [(0, 1), (0, 2), (1, 2)] {
         let [id] = key_ids(&pairs.configs[config], peer).try_into().unwrap();
-        assert_eq!(pairs.said.stdout.matches(&format!("with replica {peer}: key {id}")).count(), 1);
-        assert_eq!(pairs.said.stdout.matches(&format!("with replica {config}: key {id}")).count(), 1);
+        assert_eq!(pairs.keygen_output.stdout.matches(&format!("with replica {peer}: key {id}")).count(), 1);
+        assert_eq!(
+            pairs.keygen_output.stdout.matches(&format!("with replica {config}: key {id}")).count(),
+            1
+        );
     }
 }
 
@@ -127,12 +134,12 @@ fn keygen_overwrites_nothing() {
     let again = keygen(&pairs.configs[0], &pairs.cluster.path("keys"));
     assert_eq!(again.status.code(), Some(1));
     assert!(again.stderr.contains("replica-0.keys already exists"), "{}", again.stderr);
-    // Not even where some are missing: nobody has the root any more.
+    // It also refuses to fill in a missing file, because the root secret is gone.
     fs::remove_file(pairs.file(0)).unwrap();
     assert_eq!(keygen(&pairs.configs[0], &pairs.cluster.path("keys")).status.code(), Some(1));
     assert!(!pairs.file(0).exists());
     assert_eq!([1, 2].map(|replica| pairs.lines(replica)), before[1..]);
-    // What can't be written in full is not there at all.
+    // If one file cannot be written, the others are removed.
     let half = pairs.cluster.path("half");
     fs::create_dir(&half).unwrap();
     std::os::unix::fs::symlink("nowhere/at-all", half.join("replica-2.keys")).unwrap();
@@ -155,7 +162,7 @@ fn keygen_overwrites_nothing() {
 }
 
 #[test]
-fn check_says_who_speaks() {
+fn check_reports_the_owner_and_keys_of_pair_secrets() {
     let pairs = Pairs::new();
     let config = &pairs.configs[1];
     for arguments in [&[][..], &["--replica-id", "1"]] {
@@ -172,9 +179,9 @@ fn check_says_who_speaks() {
     }
     let text = check(config, &[]);
     assert!(text.stdout.contains(&format!("key_ids = {}", key_ids(config, 0)[0])), "{}", text.stdout);
-    assert_silent(&pairs.secrets(), &[&text.stdout, &text.stderr, &report(config, &[]).to_string()]);
+    assert_no_secrets(&pairs.secrets(), &[&text.stdout, &text.stderr, &report(config, &[]).to_string()]);
 
-    // Another replica's file, and one that is not private.
+    // Another replica's file, a missing secret and a world-readable file are errors.
     let other = check(config, &["--replica-id", "2"]);
     assert_eq!(other.status.code(), Some(1));
     assert!(
@@ -200,7 +207,7 @@ fn a_pair_is_rotated_and_no_other_link_goes_down() {
         serve.event("up");
     }
     let mut secrets = pairs.secrets();
-    // Both orders of both steps.
+    // Run both steps in both replica orders.
     for (first, second) in [(0, 1), (1, 0)] {
         let old = pairs.secret(0, 1);
         let old_id = key_ids(&pairs.configs[0], 1)[0].clone();
@@ -211,7 +218,7 @@ fn a_pair_is_rotated_and_no_other_link_goes_down() {
             serve.signal("HUP");
             serve.event("reloaded");
         };
-        // Step 1. In between, the two have keys in another order, and one has only the old one.
+        // Step 1: add the new secret. Midway, one replica has only the old one.
         set(&mut serves, first, &[&new, &old]);
         let (code, report) = probe(&pairs.configs[0], 0, 1);
         assert_eq!((code, &report["key_id"]), (Some(0), &old_id.clone().into()), "{report}");
@@ -223,7 +230,7 @@ fn a_pair_is_rotated_and_no_other_link_goes_down() {
         for serve in &mut serves {
             assert_eq!(serve.count("down", |_| true), 0);
         }
-        // Step 2.
+        // Step 2: remove the old secret.
         set(&mut serves, second, &[&new]);
         for (replica, peer) in [(0, 1), (1, 0)] {
             let serve: &mut Running = &mut serves[replica];
@@ -235,7 +242,7 @@ fn a_pair_is_rotated_and_no_other_link_goes_down() {
     for (replica, serve) in serves.iter_mut().enumerate() {
         for peer in (0..3_usize).filter(|&peer| peer != replica) {
             let rotated = replica < 2 && peer < 2;
-            // One that is made anew is up before the old one leaves, and nobody is told of that.
+            // A renewed link is up before the old one closes, so there is no `down` event.
             assert_eq!(serve.count("down", |down| down["peer"] == peer), 0);
             assert_eq!(serve.count("up", |up| up["peer"] == peer), if rotated { 3 } else { 1 });
         }
@@ -244,12 +251,12 @@ fn a_pair_is_rotated_and_no_other_link_goes_down() {
         serve.signal("TERM");
         let finished = serve.finish();
         assert!(finished.status.success());
-        assert_silent(&secrets, &[&finished.stdout, &finished.stderr]);
+        assert_no_secrets(&secrets, &[&finished.stdout, &finished.stderr]);
     }
 }
 
-/// Without the root, with one fresh secret for each pair, and with each thing too early once. procedures.rs does it as
-/// docs/procedures.md says.
+/// Adds a replica with a fresh secret per pair, without the root secret, and also tries the edits in the
+/// wrong order. `procedures.rs` tests the documented order.
 #[test]
 fn a_replica_is_added_and_removed() {
     let cluster = Cluster::new("", "");
@@ -277,13 +284,13 @@ fn a_replica_is_added_and_removed() {
     for (peer, serve) in serves.iter_mut().enumerate() {
         let name = format!("keys/replica-{peer}.keys");
         let keys = fs::read_to_string(cluster.path(&name)).unwrap();
-        // The replica before its line.
+        // A roster entry without a secret fails the reload.
         write(u8::try_from(peer).unwrap(), 3);
         serve.signal("HUP");
         serve.event_where("warning", |warning| {
             warning["message"].as_str().unwrap().contains("without a secret for replica 2")
         });
-        // The line before its replica.
+        // A secret without a roster entry only raises a warning.
         write(u8::try_from(peer).unwrap(), 2);
         let secret = finish(replink().arg("keygen")).stdout.trim_end().to_owned();
         own.push(format!("{peer} {secret}"));
@@ -319,15 +326,15 @@ fn a_replica_is_added_and_removed() {
     }
 }
 
-/// Whoever has replica 2's file is replica 2, and nobody else to anybody else.
+/// Replica 2's file does not let an attacker impersonate any other replica.
 #[test]
-fn a_stolen_file() {
+fn stolen_file_cannot_impersonate_another_replica() {
     let pairs = Pairs::new();
     let mut serve = Running::serve(&pairs.configs[1], 1, &[]);
     let (code, report) = probe(&pairs.configs[0], 0, 1);
     assert_eq!((code, &report["result"]), (Some(0), &"up".into()), "{report}");
 
-    // As it is, no other replica starts with it.
+    // The unmodified file is refused for any other replica ID.
     for command in [&["serve"][..], &["probe", "--peer", "1"]] {
         let config = &pairs.configs[2];
         let refused = finish(replink().args(command).args(["--replica-id", "0", "--config"]).arg(config));
@@ -335,7 +342,7 @@ fn a_stolen_file() {
         assert!(refused.stderr.contains("of replica 2, not those of replica 0"), "{}", refused.stderr);
     }
 
-    // Made to look like replica 0's: each of its secrets, for each peer.
+    // Relabel the file as replica 0's, and try each stolen secret against replica 1.
     for stolen in [pairs.secret(2, 0), pairs.secret(2, 1)] {
         let other = "00".repeat(32);
         let forged = format!("pair secrets of replica 0, app replink\n1 {stolen}\n2 {other}\n");
@@ -345,7 +352,7 @@ fn a_stolen_file() {
         assert_eq!((code, &report["status"]), (Some(2), &"unknown_key".into()), "{report}");
         let rejected = serve.event_where("rejected", |event| event["status"] == "unknown_key");
         assert_eq!((&rejected["peer"], &rejected["by"]), (&0.into(), &"us".into()));
-        // Nor as a secret that all share.
+        // The stolen secret does not work as a shared secret either.
         pairs.cluster.write_secret("forged.key", stolen.as_bytes());
         let forged = pairs.cluster.write_config_of(9, "shared_secret_file = \"forged.key\"", LINK);
         let (code, report) = probe(&forged, 0, 1);
@@ -353,5 +360,5 @@ fn a_stolen_file() {
     }
     serve.signal("TERM");
     let finished = serve.finish();
-    assert_silent(&pairs.secrets(), &[&finished.stdout, &finished.stderr]);
+    assert_no_secrets(&pairs.secrets(), &[&finished.stdout, &finished.stderr]);
 }

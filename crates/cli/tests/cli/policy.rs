@@ -1,4 +1,4 @@
-//! What `serve` and `check` say of sealed links, and of replicas that do not want the same.
+//! Tests how `serve` and `check` report sealing and forward secrecy, including mismatched policies.
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Finished, Running, finish, replink};
@@ -10,7 +10,8 @@ fn sealed(policy: &str) -> String {
     format!("sealed = \"{policy}\"\nreconnect_min = \"5ms\"\nreconnect_max = \"20ms\"")
 }
 
-/// Replica 0, which dials, and replica 1: what both said, from their start until `wait` was over.
+/// Runs replica 0 (the dialer) and replica 1 with these `sealed` policies until `wait` returns. Returns their
+/// output.
 fn run(dialer: &str, acceptor: &str, wait: impl FnOnce(&mut [Running; 2])) -> [Finished; 2] {
     let cluster = Cluster::new("", "");
     let one = Running::serve(&cluster.write_config_of(1, AUTH, &sealed(acceptor)), 1, &[]);
@@ -30,7 +31,7 @@ fn logged(serve: &Finished, parts: &[&str]) -> bool {
 }
 
 #[test]
-fn an_acceptor_that_requires_seals_refuses_and_both_log_it() {
+fn acceptor_that_requires_sealing_rejects_and_both_ends_log_it() {
     let [zero, one] = run("off", "required", |both| {
         for (serve, by) in both.iter_mut().zip(["peer", "us"]) {
             let event = serve.event_where("rejected", |event| event["status"] == "policy_mismatch");
@@ -39,12 +40,12 @@ fn an_acceptor_that_requires_seals_refuses_and_both_log_it() {
     });
     for serve in [&zero, &one] {
         assert!(logged(serve, &["policy_mismatch"]), "{}", serve.stderr);
-        assert!(!serve.stdout.contains("\"up\""), "no link without a seal");
+        assert!(!serve.stdout.contains("\"up\""), "an unsealed link came up");
     }
 }
 
 #[test]
-fn a_dialer_that_requires_seals_refuses_and_both_log_it() {
+fn dialer_that_requires_sealing_rejects_and_both_ends_log_it() {
     let [zero, one] = run("required", "off", |both| {
         for ((serve, by), peer) in both.iter_mut().zip(["us", "peer"]).zip([1, 0]) {
             let event = serve.event_where("rejected", |event| event["status"] == "policy_mismatch");
@@ -55,14 +56,14 @@ fn a_dialer_that_requires_seals_refuses_and_both_log_it() {
     let log = ["policy_mismatch", "authenticated=true"];
     assert!(logged(&zero, &[&log[..], &["by=\"us\"", "we require sealed"]].concat()), "{}", zero.stderr);
     assert!(logged(&one, &[&log[..], &["by=\"peer\"", "replica 0 rejected us"]].concat()), "{}", one.stderr);
-    assert!(!logged(&one, &["most likely"]), "it knows: {}", one.stderr);
+    assert!(!logged(&one, &["most likely"]), "the cause should be stated as certain: {}", one.stderr);
     for serve in [&zero, &one] {
-        assert!(!serve.stdout.contains("\"up\""), "no link without a seal");
+        assert!(!serve.stdout.contains("\"up\""), "an unsealed link came up");
     }
 }
 
 #[test]
-fn where_one_has_it_off_and_none_requires_it_the_link_goes_without() {
+fn link_is_unsealed_if_one_end_is_off_and_neither_requires_sealing() {
     for (dialer, acceptor, expected) in
         [("off", "optional", false), ("optional", "off", false), ("optional", "required", true)]
     {
@@ -73,17 +74,17 @@ fn where_one_has_it_off_and_none_requires_it_the_link_goes_without() {
             }
         });
         for (serve, policy) in both.iter().zip([dialer, acceptor]) {
-            let told = logged(serve, &["is weaker than", "not sealed, so anyone on the network path"]);
-            // Whoever would have had it sealed is told.
-            assert_eq!(told, policy == "optional" && !expected, "{}", serve.stderr);
+            let warned = logged(serve, &["is weaker than", "not sealed, so anyone on the network path"]);
+            // Only the end that would have preferred sealing warns.
+            assert_eq!(warned, policy == "optional" && !expected, "{}", serve.stderr);
             let events = serve.stdout.lines().filter(|line| line.contains("\"warning\""));
-            assert_eq!(events.filter(|line| line.contains("is weaker than")).count(), usize::from(told));
+            assert_eq!(events.filter(|line| line.contains("is weaker than")).count(), usize::from(warned));
         }
     }
 }
 
 #[test]
-fn check_says_which_links_are_sealed_and_forward_secret() {
+fn check_reports_which_links_are_sealed_and_forward_secret() {
     let cluster = Cluster::new("", "");
     for (auth, link, sealed, forward_secret) in [
         (
@@ -122,9 +123,9 @@ fn check_says_which_links_are_sealed_and_forward_secret() {
     }
 }
 
-/// S-5: by `check`, and by `serve` when it starts.
+/// S-5: both `check` and `serve` warn, the latter at startup.
 #[test]
-fn seals_without_forward_secrecy_are_warned_of() {
+fn sealing_without_forward_secrecy_raises_a_warning() {
     const WARNING: &str = "sealed links have no forward secrecy: anyone who has the secret";
     let cluster = Cluster::new("", "");
     let has = |policy| {
@@ -140,9 +141,9 @@ fn seals_without_forward_secrecy_are_warned_of() {
     assert!(logged(&finished, &[WARNING]), "{}", finished.stderr);
 }
 
-/// What the processor and the build make of the cipher stands in no file.
+/// Cipher speed depends on the CPU and the build, so it has to be measured.
 #[test]
-fn check_and_serve_say_what_the_cipher_was_measured_to_do() {
+fn check_and_serve_report_the_measured_cipher_speed() {
     let cluster = Cluster::new("", "");
     let check =
         |cluster: &Cluster| finish(replink().args(["check", "--json", "--config"]).arg(cluster.config()));
@@ -158,5 +159,5 @@ fn check_and_serve_say_what_the_cipher_was_measured_to_do() {
     let log = log_of(&cluster);
     assert!(log.lines().any(|line| line.contains("AEGIS-128X2") && line.contains("GB/s")), "{log}");
     cluster.write_config(AUTH, "sealed = \"off\"");
-    assert!(!log_of(&cluster).contains("GB/s"), "nothing is sealed");
+    assert!(!log_of(&cluster).contains("GB/s"), "the cipher is unused with sealing off");
 }

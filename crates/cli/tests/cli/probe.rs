@@ -1,4 +1,4 @@
-//! `replink probe` where a replica has a name.
+//! Tests `replink probe` with version 1 peers, policy mismatches, migration and slow DNS.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -12,10 +12,10 @@ use crate::support::process::{Running, finish, replink};
 use replink_tests::skipped::skipped;
 use serde_json::Value;
 
-/// Longer than a handshake may take.
+/// The DNS server's delay, which exceeds the handshake timeout.
 const ANSWERS_AFTER: Duration = Duration::from_millis(1500);
 
-/// The first question of a query has a name, which ends with a zero, a type and a class.
+/// Builds the response to a DNS query. The question is a zero-terminated name, a type and a class.
 fn answer(query: &[u8], address: [u8; 4]) -> Vec<u8> {
     let name_len = query[12..].iter().position(|&byte| byte == 0).unwrap() + 1;
     let question = &query[12..12 + name_len + 4];
@@ -23,14 +23,14 @@ fn answer(query: &[u8], address: [u8; 4]) -> Vec<u8> {
     let counts = [0, 1, 0, u8::from(asks_for_v4), 0, 0, 0, 0];
     let mut answer = [&query[..2], &[0x81, 0x80], &counts, question].concat();
     if asks_for_v4 {
-        // For the name of the question an address of the internet, for a minute.
+        // An A record for the queried name, with a TTL of 60 s.
         answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4]);
         answer.extend(address);
     }
     answer
 }
 
-/// A name server that takes its time, on an address of loopback, and knows one address only.
+/// Starts a DNS server that answers every name with `address`, after a delay.
 fn slow_name_server(server: UdpSocket, address: [u8; 4]) {
     let server = Arc::new(server);
     thread::spawn(move || {
@@ -45,7 +45,7 @@ fn slow_name_server(server: UdpSocket, address: [u8; 4]) {
     });
 }
 
-/// One handshake as replica 0, with a configuration of its own, with replica 1: the exit code and the report.
+/// Probes replica 1 as replica 0 with these settings. Returns the exit code and the report.
 fn probe(cluster: &Cluster, auth: &str, link: &str) -> (Option<i32>, Value) {
     let config = cluster.write_config_of(0, auth, link);
     let mut probe = replink();
@@ -56,9 +56,9 @@ fn probe(cluster: &Cluster, auth: &str, link: &str) -> (Option<i32>, Value) {
 
 const SHARED: &str = "shared_secret_file = \"cluster.key\"";
 
-/// The probe takes the place of the link there, and the replica takes it back at once.
+/// In version 1 the probe supersedes the running replica's link, and that replica reconnects at once.
 #[test]
-fn a_running_replica_of_version_1_does_not_make_its_peer_unreachable() {
+fn probe_succeeds_while_a_version_1_replica_is_connected() {
     let (version, link) =
         ("version = 1\nmin_version = 1", "reconnect_min = \"1ms\"\nreconnect_max = \"2ms\"");
     let cluster = Cluster::new(version, link);
@@ -73,7 +73,7 @@ fn a_running_replica_of_version_1_does_not_make_its_peer_unreachable() {
 }
 
 #[test]
-fn what_the_peer_has_proved_is_not_called_a_hint() {
+fn policy_mismatch_is_reported_as_authenticated() {
     let cluster = Cluster::new("", "sealed = \"off\"");
     let _serve = Running::serve(&cluster.config(), 1, &[]);
     let (code, report) = probe(&cluster, SHARED, "sealed = \"required\"");
@@ -82,25 +82,25 @@ fn what_the_peer_has_proved_is_not_called_a_hint() {
     assert_eq!(report["authenticated"], true, "{report}");
 }
 
-/// A probe does not go on without a key.
+/// The probe itself never falls back to no authentication.
 #[test]
-fn a_migrating_replica_is_said_to_go_on_without_its_key() {
+fn probe_explains_that_a_migrating_replica_would_fall_back() {
     let cluster = Cluster::new("", "");
     cluster.write_config("enabled = false", "");
     let _serve = Running::serve(&cluster.config(), 1, &[]);
-    for (auth, told) in [(SHARED.to_owned(), false), (format!("{SHARED}\nmigrating = true"), true)] {
+    for (auth, falls_back) in [(SHARED.to_owned(), false), (format!("{SHARED}\nmigrating = true"), true)] {
         let (code, report) = probe(&cluster, &auth, "");
         assert_eq!(code, Some(2), "{report}");
         let explanation = report["explanation"].as_str().unwrap();
-        assert_eq!(explanation.contains("fall back to no authentication"), told, "{explanation}");
+        assert_eq!(explanation.contains("fall back to no authentication"), falls_back, "{explanation}");
     }
 }
 
-/// In a view of the file system of its own, where another file says which name server to ask.
+/// Runs the probe in a private mount namespace, with its own `/etc/resolv.conf`.
 #[test]
-fn the_time_of_a_name_server_is_not_the_peers() {
+fn dns_delay_does_not_count_towards_the_handshake() {
     let Ok(server) = UdpSocket::bind("127.0.26.3:53") else {
-        return skipped("there can be no name server here (port 53 of loopback)");
+        return skipped("cannot bind port 53 on loopback");
     };
     let cluster = Cluster::at([127, 0, 26, 3].into(), "handshake_timeout = \"1s\"", "");
     slow_name_server(server, [127, 0, 26, 3]);
@@ -118,12 +118,10 @@ fn the_time_of_a_name_server_is_not_the_peers() {
     probe.args(["--mount", "sh", "-c", script, "sh"]).arg(resolver).arg(env!("CARGO_BIN_EXE_replink"));
     probe.args(["probe", "--json", "--replica-id", "0", "--peer", "1", "--config"]);
     probe.arg(cluster.path("named.toml")).env_remove("RES_OPTIONS").stdin(Stdio::null());
-    let Ok(probe) = probe.output() else { return skipped("there is no unshare here") };
+    let Ok(probe) = probe.output() else { return skipped("unshare is not installed") };
     let stderr = String::from_utf8_lossy(&probe.stderr);
     if probe.status.code() == Some(99) || stderr.starts_with("unshare:") {
-        return skipped(format_args!(
-            "no file can be put in the place of another here (unshare, mount): {stderr}"
-        ));
+        return skipped(format_args!("cannot bind-mount a file (unshare, mount): {stderr}"));
     }
     assert_eq!(probe.status.code(), Some(0), "{stderr}{}", String::from_utf8_lossy(&probe.stdout));
     let report: Value = serde_json::from_slice(&probe.stdout).unwrap();
@@ -132,5 +130,5 @@ fn the_time_of_a_name_server_is_not_the_peers() {
         (&"up".into(), &cluster.addresses[1].to_string().into())
     );
     let took = report["handshake_ms"].as_f64().unwrap();
-    assert!(took < 1000.0, "{took} ms, with what the name server took");
+    assert!(took < 1000.0, "{took} ms, which includes the DNS lookup");
 }

@@ -1,6 +1,6 @@
-//! Someone who sits between two replicas from before the handshake on: a process that passes on every
-//! record, and changes, drops, repeats, swaps, cuts, reflects or splices one, or puts a reject in its place.
-#![allow(clippy::float_cmp, reason = "whole numbers")]
+//! Tests links through a man-in-the-middle proxy that modifies, drops, repeats, swaps, truncates, reflects or
+//! splices a record, or replaces it with a reject.
+#![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
 use std::net::SocketAddr;
 
@@ -18,24 +18,24 @@ use serde_json::Value;
 
 const AUTH: &str = "shared_secret_file = \"cluster.key\"";
 
-/// Links come back quickly, however short they lived, and nothing is sent that nobody asked for.
+/// Fast reconnects, and no heartbeats, so that the proxy sees only the test's own frames.
 const LINK: &str = "heartbeat_interval = \"0s\"\nreconnect_min = \"5ms\"\nreconnect_max = \"20ms\"\n";
 
-/// No test by itself: it is run as the process in the middle.
+/// Not a real test: the entry point of the proxy's child process.
 #[test]
 fn proxy_process() {
     proxy::run();
 }
 
-/// Replica 1, and the process through which replica 0 reaches it.
-struct Scene {
+/// Replica 1, and the proxy through which replica 0 reaches it.
+struct Fixture {
     cluster: Cluster,
     serve: Running,
     proxy: Proxy,
     metrics: SocketAddr,
 }
 
-impl Scene {
+impl Fixture {
     fn new(link: &str) -> Self {
         let mut cluster = Cluster::new("", "");
         let metrics = free_addresses(1)[0];
@@ -56,7 +56,7 @@ impl Scene {
         Samples::scrape(self.metrics).find("replink_broken_records_total{peer=\"0\"}").unwrap_or(0.0)
     }
 
-    /// The views of all Prepares that replica 1 was given, up to this one.
+    /// Waits for the Prepare with view `last`, and returns the views of all Prepares delivered to replica 1.
     fn delivered(&mut self, last: u32) -> Vec<u32> {
         let view = |event: &Value| u32::try_from(event["size"].as_u64().unwrap()).unwrap() - 256 - 100;
         self.serve.event_where("frame", |event| view(event) == last);
@@ -69,9 +69,9 @@ fn is_broken_record(event: &Value) -> bool {
 }
 
 #[test]
-fn whatever_is_done_to_a_sealed_link_ends_it_and_is_told() {
-    let mut scene = Scene::new(LINK);
-    let mut primary = scene.primary();
+fn any_tampering_ends_a_sealed_link_and_is_reported() {
+    let mut fixture = Fixture::new(LINK);
+    let mut primary = fixture.primary();
     let mut view = 0;
     let mut next = || {
         view += 1;
@@ -79,12 +79,12 @@ fn whatever_is_done_to_a_sealed_link_ends_it_and_is_told() {
     };
     let mut expected = Vec::new();
     primary.poll_until("the link is up", |primary| primary.ups == 1);
-    assert_eq!(scene.serve.event("up")["sealed"], true);
-    assert_eq!(Samples::scrape(scene.metrics).get("replink_sealed_links"), 1.0);
-    scene.proxy.prepare(Deed::Record);
+    assert_eq!(fixture.serve.event("up")["sealed"], true);
+    assert_eq!(Samples::scrape(fixture.metrics).get("replink_sealed_links"), 1.0);
+    fixture.proxy.prepare(Deed::Record);
     let recorded = next();
     assert_eq!(primary.exchange(recorded), *blake3::hash(&body(recorded)).as_bytes());
-    scene.proxy.wait();
+    fixture.proxy.wait();
     expected.push(recorded);
 
     let deeds = [
@@ -101,27 +101,28 @@ fn whatever_is_done_to_a_sealed_link_ends_it_and_is_told() {
         let honest = next();
         assert_eq!(primary.exchange(honest), *blake3::hash(&body(honest)).as_bytes());
         expected.push(honest);
-        scene.proxy.prepare(deed);
+        fixture.proxy.prepare(deed);
         let affected = [next(), next(), next()];
         for view in affected {
             primary.send(view);
         }
-        scene.proxy.wait();
+        fixture.proxy.wait();
 
-        // It ends on both sides, and comes back through whoever is in the middle.
-        primary.poll_until("the link is made again", |primary| primary.ups == count + 2);
+        // The link ends on both sides, and reconnects through the proxy.
+        primary.poll_until("the link reconnects", |primary| primary.ups == count + 2);
         assert_eq!(primary.downs.len(), count as usize + 1, "{:?}", primary.downs);
-        let down = scene.serve.event("down");
+        let down = fixture.serve.event("down");
         assert!(is_broken_record(&down) && down["peer"] == 0, "{deed:?}: {down}");
-        scene.serve.event("up");
-        assert_eq!(scene.broken_records(), f64::from(count + 1), "{deed:?}");
+        fixture.serve.event("up");
+        assert_eq!(fixture.broken_records(), f64::from(count + 1), "{deed:?}");
 
-        // What came before the deed may be delivered, as it was sent, and nothing else.
+        // Only intact frames that preceded the tampering may be delivered.
         let last = next();
         assert_eq!(primary.exchange(last), *blake3::hash(&body(last)).as_bytes());
-        let delivered = scene.delivered(last);
+        let delivered = fixture.delivered(last);
         let intact = match deed {
-            // Done to the answer of one of them; and a first copy is as good as ever, whatever is in it.
+            // `Reflect` tampers with an acknowledgement, and `Repeat` leaves the first copy valid. In both
+            // cases the record may have carried all three frames.
             Deed::Reflect | Deed::Repeat => 3,
             _ => 0,
         };
@@ -132,7 +133,8 @@ fn whatever_is_done_to_a_sealed_link_ends_it_and_is_told() {
         assert_eq!(delivered, expected, "{deed:?}");
     }
 
-    // In the other direction it is replica 0 that finds out, and tells no reject that its acceptor did not make.
+    // In the other direction, replica 0 detects the tampering. It must not report a forged reject as the
+    // acceptor's.
     let challenge = InboundError::HandshakeFrame { command: Command::REPLICA_CHALLENGE };
     for (deed, error) in [
         (Deed::Answer, InboundError::Record(RecordError::Tag)),
@@ -140,83 +142,86 @@ fn whatever_is_done_to_a_sealed_link_ends_it_and_is_told() {
         (Deed::LateReject, InboundError::Record(RecordError::Length { found: 0 })),
     ] {
         if deed == Deed::Reject {
-            // It is done to the first record of a link, which the next one has.
-            scene.proxy.prepare(Deed::Cut);
+            // `Reject` applies to a link's first record, so force a new link.
+            fixture.proxy.prepare(Deed::Cut);
             primary.send(next());
-            scene.proxy.wait();
+            fixture.proxy.wait();
             let ups = primary.ups;
-            primary.poll_until("the link is made again", |primary| primary.ups == ups + 1);
-            assert!(!is_broken_record(&scene.serve.event("down")), "it ended in the middle of one");
+            primary.poll_until("the link reconnects", |primary| primary.ups == ups + 1);
+            assert!(
+                !is_broken_record(&fixture.serve.event("down")),
+                "a truncated record is not a broken one"
+            );
         }
         if deed == Deed::LateReject {
             primary.exchange(next());
         }
-        scene.proxy.prepare(deed);
+        fixture.proxy.prepare(deed);
         let before = primary.answers.len();
         primary.send(next());
-        scene.proxy.wait();
+        fixture.proxy.wait();
         let ups = primary.ups;
-        primary.poll_until("the link is made again", |primary| primary.ups == ups + 1);
-        assert_eq!(primary.answers.len(), before, "nothing of it was delivered");
+        primary.poll_until("the link reconnects", |primary| primary.ups == ups + 1);
+        assert_eq!(primary.answers.len(), before, "a tampered frame was delivered");
         let reason = primary.downs.last().unwrap();
         assert!(matches!(reason, DownReason::Lost(Loss::Violation(found)) if *found == error), "{reason:?}");
-        assert!(!is_broken_record(&scene.serve.event("down")));
+        assert!(!is_broken_record(&fixture.serve.event("down")));
     }
     assert_eq!(primary.stats().broken_records, [(ReplicaId(1), 2)]);
 
-    // From the first byte behind the handshakes on.
-    assert_eq!(scene.proxy.has_read(), [""; 0]);
+    // No plaintext was visible after the handshakes.
+    assert_eq!(fixture.proxy.has_read(), [""; 0]);
 
     for &(view, hash) in &primary.answers {
         assert_eq!(hash, *blake3::hash(&body(view)).as_bytes(), "view {view}");
     }
-    scene.serve.signal("TERM");
-    let finished = scene.serve.finish();
-    let told = |line: &&str| {
+    fixture.serve.signal("TERM");
+    let finished = fixture.serve.finish();
+    let is_warning = |line: &&str| {
         line.contains("WARN")
             && line.contains("broken record")
             && line.contains("peer=0")
             && line.contains("address=127.")
     };
-    assert_eq!(finished.stderr.lines().filter(told).count(), deeds.len(), "{}", finished.stderr);
+    assert_eq!(finished.stderr.lines().filter(is_warning).count(), deeds.len(), "{}", finished.stderr);
 }
 
-/// What sealing is for: without it the same process changes a frame, and nobody notices.
+/// The control case: without sealing, the same proxy modifies a frame undetected.
 #[test]
-fn on_a_link_that_is_not_sealed_a_changed_body_is_delivered() {
-    let mut scene = Scene::new(&format!("{LINK}sealed = \"off\"\n"));
-    let mut primary = scene.primary();
+fn unsealed_link_delivers_a_modified_body() {
+    let mut fixture = Fixture::new(&format!("{LINK}sealed = \"off\"\n"));
+    let mut primary = fixture.primary();
     primary.poll_until("the link is up", |primary| primary.ups == 1);
-    assert_eq!(scene.serve.event("up")["sealed"], false);
-    scene.proxy.prepare(Deed::Body);
+    assert_eq!(fixture.serve.event("up")["sealed"], false);
+    fixture.proxy.prepare(Deed::Body);
     let answered = primary.exchange(7);
-    scene.proxy.wait();
+    fixture.proxy.wait();
     let mut changed = body(7);
     changed[0] ^= 1;
-    assert_eq!(answered, *blake3::hash(&changed).as_bytes(), "replica 1 got what was never sent");
-    assert_eq!(primary.exchange(8), *blake3::hash(&body(8)).as_bytes(), "and the link stays up");
-    assert_eq!(scene.delivered(8), [7, 8]);
-    assert_eq!(scene.proxy.has_read(), ["header", "body"], "which whoever is in the middle can read");
-    assert_eq!(scene.broken_records(), 0.0);
-    assert_eq!(Samples::scrape(scene.metrics).get("replink_sealed_links"), 0.0);
+    assert_eq!(answered, *blake3::hash(&changed).as_bytes(), "replica 1 should get the modified body");
+    assert_eq!(primary.exchange(8), *blake3::hash(&body(8)).as_bytes(), "the link should stay up");
+    assert_eq!(fixture.delivered(8), [7, 8]);
+    assert_eq!(fixture.proxy.has_read(), ["header", "body"], "the proxy should see plaintext");
+    assert_eq!(fixture.broken_records(), 0.0);
+    assert_eq!(Samples::scrape(fixture.metrics).get("replink_sealed_links"), 0.0);
 }
 
-/// Two processes of the command: also the frames that are the link's own are sealed.
+/// Control frames are sealed too. Both replicas are `replink serve` processes here.
 #[test]
-fn two_serves_notice_a_changed_ping() {
-    let mut scene = Scene::new(&format!("{LINK}heartbeat_timeout = \"5s\"\n").replace("0s", "20ms"));
-    let mut zero = Running::serve(&scene.cluster.path("replica-0.toml"), 0, &[]);
+fn modified_ping_ends_the_link() {
+    let mut fixture = Fixture::new(&format!("{LINK}heartbeat_timeout = \"5s\"\n").replace("0s", "20ms"));
+    let mut zero = Running::serve(&fixture.cluster.path("replica-0.toml"), 0, &[]);
     assert_eq!(zero.event("up")["sealed"], true);
-    scene.serve.event("up");
-    scene.proxy.prepare(Deed::Ciphertext);
-    scene.proxy.wait();
-    let down = scene.serve.event("down");
+    fixture.serve.event("up");
+    fixture.proxy.prepare(Deed::Ciphertext);
+    fixture.proxy.wait();
+    let down = fixture.serve.event("down");
     assert!(is_broken_record(&down), "{down}");
     assert_eq!(zero.event("down")["peer"], 1);
-    assert_eq!((&zero.event("up")["peer"], &scene.serve.event("up")["sealed"]), (&1.into(), &true.into()));
-    assert_eq!(scene.broken_records(), 1.0);
-    assert_eq!(scene.proxy.has_read(), [""; 0], "pings have headers, too");
+    assert_eq!((&zero.event("up")["peer"], &fixture.serve.event("up")["sealed"]), (&1.into(), &true.into()));
+    assert_eq!(fixture.broken_records(), 1.0);
+    assert_eq!(fixture.proxy.has_read(), [""; 0], "ping headers must be encrypted");
     zero.signal("TERM");
     assert!(zero.finish().status.success());
-    assert_eq!(scene.serve.event("down")["reason"], "goodbye_shutdown");
+    assert_eq!(fixture.serve.event("down")["reason"], "goodbye_shutdown");
 }

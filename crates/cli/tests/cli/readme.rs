@@ -1,13 +1,13 @@
-//! What the README says to type works.
+//! Runs the shell commands in the CLI's README.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use replink_transport::config::SECRET_VARIABLE;
 
-/// A key, a configuration that has it, and a look at both, in a shell as there.
+/// The script generates a key, writes a configuration and checks it.
 #[test]
-fn a_cluster_begins_as_the_readme_says() {
+fn readme_quick_start_works() {
     let readme = include_str!("../../README.md");
     let scripts: Vec<_> =
         readme.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();

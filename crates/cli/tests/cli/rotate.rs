@@ -1,4 +1,5 @@
-//! `replink rotate`, with replicas that run, under load, stopped and gone on with.
+//! Tests `replink rotate` against running replicas: under load, interrupted and resumed, and with failing
+//! reloads.
 
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader};
@@ -23,13 +24,13 @@ const OLD: &str = "shared_secret_file = \"cluster.key\" # the key\naccept_secret
 const GONE: &str = "If a replica is gone for good, remove it from cluster.nodes";
 const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
 
-/// Three processes, and replica 0 in this test, which sends to all of them without a pause.
+/// Three `replink serve` processes, and an in-process replica 0 that sends to them continuously.
 struct Operated {
     cluster: Cluster,
     metrics: Vec<SocketAddr>,
     serves: Vec<Running>,
     load: Load,
-    /// Whether replica 0 takes in what its file says.
+    /// Whether replica 0 reloads its file when it changes.
     follows: Arc<AtomicBool>,
 }
 
@@ -38,7 +39,7 @@ impl Operated {
         let cluster = Cluster::of(free_addresses(4));
         cluster.write_secret("new.key", OTHER_SECRET);
         let configs: Vec<_> = (0..4).map(|replica| cluster.write_config_of(replica, OLD, LINK)).collect();
-        // Who says in its file which replica it is needs no process that is known.
+        // `rotate` cannot find a process for the in-process replica, so its file must state the replica ID.
         let named =
             fs::read_to_string(&configs[0]).unwrap().replace("[cluster]\n", "[cluster]\nreplica_id = 0\n");
         fs::write(&configs[0], named).unwrap();
@@ -62,7 +63,7 @@ impl Operated {
         self.cluster.path(&format!("replica-{replica}.toml"))
     }
 
-    /// A rotation of the files of these replicas, which asks all replicas.
+    /// Returns a `rotate` command that edits these replicas' files and monitors all replicas.
     fn rotate(&self, replicas: &[u8]) -> Command {
         let mut command = replink();
         command.arg("rotate").arg("--new-key").arg(self.cluster.path("new.key"));
@@ -76,7 +77,7 @@ impl Operated {
         Config::load(self.config(9)).unwrap().auth.keys.unwrap().offered().id()
     }
 
-    /// What is left when all is over: one key, one link more for each pair, and nothing lost.
+    /// Asserts that only the new key remains, that each link was renewed once, and that no frame was lost.
     fn end(mut self) {
         let (old, new) = (self.key("cluster.key"), self.key("new.key"));
         assert_eq!((self.load.handle.key_in_use(old), self.load.handle.key_in_use(new)), (0, 3));
@@ -86,7 +87,7 @@ impl Operated {
             assert!(!text.contains("cluster.key"), "{text}");
         }
         for serve in &mut self.serves {
-            // Every link was made anew, and its successor was there before it left: no pair was without one.
+            // Each new link was up before the old one closed, so no pair was ever disconnected.
             assert_eq!(serve.events("down"), [] as [serde_json::Value; 0]);
             let keys: Vec<_> = serve.events("up").iter().map(|up| up["key_id"].clone()).collect();
             assert_eq!(keys.iter().filter(|key| **key == new.to_string()).count(), 3, "{keys:?}");
@@ -99,16 +100,16 @@ impl Operated {
     }
 }
 
-fn assert_code(found: &Finished, code: i32, says: &str) {
+fn assert_code(found: &Finished, code: i32, expected: &str) {
     assert_eq!(found.status.code(), Some(code), "{}{}", found.stdout, found.stderr);
-    let told = format!("{}{}", found.stdout, found.stderr);
-    assert!(told.contains(says), "{says:?} is not in {told}");
+    let output = format!("{}{}", found.stdout, found.stderr);
+    assert!(output.contains(expected), "{expected:?} is not in {output}");
 }
 
 #[test]
 fn a_cluster_gets_a_new_key_under_load_without_losing_a_link_or_a_frame() {
     let operated = Operated::start();
-    // Whatever the order in which they are named.
+    // The order of the files does not matter.
     let rotated = finish(&mut operated.rotate(&[3, 1, 0, 2]));
     assert_code(&rotated, 0, "the key in cluster.key is retired");
     assert_code(&rotated, 0, "done: the new key is the only one on every replica\n");
@@ -116,7 +117,7 @@ fn a_cluster_gets_a_new_key_under_load_without_losing_a_link_or_a_frame() {
     operated.end();
 }
 
-/// As on machines of their own, where each command changes its own files.
+/// Runs several commands at once, each editing only its own files, as on separate machines.
 #[test]
 fn commands_on_several_machines_wait_for_each_other() {
     let operated = Operated::start();
@@ -132,25 +133,25 @@ fn commands_on_several_machines_wait_for_each_other() {
 }
 
 #[test]
-fn a_rotation_that_was_stopped_goes_on() {
+fn interrupted_rotation_can_be_resumed() {
     let operated = Operated::start();
     let old = operated.key("cluster.key");
-    // The mode of a file stays, and a link stays one.
+    // The rotation must preserve file modes and symlinks.
     let [linked, moved] = [operated.config(2), operated.cluster.path("moved.toml")];
     fs::rename(&linked, &moved).unwrap();
     symlink(&moved, &linked).unwrap();
     fs::set_permissions(&moved, Permissions::from_mode(0o640)).unwrap();
 
-    // Replica 0 takes nothing in: the command says so, and stops in step 1.
+    // Replica 0 does not reload, so the command reports it and stops in step 1.
     operated.follows.store(false, Ordering::Release);
     let stopped = finish(operated.rotate(&[0, 1, 2, 3]).args(["--wait", "0.5"]));
     assert_code(&stopped, 4, "replica 0 at");
     assert_code(&stopped, 4, "run this command again");
     assert!(
         fs::read_to_string(operated.config(3)).unwrap().contains("new.key"),
-        "nobody waits for another one"
+        "step 1 should not wait for replica 0"
     );
-    // One that is killed leaves nothing half-written.
+    // A killed command leaves no partly written file.
     let mut command = operated.rotate(&[1, 2, 3]);
     let mut killed = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let deadline = Instant::now() + PATIENCE;
@@ -162,7 +163,7 @@ fn a_rotation_that_was_stopped_goes_on() {
     killed.wait().unwrap();
     for replica in 0..4 {
         let keys = Config::load(operated.config(replica)).unwrap().auth.keys.unwrap();
-        assert!(keys.accepts(old), "nothing is dropped before all offer the new one");
+        assert!(keys.accepts(old), "the old key was dropped too early");
     }
 
     operated.follows.store(true, Ordering::Release);
@@ -174,9 +175,9 @@ fn a_rotation_that_was_stopped_goes_on() {
     operated.end();
 }
 
-/// As the unit for systemd does it: credentials of a service, which it has from its start on.
+/// Under systemd, keys are service credentials, which are loaded only at startup.
 #[test]
-fn keys_that_a_service_manager_hands_out_are_rotated_by_restarts() {
+fn systemd_credentials_are_rotated_by_restarts() {
     let cluster = Cluster::of(free_addresses(2));
     fs::create_dir(cluster.path("keys")).unwrap();
     cluster.write_secret("keys/cluster.key", SECRET);
@@ -218,7 +219,7 @@ fn keys_that_a_service_manager_hands_out_are_rotated_by_restarts() {
     }
     assert!(rotation.wait().unwrap().success());
     assert_eq!(restarts, [0, 1, 0, 1], "one after the other, in both steps");
-    // A unit that names each key has to name the new one before the replica is restarted for it.
+    // A unit that lists each key needs the new `LoadCredential` line before the replica restarts.
     let setting = format!("keys_new.key:{}", cluster.path("keys/new.key").display());
     assert_eq!(settings, [(0, setting.clone()), (1, setting)]);
     let text = fs::read_to_string(&config).unwrap();
@@ -227,7 +228,7 @@ fn keys_that_a_service_manager_hands_out_are_rotated_by_restarts() {
 }
 
 #[test]
-fn nothing_is_changed_while_a_replica_can_not_be_reached() {
+fn nothing_is_changed_while_a_replica_is_unreachable() {
     let mut operated = Operated::start();
     let texts = |operated: &Operated| [0, 1, 2, 3].map(|replica| fs::read(operated.config(replica)).unwrap());
     let before = texts(&operated);
@@ -241,7 +242,7 @@ fn nothing_is_changed_while_a_replica_can_not_be_reached() {
     assert_code(&stopped, 4, GONE);
     assert_eq!(texts(&operated), before);
 
-    // One that nobody asks could still need the old key, which therefore stays.
+    // A replica missing from `--metrics` might still need the old key, so that key stays accepted.
     let mut command = replink();
     command.arg("rotate").arg("--new-key").arg(operated.cluster.path("new.key"));
     command.arg("--config").arg(operated.config(1)).args(["--wait", "1", "--metrics"]);
@@ -254,13 +255,13 @@ fn nothing_is_changed_while_a_replica_can_not_be_reached() {
 }
 
 #[test]
-fn a_replica_that_can_not_take_its_file_in_stops_the_rotation() {
+fn refused_reload_stops_the_rotation() {
     let cluster = Cluster::of(free_addresses(1));
     cluster.write_secret("new.key", OTHER_SECRET);
     cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
     let (config, metrics) = (cluster.config(), free_addresses(1)[0].to_string());
     let _serve = Running::serve(&config, 0, &["--metrics", &metrics]);
-    // Somebody has changed what can't change while it runs.
+    // Change a setting that cannot be reloaded.
     let text = fs::read_to_string(&config).unwrap();
     fs::write(&config, text.replace("name = \"orders\"", "name = \"orders\"\nrelease = 5")).unwrap();
     let rotate = || {
@@ -277,9 +278,10 @@ fn a_replica_that_can_not_take_its_file_in_stops_the_rotation() {
     assert_code(&rotate(), 0, "done");
 }
 
-/// Whoever draws the next key under the name of the last one has written it over the key in use: nobody is to follow him.
+/// Generating the new key under the old file name overwrites the key in use. Reloading it would cut the
+/// replica off from its peers.
 #[test]
-fn a_key_that_was_written_over_the_one_in_use_is_not_taken_in() {
+fn overwritten_key_file_is_not_reloaded() {
     let cluster = Cluster::of(free_addresses(1));
     cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
     let (config, metrics) = (cluster.config(), free_addresses(1)[0].to_string());
@@ -293,13 +295,14 @@ fn a_key_that_was_written_over_the_one_in_use_is_not_taken_in() {
     assert_eq!(serve.events("reloaded"), [] as [serde_json::Value; 0]);
 }
 
-/// The configuration may name one file in two ways: as it was written by hand, and as this command writes it.
+/// The configuration may name the same file by an absolute path, as here, and by the relative path that
+/// `rotate` writes.
 #[test]
 fn a_rotation_back_does_not_retire_the_key_in_use() {
     let cluster = Cluster::of(free_addresses(1));
     cluster.write_secret("new.key", OTHER_SECRET);
     let old = cluster.path("cluster.key");
-    // One to the new key was stopped after its first step.
+    // The state after a rotation to the new key stopped after step 1.
     let between = format!("shared_secret_file = \"new.key\"\naccept_secret_files = [\"{}\"]", old.display());
     cluster.write_config(&between, LINK);
     let (config, metrics) = (cluster.config(), free_addresses(1)[0].to_string());
@@ -309,7 +312,7 @@ fn a_rotation_back_does_not_retire_the_key_in_use() {
     assert_code(&finish(command.args(["--metrics", &metrics])), 0, "the key in new.key is retired");
 }
 
-/// SIGHUP ends most programs, so nobody gets it because a page says so.
+/// SIGHUP terminates most programs, so a PID from a metrics page must be verified first.
 #[test]
 fn only_a_replica_is_sent_a_signal() {
     let cluster = Cluster::of(free_addresses(1));
@@ -339,7 +342,7 @@ fn only_a_replica_is_sent_a_signal() {
 }
 
 #[test]
-fn what_can_not_be_rotated_is_said_and_stays_as_it_is() {
+fn invalid_rotation_is_reported_and_changes_nothing() {
     let cluster = Cluster::new("", "");
     cluster.write_secret("new.key", OTHER_SECRET);
     cluster.write_secret("short.key", b"short");
@@ -358,7 +361,8 @@ fn what_can_not_be_rotated_is_said_and_stays_as_it_is() {
         ("enabled = false", "new.key", "no secret to rotate"),
         ("", "new.key", "has no secret"),
         ("nonsense = 1", "new.key", "nonsense"),
-        // Fine as it is, but nobody runs at the default address.
+        // The configuration is valid. No replica runs at the default address, so the error must come from the
+        // key.
         (&inline, "missing.key", "missing.key"),
     ] {
         let config = cluster.write_config_of(0, auth, "");
@@ -366,7 +370,7 @@ fn what_can_not_be_rotated_is_said_and_stays_as_it_is() {
         assert_code(&rotate(&config, key), 1, problem);
         assert_eq!(fs::read(&config).unwrap(), before);
     }
-    // A secret in the file is read by whoever reads the file.
+    // With an inline secret, the configuration file's mode determines who can read the key.
     let config = cluster.write_config_of(0, &inline, "");
     fs::set_permissions(&config, Permissions::from_mode(0o640)).unwrap();
     assert_code(&rotate(&config, "new.key"), 1, "chmod --reference=");

@@ -1,5 +1,6 @@
-//! A key is rotated under load: file by file, SIGHUP by SIGHUP.
-#![allow(clippy::float_cmp, reason = "whole numbers")]
+//! Rotates a key by hand under load, by editing each replica's file and sending SIGHUP. `rotate.rs` tests the
+//! automatic rotation.
+#![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -23,12 +24,12 @@ const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
 fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !done() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// How many links of a replica were made with a key, as an operator sees it.
+/// Returns how many of a replica's links use `key`, according to its metrics.
 fn key_links(metrics: SocketAddr, key: &str, offered: bool) -> Option<f64> {
     Samples::scrape(metrics).find(&format!("replink_key_links{{key_id=\"{key}\",offered=\"{offered}\"}}"))
 }
@@ -41,7 +42,7 @@ fn probe(config: &Path) -> (Option<i32>, serde_json::Value) {
 }
 
 #[test]
-fn a_key_is_rotated_under_load_without_losing_a_frame_of_a_link_that_stays() {
+fn manual_rotation_under_load_loses_no_frame() {
     let cluster = Cluster::new("", "");
     cluster.write_secret("new.key", OTHER_SECRET);
     let write = |replica: u8, auth: &str| cluster.write_config_of(replica, auth, LINK);
@@ -61,14 +62,14 @@ fn a_key_is_rotated_under_load_without_losing_a_frame_of_a_link_that_stays() {
         load.handle.stats().links.iter().filter(|link| link.received.frames > 100).count() == 2
     });
 
-    // Step 1, on each: offer the new key, accept the old one. Every link stays.
+    // Step 1, on each replica: offer the new key and still accept the old one. Every link stays up.
     write(0, BOTH);
     load.handle.reload(Config::load(&config_of_0).unwrap()).unwrap();
     for (serve, replica) in [(&mut two, 2), (&mut one, 1)] {
         write(replica, BOTH);
         serve.signal("HUP");
         serve.event("reloaded");
-        // What is wrong changes nothing.
+        // A failed reload changes nothing.
         write(replica, "shared_secret_file = \"missing.key\"");
         serve.signal("HUP");
         serve.event_where("warning", |warning| warning["message"].as_str().unwrap().contains("not reloaded"));
@@ -80,7 +81,7 @@ fn a_key_is_rotated_under_load_without_losing_a_frame_of_a_link_that_stays() {
     }
     let new = key_ids(&config_of_0)[0];
 
-    // Step 2, one after the other: drop the old key. Its links are made anew, once.
+    // Step 2, one replica at a time: drop the old key. Links that use it are renewed once.
     write(0, NEW);
     load.handle.reload(Config::load(&config_of_0).unwrap()).unwrap();
     wait_until("replica 0 has two links with the new key", || load.handle.key_in_use(new) == 2);
@@ -95,22 +96,22 @@ fn a_key_is_rotated_under_load_without_losing_a_frame_of_a_link_that_stays() {
         key_links(metrics[1], &old.to_string(), false) == Some(0.0)
             && key_links(metrics[1], &new.to_string(), true) == Some(2.0)
     });
-    // So nothing happens when the last one drops it.
+    // No link uses the old key now, so dropping it on the last replica affects none.
     write(2, NEW);
     two.signal("HUP");
     two.event("reloaded");
     assert_eq!(key_links(metrics[1], &old.to_string(), false), None);
 
-    // The old key opens nothing any more.
+    // The old key is rejected.
     let with_old = cluster.write_config_of(9, OLD, LINK);
     let (code, report) = probe(&with_old);
     assert_eq!((code, &report["status"]), (Some(2), &"unknown_key".into()), "{report}");
-    // The new one does, and a probe in the name of a replica under load disturbs nothing.
+    // The new key works, and a probe with the ID of a loaded replica does not disturb it.
     let (code, report) = probe(&config_of_0);
     assert_eq!((code, &report["key_id"]), (Some(0), &new.to_string().into()), "{report}");
     assert!(report["round_trip_ms"].as_f64().unwrap() > 0.0, "{report}");
 
-    // Every link is at work, and was made anew once at most.
+    // Every link carries traffic, and was renewed at most once.
     let frames =
         |load: &Load| load.handle.stats().links.iter().map(|link| link.received.frames).collect::<Vec<_>>();
     let before = frames(&load);
@@ -118,7 +119,7 @@ fn a_key_is_rotated_under_load_without_losing_a_frame_of_a_link_that_stays() {
         frames(&load).iter().zip(&before).all(|(now, before)| now > &(before + 100))
     });
     let report = load.stop();
-    assert_eq!(report.downs, [], "each has another one in its place before it leaves");
+    assert_eq!(report.downs, [], "each link should be replaced before it closes");
     assert_eq!((report.undelivered, report.sent_again), (0, 0));
     assert_eq!((report.refused, report.warnings), (vec![], vec![]));
     assert_eq!((report.ups.len(), report.reloads), (4, 2));
@@ -131,7 +132,7 @@ fn a_key_is_rotated_under_load_without_losing_a_frame_of_a_link_that_stays() {
     assert_eq!(report.ups.iter().filter(made_with(new)).count(), 2);
     assert!(report.acknowledged > 1000, "{}", report.acknowledged);
 
-    // The replica in this test is gone without a goodbye; the link between the others stays.
+    // The in-process replica stopped without a goodbye. The link between the other two stays up.
     for (serve, other) in [(&mut one, 2), (&mut two, 1)] {
         serve.event_where("down", |down| down["reason"] == "ended");
         assert_eq!(serve.count("up", |up| up["peer"] == other), 2);

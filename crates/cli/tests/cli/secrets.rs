@@ -1,4 +1,4 @@
-//! Where the command gets secrets from, and what it lets out of them.
+//! Tests how the CLI reads secrets, and that it keeps them out of its environment and core dumps.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -24,9 +24,9 @@ fn make_pipe(cluster: &Cluster, name: &str) {
     assert!(Command::new("mkfifo").arg("-m").arg("600").arg(cluster.path(name)).status().unwrap().success());
 }
 
-/// A secrets agent that is a pipe holds up neither `check` nor a reload, nor the signal behind it.
+/// A key file that is a FIFO with no writer must not block `check`, a reload or a later signal.
 #[test]
-fn a_pipe_holds_nothing_up() {
+fn fifo_without_a_writer_does_not_block() {
     let cluster = Cluster::new("", "");
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
     make_pipe(&cluster, "cluster.key");
@@ -37,7 +37,7 @@ fn a_pipe_holds_nothing_up() {
     serve.event_where("warning", |event| event["message"].as_str().unwrap().contains("it is a pipe"));
     serve.signal("TERM");
     assert!(serve.finish().status.success());
-    // Neither does the configuration itself, nor what the demo is to replicate.
+    // The same holds for the configuration file and the demo's input.
     make_pipe(&cluster, "cluster.toml");
     assert_eq!(finish(&mut check(&cluster, &[])).status.code(), Some(1));
     let demo = finish(replink().args(["demo", "--input"]).arg(cluster.path("cluster.key")));
@@ -58,7 +58,7 @@ fn a_secret_in_a_world_readable_configuration_raises_a_warning() {
     assert!(report["warnings"][0].as_str().unwrap().contains("(mode 0644); run chmod"), "{report}");
 }
 
-/// Once it runs, its environment has the variable's name and no value; a reload has the secret all the same.
+/// After startup the process's environment no longer holds the value, but a reload still has the secret.
 #[test]
 fn the_secret_is_taken_out_of_the_environment_and_kept_for_a_reload() {
     let cluster = Cluster::new("", "");
@@ -70,7 +70,7 @@ fn the_secret_is_taken_out_of_the_environment_and_kept_for_a_reload() {
             let found = block.windows(SECRET.len()).any(|window| window == SECRET);
             assert!(!found && !block.is_empty(), "{}", String::from_utf8_lossy(&block));
         }
-        // It can't be read by the same user at all.
+        // The process may deny access to its environment altogether, even to the same user.
         Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied),
     }
     serve.signal("HUP");
@@ -79,9 +79,9 @@ fn the_secret_is_taken_out_of_the_environment_and_kept_for_a_reload() {
     assert!(serve.finish().status.success());
 }
 
-/// What is odd about a secret is said by name, and the key id is the same as that of the bytes as they are.
+/// The warning names the unexpected byte.
 #[test]
-fn an_odd_byte_of_a_secret_is_warned_of() {
+fn trailing_whitespace_in_a_secret_raises_a_warning() {
     let cluster = Cluster::new("", "");
     let secret = std::str::from_utf8(SECRET).unwrap();
     let warnings = |finished: Finished| {
@@ -96,7 +96,7 @@ fn an_odd_byte_of_a_secret_is_warned_of() {
     assert!(found.contains("ends with a newline (byte 0x0A)"), "{found}");
 }
 
-/// How `serve` ends that is told to make a core dump: what the status says of one.
+/// Aborts `serve` with `REPLINK_CORE_DUMPS` set to `allow`, and returns whether it dumped core.
 fn dumps_core(cluster: &Cluster, allow: Option<&str>) -> bool {
     let command = "ulimit -c unlimited 2> /dev/null; exec \"$@\"";
     let mut serve = Command::new("/bin/sh");
@@ -114,11 +114,11 @@ fn dumps_core(cluster: &Cluster, allow: Option<&str>) -> bool {
 }
 
 #[test]
-fn there_are_no_core_dumps_unless_they_are_asked_for() {
+fn core_dumps_are_disabled_by_default() {
     let cluster = Cluster::new("", "");
-    assert!(!dumps_core(&cluster, None), "it has keys in it");
+    assert!(!dumps_core(&cluster, None), "a core dump would contain keys");
     if !dumps_core(&cluster, Some("allow")) {
-        skipped("who keeps core dumps away is not known: this system makes none");
+        skipped("this system produces no core dumps, so the test is inconclusive");
     }
     let wrong = finish(check(&cluster, &[]).env("REPLINK_CORE_DUMPS", "yes"));
     assert_eq!(wrong.status.code(), Some(1));

@@ -1,4 +1,4 @@
-//! `replink serve` against peers that were written by hand, in both roles and both versions.
+//! Tests `replink serve`, mostly against scripted peers, in both handshake roles and both protocol versions.
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -53,7 +53,7 @@ fn dials_a_version_2_peer() {
     assert_eq!((&up["peer"], &up["version"]), (&1.into(), &2.into()));
     peer.exchange_prepare(3, b"to the dialer");
 
-    // A link that ends is made again.
+    // The dialer reconnects after a link ends.
     peer.send_control(command::GOODBYE, 0);
     assert_eq!(serve.event("down")["reason"], "goodbye_shutdown");
     let mut peer = peer::answer(peer::accept(&listener), 1);
@@ -97,7 +97,7 @@ fn rejected(cluster: &Cluster, bytes: &[u8]) -> Frame {
 }
 
 #[test]
-fn turns_every_impostor_away_with_the_status_and_goes_on() {
+fn invalid_handshakes_are_rejected_with_the_right_status() {
     let cluster = Cluster::new("", "");
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
     let honest = replica(0, 2);
@@ -138,7 +138,7 @@ fn turns_every_impostor_away_with_the_status_and_goes_on() {
         peer::dial(cluster.addresses[1], 0, 2).exchange_prepare(1, what.as_bytes());
         serve.event("down");
     }
-    // A Finish that proves nothing.
+    // A Finish with a wrong MAC.
     let mut stream = connect(cluster.addresses[1]);
     stream.write_all(&hello).unwrap();
     let challenge = read_frame(&mut stream);
@@ -158,19 +158,19 @@ fn turns_every_impostor_away_with_the_status_and_goes_on() {
 fn violate(
     cluster: &Cluster,
     serve: &mut Running,
-    told: GoodbyeReason,
+    goodbye: GoodbyeReason,
     violation: impl FnOnce(&mut Peer),
 ) -> String {
     let mut peer = peer::dial(cluster.addresses[1], 0, 2);
     serve.event("up");
     violation(&mut peer);
     let reason = serve.event("down")["explanation"].as_str().unwrap().to_owned();
-    peer.assert_turned_out(told);
+    peer.assert_turned_out(goodbye);
     reason
 }
 
 #[test]
-fn ends_a_link_that_breaks_the_protocol_and_says_why() {
+fn protocol_violation_ends_the_link_with_a_reason() {
     let cluster = Cluster::new("", "max_frame_size = \"1MiB\"");
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
     let frame = |command: u8, body: usize| GenericHeader::new(cluster_id("orders"), Command(command), body);
@@ -189,11 +189,12 @@ fn ends_a_link_that_breaks_the_protocol_and_says_why() {
             header.replica = ReplicaId(0);
         }
         let too_large = header.size.get() > 1 << 20;
-        let told = if too_large { GoodbyeReason::FRAME_TOO_LARGE } else { GoodbyeReason::PROTOCOL_VIOLATION };
-        let reason = violate(&cluster, &mut serve, told, |peer| peer.send(header.bytes(), &[]));
+        let goodbye =
+            if too_large { GoodbyeReason::FRAME_TOO_LARGE } else { GoodbyeReason::PROTOCOL_VIOLATION };
+        let reason = violate(&cluster, &mut serve, goodbye, |peer| peer.send(header.bytes(), &[]));
         assert!(reason.contains(expected), "{reason}");
     }
-    // The same control frame twice.
+    // Replay a control frame.
     let reason = violate(&cluster, &mut serve, GoodbyeReason::PROTOCOL_VIOLATION, |peer| {
         peer.send_control(command::PING, 0);
         peer.receive();
@@ -214,18 +215,18 @@ fn a_silent_peer_is_dropped_by_the_heartbeat() {
 }
 
 #[test]
-fn a_slow_or_silent_stranger_is_cut_off_by_one_deadline() {
+fn slow_or_silent_client_is_closed_at_the_handshake_deadline() {
     let cluster = Cluster::new("handshake_timeout = \"2s\"\nmax_pending_per_address = 2", "");
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
-    // From an address that is no replica's: replicas that share one have as many slots each.
-    let stranger = || connect_from(9, cluster.addresses[1]);
-    let (silent, mut dripping) = (stranger(), stranger());
+    // Use an address outside the roster. A roster address gets slots for each replica that shares it.
+    let unknown_client = || connect_from(9, cluster.addresses[1]);
+    let (silent, mut dripping) = (unknown_client(), unknown_client());
     dripping.write_all(&replica(0, 2).hello()[..254]).unwrap();
     // Both slots of this address are taken: a third is closed unread.
-    let mut third = stranger();
+    let mut third = unknown_client();
     assert_eq!(third.read(&mut [0]).unwrap(), 0);
     assert_eq!(serve.event("rejected")["status"], "busy");
-    // A byte now and then gains nothing.
+    // Sending another byte does not extend the deadline.
     let dripped = Instant::now();
     std::thread::sleep(Duration::from_millis(150));
     let _ = dripping.write_all(&[0]);
@@ -237,14 +238,15 @@ fn a_slow_or_silent_stranger_is_cut_off_by_one_deadline() {
 }
 
 #[test]
-fn strangers_find_it_busy_before_it_is_full() {
+fn unknown_sources_get_busy_before_all_slots_are_taken() {
     let mut cluster = Cluster::new("", "");
     for replica in [0, 2] {
-        cluster.addresses[replica].set_ip([127, 0, 0, 2].into()); // nobody there
+        cluster.addresses[replica].set_ip([127, 0, 0, 2].into()); // nothing runs there
     }
     cluster.write_config("shared_secret_file = \"cluster.key\"\nmax_pending = 8", "");
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
-    // Half is kept for the address of the others, and the fourth of four is above the mark.
+    // Half of the 8 slots are reserved for roster addresses. The last of the other four is above the busy
+    // threshold.
     let _silent = [(); 3].map(|()| connect(cluster.addresses[1]));
     assert_eq!(rejected(&cluster, &replica(0, 2).hello())[at::STATUS], Status::BUSY.0);
     let event = serve.event("rejected");
@@ -269,10 +271,10 @@ fn without_authentication_it_warns_at_start_and_on_every_accept() {
     let warning = serve.event("warning");
     assert!(warning["message"].as_str().unwrap().contains("authentication is disabled"));
 
-    // H-12: one that proves itself is told that nobody asks here.
+    // H-12: a dialer that offers authentication is rejected, because it is disabled here.
     let reject = rejected(&cluster, &replica(0, 2).hello());
     assert_eq!(reject[at::STATUS], Status::POLICY_MISMATCH.0);
-    // One that does not is let in with its Hello alone.
+    // A dialer that offers none is admitted after its Hello.
     let anonymous = RawPeer { nonce: [0; 32], ..replica(0, 1) };
     let mut stream = connect(cluster.addresses[1]);
     stream.write_all(&anonymous.hello()).unwrap();
@@ -299,7 +301,7 @@ fn sighup_rotates_keys_and_closes_links_of_a_dropped_one() {
     assert!(warning["message"].as_str().unwrap().contains("accepted but not offered"), "{warning}");
     peer.exchange_prepare(1, b"still up");
 
-    // A configuration that is wrong changes nothing.
+    // An invalid configuration changes nothing.
     cluster.write_config("shared_secret = \"short\"", "");
     serve.signal("HUP");
     let warning = serve.event("warning");
@@ -307,7 +309,7 @@ fn sighup_rotates_keys_and_closes_links_of_a_dropped_one() {
     assert!(message.starts_with("not reloaded") && message.contains("32"), "{message}");
     peer.exchange_prepare(2, b"still up");
 
-    // Nor does one that can't be taken over while running.
+    // Neither does a change to a setting that cannot be reloaded.
     cluster.write_config(both, "lanes = 2");
     serve.signal("HUP");
     let warning = serve.event("warning");
@@ -322,7 +324,7 @@ fn sighup_rotates_keys_and_closes_links_of_a_dropped_one() {
         "{warning}"
     );
 
-    // The old key goes, and its link with it.
+    // Dropping the old key closes the link that uses it.
     cluster.write_config("shared_secret_file = \"new.key\"", "");
     serve.signal("HUP");
     serve.event("reloaded");
@@ -332,9 +334,9 @@ fn sighup_rotates_keys_and_closes_links_of_a_dropped_one() {
     assert!(serve.finish().status.success());
 }
 
-/// With the next start it would be a second replica 0.
+/// After its next restart, this process would be a second replica 0.
 #[test]
-fn another_replicas_file_is_not_put_in_force() {
+fn reload_refuses_another_replicas_file() {
     let cluster = Cluster::new("", "");
     let of = |replica: u8| {
         let toml = cluster.toml("orders", "shared_secret_file = \"cluster.key\"", "");
@@ -358,7 +360,7 @@ fn another_replicas_file_is_not_put_in_force() {
 }
 
 #[test]
-fn two_serves_find_each_other() {
+fn two_replicas_connect() {
     let cluster = Cluster::new("", "");
     let mut one = Running::serve(&cluster.config(), 1, &[]);
     let mut zero = Running::serve(&cluster.config(), 0, &[]);
@@ -369,9 +371,10 @@ fn two_serves_find_each_other() {
     assert_eq!(one.event("down")["reason"], "goodbye_shutdown");
 }
 
-/// C-1: what has come while it was stopped, by its supervisor or with its machine, has yet to be looked at.
+/// C-1: after a pause (SIGSTOP, or a suspended VM), a replica must read the pending input before it declares
+/// a peer silent.
 #[test]
-fn a_replica_that_was_stopped_for_a_while_ends_no_link() {
+fn paused_replica_keeps_its_links() {
     let cluster = Cluster::new("", "");
     for driver in ["poll", "auto"] {
         let config = |replica, timeout| {
@@ -386,7 +389,7 @@ fn a_replica_that_was_stopped_for_a_while_ends_no_link() {
             serve.event("up");
         }
         both[0].signal("STOP");
-        thread::sleep(Duration::from_millis(2700)); // that is what it is about
+        thread::sleep(Duration::from_millis(2700)); // longer than replica 0's heartbeat timeout
         both[0].signal("CONT");
         thread::sleep(Duration::from_millis(500));
         for serve in &mut both {
@@ -396,7 +399,7 @@ fn a_replica_that_was_stopped_for_a_while_ends_no_link() {
 }
 
 #[test]
-fn refuses_to_start_where_it_could_not_do_what_it_is_asked() {
+fn invalid_arguments_prevent_startup() {
     let cluster = Cluster::new("", "");
     let other = peer::listen(([127, 0, 0, 1], 0).into());
     let taken = other.local_addr().unwrap();
@@ -415,17 +418,17 @@ fn refuses_to_start_where_it_could_not_do_what_it_is_asked() {
 }
 
 #[test]
-fn a_port_that_is_taken_has_an_exit_code_of_its_own() {
+fn port_in_use_has_its_own_exit_code() {
     let cluster = Cluster::new("", "");
     let _other = peer::listen(cluster.addresses[1]);
     let serve = finish(&mut serve_command(&cluster.config(), 1));
     assert_eq!((serve.status.code(), serve.stdout.as_str()), (Some(3), ""));
-    let said = format!("can't listen on {}", cluster.addresses[1]);
-    assert!(serve.stderr.contains(&said), "{}", serve.stderr);
+    let expected = format!("can't listen on {}", cluster.addresses[1]);
+    assert!(serve.stderr.contains(&expected), "{}", serve.stderr);
 }
 
 #[test]
-fn says_why_a_peer_can_not_be_reached() {
+fn unreachable_peer_is_reported_with_a_reason() {
     let cluster = Cluster::new("", "reconnect_min = \"5ms\"\nreconnect_max = \"20ms\"");
     let elsewhere =
         cluster.write_config_of(2, "shared_secret = \"another secret, which is as long as it must be\"", "");
@@ -434,21 +437,24 @@ fn says_why_a_peer_can_not_be_reached() {
     for (peer, reason, status, explained) in
         [(1, "refused", Value::Null, "refused"), (2, "rejected", "unknown_key".into(), "unknown_key")]
     {
-        let told = serve.event_where("unreachable", |event| event["peer"] == peer);
-        let fields: Vec<_> = told.as_object().unwrap().keys().map(String::as_str).collect();
+        let report = serve.event_where("unreachable", |event| event["peer"] == peer);
+        let fields: Vec<_> = report.as_object().unwrap().keys().map(String::as_str).collect();
         let first = ["event", "time", "replica", "peer", "lane"];
         let then = ["address", "reason", "status", "since", "attempts", "explanation"];
         assert_eq!(fields, [&first[..], &then].concat());
-        assert_eq!((&told["replica"], &told["lane"]), (&0.into(), &0.into()), "{told}");
-        assert_eq!(told["address"], cluster.addresses[peer].to_string());
-        assert_eq!((&told["reason"], &told["status"]), (&reason.into(), &status), "{told}");
-        assert!(told["since"].as_f64().unwrap() >= 0.0 && told["attempts"].as_u64().unwrap() >= 1, "{told}");
-        assert!(told["explanation"].as_str().unwrap().contains(explained), "{told}");
+        assert_eq!((&report["replica"], &report["lane"]), (&0.into(), &0.into()), "{report}");
+        assert_eq!(report["address"], cluster.addresses[peer].to_string());
+        assert_eq!((&report["reason"], &report["status"]), (&reason.into(), &status), "{report}");
+        assert!(
+            report["since"].as_f64().unwrap() >= 0.0 && report["attempts"].as_u64().unwrap() >= 1,
+            "{report}"
+        );
+        assert!(report["explanation"].as_str().unwrap().contains(explained), "{report}");
     }
 }
 
 #[test]
-fn a_peer_that_does_not_leave_holds_the_end_up_for_five_seconds_at_most() {
+fn shutdown_waits_at_most_five_seconds_for_a_peer() {
     let cluster = Cluster::new("", "heartbeat_timeout = \"40s\"");
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
     let mut peer = peer::dial(cluster.addresses[1], 0, 2);

@@ -1,4 +1,4 @@
-//! `serve` with several shards, lanes and roles.
+//! Tests `replink serve` with several shards and lanes, host names and standby replicas.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -55,7 +55,7 @@ fn replicas_find_each_other_by_name() {
 }
 
 #[test]
-fn a_standby_that_leads_or_votes_is_turned_out() {
+fn standby_that_leads_or_votes_is_disconnected() {
     let cluster = Cluster::new("", "");
     let toml = std::fs::read_to_string(cluster.config()).unwrap();
     std::fs::write(cluster.config(), toml.replace("id = 0\n", "id = 0\nrole = \"standby\"\n")).unwrap();
@@ -70,7 +70,7 @@ fn a_standby_that_leads_or_votes_is_turned_out() {
     ] {
         let mut peer = peer::dial(cluster.addresses[1], 0, 2);
         serve.event("up");
-        // What a standby may send is delivered.
+        // A command that a standby may send is delivered.
         peer.send(frame(Command::PREPARE_OK).bytes(), &[]);
         assert_eq!(serve.event("frame")["command"], Command::PREPARE_OK.0);
         peer.send(frame(command).bytes(), &[]);
@@ -86,11 +86,11 @@ fn a_standby_that_leads_or_votes_is_turned_out() {
     assert!(!finished.stdout.contains("\"command\":6,"), "no denied frame was delivered");
 }
 
-/// More acknowledgements than the link takes wait, and none is lost or out of order.
+/// Acknowledgements that do not fit in the send queue wait, and none is lost or reordered.
 #[test]
 fn acknowledgements_wait_for_a_peer_that_reads_late() {
     const PREPARES: u32 = 50_000;
-    // The peer seals nothing; that is no news then.
+    // The scripted peer does not seal. Turn sealing off to avoid a warning about that.
     let off = "sealed = \"off\"\nforward_secrecy = \"off\"";
     let cluster = Cluster::new("", &format!("send_queue_frames = 4\nheartbeat_interval = \"0s\"\n{off}"));
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
@@ -114,7 +114,7 @@ fn acknowledgements_wait_for_a_peer_that_reads_late() {
     assert!(!finished.stdout.contains("warning"), "{}", finished.stdout);
 }
 
-/// What a peer is owed goes from a link to the one in its place, so one thread has to have them both.
+/// Pending acknowledgements move to a link's replacement, so one thread must own both links.
 #[test]
 fn links_of_one_peer_are_on_one_shard() {
     let cluster = Cluster::new("", "");

@@ -1,4 +1,4 @@
-//! `replink status`, of replicas that run and of what is none.
+//! Tests `replink status` against real replicas and mock metrics servers.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -22,7 +22,7 @@ fn status(metrics: SocketAddr) -> Command {
     command
 }
 
-/// What `status --json` says once `wanted` is so.
+/// Polls `status --json` until the report matches `wanted`, and returns it.
 fn json_when(metrics: SocketAddr, wanted: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -56,13 +56,13 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
         let address = metrics[usize::from(replica)].to_string();
         Running::serve(&cluster.config(), replica, &["--metrics", &address])
     };
-    // In this order, so that the first attempt of the one that dials succeeds.
+    // Start the acceptor first, so that the first dial succeeds.
     let (one, mut zero) = (serve(1), serve(0));
     let up = zero.event("up");
-    // Replica 2 does not run, and somebody calls himself replica 0 who has another key.
-    let stranger = RawPeer::new(0, OTHER_SECRET);
+    // Replica 2 is not running, and a client with the wrong key claims to be replica 0.
+    let impostor = RawPeer::new(0, OTHER_SECRET);
     let mut stream = connect(cluster.addresses[1]);
-    stream.write_all(&stranger.hello()).unwrap();
+    stream.write_all(&impostor.hello()).unwrap();
     read_frame(&mut stream);
 
     let shown = json_when(metrics[0], |shown| {
@@ -76,7 +76,7 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
     assert_eq!((&first["peer"], &first["lane"], &first["up"]), (&1.into(), &0.into(), &true.into()));
     assert_eq!((&first["sealed"], &first["key_id"]), (&true.into(), &up["key_id"]));
     assert_eq!((&first["queue_frames"], &first["last_refusal"]), (&0.into(), &Value::Null));
-    // The moment that the event tells.
+    // `up_since` matches the time of the `up` event.
     let moment = |text: &Value| humantime::parse_rfc3339(text.as_str().unwrap()).unwrap();
     let (since, event) = (moment(&first["up_since"]), moment(&up["time"]));
     let apart = since.duration_since(event).unwrap_or_else(|error| error.duration());
@@ -96,7 +96,7 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
     assert_eq!((rows[4][..3].join(" "), rows[4][6]), ("1 0 up".to_owned(), up["key_id"].as_str().unwrap()));
     assert_eq!(rows[5][..3].join(" "), "2 0 down");
     assert!(table.stdout.contains("no link to replica 2: it can't be reached: refused (is the peer started"));
-    assert!(!table.stdout.contains('\x1b'), "it is no terminal");
+    assert!(!table.stdout.contains('\x1b'), "piped output must have no colors");
 
     let shown = json_when(metrics[1], |shown| !shown["links"][0]["last_refusal"].is_null());
     let refusal = &shown["links"][0]["last_refusal"];
@@ -104,7 +104,7 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
 
     let expecting = |what| finish(status(metrics[1]).args(["--expect", what])).status.code();
     assert_eq!([expecting("healthy"), expecting("ready")], [Some(0); 2]);
-    // Once it is gone, so is the link, and it says how that ended.
+    // After replica 0 is killed, the status shows the link as down, with the reason.
     drop(zero);
     let shown = json_when(metrics[1], |shown| {
         let link = &shown["links"][0];
@@ -114,7 +114,7 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
         ["ended", "reset"].map(Value::from).contains(&shown["links"][0]["last_down"]["reason"]),
         "{shown:#}"
     );
-    assert_eq!([expecting("healthy"), expecting("ready")], [Some(0), Some(2)], "it is alone");
+    assert_eq!([expecting("healthy"), expecting("ready")], [Some(0), Some(2)], "a lone replica is not ready");
     let gone = finish(&mut status(metrics[0]));
     assert_eq!((gone.status.code(), gone.stdout.as_str()), (Some(3), ""));
     assert!(
@@ -126,7 +126,7 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
 }
 
 #[test]
-fn what_is_no_replica_is_told_and_never_waited_for() {
+fn server_that_is_not_a_replica_is_reported_promptly() {
     let page = |head: &'static str, body: &'static str| {
         answering(move |stream| write!(stream, "HTTP/1.1 {head}\r\nConnection: close\r\n\r\n{body}"))
     };
@@ -161,9 +161,9 @@ fn what_is_no_replica_is_told_and_never_waited_for() {
     }
 }
 
-/// Others may write the format in another way, and whatever they say stays out of the terminal.
+/// Embedders may format their metrics differently. Control characters in labels must not reach the terminal.
 #[test]
-fn another_exposition_is_understood() {
+fn other_metrics_formatting_is_parsed() {
     let address = answering(|stream| {
         stream.write_all(
             concat!(
@@ -182,7 +182,7 @@ fn another_exposition_is_understood() {
     assert_eq!(found.status.code(), Some(0), "{}", found.stderr);
     assert!(found.stdout.starts_with("replica 3: 1 of 1 links up\n"), "{}", found.stdout);
     assert!(found.stdout.contains("\u{fffd}[2Jab\u{fffd}\"c"), "{}", found.stdout);
-    // Whoever holds a key that is accepted gets in, whether a link has it or not.
+    // An accepted key grants access even if no link uses it, so it must be shown.
     assert!(
         found.stdout.contains("\nkeys accepted, but not offered: fedcba9876543210\n"),
         "{}",
@@ -192,7 +192,7 @@ fn another_exposition_is_understood() {
 }
 
 #[test]
-fn a_terminal_has_colors_and_a_width() {
+fn terminal_output_is_colored_and_fits_the_width() {
     let cluster = Cluster::new("", "");
     let metrics = free_addresses(1)[0];
     let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics.to_string()]);
@@ -214,7 +214,7 @@ fn a_terminal_has_colors_and_a_width() {
     }
 }
 
-/// What is shown of a replica at `metrics` on a terminal that is so wide.
+/// Returns the status table on a terminal of this width, without colors.
 fn shown_on(columns: u16, metrics: SocketAddr) -> String {
     let terminal = Terminal::new(columns);
     let mut command = status(metrics);
@@ -225,7 +225,7 @@ fn shown_on(columns: u16, metrics: SocketAddr) -> String {
     without_colors(&shown)
 }
 
-/// A long queue takes no room from the refusals beside it.
+/// A wide QUEUE column must not squeeze the LAST REFUSAL column.
 #[test]
 fn no_word_is_broken_in_a_terminal_of_80_columns() {
     let page = |queue: u32| {
@@ -258,12 +258,12 @@ fn without_colors(text: &str) -> String {
 }
 
 #[test]
-fn watching_goes_on_until_it_is_interrupted() {
+fn watch_runs_until_interrupted() {
     let cluster = Cluster::new("", "");
     let metrics = free_addresses(1)[0];
     let watch =
         |stdout: Stdio| status(metrics).arg("--watch").stdout(stdout).stderr(Stdio::piped()).spawn().unwrap();
-    // Nobody is there yet: it says so, and goes on.
+    // No replica is running yet. The command reports that and keeps polling.
     let mut child = status(metrics)
         .args(["--watch", "--json"])
         .stdout(Stdio::piped())
@@ -277,12 +277,12 @@ fn watching_goes_on_until_it_is_interrupted() {
     child.signal("INT");
     assert_eq!(child.finish().status.code(), Some(0));
 
-    // Whoever reads has gone.
+    // The command fails if stdout is closed.
     let (_, gone) = std::io::pipe().unwrap();
     let ended = watch(OwnedFd::from(gone).into()).wait_with_output().unwrap();
     assert_eq!(ended.status.code(), Some(1));
 
-    // On a terminal each look goes over the one before, and the last one stays.
+    // On a terminal each refresh overwrites the previous one, and the last stays visible after exit.
     let terminal = Terminal::new(80);
     let mut child = watch(terminal.stdio());
     thread::sleep(Duration::from_secs(5));

@@ -1,4 +1,4 @@
-//! A folder with a cluster.toml and keys.
+//! A temporary directory with a `cluster.toml` and key files.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -9,19 +9,20 @@ use std::path::{Path, PathBuf};
 use replink_tests::fixtures::SECRET;
 use replink_tests::free_addresses::{free_addresses, free_addresses_at};
 
-/// The cluster `orders` on free ports of loopback.
+/// The configuration files and replica addresses of a test cluster named `orders`.
 pub struct Cluster {
     directory: tempfile::TempDir,
     pub addresses: Vec<SocketAddr>,
 }
 
 impl Cluster {
-    /// Three replicas, with `auth` and `link` as further lines of those sections; the secret is in `cluster.key`.
+    /// Creates three replicas on free loopback ports, with the secret in `cluster.key`. `auth` and `link` are
+    /// extra lines for `[cluster.auth]` and `[cluster.link]`.
     pub fn new(auth: &str, link: &str) -> Self {
         Self::with(free_addresses(3), auth, link)
     }
 
-    /// The same on an address of loopback that the test names.
+    /// Like [`Self::new`], on the given loopback address.
     pub fn at(address: Ipv4Addr, auth: &str, link: &str) -> Self {
         Self::with(free_addresses_at(address, 3), auth, link)
     }
@@ -32,7 +33,7 @@ impl Cluster {
         cluster
     }
 
-    /// Replicas at these addresses, which have no configuration yet.
+    /// Creates a cluster with these addresses. Writes `cluster.key`, but no configuration.
     pub fn of(addresses: Vec<SocketAddr>) -> Self {
         let cluster = Self { directory: tempfile::tempdir().unwrap(), addresses };
         cluster.write_secret("cluster.key", SECRET);
@@ -51,14 +52,15 @@ impl Cluster {
         write_private(&self.config(), self.toml("orders", auth, link).as_bytes());
     }
 
-    /// A configuration of its own for one replica.
+    /// Writes a separate configuration for one replica and returns its path.
     pub fn write_config_of(&self, replica: u8, auth: &str, link: &str) -> PathBuf {
         let path = self.path(&format!("replica-{replica}.toml"));
         write_private(&path, self.toml("orders", auth, link).as_bytes());
         path
     }
 
-    /// One that serves on machines of their own, each of which dials from its own address.
+    /// Writes a configuration without `source`, for replicas on separate hosts that each dial from their own
+    /// address.
     pub fn write_for_hosts(&self, auth: &str, link: &str) {
         let toml = self.toml("orders", auth, link);
         let toml: String = toml.split_inclusive('\n').filter(|line| !line.starts_with("source")).collect();
@@ -69,7 +71,7 @@ impl Cluster {
         let addresses = self.addresses.iter().enumerate();
         let node = |(id, address)| format!("[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\n");
         let nodes: String = addresses.map(node).collect();
-        // Who dials comes from an address of the roster, as on machines of their own.
+        // Dial from a roster address, as a replica on its own host would.
         let source = self.addresses[0].ip();
         format!(
             "[cluster]\nname = \"{name}\"\nsource = \"{source}\"\n[cluster.auth]\n{auth}\n[cluster.link]\n{link}\n{nodes}"

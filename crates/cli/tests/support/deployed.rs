@@ -1,5 +1,5 @@
-//! A cluster as it is deployed: three replicas that are `replink serve`, each on a machine of its own, and replica 0 in
-//! the test, on a fourth one, which sends all the time and misses no answer.
+//! A four-replica cluster on simulated hosts, for fault tests. Replicas 1 to 3 are `replink serve` processes.
+//! Replica 0 runs inside the test, sends Prepares continuously and checks every acknowledgement.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -20,69 +20,69 @@ use super::name_server::NameServer;
 use super::process::{Finished, PATIENCE, Running, serve_command};
 use super::scrape::Samples;
 
-/// The replicas that are processes.
+/// The replicas that run as `replink serve` processes.
 pub const SERVED: [u8; 3] = [1, 2, 3];
 
-/// The one that trouble comes to: it is dialed by 0 and 1, and dials 3.
+/// The replica that faults are injected into. Replicas 0 and 1 dial it, and it dials replica 3.
 pub const TROUBLED: u8 = 2;
 
-/// Its links.
+/// The links of the target replica.
 pub const ITS_LINKS: [(u8, u8); 3] = [(0, TROUBLED), (1, TROUBLED), (TROUBLED, 3)];
 
-/// For so long a peer may be silent.
+/// How long a peer may be silent. Must match `LINK`.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The same for the replicas' configuration: they notice silence soon.
+/// The `[cluster.link]` settings, with short heartbeats so that faults are detected quickly.
 const LINK: &str = "heartbeat_interval = \"500ms\"\nheartbeat_timeout = \"3s\"";
 
-/// What a cluster is like.
+/// Options for [`Deployed::start`].
 pub struct Plan<'a> {
     pub load: Shape,
-    /// Whether replicas are known by their names, which the test's own server looks up.
+    /// Whether the roster uses host names, resolved by the test's own DNS server.
     pub named: bool,
-    /// Starts a replica.
+    /// Spawns a replica, given its ID and command.
     pub start: &'a dyn Fn(u8, &mut Command) -> Running,
 }
 
 impl Default for Plan<'_> {
-    /// So little load that several such clusters fit on one machine.
+    /// Uses a light load, so that several clusters can run in parallel.
     fn default() -> Self {
         let load = Shape { body_max: 4000, under_way_max: 16, rest: Duration::from_millis(10) };
         Self { load, named: false, start: &|_, command| Running::listening(command) }
     }
 }
 
-/// Within this time after a fault is over links are back: a dialer waits for 5 s for an answer, and then for 2 s at most.
+/// The limit for links to recover after a fault ends: a 5 s dial timeout, at most 2 s of backoff, and a
+/// margin.
 pub const BACK: Duration = Duration::from_secs(8);
 
-/// On a link that nothing is wrong with an answer never takes longer, however busy the machine is with other tests.
+/// The longest allowed gap between acknowledgements on a healthy link, with a margin for a busy test machine.
 const PAUSE_MAX: Duration = Duration::from_millis(2500);
 
-/// Runs `test` where it has a network that can be told what to do wrong. Says so and skips it
-/// where there can be none.
+/// Runs `test` in a private network that supports fault injection, or reports it as skipped.
 pub fn in_network(test: impl FnOnce(&Router)) {
     in_own_network(|| {
         let Some(router) = Router::new() else { return };
         match router.try_rules() {
             Ok(()) => test(&router),
-            Err(why) => skipped(format_args!("the network can't be disturbed here: {why}")),
+            Err(why) => skipped(format_args!("cannot inject network faults: {why}")),
         }
     });
 }
 
 pub struct Deployed {
-    /// The machine of each replica.
+    /// The hosts, indexed by replica ID.
     pub hosts: Vec<Host>,
     pub cluster: Cluster,
     pub replicas: BTreeMap<u8, Running>,
     pub names: Option<NameServer>,
     load: Option<Load>,
-    /// How many links with a peer a replica has told that they are down, as far as that was expected.
+    /// How many `down` events `expect_down` has consumed, by reporting replica and peer.
     downs: BTreeMap<(u8, u8), usize>,
 }
 
 impl Deployed {
-    /// All of it, with every link up.
+    /// Starts the cluster and waits until every link is up.
     pub fn start(router: &Router, plan: &Plan<'_>) -> Self {
         let hosts: Vec<_> = (1..=4).map(|last| router.host(last)).collect();
         let cluster = Cluster::of(hosts.iter().map(|host| (host.address, 7400).into()).collect());
@@ -90,7 +90,7 @@ impl Deployed {
         let names = plan.named.then(|| NameServer::of(&cluster));
         let mut deployed =
             Self { hosts, cluster, replicas: BTreeMap::new(), names, load: None, downs: BTreeMap::new() };
-        // Who is dialed is there first, so that nobody has a refusal to tell of.
+        // Start acceptors before their dialers, so that no replica reports a refused connection.
         for id in SERVED.into_iter().rev() {
             let replica = (plan.start)(id, &mut deployed.command(id));
             deployed.replicas.insert(id, replica);
@@ -102,7 +102,7 @@ impl Deployed {
         deployed
     }
 
-    /// What a replica is started with, on its machine.
+    /// Returns the command that runs replica `id` on its host.
     pub fn command(&self, id: u8) -> Command {
         let host = &self.hosts[usize::from(id)];
         let metrics = format!("{}:9400", host.address);
@@ -114,14 +114,14 @@ impl Deployed {
         host.run(|| Samples::scrape((host.address, 9400).into()))
     }
 
-    /// A replica that was ended, or has another machine by now, is there again.
+    /// Starts a replica again, after it was killed or moved to another host.
     pub fn restart(&mut self, id: u8) {
         let replica = Running::listening(&mut self.command(id));
         self.replicas.insert(id, replica);
         self.downs.retain(|(at, _), _| *at != id);
     }
 
-    /// The machine that trouble comes to.
+    /// Returns the host of the target replica.
     pub fn troubled(&self) -> &Host {
         &self.hosts[usize::from(TROUBLED)]
     }
@@ -136,27 +136,29 @@ impl Deployed {
             if Instant::now() > deadline {
                 let told: Vec<_> =
                     self.replicas.values_mut().flat_map(|replica| replica.all().to_vec()).collect();
-                panic!("not in time: {what}; told was {told:#?}");
+                panic!("timed out waiting until {what}; events: {told:#?}");
             }
             thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Waits until replica `at` has told such an event, before or after others that were waited for. Gives the first.
+    /// Waits until replica `at` has emitted a matching event, and returns the first one. Searches all events
+    /// since the replica started.
     pub fn expect(&mut self, at: u8, kind: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         let mut first = None;
-        self.wait_until(&format!("replica {at} tells of {kind:?}"), |all| {
+        self.wait_until(&format!("replica {at} emits {kind:?}"), |all| {
             first = all.replica(at).events(kind).into_iter().find(&wanted);
             first.is_some()
         });
         first.unwrap()
     }
 
-    /// Waits until replica `at` tells once more that a link with `peer` is down, for one of these reasons.
+    /// Waits for replica `at`'s next `down` event for `peer`, and asserts that its reason is one of
+    /// `reasons`.
     pub fn expect_down(&mut self, at: u8, peer: u8, reasons: &[&str]) -> Value {
         let next = self.downs.get(&(at, peer)).copied().unwrap_or_default();
         let mut down = Value::Null;
-        self.wait_until(&format!("replica {at} tells that its link with {peer} is down"), |all| {
+        self.wait_until(&format!("replica {at} reports that its link with {peer} is down"), |all| {
             let mut downs = all.replica(at).events("down").into_iter().filter(|down| down["peer"] == peer);
             downs.nth(next).is_some_and(|found| {
                 down = found;
@@ -168,12 +170,12 @@ impl Deployed {
         down
     }
 
-    /// Waits until both ends of each of these pairs have a link, which has to be so within this time.
+    /// Waits until both ends of each pair report a link, and asserts that this took less than `within`.
     pub fn expect_links(&mut self, pairs: &[(u8, u8)], within: Duration) {
         let since = Instant::now();
-        self.wait_until(&format!("there are links of {pairs:?}"), |all| all.history().are_linked(pairs));
+        self.wait_until(&format!("links {pairs:?} are up"), |all| all.history().are_linked(pairs));
         let took = since.elapsed();
-        assert!(took < within, "links of {pairs:?} are there after {took:?} only");
+        assert!(took < within, "links {pairs:?} took {took:?} to come up");
     }
 
     fn history(&mut self) -> History {
@@ -186,21 +188,23 @@ impl Deployed {
         history
     }
 
-    /// Ends everything in peace. Nothing was lost or doubled on any link; but for these pairs nobody has lost one, nor
-    /// waited for an answer. Gives what each replica has told.
-    pub fn end(mut self, troubled: &[(u8, u8)]) -> (Report, BTreeMap<u8, Finished>) {
+    /// Shuts the cluster down gracefully, and returns the load's report and each process's output.
+    ///
+    /// Asserts that every Prepare was acknowledged, and that only the pairs in `affected` lost a link or
+    /// stalled.
+    pub fn end(mut self, affected: &[(u8, u8)]) -> (Report, BTreeMap<u8, Finished>) {
         let report = self.load.take().unwrap().stop();
-        let is_troubled = |one: u8, other: u8| troubled.contains(&(one.min(other), one.max(other)));
+        let is_affected = |one: u8, other: u8| affected.contains(&(one.min(other), one.max(other)));
         for (ReplicaId(peer), reason) in &report.downs {
-            assert!(is_troubled(0, *peer), "the link with replica {peer} ended: {reason}");
+            assert!(is_affected(0, *peer), "the link with replica {peer} ended: {reason}");
         }
         for id in SERVED {
             let pause = report.pause_max(id);
-            assert!(is_troubled(0, id) || pause < PAUSE_MAX, "replica {id} did not answer for {pause:?}");
+            assert!(is_affected(0, id) || pause < PAUSE_MAX, "replica {id} did not answer for {pause:?}");
             for down in self.replica(id).events("down") {
                 let peer = u8::try_from(down["peer"].as_u64().unwrap()).unwrap();
-                // Replica 0 is gone by now.
-                assert!(peer == 0 || is_troubled(id, peer), "{down}");
+                // Replica 0 has just stopped, so its links are expected to be down.
+                assert!(peer == 0 || is_affected(id, peer), "{down}");
             }
         }
         let mut told = BTreeMap::new();
@@ -214,7 +218,7 @@ impl Deployed {
     }
 }
 
-/// Asserts that a line of a log has all of this.
+/// Asserts that one line of `log` contains all of `parts`.
 pub fn assert_logged(log: &str, parts: &[&str]) {
     assert!(
         log.lines().any(|line| parts.iter().all(|part| line.contains(part))),

@@ -1,5 +1,5 @@
-//! What an embedder adds to a replica inside the test so that it can be operated: its metrics, and configurations that
-//! it takes in.
+//! A metrics endpoint and configuration reloading for an in-process replica, as an embedding server would
+//! provide them.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -13,12 +13,13 @@ use std::time::Duration;
 use replink_transport::config::Config;
 use replink_transport::node::Handle;
 
-/// Serves the metrics of `handle` that a rotation looks at, written in another way than ours.
+/// Serves the metrics that `replink rotate` reads. The formatting deliberately differs from that of `replink
+/// serve`.
 pub fn serve_metrics(handle: Handle, address: SocketAddr) {
     serve_page(address, move || page(&handle));
 }
 
-/// Answers every request with a page.
+/// Answers every HTTP request with the result of `page`.
 pub fn serve_page(address: SocketAddr, page: impl Fn() -> String + Send + 'static) {
     let listener = TcpListener::bind(address).unwrap();
     thread::spawn(move || {
@@ -45,7 +46,7 @@ fn page(handle: &Handle) -> String {
     page
 }
 
-/// Takes in the configuration at `path` whenever it is another one, as long as `is_on` says so.
+/// Polls the file at `path` and reloads the node when it changes, while `is_on` is true.
 pub fn follow_configuration(handle: Handle, path: PathBuf, is_on: Arc<AtomicBool>) {
     let mut known = std::fs::read(&path).unwrap();
     thread::spawn(move || {

@@ -6,41 +6,41 @@ use std::process::{Command, Stdio};
 use super::hosts::{Host, Router, ip};
 
 impl Host {
-    /// Pulls its cable.
+    /// Takes the host's interface down, like unplugging its cable.
     pub fn unplug(&self) {
         assert!(ip(&format!("link set {} down", self.port)));
     }
 
-    /// Puts it in again.
+    /// Brings the interface back up.
     pub fn plug(&self) {
         assert!(ip(&format!("link set {} up", self.port)));
     }
 
-    /// What is sent to it goes at so many megabits a second. `false` where the system can't do that.
+    /// Limits traffic to this host to `megabits` per second. Returns `false` if `tc` cannot do that.
     pub fn throttle(&self, megabits: u32) -> bool {
         let mut limit = Command::new("tc");
         limit.args(["qdisc", "add", "dev", &self.port, "root", "tbf", "burst", "64kb", "latency", "50ms"]);
         limit.args(["rate", &format!("{megabits}mbit")]).status().is_ok_and(|status| status.success())
     }
 
-    /// What is sent to it comes in packets of so many bytes at most.
+    /// Sets the MTU for traffic to this host.
     pub fn set_packet_max(&self, bytes: u32) {
         assert!(ip(&format!("link set {} mtu {bytes}", self.port)));
     }
 }
 
 impl Router {
-    /// From now on packets go by these rules of nftables, each a chain, and by none that there were before.
+    /// Replaces all fault rules with these nftables chains.
     pub fn filter(&self, chains: &str) {
         self.try_filter(chains).unwrap();
     }
 
-    /// No rules any more.
+    /// Removes all fault rules.
     pub fn heal(&self) {
         self.filter("");
     }
 
-    /// Why there can't be such rules as tests have, if so.
+    /// Checks that nftables supports the kinds of rule that the tests use.
     pub fn try_rules(&self) -> Result<(), String> {
         self.try_filter(
             "chain probe { type filter hook prerouting priority -300;
@@ -53,7 +53,7 @@ impl Router {
         let mut nft = Command::new("nft");
         nft.args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());
         let mut child = nft.spawn().map_err(|error| format!("nft can't be run: {error}"))?;
-        // The first line is for the second, which fails where there is no such table.
+        // Create the table first, because deleting a missing table is an error.
         let table = self.table;
         let rules = format!("table {table} {{}}\ndelete table {table}\ntable {table} {{\n{chains}\n}}\n");
         child.stdin.take().unwrap().write_all(rules.as_bytes()).unwrap();

@@ -1,5 +1,5 @@
-//! Machines on one network: each has a network namespace of its own, within that of a test that runs
-//! [in one](replink_tests::alone::in_own_network).
+//! Simulated hosts and the router between them, with fault injection. Each host is a network namespace. The
+//! test itself must run [in a private one](replink_tests::alone::in_own_network).
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -14,34 +14,34 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::process::PATIENCE;
 
-/// The address of the test itself, where deploy/ has Prometheus.
+/// The test's own address, which the files in `deploy/` assign to Prometheus.
 pub const OWN: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
 
-/// What connects the machines, and the test with them: the network of the test itself, which passes packets on. So what
-/// is on the way of two machines can be [anything that a router does](super::faults).
+/// The test's network namespace, which forwards all packets between hosts and can filter them with nftables.
 pub struct Router {
     address: Ipv4Addr,
-    /// Of nftables: what it does wrong.
+    /// The nftables table that holds the fault rules.
     pub table: &'static str,
 }
 
 impl Router {
-    /// `None`, and a line that says so, where there can be none.
+    /// Enables forwarding. Reports the test as skipped and returns `None` if forwarding or veth devices are
+    /// unavailable.
     pub fn new() -> Option<Self> {
         let (forward, probe) =
             ("/proc/sys/net/ipv4/ip_forward", "link add name probe type veth peer name eborp");
         if let Err(error) = fs::write(forward, "1") {
-            skipped(format_args!("no packet can be passed on here: {forward}: {error}"));
+            skipped(format_args!("cannot enable forwarding: {forward}: {error}"));
             return None;
         }
         if !ip(probe) || !ip("link delete dev probe") {
-            skipped(format_args!("there can be no virtual cable here (ip {probe})"));
+            skipped(format_args!("cannot create a veth pair (ip {probe})"));
             return None;
         }
         Some(Self { address: OWN, table: "inet faults" })
     }
 
-    /// A further machine, with an address of 10.0.0.0/24.
+    /// Adds a host at 10.0.0.`last`.
     pub fn host(&self, last: u8) -> Host {
         let holder =
             Command::new("unshare").args(["--net", "sleep", "600"]).stdin(Stdio::null()).spawn().unwrap();
@@ -54,7 +54,7 @@ impl Router {
         let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).unwrap();
         let (id, deadline) = (host.holder.id(), Instant::now() + PATIENCE);
         while network(&id.to_string()) == network("self") {
-            assert!(Instant::now() < deadline, "it gets no network");
+            assert!(Instant::now() < deadline, "the host's namespace was not created");
             thread::sleep(Duration::from_millis(1));
         }
         let port = &host.port;
@@ -71,18 +71,18 @@ impl Router {
     }
 }
 
-/// It is there until it is dropped.
+/// A network namespace connected to the router by a veth pair. Dropping it removes both.
 pub struct Host {
-    /// Keeps the namespace.
+    /// A sleeping process that keeps the namespace alive.
     holder: Child,
-    /// The router's end of its cable.
+    /// The name of the router's end of the veth pair.
     pub port: String,
     router: Ipv4Addr,
     pub address: Ipv4Addr,
 }
 
 impl Host {
-    /// It has this address of 10.0.0.0/24 from now on, and no other.
+    /// Changes the host's only address to 10.0.0.`last`.
     pub fn move_to(&mut self, last: u8) {
         assert!(ip(&format!("address flush dev {}", self.port)));
         self.ip("address flush dev eth0");
@@ -90,8 +90,8 @@ impl Host {
         self.connect();
     }
 
-    /// Has packets find it at its address, and the way from there. It is the only one on its cable; the routes of such
-    /// addresses come back by themselves when the cable does.
+    /// Configures addresses and routes on both ends. The addresses are point-to-point, so the kernel restores
+    /// their routes when the interface comes back up.
     fn connect(&self) {
         let Self { port, router, address, .. } = self;
         let set = format!("address add {router} peer {address} dev {port}");
@@ -100,13 +100,13 @@ impl Host {
         self.ip(&format!("route add default via {router} src {address}"));
     }
 
-    /// Tells its network something.
+    /// Runs `ip` on this host.
     fn ip(&self, arguments: &str) {
         let there = self.command(Command::new("ip").args(arguments.split(' '))).status();
         assert!(there.unwrap().success(), "{arguments}");
     }
 
-    /// The same command, run on this machine.
+    /// Wraps `command` so that it runs on this host.
     pub fn command(&self, command: &Command) -> Command {
         let mut there = Command::new("nsenter");
         there.arg(format!("--net=/proc/{}/ns/net", self.holder.id()));
@@ -120,28 +120,28 @@ impl Host {
         there
     }
 
-    /// Runs `work` on this machine.
+    /// Runs `work` in this host's network namespace.
     pub fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let network = File::open(format!("/proc/{}/ns/net", self.holder.id())).unwrap();
         let there = || {
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
             work()
         };
-        // A thread can have another network than its process.
+        // Network namespaces are per thread, so the rest of the test is unaffected.
         thread::scope(|scope| scope.spawn(there).join().unwrap())
     }
 }
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // Another machine may have the same port at once, and the system takes its time with namespaces.
+        // The kernel destroys namespaces asynchronously, and a new host may need this interface name at once.
         ip(&format!("link delete dev {}", self.port));
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }
 }
 
-/// Tells the test's own network something.
+/// Runs `ip` in the test's own namespace and returns whether it succeeded.
 pub fn ip(arguments: &str) -> bool {
     Command::new("ip").args(arguments.split(' ')).status().is_ok_and(|status| status.success())
 }

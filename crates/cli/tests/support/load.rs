@@ -1,4 +1,5 @@
-//! A replica inside the test that sends Prepares without a pause, and misses none of the answers.
+//! A load generator: an in-process replica 0 that sends Prepares continuously and verifies every
+//! acknowledgement.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,57 +17,58 @@ use replink_transport::node::{Event, Handle, Node, NodeOptions, Shard};
 
 use super::process::PATIENCE;
 
-/// How much is sent.
+/// The size and rate of the load.
 #[derive(Clone, Copy)]
 pub struct Shape {
-    /// Bytes of the largest body.
+    /// The largest body, in bytes.
     pub body_max: usize,
-    /// Prepares under way to one peer.
+    /// The most unacknowledged Prepares per peer.
     pub under_way_max: usize,
-    /// Until there are as many again.
+    /// The pause between refills of that window.
     pub rest: Duration,
 }
 
 impl Shape {
-    /// As much as the machine can do.
+    /// Sends as fast as possible.
     pub const FULL: Self = Self { body_max: 400, under_way_max: 64, rest: Duration::ZERO };
 }
 
-/// Replica 0, under load.
+/// A running load generator.
 pub struct Load {
     pub handle: Handle,
     stop: Arc<AtomicBool>,
     thread: thread::JoinHandle<Report>,
 }
 
-/// What replica 0 has seen.
+/// What replica 0 observed.
 #[derive(Default)]
 pub struct Report {
     pub ups: Vec<Peer>,
     pub downs: Vec<(ReplicaId, DownReason)>,
-    /// Frames that went down with links.
+    /// The number of queued frames lost when links went down.
     pub undelivered: u64,
     pub reloads: usize,
     pub warnings: Vec<String>,
-    /// Why a link that was about to go down took no Prepare any more; it was sent on the next one.
+    /// The cause of each failed send. The Prepare is retried, normally on the next link.
     pub refused: Vec<SendCause>,
-    /// How many Prepares were acknowledged, on links that are up and on others.
+    /// The number of acknowledged Prepares, over all links.
     pub acknowledged: u64,
-    /// How many were not when their link went down: as a consensus does, they are sent again on the next one.
+    /// The number of Prepares that were unacknowledged when their link went down. They are resent on the next
+    /// link, as a consensus protocol would do.
     pub sent_again: usize,
     peers: BTreeMap<ReplicaId, Sequences>,
 }
 
-/// The sequence numbers of one peer, in order.
+/// The outstanding sequence numbers of one peer, in order.
 #[derive(Debug, Default)]
 struct Sequences {
-    /// Those that wait for their acknowledgement.
+    /// Sent, but not yet acknowledged.
     under_way: VecDeque<u32>,
-    /// Those to be sent again.
+    /// Waiting to be resent.
     again: VecDeque<u32>,
-    /// When it acknowledged something last.
+    /// When the last acknowledgement arrived on the current link.
     heard: Option<Instant>,
-    /// The longest time that it did not, while its link was up.
+    /// The longest gap between acknowledgements on one link.
     pause_max: Duration,
 }
 
@@ -87,7 +89,7 @@ impl Load {
         Self { handle, stop, thread }
     }
 
-    /// Ends the load; what is under way is acknowledged first.
+    /// Stops the load once all outstanding Prepares are acknowledged.
     pub fn stop(self) -> Report {
         self.stop.store(true, Ordering::Release);
         self.thread.join().unwrap()
@@ -112,7 +114,7 @@ fn run(mut shard: Shard, shape: Shape, stop: &AtomicBool, mut report: Report) ->
         if is_time {
             next_round = now + shape.rest;
         }
-        // Links come and go while the shard is polled, and at no other time.
+        // Links change only during `poll`, so they are stable in this loop.
         for (&peer, sequences) in report.peers.iter_mut().filter(|_| is_time) {
             while handle.link(peer, 0).is_some() && sequences.under_way.len() < shape.under_way_max {
                 let Some(next) = sequences.again.pop_front().or_else(|| (!stopping).then_some(sequence))
@@ -138,14 +140,14 @@ fn run(mut shard: Shard, shape: Shape, stop: &AtomicBool, mut report: Report) ->
     }
 }
 
-/// Which one it is, again and again. Bodies that follow each other have lengths that are far apart.
+/// Returns a body that repeats `sequence`. Consecutive bodies have very different lengths.
 fn body(sequence: u32, max: usize) -> Vec<u8> {
     const STEP: usize = 7919;
     sequence.to_le_bytes().repeat(1 + sequence as usize * STEP % (max / 4))
 }
 
 impl Report {
-    /// The longest time that a peer acknowledged nothing while its link was up.
+    /// Returns the longest gap between a peer's acknowledgements while its link was up.
     pub fn pause_max(&self, peer: u8) -> Duration {
         self.peers[&ReplicaId(peer)].pause_max
     }
@@ -158,7 +160,7 @@ impl Report {
                 assert_eq!(header.command, Command::PREPARE_OK);
                 let sequences = self.peers.get_mut(&peer).unwrap();
                 let expected = sequences.under_way.pop_front();
-                assert_eq!(Some(header.view.get()), expected, "lost, doubled or out of order");
+                assert_eq!(Some(header.view.get()), expected, "lost, duplicated or out of order");
                 let hash = blake3::hash(&body(header.view.get(), body_max));
                 assert_eq!(header.reserved_command[..32], *hash.as_bytes());
                 self.acknowledged += 1;
@@ -170,7 +172,7 @@ impl Report {
                 let peer = self.peers.get_mut(&down.peer.replica).unwrap();
                 self.sent_again += peer.under_way.len();
                 peer.heard = None;
-                // Before those that had not been sent again when this link went down.
+                // Resend in order: the in-flight Prepares precede those already waiting to be resent.
                 peer.under_way.append(&mut peer.again);
                 peer.again = std::mem::take(&mut peer.under_way);
                 self.undelivered += down.undelivered;

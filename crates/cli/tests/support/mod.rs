@@ -1,6 +1,6 @@
-//! Real processes and peers that speak the wire by hand. Everything has a deadline, and no process
-//! outlives its test.
-#![allow(dead_code, reason = "each test binary uses its part")]
+//! Shared test support: child processes, scripted peers, load generators and simulated networks. Every wait
+//! has a deadline, and no process outlives its test.
+#![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
 pub mod cluster;
 #[cfg(target_os = "linux")]

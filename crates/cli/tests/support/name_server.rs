@@ -1,4 +1,4 @@
-//! A name server that knows what it is told, and the names of a cluster's replicas.
+//! A minimal DNS server for the host names of a test cluster.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,14 +10,15 @@ use std::thread;
 use super::cluster::Cluster;
 use super::hosts::OWN;
 
-/// Names and their addresses; `None` while nobody is answered.
+/// The address of each name, or `None` once the server has stopped answering.
 type Names = Arc<Mutex<Option<BTreeMap<String, Ipv4Addr>>>>;
 
 pub struct NameServer(Names);
 
 impl NameServer {
-    /// Gives each replica of the configuration a name, which it has there in the place of its address. From now on the
-    /// test, which has [mounts of its own](replink_tests::alone::in_own_network), and all that it starts ask here.
+    /// Replaces the addresses in the cluster's configuration with host names, and starts a server for them.
+    /// Also mounts a new `/etc/resolv.conf`, so the test must have [its own mount
+    /// namespace](replink_tests::alone::in_own_network).
     pub fn of(cluster: &Cluster) -> Self {
         let mut toml = fs::read_to_string(cluster.config()).unwrap();
         let mut names = BTreeMap::new();
@@ -26,7 +27,7 @@ impl NameServer {
             let std::net::IpAddr::V4(ip) = address.ip() else { panic!("{address}") };
             names.insert(name(id), ip);
         }
-        // Wherever its machine is reached, a replica listens.
+        // Listen on all addresses, because a host's address may change.
         let listen = format!("[cluster]\nlisten = \"0.0.0.0:{}\"\n", cluster.addresses[0].port());
         fs::write(cluster.config(), toml.replacen("[cluster]\n", &listen, 1)).unwrap();
         let settings = cluster.path("resolv.conf");
@@ -49,23 +50,24 @@ impl NameServer {
         Self(names)
     }
 
-    /// A replica has another address.
+    /// Points a replica's name at a new address.
     pub fn moves(&self, replica: u8, to: Ipv4Addr) {
         self.0.lock().unwrap().as_mut().unwrap().insert(name(replica), to);
     }
 
-    /// Nobody is answered any more.
+    /// Stops answering queries.
     pub fn is_gone(&self) {
         *self.0.lock().unwrap() = None;
     }
 }
 
-/// What a replica is called.
+/// Returns a replica's host name.
 pub fn name(replica: u8) -> String {
     format!("replica-{replica}.test")
 }
 
-/// RFC 1035: 12 bytes, then the labels of the name, each behind its length; an empty one; type and class.
+/// Builds the response to a query (RFC 1035). A query is a 12-byte header, length-prefixed labels ending with
+/// an empty one, a type and a class.
 fn answer(question: &[u8], names: &BTreeMap<String, Ipv4Addr>) -> Vec<u8> {
     const HEAD: usize = 12;
     const ADDRESS: [u8; 2] = [0, 1];
@@ -77,13 +79,13 @@ fn answer(question: &[u8], names: &BTreeMap<String, Ipv4Addr>) -> Vec<u8> {
     }
     let found = names.get(&labels.join("."));
     let address = found.filter(|_| question[at + 1..at + 3] == ADDRESS);
-    // Answered, with no error or with "no such name"; one question, and an answer or none.
+    // The header: NOERROR or NXDOMAIN, one question, and at most one answer.
     let code = if found.is_some() { 0 } else { 3 };
     let mut answer =
         [&question[..2], &[0x81, 0x80 | code, 0, 1, 0, u8::from(address.is_some()), 0, 0, 0, 0]].concat();
     answer.extend_from_slice(&question[HEAD..at + 5]);
     if let Some(address) = address {
-        // The name is that at 12; it is good for no time, and has four bytes.
+        // An A record: a pointer to the name at offset 12, a TTL of 0 and four bytes of data.
         answer.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
         answer.extend_from_slice(&address.octets());
     }

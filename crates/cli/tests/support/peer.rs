@@ -1,4 +1,5 @@
-//! A replica written by hand that is up with the program under test: what follows the handshake.
+//! A scripted peer that completes a handshake with the binary under test and then exchanges raw frames with
+//! it.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -13,22 +14,22 @@ use replink_transport::handshake::cluster_id;
 
 use super::process::PATIENCE;
 
-/// Replica `id` of the cluster, in handshake version 1 or 2.
+/// Returns the handshake builder for replica `id`, in protocol version 1 or 2.
 pub fn replica(id: u8, version: u8) -> RawPeer<'static> {
     RawPeer { version, ..RawPeer::new(id, SECRET) }
 }
 
-/// A connection from the same address: the one of the roster.
+/// Connects from `address`'s own IP, which is the roster's.
 pub fn connect(address: SocketAddr) -> TcpStream {
     connect_from_address(address.ip(), address)
 }
 
-/// Listens in the place of a replica that others dial.
+/// Listens on a replica's address, to stand in for that replica.
 pub fn listen(address: SocketAddr) -> TcpListener {
     TcpListener::bind(address).unwrap()
 }
 
-/// The next connection, within the deadline.
+/// Accepts the next connection, or panics at the deadline.
 pub fn accept(listener: &TcpListener) -> TcpStream {
     listener.set_nonblocking(true).unwrap();
     let deadline = Instant::now() + PATIENCE;
@@ -40,7 +41,7 @@ pub fn accept(listener: &TcpListener) -> TcpStream {
                 return stream;
             }
             Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(2)),
-            Err(error) => panic!("nobody connected: {error}"),
+            Err(error) => panic!("no connection arrived: {error}"),
         }
     }
 }
@@ -51,36 +52,36 @@ pub fn read_frame(stream: &mut TcpStream) -> Frame {
     frame
 }
 
-/// Dials as replica `id`.
+/// Connects and completes the handshake as replica `id`.
 pub fn dial(address: SocketAddr, id: u8, version: u8) -> Peer {
     let (raw, mut stream) = (replica(id, version), connect(address));
     let hello = raw.hello();
     stream.write_all(&hello).unwrap();
     let challenge = read_frame(&mut stream);
     assert_eq!(challenge[at::STATUS], 0, "rejected");
-    assert_eq!(raw.sign_challenge(&hello, challenge), challenge, "its MAC");
+    assert_eq!(raw.sign_challenge(&hello, challenge), challenge, "wrong MAC");
     let finish = raw.finish(&hello, &challenge);
     stream.write_all(&finish).unwrap();
     Peer::new(stream, raw, raw.session(&hello, &challenge, &finish), ["dialer->acceptor", "acceptor->dialer"])
 }
 
-/// Answers a dialer as replica `id`, in its version.
+/// Completes the handshake as the acceptor `id`, in the dialer's protocol version.
 pub fn answer(mut stream: TcpStream, id: u8) -> Peer {
     let hello = read_frame(&mut stream);
     let raw = replica(id, if hello[at::VERSION] == 0 { 1 } else { 2 });
     let challenge = raw.challenge(&hello);
     stream.write_all(&challenge).unwrap();
     let finish = read_frame(&mut stream);
-    assert_eq!(raw.sign_finish(&hello, &challenge, finish), finish, "its MAC");
+    assert_eq!(raw.sign_finish(&hello, &challenge, finish), finish, "wrong MAC");
     Peer::new(stream, raw, raw.session(&hello, &challenge, &finish), ["acceptor->dialer", "dialer->acceptor"])
 }
 
-/// One established link, on the peer's side.
+/// The scripted end of an established link.
 pub struct Peer {
     pub stream: TcpStream,
     raw: RawPeer<'static>,
     session: [u8; 32],
-    /// K-5's names of what it sends and what it receives.
+    /// The key derivation labels of the send and receive directions (K-5).
     directions: [&'static str; 2],
     counter: u64,
 }
@@ -99,11 +100,11 @@ impl Peer {
         self.stream.write_all(&[header, body].concat()).unwrap();
     }
 
-    /// The next frame that is no `LinkPing`; pings are answered.
+    /// Returns the next frame other than a `LinkPing`. Answers pings meanwhile.
     pub fn receive(&mut self) -> (GenericHeader, Vec<u8>) {
         let deadline = Instant::now() + PATIENCE;
         loop {
-            assert!(Instant::now() < deadline, "nothing comes but pings");
+            assert!(Instant::now() < deadline, "received only pings");
             let header = *GenericHeader::view(&read_frame(&mut self.stream));
             let mut body = vec![0; header.body_len()];
             self.stream.read_exact(&mut body).unwrap();
@@ -116,7 +117,7 @@ impl Peer {
         }
     }
 
-    /// A Prepare that is acknowledged as it must be.
+    /// Sends a Prepare and checks its acknowledgement.
     pub fn exchange_prepare(&mut self, view: u32, body: &[u8]) {
         let mut prepare = GenericHeader::new(cluster_id("orders"), Command::PREPARE, body.len());
         prepare.view = view.into();
@@ -129,11 +130,11 @@ impl Peer {
         assert!(ok_body.is_empty());
     }
 
-    /// A control frame of theirs whose MAC is right.
+    /// Parses a received control frame and verifies its MAC.
     pub fn open_control(&self, header: &GenericHeader) -> ControlFrame {
         let key = subkey(&self.session, &format!("control {}", self.directions[1]));
         let frame = ControlFrame::parse(header, cluster_id("orders")).unwrap();
-        assert_eq!(sign_control(&key, frame), *header, "its MAC");
+        assert_eq!(sign_control(&key, frame), *header, "wrong MAC");
         frame
     }
 
@@ -143,19 +144,19 @@ impl Peer {
         self.send(&frame, &[]);
     }
 
-    /// From here on counters begin anew behind `counter`.
+    /// Rewinds the control frame counter, so that the next frame uses `counter + 1`.
     pub fn repeat_from(&mut self, counter: u64) {
         self.counter = counter;
     }
 
-    /// Waits for a goodbye and gives its reason.
+    /// Waits for a goodbye and returns its reason.
     pub fn receive_goodbye(&mut self) -> GoodbyeReason {
         let (goodbye, _) = self.receive();
         assert_eq!(goodbye.command, Command::LINK_GOODBYE);
         self.open_control(&goodbye).fields().reason
     }
 
-    /// Asserts that the other end said that it ends the link for this reason, and nothing more (C-3).
+    /// Asserts that the other end sends a goodbye with this reason and then closes the connection (C-3).
     pub fn assert_turned_out(&mut self, reason: GoodbyeReason) {
         assert_eq!(self.receive_goodbye(), reason);
         let _ = self.stream.shutdown(Shutdown::Write);

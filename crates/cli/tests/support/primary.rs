@@ -1,4 +1,4 @@
-//! Replica 0 inside the test: it sends Prepares whose bodies are known, and keeps every answer.
+//! An in-process replica 0 that sends Prepares with predictable bodies and records every acknowledgement.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,15 +14,15 @@ use super::process::PATIENCE;
 /// Replica 0, which dials replica 1.
 pub struct Primary {
     shard: Shard,
-    /// Links that came up.
+    /// The number of links that have come up.
     pub ups: u32,
-    /// What the answers said: view, and hash of the body.
+    /// The view and body hash of each acknowledgement.
     pub answers: Vec<(u32, [u8; 32])>,
     /// Why links ended.
     pub downs: Vec<DownReason>,
 }
 
-/// The body of the Prepare with this view. Its length tells which it is.
+/// Returns the body of the Prepare with this view. Its length identifies the view.
 pub fn body(view: u32) -> Vec<u8> {
     vec![u8::try_from(view % 251).unwrap(); 100 + view as usize]
 }
@@ -39,11 +39,16 @@ impl Primary {
         self.shard.handle().stats()
     }
 
-    /// Polls until `done`.
+    /// Polls the shard until `done` returns true.
     pub fn poll_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + PATIENCE;
         while !done(self) {
-            assert!(Instant::now() < deadline, "not in time: {what}; {:?}, {:?}", self.answers, self.downs);
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting until {what}; {:?}, {:?}",
+                self.answers,
+                self.downs
+            );
             let mut events = self.shard.poll(Some(Duration::from_millis(5))).unwrap();
             while let Some(event) = events.next() {
                 match event {
@@ -61,7 +66,7 @@ impl Primary {
         }
     }
 
-    /// Sends a Prepare; a link that has just ended takes none.
+    /// Sends a Prepare. Ignores the error if the link has just ended.
     pub fn send(&self, view: u32) {
         let body = Bytes::from(body(view));
         let mut prepare = GenericHeader::new(self.shard.handle().cluster(), Command::PREPARE, body.len());
@@ -69,7 +74,7 @@ impl Primary {
         let _ = self.shard.send(ReplicaId(1), &prepare, body);
     }
 
-    /// Sends a Prepare and waits for its answer, which is the last then.
+    /// Sends a Prepare, waits for its acknowledgement and returns the acknowledged hash.
     pub fn exchange(&mut self, view: u32) -> [u8; 32] {
         self.send(view);
         self.poll_until("a Prepare is answered", |primary| {

@@ -1,4 +1,4 @@
-//! The command as a process, and what it prints.
+//! Runs the `replink` binary as a child process and collects its output.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use serde_json::Value;
 
-/// Nothing takes longer than this; what does is stuck.
+/// The deadline for a wait in a test. Anything that takes longer is considered stuck.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 pub fn replink() -> Command {
@@ -24,43 +24,43 @@ pub fn replink() -> Command {
     command
 }
 
-/// `serve` of a configuration, with JSON events.
+/// Returns a `replink serve` command that prints JSON events.
 pub fn serve_command(config: &Path, replica: u8) -> Command {
     let mut command = replink();
     command.args(["serve", "--events", "json", "--replica-id", &replica.to_string(), "--config"]).arg(config);
     command
 }
 
-/// What a command that ended printed.
+/// The exit status and output of a process.
 pub struct Finished {
     pub status: ExitStatus,
     pub stdout: String,
     pub stderr: String,
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub fn finish(command: &mut Command) -> Finished {
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     Running::new(child).finish()
 }
 
-/// A process with its output collected as it comes.
+/// A child process whose output is collected in the background. Dropping it kills the process.
 pub struct Running {
     child: Child,
     stdout: Receiver<String>,
     stderr: Option<thread::JoinHandle<String>>,
-    /// Nobody reads what it tells while this is locked.
+    /// Holding this lock pauses the thread that reads stdout.
     pub reader: Arc<Mutex<()>>,
     seen: Vec<String>,
 }
 
 impl Running {
-    /// `serve` of the cluster's configuration, with JSON events.
+    /// Starts `replink serve` with trace logging and waits until it listens.
     pub fn serve(config: &Path, replica: u8, arguments: &[&str]) -> Self {
         Self::listening(serve_command(config, replica).args(arguments).env("REPLINK_LOG", "trace"))
     }
 
-    /// A `serve` with JSON events, once it listens.
+    /// Spawns a command that prints JSON events, and waits for its `listening` event.
     pub fn listening(command: &mut Command) -> Self {
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut serve = Self::new(child);
@@ -79,7 +79,7 @@ impl Running {
                 let _ = sender.send(line);
             }
         });
-        // Its log may go elsewhere.
+        // The caller may have redirected stderr.
         let stderr = child.stderr.take().map(|mut pipe| {
             thread::spawn(move || {
                 let mut text = String::new();
@@ -94,17 +94,17 @@ impl Running {
         self.child.id()
     }
 
-    /// Waits for the next event of this kind; others before it are passed over.
+    /// Waits for the next event of this kind, skipping others.
     pub fn event(&mut self, kind: &str) -> Value {
         self.event_where(kind, |_| true)
     }
 
-    /// Waits for the next event of this kind that `wanted` says yes to.
+    /// Waits for the next event of this kind that matches `wanted`.
     pub fn event_where(&mut self, kind: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         self.line_where(kind, |line| line["event"] == kind && wanted(line))
     }
 
-    /// Waits for the next line that `wanted` says yes to, which is `what`.
+    /// Waits for the next JSON line that matches `wanted`. `what` describes it in the failure message.
     pub fn line_where(&mut self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -121,20 +121,20 @@ impl Running {
         }
     }
 
-    /// How many events of this kind, that `wanted` says yes to, have come so far.
+    /// Counts the matching events of this kind received so far.
     pub fn count(&mut self, kind: &str, wanted: impl Fn(&Value) -> bool) -> usize {
         self.seen.extend(self.stdout.try_iter());
         let events = self.seen.iter().map(|line| serde_json::from_str::<Value>(line).unwrap());
         events.filter(|event| event["event"] == kind && wanted(event)).count()
     }
 
-    /// All events of this kind that have come so far.
+    /// Returns all events of this kind received so far.
     pub fn events(&mut self, kind: &str) -> Vec<Value> {
         let events = self.all().iter().map(|line| serde_json::from_str::<Value>(line).unwrap());
         events.filter(|event| event["event"] == kind).collect()
     }
 
-    /// All lines that have come so far.
+    /// Returns all lines received so far.
     pub fn all(&mut self) -> &[String] {
         self.seen.extend(self.stdout.try_iter());
         &self.seen
@@ -145,7 +145,7 @@ impl Running {
         assert!(status.unwrap().success());
     }
 
-    /// Waits for the end.
+    /// Waits for the process to exit and returns its output.
     pub fn finish(mut self) -> Finished {
         let deadline = Instant::now() + PATIENCE * 3;
         let status = loop {
@@ -161,14 +161,14 @@ impl Running {
         let stderr = self.stderr.take().map(|log| log.join().unwrap()).unwrap_or_default();
         let mut lines = std::mem::take(&mut self.seen);
         lines.extend(self.stdout.iter());
-        // At every level of logging.
+        // No secret may be printed, at any log level.
         for secret in [SECRET, OTHER_SECRET].map(|secret| std::str::from_utf8(secret).unwrap()) {
-            assert!(!stderr.contains(secret) && !lines.join("\n").contains(secret), "a secret was shown");
+            assert!(!stderr.contains(secret) && !lines.join("\n").contains(secret), "a secret was printed");
         }
         Finished { status, stdout: lines.join("\n"), stderr }
     }
 
-    /// Waits for the end of one that will be replaced.
+    /// Waits for the process to exit, and keeps its events available.
     pub fn wait(&mut self) {
         let deadline = Instant::now() + PATIENCE;
         while self.child.try_wait().unwrap().is_none() {

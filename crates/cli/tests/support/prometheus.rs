@@ -1,4 +1,4 @@
-//! A real Prometheus on loopback, with the rules of the repository.
+//! Runs a real Prometheus on loopback with the repository's alert rules.
 
 use std::fmt::Write;
 use std::fs;
@@ -15,10 +15,10 @@ use serde_json::Value;
 use super::process::{PATIENCE, Running};
 use super::scrape::http;
 
-/// How often it looks, instead of the minute that it takes by itself.
+/// The scrape and evaluation interval. The default of one minute is too slow for tests.
 const INTERVAL: &str = "200ms";
 
-/// It runs until it is dropped.
+/// A Prometheus process, killed on drop.
 pub struct Prometheus {
     address: SocketAddr,
     _process: Running,
@@ -26,7 +26,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// One that scrapes these replicas; `None`, and a line that says so, where there is none to start.
+    /// Starts a Prometheus that scrapes these addresses. Reports the test as skipped and returns `None` if it
+    /// cannot be run.
     pub fn start(replicas: &[SocketAddr]) -> Option<Self> {
         let folder = tempfile::tempdir().unwrap();
         let address = free_addresses(1)[0];
@@ -55,27 +56,27 @@ impl Prometheus {
             }
         };
         let deadline = Instant::now() + PATIENCE;
-        // It listens before it answers.
+        // Prometheus opens its port before it is ready.
         let ready = || {
             TcpStream::connect(address).is_ok()
                 && http(address, "GET /-/ready HTTP/1.0\r\n\r\n").starts_with("HTTP/1.0 200")
         };
         while !ready() {
-            assert!(Instant::now() < deadline, "it does not get ready");
+            assert!(Instant::now() < deadline, "Prometheus did not become ready");
             thread::sleep(Duration::from_millis(20));
         }
         Some(Self { address, _process: process, _folder: folder })
     }
 
-    /// What it answers to a request of its API.
+    /// Returns the response of the API endpoint at `path`.
     pub fn ask(&self, path: &str) -> Value {
-        // Of this version each answer is one piece.
+        // HTTP/1.0 avoids chunked responses.
         let answer = http(self.address, &format!("GET /api/v1/{path} HTTP/1.0\r\n\r\n"));
         let (_, body) = answer.split_once("\r\n\r\n").unwrap();
         serde_json::from_str(body).unwrap_or_else(|error| panic!("{error}: {answer}"))
     }
 
-    /// The series that a query gives now.
+    /// Runs an instant query and returns the resulting series.
     pub fn query(&self, query: &str) -> Vec<Value> {
         let mut encoded = String::new();
         for byte in query.bytes() {
@@ -86,16 +87,16 @@ impl Prometheus {
         answer["data"]["result"].as_array().unwrap().clone()
     }
 
-    /// Waits until `done`.
+    /// Waits until `done` returns true.
     pub fn wait_until(&self, what: &str, done: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + PATIENCE;
         while !done(self) {
-            assert!(Instant::now() < deadline, "not in time: {what}; {}", self.ask("targets"));
+            assert!(Instant::now() < deadline, "timed out waiting until {what}; {}", self.ask("targets"));
             thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// The names of the alerts that fire.
+    /// Returns the names of the firing alerts.
     pub fn firing(&self) -> Vec<String> {
         let alerts = self.ask("alerts")["data"]["alerts"].as_array().unwrap().clone();
         let firing = alerts.iter().filter(|alert| alert["state"] == "firing");

@@ -1,5 +1,5 @@
-//! Someone on the path between two replicas: a process of its own that passes on what they send, record by
-//! record or frame by frame, and does to one of them what it is told.
+//! A man-in-the-middle proxy between two replicas. It runs as a child process, forwards one record or frame
+//! at a time, and tampers with one of them on request.
 
 use std::env;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -15,57 +15,57 @@ use replink_transport::handshake::cluster_id;
 use super::peer;
 use super::process::PATIENCE;
 
-/// Asks for [`Proxy::has_read`].
+/// The control command behind [`Proxy::has_read`].
 const SEARCH: &str = "search";
 
-/// Tells the process where its test listens, and where to pass on to.
+/// The environment variable that gives the child the test's control address and the address to forward to.
 const VARIABLE: &str = "REPLINK_TEST_PROXY";
 
-/// Where the flags of a handshake frame are (section 2), and the one of sealed links.
+/// The offset of the flags in a handshake frame (protocol section 2), and the flag for a sealed link.
 const FLAGS: usize = 128 + 66;
 const SEALED: u8 = 8;
 
-/// Where a body begins.
+/// The offset of the body in a frame.
 const BODY: usize = 256;
 
-/// Bytes of a record in front of its ciphertext and behind it (section 5).
+/// The sizes of a record's length prefix and tag (protocol section 5).
 const HEAD: usize = 4;
 const TAG: usize = 16;
 
-/// As many bytes are a cluster's id, or a body's where they are equal, and no ciphertext's.
+/// The window for plaintext searches: the size of a cluster ID, and too long to match ciphertext by chance.
 const RUN: usize = 16;
 
-/// The cluster of the tests.
+/// The name of the test cluster.
 const CLUSTER: &str = "orders";
 
-/// What the proxy can do.
+/// A way to tamper with the stream. Applies to the dialer's traffic unless stated otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Deed {
     /// Flips a bit in the ciphertext of a record.
     Ciphertext,
     /// Flips a bit in the tag of a record.
     Tag,
-    /// Flips a bit in the length of a record, which none has then.
+    /// Flips a bit in the length of a record, making it invalid.
     Length,
-    /// Leaves a record out.
+    /// Drops a record.
     Drop,
-    /// Passes a record on twice.
+    /// Forwards a record twice.
     Repeat,
-    /// Passes a record on behind the one that follows it.
+    /// Swaps a record with the next one.
     Swap,
-    /// Remembers a record, and passes it on.
+    /// Forwards a record unchanged and saves a copy for `Splice`.
     Record,
-    /// Puts the record that it remembers before another one.
+    /// Inserts the saved record before another one.
     Splice,
-    /// Passes on half of a record, and ends the connection.
+    /// Forwards half of a record and closes the connection.
     Cut,
-    /// Passes a record of the acceptor's on, and gives it back to who sent it.
+    /// Forwards a record from the acceptor, and also sends it back to the acceptor.
     Reflect,
-    /// Flips a bit in a record of the acceptor's.
+    /// Flips a bit in a record from the acceptor.
     Answer,
-    /// Puts a late reject in the place of the acceptor's first record.
+    /// Replaces the acceptor's first record with a reject.
     Reject,
-    /// Puts a late reject in the place of a later one.
+    /// Replaces a later record from the acceptor with a reject.
     LateReject,
     /// Flips a bit in the body of a Prepare, on a link that is not sealed.
     Body,
@@ -88,19 +88,19 @@ const DEEDS: [Deed; 14] = [
     Deed::Body,
 ];
 
-/// What is read next of one direction.
+/// The next unit to read in one direction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unit {
     Handshake,
     Frame,
-    /// The first one of this direction, or a later one.
+    /// A record of a sealed link. `first` is true for the first one in this direction.
     Record {
         first: bool,
     },
 }
 
 impl Deed {
-    /// Whether it can be done to this, that comes from the dialer or goes to it.
+    /// Returns whether this tampering applies to the given unit and direction.
     fn fits(self, unit: Unit, bytes: &[u8], from_dialer: bool) -> bool {
         match (self, unit) {
             (Self::Body, Unit::Frame) => from_dialer && bytes[at::COMMAND] == command::PREPARE,
@@ -113,16 +113,16 @@ impl Deed {
     }
 }
 
-/// The process, from its test.
+/// The test's handle to the proxy process.
 pub struct Proxy {
     child: Child,
     control: BufReader<TcpStream>,
-    /// Where it listens.
+    /// The address that the proxy listens on.
     pub address: SocketAddr,
 }
 
 impl Proxy {
-    /// Starts it. `test` is the test of this binary that calls [`run`].
+    /// Starts a proxy to `target` by re-running this test binary. `test` names the test that calls [`run`].
     pub fn start(test: &str, target: SocketAddr) -> Self {
         let listener = peer::listen((Ipv4Addr::LOCALHOST, 0).into());
         let child = Command::new(env::current_exe().unwrap())
@@ -138,19 +138,19 @@ impl Proxy {
         proxy
     }
 
-    /// From here on it waits for a frame to do this to, once.
+    /// Arms the proxy to tamper once, with the next suitable record or frame.
     pub fn prepare(&mut self, deed: Deed) {
         let index = DEEDS.iter().position(|other| *other == deed).unwrap();
         writeln!(self.control.get_mut(), "{index}").unwrap();
         assert_eq!(self.next_line(), "ready");
     }
 
-    /// Waits until it is done.
+    /// Waits until the proxy has tampered.
     pub fn wait(&mut self) {
         assert_eq!(self.next_line(), "done");
     }
 
-    /// What it can read of all that it has passed on behind the handshakes.
+    /// Returns the kinds of plaintext ("header", "body") found in the traffic after the handshakes.
     pub fn has_read(&mut self) -> Vec<String> {
         writeln!(self.control.get_mut(), "{SEARCH}").unwrap();
         self.next_line().split_whitespace().map(str::to_owned).collect()
@@ -170,45 +170,47 @@ impl Drop for Proxy {
     }
 }
 
-/// The process: over when its test closes the connection. Nothing in a process that is none.
+/// Runs the proxy until the test closes the control connection. Returns at once unless [`Proxy::start`]
+/// spawned this process.
 pub fn run() {
     let Ok(variable) = env::var(VARIABLE) else { return };
     let (control, target) = variable.split_once(' ').unwrap();
     let (control, target) = (TcpStream::connect(control).unwrap(), target.parse().unwrap());
     let listener = peer::listen((Ipv4Addr::LOCALHOST, 0).into());
-    let middle = Arc::new(Middle {
+    let middle = Arc::new(Relay {
         control: Mutex::new(control.try_clone().unwrap()),
         deed: Mutex::new(None),
         recorded: Mutex::new(Vec::new()),
         captured: Mutex::new([Vec::new(), Vec::new()]),
     });
-    middle.say(&listener.local_addr().unwrap().to_string());
+    middle.reply(&listener.local_addr().unwrap().to_string());
     let accepting = Arc::clone(&middle);
     thread::spawn(move || accepting.accept(&listener, target));
     for line in BufReader::new(control).lines().map_while(Result::ok) {
         if line == SEARCH {
-            middle.say(&middle.has_read().join(" "));
+            middle.reply(&middle.has_read().join(" "));
             continue;
         }
         *middle.deed.lock().unwrap() = Some(DEEDS[line.parse::<usize>().unwrap()]);
-        middle.say("ready");
+        middle.reply("ready");
     }
 }
 
-struct Middle {
+struct Relay {
     control: Mutex<TcpStream>,
     deed: Mutex<Option<Deed>>,
     recorded: Mutex<Vec<u8>>,
-    /// All that came behind handshakes, from either side.
+    /// All traffic after the handshakes, per direction.
     captured: Mutex<[Vec<u8>; 2]>,
 }
 
-impl Middle {
-    fn say(&self, line: &str) {
+impl Relay {
+    fn reply(&self, line: &str) {
         writeln!(self.control.lock().unwrap(), "{line}").unwrap();
     }
 
-    /// A header has the cluster's id; a body has the same byte again and again.
+    /// Searches the traffic for plaintext. A header contains the cluster ID, and a test body repeats one
+    /// byte.
     fn has_read(&self) -> Vec<&'static str> {
         let captured = self.captured.lock().unwrap();
         let id = cluster_id(CLUSTER).0;
@@ -234,7 +236,7 @@ impl Middle {
             for (index, (from, to, back)) in ways.into_iter().enumerate() {
                 let middle = Arc::clone(self);
                 thread::spawn(move || {
-                    let _ = middle.pass_on(from, &to, &back, index == 0);
+                    let _ = middle.forward(from, &to, &back, index == 0);
                     let _ = to.lock().unwrap().shutdown(Shutdown::Both);
                     let _ = back.lock().unwrap().shutdown(Shutdown::Both);
                 });
@@ -242,8 +244,8 @@ impl Middle {
         }
     }
 
-    /// Passes on what one end sends, piece by piece, until the connection ends.
-    fn pass_on(
+    /// Forwards one direction, unit by unit, until the connection ends.
+    fn forward(
         &self,
         mut from: TcpStream,
         to: &Mutex<TcpStream>,
@@ -251,7 +253,8 @@ impl Middle {
         from_dialer: bool,
     ) -> io::Result<()> {
         let mut held: Option<Vec<u8>> = None;
-        // A Hello and a Finish, or a Challenge. The last of them says whether the link is sealed.
+        // The dialer sends a Hello and a Finish, and the acceptor a Challenge. The last frame's flags show
+        // whether the link is sealed.
         let mut handshake_left = if from_dialer { 2 } else { 1 };
         let mut unit = Unit::Handshake;
         loop {
@@ -287,7 +290,7 @@ impl Middle {
             bytes.extend_from_slice(swapped.as_deref().unwrap_or_default());
             let written = to.lock().unwrap().write_all(&bytes);
             if deed.is_some() || swapped.is_some() {
-                self.say("done");
+                self.reply("done");
             }
             written?;
             if deed == Some(Deed::Cut) {
@@ -306,7 +309,7 @@ impl Middle {
     }
 }
 
-/// A reject that nobody proves (H-7), as an acceptor with this id would send it.
+/// Returns an unauthenticated reject (H-7) that claims to come from replica 1.
 fn reject() -> [u8; BODY] {
     let mut reject = RawPeer::new(1, &[0; 32]).reject(Status::DUPLICATE_REPLICA.0);
     reject[..HEAD].fill(0);

@@ -1,4 +1,4 @@
-//! What a service manager or a container engine forbids a process to ask of the kernel.
+//! Seccomp filters like those that systemd and container engines apply.
 
 use std::process::{Child, Command};
 use std::thread;
@@ -6,26 +6,26 @@ use std::thread;
 use seccompiler::{BpfProgram, compile_from_json};
 use serde_json::json;
 
-/// A filter of system calls.
+/// A compiled system call filter.
 pub struct Sandbox(BpfProgram);
 
 impl Sandbox {
-    /// These calls and no other: what else is asked for is not permitted.
+    /// Allows only these calls. All others fail with `EPERM`.
     pub fn allowing(calls: &[&str]) -> Self {
-        // Lists have calls of other processors as well.
+        // Skip names that do not exist on this architecture.
         let known: Vec<_> =
             calls.iter().filter(|call| compile("errno", "allow", &[call]).is_some()).collect();
         Self(compile("errno", "allow", &known.into_iter().copied().collect::<Vec<_>>()).unwrap())
     }
 
-    /// All calls but these.
+    /// Allows all calls except these.
     pub fn denying(calls: &[&str]) -> Self {
         Self(compile("allow", "errno", calls).unwrap())
     }
 
-    /// Starts a process that is held to it.
+    /// Spawns a process under the filter.
     pub fn spawn(&self, command: &mut Command) -> Child {
-        // A filter is the thread's that sets it, and that of all that this one starts.
+        // A filter applies to the calling thread and its children, so use a temporary thread.
         let start = || {
             seccompiler::apply_filter(&self.0).unwrap();
             command.spawn().unwrap()

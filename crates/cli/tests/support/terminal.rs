@@ -1,4 +1,4 @@
-//! A terminal for a process under test.
+//! A pseudo-terminal for a process under test.
 
 use std::fs::{File, OpenOptions};
 use std::io::Read;
@@ -8,7 +8,7 @@ use std::process::Stdio;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
-/// The end that sees what is written and types.
+/// Both ends of a pseudo-terminal. The test reads from `master`.
 pub struct Terminal {
     pub master: OwnedFd,
     child_end: File,
@@ -26,16 +26,16 @@ impl Terminal {
         Self { master, child_end }
     }
 
-    /// For the process: its output goes there.
+    /// Returns a handle to use as the child's stdout or stderr.
     pub fn stdio(&self) -> Stdio {
         self.child_end.as_fd().try_clone_to_owned().unwrap().into()
     }
 
-    /// All that was written, once nobody else has the terminal open: drop the command first.
+    /// Returns all output. Blocks until every other handle is closed, so drop the `Command` first.
     pub fn read_to_end(self) -> String {
         drop(self.child_end);
         let mut written = Vec::new();
-        // The end of a terminal is an error.
+        // The master reports `EIO` instead of end of file.
         let _ = File::from(self.master).read_to_end(&mut written);
         String::from_utf8(written).unwrap()
     }

@@ -1,4 +1,4 @@
-//! Troubles that chance chooses, one round after the other, for any replica and for several at once.
+//! Injects rounds of random faults into one or more replicas of a cluster.
 
 use std::thread;
 use std::time::Duration;
@@ -11,13 +11,14 @@ use super::process::Running;
 
 pub const ALL_LINKS: [(u8, u8); 6] = [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)];
 
-/// Too short to notice, about as long as silence is borne, and longer than a dialer waits for an answer.
+/// Fault durations: too short to detect, below and just above the heartbeat timeout, and above the dial
+/// timeout.
 const LASTS_MS: [u64; 4] = [100, 1500, 3200, 7000];
 
-/// As long after the last trouble each link either has heard its peer or is given up.
+/// The time after a fault by which every link has either heard from its peer or timed out.
 const SETTLED: Duration = Duration::from_millis(3500);
 
-/// Why links may end by what happens here. Anything else is the fault of a replica.
+/// The `down` reasons that these faults can cause. Any other reason indicates a bug.
 const REASONS: [&str; 5] = ["silent", "ended", "reset", "timed_out", "superseded"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -25,19 +26,20 @@ enum Trouble {
     Unplugged,
     Frozen,
     Killed,
-    /// What it sends is lost.
+    /// All outgoing packets are dropped.
     Mute,
-    /// What it is sent is lost.
+    /// All incoming packets are dropped.
     Deaf,
-    /// A part of what it sends is lost.
+    /// 20% of outgoing packets are dropped.
     Noisy,
 }
 
 const TROUBLES: [Trouble; 6] =
     [Trouble::Unplugged, Trouble::Frozen, Trouble::Killed, Trouble::Mute, Trouble::Deaf, Trouble::Noisy];
 
-/// So many rounds. After each all links are back, and in the end nobody holds more than in the beginning.
-#[expect(clippy::print_stdout, reason = "whoever reads a failure wants to know what came before")]
+/// Runs `rounds` rounds of faults. Asserts that all links recover after each round, and that no descriptors
+/// leak.
+#[expect(clippy::print_stdout, reason = "a failure is diagnosed from the earlier rounds")]
 pub fn go_through(rounds: usize, cluster: &mut Deployed, router: &Router, random: &mut Random) {
     let descriptors = |cluster: &Deployed, id| cluster.metrics(id).get("process_open_fds");
     let before = SERVED.map(|id| descriptors(cluster, id));
@@ -56,7 +58,7 @@ pub fn go_through(rounds: usize, cluster: &mut Deployed, router: &Router, random
             assert_sound(cluster.replica(id));
         }
     }
-    cluster.wait_until("descriptors are given back", |cluster| {
+    cluster.wait_until("descriptors are released", |cluster| {
         SERVED.into_iter().zip(before).all(|(id, before)| descriptors(cluster, id) <= before)
     });
 }
@@ -94,7 +96,7 @@ fn end(troubles: &[(u8, Trouble)], cluster: &mut Deployed, router: &Router) {
     }
 }
 
-/// Nothing that it has told of is the fault of a replica.
+/// Asserts that the replica has reported no warning and no unexpected `down` reason.
 fn assert_sound(replica: &mut Running) {
     for down in replica.events("down") {
         assert!(REASONS.iter().any(|reason| down["reason"] == *reason), "{down}");

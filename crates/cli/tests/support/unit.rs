@@ -1,4 +1,4 @@
-//! The systemd unit of the repository, started as systemd starts it.
+//! Runs the repository's systemd unit without systemd, by emulating credentials and the notification socket.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -10,22 +10,22 @@ use replink_tests::packages::root;
 
 use super::process::{PATIENCE, replink};
 
-/// Where the unit is.
+/// The unit's path, relative to the repository root.
 pub const UNIT: &str = "deploy/systemd/replink@.service";
 
 pub fn text() -> String {
     fs::read_to_string(root().join(UNIT)).unwrap()
 }
 
-/// All values of a setting.
+/// Returns all values of a setting.
 pub fn settings(unit: &str, name: &str) -> Vec<String> {
     let lines = unit.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('='));
     lines.map(str::to_owned).collect()
 }
 
-/// Its `ExecStart` as a command, for one replica, with `folder` in the place of /etc/replink.
+/// Returns the unit's `ExecStart` command for one replica, with `folder` replacing `/etc/replink`.
 ///
-/// What is in the folder of keys becomes credentials, each time anew.
+/// Each call copies the key directory into a fresh credentials directory, as systemd does at every start.
 pub fn command(replica: u8, folder: &Path, metrics: SocketAddr) -> Command {
     let unit = text();
     let [line] = &settings(&unit, "ExecStart")[..] else { panic!("one ExecStart") };
@@ -56,13 +56,13 @@ fn load_credentials(unit: &str, folder: &Path, credentials: &Path) {
     }
 }
 
-/// The service manager's end of what a service tells it.
+/// The service manager's end of the `sd_notify` socket.
 pub struct Manager {
     socket: UnixDatagram,
 }
 
 impl Manager {
-    /// Listens, and says so to `command`, with the watchdog of the unit.
+    /// Binds the socket and sets `NOTIFY_SOCKET` for `command`.
     pub fn of(command: &mut Command, folder: &Path) -> Self {
         let path = folder.join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
@@ -71,7 +71,8 @@ impl Manager {
         Self { socket }
     }
 
-    /// Waits for a message that has this line. Other ones before it are those that `passes` lets by.
+    /// Waits for a message with the line `wanted`. Earlier messages must start with `passes`; if that is
+    /// empty, none is allowed.
     pub fn expect(&self, wanted: &str, passes: &str) -> String {
         loop {
             let mut message = [0; 1024];

@@ -1,5 +1,5 @@
-//! All of deploy/ for bare machines in one go, on three machines that the test makes: the unit's command line, keys as
-//! credentials, the firewall, Prometheus with the alerts, an intruder, and a rotation as docs/procedures.md has it.
+//! An end-to-end test of `deploy/` on three simulated hosts: the systemd unit's command line, keys as
+//! credentials, the firewall, Prometheus alerts, a client with the wrong key, and a key rotation.
 
 use std::fs;
 use std::process::Command;
@@ -20,7 +20,7 @@ const BOTH: &str = "shared_secret_file = \"$CREDENTIALS_DIRECTORY/keys_new.key\"
 const NEW: &str = "shared_secret_file = \"$CREDENTIALS_DIRECTORY/keys_new.key\"";
 
 #[test]
-fn a_cluster_is_deployed_watched_and_gets_another_key() {
+fn cluster_is_deployed_monitored_and_rotated() {
     in_own_network(|| {
         if let Some(router) = Router::new() {
             deploy(&router);
@@ -28,7 +28,7 @@ fn a_cluster_is_deployed_watched_and_gets_another_key() {
     });
 }
 
-/// What systemd does at a start.
+/// Starts a replica as systemd would.
 fn start(hosts: &[Host], replica: usize, cluster: &Cluster) -> Running {
     let host = &hosts[replica];
     let metrics = (host.address, 9400).into();
@@ -36,7 +36,7 @@ fn start(hosts: &[Host], replica: usize, cluster: &Cluster) -> Running {
     Running::listening(&mut host.command(&command))
 }
 
-/// Waits for its links to both others.
+/// Waits for the replica's links to both peers.
 fn linked(replica: &mut Running) {
     replica.event("up");
     replica.event("up");
@@ -50,29 +50,29 @@ fn deploy(router: &Router) {
     cluster.write_for_hosts(OLD, "");
     for host in &hosts {
         let mut load = Command::new("nft");
-        // Where there is no nft, everybody is let in.
+        // Without nft, the test runs with no firewall.
         let _ = host.command(load.arg("-f").arg(root().join("deploy/firewall/replink.nft"))).status();
     }
     let mut replicas: Vec<_> = (0..3).map(|replica| start(&hosts, replica, &cluster)).collect();
     replicas.iter_mut().for_each(linked);
     let prometheus = Prometheus::start(&hosts.each_ref().map(|host| (host.address, 9400).into()));
     if let Some(prometheus) = &prometheus {
-        prometheus.wait_until("all is well", |prometheus| {
+        prometheus.wait_until("all replicas are ready", |prometheus| {
             prometheus.query("count_over_time(replink_ready[1m]) > 1 and replink_ready == 1").len() == 3
         });
         assert_eq!(prometheus.firing(), [""; 0]);
     }
 
-    // Somebody on replica 0's machine, with a key of his own.
+    // A client on replica 0's host, with the wrong key.
     cluster.write_secret("intruder.key", &[b'x'; 32]);
     assert_eq!(probe(&hosts[0], &cluster, "intruder.key"), "unknown_key");
     if let Some(prometheus) = &prometheus {
-        prometheus.wait_until("the first attempt is told of", |prometheus| {
+        prometheus.wait_until("the first attempt raises an alert", |prometheus| {
             prometheus.firing().iter().any(|alert| alert == "ReplinkRefused")
         });
     }
 
-    // Step 1, then step 2: each on one replica after the other. Credentials are read at a start.
+    // Run both rotation steps as rolling restarts, because systemd loads credentials only at startup.
     cluster.write_secret("keys/new.key", OTHER_SECRET);
     for step in [BOTH, NEW] {
         cluster.write_for_hosts(step, "");
@@ -97,7 +97,7 @@ fn deploy(router: &Router) {
     }
 }
 
-/// What replica 1 says to a dialer with this key.
+/// Probes replica 1 with this key and returns the handshake status.
 fn probe(from: &Host, cluster: &Cluster, key: &str) -> String {
     let toml = fs::read_to_string(cluster.config()).unwrap();
     let other = toml.lines().map(|line| match line.split(' ').next() {

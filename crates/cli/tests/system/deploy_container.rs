@@ -1,5 +1,5 @@
-//! deploy/container: what the image is made of is there, and the command works as containers run it: with nothing else
-//! in its root, which it can't write to, as a user with no name, without `io_uring`. No image is built here.
+//! Tests `deploy/container` without building an image: the build context is complete, and the binary runs in
+//! a minimal read-only root, as an unnamed user, without `io_uring`.
 
 use std::fmt::Write;
 use std::fs;
@@ -19,7 +19,7 @@ fn containerfile() -> String {
 }
 
 #[test]
-fn what_is_copied_is_a_workspace_for_the_compiler_of_the_image() {
+fn containerfile_copies_a_complete_workspace_and_uses_the_pinned_toolchain() {
     let (text, folder) = (containerfile(), tempfile::tempdir().unwrap());
     for line in
         text.lines().filter_map(|line| line.strip_prefix("COPY ")).filter(|line| !line.starts_with("--"))
@@ -32,7 +32,7 @@ fn what_is_copied_is_a_workspace_for_the_compiler_of_the_image() {
             symlink(root().canonicalize().unwrap().join(name), copy).unwrap();
         }
     }
-    // What a link in the sources points to has to be there as well.
+    // The target of every copied symlink must be copied too.
     let copied: Vec<&str> = text
         .lines()
         .filter_map(|line| line.strip_prefix("COPY "))
@@ -43,7 +43,7 @@ fn what_is_copied_is_a_workspace_for_the_compiler_of_the_image() {
     let mut find = Command::new("find");
     find.current_dir(root()).args(copied.iter().filter(|name| root().join(name).exists()));
     let links = String::from_utf8(run(find.args(["-type", "l"])).stdout).unwrap();
-    assert!(links.lines().count() > 0, "nothing is looked at");
+    assert!(links.lines().count() > 0, "found no symlinks to check");
     for link in links.lines() {
         let target = root().join(link).canonicalize().unwrap();
         let target = target.strip_prefix(root().canonicalize().unwrap()).unwrap();
@@ -69,7 +69,7 @@ fn what_is_copied_is_a_workspace_for_the_compiler_of_the_image() {
     );
 }
 
-/// Puts the command into `image`, with the libraries that it is linked with here, which a static one has in it.
+/// Copies the binary into `image`, with its shared libraries. The real image has a static binary instead.
 fn fill(image: &Path) {
     let copy = |from: &Path, to: &str| {
         let to = image.join(to.trim_start_matches('/'));
@@ -85,8 +85,9 @@ fn fill(image: &Path) {
 }
 
 #[test]
-fn the_command_works_in_a_container() {
-    // As an engine does it; the user is one that has no name, and nothing is mounted but what every container has.
+fn binary_runs_in_a_minimal_container() {
+    // Imitate a container engine: a read-only root with only `/proc` mounted, and a user with no passwd
+    // entry.
     const ENTER: &str = "mount --bind \"$0\" \"$0\" && mount --rbind /proc \"$0/proc\" && \
         mount -o remount,bind,ro \"$0\" && \
         exec unshare --map-user=65532 --map-group=65532 --root=\"$0\" --wd=/ \"$@\"";
@@ -101,7 +102,7 @@ fn the_command_works_in_a_container() {
     let peers = free_addresses(2);
     let cluster = Cluster::of(peers.clone());
     cluster.write_config("shared_secret_file = \"cluster.key\"", "");
-    // By names, which the engine puts into this file.
+    // Use host names from `/etc/hosts`, which a container engine would write.
     let mut toml = fs::read_to_string(cluster.config()).unwrap();
     let mut hosts = String::new();
     for (id, peer) in peers.iter().enumerate() {
@@ -121,7 +122,7 @@ fn the_command_works_in_a_container() {
     }
     let tried = enter(&image).arg("--version").output();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-        return skipped(format_args!("there can be no container here: {tried:?}"));
+        return skipped(format_args!("cannot create a container: {tried:?}"));
     }
 
     let profile = Sandbox::denying(&["io_uring_setup", "io_uring_enter", "io_uring_register"]);

@@ -1,4 +1,4 @@
-//! deploy/firewall: the rules let a replica through and drop a stranger, on machines that the test makes.
+//! Tests that the rules in `deploy/firewall` admit replicas and drop unlisted hosts.
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
@@ -19,7 +19,7 @@ fn rules(name: &str) -> PathBuf {
 }
 
 #[test]
-fn nftables_lets_replicas_through_and_drops_strangers() {
+fn nftables_admits_replicas_and_drops_unlisted_hosts() {
     in_own_network(|| {
         let checked = Command::new("nft").args(["-c", "-f"]).arg(rules("replink.nft")).output();
         match checked {
@@ -27,13 +27,13 @@ fn nftables_lets_replicas_through_and_drops_strangers() {
             Err(error) => return skipped(format_args!("nft can't be run here: {error}")),
         }
         if let Some(router) = Router::new() {
-            keep_strangers_out(&router);
+            assert_unlisted_host_is_blocked(&router);
         }
     });
 }
 
-fn keep_strangers_out(router: &Router) {
-    let [zero, one, stranger] = [1, 2, 9].map(|last| router.host(last));
+fn assert_unlisted_host_is_blocked(router: &Router) {
+    let [zero, one, unlisted] = [1, 2, 9].map(|last| router.host(last));
     let cluster = Cluster::of(vec![(zero.address, 7400).into(), (one.address, 7400).into()]);
     cluster.write_for_hosts("shared_secret_file = \"cluster.key\"\nhandshake_timeout = \"500ms\"", "");
     let serve = |host: &Host, replica: u8| {
@@ -42,7 +42,7 @@ fn keep_strangers_out(router: &Router) {
             &mut host.command(serve_command(&cluster.config(), replica).args(["--metrics", &metrics])),
         )
     };
-    // Who has the key gets in from anywhere: it is the rules that keep the stranger out.
+    // Without the rules, the key works from any host. So it is the firewall that blocks the later probe.
     let probe = |from: &Host| {
         let mut probe = replink();
         probe.args(["probe", "--json", "--replica-id", "0", "--peer", "1", "--config"]).arg(cluster.config());
@@ -51,29 +51,30 @@ fn keep_strangers_out(router: &Router) {
         (probe.status.code(), report["reason"].as_str().unwrap_or_default().to_owned())
     };
     let mut served = serve(&one, 1);
-    assert_eq!(probe(&stranger).0, Some(0));
+    assert_eq!(probe(&unlisted).0, Some(0));
     let mut load = Command::new("nft");
     load.arg("-f").arg(rules("replink.nft"));
     for _ in 0..2 {
-        assert!(one.command(&load).status().unwrap().success(), "the second time in the place of the first");
+        assert!(one.command(&load).status().unwrap().success(), "loading the rules must be repeatable");
     }
-    assert_eq!(probe(&stranger), (Some(3), "timed_out".to_owned()));
+    assert_eq!(probe(&unlisted), (Some(3), "timed_out".to_owned()));
     assert_eq!(probe(&zero).0, Some(0));
     let _dials = serve(&zero, 0);
     served.event("up");
 
-    // Metrics are for Prometheus, in whose place this test is, and for `replink rotate` on replicas' machines.
+    // The metrics port is open to Prometheus (this test's address), and to replica hosts for `replink
+    // rotate`.
     let metrics = (one.address, 9400).into();
     let connects = || TcpStream::connect_timeout(&metrics, Duration::from_millis(500)).is_ok();
     assert!(connects() && one.run(connects));
-    assert!(zero.run(connects) && !stranger.run(connects));
+    assert!(zero.run(connects) && !unlisted.run(connects));
 }
 
 #[test]
-fn firewalld_takes_the_rules() {
+fn firewalld_accepts_the_rules() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
-    // Without its daemon there is the command that writes what the daemon reads.
+    // No daemon runs here, so redirect `firewall-cmd` to the offline tool, which writes the same files.
     let offline = format!("firewall-offline-cmd --system-config={}", folder.path().display());
     let as_root = |command: &str| {
         let mut unshare = Command::new("unshare");
@@ -82,7 +83,7 @@ fn firewalld_takes_the_rules() {
     };
     let tried = as_root("firewall-offline-cmd").arg("--version").output();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-        return skipped(format_args!("firewalld is not here: {tried:?}"));
+        return skipped(format_args!("firewalld is unavailable: {tried:?}"));
     }
     let stand_in = format!(
         "#!/bin/sh\n[ $1 = --reload ] && exit\n[ $1 = --permanent ] && shift\nexec {offline} \"$@\"\n"

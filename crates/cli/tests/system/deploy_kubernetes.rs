@@ -1,4 +1,5 @@
-//! deploy/kubernetes: manifests that fit the published schemas, and a configuration and a command line that work.
+//! Tests that the manifests in `deploy/kubernetes` match the published schemas, and that their configuration
+//! and command line work.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use replink_tests::skipped::skipped;
 use replink_transport::config::Config;
 use yaml_rust2::{Yaml, YamlLoader};
 
-/// Every version from the one that gives pods their number.
+/// The oldest supported version (the first with the pod index label), and a recent one.
 const KUBERNETES: [&str; 2] = ["1.28", "1.34"];
 
 fn manifests() -> Vec<PathBuf> {
@@ -22,7 +23,7 @@ fn manifests() -> Vec<PathBuf> {
     folder.map(|entry| entry.unwrap().path()).collect()
 }
 
-/// The one object of a kind.
+/// Returns the only object of this kind in the manifests.
 fn object(kind: &str) -> Yaml {
     let texts = manifests().into_iter().map(|path| fs::read_to_string(path).unwrap());
     let mut objects: Vec<_> = texts
@@ -37,7 +38,7 @@ fn configuration() -> String {
     object("ConfigMap")["data"]["cluster.toml"].as_str().unwrap().to_owned()
 }
 
-/// A command that validates manifests, in an environment of Python that is made where it is missing.
+/// Returns the path of `kubernetes-validate`, installing it into a Python virtual environment if needed.
 fn validator() -> Result<PathBuf, String> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kubernetes-validate");
     let command = folder.join("bin/kubernetes-validate");
@@ -56,10 +57,10 @@ fn validator() -> Result<PathBuf, String> {
 }
 
 #[test]
-fn manifests_fit_the_published_schemas() {
+fn manifests_match_the_published_schemas() {
     let validator = match validator() {
         Ok(validator) => validator,
-        Err(problem) => return skipped(format_args!("kubernetes-validate can't be had here: {problem}")),
+        Err(problem) => return skipped(format_args!("kubernetes-validate is unavailable: {problem}")),
     };
     for version in KUBERNETES {
         let mut validate = Command::new(&validator);
@@ -70,7 +71,7 @@ fn manifests_fit_the_published_schemas() {
 }
 
 #[test]
-fn check_has_no_fault_to_find_with_the_configuration() {
+fn configuration_passes_check_without_warnings() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = Cluster::new("", "");
     let path = folder.path().join("cluster.toml");
@@ -84,11 +85,11 @@ fn check_has_no_fault_to_find_with_the_configuration() {
     assert_eq!(report["warnings"], serde_json::json!([]), "{report}");
 }
 
-/// A pod that comes back has another address. Were the next one ended as soon as it has found that, the last one would still
-/// dial the old address, and nobody had a majority.
+/// A restarted pod has a new address. If the rollout stopped the next pod while the third still dialed the
+/// old address, the cluster would lose its majority.
 #[test]
 fn a_rollout_waits_until_every_peer_has_found_the_pod() {
-    const NAMES_ARE_CACHED: Duration = Duration::from_secs(30); // CoreDNS, as Kubernetes sets it up
+    const DNS_CACHE_TTL: Duration = Duration::from_secs(30); // CoreDNS's default in Kubernetes
     let cluster = Cluster::new("", "");
     let toml = configuration().replace("/run/replink/keys", cluster.path("").to_str().unwrap());
     fs::write(cluster.config(), toml).unwrap();
@@ -96,14 +97,15 @@ fn a_rollout_waits_until_every_peer_has_found_the_pod() {
     let set = object("StatefulSet");
     let probe = &set["spec"]["template"]["spec"]["containers"][0]["readinessProbe"];
     let number = |name: &str| u32::try_from(probe[name].as_i64().unwrap_or(1)).unwrap();
-    let (period, looks) = (Duration::from_secs(number("periodSeconds").into()), number("successThreshold"));
-    let found = NAMES_ARE_CACHED + config.auth.handshake_timeout + config.link.reconnect_max;
-    assert!(period * (looks - 1) >= found, "{looks} looks, {period:?} apart, for {found:?}");
+    let (period, probes) = (Duration::from_secs(number("periodSeconds").into()), number("successThreshold"));
+    let found = DNS_CACHE_TTL + config.auth.handshake_timeout + config.link.reconnect_max;
+    assert!(period * (probes - 1) >= found, "{probes} probes, {period:?} apart, for {found:?}");
 }
 
-/// The schemas know no Pod Security Standard: this is what the restricted one asks for, and a key that the pod can read.
+/// The schemas do not cover Pod Security Standards, so check the "restricted" requirements here, and that the
+/// pod can read its key.
 #[test]
-fn pods_may_do_little_and_read_their_keys() {
+fn pods_are_restricted_and_can_read_their_keys() {
     let level = &object("Namespace")["metadata"]["labels"]["pod-security.kubernetes.io/enforce"];
     assert_eq!(level.as_str(), Some("restricted"));
     let set = object("StatefulSet");
@@ -118,7 +120,8 @@ fn pods_may_do_little_and_read_their_keys() {
     for holder in [pod, &account] {
         assert_eq!(holder["automountServiceAccountToken"].as_bool(), Some(false));
     }
-    // Its files are root's. This reader takes the number as it stands, Kubernetes takes it as octal.
+    // Root owns the secret's files, so the pod reads them through its group. This YAML parser reads the mode
+    // as decimal, but Kubernetes reads it as octal.
     let keys =
         pod["volumes"].as_vec().unwrap().iter().find(|volume| !volume["secret"].is_badvalue()).unwrap();
     assert_eq!(keys["secret"]["defaultMode"].as_i64(), Some(440));
@@ -126,10 +129,11 @@ fn pods_may_do_little_and_read_their_keys() {
 }
 
 #[test]
-fn pods_of_a_first_start_get_ready() {
+fn pods_become_ready_on_the_first_start() {
     let set = object("StatefulSet");
     let (spec, service) = (&set["spec"], object("Service"));
-    // None of them is ready before others are linked, and links need names.
+    // A pod is ready only once it has links, so pods must start in parallel and have DNS names before they
+    // are ready.
     assert_eq!(spec["podManagementPolicy"].as_str(), Some("Parallel"));
     assert_eq!(service["spec"]["publishNotReadyAddresses"].as_bool(), Some(true));
     let count = u8::try_from(spec["replicas"].as_i64().unwrap()).unwrap();

@@ -1,4 +1,5 @@
-//! deploy/systemd: the unit is valid and tight, and what it starts works within what it allows.
+//! Tests that the unit in `deploy/systemd` is valid and hardened, and that a replica works within its
+//! restrictions.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -11,7 +12,7 @@ use replink_tests::fixtures::SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::skipped::skipped;
 
-/// What `systemd-analyze` says, unless it is not here.
+/// Runs `systemd-analyze` and returns its success and output, or `None` if it is not installed.
 fn analyze(arguments: &[&str]) -> Option<(bool, String)> {
     let output = match Command::new("systemd-analyze").args(arguments).env("SYSTEMD_COLORS", "0").output() {
         Ok(output) => output,
@@ -25,10 +26,10 @@ fn analyze(arguments: &[&str]) -> Option<(bool, String)> {
 }
 
 #[test]
-fn the_unit_is_valid_and_exposes_little() {
+fn unit_is_valid_and_has_a_low_exposure_score() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("replink@.service");
-    // The command is not installed here.
+    // The binary is not installed at the unit's path.
     let unit = unit::text().replace("/usr/bin/replink", env!("CARGO_BIN_EXE_replink"));
     fs::write(&path, unit).unwrap();
     let path = path.to_str().unwrap();
@@ -40,7 +41,7 @@ fn the_unit_is_valid_and_exposes_little() {
     assert!(report.contains("Overall exposure level"), "{report}");
 }
 
-/// Every system call that the unit's filter lets through.
+/// Returns every system call that the unit's filter allows.
 fn allowed_calls(unit: &str) -> Option<Vec<String>> {
     let calls_of = |group: &str| -> Option<Vec<String>> {
         let (known, text) = analyze(&["syscall-filter", "--no-pager", group])?;
@@ -73,7 +74,7 @@ fn allowed_calls(unit: &str) -> Option<Vec<String>> {
 }
 
 #[test]
-fn what_the_unit_starts_tells_systemd_how_it_is() {
+fn service_notifies_systemd_of_its_state() {
     let cluster = Cluster::new("", "");
     fs::create_dir(cluster.path("keys")).unwrap();
     cluster.write_secret("keys/cluster.key", SECRET);
@@ -105,7 +106,7 @@ fn what_the_unit_starts_tells_systemd_how_it_is() {
     assert!(reloading.contains("\nMONOTONIC_USEC="), "{reloading}");
     manager.expect("READY=1", "WATCHDOG=1");
     assert_eq!(serve.event("reloaded")["changed"][0], "cluster.link.heartbeat_interval");
-    // `systemctl reload` succeeds by then, and only `systemctl status` tells.
+    // `systemctl reload` succeeds even for an invalid file, so the error must appear in `systemctl status`.
     cluster.write_config(by_credential, "heartbeat_interval = \"soon\"");
     serve.signal("HUP");
     manager.expect("RELOADING=1", "WATCHDOG=1");
@@ -119,7 +120,8 @@ fn what_the_unit_starts_tells_systemd_how_it_is() {
     manager.expect("STOPPING=1", "WATCHDOG=1");
     let finished = serve.finish();
     assert!(finished.status.success(), "{}", finished.stderr);
-    // What it may not do it would do without, or worse. Some machines forbid io_uring to everybody.
+    // The replica might tolerate a blocked system call, so check the log. Some machines disable io_uring
+    // globally.
     let mut problems = finished.stderr.lines().filter(|line| line.contains("not permitted"));
     assert!(problems.all(|line| line.contains("io_uring can't be used")), "{}", finished.stderr);
 }

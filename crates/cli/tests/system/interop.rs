@@ -1,4 +1,5 @@
-//! `replink serve` against a client in Python that was written from docs/protocol.md alone and shares no code with it.
+//! Tests `replink serve` against an independent Python client, written only from
+//! `docs/internals/protocol.md`.
 
 use std::process::{Command, Stdio};
 
@@ -8,13 +9,13 @@ use replink_tests::skipped::skipped;
 
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interop");
 
-/// Fails where Python is older than what the client is written for.
+/// A script that fails if Python is too old for the client.
 const RECENT: &str = "import sys; sys.exit(sys.version_info < (3, 8))";
 
 #[test]
-fn a_client_that_was_written_from_the_protocol_alone() {
+fn independent_python_client_interoperates() {
     if !Command::new("python3").args(["-c", RECENT]).output().is_ok_and(|output| output.status.success()) {
-        return skipped("there is no python3 here, or none since 3.8");
+        return skipped("needs Python 3.8 or later");
     }
     let loopback = free_addresses(1)[0].ip().to_string();
     let mut client = Command::new("python3");

@@ -1,5 +1,5 @@
-//! What a replica's own machine does to it: it is stopped or killed, its disk is full, nobody reads what it tells, files
-//! and memory are short. Each test has a cluster of its own, on machines of its own.
+//! Faults on a replica's own host: a stopped or killed process, a full disk, unread output, and limits on
+//! descriptors and memory. Each test runs its own cluster on simulated hosts.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -12,24 +12,24 @@ use crate::support::deployed::{BACK, Deployed, ITS_LINKS, Plan, TROUBLED, assert
 use crate::support::load::Shape;
 use crate::support::process::Running;
 
-/// Everything that is not a link of the replica in trouble with replica 0.
+/// All links except the one between replica 0 and the target replica.
 const ALL_BUT_ONE: [(u8, u8); 5] = [(0, 1), (0, 3), (1, 2), (1, 3), (2, 3)];
 
-/// A limit of a process that runs.
+/// Changes a resource limit of a running replica.
 fn limit(replica: &Running, what: &str) {
     let mut prlimit = Command::new("prlimit");
     assert!(prlimit.args(["--pid", &replica.id().to_string(), what]).status().unwrap().success(), "{what}");
 }
 
 #[test]
-fn a_replica_is_frozen() {
+fn frozen_replica_is_detected_and_reconnects() {
     in_network(|router| {
         let mut cluster = Deployed::start(router, &Plan::default());
         cluster.replica(TROUBLED).signal("STOP");
         for at in [1, 3] {
             cluster.expect_down(at, TROUBLED, &["silent"]);
         }
-        // Its machine still takes connections.
+        // The frozen replica's kernel still accepts connections.
         let unreachable = cluster.expect(1, "unreachable", |event| event["peer"] == TROUBLED);
         assert_eq!(unreachable["reason"], "silent", "{unreachable}");
         cluster.replica(TROUBLED).signal("CONT");
@@ -41,7 +41,7 @@ fn a_replica_is_frozen() {
 }
 
 #[test]
-fn a_replica_is_killed() {
+fn killed_replica_is_detected_and_reconnects() {
     in_network(|router| {
         let mut cluster = Deployed::start(router, &Plan::default());
         cluster.replica(TROUBLED).signal("KILL");
@@ -57,9 +57,9 @@ fn a_replica_is_killed() {
     });
 }
 
-/// No file can be opened: nobody gets in and nobody is dialed, and the links that are there stay.
+/// Without descriptors a replica can neither accept nor dial, but its existing links stay up.
 #[test]
-fn files_run_out() {
+fn replica_recovers_from_descriptor_exhaustion() {
     in_network(|router| {
         let mut cluster = Deployed::start(router, &Plan::default());
         limit(cluster.replica(TROUBLED), "--nofile=3:");
@@ -82,10 +82,9 @@ fn files_run_out() {
     });
 }
 
-/// The disk is full that a replica writes its log to. No link feels it, and when there is room again the log says how
-/// much is missing.
+/// Once the disk has space again, the log reports how many lines were dropped.
 #[test]
-fn the_disk_of_a_log_is_full() {
+fn full_log_disk_does_not_affect_links() {
     in_network(|router| {
         let disk = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
@@ -103,13 +102,13 @@ fn the_disk_of_a_log_is_full() {
         let mut cluster = Deployed::start(router, &Plan { start: &start, ..Plan::default() });
         let full = fs::write(&filling, vec![0; 64 << 10]).unwrap_err();
         assert_eq!(full.kind(), ErrorKind::StorageFull);
-        // Each time there is something to log.
+        // Each SIGHUP produces log lines.
         cluster.wait_until("lines are dropped", |all| {
             all.replica(TROUBLED).signal("HUP");
             all.metrics(TROUBLED).get("replink_log_lines_dropped_total") > 0.0
         });
         fs::remove_file(&filling).unwrap();
-        cluster.wait_until("it is told how many", |all| {
+        cluster.wait_until("the log reports the dropped lines", |all| {
             all.replica(TROUBLED).signal("HUP");
             fs::read_to_string(&log).unwrap().contains("log lines were dropped")
         });
@@ -118,9 +117,9 @@ fn the_disk_of_a_log_is_full() {
     });
 }
 
-/// Whoever reads what a replica tells does not go on. No link feels it, and the reader is told later what it has missed.
+/// Once the reader resumes, a warning reports the dropped events.
 #[test]
-fn a_reader_is_stuck() {
+fn stalled_event_reader_does_not_affect_links() {
     in_network(|router| {
         let start = |_, command: &mut Command| Running::listening(command.arg("--print-frames"));
         let load = Shape { body_max: 100, under_way_max: 64, rest: Duration::from_millis(5) };
@@ -136,11 +135,11 @@ fn a_reader_is_stuck() {
     });
 }
 
-/// A replica has as much memory as docs/deployment.md says that it takes, and large frames come all the time.
+/// Each replica is limited to its expected memory use while large frames arrive continuously.
 #[test]
-fn memory_is_short() {
+fn large_frames_fit_in_the_expected_memory() {
     in_network(|router| {
-        // 7 MB, and for each of three links 2 MiB and a frame.
+        // 7 MB, plus 2 MiB and one frame for each of three links.
         const BODY_MAX: usize = 4 << 20;
         const MEMORY: usize = 7_000_000 + 3 * ((2 << 20) + BODY_MAX);
         let start = |_, command: &mut Command| {

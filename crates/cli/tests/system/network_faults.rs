@@ -1,5 +1,5 @@
-//! What real networks do to a cluster: cables, firewalls, and routers that pass on a part. Each test has machines of its
-//! own; what happened is read from what replicas tell.
+//! Network faults: unplugged cables, firewalls, packet loss and address changes. Each test runs its own
+//! cluster on simulated hosts, and checks the replicas' events and logs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,11 +18,11 @@ use crate::support::troubles::{self, ALL_LINKS};
 use replink_tests::random::for_each_seed;
 use replink_tests::skipped::skipped;
 
-/// Who tells of links of the replica in trouble, and with whom.
+/// The ends of the target replica's links, as (reporting replica, peer). Replica 0 prints no events.
 const BOTH_ENDS: [(u8, u8); 5] = [(1, TROUBLED), (3, TROUBLED), (TROUBLED, 0), (TROUBLED, 1), (TROUBLED, 3)];
 
 #[test]
-fn a_cable_is_cut_and_mended() {
+fn links_recover_after_a_cable_is_unplugged() {
     in_network(|router| {
         cut(router, &Plan::default(), Duration::ZERO);
     });
@@ -30,15 +30,15 @@ fn a_cable_is_cut_and_mended() {
 
 #[test]
 #[ignore = "takes more than a minute: just networks"]
-fn a_cable_is_cut_for_a_minute() {
+fn links_recover_after_a_one_minute_outage() {
     in_network(|router| {
         cut(router, &Plan::default(), Duration::from_secs(60));
     });
 }
 
-/// Where nobody may use `io_uring`, as in most containers, links go through the same by `epoll`.
+/// Most containers forbid `io_uring`. The `epoll` driver must recover in the same way.
 #[test]
-fn a_cable_is_cut_without_io_uring() {
+fn links_recover_from_an_outage_without_io_uring() {
     in_network(|router| {
         let profile = Sandbox::denying(&["io_uring_setup", "io_uring_enter", "io_uring_register"]);
         let start = |_, command: &mut Command| {
@@ -51,7 +51,8 @@ fn a_cable_is_cut_without_io_uring() {
     });
 }
 
-/// Gives what replicas have told of it.
+/// Unplugs the target replica until its links time out, plus `longer`. Checks recovery and returns each
+/// replica's output.
 fn cut(router: &Router, plan: &Plan<'_>, longer: Duration) -> BTreeMap<u8, Finished> {
     let mut cluster = Deployed::start(router, plan);
     cluster.troubled().unplug();
@@ -67,10 +68,10 @@ fn cut(router: &Router, plan: &Plan<'_>, longer: Duration) -> BTreeMap<u8, Finis
     told
 }
 
-/// What goes from one machine to two others is lost, and what comes back is not. It is dialed by one of them, and dials the
-/// other.
+/// Drops the target replica's packets to replica 1 (its dialer) and replica 3 (which it dials), but not
+/// theirs to it.
 #[test]
-fn one_direction_is_gone() {
+fn links_recover_from_one_way_packet_loss() {
     in_network(|router| {
         let mut cluster = Deployed::start(router, &Plan::default());
         let [from, dials, is_dialed] = [TROUBLED, 1, 3].map(|id| cluster.hosts[usize::from(id)].address);
@@ -97,8 +98,8 @@ fn one_direction_is_gone() {
     });
 }
 
-/// Both ends lose the links of the replica in trouble, while new connections get through: so whoever dials may have made a
-/// link before the other end misses the old one.
+/// Expects both ends to lose the target replica's links while new connections still work. A dialer may then
+/// reconnect before the acceptor times out, which supersedes the old link.
 fn expect_lost(cluster: &mut Deployed) {
     for (at, peer) in BOTH_ENDS {
         let dials = at < peer; // H-1
@@ -106,11 +107,11 @@ fn expect_lost(cluster: &mut Deployed) {
     }
 }
 
-/// A firewall starts anew and drops what it has not seen the beginning of, without a word.
+/// A restarted stateful firewall silently drops connections whose SYN it has not seen.
 #[test]
-fn a_firewall_forgets_its_connections() {
+fn links_recover_after_a_firewall_loses_its_state() {
     in_network(|router| {
-        // Connections of another zone are others. Replica 2 has 10.0.0.3.
+        // Changing the conntrack zone discards the known connections. Replica 2 is at 10.0.0.3.
         let firewall = |zone: u8| {
             router.filter(&format!(
                 "chain remember {{ type filter hook prerouting priority -300; ct zone set {zone}; }}
@@ -125,16 +126,16 @@ fn a_firewall_forgets_its_connections() {
         let mut cluster = Deployed::start(router, &Plan::default());
         firewall(2);
         expect_lost(&mut cluster);
-        // The firewall stays as it is: new connections are let through.
+        // The firewall stays in place, and admits new connections.
         cluster.expect_links(&ITS_LINKS, BACK);
         let (report, _) = cluster.end(&ITS_LINKS);
         assert_eq!(report.downs.len(), 1);
     });
 }
 
-/// Large packets are lost on the way to a machine, and whoever sends them is not told.
+/// Large packets to one host are dropped, and the sender gets no ICMP error.
 #[test]
-fn large_packets_are_lost() {
+fn mtu_black_hole_is_reported_and_fixed_by_mtu_probing() {
     in_network(|router| {
         let mut cluster = Deployed::start(router, &Plan::default());
         router.filter(
@@ -143,9 +144,9 @@ fn large_packets_are_lost() {
         cluster.troubled().set_packet_max(1100);
         let pair = [(0, TROUBLED)];
         cluster.expect_down(TROUBLED, 0, &["silent"]);
-        // It comes up, for small packets get through, and falls silent again.
+        // The handshake uses small packets, so the link comes up and then times out again.
         cluster.expect_links(&pair, BACK);
-        // As docs/deployment.md has it; on the machine that sends, and for connections from now on.
+        // Apply the remedy from `docs/operating.md` on the sending host. It affects only new connections.
         let probing = || fs::write("/proc/sys/net/ipv4/tcp_mtu_probing", "2").unwrap();
         cluster.hosts[0].run(probing);
         cluster.expect_down(TROUBLED, 0, &["silent"]);
@@ -156,14 +157,14 @@ fn large_packets_are_lost() {
     });
 }
 
-/// Single frames take longer than a silent peer is waited for.
+/// A single frame takes longer than the heartbeat timeout, but the link must stay up.
 #[test]
 fn a_slow_network_carries_large_frames() {
     in_network(|router| {
         let large = Shape { body_max: 4 << 20, under_way_max: 2, rest: Duration::from_millis(500) };
         let cluster = Deployed::start(router, &Plan { load: large, ..Plan::default() });
         if !cluster.troubled().throttle(4) {
-            return skipped("no traffic can be slowed down here (tc, tbf)");
+            return skipped("cannot limit bandwidth (tc, tbf)");
         }
         thread::sleep(Duration::from_secs(12));
         let (report, _) = cluster.end(&[(0, TROUBLED)]);
@@ -173,12 +174,12 @@ fn a_slow_network_carries_large_frames() {
     });
 }
 
-/// A replica moves to another machine, and its name with it.
+/// The replica's DNS name is updated to point at the new host.
 #[test]
 fn a_replica_moves_to_another_machine() {
     in_network(|router| {
         let mut cluster = Deployed::start(router, &Plan { named: true, ..Plan::default() });
-        // The old machine is gone, and nobody says so.
+        // The old host disappears without sending a reset.
         router.filter("chain lose { type filter hook prerouting priority 0; ip daddr 10.0.0.3 drop; }");
         cluster.replica(TROUBLED).signal("KILL");
         cluster.hosts[usize::from(TROUBLED)] = router.host(7);
@@ -189,9 +190,9 @@ fn a_replica_moves_to_another_machine() {
     });
 }
 
-/// A machine gets another address while its replica runs, and its name goes with it.
+/// A host's address changes while its replica runs, and its DNS name is updated.
 #[test]
-fn an_address_changes() {
+fn links_recover_after_an_address_change() {
     in_network(|router| {
         let mut cluster = Deployed::start(router, &Plan { named: true, ..Plan::default() });
         cluster.hosts[usize::from(TROUBLED)].move_to(7);
@@ -202,16 +203,16 @@ fn an_address_changes() {
     });
 }
 
-/// Nobody looks names up any more: links stay, and one that ends is made again where its peer was.
+/// While DNS is down, links stay up, and a dialer reconnects to the peer's last known address.
 #[test]
-fn the_name_server_is_gone() {
+fn links_recover_during_a_dns_outage() {
     in_network(|router| {
         let mut cluster = Deployed::start(router, &Plan { named: true, ..Plan::default() });
         cluster.names.as_ref().unwrap().is_gone();
         cluster.troubled().unplug();
         cluster.expect_down(1, TROUBLED, &["silent"]);
         cluster.expect_down(TROUBLED, 1, &["silent"]);
-        // Its resolver waits for a second, twice.
+        // Wait for two resolver timeouts of one second each.
         thread::sleep(Duration::from_millis(2500));
         cluster.troubled().plug();
         cluster.expect_links(&ITS_LINKS, BACK);
@@ -220,9 +221,9 @@ fn the_name_server_is_gone() {
     });
 }
 
-/// Of a hundred packets three are lost, whichever.
+/// Drops 3% of all packets.
 #[test]
-fn packets_are_lost_at_random() {
+fn links_survive_random_packet_loss() {
     in_network(|router| {
         let cluster = Deployed::start(router, &Plan::default());
         router.filter("chain lose { type filter hook forward priority 0; numgen random mod 100 < 3 drop; }");
@@ -231,10 +232,10 @@ fn packets_are_lost_at_random() {
     });
 }
 
-/// Round after round of what chance chooses, for every seed that is given.
+/// Runs eight rounds of random faults for each seed.
 #[test]
 #[ignore = "takes minutes: just networks"]
-fn whatever_chance_chooses() {
+fn cluster_recovers_from_random_faults() {
     in_network(|router| {
         for_each_seed(1, |random| {
             let mut cluster = Deployed::start(router, &Plan::default());

@@ -1,4 +1,4 @@
-//! observability: the dashboard is one, and what it and the alerts ask a real Prometheus is answered.
+//! Tests the dashboard's layout, and runs the queries of `deploy/observability` against a real Prometheus.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,7 +16,7 @@ fn panels() -> Vec<Value> {
     dashboard["panels"].as_array().unwrap().clone()
 }
 
-/// The queries of a panel, with what Grafana puts in the place of its variables.
+/// Returns a panel's queries, with Grafana's variables substituted.
 fn queries(panel: &Value) -> impl Iterator<Item = String> {
     let targets = panel["targets"].as_array().into_iter().flatten();
     targets.map(|target| {
@@ -28,25 +28,25 @@ fn queries(panel: &Value) -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn every_panel_has_a_place_and_a_query() {
+fn panels_have_queries_and_do_not_overlap() {
     let panels = panels();
     let ids: BTreeSet<_> = panels.iter().map(|panel| panel["id"].as_u64().unwrap()).collect();
-    assert_eq!(ids.len(), panels.len(), "an id twice");
+    assert_eq!(ids.len(), panels.len(), "duplicate panel ID");
     let mut taken = BTreeSet::new();
     for panel in &panels {
         let side = |name: &str| panel["gridPos"][name].as_u64().unwrap();
         assert!(side("x") + side("w") <= 24, "{} is beyond the edge", panel["title"]);
-        for place in (side("y")..side("y") + side("h"))
+        for cell in (side("y")..side("y") + side("h"))
             .flat_map(|y| (side("x")..side("x") + side("w")).map(move |x| (x, y)))
         {
-            assert!(taken.insert(place), "{} lies on another", panel["title"]);
+            assert!(taken.insert(cell), "{} overlaps another panel", panel["title"]);
         }
         assert_eq!(panel["type"] == "row", queries(panel).count() == 0, "{}", panel["title"]);
     }
 }
 
 #[test]
-fn prometheus_answers_what_the_dashboard_and_the_alerts_ask() {
+fn dashboard_and_alert_queries_work_in_prometheus() {
     let cluster = Cluster::new("", "heartbeat_interval = \"50ms\"");
     let metrics = free_addresses(3);
     let Some(prometheus) = Prometheus::start(&metrics) else { return };
@@ -58,7 +58,7 @@ fn prometheus_answers_what_the_dashboard_and_the_alerts_ask() {
         replica.event("up");
         replica.event("up");
     }
-    prometheus.wait_until("each was scraped with its links, and again", |prometheus| {
+    prometheus.wait_until("every link was scraped twice", |prometheus| {
         prometheus.query("count_over_time(replink_link_round_trip_seconds[1m]) > 1").len() == 6
     });
 
@@ -74,7 +74,7 @@ fn prometheus_answers_what_the_dashboard_and_the_alerts_ask() {
 
     let names = prometheus.ask("label/__name__/values");
     let names: BTreeSet<&str> = names["data"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
-    prometheus.wait_until("every rule was tried", |prometheus| {
+    prometheus.wait_until("every rule was evaluated", |prometheus| {
         let rules = prometheus.ask("rules")["data"]["groups"][0]["rules"].as_array().unwrap().clone();
         assert!(rules.len() > 10, "{rules:?}");
         for rule in &rules {
@@ -87,5 +87,5 @@ fn prometheus_answers_what_the_dashboard_and_the_alerts_ask() {
         }
         rules.iter().all(|rule| rule["health"] == "ok")
     });
-    assert_eq!(prometheus.firing(), [""; 0], "all is well");
+    assert_eq!(prometheus.firing(), [""; 0], "no alert should fire");
 }

@@ -3,6 +3,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::io::Write;
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::process::{Child, Command, Stdio};
@@ -21,7 +22,7 @@ pub const OWN: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
 pub struct Router {
     address: Ipv4Addr,
     /// The nftables table that holds the fault rules.
-    pub table: &'static str,
+    table: &'static str,
 }
 
 impl Router {
@@ -68,6 +69,40 @@ impl Router {
         host.ip("link set eth0 up");
         host.connect();
         host
+    }
+
+    /// Replaces all fault rules with these nftables chains.
+    pub fn filter(&self, chains: &str) {
+        self.try_filter(chains).unwrap();
+    }
+
+    /// Removes all fault rules.
+    pub fn heal(&self) {
+        self.filter("");
+    }
+
+    /// Checks that nftables supports the kinds of rule that the tests use.
+    pub fn try_rules(&self) -> Result<(), String> {
+        self.try_filter(
+            "chain probe { type filter hook prerouting priority -300;
+                 ct zone set 1; ct state established accept; numgen random mod 100 < 3 drop; }",
+        )?;
+        self.try_filter("")
+    }
+
+    fn try_filter(&self, chains: &str) -> Result<(), String> {
+        let mut nft = Command::new("nft");
+        nft.args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = nft.spawn().map_err(|error| format!("nft can't be run: {error}"))?;
+        // Create the table first, because deleting a missing table is an error.
+        let table = self.table;
+        let rules = format!("table {table} {{}}\ndelete table {table}\ntable {table} {{\n{chains}\n}}\n");
+        child.stdin.take().unwrap().write_all(rules.as_bytes()).unwrap();
+        let output = child.wait_with_output().unwrap();
+        if output.status.success() {
+            return Ok(());
+        }
+        Err(format!("nft: {}", String::from_utf8_lossy(&output.stderr)))
     }
 }
 
@@ -129,6 +164,28 @@ impl Host {
         };
         // Network namespaces are per thread, so the rest of the test is unaffected.
         thread::scope(|scope| scope.spawn(there).join().unwrap())
+    }
+
+    /// Takes the host's interface down, like unplugging its cable.
+    pub fn unplug(&self) {
+        assert!(ip(&format!("link set {} down", self.port)));
+    }
+
+    /// Brings the interface back up.
+    pub fn plug(&self) {
+        assert!(ip(&format!("link set {} up", self.port)));
+    }
+
+    /// Limits traffic to this host to `megabits` per second. Returns `false` if `tc` cannot do that.
+    pub fn throttle(&self, megabits: u32) -> bool {
+        let mut limit = Command::new("tc");
+        limit.args(["qdisc", "add", "dev", &self.port, "root", "tbf", "burst", "64kb", "latency", "50ms"]);
+        limit.args(["rate", &format!("{megabits}mbit")]).status().is_ok_and(|status| status.success())
+    }
+
+    /// Sets the MTU for traffic to this host.
+    pub fn set_packet_max(&self, bytes: u32) {
+        assert!(ip(&format!("link set {} mtu {bytes}", self.port)));
     }
 }
 

@@ -4,10 +4,8 @@
 
 pub mod cluster;
 #[cfg(target_os = "linux")]
-pub mod deployed;
+pub mod deployment;
 pub mod embedder;
-#[cfg(target_os = "linux")]
-pub mod faults;
 pub mod history;
 #[cfg(target_os = "linux")]
 pub mod hosts;
@@ -23,11 +21,11 @@ pub mod process;
 pub mod prometheus;
 pub mod proxy;
 #[cfg(target_os = "linux")]
+pub mod random_faults;
+#[cfg(target_os = "linux")]
 pub mod sandbox;
 pub mod scrape;
 #[cfg(target_os = "linux")]
 pub mod terminal;
-#[cfg(target_os = "linux")]
-pub mod troubles;
 #[cfg(target_os = "linux")]
 pub mod unit;

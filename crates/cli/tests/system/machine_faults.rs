@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::support::deployed::{BACK, Deployed, ITS_LINKS, Plan, TROUBLED, assert_logged, in_network};
+use crate::support::deployment::{BACK, Deployed, ITS_LINKS, Plan, TROUBLED, assert_logged, in_network};
 use crate::support::load::Shape;
 use crate::support::process::Running;
 

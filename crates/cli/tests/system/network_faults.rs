@@ -7,14 +7,14 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::deployed::{
+use crate::support::deployment::{
     BACK, Deployed, HEARTBEAT_TIMEOUT, ITS_LINKS, Plan, TROUBLED, assert_logged, in_network,
 };
 use crate::support::hosts::Router;
 use crate::support::load::Shape;
 use crate::support::process::{Finished, Running};
+use crate::support::random_faults::{self, ALL_LINKS};
 use crate::support::sandbox::Sandbox;
-use crate::support::troubles::{self, ALL_LINKS};
 use replink_tests::random::for_each_seed;
 use replink_tests::skipped::skipped;
 
@@ -239,7 +239,7 @@ fn cluster_recovers_from_random_faults() {
     in_network(|router| {
         for_each_seed(1, |random| {
             let mut cluster = Deployed::start(router, &Plan::default());
-            troubles::go_through(8, &mut cluster, router, random);
+            random_faults::go_through(8, &mut cluster, router, random);
             cluster.end(&ALL_LINKS);
         });
     });

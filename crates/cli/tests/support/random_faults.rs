@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replink_tests::random::Random;
 
-use super::deployed::{BACK, Deployed, SERVED};
+use super::deployment::{BACK, Deployed, SERVED};
 use super::hosts::Router;
 use super::process::Running;
 

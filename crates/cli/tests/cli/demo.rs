@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::process::{PATIENCE, Running, finish, replink};
+use crate::support::process::{Running, TEST_TIMEOUT, finish, replink};
 use replink_tests::skipped::skipped;
 
 #[test]
@@ -118,7 +118,7 @@ fn full_disk_fails_the_demo_with_a_clear_message() {
     }
     assert_eq!(demo.status.code(), Some(1), "{}", demo.stderr);
     assert!(demo.stderr.contains("can't write its copy: "), "{}", demo.stderr);
-    assert!(began.elapsed() < PATIENCE, "it must not hang");
+    assert!(began.elapsed() < TEST_TIMEOUT, "it must not hang");
 }
 
 /// Returns the PID and command line of each child of `parent`.
@@ -138,7 +138,7 @@ fn children(parent: u32) -> Vec<(u32, Vec<String>)> {
 
 /// Waits until the backup has started writing, and returns its PID.
 fn wait_for_backup(demo: u32, replica: &str) -> u32 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let after = |words: &[String], option: &str| {
         words.iter().position(|word| word == option).map(|at| words[at + 1].clone())
     };
@@ -201,7 +201,7 @@ fn killed_backup_fails_the_demo_with_a_clear_message() {
     let killed = Instant::now();
     let demo = demo.finish();
     assert_eq!(demo.status.code(), Some(1));
-    assert!(killed.elapsed() < PATIENCE, "it must not hang");
+    assert!(killed.elapsed() < TEST_TIMEOUT, "it must not hang");
     assert!(demo.stderr.contains("replica 2 ended unexpectedly"), "{}", demo.stderr);
     assert!(demo.stderr.contains("signal: 9"), "{}", demo.stderr);
     assert_eq!(children(id), [], "a process was left behind");

@@ -21,7 +21,7 @@ use replink_tests::skipped::skipped;
 /// The duration of the flood.
 const FLOOD: Duration = Duration::from_secs(4);
 
-/// The limits on resource use and latency during the flood.
+/// The limits on resource use (from `docs/security.md`) and on latency during the flood.
 const LOG_BYTES_MAX: usize = 32 * 1024;
 const EVENT_BYTES_MAX: usize = 32 * 1024;
 const DESCRIPTORS_MAX: usize = 256 + 64 + 64;

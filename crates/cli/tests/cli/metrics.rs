@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::peer::{self, connect, read_frame};
-use crate::support::process::{PATIENCE, Running, serve_command};
+use crate::support::process::{Running, TEST_TIMEOUT, serve_command};
 use crate::support::scrape::{Samples, http};
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
@@ -43,7 +43,7 @@ fn health_check_answers_when_descriptors_are_exhausted() {
     for taken in open().len()..limit {
         idle.push(connect(address));
         while open().len() <= taken {
-            assert!(begun.elapsed() < PATIENCE, "{taken} of {limit}");
+            assert!(begun.elapsed() < TEST_TIMEOUT, "{taken} of {limit}");
             thread::yield_now();
         }
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::support::cluster::Cluster;
 use crate::support::history::History;
 use crate::support::load::{Load, Report};
-use crate::support::process::{Finished, PATIENCE, Running, finish, replink};
+use crate::support::process::{Finished, Running, TEST_TIMEOUT, finish, replink};
 use crate::support::scrape::Samples;
 use replink_tests::free_addresses::free_addresses;
 use replink_transport::config::Config;
@@ -22,7 +22,7 @@ const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
 
 /// Three `replink serve` processes, and an in-process replica 0 that sends them Prepares continuously. Each
 /// has its own configuration file.
-struct Operated {
+struct LoadedCluster {
     cluster: Cluster,
     serves: BTreeMap<u8, Running>,
     metrics: BTreeMap<u8, SocketAddr>,
@@ -31,7 +31,7 @@ struct Operated {
     history: History,
 }
 
-impl Operated {
+impl LoadedCluster {
     fn start(auth: &str) -> Self {
         let cluster = Cluster::of(free_addresses(REPLICAS.into()));
         for replica in 0..REPLICAS {
@@ -39,13 +39,13 @@ impl Operated {
         }
         let metrics = (1..REPLICAS).map(|replica| (replica, free_addresses(1)[0])).collect();
         let history = History::default();
-        let mut operated = Self { cluster, serves: BTreeMap::new(), metrics, load: None, history };
+        let mut loaded = Self { cluster, serves: BTreeMap::new(), metrics, load: None, history };
         for replica in 1..REPLICAS {
-            operated.start_serve(replica);
+            loaded.start_serve(replica);
         }
-        operated.start_load();
-        operated.settle();
-        operated
+        loaded.start_load();
+        loaded.settle();
+        loaded
     }
 
     fn config(&self, replica: u8) -> Config {
@@ -117,7 +117,7 @@ impl Operated {
     }
 
     fn wait_until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while !done(self) {
             assert!(Instant::now() < deadline, "timed out waiting until {what}");
             std::thread::sleep(Duration::from_millis(5));
@@ -187,35 +187,35 @@ const SHARED: &str = "shared_secret_file = \"cluster.key\"";
 /// unacknowledged Prepares, and each must eventually get its `PrepareOk`, in order.
 #[test]
 fn authentication_is_enabled_without_an_outage() {
-    let mut operated = Operated::start(OFF);
-    assert!(operated.keys_are(Value::is_null));
+    let mut loaded = LoadedCluster::start(OFF);
+    assert!(loaded.keys_are(Value::is_null));
     // This order mixes peers that already have the key with peers that do not.
     for replica in [2, 3, 1] {
-        operated.restart(replica, MIGRATING);
-        let serve = operated.serves.get_mut(&replica).unwrap();
+        loaded.restart(replica, MIGRATING);
+        let serve = loaded.serves.get_mut(&replica).unwrap();
         assert!(serve.count("warning", |warning| warning["kind"] == "unauthenticated") > 0);
     }
-    assert_eq!(operated.sum("replink_unauthenticated_links"), 3.0, "only replica 0's links lack a key");
-    let before = operated.restart_load(MIGRATING);
+    assert_eq!(loaded.sum("replink_unauthenticated_links"), 3.0, "only replica 0's links lack a key");
+    let before = loaded.restart_load(MIGRATING);
     assert_eq!(before.downs.len(), 3, "each was restarted once: {:?}", before.downs);
     assert!(before.acknowledged > 1000, "{}", before.acknowledged);
 
     // All links are authenticated by now.
-    assert_eq!(operated.sum("replink_unauthenticated_links"), 0.0);
-    assert!(operated.keys_are(Value::is_string));
-    let (code, report) = operated.probe(OFF);
+    assert_eq!(loaded.sum("replink_unauthenticated_links"), 0.0);
+    assert!(loaded.keys_are(Value::is_string));
+    let (code, report) = loaded.probe(OFF);
     assert_eq!((code, &report["reason"]), (Some(3), &"ended".into()), "replica 0 has a key: {report}");
     for replica in [3, 0, 1, 2] {
-        operated.reload(replica, SHARED, "cluster.auth.migrating");
+        loaded.reload(replica, SHARED, "cluster.auth.migrating");
     }
-    let (code, report) = operated.probe(OFF);
+    let (code, report) = loaded.probe(OFF);
     assert_eq!((code, &report["result"]), (Some(2), &"rejected".into()), "{report}");
-    assert_eq!(operated.probe(SHARED).0, Some(0));
+    assert_eq!(loaded.probe(SHARED).0, Some(0));
 
-    let (report, (fewest, when)) = operated.end();
+    let (report, (fewest, when)) = loaded.end();
     assert_eq!(fewest, MAJORITY, "at {when}: only one replica may be down at a time");
     assert_eq!(
-        (report.downs, report.refused, report.sent_again),
+        (report.downs, report.refused, report.resent),
         (vec![], vec![], 0),
         "the reloads must not affect any link"
     );
@@ -224,35 +224,35 @@ fn authentication_is_enabled_without_an_outage() {
 
 #[test]
 fn shared_key_is_replaced_by_pair_secrets_without_an_outage() {
-    let mut operated = Operated::start(SHARED);
-    let shared = operated.keys()[&(1, 0)].clone();
-    assert!(shared.is_string() && operated.keys_are(|key| *key == shared));
+    let mut loaded = LoadedCluster::start(SHARED);
+    let shared = loaded.keys()[&(1, 0)].clone();
+    assert!(shared.is_string() && loaded.keys_are(|key| *key == shared));
     let both = |replica| {
         format!("pairwise = \"keys/replica-{replica}.keys\"\naccept_secret_files = [\"cluster.key\"]")
     };
     let pairs = |replica| format!("pairwise = \"keys/replica-{replica}.keys\"");
-    let config = operated.cluster.write_config_of(9, &pairs(9), LINK);
+    let config = loaded.cluster.write_config_of(9, &pairs(9), LINK);
     let mut keygen = replink();
     keygen.args(["keygen", "--pairwise", "--config"]).arg(config);
-    let keygen = finish(keygen.arg("--out").arg(operated.cluster.path("keys")));
+    let keygen = finish(keygen.arg("--out").arg(loaded.cluster.path("keys")));
     assert!(keygen.status.success(), "{}", keygen.stderr);
 
     for replica in [2, 0, 3, 1] {
-        operated.reload(replica, &both(replica), "cluster.auth secrets");
+        loaded.reload(replica, &both(replica), "cluster.auth secrets");
     }
-    assert!(operated.keys_are(|key| *key == shared), "every link stays");
+    assert!(loaded.keys_are(|key| *key == shared), "every link stays");
     for replica in [1, 3, 0, 2] {
-        operated.reload(replica, &pairs(replica), "cluster.auth secrets");
-        operated.wait_until("the replica's links use pair secrets", |all| {
+        loaded.reload(replica, &pairs(replica), "cluster.auth secrets");
+        loaded.wait_until("the replica's links use pair secrets", |all| {
             let keys = all.keys();
             let mut of_replica = keys.iter().filter(|((one, other), _)| [one, other].contains(&&replica));
             of_replica.all(|(_, key)| key.is_string() && *key != shared)
         });
     }
-    assert_eq!(operated.probe(SHARED).0, Some(2));
+    assert_eq!(loaded.probe(SHARED).0, Some(2));
 
-    let (report, (fewest, when)) = operated.end();
+    let (report, (fewest, when)) = loaded.end();
     assert_eq!(fewest, usize::from(REPLICAS), "at {when}: no two replicas are ever without a link");
-    assert_eq!((report.downs, report.refused, report.sent_again), (vec![], vec![], 0));
+    assert_eq!((report.downs, report.refused, report.resent), (vec![], vec![], 0));
     assert!(report.acknowledged > 1000, "{}", report.acknowledged);
 }

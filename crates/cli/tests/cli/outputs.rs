@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::peer;
-use crate::support::process::{PATIENCE, Running, finish, replink, serve_command};
+use crate::support::process::{Running, TEST_TIMEOUT, finish, replink, serve_command};
 use crate::support::scrape::Samples;
 use crate::support::terminal::Terminal;
 use nix::sys::fanotify::{EventFFlags, Fanotify, InitFlags, MarkFlags, MaskFlags};
@@ -37,7 +37,7 @@ impl Serve {
             .stderr(stderr)
             .spawn()
             .unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while std::net::TcpStream::connect(metrics).is_err() {
             assert!(Instant::now() < deadline, "no metrics");
             thread::sleep(Duration::from_millis(5));
@@ -49,7 +49,7 @@ impl Serve {
 
     /// Waits until the drop counter `name` reaches `count`.
     fn wait_for_dropped(&self, name: &str, count: f64) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while Samples::scrape(self.metrics).get(name) < count {
             assert!(Instant::now() < deadline, "{name} stays below {count}");
             thread::sleep(Duration::from_millis(5));
@@ -68,7 +68,7 @@ impl Serve {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return (status, asked.elapsed());
             }
-            assert!(asked.elapsed() < PATIENCE, "still running after SIGTERM");
+            assert!(asked.elapsed() < TEST_TIMEOUT, "still running after SIGTERM");
             thread::sleep(Duration::from_millis(5));
         }
     }
@@ -141,7 +141,7 @@ fn unread_output_blocks_neither_links_nor_signals() {
         }
     });
     let warning = loop {
-        let event = read.recv_timeout(PATIENCE).unwrap();
+        let event = read.recv_timeout(TEST_TIMEOUT).unwrap();
         if event["kind"] == "events_dropped" {
             break event;
         }
@@ -255,7 +255,7 @@ fn hanging_reload_does_not_block_signals() {
         .mark(MarkFlags::FAN_MARK_ADD, MaskFlags::FAN_OPEN_PERM, directory, Some("cluster.toml"))
         .unwrap();
     serve.signal("HUP");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let waits = loop {
         match openings.read_events() {
             Ok(waits) if !waits.is_empty() => break waits,
@@ -311,7 +311,7 @@ fn terminal_log_is_colored_unless_no_color_is_set() {
 fn sigterm_interrupts_a_hanging_lookup_at_startup() {
     let cluster = Cluster::new("", "");
     let Some((mut serve, _)) = without_a_name_server(&cluster, 1) else { return };
-    let (status, deadline) = (format!("/proc/{}/status", serve.child.id()), Instant::now() + PATIENCE);
+    let (status, deadline) = (format!("/proc/{}/status", serve.child.id()), Instant::now() + TEST_TIMEOUT);
     let catches_term = || {
         let status = std::fs::read_to_string(&status).unwrap();
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();

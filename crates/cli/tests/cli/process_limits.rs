@@ -14,7 +14,7 @@ use replink_tests::free_addresses::free_addresses;
 use replink_tests::skipped::skipped;
 
 use crate::support::cluster::Cluster;
-use crate::support::process::{PATIENCE, Running, replink, serve_command};
+use crate::support::process::{Running, TEST_TIMEOUT, replink, serve_command};
 
 fn kill(signal: &str, pid: &str) {
     assert!(Command::new("kill").args([signal, pid]).status().unwrap().success());
@@ -58,7 +58,7 @@ fn one_shot_commands_end_on_a_signal_as_process_1() {
             let _connection = silent.accept().unwrap();
             let pid = fs::read_to_string(format!("/proc/{0}/task/{0}/children", child.id())).unwrap();
             kill(signal, pid.trim());
-            assert_eq!(exit_code_within(&mut child, PATIENCE), Some(code), "{arguments:?} {signal}");
+            assert_eq!(exit_code_within(&mut child, TEST_TIMEOUT), Some(code), "{arguments:?} {signal}");
         }
     }
 }
@@ -78,7 +78,7 @@ fn watch_ends_on_a_signal_while_stdout_is_full() {
         let _ = listener.accept().unwrap().0.read(&mut [0; 4096]);
     }
     kill("-TERM", &child.id().to_string());
-    assert_eq!(exit_code_within(&mut child, PATIENCE), Some(143));
+    assert_eq!(exit_code_within(&mut child, TEST_TIMEOUT), Some(143));
 }
 
 #[test]

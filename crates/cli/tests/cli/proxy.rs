@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use crate::support::cluster::Cluster;
 use crate::support::primary::{Primary, body};
 use crate::support::process::Running;
-use crate::support::proxy::{self, Deed, Proxy};
+use crate::support::proxy::{self, Proxy, Tampering};
 use crate::support::scrape::Samples;
 use replink_tests::free_addresses::free_addresses;
 use replink_transport::InboundError;
@@ -81,27 +81,27 @@ fn any_tampering_ends_a_sealed_link_and_is_reported() {
     primary.poll_until("the link is up", |primary| primary.ups == 1);
     assert_eq!(fixture.serve.event("up")["sealed"], true);
     assert_eq!(Samples::scrape(fixture.metrics).get("replink_sealed_links"), 1.0);
-    fixture.proxy.prepare(Deed::Record);
+    fixture.proxy.prepare(Tampering::Record);
     let recorded = next();
     assert_eq!(primary.exchange(recorded), *blake3::hash(&body(recorded)).as_bytes());
     fixture.proxy.wait();
     expected.push(recorded);
 
-    let deeds = [
-        Deed::Ciphertext,
-        Deed::Tag,
-        Deed::Length,
-        Deed::Drop,
-        Deed::Repeat,
-        Deed::Swap,
-        Deed::Splice,
-        Deed::Reflect,
+    let tamperings = [
+        Tampering::Ciphertext,
+        Tampering::Tag,
+        Tampering::Length,
+        Tampering::Drop,
+        Tampering::Repeat,
+        Tampering::Swap,
+        Tampering::Splice,
+        Tampering::Reflect,
     ];
-    for (count, deed) in (0u32..).zip(deeds) {
+    for (count, tampering) in (0u32..).zip(tamperings) {
         let honest = next();
         assert_eq!(primary.exchange(honest), *blake3::hash(&body(honest)).as_bytes());
         expected.push(honest);
-        fixture.proxy.prepare(deed);
+        fixture.proxy.prepare(tampering);
         let affected = [next(), next(), next()];
         for view in affected {
             primary.send(view);
@@ -112,38 +112,38 @@ fn any_tampering_ends_a_sealed_link_and_is_reported() {
         primary.poll_until("the link reconnects", |primary| primary.ups == count + 2);
         assert_eq!(primary.downs.len(), count as usize + 1, "{:?}", primary.downs);
         let down = fixture.serve.event("down");
-        assert!(is_broken_record(&down) && down["peer"] == 0, "{deed:?}: {down}");
+        assert!(is_broken_record(&down) && down["peer"] == 0, "{tampering:?}: {down}");
         fixture.serve.event("up");
-        assert_eq!(fixture.broken_records(), f64::from(count + 1), "{deed:?}");
+        assert_eq!(fixture.broken_records(), f64::from(count + 1), "{tampering:?}");
 
         // Only intact frames that preceded the tampering may be delivered.
         let last = next();
         assert_eq!(primary.exchange(last), *blake3::hash(&body(last)).as_bytes());
         let delivered = fixture.delivered(last);
-        let intact = match deed {
+        let intact = match tampering {
             // `Reflect` tampers with an acknowledgement, and `Repeat` leaves the first copy valid. In both
             // cases the record may have carried all three frames.
-            Deed::Reflect | Deed::Repeat => 3,
+            Tampering::Reflect | Tampering::Repeat => 3,
             _ => 0,
         };
         let of_affected = delivered.len() - 1 - expected.len();
-        assert!(of_affected <= intact, "{deed:?}: {delivered:?} after {expected:?}");
+        assert!(of_affected <= intact, "{tampering:?}: {delivered:?} after {expected:?}");
         expected.extend(&affected[..of_affected]);
         expected.push(last);
-        assert_eq!(delivered, expected, "{deed:?}");
+        assert_eq!(delivered, expected, "{tampering:?}");
     }
 
     // In the other direction, replica 0 detects the tampering. It must not report a forged reject as the
     // acceptor's.
     let challenge = InboundError::HandshakeFrame { command: Command::REPLICA_CHALLENGE };
-    for (deed, error) in [
-        (Deed::Answer, InboundError::Record(RecordError::Tag)),
-        (Deed::Reject, challenge),
-        (Deed::LateReject, InboundError::Record(RecordError::Length { found: 0 })),
+    for (tampering, error) in [
+        (Tampering::Answer, InboundError::Record(RecordError::Tag)),
+        (Tampering::Reject, challenge),
+        (Tampering::LateReject, InboundError::Record(RecordError::Length { found: 0 })),
     ] {
-        if deed == Deed::Reject {
+        if tampering == Tampering::Reject {
             // `Reject` applies to a link's first record, so force a new link.
-            fixture.proxy.prepare(Deed::Cut);
+            fixture.proxy.prepare(Tampering::Cut);
             primary.send(next());
             fixture.proxy.wait();
             let ups = primary.ups;
@@ -153,10 +153,10 @@ fn any_tampering_ends_a_sealed_link_and_is_reported() {
                 "a truncated record is not a broken one"
             );
         }
-        if deed == Deed::LateReject {
+        if tampering == Tampering::LateReject {
             primary.exchange(next());
         }
-        fixture.proxy.prepare(deed);
+        fixture.proxy.prepare(tampering);
         let before = primary.answers.len();
         primary.send(next());
         fixture.proxy.wait();
@@ -170,7 +170,7 @@ fn any_tampering_ends_a_sealed_link_and_is_reported() {
     assert_eq!(primary.stats().broken_records, [(ReplicaId(1), 2)]);
 
     // No plaintext was visible after the handshakes.
-    assert_eq!(fixture.proxy.has_read(), [""; 0]);
+    assert_eq!(fixture.proxy.visible_plaintext(), [""; 0]);
 
     for &(view, hash) in &primary.answers {
         assert_eq!(hash, *blake3::hash(&body(view)).as_bytes(), "view {view}");
@@ -183,7 +183,7 @@ fn any_tampering_ends_a_sealed_link_and_is_reported() {
             && line.contains("peer=0")
             && line.contains("address=127.")
     };
-    assert_eq!(finished.stderr.lines().filter(is_warning).count(), deeds.len(), "{}", finished.stderr);
+    assert_eq!(finished.stderr.lines().filter(is_warning).count(), tamperings.len(), "{}", finished.stderr);
 }
 
 /// The control case: without sealing, the same proxy modifies a frame undetected.
@@ -193,7 +193,7 @@ fn unsealed_link_delivers_a_modified_body() {
     let mut primary = fixture.primary();
     primary.poll_until("the link is up", |primary| primary.ups == 1);
     assert_eq!(fixture.serve.event("up")["sealed"], false);
-    fixture.proxy.prepare(Deed::Body);
+    fixture.proxy.prepare(Tampering::Body);
     let answered = primary.exchange(7);
     fixture.proxy.wait();
     let mut changed = body(7);
@@ -201,7 +201,7 @@ fn unsealed_link_delivers_a_modified_body() {
     assert_eq!(answered, *blake3::hash(&changed).as_bytes(), "replica 1 should get the modified body");
     assert_eq!(primary.exchange(8), *blake3::hash(&body(8)).as_bytes(), "the link should stay up");
     assert_eq!(fixture.delivered(8), [7, 8]);
-    assert_eq!(fixture.proxy.has_read(), ["header", "body"], "the proxy should see plaintext");
+    assert_eq!(fixture.proxy.visible_plaintext(), ["header", "body"], "the proxy should see plaintext");
     assert_eq!(fixture.broken_records(), 0.0);
     assert_eq!(Samples::scrape(fixture.metrics).get("replink_sealed_links"), 0.0);
 }
@@ -213,14 +213,14 @@ fn modified_ping_ends_the_link() {
     let mut zero = Running::serve(&fixture.cluster.path("replica-0.toml"), 0, &[]);
     assert_eq!(zero.event("up")["sealed"], true);
     fixture.serve.event("up");
-    fixture.proxy.prepare(Deed::Ciphertext);
+    fixture.proxy.prepare(Tampering::Ciphertext);
     fixture.proxy.wait();
     let down = fixture.serve.event("down");
     assert!(is_broken_record(&down), "{down}");
     assert_eq!(zero.event("down")["peer"], 1);
     assert_eq!((&zero.event("up")["peer"], &fixture.serve.event("up")["sealed"]), (&1.into(), &true.into()));
     assert_eq!(fixture.broken_records(), 1.0);
-    assert_eq!(fixture.proxy.has_read(), [""; 0], "ping headers must be encrypted");
+    assert_eq!(fixture.proxy.visible_plaintext(), [""; 0], "ping headers must be encrypted");
     zero.signal("TERM");
     assert!(zero.finish().status.success());
     assert_eq!(fixture.serve.event("down")["reason"], "goodbye_shutdown");

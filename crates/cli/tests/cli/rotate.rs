@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use crate::support::cluster::Cluster;
 use crate::support::embedder::{follow_configuration, serve_metrics, serve_page};
 use crate::support::load::Load;
-use crate::support::process::{Finished, PATIENCE, Running, finish, replink, serve_command};
+use crate::support::process::{Finished, Running, TEST_TIMEOUT, finish, replink, serve_command};
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::free_addresses::free_addresses;
 use replink_transport::config::Config;
@@ -25,7 +25,7 @@ const GONE: &str = "If a replica is gone for good, remove it from cluster.nodes"
 const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
 
 /// Three `replink serve` processes, and an in-process replica 0 that sends to them continuously.
-struct Operated {
+struct LoadedCluster {
     cluster: Cluster,
     metrics: Vec<SocketAddr>,
     serves: Vec<Running>,
@@ -34,7 +34,7 @@ struct Operated {
     follows: Arc<AtomicBool>,
 }
 
-impl Operated {
+impl LoadedCluster {
     fn start() -> Self {
         let cluster = Cluster::of(free_addresses(4));
         cluster.write_secret("new.key", OTHER_SECRET);
@@ -95,7 +95,7 @@ impl Operated {
         }
         let report = self.load.stop();
         assert_eq!((report.downs, report.refused), (vec![], vec![]));
-        assert_eq!((report.undelivered, report.sent_again), (0, 0));
+        assert_eq!((report.undelivered, report.resent), (0, 0));
         assert!(report.acknowledged > 1000, "{}", report.acknowledged);
     }
 }
@@ -108,53 +108,53 @@ fn assert_code(found: &Finished, code: i32, expected: &str) {
 
 #[test]
 fn a_cluster_gets_a_new_key_under_load_without_losing_a_link_or_a_frame() {
-    let operated = Operated::start();
+    let loaded = LoadedCluster::start();
     // The order of the files does not matter.
-    let rotated = finish(&mut operated.rotate(&[3, 1, 0, 2]));
+    let rotated = finish(&mut loaded.rotate(&[3, 1, 0, 2]));
     assert_code(&rotated, 0, "the key in cluster.key is retired");
     assert_code(&rotated, 0, "done: the new key is the only one on every replica\n");
-    assert_code(&finish(&mut operated.rotate(&[0, 1, 2, 3])), 0, "nothing was rotated");
-    operated.end();
+    assert_code(&finish(&mut loaded.rotate(&[0, 1, 2, 3])), 0, "nothing was rotated");
+    loaded.end();
 }
 
 /// Runs several commands at once, each editing only its own files, as on separate machines.
 #[test]
 fn commands_on_several_machines_wait_for_each_other() {
-    let operated = Operated::start();
+    let loaded = LoadedCluster::start();
     let start = |replicas: &[u8]| {
-        let mut command = operated.rotate(replicas);
+        let mut command = loaded.rotate(replicas);
         Running::new(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
     };
     let commands = [start(&[2]), start(&[3, 0]), start(&[1])];
     for command in commands {
         assert_code(&command.finish(), 0, "done");
     }
-    operated.end();
+    loaded.end();
 }
 
 #[test]
 fn interrupted_rotation_can_be_resumed() {
-    let operated = Operated::start();
-    let old = operated.key("cluster.key");
+    let loaded = LoadedCluster::start();
+    let old = loaded.key("cluster.key");
     // The rotation must preserve file modes and symlinks.
-    let [linked, moved] = [operated.config(2), operated.cluster.path("moved.toml")];
+    let [linked, moved] = [loaded.config(2), loaded.cluster.path("moved.toml")];
     fs::rename(&linked, &moved).unwrap();
     symlink(&moved, &linked).unwrap();
     fs::set_permissions(&moved, Permissions::from_mode(0o640)).unwrap();
 
     // Replica 0 does not reload, so the command reports it and stops in step 1.
-    operated.follows.store(false, Ordering::Release);
-    let stopped = finish(operated.rotate(&[0, 1, 2, 3]).args(["--wait", "0.5"]));
+    loaded.follows.store(false, Ordering::Release);
+    let stopped = finish(loaded.rotate(&[0, 1, 2, 3]).args(["--wait", "0.5"]));
     assert_code(&stopped, 4, "replica 0 at");
     assert_code(&stopped, 4, "run this command again");
     assert!(
-        fs::read_to_string(operated.config(3)).unwrap().contains("new.key"),
+        fs::read_to_string(loaded.config(3)).unwrap().contains("new.key"),
         "step 1 should not wait for replica 0"
     );
     // A killed command leaves no partly written file.
-    let mut command = operated.rotate(&[1, 2, 3]);
+    let mut command = loaded.rotate(&[1, 2, 3]);
     let mut killed = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !fs::read_to_string(&moved).unwrap().contains("new.key") {
         assert!(Instant::now() < deadline, "step 1 is not done");
         std::thread::sleep(Duration::from_millis(5));
@@ -162,17 +162,17 @@ fn interrupted_rotation_can_be_resumed() {
     killed.kill().unwrap();
     killed.wait().unwrap();
     for replica in 0..4 {
-        let keys = Config::load(operated.config(replica)).unwrap().auth.keys.unwrap();
+        let keys = Config::load(loaded.config(replica)).unwrap().auth.keys.unwrap();
         assert!(keys.accepts(old), "the old key was dropped too early");
     }
 
-    operated.follows.store(true, Ordering::Release);
-    assert_code(&finish(&mut operated.rotate(&[0, 1, 2, 3])), 0, "done");
+    loaded.follows.store(true, Ordering::Release);
+    assert_code(&finish(&mut loaded.rotate(&[0, 1, 2, 3])), 0, "done");
     assert!(fs::symlink_metadata(&linked).unwrap().is_symlink());
     assert_eq!(fs::metadata(&moved).unwrap().permissions().mode() & 0o7777, 0o640);
     let left = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with('.');
-    assert!(!fs::read_dir(operated.cluster.path("")).unwrap().any(|entry| left(&entry.unwrap())));
-    operated.end();
+    assert!(!fs::read_dir(loaded.cluster.path("")).unwrap().any(|entry| left(&entry.unwrap())));
+    loaded.end();
 }
 
 /// Under systemd, keys are service credentials, which are loaded only at startup.
@@ -229,28 +229,29 @@ fn systemd_credentials_are_rotated_by_restarts() {
 
 #[test]
 fn nothing_is_changed_while_a_replica_is_unreachable() {
-    let mut operated = Operated::start();
-    let texts = |operated: &Operated| [0, 1, 2, 3].map(|replica| fs::read(operated.config(replica)).unwrap());
-    let before = texts(&operated);
-    drop(operated.serves.pop());
-    let stopped = finish(&mut operated.rotate(&[0, 1, 2, 3]));
+    let mut loaded = LoadedCluster::start();
+    let texts =
+        |loaded: &LoadedCluster| [0, 1, 2, 3].map(|replica| fs::read(loaded.config(replica)).unwrap());
+    let before = texts(&loaded);
+    drop(loaded.serves.pop());
+    let stopped = finish(&mut loaded.rotate(&[0, 1, 2, 3]));
     assert_code(
         &stopped,
         4,
-        &format!("nothing was changed: can't query the replica at {}", operated.metrics[3]),
+        &format!("nothing was changed: can't query the replica at {}", loaded.metrics[3]),
     );
     assert_code(&stopped, 4, GONE);
-    assert_eq!(texts(&operated), before);
+    assert_eq!(texts(&loaded), before);
 
     // A replica missing from `--metrics` might still need the old key, so that key stays accepted.
     let mut command = replink();
-    command.arg("rotate").arg("--new-key").arg(operated.cluster.path("new.key"));
-    command.arg("--config").arg(operated.config(1)).args(["--wait", "1", "--metrics"]);
-    let stopped = finish(command.arg(operated.metrics[1].to_string()));
+    command.arg("rotate").arg("--new-key").arg(loaded.cluster.path("new.key"));
+    command.arg("--config").arg(loaded.config(1)).args(["--wait", "1", "--metrics"]);
+    let stopped = finish(command.arg(loaded.metrics[1].to_string()));
     assert_code(&stopped, 4, "whether replica 0, 2, 3 offers the new key");
     assert_code(&stopped, 4, GONE);
     assert!(
-        fs::read_to_string(operated.config(1)).unwrap().contains("accept_secret_files = [\"cluster.key\"]")
+        fs::read_to_string(loaded.config(1)).unwrap().contains("accept_secret_files = [\"cluster.key\"]")
     );
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::load::Load;
-use crate::support::process::{PATIENCE, Running, finish, replink};
+use crate::support::process::{Running, TEST_TIMEOUT, finish, replink};
 use crate::support::scrape::Samples;
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
@@ -22,7 +22,7 @@ const NEW: &str = "shared_secret_file = \"new.key\"";
 const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
 
 fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !done() {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(5));
@@ -120,7 +120,7 @@ fn manual_rotation_under_load_loses_no_frame() {
     });
     let report = load.stop();
     assert_eq!(report.downs, [], "each link should be replaced before it closes");
-    assert_eq!((report.undelivered, report.sent_again), (0, 0));
+    assert_eq!((report.undelivered, report.resent), (0, 0));
     assert_eq!((report.refused, report.warnings), (vec![], vec![]));
     assert_eq!((report.ups.len(), report.reloads), (4, 2));
     let made_with = |key| {

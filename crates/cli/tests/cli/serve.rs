@@ -165,7 +165,7 @@ fn violate(
     serve.event("up");
     violation(&mut peer);
     let reason = serve.event("down")["explanation"].as_str().unwrap().to_owned();
-    peer.assert_turned_out(goodbye);
+    peer.assert_goodbye_and_close(goodbye);
     reason
 }
 
@@ -198,7 +198,7 @@ fn protocol_violation_ends_the_link_with_a_reason() {
     let reason = violate(&cluster, &mut serve, GoodbyeReason::PROTOCOL_VIOLATION, |peer| {
         peer.send_control(command::PING, 0);
         peer.receive();
-        peer.repeat_from(0);
+        peer.rewind_counter(0);
         peer.send_control(command::PING, 0);
     });
     assert!(reason.contains("replayed or out of order"), "{reason}");

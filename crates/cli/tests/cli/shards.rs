@@ -79,7 +79,7 @@ fn standby_that_leads_or_votes_is_disconnected() {
         assert!(message.contains(&command.to_string()) && message.contains("replica 0"), "{message}");
         let down = serve.event("down");
         assert!(down["explanation"].as_str().unwrap().contains(&command.to_string()), "{down}");
-        peer.assert_turned_out(GoodbyeReason::NOT_PERMITTED);
+        peer.assert_goodbye_and_close(GoodbyeReason::NOT_PERMITTED);
     }
     serve.signal("TERM");
     let finished = serve.finish();

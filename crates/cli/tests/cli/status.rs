@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::peer::{connect, read_frame};
-use crate::support::process::{PATIENCE, Running, finish, replink};
+use crate::support::process::{Running, TEST_TIMEOUT, finish, replink};
 use crate::support::terminal::Terminal;
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
@@ -24,7 +24,7 @@ fn status(metrics: SocketAddr) -> Command {
 
 /// Polls `status --json` until the report matches `wanted`, and returns it.
 fn json_when(metrics: SocketAddr, wanted: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let found = finish(status(metrics).arg("--json"));
         let shown: Value = serde_json::from_str(&found.stdout).unwrap();
@@ -144,7 +144,7 @@ fn server_that_is_not_a_replica_is_reported_promptly() {
         (endless, "64 MiB"),
         (
             answering(|_| {
-                thread::sleep(PATIENCE);
+                thread::sleep(TEST_TIMEOUT);
                 Ok(())
             }),
             "no answer within 5s",

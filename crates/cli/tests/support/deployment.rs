@@ -17,17 +17,17 @@ use super::history::History;
 use super::hosts::{Host, Router};
 use super::load::{Load, Report, Shape};
 use super::name_server::NameServer;
-use super::process::{Finished, PATIENCE, Running, serve_command};
+use super::process::{Finished, Running, TEST_TIMEOUT, serve_command};
 use super::scrape::Samples;
 
 /// The replicas that run as `replink serve` processes.
 pub const SERVED: [u8; 3] = [1, 2, 3];
 
 /// The replica that faults are injected into. Replicas 0 and 1 dial it, and it dials replica 3.
-pub const TROUBLED: u8 = 2;
+pub const TARGET: u8 = 2;
 
 /// The links of the target replica.
-pub const ITS_LINKS: [(u8, u8); 3] = [(0, TROUBLED), (1, TROUBLED), (TROUBLED, 3)];
+pub const TARGET_LINKS: [(u8, u8); 3] = [(0, TARGET), (1, TARGET), (TARGET, 3)];
 
 /// How long a peer may be silent. Must match `LINK`.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,7 +35,7 @@ pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The `[cluster.link]` settings, with short heartbeats so that faults are detected quickly.
 const LINK: &str = "heartbeat_interval = \"500ms\"\nheartbeat_timeout = \"3s\"";
 
-/// Options for [`Deployed::start`].
+/// Options for [`Deployment::start`].
 pub struct Plan<'a> {
     pub load: Shape,
     /// Whether the roster uses host names, resolved by the test's own DNS server.
@@ -47,14 +47,14 @@ pub struct Plan<'a> {
 impl Default for Plan<'_> {
     /// Uses a light load, so that several clusters can run in parallel.
     fn default() -> Self {
-        let load = Shape { body_max: 4000, under_way_max: 16, rest: Duration::from_millis(10) };
+        let load = Shape { body_max: 4000, in_flight_max: 16, interval: Duration::from_millis(10) };
         Self { load, named: false, start: &|_, command| Running::listening(command) }
     }
 }
 
 /// The limit for links to recover after a fault ends: a 5 s dial timeout, at most 2 s of backoff, and a
 /// margin.
-pub const BACK: Duration = Duration::from_secs(8);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The longest allowed gap between acknowledgements on a healthy link, with a margin for a busy test machine.
 const PAUSE_MAX: Duration = Duration::from_millis(2500);
@@ -70,7 +70,7 @@ pub fn in_network(test: impl FnOnce(&Router)) {
     });
 }
 
-pub struct Deployed {
+pub struct Deployment {
     /// The hosts, indexed by replica ID.
     pub hosts: Vec<Host>,
     pub cluster: Cluster,
@@ -81,25 +81,25 @@ pub struct Deployed {
     downs: BTreeMap<(u8, u8), usize>,
 }
 
-impl Deployed {
+impl Deployment {
     /// Starts the cluster and waits until every link is up.
     pub fn start(router: &Router, plan: &Plan<'_>) -> Self {
         let hosts: Vec<_> = (1..=4).map(|last| router.host(last)).collect();
         let cluster = Cluster::of(hosts.iter().map(|host| (host.address, 7400).into()).collect());
         cluster.write_for_hosts("shared_secret_file = \"cluster.key\"", LINK);
         let names = plan.named.then(|| NameServer::of(&cluster));
-        let mut deployed =
+        let mut deployment =
             Self { hosts, cluster, replicas: BTreeMap::new(), names, load: None, downs: BTreeMap::new() };
         // Start acceptors before their dialers, so that no replica reports a refused connection.
         for id in SERVED.into_iter().rev() {
-            let replica = (plan.start)(id, &mut deployed.command(id));
-            deployed.replicas.insert(id, replica);
+            let replica = (plan.start)(id, &mut deployment.command(id));
+            deployment.replicas.insert(id, replica);
         }
-        let config = Config::load(deployed.cluster.config()).unwrap();
+        let config = Config::load(deployment.cluster.config()).unwrap();
         let shape = plan.load;
-        deployed.load = Some(deployed.hosts[0].run(|| Load::shaped(config, shape)));
-        deployed.expect_links(&[(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)], PATIENCE);
-        deployed
+        deployment.load = Some(deployment.hosts[0].run(|| Load::shaped(config, shape)));
+        deployment.expect_links(&[(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)], TEST_TIMEOUT);
+        deployment
     }
 
     /// Returns the command that runs replica `id` on its host.
@@ -122,8 +122,8 @@ impl Deployed {
     }
 
     /// Returns the host of the target replica.
-    pub fn troubled(&self) -> &Host {
-        &self.hosts[usize::from(TROUBLED)]
+    pub fn target_host(&self) -> &Host {
+        &self.hosts[usize::from(TARGET)]
     }
 
     pub fn replica(&mut self, id: u8) -> &mut Running {
@@ -131,12 +131,12 @@ impl Deployed {
     }
 
     pub fn wait_until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while !done(self) {
             if Instant::now() > deadline {
-                let told: Vec<_> =
+                let events: Vec<_> =
                     self.replicas.values_mut().flat_map(|replica| replica.all().to_vec()).collect();
-                panic!("timed out waiting until {what}; events: {told:#?}");
+                panic!("timed out waiting until {what}; events: {events:#?}");
             }
             thread::sleep(Duration::from_millis(10));
         }
@@ -207,14 +207,14 @@ impl Deployed {
                 assert!(peer == 0 || is_affected(id, peer), "{down}");
             }
         }
-        let mut told = BTreeMap::new();
+        let mut outputs = BTreeMap::new();
         for (id, replica) in std::mem::take(&mut self.replicas) {
             replica.signal("TERM");
             let finished = replica.finish();
             assert!(finished.status.success(), "replica {id}: {}", finished.stderr);
-            told.insert(id, finished);
+            outputs.insert(id, finished);
         }
-        (report, told)
+        (report, outputs)
     }
 }
 

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use replink_tests::skipped::skipped;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::process::PATIENCE;
+use super::process::TEST_TIMEOUT;
 
 /// The test's own address, which the files in `deploy/` assign to Prometheus.
-pub const OWN: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
+pub const TEST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
 
 /// The test's network namespace, which forwards all packets between hosts and can filter them with nftables.
 pub struct Router {
@@ -39,7 +39,7 @@ impl Router {
             skipped(format_args!("cannot create a veth pair (ip {probe})"));
             return None;
         }
-        Some(Self { address: OWN, table: "inet faults" })
+        Some(Self { address: TEST_ADDRESS, table: "inet faults" })
     }
 
     /// Adds a host at 10.0.0.`last`.
@@ -53,7 +53,7 @@ impl Router {
             address: Ipv4Addr::new(10, 0, 0, last),
         };
         let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).unwrap();
-        let (id, deadline) = (host.holder.id(), Instant::now() + PATIENCE);
+        let (id, deadline) = (host.holder.id(), Instant::now() + TEST_TIMEOUT);
         while network(&id.to_string()) == network("self") {
             assert!(Instant::now() < deadline, "the host's namespace was not created");
             thread::sleep(Duration::from_millis(1));
@@ -137,33 +137,33 @@ impl Host {
 
     /// Runs `ip` on this host.
     fn ip(&self, arguments: &str) {
-        let there = self.command(Command::new("ip").args(arguments.split(' '))).status();
-        assert!(there.unwrap().success(), "{arguments}");
+        let on_host = self.command(Command::new("ip").args(arguments.split(' '))).status();
+        assert!(on_host.unwrap().success(), "{arguments}");
     }
 
     /// Wraps `command` so that it runs on this host.
     pub fn command(&self, command: &Command) -> Command {
-        let mut there = Command::new("nsenter");
-        there.arg(format!("--net=/proc/{}/ns/net", self.holder.id()));
-        there.arg(command.get_program()).args(command.get_args()).stdin(Stdio::null());
+        let mut on_host = Command::new("nsenter");
+        on_host.arg(format!("--net=/proc/{}/ns/net", self.holder.id()));
+        on_host.arg(command.get_program()).args(command.get_args()).stdin(Stdio::null());
         for (name, value) in command.get_envs() {
             match value {
-                Some(value) => there.env(name, value),
-                None => there.env_remove::<&OsStr>(name),
+                Some(value) => on_host.env(name, value),
+                None => on_host.env_remove::<&OsStr>(name),
             };
         }
-        there
+        on_host
     }
 
     /// Runs `work` in this host's network namespace.
     pub fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let network = File::open(format!("/proc/{}/ns/net", self.holder.id())).unwrap();
-        let there = || {
+        let on_host = || {
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
             work()
         };
         // Network namespaces are per thread, so the rest of the test is unaffected.
-        thread::scope(|scope| scope.spawn(there).join().unwrap())
+        thread::scope(|scope| scope.spawn(on_host).join().unwrap())
     }
 
     /// Takes the host's interface down, like unplugging its cable.
@@ -184,7 +184,7 @@ impl Host {
     }
 
     /// Sets the MTU for traffic to this host.
-    pub fn set_packet_max(&self, bytes: u32) {
+    pub fn set_mtu(&self, bytes: u32) {
         assert!(ip(&format!("link set {} mtu {bytes}", self.port)));
     }
 }

@@ -15,7 +15,7 @@ use replink_transport::handshake::Peer;
 use replink_transport::mesh::DownReason;
 use replink_transport::node::{Event, Handle, Node, NodeOptions, Shard};
 
-use super::process::PATIENCE;
+use super::process::TEST_TIMEOUT;
 
 /// The size and rate of the load.
 #[derive(Clone, Copy)]
@@ -23,14 +23,14 @@ pub struct Shape {
     /// The largest body, in bytes.
     pub body_max: usize,
     /// The most unacknowledged Prepares per peer.
-    pub under_way_max: usize,
+    pub in_flight_max: usize,
     /// The pause between refills of that window.
-    pub rest: Duration,
+    pub interval: Duration,
 }
 
 impl Shape {
     /// Sends as fast as possible.
-    pub const FULL: Self = Self { body_max: 400, under_way_max: 64, rest: Duration::ZERO };
+    pub const FULL: Self = Self { body_max: 400, in_flight_max: 64, interval: Duration::ZERO };
 }
 
 /// A running load generator.
@@ -55,7 +55,7 @@ pub struct Report {
     pub acknowledged: u64,
     /// The number of Prepares that were unacknowledged when their link went down. They are resent on the next
     /// link, as a consensus protocol would do.
-    pub sent_again: usize,
+    pub resent: usize,
     peers: BTreeMap<ReplicaId, Sequences>,
 }
 
@@ -63,11 +63,11 @@ pub struct Report {
 #[derive(Debug, Default)]
 struct Sequences {
     /// Sent, but not yet acknowledged.
-    under_way: VecDeque<u32>,
+    in_flight: VecDeque<u32>,
     /// Waiting to be resent.
-    again: VecDeque<u32>,
+    to_resend: VecDeque<u32>,
     /// When the last acknowledgement arrived on the current link.
-    heard: Option<Instant>,
+    last_ack: Option<Instant>,
     /// The longest gap between acknowledgements on one link.
     pause_max: Duration,
 }
@@ -103,21 +103,21 @@ fn run(mut shard: Shard, shape: Shape, stop: &AtomicBool, mut report: Report) ->
     loop {
         let stopping = stop.load(Ordering::Acquire);
         if stopping {
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + PATIENCE);
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + TEST_TIMEOUT);
             assert!(Instant::now() < deadline, "not acknowledged: {:?}", report.peers);
-            if report.peers.values().all(|peer| peer.under_way.is_empty() && peer.again.is_empty()) {
+            if report.peers.values().all(|peer| peer.in_flight.is_empty() && peer.to_resend.is_empty()) {
                 return report;
             }
         }
         let now = Instant::now();
-        let is_time = stopping || now >= next_round;
-        if is_time {
-            next_round = now + shape.rest;
+        let is_due = stopping || now >= next_round;
+        if is_due {
+            next_round = now + shape.interval;
         }
         // Links change only during `poll`, so they are stable in this loop.
-        for (&peer, sequences) in report.peers.iter_mut().filter(|_| is_time) {
-            while handle.link(peer, 0).is_some() && sequences.under_way.len() < shape.under_way_max {
-                let Some(next) = sequences.again.pop_front().or_else(|| (!stopping).then_some(sequence))
+        for (&peer, sequences) in report.peers.iter_mut().filter(|_| is_due) {
+            while handle.link(peer, 0).is_some() && sequences.in_flight.len() < shape.in_flight_max {
+                let Some(next) = sequences.to_resend.pop_front().or_else(|| (!stopping).then_some(sequence))
                 else {
                     break;
                 };
@@ -127,10 +127,10 @@ fn run(mut shard: Shard, shape: Shape, stop: &AtomicBool, mut report: Report) ->
                 sequence = sequence.max(next + 1);
                 if let Err(error) = shard.send(peer, &prepare, body) {
                     report.refused.push(error.cause());
-                    sequences.again.push_front(next);
+                    sequences.to_resend.push_front(next);
                     break;
                 }
-                sequences.under_way.push_back(next);
+                sequences.in_flight.push_back(next);
             }
         }
         let mut events = shard.poll(Some(Duration::from_millis(5))).unwrap();
@@ -159,22 +159,22 @@ impl Report {
                 let header = frame.header();
                 assert_eq!(header.command, Command::PREPARE_OK);
                 let sequences = self.peers.get_mut(&peer).unwrap();
-                let expected = sequences.under_way.pop_front();
+                let expected = sequences.in_flight.pop_front();
                 assert_eq!(Some(header.view.get()), expected, "lost, duplicated or out of order");
                 let hash = blake3::hash(&body(header.view.get(), body_max));
                 assert_eq!(header.reserved_command[..32], *hash.as_bytes());
                 self.acknowledged += 1;
                 let now = Instant::now();
-                let pause = now - sequences.heard.replace(now).unwrap_or(now);
+                let pause = now - sequences.last_ack.replace(now).unwrap_or(now);
                 sequences.pause_max = sequences.pause_max.max(pause);
             }
             Event::Down(down) => {
                 let peer = self.peers.get_mut(&down.peer.replica).unwrap();
-                self.sent_again += peer.under_way.len();
-                peer.heard = None;
+                self.resent += peer.in_flight.len();
+                peer.last_ack = None;
                 // Resend in order: the in-flight Prepares precede those already waiting to be resent.
-                peer.under_way.append(&mut peer.again);
-                peer.again = std::mem::take(&mut peer.under_way);
+                peer.in_flight.append(&mut peer.to_resend);
+                peer.to_resend = std::mem::take(&mut peer.in_flight);
                 self.undelivered += down.undelivered;
                 self.downs.push((down.peer.replica, down.reason));
             }

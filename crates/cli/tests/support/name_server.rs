@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use super::cluster::Cluster;
-use super::hosts::OWN;
+use super::hosts::TEST_ADDRESS;
 
 /// The address of each name, or `None` once the server has stopped answering.
 type Names = Arc<Mutex<Option<BTreeMap<String, Ipv4Addr>>>>;
@@ -31,10 +31,10 @@ impl NameServer {
         let listen = format!("[cluster]\nlisten = \"0.0.0.0:{}\"\n", cluster.addresses[0].port());
         fs::write(cluster.config(), toml.replacen("[cluster]\n", &listen, 1)).unwrap();
         let settings = cluster.path("resolv.conf");
-        fs::write(&settings, format!("nameserver {OWN}\noptions timeout:1 attempts:1\n")).unwrap();
+        fs::write(&settings, format!("nameserver {TEST_ADDRESS}\noptions timeout:1 attempts:1\n")).unwrap();
         let mount = Command::new("mount").arg("--bind").arg(&settings).arg("/etc/resolv.conf").status();
         assert!(mount.unwrap().success());
-        let socket = UdpSocket::bind((OWN, 53)).unwrap();
+        let socket = UdpSocket::bind((TEST_ADDRESS, 53)).unwrap();
         let names: Names = Arc::new(Mutex::new(Some(names)));
         let known = Arc::clone(&names);
         thread::spawn(move || {
@@ -51,12 +51,12 @@ impl NameServer {
     }
 
     /// Points a replica's name at a new address.
-    pub fn moves(&self, replica: u8, to: Ipv4Addr) {
+    pub fn set_address(&self, replica: u8, to: Ipv4Addr) {
         self.0.lock().unwrap().as_mut().unwrap().insert(name(replica), to);
     }
 
     /// Stops answering queries.
-    pub fn is_gone(&self) {
+    pub fn stop_answering(&self) {
         *self.0.lock().unwrap() = None;
     }
 }

@@ -17,7 +17,7 @@ use replink_tests::free_addresses::free_addresses;
 use replink_transport::config::SECRET_VARIABLE;
 
 use super::procedure::{Action, Procedures, Step};
-use super::process::PATIENCE;
+use super::process::TEST_TIMEOUT;
 use super::scrape::Samples;
 
 /// A replica's directory in the manual.
@@ -271,7 +271,7 @@ impl Shell {
 
     fn wait(&mut self) {
         // A rotation has several waits in sequence.
-        let deadline = Instant::now() + PATIENCE * 2;
+        let deadline = Instant::now() + TEST_TIMEOUT * 2;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.lines.recv_timeout(left) {

@@ -12,7 +12,7 @@ use replink_tests::raw_peer::{Frame, RawPeer, at, command};
 use replink_transport::frame::{Command, ControlFrame, GenericHeader, GoodbyeReason};
 use replink_transport::handshake::cluster_id;
 
-use super::process::PATIENCE;
+use super::process::TEST_TIMEOUT;
 
 /// Returns the handshake builder for replica `id`, in protocol version 1 or 2.
 pub fn replica(id: u8, version: u8) -> RawPeer<'static> {
@@ -32,12 +32,12 @@ pub fn listen(address: SocketAddr) -> TcpListener {
 /// Accepts the next connection, or panics at the deadline.
 pub fn accept(listener: &TcpListener) -> TcpStream {
     listener.set_nonblocking(true).unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         match listener.accept() {
             Ok((stream, _)) => {
                 stream.set_nonblocking(false).unwrap();
-                stream.set_read_timeout(Some(PATIENCE)).unwrap();
+                stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
                 return stream;
             }
             Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(2)),
@@ -102,7 +102,7 @@ impl Peer {
 
     /// Returns the next frame other than a `LinkPing`. Answers pings meanwhile.
     pub fn receive(&mut self) -> (GenericHeader, Vec<u8>) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             assert!(Instant::now() < deadline, "received only pings");
             let header = *GenericHeader::view(&read_frame(&mut self.stream));
@@ -145,7 +145,7 @@ impl Peer {
     }
 
     /// Rewinds the control frame counter, so that the next frame uses `counter + 1`.
-    pub fn repeat_from(&mut self, counter: u64) {
+    pub fn rewind_counter(&mut self, counter: u64) {
         self.counter = counter;
     }
 
@@ -157,7 +157,7 @@ impl Peer {
     }
 
     /// Asserts that the other end sends a goodbye with this reason and then closes the connection (C-3).
-    pub fn assert_turned_out(&mut self, reason: GoodbyeReason) {
+    pub fn assert_goodbye_and_close(&mut self, reason: GoodbyeReason) {
         assert_eq!(self.receive_goodbye(), reason);
         let _ = self.stream.shutdown(Shutdown::Write);
         self.assert_closed();

@@ -9,7 +9,7 @@ use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::mesh::DownReason;
 use replink_transport::node::{Event, Node, NodeOptions, NodeStats, Shard};
 
-use super::process::PATIENCE;
+use super::process::TEST_TIMEOUT;
 
 /// Replica 0, which dials replica 1.
 pub struct Primary {
@@ -41,7 +41,7 @@ impl Primary {
 
     /// Polls the shard until `done` returns true.
     pub fn poll_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while !done(self) {
             assert!(
                 Instant::now() < deadline,

@@ -12,7 +12,7 @@ use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use serde_json::Value;
 
 /// The deadline for a wait in a test. Anything that takes longer is considered stuck.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn replink() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_replink"));
@@ -106,7 +106,7 @@ impl Running {
 
     /// Waits for the next JSON line that matches `wanted`. `what` describes it in the failure message.
     pub fn line_where(&mut self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let Ok(line) = self.stdout.recv_timeout(left) else {
@@ -147,7 +147,7 @@ impl Running {
 
     /// Waits for the process to exit and returns its output.
     pub fn finish(mut self) -> Finished {
-        let deadline = Instant::now() + PATIENCE * 3;
+        let deadline = Instant::now() + TEST_TIMEOUT * 3;
         let status = loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 break status;
@@ -170,7 +170,7 @@ impl Running {
 
     /// Waits for the process to exit, and keeps its events available.
     pub fn wait(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while self.child.try_wait().unwrap().is_none() {
             assert!(Instant::now() < deadline, "did not end; stdout {:#?}", self.seen);
             thread::sleep(Duration::from_millis(5));

@@ -12,7 +12,7 @@ use replink_tests::packages::root;
 use replink_tests::skipped::skipped;
 use serde_json::Value;
 
-use super::process::{PATIENCE, Running};
+use super::process::{Running, TEST_TIMEOUT};
 use super::scrape::http;
 
 /// The scrape and evaluation interval. The default of one minute is too slow for tests.
@@ -55,7 +55,7 @@ impl Prometheus {
                 return None;
             }
         };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         // Prometheus opens its port before it is ready.
         let ready = || {
             TcpStream::connect(address).is_ok()
@@ -69,7 +69,7 @@ impl Prometheus {
     }
 
     /// Returns the response of the API endpoint at `path`.
-    pub fn ask(&self, path: &str) -> Value {
+    pub fn api(&self, path: &str) -> Value {
         // HTTP/1.0 avoids chunked responses.
         let answer = http(self.address, &format!("GET /api/v1/{path} HTTP/1.0\r\n\r\n"));
         let (_, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -82,23 +82,23 @@ impl Prometheus {
         for byte in query.bytes() {
             write!(encoded, "%{byte:02x}").unwrap();
         }
-        let answer = self.ask(&format!("query?query={encoded}"));
+        let answer = self.api(&format!("query?query={encoded}"));
         assert_eq!(answer["status"], "success", "{query}: {answer}");
         answer["data"]["result"].as_array().unwrap().clone()
     }
 
     /// Waits until `done` returns true.
     pub fn wait_until(&self, what: &str, done: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while !done(self) {
-            assert!(Instant::now() < deadline, "timed out waiting until {what}; {}", self.ask("targets"));
+            assert!(Instant::now() < deadline, "timed out waiting until {what}; {}", self.api("targets"));
             thread::sleep(Duration::from_millis(50));
         }
     }
 
     /// Returns the names of the firing alerts.
     pub fn firing(&self) -> Vec<String> {
-        let alerts = self.ask("alerts")["data"]["alerts"].as_array().unwrap().clone();
+        let alerts = self.api("alerts")["data"]["alerts"].as_array().unwrap().clone();
         let firing = alerts.iter().filter(|alert| alert["state"] == "firing");
         firing.map(|alert| alert["labels"]["alertname"].as_str().unwrap().to_owned()).collect()
     }

@@ -13,9 +13,9 @@ use replink_transport::frame::Status;
 use replink_transport::handshake::cluster_id;
 
 use super::peer;
-use super::process::PATIENCE;
+use super::process::TEST_TIMEOUT;
 
-/// The control command behind [`Proxy::has_read`].
+/// The control command behind [`Proxy::visible_plaintext`].
 const SEARCH: &str = "search";
 
 /// The environment variable that gives the child the test's control address and the address to forward to.
@@ -40,7 +40,7 @@ const CLUSTER: &str = "orders";
 
 /// A way to tamper with the stream. Applies to the dialer's traffic unless stated otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Deed {
+pub enum Tampering {
     /// Flips a bit in the ciphertext of a record.
     Ciphertext,
     /// Flips a bit in the tag of a record.
@@ -71,21 +71,21 @@ pub enum Deed {
     Body,
 }
 
-const DEEDS: [Deed; 14] = [
-    Deed::Ciphertext,
-    Deed::Tag,
-    Deed::Length,
-    Deed::Drop,
-    Deed::Repeat,
-    Deed::Swap,
-    Deed::Record,
-    Deed::Splice,
-    Deed::Cut,
-    Deed::Reflect,
-    Deed::Answer,
-    Deed::Reject,
-    Deed::LateReject,
-    Deed::Body,
+const TAMPERINGS: [Tampering; 14] = [
+    Tampering::Ciphertext,
+    Tampering::Tag,
+    Tampering::Length,
+    Tampering::Drop,
+    Tampering::Repeat,
+    Tampering::Swap,
+    Tampering::Record,
+    Tampering::Splice,
+    Tampering::Cut,
+    Tampering::Reflect,
+    Tampering::Answer,
+    Tampering::Reject,
+    Tampering::LateReject,
+    Tampering::Body,
 ];
 
 /// The next unit to read in one direction.
@@ -99,7 +99,7 @@ enum Unit {
     },
 }
 
-impl Deed {
+impl Tampering {
     /// Returns whether this tampering applies to the given unit and direction.
     fn fits(self, unit: Unit, bytes: &[u8], from_dialer: bool) -> bool {
         match (self, unit) {
@@ -139,8 +139,8 @@ impl Proxy {
     }
 
     /// Arms the proxy to tamper once, with the next suitable record or frame.
-    pub fn prepare(&mut self, deed: Deed) {
-        let index = DEEDS.iter().position(|other| *other == deed).unwrap();
+    pub fn prepare(&mut self, tampering: Tampering) {
+        let index = TAMPERINGS.iter().position(|other| *other == tampering).unwrap();
         writeln!(self.control.get_mut(), "{index}").unwrap();
         assert_eq!(self.next_line(), "ready");
     }
@@ -151,7 +151,7 @@ impl Proxy {
     }
 
     /// Returns the kinds of plaintext ("header", "body") found in the traffic after the handshakes.
-    pub fn has_read(&mut self) -> Vec<String> {
+    pub fn visible_plaintext(&mut self) -> Vec<String> {
         writeln!(self.control.get_mut(), "{SEARCH}").unwrap();
         self.next_line().split_whitespace().map(str::to_owned).collect()
     }
@@ -177,28 +177,28 @@ pub fn run() {
     let (control, target) = variable.split_once(' ').unwrap();
     let (control, target) = (TcpStream::connect(control).unwrap(), target.parse().unwrap());
     let listener = peer::listen((Ipv4Addr::LOCALHOST, 0).into());
-    let middle = Arc::new(Relay {
+    let relay = Arc::new(Relay {
         control: Mutex::new(control.try_clone().unwrap()),
-        deed: Mutex::new(None),
+        tampering: Mutex::new(None),
         recorded: Mutex::new(Vec::new()),
         captured: Mutex::new([Vec::new(), Vec::new()]),
     });
-    middle.reply(&listener.local_addr().unwrap().to_string());
-    let accepting = Arc::clone(&middle);
+    relay.reply(&listener.local_addr().unwrap().to_string());
+    let accepting = Arc::clone(&relay);
     thread::spawn(move || accepting.accept(&listener, target));
     for line in BufReader::new(control).lines().map_while(Result::ok) {
         if line == SEARCH {
-            middle.reply(&middle.has_read().join(" "));
+            relay.reply(&relay.visible_plaintext().join(" "));
             continue;
         }
-        *middle.deed.lock().unwrap() = Some(DEEDS[line.parse::<usize>().unwrap()]);
-        middle.reply("ready");
+        *relay.tampering.lock().unwrap() = Some(TAMPERINGS[line.parse::<usize>().unwrap()]);
+        relay.reply("ready");
     }
 }
 
 struct Relay {
     control: Mutex<TcpStream>,
-    deed: Mutex<Option<Deed>>,
+    tampering: Mutex<Option<Tampering>>,
     recorded: Mutex<Vec<u8>>,
     /// All traffic after the handshakes, per direction.
     captured: Mutex<[Vec<u8>; 2]>,
@@ -211,7 +211,7 @@ impl Relay {
 
     /// Searches the traffic for plaintext. A header contains the cluster ID, and a test body repeats one
     /// byte.
-    fn has_read(&self) -> Vec<&'static str> {
+    fn visible_plaintext(&self) -> Vec<&'static str> {
         let captured = self.captured.lock().unwrap();
         let id = cluster_id(CLUSTER).0;
         let is_header = |run: &[u8]| run == id;
@@ -223,7 +223,7 @@ impl Relay {
 
     fn accept(self: &Arc<Self>, listener: &TcpListener, target: SocketAddr) {
         while let Ok((dialer, _)) = listener.accept() {
-            let Ok(acceptor) = TcpStream::connect_timeout(&target, PATIENCE) else { continue };
+            let Ok(acceptor) = TcpStream::connect_timeout(&target, TEST_TIMEOUT) else { continue };
             let ends = [dialer, acceptor].map(|stream| {
                 stream.set_nodelay(true).unwrap();
                 (stream.try_clone().unwrap(), Arc::new(Mutex::new(stream)))
@@ -234,9 +234,9 @@ impl Relay {
                 (acceptor, to_dialer, to_acceptor),
             ];
             for (index, (from, to, back)) in ways.into_iter().enumerate() {
-                let middle = Arc::clone(self);
+                let relay = Arc::clone(self);
                 thread::spawn(move || {
-                    let _ = middle.forward(from, &to, &back, index == 0);
+                    let _ = relay.forward(from, &to, &back, index == 0);
                     let _ = to.lock().unwrap().shutdown(Shutdown::Both);
                     let _ = back.lock().unwrap().shutdown(Shutdown::Both);
                 });
@@ -265,22 +265,23 @@ impl Relay {
             if unit != Unit::Handshake {
                 self.captured.lock().unwrap()[usize::from(from_dialer)].extend_from_slice(&bytes);
             }
-            let deed = self.deed.lock().unwrap().take_if(|deed| deed.fits(unit, &bytes, from_dialer));
-            match deed {
-                Some(Deed::Ciphertext | Deed::Answer) => bytes[HEAD] ^= 1,
-                Some(Deed::Tag) => *bytes.last_mut().unwrap() ^= 1,
-                Some(Deed::Length) => bytes[HEAD - 1] ^= 1,
-                Some(Deed::Body) => bytes[BODY] ^= 1,
-                Some(Deed::Drop) => bytes.clear(),
-                Some(Deed::Repeat) => bytes.extend_from_within(..),
-                Some(Deed::Record) => self.recorded.lock().unwrap().clone_from(&bytes),
-                Some(Deed::Splice) => {
+            let tampering =
+                self.tampering.lock().unwrap().take_if(|tampering| tampering.fits(unit, &bytes, from_dialer));
+            match tampering {
+                Some(Tampering::Ciphertext | Tampering::Answer) => bytes[HEAD] ^= 1,
+                Some(Tampering::Tag) => *bytes.last_mut().unwrap() ^= 1,
+                Some(Tampering::Length) => bytes[HEAD - 1] ^= 1,
+                Some(Tampering::Body) => bytes[BODY] ^= 1,
+                Some(Tampering::Drop) => bytes.clear(),
+                Some(Tampering::Repeat) => bytes.extend_from_within(..),
+                Some(Tampering::Record) => self.recorded.lock().unwrap().clone_from(&bytes),
+                Some(Tampering::Splice) => {
                     bytes.splice(..0, self.recorded.lock().unwrap().iter().copied());
                 }
-                Some(Deed::Reflect) => back.lock().unwrap().write_all(&bytes)?,
-                Some(Deed::Reject | Deed::LateReject) => bytes = reject().to_vec(),
-                Some(Deed::Cut) => bytes.truncate(bytes.len() / 2),
-                Some(Deed::Swap) => {
+                Some(Tampering::Reflect) => back.lock().unwrap().write_all(&bytes)?,
+                Some(Tampering::Reject | Tampering::LateReject) => bytes = reject().to_vec(),
+                Some(Tampering::Cut) => bytes.truncate(bytes.len() / 2),
+                Some(Tampering::Swap) => {
                     held = Some(bytes);
                     continue;
                 }
@@ -289,11 +290,11 @@ impl Relay {
             let swapped = held.take();
             bytes.extend_from_slice(swapped.as_deref().unwrap_or_default());
             let written = to.lock().unwrap().write_all(&bytes);
-            if deed.is_some() || swapped.is_some() {
+            if tampering.is_some() || swapped.is_some() {
                 self.reply("done");
             }
             written?;
-            if deed == Some(Deed::Cut) {
+            if tampering == Some(Tampering::Cut) {
                 return Ok(());
             }
             unit = match unit {

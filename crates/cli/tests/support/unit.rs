@@ -8,7 +8,7 @@ use std::process::Command;
 
 use replink_tests::packages::root;
 
-use super::process::{PATIENCE, replink};
+use super::process::{TEST_TIMEOUT, replink};
 
 /// The unit's path, relative to the repository root.
 pub const UNIT: &str = "deploy/systemd/replink@.service";
@@ -66,14 +66,14 @@ impl Manager {
     pub fn of(command: &mut Command, folder: &Path) -> Self {
         let path = folder.join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         command.env("NOTIFY_SOCKET", path);
         Self { socket }
     }
 
-    /// Waits for a message with the line `wanted`. Earlier messages must start with `passes`; if that is
+    /// Waits for a message with the line `wanted`. Earlier messages must start with `skippable`; if that is
     /// empty, none is allowed.
-    pub fn expect(&self, wanted: &str, passes: &str) -> String {
+    pub fn expect(&self, wanted: &str, skippable: &str) -> String {
         loop {
             let mut message = [0; 1024];
             let length = self.socket.recv(&mut message).unwrap();
@@ -81,7 +81,7 @@ impl Manager {
             if message.lines().any(|line| line == wanted) {
                 return message;
             }
-            assert!(!passes.is_empty() && message.starts_with(passes), "{message:?} before {wanted}");
+            assert!(!skippable.is_empty() && message.starts_with(skippable), "{message:?} before {wanted}");
         }
     }
 }

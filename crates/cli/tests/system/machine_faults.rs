@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::support::deployment::{BACK, Deployed, ITS_LINKS, Plan, TROUBLED, assert_logged, in_network};
+use crate::support::deployment::{
+    Deployment, Plan, RECOVERY_TIMEOUT, TARGET, TARGET_LINKS, assert_logged, in_network,
+};
 use crate::support::load::Shape;
 use crate::support::process::Running;
 
@@ -24,36 +26,36 @@ fn limit(replica: &Running, what: &str) {
 #[test]
 fn frozen_replica_is_detected_and_reconnects() {
     in_network(|router| {
-        let mut cluster = Deployed::start(router, &Plan::default());
-        cluster.replica(TROUBLED).signal("STOP");
+        let mut cluster = Deployment::start(router, &Plan::default());
+        cluster.replica(TARGET).signal("STOP");
         for at in [1, 3] {
-            cluster.expect_down(at, TROUBLED, &["silent"]);
+            cluster.expect_down(at, TARGET, &["silent"]);
         }
         // The frozen replica's kernel still accepts connections.
-        let unreachable = cluster.expect(1, "unreachable", |event| event["peer"] == TROUBLED);
+        let unreachable = cluster.expect(1, "unreachable", |event| event["peer"] == TARGET);
         assert_eq!(unreachable["reason"], "silent", "{unreachable}");
-        cluster.replica(TROUBLED).signal("CONT");
-        cluster.expect_down(TROUBLED, 1, &["silent", "ended", "reset", "superseded"]);
-        cluster.expect_links(&ITS_LINKS, BACK);
-        let (_, told) = cluster.end(&ITS_LINKS);
-        assert_logged(&told[&1].stderr, &["WARN", "peer=2", "the peer's process hangs"]);
+        cluster.replica(TARGET).signal("CONT");
+        cluster.expect_down(TARGET, 1, &["silent", "ended", "reset", "superseded"]);
+        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        let (_, outputs) = cluster.end(&TARGET_LINKS);
+        assert_logged(&outputs[&1].stderr, &["WARN", "peer=2", "the peer's process hangs"]);
     });
 }
 
 #[test]
 fn killed_replica_is_detected_and_reconnects() {
     in_network(|router| {
-        let mut cluster = Deployed::start(router, &Plan::default());
-        cluster.replica(TROUBLED).signal("KILL");
+        let mut cluster = Deployment::start(router, &Plan::default());
+        cluster.replica(TARGET).signal("KILL");
         for at in [1, 3] {
-            cluster.expect_down(at, TROUBLED, &["ended", "reset"]);
+            cluster.expect_down(at, TARGET, &["ended", "reset"]);
         }
-        let unreachable = cluster.expect(1, "unreachable", |event| event["peer"] == TROUBLED);
+        let unreachable = cluster.expect(1, "unreachable", |event| event["peer"] == TARGET);
         assert_eq!(unreachable["reason"], "refused", "{unreachable}");
-        cluster.restart(TROUBLED);
-        cluster.expect_links(&ITS_LINKS, BACK);
-        let (_, told) = cluster.end(&ITS_LINKS);
-        assert_logged(&told[&1].stderr, &["WARN", "peer=2", "is the peer started"]);
+        cluster.restart(TARGET);
+        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        let (_, outputs) = cluster.end(&TARGET_LINKS);
+        assert_logged(&outputs[&1].stderr, &["WARN", "peer=2", "is the peer started"]);
     });
 }
 
@@ -61,24 +63,24 @@ fn killed_replica_is_detected_and_reconnects() {
 #[test]
 fn replica_recovers_from_descriptor_exhaustion() {
     in_network(|router| {
-        let mut cluster = Deployed::start(router, &Plan::default());
-        limit(cluster.replica(TROUBLED), "--nofile=3:");
+        let mut cluster = Deployment::start(router, &Plan::default());
+        limit(cluster.replica(TARGET), "--nofile=3:");
         for id in [1, 3] {
             cluster.replica(id).signal("KILL");
-            cluster.expect_down(TROUBLED, id, &["ended", "reset"]);
+            cluster.expect_down(TARGET, id, &["ended", "reset"]);
             cluster.restart(id);
         }
-        let unreachable = cluster.expect(TROUBLED, "unreachable", |event| event["reason"] == "descriptors");
+        let unreachable = cluster.expect(TARGET, "unreachable", |event| event["reason"] == "descriptors");
         assert_eq!(unreachable["peer"], 3, "{unreachable}");
-        cluster.expect(TROUBLED, "warning", |event| event["kind"] == "accept");
-        limit(cluster.replica(TROUBLED), "--nofile=1000:");
-        cluster.expect_links(&ALL_BUT_ONE, BACK);
-        let (_, told) = cluster.end(&ALL_BUT_ONE);
+        cluster.expect(TARGET, "warning", |event| event["kind"] == "accept");
+        limit(cluster.replica(TARGET), "--nofile=1000:");
+        cluster.expect_links(&ALL_BUT_ONE, RECOVERY_TIMEOUT);
+        let (_, outputs) = cluster.end(&ALL_BUT_ONE);
         assert_logged(
-            &told[&TROUBLED].stderr,
+            &outputs[&TARGET].stderr,
             &["WARN", "peer=3", "raise this process's limit of open files"],
         );
-        assert_logged(&told[&TROUBLED].stderr, &["can't accept connections"]);
+        assert_logged(&outputs[&TARGET].stderr, &["can't accept connections"]);
     });
 }
 
@@ -92,24 +94,24 @@ fn full_log_disk_does_not_affect_links() {
         assert!(mount.status().unwrap().success());
         let (log, filling) = (disk.path().join("log"), disk.path().join("filling"));
         let start = |id, command: &mut Command| {
-            if id != TROUBLED {
+            if id != TARGET {
                 return Running::listening(command);
             }
             let log = File::options().create(true).append(true).open(&log).unwrap();
             let child = command.env("REPLINK_LOG", "trace").stderr(log).stdout(Stdio::piped()).spawn();
             Running::new(child.unwrap())
         };
-        let mut cluster = Deployed::start(router, &Plan { start: &start, ..Plan::default() });
+        let mut cluster = Deployment::start(router, &Plan { start: &start, ..Plan::default() });
         let full = fs::write(&filling, vec![0; 64 << 10]).unwrap_err();
         assert_eq!(full.kind(), ErrorKind::StorageFull);
         // Each SIGHUP produces log lines.
         cluster.wait_until("lines are dropped", |all| {
-            all.replica(TROUBLED).signal("HUP");
-            all.metrics(TROUBLED).get("replink_log_lines_dropped_total") > 0.0
+            all.replica(TARGET).signal("HUP");
+            all.metrics(TARGET).get("replink_log_lines_dropped_total") > 0.0
         });
         fs::remove_file(&filling).unwrap();
         cluster.wait_until("the log reports the dropped lines", |all| {
-            all.replica(TROUBLED).signal("HUP");
+            all.replica(TARGET).signal("HUP");
             fs::read_to_string(&log).unwrap().contains("log lines were dropped")
         });
         cluster.end(&[]);
@@ -122,20 +124,20 @@ fn full_log_disk_does_not_affect_links() {
 fn stalled_event_reader_does_not_affect_links() {
     in_network(|router| {
         let start = |_, command: &mut Command| Running::listening(command.arg("--print-frames"));
-        let load = Shape { body_max: 100, under_way_max: 64, rest: Duration::from_millis(5) };
-        let mut cluster = Deployed::start(router, &Plan { start: &start, load, ..Plan::default() });
-        let reader = Arc::clone(&cluster.replica(TROUBLED).reader);
+        let load = Shape { body_max: 100, in_flight_max: 64, interval: Duration::from_millis(5) };
+        let mut cluster = Deployment::start(router, &Plan { start: &start, load, ..Plan::default() });
+        let reader = Arc::clone(&cluster.replica(TARGET).reader);
         let stuck = reader.lock().unwrap();
         cluster.wait_until("events are dropped", |all| {
-            all.metrics(TROUBLED).get("replink_events_dropped_total") > 0.0
+            all.metrics(TARGET).get("replink_events_dropped_total") > 0.0
         });
         drop(stuck);
-        cluster.expect(TROUBLED, "warning", |event| event["kind"] == "events_dropped");
+        cluster.expect(TARGET, "warning", |event| event["kind"] == "events_dropped");
         cluster.end(&[]);
     });
 }
 
-/// Each replica is limited to its expected memory use while large frames arrive continuously.
+/// Limits each replica to the memory that `docs/performance.md` states, under a load of large frames.
 #[test]
 fn large_frames_fit_in_the_expected_memory() {
     in_network(|router| {
@@ -148,8 +150,8 @@ fn large_frames_fit_in_the_expected_memory() {
             limited.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
             Running::listening(limited.stdin(Stdio::null()))
         };
-        let load = Shape { body_max: BODY_MAX, under_way_max: 8, rest: Duration::from_millis(500) };
-        let cluster = Deployed::start(router, &Plan { start: &start, load, ..Plan::default() });
+        let load = Shape { body_max: BODY_MAX, in_flight_max: 8, interval: Duration::from_millis(500) };
+        let cluster = Deployment::start(router, &Plan { start: &start, load, ..Plan::default() });
         thread::sleep(Duration::from_secs(4));
         let (report, _) = cluster.end(&[]);
         assert!(report.acknowledged > 50, "{}", report.acknowledged);

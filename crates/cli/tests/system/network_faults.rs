@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::deployment::{
-    BACK, Deployed, HEARTBEAT_TIMEOUT, ITS_LINKS, Plan, TROUBLED, assert_logged, in_network,
+    Deployment, HEARTBEAT_TIMEOUT, Plan, RECOVERY_TIMEOUT, TARGET, TARGET_LINKS, assert_logged, in_network,
 };
 use crate::support::hosts::Router;
 use crate::support::load::Shape;
@@ -19,7 +19,7 @@ use replink_tests::random::for_each_seed;
 use replink_tests::skipped::skipped;
 
 /// The ends of the target replica's links, as (reporting replica, peer). Replica 0 prints no events.
-const BOTH_ENDS: [(u8, u8); 5] = [(1, TROUBLED), (3, TROUBLED), (TROUBLED, 0), (TROUBLED, 1), (TROUBLED, 3)];
+const BOTH_ENDS: [(u8, u8); 5] = [(1, TARGET), (3, TARGET), (TARGET, 0), (TARGET, 1), (TARGET, 3)];
 
 #[test]
 fn links_recover_after_a_cable_is_unplugged() {
@@ -44,8 +44,8 @@ fn links_recover_from_an_outage_without_io_uring() {
         let start = |_, command: &mut Command| {
             Running::new(profile.spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped())))
         };
-        let told = cut(router, &Plan { start: &start, ..Plan::default() }, Duration::ZERO);
-        for finished in told.values() {
+        let outputs = cut(router, &Plan { start: &start, ..Plan::default() }, Duration::ZERO);
+        for finished in outputs.values() {
             assert_logged(&finished.stderr, &["io_uring can't be used here, so the driver is poll"]);
         }
     });
@@ -54,18 +54,18 @@ fn links_recover_from_an_outage_without_io_uring() {
 /// Unplugs the target replica until its links time out, plus `longer`. Checks recovery and returns each
 /// replica's output.
 fn cut(router: &Router, plan: &Plan<'_>, longer: Duration) -> BTreeMap<u8, Finished> {
-    let mut cluster = Deployed::start(router, plan);
-    cluster.troubled().unplug();
+    let mut cluster = Deployment::start(router, plan);
+    cluster.target_host().unplug();
     for (at, peer) in BOTH_ENDS {
         cluster.expect_down(at, peer, &["silent"]);
     }
-    cluster.expect(1, "unreachable", |event| event["peer"] == TROUBLED);
+    cluster.expect(1, "unreachable", |event| event["peer"] == TARGET);
     thread::sleep(longer);
-    cluster.troubled().plug();
-    cluster.expect_links(&ITS_LINKS, BACK);
-    let (_, told) = cluster.end(&ITS_LINKS);
-    assert_logged(&told[&1].stderr, &["WARN", "peer=2", "nothing was heard"]);
-    told
+    cluster.target_host().plug();
+    cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+    let (_, outputs) = cluster.end(&TARGET_LINKS);
+    assert_logged(&outputs[&1].stderr, &["WARN", "peer=2", "nothing was heard"]);
+    outputs
 }
 
 /// Drops the target replica's packets to replica 1 (its dialer) and replica 3 (which it dials), but not
@@ -73,34 +73,34 @@ fn cut(router: &Router, plan: &Plan<'_>, longer: Duration) -> BTreeMap<u8, Finis
 #[test]
 fn links_recover_from_one_way_packet_loss() {
     in_network(|router| {
-        let mut cluster = Deployed::start(router, &Plan::default());
-        let [from, dials, is_dialed] = [TROUBLED, 1, 3].map(|id| cluster.hosts[usize::from(id)].address);
+        let mut cluster = Deployment::start(router, &Plan::default());
+        let [from, dials, is_dialed] = [TARGET, 1, 3].map(|id| cluster.hosts[usize::from(id)].address);
         router.filter(&format!(
             "chain lose {{ type filter hook forward priority 0;
                  ip saddr {from} ip daddr {{ {dials}, {is_dialed} }} drop; }}"
         ));
         for other in [1, 3] {
-            cluster.expect_down(other, TROUBLED, &["silent"]);
-            cluster.expect_down(TROUBLED, other, &["ended", "reset", "silent"]);
+            cluster.expect_down(other, TARGET, &["silent"]);
+            cluster.expect_down(TARGET, other, &["ended", "reset", "silent"]);
         }
-        for (dialer, peer) in [(1, TROUBLED), (TROUBLED, 3)] {
+        for (dialer, peer) in [(1, TARGET), (TARGET, 3)] {
             let unreachable = cluster.expect(dialer, "unreachable", |event| event["peer"] == peer);
             assert_eq!(unreachable["reason"], "timed_out", "{unreachable}");
         }
         router.heal();
-        let pairs = [(1, TROUBLED), (TROUBLED, 3)];
-        cluster.expect_links(&pairs, BACK);
-        let (_, told) = cluster.end(&pairs);
-        assert_logged(&told[&3].stderr, &["WARN", "peer=2", "nothing was heard"]);
-        for (dialer, peer) in [(1, "peer=2"), (TROUBLED, "peer=3")] {
-            assert_logged(&told[&dialer].stderr, &["WARN", peer, "does a firewall drop the connection?"]);
+        let pairs = [(1, TARGET), (TARGET, 3)];
+        cluster.expect_links(&pairs, RECOVERY_TIMEOUT);
+        let (_, outputs) = cluster.end(&pairs);
+        assert_logged(&outputs[&3].stderr, &["WARN", "peer=2", "nothing was heard"]);
+        for (dialer, peer) in [(1, "peer=2"), (TARGET, "peer=3")] {
+            assert_logged(&outputs[&dialer].stderr, &["WARN", peer, "does a firewall drop the connection?"]);
         }
     });
 }
 
 /// Expects both ends to lose the target replica's links while new connections still work. A dialer may then
 /// reconnect before the acceptor times out, which supersedes the old link.
-fn expect_lost(cluster: &mut Deployed) {
+fn expect_lost(cluster: &mut Deployment) {
     for (at, peer) in BOTH_ENDS {
         let dials = at < peer; // H-1
         cluster.expect_down(at, peer, if dials { &["silent"] } else { &["silent", "superseded"] });
@@ -123,12 +123,12 @@ fn links_recover_after_a_firewall_loses_its_state() {
             ));
         };
         firewall(1);
-        let mut cluster = Deployed::start(router, &Plan::default());
+        let mut cluster = Deployment::start(router, &Plan::default());
         firewall(2);
         expect_lost(&mut cluster);
         // The firewall stays in place, and admits new connections.
-        cluster.expect_links(&ITS_LINKS, BACK);
-        let (report, _) = cluster.end(&ITS_LINKS);
+        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        let (report, _) = cluster.end(&TARGET_LINKS);
         assert_eq!(report.downs.len(), 1);
     });
 }
@@ -137,23 +137,23 @@ fn links_recover_after_a_firewall_loses_its_state() {
 #[test]
 fn mtu_black_hole_is_reported_and_fixed_by_mtu_probing() {
     in_network(|router| {
-        let mut cluster = Deployed::start(router, &Plan::default());
+        let mut cluster = Deployment::start(router, &Plan::default());
         router.filter(
             "chain hush { type filter hook output priority 0; icmp type destination-unreachable drop; }",
         );
-        cluster.troubled().set_packet_max(1100);
-        let pair = [(0, TROUBLED)];
-        cluster.expect_down(TROUBLED, 0, &["silent"]);
+        cluster.target_host().set_mtu(1100);
+        let pair = [(0, TARGET)];
+        cluster.expect_down(TARGET, 0, &["silent"]);
         // The handshake uses small packets, so the link comes up and then times out again.
-        cluster.expect_links(&pair, BACK);
+        cluster.expect_links(&pair, RECOVERY_TIMEOUT);
         // Apply the remedy from `docs/operating.md` on the sending host. It affects only new connections.
         let probing = || fs::write("/proc/sys/net/ipv4/tcp_mtu_probing", "2").unwrap();
         cluster.hosts[0].run(probing);
-        cluster.expect_down(TROUBLED, 0, &["silent"]);
-        cluster.expect_links(&pair, BACK);
-        let (report, told) = cluster.end(&pair);
+        cluster.expect_down(TARGET, 0, &["silent"]);
+        cluster.expect_links(&pair, RECOVERY_TIMEOUT);
+        let (report, outputs) = cluster.end(&pair);
         assert_eq!(report.downs.len(), 2, "{:?}", report.downs);
-        assert_logged(&told[&TROUBLED].stderr, &["WARN", "peer=0", "tcp_mtu_probing"]);
+        assert_logged(&outputs[&TARGET].stderr, &["WARN", "peer=0", "tcp_mtu_probing"]);
     });
 }
 
@@ -161,15 +161,15 @@ fn mtu_black_hole_is_reported_and_fixed_by_mtu_probing() {
 #[test]
 fn a_slow_network_carries_large_frames() {
     in_network(|router| {
-        let large = Shape { body_max: 4 << 20, under_way_max: 2, rest: Duration::from_millis(500) };
-        let cluster = Deployed::start(router, &Plan { load: large, ..Plan::default() });
-        if !cluster.troubled().throttle(4) {
+        let large = Shape { body_max: 4 << 20, in_flight_max: 2, interval: Duration::from_millis(500) };
+        let cluster = Deployment::start(router, &Plan { load: large, ..Plan::default() });
+        if !cluster.target_host().throttle(4) {
             return skipped("cannot limit bandwidth (tc, tbf)");
         }
         thread::sleep(Duration::from_secs(12));
-        let (report, _) = cluster.end(&[(0, TROUBLED)]);
+        let (report, _) = cluster.end(&[(0, TARGET)]);
         assert!(report.downs.is_empty(), "{:?}", report.downs);
-        let pause = report.pause_max(TROUBLED);
+        let pause = report.pause_max(TARGET);
         assert!(pause > HEARTBEAT_TIMEOUT, "no frame took long enough: {pause:?}");
     });
 }
@@ -178,15 +178,15 @@ fn a_slow_network_carries_large_frames() {
 #[test]
 fn a_replica_moves_to_another_machine() {
     in_network(|router| {
-        let mut cluster = Deployed::start(router, &Plan { named: true, ..Plan::default() });
+        let mut cluster = Deployment::start(router, &Plan { named: true, ..Plan::default() });
         // The old host disappears without sending a reset.
         router.filter("chain lose { type filter hook prerouting priority 0; ip daddr 10.0.0.3 drop; }");
-        cluster.replica(TROUBLED).signal("KILL");
-        cluster.hosts[usize::from(TROUBLED)] = router.host(7);
-        cluster.names.as_ref().unwrap().moves(TROUBLED, cluster.troubled().address);
-        cluster.restart(TROUBLED);
-        cluster.expect_links(&ITS_LINKS, BACK);
-        cluster.end(&ITS_LINKS);
+        cluster.replica(TARGET).signal("KILL");
+        cluster.hosts[usize::from(TARGET)] = router.host(7);
+        cluster.names.as_ref().unwrap().set_address(TARGET, cluster.target_host().address);
+        cluster.restart(TARGET);
+        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        cluster.end(&TARGET_LINKS);
     });
 }
 
@@ -194,12 +194,12 @@ fn a_replica_moves_to_another_machine() {
 #[test]
 fn links_recover_after_an_address_change() {
     in_network(|router| {
-        let mut cluster = Deployed::start(router, &Plan { named: true, ..Plan::default() });
-        cluster.hosts[usize::from(TROUBLED)].move_to(7);
-        cluster.names.as_ref().unwrap().moves(TROUBLED, cluster.troubled().address);
+        let mut cluster = Deployment::start(router, &Plan { named: true, ..Plan::default() });
+        cluster.hosts[usize::from(TARGET)].move_to(7);
+        cluster.names.as_ref().unwrap().set_address(TARGET, cluster.target_host().address);
         expect_lost(&mut cluster);
-        cluster.expect_links(&ITS_LINKS, BACK);
-        cluster.end(&ITS_LINKS);
+        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        cluster.end(&TARGET_LINKS);
     });
 }
 
@@ -207,17 +207,17 @@ fn links_recover_after_an_address_change() {
 #[test]
 fn links_recover_during_a_dns_outage() {
     in_network(|router| {
-        let mut cluster = Deployed::start(router, &Plan { named: true, ..Plan::default() });
-        cluster.names.as_ref().unwrap().is_gone();
-        cluster.troubled().unplug();
-        cluster.expect_down(1, TROUBLED, &["silent"]);
-        cluster.expect_down(TROUBLED, 1, &["silent"]);
+        let mut cluster = Deployment::start(router, &Plan { named: true, ..Plan::default() });
+        cluster.names.as_ref().unwrap().stop_answering();
+        cluster.target_host().unplug();
+        cluster.expect_down(1, TARGET, &["silent"]);
+        cluster.expect_down(TARGET, 1, &["silent"]);
         // Wait for two resolver timeouts of one second each.
         thread::sleep(Duration::from_millis(2500));
-        cluster.troubled().plug();
-        cluster.expect_links(&ITS_LINKS, BACK);
-        let (_, told) = cluster.end(&ITS_LINKS);
-        assert_logged(&told[&1].stderr, &["WARN", "peer=2", "can't look up replica-2.test:7400"]);
+        cluster.target_host().plug();
+        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        let (_, outputs) = cluster.end(&TARGET_LINKS);
+        assert_logged(&outputs[&1].stderr, &["WARN", "peer=2", "can't look up replica-2.test:7400"]);
     });
 }
 
@@ -225,7 +225,7 @@ fn links_recover_during_a_dns_outage() {
 #[test]
 fn links_survive_random_packet_loss() {
     in_network(|router| {
-        let cluster = Deployed::start(router, &Plan::default());
+        let cluster = Deployment::start(router, &Plan::default());
         router.filter("chain lose { type filter hook forward priority 0; numgen random mod 100 < 3 drop; }");
         thread::sleep(Duration::from_secs(8));
         cluster.end(&[]);
@@ -238,8 +238,8 @@ fn links_survive_random_packet_loss() {
 fn cluster_recovers_from_random_faults() {
     in_network(|router| {
         for_each_seed(1, |random| {
-            let mut cluster = Deployed::start(router, &Plan::default());
-            random_faults::go_through(8, &mut cluster, router, random);
+            let mut cluster = Deployment::start(router, &Plan::default());
+            random_faults::run_rounds(8, &mut cluster, router, random);
             cluster.end(&ALL_LINKS);
         });
     });

@@ -72,10 +72,10 @@ fn dashboard_and_alert_queries_work_in_prometheus() {
         }
     }
 
-    let names = prometheus.ask("label/__name__/values");
+    let names = prometheus.api("label/__name__/values");
     let names: BTreeSet<&str> = names["data"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
     prometheus.wait_until("every rule was evaluated", |prometheus| {
-        let rules = prometheus.ask("rules")["data"]["groups"][0]["rules"].as_array().unwrap().clone();
+        let rules = prometheus.api("rules")["data"]["groups"][0]["rules"].as_array().unwrap().clone();
         assert!(rules.len() > 10, "{rules:?}");
         for rule in &rules {
             assert_ne!(rule["health"], "err", "{rule}");

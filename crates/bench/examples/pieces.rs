@@ -1,6 +1,8 @@
-//! How fast raw TCP is with which writes and reads, pinned and not: `pieces SECONDS [CONNECTIONS [turn]]`, for each
-//! window. With `turn` one thread at each end serves all connections.
-#![allow(clippy::print_stdout, reason = "figures are what it is for")]
+//! Prints raw TCP's throughput for each pair of write and read sizes, with and without CPU pinning.
+//!
+//! Usage: `pieces SECONDS [CONNECTIONS [turn]]`. `SECONDS` is the length of each measurement window. With
+//! `turn`, one thread at each end serves all connections round-robin.
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::time::Duration;
 

@@ -1,6 +1,8 @@
-//! One kind of window again and again, for a profiler: `profile DRIVER SIZE SECONDS [sealed] [secrecy] [raw]
-//! [busy] [floating] [lanes=N]`, or with `roundtrip` or `handshakes` for the size.
-#![allow(clippy::print_stdout, reason = "figures are what it is for")]
+//! Runs a single measurement for `SECONDS`, as a workload for a profiler.
+//!
+//! Usage: `profile DRIVER SIZE SECONDS [sealed] [secrecy] [raw] [busy] [floating] [lanes=N]`. `SIZE` is a
+//! frame size in bytes to measure throughput, or the word `roundtrip` or `handshakes`.
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::time::Duration;
 

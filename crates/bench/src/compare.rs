@@ -1,4 +1,4 @@
-//! What the command shows: one link, sealed and not, beside raw TCP.
+//! The comparison that `replink bench` prints: an unsealed and a sealed link against raw TCP.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use crate::{
     Connections, Contender, Failure, Flow, Handshakes, Placement, Ratio, Raw, ReplicaLink, RoundTrips, Window,
 };
 
-/// How often each figure is measured of all three, in turn.
+/// The number of rounds per measurement. Each round runs raw TCP, the unsealed link and the sealed link.
 pub const ROUNDS: usize = 5;
 
-/// The names of all figures, in order: of the link that is not sealed, then of the one that is.
+/// The names of all results, in output order: first the unsealed link's, then the sealed link's.
 pub const MEASURES: [&str; 14] = [
     "throughput_256B",
     "throughput_4KiB",
@@ -28,85 +28,87 @@ pub const MEASURES: [&str; 14] = [
     "handshakes_sealed",
 ];
 
-/// Where the figures of the sealed link begin.
+/// The index in [`MEASURES`] of the sealed link's first result.
 const SEALED: usize = MEASURES.len() / 2;
 
 const SIZES: [usize; 4] = [256, 4 << 10, 64 << 10, 1 << 20];
 
-/// Kinds of windows: one for each size, round trips, handshakes. In a round each has one of raw TCP, of the link that
-/// is not sealed and of the one that is.
+/// The number of workloads: throughput for each frame size, round trips and handshakes.
 const KINDS: u32 = 6;
-#[allow(clippy::cast_possible_truncation, reason = "there are few")]
-const WINDOWS: u32 = 3 * KINDS * ROUNDS as u32 + TRIALS;
+#[allow(clippy::cast_possible_truncation, reason = "ROUNDS is small")]
+const WINDOWS: u32 = 3 * KINDS * ROUNDS as u32 + TRIAL_WINDOWS;
 
-/// How much shorter than others the windows are that find the best pieces of raw TCP, for each size.
-const TRIAL: u32 = 4;
-const TRIALS: u32 = 4 * CALIBRATION_WINDOWS / TRIAL;
+/// A calibration window for raw TCP is this many times shorter than a normal window.
+const TRIAL_DIVISOR: u32 = 4;
+/// The duration of calibration for all four frame sizes, in normal windows.
+const TRIAL_WINDOWS: u32 = 4 * CALIBRATION_WINDOWS / TRIAL_DIVISOR;
 
-/// Anything shorter is mostly the start of threads.
+/// A shorter window would mostly measure thread startup.
 const WINDOW_MIN: Duration = Duration::from_millis(20);
 
-/// How long what takes.
+/// The timing of a [`compare`] run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// One window of one figure.
+    /// The window used for each individual measurement.
     pub window: Window,
 }
 
-/// One figure of a link beside raw TCP's.
+/// One result for a link, compared with raw TCP.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Comparison {
     /// One of [`MEASURES`].
     pub name: &'static str,
-    /// Of link and raw.
+    /// The unit of both the link's value and raw TCP's.
     pub unit: &'static str,
-    /// The link's figure beside that of raw TCP.
+    /// The link's value relative to raw TCP's.
     pub ratio: Ratio,
-    /// The sealed link's figure beside that of the one that is not; nothing of that one.
+    /// The sealed link's value relative to the unsealed link's. `None` in results for the unsealed link.
     pub to_unsealed: Option<Ratio>,
-    /// Seconds of processor time for 10⁹ bytes, of both ends, where bytes are what is counted.
+    /// CPU seconds per 10⁹ bytes for both ends together, relative to raw TCP. Set only in throughput results.
     pub cpu_seconds_per_gigabyte: Option<Ratio>,
 }
 
 impl Plan {
-    /// Windows so long that all of them take about `total`, within what makes sense.
+    /// Chooses the window length so that the whole run takes about `total`. Windows last at least 20 ms.
     pub fn within(total: Duration, placement: Placement) -> Self {
         let whole = total / WINDOWS;
         Self { window: Window::new((whole * 5 / 6).max(WINDOW_MIN), placement) }
     }
 
-    /// When whoever waits for the figures may give up.
+    /// Returns a generous time limit for the run, after which the caller may assume that it hangs.
     pub fn deadline(&self) -> Duration {
         4 * WINDOWS * self.window.whole() + Duration::from_secs(60)
     }
 }
 
-/// What is measured of three contenders in one round.
+/// The results of the three contenders in one round.
 struct Round<T> {
     raw: T,
     unsealed: T,
     sealed: T,
 }
 
-/// Measures `link`, once not sealed and once sealed, beside raw TCP, and tells of each kind of window before it begins.
-/// The sealed one is forward-secret, as sealed links are by default ([S-5](replink_transport::protocol#s-5)); the other one is not.
+/// Measures `link`, both unsealed and sealed, against raw TCP. Returns one result per entry of [`MEASURES`].
+///
+/// Calls `on_start` with the name of each step before it runs. The sealed link uses forward secrecy, which is
+/// the default for sealed links ([S-5](replink_transport::protocol#s-5)); the unsealed link does not.
 ///
 /// # Errors
 ///
-/// [`Failure`], among others where the link's driver is not available.
+/// Fails if the link's driver is unavailable or a measurement fails.
 pub fn compare(
     link: &ReplicaLink,
     plan: Plan,
-    mut begins: impl FnMut(&str),
+    mut on_start: impl FnMut(&str),
 ) -> Result<Vec<Comparison>, Failure> {
     link.check()?;
     let window = plan.window;
-    begins("raw TCP at its best");
-    let trial = Window::new(window.length / TRIAL, window.placement);
+    on_start("calibrating raw TCP");
+    let trial = Window::new(window.length / TRIAL_DIVISOR, window.placement);
     let raw = Raw::at_its_best(&SIZES, Connections::Threads(link.shards), trial)?;
     let mut found = Vec::new();
     for (name, size) in SIZES.iter().enumerate() {
-        begins(MEASURES[name]);
+        on_start(MEASURES[name]);
         let flows = rounds(&raw, link, |contender| contender.throughput(*size, window))?;
         let cpu_times = comparisons(name, "s/GB", &flows, Flow::cpu_seconds_per_gigabyte);
         let rates = comparisons(name, "GB/s", &flows, Flow::gigabytes_per_second);
@@ -115,12 +117,12 @@ pub fn compare(
         }));
     }
     let raw = Raw::untried(!link.busy_poll.is_zero());
-    begins("round trips");
+    on_start("round trips");
     let trips = rounds(&raw, link, |contender| contender.round_trip(256, window))?;
     for (name, share) in (SIZES.len()..).zip([0.5, 0.99]) {
         found.extend(comparisons(name, "us", &trips, |trips: &RoundTrips| trips.quantile(share)));
     }
-    begins("handshakes");
+    on_start("handshakes");
     let handshakes = rounds(&raw, link, |contender| contender.handshakes(window))?;
     let per_second = |handshakes: &Handshakes| handshakes.per_second;
     found.extend(comparisons(SEALED - 1, "/s", &handshakes, per_second));
@@ -128,7 +130,7 @@ pub fn compare(
     Ok(found.into_iter().map(|(_, comparison)| comparison).collect())
 }
 
-/// Windows of all three in turn, raw TCP's first.
+/// Runs [`ROUNDS`] rounds. Each measures raw TCP, then the unsealed link, then the sealed link.
 fn rounds<T>(
     raw: &Raw,
     link: &ReplicaLink,
@@ -141,7 +143,8 @@ fn rounds<T>(
     (0..ROUNDS).map(round).collect()
 }
 
-/// A figure of either link, with the place of its name in [`MEASURES`]. `name` is that of the one that is not sealed.
+/// Returns the unsealed and the sealed link's result, each with its index in [`MEASURES`]. `name` is the
+/// unsealed result's index.
 fn comparisons<T>(
     name: usize,
     unit: &'static str,
@@ -170,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn windows_are_not_too_short_and_the_deadline_is_behind_them() {
+    fn plan_respects_the_minimum_window_and_its_deadline_exceeds_the_total() {
         for seconds in [0, 1, 20, 600] {
             let plan = Plan::within(Duration::from_secs(seconds), Placement::Floating);
             assert!(plan.window.length >= WINDOW_MIN);
@@ -180,7 +183,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::float_cmp, reason = "halves and quarters are exact")]
-    fn a_figure_has_both_links_each_beside_raw_tcp_of_the_same_round() {
+    fn both_links_are_compared_with_raw_tcp_from_the_same_round() {
         let round = |(raw, unsealed, sealed)| Round { raw, unsealed, sealed };
         let found: Vec<_> = [(8.0, 4.0, 2.0), (4.0, 4.0, 3.0), (2.0, 4.0, 4.0)].map(round).into();
         let [(plain_name, plain), (sealed_name, sealed)] = comparisons(1, "GB/s", &found, |figure| *figure);
@@ -191,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn each_name_has_one_of_sealed_links() {
+    fn every_measure_has_a_sealed_counterpart() {
         for (plain, sealed) in MEASURES.iter().zip(&MEASURES[SEALED..]) {
             assert_eq!(format!("{plain}_sealed"), *sealed);
         }

@@ -1,64 +1,64 @@
-//! What is measured, and what of it.
+//! The [`Contender`] trait and the results that it returns.
 
 use std::error::Error;
 use std::time::Duration;
 
 use crate::{Counted, Window};
 
-/// Why there is no figure.
+/// The error returned when a measurement fails.
 pub type Failure = Box<dyn Error + Send + Sync>;
 
-/// A way to carry frames from one end to the other. Each call makes its own connections, so that no
-/// window has the luck of another's.
+/// A transport under measurement.
+///
+/// Each call opens new connections, so an unusually fast or slow connection affects only one window.
 pub trait Contender {
-    /// What tables call it.
+    /// Returns the name shown in result tables.
     fn name(&self) -> String;
 
-    /// As many frames of `size` bytes as go one way in `window`, header included.
+    /// Sends frames of `size` bytes, including the header, in one direction as fast as possible.
     ///
     /// # Errors
     ///
-    /// [`Failure`].
+    /// Fails if the transport cannot be set up, or breaks during the window.
     fn throughput(&self, size: usize, window: Window) -> Result<Flow, Failure>;
 
-    /// Frames of `size` bytes there and back, one after the other.
+    /// Times round trips of `size`-byte frames, one at a time.
     ///
     /// # Errors
     ///
-    /// [`Failure`].
+    /// Fails if the transport cannot be set up, or breaks during the window.
     fn round_trip(&self, size: usize, window: Window) -> Result<RoundTrips, Failure>;
 
-    /// Connections that become ready for frames, one after the other.
+    /// Opens connections one at a time, and counts those that become ready to carry frames.
     ///
     /// # Errors
     ///
-    /// [`Failure`].
+    /// Fails if a connection attempt fails, or the transport has no handshake.
     fn handshakes(&self, window: Window) -> Result<Handshakes, Failure>;
 }
 
-/// What went one way in a window.
+/// The result of a throughput measurement.
 #[derive(Clone, Copy, PartialEq, Default, Debug)]
 pub struct Flow {
-    /// Bytes of whole frames a second.
+    /// Bytes of complete frames received per second.
     pub bytes_per_second: f64,
-    /// Seconds of processor time that both ends took together, for each second.
+    /// CPU seconds used by both ends together, per second of wall time.
     pub cpu_per_second: f64,
-    /// System calls for each frame, where they are counted.
+    /// System calls per frame, if the contender counts them.
     pub calls: Option<Calls>,
 }
 
-/// System calls for each frame.
+/// System calls per frame.
 #[derive(Clone, Copy, PartialEq, Default, Debug)]
 pub struct Calls {
-    /// Reads that gave something.
+    /// Reads that returned data.
     pub reads: f64,
-    /// Writes that took something.
+    /// Writes that accepted data.
     pub writes: f64,
 }
 
 impl Flow {
-    /// The sum of what connections beside each other have moved: `receivers` counted bytes; everyone
-    /// took processor time.
+    /// Sums the results of parallel connections: bytes from `receivers` only, and CPU time from all threads.
     pub fn of<'a>(senders: &[Counted], receivers: impl IntoIterator<Item = &'a Counted>) -> Self {
         let mut flow = Self::default();
         for counted in receivers {
@@ -69,18 +69,18 @@ impl Flow {
         flow
     }
 
-    /// 10⁹ bytes a second.
+    /// Returns the throughput in units of 10⁹ bytes per second.
     pub fn gigabytes_per_second(&self) -> f64 {
         self.bytes_per_second / 1e9
     }
 
-    /// Seconds of processor time of both ends for 10⁹ bytes.
+    /// Returns the CPU seconds that both ends together used per 10⁹ bytes.
     pub fn cpu_seconds_per_gigabyte(&self) -> f64 {
         self.cpu_per_second / self.gigabytes_per_second()
     }
 }
 
-/// How long round trips took.
+/// The result of a latency measurement: the duration of each round trip.
 #[derive(Clone, Default, Debug)]
 pub struct RoundTrips {
     /// In nanoseconds, in ascending order.
@@ -88,7 +88,7 @@ pub struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// These times.
+    /// Collects the measured durations, which may be in any order.
     pub fn new(times: Vec<Duration>) -> Self {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let mut sorted: Vec<_> = times.into_iter().map(nanos).collect();
@@ -96,17 +96,17 @@ impl RoundTrips {
         Self { sorted }
     }
 
-    /// How many there were.
+    /// Returns the number of round trips.
     pub fn count(&self) -> usize {
         self.sorted.len()
     }
 
-    /// The time, in microseconds, that `share` of them did not exceed: 0.5 is the median.
+    /// Returns the `share` quantile in microseconds (0.5 is the median), or NaN if there are no samples.
     #[allow(
         clippy::cast_precision_loss,
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "an index of a list, and a time for people"
+        reason = "an approximate index and time are sufficient"
     )]
     pub fn quantile(&self, share: f64) -> f64 {
         let index = (self.sorted.len() as f64 * share) as usize;
@@ -114,19 +114,19 @@ impl RoundTrips {
     }
 }
 
-/// Connections that became ready for frames.
+/// The result of a handshake measurement.
 #[derive(Clone, Copy, PartialEq, Default, Debug)]
 pub struct Handshakes {
-    /// How many a second.
+    /// Handshakes completed per second.
     pub per_second: f64,
-    /// Processor time of the dialer for one, in microseconds, connecting and closing included.
+    /// The dialer's CPU time per handshake in microseconds, including connect and close.
     pub dialer_cpu_us: f64,
-    /// Processor time of the acceptor for one, in microseconds, accepting and closing included.
+    /// The acceptor's CPU time per handshake in microseconds, including accept and close.
     pub acceptor_cpu_us: f64,
 }
 
 impl Handshakes {
-    /// What the dialer counted, and the time that the acceptor took for it.
+    /// Computes the result from the dialer's handshake count and both ends' CPU time.
     pub fn of(dialer: &Counted, acceptor: &Counted) -> Self {
         let per_second = dialer.frames_per_second();
         Self {
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_of_the_sorted_times() {
+    fn quantiles_use_the_sorted_times() {
         let times = (1..=100).rev().map(Duration::from_micros).collect();
         let trips = RoundTrips::new(times);
         let found = [0.0, 0.5, 0.99, 1.0].map(|share| format!("{:.0}", trips.quantile(share)));

@@ -1,11 +1,11 @@
-//! What one thread counts in a window.
+//! Per-thread counting of frames, bytes and CPU time during a measurement window.
 
 use std::time::{Duration, Instant};
 
 use crate::course::{Course, Phase};
 use crate::thread_cpu_time;
 
-/// Counts for one thread: only what happens in the counted phase, and the processor time in it.
+/// Counts one thread's frames, bytes and CPU time. Whatever is counted during the warm-up is discarded.
 #[derive(Debug)]
 pub struct Counter<'a> {
     course: &'a Course,
@@ -14,61 +14,63 @@ pub struct Counter<'a> {
     frames: u64,
     began: Instant,
     cpu_began: Duration,
-    /// Whether something counts, or the processor time alone.
-    counts: bool,
-    noted: bool,
+    /// `false` if this counter measures only CPU time.
+    counts_frames: bool,
+    /// Whether the [`Course`] has been notified that it need not extend the window for this counter.
+    reported: bool,
+    /// The wall time and CPU time of the counting phase, once it is over.
     ended: Option<(Duration, Duration)>,
 }
 
-/// What one thread has counted.
+/// One thread's totals for a window.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Counted {
-    /// Bytes of whole frames.
+    /// Bytes of complete frames.
     pub bytes: u64,
-    /// Frames, or whatever else was counted.
+    /// The number of frames, round trips or handshakes.
     pub frames: u64,
-    /// How long it counted.
+    /// The wall time spent counting.
     pub took: Duration,
-    /// The thread's processor time meanwhile.
+    /// The thread's CPU time during that period.
     pub cpu: Duration,
 }
 
-#[allow(clippy::cast_precision_loss, reason = "figures are for people")]
+#[allow(clippy::cast_precision_loss, reason = "rates need not be exact")]
 impl Counted {
-    /// Bytes a second.
+    /// Returns the bytes counted per second.
     pub fn bytes_per_second(&self) -> f64 {
         per_second(self.bytes as f64, self.took)
     }
 
-    /// Frames a second.
+    /// Returns the frames counted per second.
     pub fn frames_per_second(&self) -> f64 {
         per_second(self.frames as f64, self.took)
     }
 
-    /// Seconds of processor time for each second.
+    /// Returns the CPU seconds used per second of wall time.
     pub fn cpu_per_second(&self) -> f64 {
         per_second(self.cpu.as_secs_f64(), self.took)
     }
 }
 
-/// A thread that did not get to see the counted phase has done nothing.
+/// Returns 0 for a thread that missed the counting phase entirely.
 fn per_second(sum: f64, took: Duration) -> f64 {
     if took.is_zero() { 0.0 } else { sum / took.as_secs_f64() }
 }
 
 impl<'a> Counter<'a> {
-    /// Has counted nothing. To be made on the thread that counts.
+    /// Creates a counter. Call this on the thread to be measured, because CPU time is read per thread.
     pub fn new(course: &'a Course) -> Self {
-        Self::that(course, true)
+        Self::with_mode(course, true)
     }
 
-    /// For the processor time alone, of an end whose work the other end counts.
+    /// Creates a counter that measures only CPU time, for an end whose frames the other end counts.
     pub fn of_time(course: &'a Course) -> Self {
-        Self::that(course, false)
+        Self::with_mode(course, false)
     }
 
-    fn that(course: &'a Course, counts: bool) -> Self {
-        course.await_another(counts);
+    fn with_mode(course: &'a Course, counts_frames: bool) -> Self {
+        course.register_counter(counts_frames);
         Self {
             course,
             phase: Phase::WarmUp,
@@ -76,46 +78,46 @@ impl<'a> Counter<'a> {
             frames: 0,
             began: Instant::now(),
             cpu_began: thread_cpu_time(),
-            counts,
-            noted: false,
+            counts_frames,
+            reported: false,
             ended: None,
         }
     }
 
-    /// One frame of this many bytes.
+    /// Counts one frame of `bytes` bytes.
     #[inline]
     pub fn add(&mut self, bytes: u64) {
         self.bytes += bytes;
         self.frames += 1;
     }
 
-    /// Whether the window goes on. To be asked often: phases change here, and only here.
+    /// Returns `false` once the window is over. Call this often: the counter notices phase changes only here.
     #[inline]
     pub fn goes_on(&mut self) -> bool {
         let phase = self.course.phase();
-        if !self.noted && self.phase == Phase::Counting && (self.frames > 0 || !self.counts) {
-            self.note();
+        if !self.reported && self.phase == Phase::Counting && (self.frames > 0 || !self.counts_frames) {
+            self.report_progress();
         }
         if phase != self.phase {
-            self.turn_to(phase);
+            self.enter(phase);
         }
         phase != Phase::Over
     }
 
-    /// Whether what happens now counts.
+    /// Returns whether the window was in its counting phase at the last call to [`Self::goes_on`].
     pub fn is_counting(&self) -> bool {
         self.phase == Phase::Counting
     }
 
     #[cold]
-    fn note(&mut self) {
-        if !std::mem::replace(&mut self.noted, true) {
-            self.course.note();
+    fn report_progress(&mut self) {
+        if !std::mem::replace(&mut self.reported, true) {
+            self.course.report_progress();
         }
     }
 
     #[cold]
-    fn turn_to(&mut self, phase: Phase) {
+    fn enter(&mut self, phase: Phase) {
         let (now, cpu) = (Instant::now(), thread_cpu_time());
         if self.phase == Phase::WarmUp {
             (self.bytes, self.frames, self.began, self.cpu_began) = (0, 0, now, cpu);
@@ -126,7 +128,7 @@ impl<'a> Counter<'a> {
         self.phase = phase;
     }
 
-    /// The sum.
+    /// Returns the totals.
     pub fn finish(self) -> Counted {
         let (took, cpu) = self
             .ended
@@ -136,9 +138,9 @@ impl<'a> Counter<'a> {
 }
 
 impl Drop for Counter<'_> {
-    /// Nobody waits for a thread that has failed.
+    /// Keeps the window from being extended for a thread that has failed.
     fn drop(&mut self) {
-        self.note();
+        self.report_progress();
     }
 }
 
@@ -150,7 +152,7 @@ mod tests {
     use crate::{Placement, Window};
 
     #[test]
-    fn only_the_counted_phase_counts() {
+    fn warm_up_is_not_counted() {
         let course = Course::default();
         let mut counter = Counter::new(&course);
         assert!(counter.goes_on());
@@ -164,7 +166,7 @@ mod tests {
                     }
                 }
             });
-            course.conduct(Window::new(Duration::ZERO, Placement::Floating));
+            course.run_phases(Window::new(Duration::ZERO, Placement::Floating));
         });
         assert!(!counter.goes_on() && course.is_over());
         let sum = counter.finish();

@@ -1,4 +1,4 @@
-//! The phases of a window, which all its threads see.
+//! Measurement windows, and the phase state that a window's threads share.
 
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::thread;
@@ -6,30 +6,30 @@ use std::time::{Duration, Instant};
 
 use crate::Placement;
 
-/// How long is measured, and where.
+/// The duration and thread placement of one measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Window {
-    /// What comes before, and is not counted: buffers grow, caches fill.
+    /// The uncounted time at the start, during which buffers grow and caches fill.
     pub warm_up: Duration,
-    /// What is counted.
+    /// The time during which results are counted.
     pub length: Duration,
-    /// Where both ends run.
+    /// The cores on which the two ends run.
     pub placement: Placement,
 }
 
 impl Window {
-    /// `length`, after a warm-up of a fifth of it.
+    /// Creates a window of `length`, preceded by a warm-up one fifth as long.
     pub fn new(length: Duration, placement: Placement) -> Self {
         Self { warm_up: length / 5, length, placement }
     }
 
-    /// How long the whole window takes.
+    /// Returns the total duration, including the warm-up.
     pub fn whole(&self) -> Duration {
         self.warm_up + self.length
     }
 }
 
-/// How far a window has come.
+/// The phases of a window, in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Phase {
     WarmUp,
@@ -37,23 +37,23 @@ pub(crate) enum Phase {
     Over,
 }
 
-/// How much longer a window may become when a thread has nothing to show for it.
+/// The longest extra wait for threads that have not started, or have not counted anything yet.
 const EXTENSION_MAX: Duration = Duration::from_secs(5);
 
-/// A window under way.
+/// The shared state of a running window. Threads read it to learn when to count and when to stop.
 #[derive(Default, Debug)]
 pub struct Course {
     phase: AtomicU8,
-    /// Threads that have counted nothing yet.
+    /// The number of counters that have not reported progress yet.
     waiting: AtomicUsize,
-    /// Threads that run.
+    /// The number of threads that have started.
     running: AtomicUsize,
-    /// Threads that are going to count something, or have.
+    /// The number of counters that count frames, rather than only CPU time.
     counting: AtomicUsize,
 }
 
 impl Course {
-    /// Whether it is time to stop.
+    /// Returns whether the window has ended.
     pub fn is_over(&self) -> bool {
         self.phase() == Phase::Over
     }
@@ -66,19 +66,19 @@ impl Course {
         }
     }
 
-    /// One more thread runs.
-    pub(crate) fn begin(&self) {
+    /// Records that another thread has started.
+    pub(crate) fn thread_started(&self) {
         self.running.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// One more thread is going to count; `counts` where it is not its processor time alone.
-    pub(crate) fn await_another(&self, counts: bool) {
+    /// Registers a new counter. `counts_frames` is `false` if it measures only CPU time.
+    pub(crate) fn register_counter(&self, counts_frames: bool) {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        self.counting.fetch_add(usize::from(counts), Ordering::Relaxed);
+        self.counting.fetch_add(usize::from(counts_frames), Ordering::Relaxed);
     }
 
-    /// Waits until so many threads run and one of them is going to count: on a busy machine a short window would be
-    /// over before that.
+    /// Waits until `count` threads have started and one of them has a frame counter. On a busy machine, a
+    /// short window could otherwise end before that.
     pub(crate) fn await_threads(&self, count: usize) {
         let began = Instant::now();
         while self.running.load(Ordering::Relaxed) < count || self.counting.load(Ordering::Relaxed) == 0 {
@@ -89,13 +89,14 @@ impl Course {
         }
     }
 
-    /// That thread has counted something, or has ended.
-    pub(crate) fn note(&self) {
+    /// Records that a counter has counted something, or has been dropped.
+    pub(crate) fn report_progress(&self) {
         self.waiting.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Goes through all phases. A window that is so short that a thread counted nothing is made longer.
-    pub(crate) fn conduct(&self, window: Window) {
+    /// Steps through the phases, sleeping in each. Extends the window until every counter has reported
+    /// progress, by at most [`EXTENSION_MAX`].
+    pub(crate) fn run_phases(&self, window: Window) {
         thread::sleep(window.warm_up);
         self.phase.store(1, Ordering::Relaxed);
         thread::sleep(window.length);

@@ -1,12 +1,15 @@
-//! Measures replica links beside raw TCP: on this machine, in one run, doing the same work.
+//! Benchmarks replica links against raw TCP on the local machine.
 //!
-//! A [`Contender`] carries frames from one end to the other in a [`Window`] of time, both ends in this
-//! process, on loopback, one thread for each end of a connection, on the cores that [`Placement`] says. [`Raw`] is
-//! TCP at its best, which moves the same bytes and looks at none of them. [`ReplicaLink`] is a link with any
-//! driver. Windows of all contenders alternate, and only ratios within one round count ([`Ratio`]): a machine
-//! that is slower for a while is slower for all of them.
+//! A [`Contender`] is a transport under measurement. It carries frames over loopback for a [`Window`] of
+//! time. Both ends run in this process, each on its own thread, on the cores that [`Placement`] selects.
 //!
-//! [`compare`] is what the command `replink bench` shows.
+//! [`Raw`] is the baseline: plain TCP with tuned write and read sizes, which moves the same bytes without
+//! parsing them. [`ReplicaLink`] is a replink link with any driver.
+//!
+//! The contenders' windows are interleaved in rounds, and a [`Ratio`] compares only results from the same
+//! round. A temporary slowdown of the machine then affects all contenders alike.
+//!
+//! [`compare`] runs the comparison that `replink bench` prints.
 
 mod compare;
 mod contender;
@@ -34,7 +37,7 @@ pub use ratio::Ratio;
 pub use raw::{Connections, Pieces, Raw, Trial, calibrate};
 pub use threads::{Task, on_threads};
 
-/// The program of the README.
+/// Runs the README's example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

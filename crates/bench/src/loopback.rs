@@ -1,38 +1,38 @@
-//! Sockets on loopback, set as a link sets its own.
+//! Loopback sockets with the same options that links use.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-/// How long a call on a socket waits before the measurement fails.
+/// How long a socket call may block before the measurement fails.
 pub const STALL_MAX: Duration = Duration::from_secs(10);
 
-/// A listener on a port that the system chooses.
+/// Binds a listener to an ephemeral loopback port.
 ///
 /// # Errors
 ///
-/// What the system says.
+/// Returns the error from `bind`.
 pub fn listener() -> io::Result<TcpListener> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
 }
 
-/// Sets a socket as links do: small writes go out at once, buffers are the system's. A call that waits for
-/// longer than [`STALL_MAX`] fails.
+/// Configures a socket like a link's, with `TCP_NODELAY` and the default buffer sizes. Also sets the read and
+/// write timeouts to [`STALL_MAX`].
 ///
 /// # Errors
 ///
-/// What the system says.
+/// Returns the error from `setsockopt`.
 pub fn set_up(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(STALL_MAX))?;
     stream.set_write_timeout(Some(STALL_MAX))
 }
 
-/// Both ends of a new connection.
+/// Opens a loopback connection and returns both ends, configured by [`set_up`].
 ///
 /// # Errors
 ///
-/// What the system says.
+/// Returns the error from the system call that failed.
 pub fn connected_pair() -> io::Result<(TcpStream, TcpStream)> {
     let listener = listener()?;
     let ours = TcpStream::connect(listener.local_addr()?)?;
@@ -42,7 +42,9 @@ pub fn connected_pair() -> io::Result<(TcpStream, TcpStream)> {
     Ok((ours, theirs))
 }
 
-/// Whoever waits in `accept` at this address is woken when the dialer is done, however it ends.
+/// A guard that connects to the address when dropped, to wake a thread blocked in `accept`.
+///
+/// The dialer holds it, so the acceptor wakes even if the dialer fails.
 #[derive(Debug)]
 pub struct Knock(pub SocketAddr);
 

@@ -1,4 +1,4 @@
-//! Which cores the ends of a connection run on.
+//! Pins the ends of a connection to CPU cores.
 
 use std::thread;
 
@@ -7,24 +7,24 @@ use crate::Failure;
 /// Where the threads of a window run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Placement {
-    /// Each end on a core of its own: the first sender on the first core that this process may use, its receiver
-    /// on the second. Further connections take further pairs of cores, and begin anew when there are no more.
+    /// Each end runs on its own core: the first sender on the first core that this process may use, and its
+    /// receiver on the second. Further connections use the next pairs of cores, wrapping around.
     Pinned,
-    /// Wherever the system puts them, which may move them meanwhile.
+    /// The scheduler places the threads, and may migrate them.
     Floating,
 }
 
-/// What a thread is of its connection.
+/// A thread's role on its connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
-    /// It sends, dials, or plays the first frame of a round trip.
+    /// The end that sends, dials, or starts a round trip.
     Sender,
-    /// It receives, accepts, or answers.
+    /// The end that receives, accepts, or replies.
     Receiver,
 }
 
 impl Placement {
-    /// Its name in figures.
+    /// Returns the name shown in results.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Pinned => "pinned",
@@ -32,16 +32,17 @@ impl Placement {
         }
     }
 
-    /// Pinned, unless this machine has no second core for it or does not let threads choose: then the reason comes
-    /// along.
+    /// Returns `Pinned` if pinning works here, and otherwise `Floating` with the reason. Pinning needs two
+    /// cores and permission to set thread affinity.
     pub fn available() -> (Self, Option<Failure>) {
-        // On a thread of its own, which ends: the caller stays where it may be.
-        let tried =
-            thread::scope(|scope| scope.spawn(|| settle(&Cores::allowed()?, End::Receiver, 0)).join());
+        // Try on a temporary thread, so that the caller's affinity does not change.
+        let tried = thread::scope(|scope| {
+            scope.spawn(|| pin_current_thread(&Cores::allowed()?, End::Receiver, 0)).join()
+        });
         match tried {
             Ok(Ok(())) => (Self::Pinned, None),
             Ok(Err(failure)) => (Self::Floating, Some(failure)),
-            Err(_) => (Self::Floating, Some("the thread that tried it panicked".into())),
+            Err(_) => (Self::Floating, Some("the thread that tested pinning panicked".into())),
         }
     }
 }
@@ -51,7 +52,7 @@ impl Placement {
 pub(crate) struct Cores(Vec<usize>);
 
 impl Cores {
-    /// The core of one end of the connection with this index.
+    /// Returns the core for one end of the connection with index `connection`.
     fn of(&self, end: End, connection: usize) -> usize {
         let pair = connection % (self.0.len() / 2);
         self.0[2 * pair + usize::from(end == End::Receiver)]
@@ -60,23 +61,23 @@ impl Cores {
 
 #[cfg(target_os = "linux")]
 impl Cores {
-    /// Of this thread.
+    /// Returns the cores in the calling thread's affinity mask.
     ///
     /// # Errors
     ///
-    /// When there are less than two of them, or the system does not tell.
+    /// Fails if there are fewer than two, or the mask cannot be read.
     pub(crate) fn allowed() -> Result<Self, Failure> {
         use rustix::thread::{CpuSet, sched_getaffinity};
 
         let allowed = sched_getaffinity(None)?;
         let cores: Vec<_> = (0..CpuSet::MAX_CPU).filter(|&core| allowed.is_set(core)).collect();
-        if cores.len() < 2 { Err("there is one core for both ends".into()) } else { Ok(Self(cores)) }
+        if cores.len() < 2 { Err("only one core is available".into()) } else { Ok(Self(cores)) }
     }
 }
 
-/// This thread stays on its core from now on.
+/// Pins the calling thread to the core for this end of the connection.
 #[cfg(target_os = "linux")]
-pub(crate) fn settle(cores: &Cores, end: End, connection: usize) -> Result<(), Failure> {
+pub(crate) fn pin_current_thread(cores: &Cores, end: End, connection: usize) -> Result<(), Failure> {
     use rustix::thread::{CpuSet, sched_setaffinity};
 
     let mut own = CpuSet::new();
@@ -87,12 +88,12 @@ pub(crate) fn settle(cores: &Cores, end: End, connection: usize) -> Result<(), F
 #[cfg(not(target_os = "linux"))]
 impl Cores {
     pub(crate) fn allowed() -> Result<Self, Failure> {
-        Err("threads choose no core on this system".into())
+        Err("thread pinning is not supported on this system".into())
     }
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn settle(_cores: &Cores, _end: End, _connection: usize) -> Result<(), Failure> {
+pub(crate) fn pin_current_thread(_cores: &Cores, _end: End, _connection: usize) -> Result<(), Failure> {
     Ok(())
 }
 
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_have_cores_of_their_own_and_pairs_begin_anew() {
+    fn each_end_gets_its_own_core_and_pairs_wrap_around() {
         let core = |count: usize, connection| {
             let cores = Cores((10..10 + count).collect());
             [End::Sender, End::Receiver].map(|end| cores.of(end, connection))
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_asks_is_not_pinned_itself() {
+    fn checking_availability_does_not_pin_the_caller() {
         let cores = || Cores::allowed().map(|cores| cores.0).ok();
         let before = cores();
         let (placement, reason) = Placement::available();

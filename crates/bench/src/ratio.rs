@@ -1,22 +1,22 @@
-//! Figures beside each other.
+//! Compares a result with a baseline over several rounds.
 
-/// A figure beside that of a base, both measured several times in turn.
+/// A measured value relative to a baseline, summarized over rounds in which both were measured.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Ratio {
-    /// The figure, of the round whose ratio is the median.
+    /// The measured value in the round with the median ratio.
     pub figure: f64,
-    /// The base's figure in that round.
+    /// The baseline's value in that round.
     pub base: f64,
-    /// The median of the rounds' ratios, figure to base.
+    /// The median of the per-round ratios of value to baseline.
     pub median: f64,
-    /// The lowest of them.
+    /// The lowest per-round ratio.
     pub lowest: f64,
-    /// The highest of them.
+    /// The highest per-round ratio.
     pub highest: f64,
 }
 
 impl Ratio {
-    /// Of figures and those of the base in the same rounds. Without a round all is NaN.
+    /// Pairs `figures` with `bases` by round. Every field is NaN if there are no rounds.
     pub fn of(figures: &[f64], bases: &[f64]) -> Self {
         let mut rounds: Vec<_> = figures.iter().copied().zip(bases.iter().copied()).collect();
         let ratio = |(figure, base): (f64, f64)| figure / base;
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_is_of_the_ratios() {
+    fn median_is_taken_over_per_round_ratios() {
         let ratio = Ratio::of(&[10.0, 1.0, 6.0], &[10.0, 4.0, 2.0]);
         let expected = Ratio { figure: 10.0, base: 10.0, median: 1.0, lowest: 0.25, highest: 3.0 };
         assert_eq!(ratio, expected);

@@ -1,28 +1,28 @@
-//! The threads of a window.
+//! Runs the threads of one measurement window.
 
 use std::fmt;
 use std::panic::resume_unwind;
 use std::thread;
 
 use crate::course::{Course, Window};
-use crate::placement::{Cores, End, Placement, settle};
+use crate::placement::{Cores, End, Placement, pin_current_thread};
 use crate::{Counted, Failure};
 
 type Run<'a, T> = Box<dyn FnOnce(&Course) -> Result<T, Failure> + Send + 'a>;
 
-/// What one thread does in a window: it counts until the course is over.
+/// One thread's work during a window. The closure should run until the [`Course`] is over.
 pub struct Task<'a, T = Counted> {
     end: End,
     run: Run<'a, T>,
 }
 
 impl<'a, T> Task<'a, T> {
-    /// Of an end that sends, dials, or plays the first frame.
+    /// Creates the task for an end that sends, dials, or starts a round trip.
     pub fn sending(run: impl FnOnce(&Course) -> Result<T, Failure> + Send + 'a) -> Self {
         Self { end: End::Sender, run: Box::new(run) }
     }
 
-    /// Of an end that receives, accepts, or answers.
+    /// Creates the task for an end that receives, accepts, or replies.
     pub fn receiving(run: impl FnOnce(&Course) -> Result<T, Failure> + Send + 'a) -> Self {
         Self { end: End::Receiver, run: Box::new(run) }
     }
@@ -34,19 +34,20 @@ impl<T> fmt::Debug for Task<'_, T> {
     }
 }
 
-/// Runs each task on a thread of its own for `window`, where the window's placement says, and returns what they
-/// counted, in order. This thread sleeps meanwhile.
+/// Runs each task on its own thread for `window`, and returns the results in task order. The calling thread
+/// sleeps meanwhile.
 ///
 /// # Errors
 ///
-/// The first task's that fails; also when threads are to be pinned and can't be.
+/// Returns the error of the first task that failed, in task order. Also fails if a thread cannot be spawned
+/// or pinned.
 pub fn on_threads<T: Send>(window: Window, tasks: Vec<Task<'_, T>>) -> Result<Vec<T>, Failure> {
     let course = Course::default();
     let cores = match window.placement {
         Placement::Pinned => Some(Cores::allowed()?),
         Placement::Floating => None,
     };
-    // The first sender's connection is that of the first receiver, and so on.
+    // For pinning, the nth sender and the nth receiver belong to the same connection.
     let (mut senders, mut receivers) = (0, 0);
     thread::scope(|scope| {
         let mut spawned = Vec::new();
@@ -55,19 +56,19 @@ pub fn on_threads<T: Send>(window: Window, tasks: Vec<Task<'_, T>>) -> Result<Ve
             let count = if end == End::Sender { &mut senders } else { &mut receivers };
             let connection = *count;
             *count += 1;
-            // So that a profile tells them apart.
+            // Name the threads so that a profiler can distinguish them.
             let named = thread::Builder::new().name(format!("end {index}"));
             spawned.push(named.spawn_scoped(scope, move || {
-                course.begin();
+                course.thread_started();
                 if let Some(cores) = cores {
-                    settle(cores, end, connection)?;
+                    pin_current_thread(cores, end, connection)?;
                 }
                 run(course)
             }));
         }
         if spawned.iter().all(Result::is_ok) {
             course.await_threads(spawned.len());
-            course.conduct(window);
+            course.run_phases(window);
         } else {
             course.end();
         }

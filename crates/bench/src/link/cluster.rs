@@ -1,4 +1,4 @@
-//! The configuration of replicas that are measured.
+//! The cluster configuration used in measurements.
 
 use std::io;
 use std::net::TcpListener;
@@ -13,7 +13,7 @@ use super::ReplicaLink;
 use crate::Failure;
 use crate::loopback::listener;
 
-/// Replicas on loopback with a fresh key, and their ports.
+/// A loopback cluster with a random shared secret and a bound listener for each replica.
 #[derive(Debug)]
 pub struct Cluster {
     config: Config,
@@ -21,16 +21,17 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// `replicas` replicas with `lanes` links for each pair, set as `link` says, and then by `more`.
+    /// Configures `replicas` replicas with `lanes` links per pair. Applies the settings of `link`, then
+    /// `customize`.
     ///
     /// # Errors
     ///
-    /// [`Failure`]; among others where the configuration asks for what is not available.
+    /// Fails if a listener cannot be bound, or the configuration is invalid or needs an unavailable feature.
     pub fn new(
         replicas: u8,
         link: &ReplicaLink,
         lanes: u16,
-        more: impl FnOnce(ConfigBuilder) -> ConfigBuilder,
+        customize: impl FnOnce(ConfigBuilder) -> ConfigBuilder,
     ) -> Result<Self, Failure> {
         let listeners = (0..replicas).map(|_| listener()).collect::<io::Result<Vec<_>>>()?;
         let policy = |wanted| if wanted { Policy::Required } else { Policy::Off };
@@ -39,42 +40,42 @@ impl Cluster {
             .sealed(policy(link.sealed))
             .forward_secrecy(policy(link.forward_secrecy))
             .lanes(lanes)
-            // Half a MiB of the smallest frames, twice what is the default: the fewer the writes, the more
-            // seldom is a receiver woken that has caught up.
+            // Twice the default, or 512 KiB of the smallest frames. Fewer, larger writes wake an idle
+            // receiver less often.
             .send_queue_frames(2048)
             .driver(link.driver.in_config())
             .busy_poll(link.busy_poll);
         for (id, port) in (0..).zip(&listeners) {
             config = config.node(ReplicaId(id), port.local_addr()?);
         }
-        Ok(Self { config: more(config).build()?, listeners })
+        Ok(Self { config: customize(config).build()?, listeners })
     }
 
-    /// What all replicas have.
+    /// Returns the configuration that all replicas share.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// How many replicas there are.
+    /// Returns the number of replicas.
     pub fn replicas(&self) -> u8 {
         u8::try_from(self.listeners.len()).unwrap_or(u8::MAX)
     }
 
-    /// The port of `replica`: a second handle to it.
+    /// Returns a duplicate of `replica`'s listening socket.
     ///
     /// # Errors
     ///
-    /// What the system says.
+    /// Fails if there is no such replica, or the socket cannot be duplicated.
     pub fn listener(&self, replica: u8) -> io::Result<TcpListener> {
         let port = self.listeners.get(usize::from(replica));
         port.ok_or(io::ErrorKind::NotFound)?.try_clone()
     }
 
-    /// `replica`, for handshakes without a node.
+    /// Returns an endpoint for `replica`, for running handshakes without a node.
     ///
     /// # Errors
     ///
-    /// [`Failure`].
+    /// Fails if there is no such replica, or an incarnation cannot be generated.
     pub fn endpoint(&self, replica: u8) -> Result<Endpoint, Failure> {
         Ok(self.config.endpoint(ReplicaId(replica), 0, incarnation()?)?)
     }

@@ -1,4 +1,4 @@
-//! Replica links, by the driver that moves their bytes.
+//! The [`ReplicaLink`] contender, and building blocks for custom measurements of links.
 
 mod blocking;
 mod cluster;
@@ -18,17 +18,17 @@ pub use node::{
 };
 pub use replicas::Replicas;
 
-/// What moves a link's bytes.
+/// The I/O driver of a measured link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Driver {
-    /// `replink_transport::blocking`: a thread for each direction.
+    /// `replink_transport::blocking`, with one thread per direction.
     Blocking,
-    /// A node's shards, with this `cluster.link.driver`.
+    /// A node's shards, with this value for `cluster.link.driver`.
     Node(config::DriverChoice),
 }
 
 impl Driver {
-    /// All of them.
+    /// Every driver.
     pub const ALL: [Self; 4] = [
         Self::Node(config::DriverChoice::Auto),
         Self::Node(config::DriverChoice::IoUring),
@@ -36,7 +36,7 @@ impl Driver {
         Self::Blocking,
     ];
 
-    /// Its name on a command line.
+    /// Returns the name used on the command line.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Blocking => "blocking",
@@ -44,7 +44,7 @@ impl Driver {
         }
     }
 
-    /// The `cluster.link.driver` that goes with it; blocking links have none, and are indifferent.
+    /// Returns the matching `cluster.link.driver` value. Blocking links ignore that setting.
     pub const fn in_config(self) -> config::DriverChoice {
         match self {
             Self::Blocking => config::DriverChoice::Auto,
@@ -59,36 +59,36 @@ impl fmt::Display for Driver {
     }
 }
 
-/// Links between two replicas, both in this process.
+/// A contender that links two replicas within this process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicaLink {
-    /// What moves the bytes.
+    /// The I/O driver.
     pub driver: Driver,
-    /// Whether every frame is sealed, or none is.
+    /// Whether frames are sealed.
     pub sealed: bool,
-    /// Whether handshakes agree on ephemeral keys.
+    /// Whether handshakes exchange ephemeral keys.
     pub forward_secrecy: bool,
-    /// Shards of each replica, each a thread with a lane of its own. Blocking links have a thread for each
-    /// end, and as many links.
+    /// The number of shards per replica, each with its own thread and lane. With the blocking driver, the
+    /// number of parallel links.
     pub shards: u16,
-    /// `cluster.link.busy_poll`; blocking links sleep at once.
+    /// The `cluster.link.busy_poll` setting. Must be zero with the blocking driver.
     pub busy_poll: Duration,
 }
 
 impl ReplicaLink {
-    /// One shard or thread for each end, which sleeps when there is nothing to do.
+    /// Creates a link with one thread per end, no busy polling and no forward secrecy.
     pub const fn new(driver: Driver, sealed: bool) -> Self {
         Self { driver, sealed, forward_secrecy: false, shards: 1, busy_poll: Duration::ZERO }
     }
 
-    /// Whether links can be so on this machine and in this version.
+    /// Checks that this machine and this build support these settings.
     ///
     /// # Errors
     ///
-    /// [`Failure`] says what is not available.
+    /// Returns an error that names the unsupported setting.
     pub fn check(&self) -> Result<(), Failure> {
         if self.driver == Driver::Blocking && !self.busy_poll.is_zero() {
-            return Err("blocking links sleep until something comes; busy_poll is for nodes".into());
+            return Err("the blocking driver does not support busy_poll; use a node driver".into());
         }
         let cluster = self.cluster()?;
         if self.driver != Driver::Blocking {

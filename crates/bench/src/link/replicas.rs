@@ -1,4 +1,4 @@
-//! Nodes that are connected to each other.
+//! Starts a node for each replica of a benchmark cluster.
 
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Node, NodeOptions, Shard};
@@ -9,17 +9,17 @@ use crate::Failure;
 /// The shards of all replicas of a [`Cluster`].
 #[derive(Debug)]
 pub struct Replicas {
-    /// For each replica its shards, in order.
+    /// The shards, indexed by replica and then by shard.
     pub shards: Vec<Vec<Shard>>,
 }
 
 impl Replicas {
-    /// Nodes with `shards` shards each, not connected yet: they connect when each shard is polled on the
-    /// thread that it stays on.
+    /// Starts a node with `shards` shards for each replica. The nodes connect once their shards are polled.
+    /// Each shard must stay on the thread that first polls it.
     ///
     /// # Errors
     ///
-    /// [`Failure`].
+    /// Fails if a node cannot start, for example because its driver is unavailable.
     pub fn start(cluster: &Cluster, shards: u16) -> Result<Self, Failure> {
         let start = |id| -> Result<_, Failure> {
             let options = NodeOptions::new(ReplicaId(id));
@@ -31,7 +31,7 @@ impl Replicas {
 }
 
 impl Drop for Replicas {
-    /// They are no more on purpose: a node whose shards just go says that something is wrong.
+    /// Shuts the nodes down explicitly, because a node reports a fault if its shards are simply dropped.
     fn drop(&mut self) {
         for shard in self.shards.iter().flatten() {
             shard.handle().shutdown();

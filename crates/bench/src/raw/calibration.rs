@@ -1,39 +1,40 @@
-//! Which pieces are the fastest on this machine.
+//! Finds the write and read sizes that make raw TCP fastest on this machine.
 
 use super::{Connections, Pieces, Raw};
 use crate::{Contender, Failure, Window};
 
-/// Bytes of a write. Small ones are many system calls; large ones leave the cache before they are read.
+/// The write sizes to try. Small writes need many system calls; large ones are evicted from the cache before
+/// they are read.
 const WRITES: [usize; 4] = [64 << 10, 128 << 10, 256 << 10, 1 << 20];
 
-/// Bytes of a read, each tried with each write: what is best for one end is not best for the other.
+/// The read sizes to try. Each is combined with every write size, because the two ends have different optima.
 const READS: [usize; 3] = [64 << 10, 128 << 10, 256 << 10];
 
-/// How many pairs are tried more than once, and how often.
+/// The fastest `FINALISTS` pairs are measured `FINALS` more times.
 const FINALISTS: usize = 4;
 const FINALS: usize = 2;
 
-/// How many windows it takes.
-#[allow(clippy::cast_possible_truncation, reason = "there are few")]
+/// The number of windows in one calibration.
+#[allow(clippy::cast_possible_truncation, reason = "the count is small")]
 pub(crate) const WINDOWS: u32 = (WRITES.len() * READS.len() + FINALISTS * FINALS) as u32;
 
-/// One pair, and how fast it was.
+/// The throughput measured for one pair of write and read sizes.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Trial {
-    /// What was written and read at once.
+    /// The write and read sizes.
     pub pieces: Pieces,
-    /// The median of its windows, in 10⁹ bytes a second.
+    /// The median throughput, in 10⁹ bytes per second.
     pub gigabytes_per_second: f64,
-    /// In how many windows.
+    /// The number of windows in which this pair was measured.
     pub windows: usize,
 }
 
-/// Tries every pair in a window, and then the fastest of them again, in turn. What comes first is the fastest of
-/// those.
+/// Measures every pair of write and read sizes once, then measures the fastest few again. Returns all pairs,
+/// with the winner first.
 ///
 /// # Errors
 ///
-/// [`Failure`].
+/// Fails if a loopback connection fails.
 pub fn calibrate(size: usize, connections: Connections, window: Window) -> Result<Vec<Trial>, Failure> {
     let rate = |pieces| -> Result<f64, Failure> {
         let raw = Raw::with_pieces(pieces, connections);
@@ -52,7 +53,7 @@ pub fn calibrate(size: usize, connections: Connections, window: Window) -> Resul
             rates.push(rate(*pieces)?);
         }
     }
-    // A pair that had one window had no chance to be unlucky: it stays behind.
+    // Re-rank only the finalists. The other pairs have a single sample, which may have been lucky.
     tried[..FINALISTS].sort_by(|(_, one), (_, other)| median(other).total_cmp(&median(one)));
     let trial = |(pieces, rates): (Pieces, Vec<f64>)| Trial {
         pieces,

@@ -1,10 +1,12 @@
+//! The handshake baseline: a TCP connection that exchanges three messages and closes.
+
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use crate::loopback::{Knock, listener, set_up};
 use crate::{Counted, Counter, Course, Failure, Handshakes, Task, Window, on_threads};
 
-/// What a handshake frame has.
+/// The size of a handshake frame.
 const MESSAGE: usize = 256;
 
 pub(super) fn measure(window: Window) -> Result<Handshakes, Failure> {
@@ -37,7 +39,8 @@ fn exchange(address: SocketAddr, message: &mut [u8; MESSAGE]) -> io::Result<()> 
     stream.write_all(message)
 }
 
-/// Until the dialer, which knows when it is over, connects and says nothing.
+/// Answers connections until one fails after the window has ended. The dialer's [`Knock`] causes that
+/// failure.
 fn accept(listener: &TcpListener, course: &Course) -> Result<Counted, Failure> {
     let mut message = [0; MESSAGE];
     let mut counter = Counter::of_time(course);

@@ -1,4 +1,4 @@
-//! TCP without anything on it.
+//! The [`Raw`] contender: plain TCP, the baseline for comparisons.
 
 mod calibration;
 mod handshakes;
@@ -12,23 +12,23 @@ pub(crate) use calibration::WINDOWS as CALIBRATION_WINDOWS;
 pub use calibration::{Trial, calibrate};
 pub use pieces::Pieces;
 
-/// Raw TCP: the receiver takes bytes and looks at none. It may write many frames with one call, or one with many.
+/// Plain TCP without framing. The receiver does not inspect the bytes, and writes need not align with frames.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Raw {
-    /// What each call moves, for each size of frames that it was tried with.
+    /// The fastest write and read sizes for each calibrated frame size.
     best: Vec<(usize, Pieces)>,
     connections: Connections,
-    /// Whether the ends of a round trip look for bytes all the time instead of sleeping until some come.
+    /// Whether round trips spin on a nonblocking socket instead of blocking.
     spins: bool,
 }
 
-/// Connections beside each other, and who serves them.
+/// The number of parallel connections, and how threads serve them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Connections {
-    /// So many, each with a thread at both ends.
+    /// This many connections, each with its own thread at both ends.
     Threads(u16),
-    /// So many, with one thread at each end for all of them: both ends take them in the same turn, so that nobody
-    /// has to ask which one is ready.
+    /// This many connections, with one thread per end for all of them. Both threads visit the connections in
+    /// the same order, so neither needs to poll for readiness.
     InTurn(u16),
 }
 
@@ -44,17 +44,18 @@ impl Connections {
 }
 
 impl Raw {
-    /// One connection whose throughput is of no interest: no pieces are tried.
+    /// Creates a single uncalibrated connection, for measuring round trips or handshakes. With `spins`, round
+    /// trips spin instead of blocking.
     pub const fn untried(spins: bool) -> Self {
         Self { best: Vec::new(), connections: Connections::ONE, spins }
     }
 
-    /// With the pieces that are the best on this machine for frames of each of these sizes, found out in windows
-    /// like `trial`.
+    /// Runs [`calibrate`] for each frame size in `sizes`, with `trial` as the window, and keeps the fastest
+    /// settings.
     ///
     /// # Errors
     ///
-    /// [`Failure`].
+    /// Fails if a loopback connection fails.
     pub fn at_its_best(sizes: &[usize], connections: Connections, trial: Window) -> Result<Self, Failure> {
         let mut best = Vec::new();
         for &size in sizes {
@@ -63,22 +64,23 @@ impl Raw {
         Ok(Self { best, connections, spins: false })
     }
 
-    /// With these pieces, whatever the size of frames.
+    /// Uses the given write and read sizes for every frame size.
     pub fn with_pieces(pieces: Pieces, connections: Connections) -> Self {
         Self { best: vec![(0, pieces)], connections, spins: false }
     }
 
-    /// What each call moves where frames have this size; that of another size where this one was not tried.
+    /// Returns the write and read sizes for frames of `size` bytes. Falls back to those of the first
+    /// calibrated size, and then to [`Pieces::DEFAULT`].
     pub fn pieces(&self, size: usize) -> Pieces {
         let tried = self.best.iter().find(|(tried, _)| *tried == size).or(self.best.first());
         tried.map_or(Pieces::DEFAULT, |(_, pieces)| *pieces)
     }
 
-    /// From one thread to `peers` others, `size` bytes to each in turn.
+    /// Measures one thread writing `size` bytes to each of `peers` receivers in turn.
     ///
     /// # Errors
     ///
-    /// [`Failure`].
+    /// Fails if a loopback connection fails.
     pub fn broadcast(peers: u8, size: usize, window: Window) -> Result<Flow, Failure> {
         throughput::broadcast(peers, size, window)
     }
@@ -104,7 +106,7 @@ impl Contender for Raw {
         round_trip::measure(size, self.spins, window)
     }
 
-    /// Connections on which three messages of 256 bytes go: what any handshake of three messages takes.
+    /// Connects and exchanges three 256-byte messages, which is the I/O cost of a three-message handshake.
     fn handshakes(&self, window: Window) -> Result<Handshakes, Failure> {
         handshakes::measure(window)
     }

@@ -1,19 +1,21 @@
+//! The write and read sizes of raw TCP.
+
 use std::fmt;
 
-/// How much each system call of raw TCP may move.
+/// The buffer sizes that raw TCP passes to each `write` and `read`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pieces {
-    /// Bytes of each write.
+    /// The number of bytes per write.
     pub write_bytes: usize,
-    /// Room of each read.
+    /// The size of the read buffer.
     pub read_bytes: usize,
 }
 
 impl Pieces {
-    /// Where nothing was tried.
+    /// The sizes used without calibration.
     pub const DEFAULT: Self = Self { write_bytes: 64 << 10, read_bytes: 64 << 10 };
 
-    /// A write has whole frames where it has room for one, or else a part of one.
+    /// Rounds the write size down to a whole number of frames, unless a single frame exceeds it.
     pub(super) fn of_frames(self, size: usize) -> Self {
         let frames = self.write_bytes.checked_div(size).unwrap_or(0);
         let write_bytes = if frames == 0 { self.write_bytes } else { frames * size };
@@ -32,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_have_whole_frames_where_there_is_room() {
+    fn write_size_is_rounded_down_to_whole_frames() {
         let write = |write_bytes, size| Pieces { write_bytes, ..Pieces::DEFAULT }.of_frames(size).write_bytes;
         assert_eq!([write(1000, 256), write(1024, 256), write(1000, 1001)], [768, 1024, 1000]);
     }

@@ -1,3 +1,5 @@
+//! Round-trip latency of raw TCP.
+
 use std::hint;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -28,7 +30,7 @@ fn ping(stream: TcpStream, size: usize, course: &Course) -> Result<Vec<std::time
         match returned {
             Ok(true) => {}
             Ok(false) => break,
-            // The other end may have left already.
+            // The other end may already have closed.
             Err(_) if course.is_over() => break,
             Err(error) => return Err(error.into()),
         }
@@ -53,14 +55,14 @@ fn echo(stream: TcpStream, size: usize, course: &Course) -> Result<Vec<std::time
     Ok(Vec::new())
 }
 
-/// Whether there was a whole frame, and not the end.
+/// Fills `frame`. Returns `false` if the stream or the window ended first.
 fn read_whole(stream: &mut TcpStream, frame: &mut [u8], course: &Course) -> io::Result<bool> {
     let mut filled = 0;
     while filled < frame.len() {
         match stream.read(&mut frame[filled..]) {
             Ok(0) => return Ok(false),
             Ok(count) => filled += count,
-            // Only a socket that does not block says so before it has waited.
+            // Spin if the socket is nonblocking. A blocking socket returns this only after its read timeout.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && !course.is_over() => hint::spin_loop(),
             Err(_) if course.is_over() => return Ok(false),
             Err(error) => return Err(error),

@@ -1,3 +1,5 @@
+//! One-way and broadcast throughput of raw TCP.
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
@@ -6,14 +8,14 @@ use crate::loopback::connected_pair;
 use crate::{Counted, Counter, Course, Failure, Flow, Task, Window, on_threads};
 
 pub(super) fn measure(pieces: Pieces, connections: Connections, window: Window) -> Result<Flow, Failure> {
-    let (threads, for_each) = match connections {
+    let (threads, per_thread) = match connections {
         Connections::Threads(count) => (count, 1),
         Connections::InTurn(count) => (1, count),
     };
     let mut tasks: Vec<Task<'_>> = Vec::new();
     for _ in 0..threads {
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-        for _ in 0..for_each {
+        for _ in 0..per_thread {
             let (sender, receiver) = connected_pair()?;
             ours.push(sender);
             theirs.push(receiver);
@@ -21,7 +23,7 @@ pub(super) fn measure(pieces: Pieces, connections: Connections, window: Window) 
         tasks.push(Task::sending(move |course| send(&ours, pieces.write_bytes, course)));
         tasks.push(Task::receiving(move |course| receive(&theirs, pieces, course)));
     }
-    // Senders have counted no bytes.
+    // Senders count no bytes, so all threads can be summed as receivers.
     Ok(Flow::of(&[], &on_threads(window, tasks)?))
 }
 
@@ -38,7 +40,7 @@ pub(super) fn broadcast(peers: u8, size: usize, window: Window) -> Result<Flow, 
     Ok(Flow::of(&[], &on_threads(window, tasks)?))
 }
 
-/// The same bytes to each in turn.
+/// Writes `bytes` bytes to each stream in turn.
 fn send(streams: &[TcpStream], bytes: usize, course: &Course) -> Result<Counted, Failure> {
     let bytes = vec![7; bytes];
     let mut counter = Counter::of_time(course);
@@ -54,26 +56,26 @@ fn send(streams: &[TcpStream], bytes: usize, course: &Course) -> Result<Counted,
     Ok(counter.finish())
 }
 
-/// What each write has, from each in turn; from one alone as much as there is.
+/// Reads one write's worth of bytes from each stream in turn. A single stream is read without that quota.
 fn receive(streams: &[TcpStream], pieces: Pieces, course: &Course) -> Result<Counted, Failure> {
-    let turn = if streams.len() > 1 { pieces.write_bytes } else { usize::MAX };
+    let quota = if streams.len() > 1 { pieces.write_bytes } else { usize::MAX };
     let mut buffer = vec![0; pieces.read_bytes];
     let mut counter = Counter::new(course);
     let mut turns = streams.iter().cycle();
     let mut stream: &TcpStream = turns.next().ok_or("no connection")?;
-    let mut left = turn;
+    let mut left = quota;
     while counter.goes_on() {
         if left == 0 {
             stream = turns.next().unwrap_or(stream);
-            left = turn;
+            left = quota;
         }
-        let room = pieces.read_bytes.min(left);
-        match stream.read(&mut buffer[..room]) {
+        let capacity = pieces.read_bytes.min(left);
+        match stream.read(&mut buffer[..capacity]) {
             Ok(0) | Err(_) if course.is_over() => {}
-            Ok(0) => return Err("the raw sender left early".into()),
+            Ok(0) => return Err("the raw sender closed the connection early".into()),
             Ok(count) => {
                 counter.add(count as u64);
-                if turn < usize::MAX {
+                if quota < usize::MAX {
                     left -= count;
                 }
             }

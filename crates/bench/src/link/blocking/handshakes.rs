@@ -1,3 +1,5 @@
+//! Handshake rate of blocking links.
+
 use std::net::{SocketAddr, TcpListener};
 use std::time::Instant;
 
@@ -25,7 +27,7 @@ pub(crate) fn measure(cluster: &Cluster, window: Window) -> Result<Handshakes, F
     Ok(Handshakes::of(&counted[0], &counted[1]))
 }
 
-/// Connects, shakes hands, computes the link's keys and closes, over and over.
+/// Repeatedly connects, completes a handshake, derives the link's keys and closes.
 pub(crate) fn dial(dialer: &Endpoint, address: SocketAddr, course: &Course) -> Result<Counted, Failure> {
     let target = DialTarget::new(ReplicaId(1));
     let mut counter = Counter::new(course);
@@ -37,7 +39,7 @@ pub(crate) fn dial(dialer: &Endpoint, address: SocketAddr, course: &Course) -> R
     Ok(counter.finish())
 }
 
-/// Until the dialer, which knows when it is over, connects and says nothing.
+/// Accepts handshakes until one fails after the window has ended. The dialer's [`Knock`] causes that failure.
 fn accept(acceptor: &Endpoint, listener: &TcpListener, course: &Course) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(course);
     loop {

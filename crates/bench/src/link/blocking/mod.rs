@@ -1,4 +1,4 @@
-//! Links with a thread for each end.
+//! Measurements of blocking links, with one thread per end.
 
 mod handshakes;
 mod round_trip;
@@ -23,7 +23,7 @@ use crate::loopback::{STALL_MAX, set_up};
 
 type Halves = (Sender, Receiver);
 
-/// Both ends of a link that is up.
+/// Establishes a link and returns both ends, the dialer's first.
 fn link(cluster: &Cluster) -> Result<(Halves, Halves), Failure> {
     let (dialer, acceptor) = (cluster.endpoint(0)?, cluster.endpoint(1)?);
     let listener = cluster.listener(1)?;

@@ -1,3 +1,5 @@
+//! Round-trip latency of a blocking link.
+
 use std::time::{Duration, Instant};
 
 use replink_transport::Received;

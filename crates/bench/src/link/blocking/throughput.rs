@@ -1,3 +1,5 @@
+//! One-way throughput of blocking links.
+
 use replink_transport::frame::ClusterId;
 use replink_transport::{Received, SendCause};
 
@@ -16,7 +18,8 @@ pub(crate) fn measure(cluster: &Cluster, links: u16, size: usize, window: Window
     Ok(Flow::of(&[], &on_threads(window, tasks)?))
 }
 
-/// Whoever is done closes both halves, and so the socket: the other end does not wait for it.
+/// Sends until the window ends. Returning drops both halves, which closes the socket and unblocks the
+/// receiver.
 fn send(halves: Halves, cluster: ClusterId, size: usize, course: &Course) -> Result<Counted, Failure> {
     let (mut sender, _receiver) = halves;
     let mut frames = Frames::new(cluster, size);

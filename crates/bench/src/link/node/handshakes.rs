@@ -1,3 +1,5 @@
+//! The rate at which a node accepts handshakes.
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use replink_transport::node::Shard;
@@ -6,12 +8,12 @@ use super::PATIENCE;
 use crate::link::{Cluster, Replicas, blocking};
 use crate::{Counted, Counter, Course, Failure, Handshakes, Task, Window, on_threads};
 
-/// A blocking dialer, so that there is a next one at once, and a node that makes each a link of its own: it
-/// comes up, and is lost when the dialer closes it.
+/// Measures a node as the acceptor. The dialer is a blocking one, because it redials without delay. Each
+/// connection becomes a link, which goes down when the dialer closes it.
 pub(crate) fn measure(cluster: &Cluster, shards: u16, window: Window) -> Result<Handshakes, Failure> {
     let dialer = cluster.endpoint(0)?;
     let address = cluster.listener(1)?.local_addr()?;
-    // The other replica's node stays away: its port is the dialer's.
+    // The blocking dialer acts as replica 0, so drop that replica's node.
     let mut replicas = Replicas::start(cluster, shards)?;
     let mut acceptor = Replicas { shards: replicas.shards.split_off(1) };
     drop(replicas);
@@ -32,7 +34,7 @@ pub(crate) fn measure(cluster: &Cluster, shards: u16, window: Window) -> Result<
     Ok(Handshakes::of(&counted[0], &all))
 }
 
-/// The dialer knows when it is over: what it has begun is brought to its end.
+/// Polls until the window has ended and the dialer has finished its last handshake.
 fn accept(shard: &mut Shard, finished: &AtomicBool, course: &Course) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(course);
     while counter.goes_on() || !finished.load(Ordering::Relaxed) {

@@ -1,4 +1,4 @@
-//! Links of two replicas beside each other.
+//! Throughput over many lanes between two nodes.
 
 use std::time::Duration;
 
@@ -10,15 +10,16 @@ use super::{PATIENCE, next_frame};
 use crate::link::{Cluster, ReplicaLink, Replicas};
 use crate::{Counted, Counter, Course, Failure, Flow, Frames, Order, Task, Window, on_threads};
 
-/// Bytes on each lane before the shard is polled, which writes them: as much as raw TCP writes on one connection before it
-/// takes the next one.
+/// Bytes queued on each lane before a poll writes them. Raw TCP writes about as much to one connection before
+/// it moves to the next.
 const BURST_EACH_BYTES: usize = 256 << 10;
 
-/// Frames of `size` bytes from one replica to another, each with one shard, on so many lanes in turn.
+/// Measures the total throughput of `size`-byte frames sent round-robin on `lanes` lanes, with one shard per
+/// replica.
 ///
 /// # Errors
 ///
-/// [`Failure`].
+/// Fails if the nodes cannot start, or a link goes down.
 pub fn throughput_on_lanes(
     link: &ReplicaLink,
     size: usize,
@@ -28,7 +29,7 @@ pub fn throughput_on_lanes(
     let cluster = Cluster::new(2, link, lanes, |config| config)?;
     let id = cluster.config().cluster;
     let mut replicas = Replicas::start(&cluster, 1)?;
-    let [ours, theirs] = &mut replicas.shards[..] else { return Err("two replicas are measured".into()) };
+    let [ours, theirs] = &mut replicas.shards[..] else { return Err("expected exactly two replicas".into()) };
     let (ours, theirs) = (ours.first_mut().ok_or("no shard")?, theirs.first_mut().ok_or("no shard")?);
     let tasks: Vec<Task<'_>> = vec![
         Task::sending(move |course| send(ours, id, size, lanes, course)),
@@ -46,7 +47,7 @@ fn send(
 ) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(course);
     let handle = shard.handle();
-    // Each lane has frames in an order of its own.
+    // Each lane has its own sequence numbers.
     let mut frames: Vec<_> = (0..lanes).map(|_| Frames::new(cluster, size)).collect();
     while (0..lanes).any(|lane| handle.link(ReplicaId(1), lane).is_none()) && !course.is_over() {
         next_frame(shard, course, |_, _, _| Ok(()))?;
@@ -68,7 +69,7 @@ fn receive(shard: &mut Shard, lanes: u16, course: &Course) -> Result<Counted, Fa
     let mut orders = vec![Order::default(); lanes.into()];
     while counter.goes_on() {
         next_frame(shard, course, |header, _, lane| {
-            let order = orders.get_mut(usize::from(lane)).ok_or("a lane too many")?;
+            let order = orders.get_mut(usize::from(lane)).ok_or("received a frame on an unexpected lane")?;
             counter.add(order.check(header)?);
             Ok(())
         })?;

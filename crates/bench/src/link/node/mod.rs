@@ -1,4 +1,4 @@
-//! Links of nodes: shards that are polled, one thread for each.
+//! Measurements of node links, with one thread polling each shard.
 
 mod handshakes;
 mod lanes;
@@ -17,5 +17,5 @@ pub(super) use throughput::measure as throughput;
 
 use std::time::Duration;
 
-/// How long a shard is polled at most before its thread looks whether the window is over.
+/// The poll timeout, which limits how long a shard's thread takes to notice that the window has ended.
 pub const PATIENCE: Duration = Duration::from_millis(5);

@@ -1,3 +1,5 @@
+//! Round-trip latency between two nodes.
+
 use std::time::{Duration, Instant};
 
 use replink_transport::frame::{ClusterId, ReplicaId};
@@ -16,21 +18,21 @@ pub(crate) fn measure(
     between(&mut Replicas::start(cluster, shards)?, cluster.config().cluster, size, window)
 }
 
-/// Frames of `size` bytes from replica 0 to replica 1 of two, and back.
+/// Times round trips of `size`-byte frames from replica 0 to replica 1 and back.
 ///
 /// # Errors
 ///
-/// [`Failure`].
+/// Fails unless there are exactly two replicas, or if the link goes down.
 pub fn between(
     replicas: &mut Replicas,
     id: ClusterId,
     size: usize,
     window: Window,
 ) -> Result<RoundTrips, Failure> {
-    let [ours, theirs] = &mut replicas.shards[..] else { return Err("two replicas are measured".into()) };
+    let [ours, theirs] = &mut replicas.shards[..] else { return Err("expected exactly two replicas".into()) };
     let mut tasks: Vec<Task<'_, _>> = Vec::new();
     for (index, shard) in ours.iter_mut().enumerate() {
-        // One pair of shards plays; the others see to what is theirs.
+        // Only the first shard sends. The others are polled to keep their links alive.
         tasks.push(match index {
             0 => Task::sending(move |course| ping(shard, id, size, course)),
             _ => Task::sending(move |course| idle(shard, course)),

@@ -1,4 +1,4 @@
-//! How an embedder keeps a link busy.
+//! Helpers that drive a shard as an application would: wait for a link, keep it busy, and receive frames.
 
 use std::time::{Duration, Instant};
 
@@ -10,20 +10,20 @@ use super::PATIENCE;
 use crate::loopback::STALL_MAX;
 use crate::{Course, Failure, Frames};
 
-/// Most bytes that are queued before the queue is written: large frames do not fill it, and whoever queues
-/// more than the processor's cache has waits for memory.
+/// The most bytes queued between writes. With large frames the queue's own limit comes too late: a backlog
+/// larger than the CPU cache would make the benchmark memory-bound.
 pub(crate) const BURST_BYTES: usize = 2 << 20;
 
 /// Polls `shard` until its own link to `peer` is up.
 ///
 /// # Errors
 ///
-/// [`Failure`], also when that takes longer than [`STALL_MAX`].
+/// Fails if polling fails, or the link is not up within [`STALL_MAX`].
 pub fn connect(shard: &mut Shard, peer: ReplicaId) -> Result<(), Failure> {
     let (handle, lane, began) = (shard.handle(), shard.lane(), Instant::now());
     while handle.link(peer, lane).is_none() {
         if began.elapsed() > STALL_MAX {
-            return Err(format!("the links are not up within {STALL_MAX:?}").into());
+            return Err(format!("the link did not come up within {STALL_MAX:?}").into());
         }
         let mut events = shard.poll(Some(PATIENCE))?;
         while events.next().is_some() {}
@@ -31,11 +31,12 @@ pub fn connect(shard: &mut Shard, peer: ReplicaId) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Queues frames to `peer` until the link takes no more, and then polls the shard, which writes them.
+/// Queues frames for `peer` until the send queue is full or about 2 MiB are queued, then polls the shard to
+/// write them.
 ///
 /// # Errors
 ///
-/// [`Failure`], also when the link is lost.
+/// Fails if polling fails, or the link goes down before the window ends.
 pub fn fill(shard: &mut Shard, peer: ReplicaId, frames: &mut Frames, course: &Course) -> Result<(), Failure> {
     let Some(sender) = shard.handle().sender(peer, shard.lane()) else {
         return if course.is_over() { Ok(()) } else { Err("the link is down".into()) };
@@ -62,14 +63,14 @@ pub fn fill(shard: &mut Shard, peer: ReplicaId, frames: &mut Frames, course: &Co
     Ok(())
 }
 
-/// What [`queue`] came to.
+/// The result of [`queue`].
 pub(super) struct Queued {
     pub(super) bytes: usize,
-    /// Whether the link takes no more for now.
+    /// Whether the send queue is full.
     pub(super) is_full: bool,
 }
 
-/// Queues the next frames, at most `bytes` of them but at least one, as far as the link takes them.
+/// Queues one batch from [`Frames::upcoming`], stopping early if the send queue fills.
 pub(super) fn queue(
     sender: &LinkSender,
     frames: &mut Frames,
@@ -79,7 +80,7 @@ pub(super) fn queue(
     let mut queued = 0;
     let result = sender.queue_all(frames.upcoming(bytes).inspect(|_| queued += 1));
     if result.is_err() {
-        queued -= 1; // the last one came back
+        queued -= 1; // the last frame was refused
     }
     frames.advance_by(queued);
     let is_full = match result {
@@ -90,21 +91,21 @@ pub(super) fn queue(
     Ok(Queued { bytes: queued as usize * frames.size(), is_full })
 }
 
-/// Polls `shard` until there are frames, for five milliseconds at most, and has `look` see each header, the peer
-/// that it came from, and the lane.
+/// Polls `shard` once, waiting at most [`PATIENCE`]. Calls `on_frame` with the header, peer and lane of each
+/// frame received.
 ///
 /// # Errors
 ///
-/// [`Failure`], also when a link is lost.
+/// Fails if polling or `on_frame` fails, or a link goes down before the window ends.
 pub fn next_frame(
     shard: &mut Shard,
     course: &Course,
-    mut look: impl FnMut(&GenericHeader, ReplicaId, u16) -> Result<(), Failure>,
+    mut on_frame: impl FnMut(&GenericHeader, ReplicaId, u16) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut events = shard.poll(Some(PATIENCE))?;
     while let Some(event) = events.next() {
         match event {
-            Event::Frame { peer, lane, frame, .. } => look(frame.header(), peer, lane)?,
+            Event::Frame { peer, lane, frame, .. } => on_frame(frame.header(), peer, lane)?,
             Event::Down(down) if !course.is_over() => {
                 return Err(format!("the link is down: {:?}", down.reason).into());
             }

@@ -1,3 +1,5 @@
+//! One-way throughput between two nodes, and their system calls per frame.
+
 use replink_transport::frame::{ClusterId, ReplicaId};
 use replink_transport::node::{NodeStats, Shard};
 
@@ -5,20 +7,20 @@ use super::{connect, fill, next_frame};
 use crate::link::{Cluster, Replicas};
 use crate::{Calls, Counted, Counter, Course, Failure, Flow, Frames, Order, Task, Window, on_threads};
 
-/// What a thread counted, and the node's statistics when the counted phase began and ended.
+/// A thread's totals, and the node's statistics at the start and end of the counting phase.
 type Observed = (Counted, NodeStats, NodeStats);
 
 pub(crate) fn measure(cluster: &Cluster, shards: u16, size: usize, window: Window) -> Result<Flow, Failure> {
     between(&mut Replicas::start(cluster, shards)?, cluster.config().cluster, size, window)
 }
 
-/// Frames of `size` bytes from replica 0 to replica 1 of two.
+/// Measures the throughput of `size`-byte frames from replica 0 to replica 1.
 ///
 /// # Errors
 ///
-/// [`Failure`].
+/// Fails unless there are exactly two replicas, or if a link goes down.
 pub fn between(replicas: &mut Replicas, id: ClusterId, size: usize, window: Window) -> Result<Flow, Failure> {
-    let [ours, theirs] = &mut replicas.shards[..] else { return Err("two replicas are measured".into()) };
+    let [ours, theirs] = &mut replicas.shards[..] else { return Err("expected exactly two replicas".into()) };
     let shards = ours.len();
     let mut tasks: Vec<Task<'_, Observed>> = Vec::new();
     for shard in ours {
@@ -33,7 +35,7 @@ pub fn between(replicas: &mut Replicas, id: ClusterId, size: usize, window: Wind
     Ok(Flow { calls: Some(calls(sender, receiver)), ..Flow::of(&[], &counted) })
 }
 
-#[allow(clippy::cast_precision_loss, reason = "figures are for people")]
+#[allow(clippy::cast_precision_loss, reason = "averages need not be exact")]
 fn calls((_, before, after): &Observed, (_, before_receiving, after_receiving): &Observed) -> Calls {
     let (sent, received) = (after.sent(), after_receiving.received());
     let (sent_before, received_before) = (before.sent(), before_receiving.received());

@@ -1,4 +1,4 @@
-//! Tells the counts of instructions which compiler they are of.
+//! Exports the compiler version as `REPLINK_RUSTC`, which the `instructions` binary records with its counts.
 
 use std::env;
 use std::process::Command;

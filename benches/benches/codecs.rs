@@ -1,5 +1,5 @@
-//! What a frame costs in the codecs, copies included, system calls not.
-#![allow(clippy::unwrap_used, reason = "a bench that fails may panic")]
+//! Times the frame codecs per frame, including copies but no system calls.
+#![allow(clippy::unwrap_used, reason = "a failed benchmark may panic")]
 
 use std::io::IoSlice;
 
@@ -35,7 +35,7 @@ fn frame(outbound: &Outbound, body_len: usize) -> (GenericHeader, Bytes) {
 /// Frames per iteration.
 const BATCH: usize = 64;
 
-/// Queue a batch of frames, and take them out again as a gathered write would.
+/// Queues a batch of frames, then drains the queue as a vectored write would.
 #[divan::bench(args = BODIES)]
 fn outbound(bencher: Bencher<'_, '_>, body_len: usize) {
     let (_, mut outbound) = codecs();
@@ -53,7 +53,7 @@ fn outbound(bencher: Bencher<'_, '_>, body_len: usize) {
     });
 }
 
-/// Admit a batch of frames out of bytes that came in one piece.
+/// Decodes a batch of frames from one contiguous buffer.
 #[divan::bench(args = BODIES)]
 fn inbound(bencher: Bencher<'_, '_>, body_len: usize) {
     let (mut inbound, outbound) = codecs();

@@ -1,5 +1,5 @@
-//! CPU of each side of one version 2 handshake, without and with forward secrecy. No I/O.
-#![allow(clippy::unwrap_used, reason = "a bench that fails may panic")]
+//! Times each side of a version 2 handshake, with and without forward secrecy. Performs no I/O.
+#![allow(clippy::unwrap_used, reason = "a failed benchmark may panic")]
 
 use divan::Bencher;
 use replink_tests::fixtures::{acceptor_config, dialer_config, fresh, supports};
@@ -35,16 +35,16 @@ fn challenge(acceptor: &Acceptor, hello: &[u8; 256]) -> (AwaitFinish<()>, [u8; 2
     (state, *challenge.bytes())
 }
 
-/// The dialer's whole side: Hello, and the answer to the challenge.
+/// The dialer's work: build the Hello and answer the Challenge.
 #[divan::bench(args = FLAGS)]
 fn dialer(bencher: Bencher<'_, '_>, flags: u16) {
     let (dialer, acceptor) = ends(flags);
-    // The fixtures' randomness is the same each time, so the challenge fits every Hello.
+    // The fixtures use fixed randomness, so one Challenge is valid for every Hello.
     let answer = challenge(&acceptor, &begin(&dialer).1).1;
     bencher.bench_local(|| begin(&dialer).0.receive(&answer).unwrap().0.into_parts());
 }
 
-/// The acceptor's whole side: the challenge, and the check of the Finish.
+/// The acceptor's work: build the Challenge and verify the Finish.
 #[divan::bench(args = FLAGS)]
 fn acceptor(bencher: Bencher<'_, '_>, flags: u16) {
     let (dialer, acceptor) = ends(flags);
@@ -53,7 +53,7 @@ fn acceptor(bencher: Bencher<'_, '_>, flags: u16) {
     bencher.bench_local(|| challenge(&acceptor, &hello).0.receive(&finish).unwrap().admit());
 }
 
-/// What an impostor with a wrong key costs the acceptor.
+/// The acceptor's work to reject a Hello with an unknown key ID.
 #[divan::bench]
 fn reject_unknown_key(bencher: Bencher<'_, '_>) {
     let (dialer, acceptor) = ends(0);

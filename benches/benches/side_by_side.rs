@@ -1,16 +1,17 @@
-//! Links, raw TCP and what else one could take, in one run: `cargo bench -p replink-benches --bench side_by_side`.
+//! Compares links with raw TCP and other transports: `cargo bench -p replink-benches --bench side_by_side`.
 //!
-//! Sections are chosen by name (`-- throughput handshakes`), all of them run by default, with ends that are pinned
-//! and then with ends that are not (`-- pinned`, `-- unpinned`); `--out DIR` also writes `results.md` and charts
-//! there. `REPLINK_SECONDS` is how long each window lasts. With `--features aws-lc` TLS is at its best, and with
-//! `--features mimalloc` all of it allocates with that.
+//! By default every section runs, first with pinned threads and then without. After `--`, name sections
+//! (`throughput handshakes`) or a placement (`pinned`, `unpinned`) to run only those. `--out DIR` also writes
+//! `results.md` and charts to `DIR`. `REPLINK_SECONDS` sets the length of each measurement window.
+//!
+//! `--features aws-lc` gives rustls its fastest provider, and `--features mimalloc` replaces the allocator.
 
 #[path = "../src/side_by_side.rs"]
 mod side_by_side;
 
 use std::process::ExitCode;
 
-/// For everyone, as the system's is without it: an allocator is chosen for a process.
+/// The allocator is process-wide, so it applies to every contender.
 #[cfg(feature = "mimalloc")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

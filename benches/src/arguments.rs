@@ -1,4 +1,4 @@
-//! What the bench is asked for.
+//! Command-line arguments of the `side_by_side` benchmark.
 
 use std::path::PathBuf;
 
@@ -6,18 +6,18 @@ use replink_bench::{Failure, Placement};
 
 use super::sections::Section;
 
-/// The sections to measure, where the ends run meanwhile, and where to write what comes out.
+/// The sections to measure, the thread placements to use, and the output directory.
 #[derive(Debug)]
 pub(crate) struct Arguments {
     pub(crate) sections: Vec<Section>,
-    /// One after the other; a machine may not have all of them.
+    /// Run in order. A placement that the machine does not support is skipped.
     pub(crate) placements: Vec<Placement>,
     pub(crate) out: Option<PathBuf>,
 }
 
 impl Arguments {
-    /// Names of sections, `pinned` or `unpinned`, and `--out DIR`; by default all of them, and both. Cargo adds
-    /// `--bench`.
+    /// Parses section names, `pinned`, `unpinned` and `--out DIR`. The default is every section with both
+    /// placements. Ignores `--bench`, which Cargo adds.
     pub(crate) fn parse(words: impl Iterator<Item = String>) -> Result<Self, Failure> {
         let mut words = words;
         let (mut sections, mut placements, mut out) = (Vec::new(), Vec::new(), None);

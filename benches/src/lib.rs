@@ -1,4 +1,4 @@
-//! What the pieces of replink cost: `cargo bench -p replink-benches`.
+//! Benchmarks for replink. Run them with `cargo bench -p replink-benches`.
 //!
-//! Times inform and gate nothing; compare within one run on a quiet machine. What gates is the binary
-//! `instructions`: it counts.
+//! Timings are informational and never fail CI; compare them only within one run on a quiet machine. CI
+//! checks the instruction counts from the `instructions` binary instead.

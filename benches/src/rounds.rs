@@ -1,11 +1,11 @@
-//! Windows of all contenders in turn.
+//! Runs contenders in interleaved rounds, and turns their results into table rows.
 
 use replink_bench::{Contender, Failure, Placement, Ratio, Window};
 
-use super::field::Entrant;
+use super::lineup::Entrant;
 use super::report::{Kind, Measure, Row, progress};
 
-/// How long and how often is measured.
+/// The number of rounds, and the window for each measurement.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
     pub(crate) rounds: usize,
@@ -13,7 +13,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// The same with ends that run there.
+    /// Returns this plan with a different thread placement.
     pub(crate) fn placed(self, placement: Placement) -> Self {
         Self { window: Window { placement, ..self.window }, ..self }
     }
@@ -21,17 +21,17 @@ impl Plan {
 
 type Attempt<'a, T> = Box<dyn Fn(Window) -> Result<T, Failure> + 'a>;
 
-/// Something that is measured beside others.
+/// One measurement in a comparison. It becomes a table row.
 pub(crate) struct Entry<'a, T> {
     pub(crate) name: String,
     pub(crate) kind: Kind,
-    /// Which entry its ratios are to; that entry's is itself.
+    /// The index of the baseline entry. A baseline refers to itself.
     pub(crate) base: usize,
     pub(crate) measure: Attempt<'a, T>,
 }
 
 impl<'a, T> Entry<'a, T> {
-    /// The same of each entrant.
+    /// Creates an entry for each entrant, all running `measure`.
     pub(crate) fn of_all<'e: 'a>(
         entrants: &[&'e Entrant],
         measure: impl Fn(&dyn Contender, Window) -> Result<T, Failure> + Copy + 'a,
@@ -46,8 +46,8 @@ impl<'a, T> Entry<'a, T> {
     }
 }
 
-/// Every entry has one window in each round. Another one begins each round, so that nobody always comes
-/// behind the same.
+/// Measures every entry once per round, and returns the results by entry and then by round. The starting
+/// entry rotates, so that no entry always runs first.
 pub(crate) fn in_rounds<T>(what: &str, entries: &[Entry<'_, T>], plan: Plan) -> Result<Vec<Vec<T>>, Failure> {
     let mut found: Vec<Vec<T>> = entries.iter().map(|_| Vec::new()).collect();
     for round in 0..plan.rounds {
@@ -63,12 +63,12 @@ pub(crate) fn in_rounds<T>(what: &str, entries: &[Entry<'_, T>], plan: Plan) -> 
     Ok(found)
 }
 
-/// A row for each entry: its figures of each measure beside those of its base in the same rounds.
+/// Builds a row for each entry, comparing it with its baseline round by round.
 pub(crate) fn rows<T>(
     entries: &[Entry<'_, T>],
     found: &[Vec<T>],
     measures: &[Measure<T>],
-    further: impl Fn(&[T]) -> Vec<String>,
+    extra: impl Fn(&[T]) -> Vec<String>,
 ) -> Vec<Row> {
     let figures = |index: usize, measure: &Measure<T>| -> Vec<f64> {
         found[index].iter().map(measure.figure).collect()
@@ -81,7 +81,7 @@ pub(crate) fn rows<T>(
             .iter()
             .map(|measure| Ratio::of(&figures(index, measure), &figures(entry.base, measure)))
             .collect(),
-        further: further(&found[index]),
+        extra: extra(&found[index]),
     };
     entries.iter().enumerate().map(row).collect()
 }

@@ -1,10 +1,10 @@
-//! The bench `side_by_side`: which sections run, and where their tables go.
+//! The `side_by_side` benchmark: runs the selected sections and writes the report.
 //!
-//! It is part of no library, since what it compares with are dependencies of benches alone; the bench and
-//! the test of it name this file.
+//! This module cannot be part of the library, because the transports that it compares are dev-dependencies.
+//! The benchmark and its test both include it with `#[path]`.
 
 mod arguments;
-mod field;
+mod lineup;
 mod peers;
 mod report;
 mod rounds;
@@ -20,12 +20,12 @@ use replink_bench::{Failure, Placement, Window};
 pub(crate) use arguments::Arguments;
 pub(crate) use rounds::Plan;
 
-use field::Field;
+use lineup::Lineup;
 use report::chart::Chart;
 use report::{Table, machine, markdown};
 use sections::Section;
 
-/// How often every contender has a window of each kind.
+/// The number of times that each measurement is repeated.
 const ROUNDS: usize = 5;
 
 pub(crate) fn main(words: impl Iterator<Item = String>) -> ExitCode {
@@ -41,7 +41,9 @@ pub(crate) fn main(words: impl Iterator<Item = String>) -> ExitCode {
 
 fn plan() -> Result<Plan, Failure> {
     let seconds: f64 = match env::var("REPLINK_SECONDS") {
-        Ok(text) => text.parse().map_err(|_| format!("REPLINK_SECONDS is {text:?}, which is no number"))?,
+        Ok(text) => {
+            text.parse().map_err(|_| format!("REPLINK_SECONDS is {text:?}, which is not a number"))?
+        }
         Err(_) => 0.5,
     };
     Ok(Plan {
@@ -50,7 +52,7 @@ fn plan() -> Result<Plan, Failure> {
     })
 }
 
-/// Measures the sections that are asked for, one after the other, and shows each as soon as it is there.
+/// Measures the selected sections in order, and prints each one as soon as it is complete.
 pub(crate) fn run(arguments: &Arguments, plan: Plan) -> Result<(), Failure> {
     let (available, reason) = Placement::available();
     let mut text = markdown::head(&machine::describe(), plan, reason.as_ref());
@@ -69,25 +71,25 @@ pub(crate) fn run(arguments: &Arguments, plan: Plan) -> Result<(), Failure> {
     }
 }
 
-/// Everything with ends that run where the plan says.
+/// Measures `sections` with the plan's thread placement. Returns the Markdown, and appends to `charts`.
 fn measure(sections: &[Section], plan: Plan, charts: &mut Vec<Chart>) -> Result<String, Failure> {
     let placement = plan.window.placement;
-    report::progress(format_args!("{}: which drivers there are", placement.as_str()));
-    let field = Field::new(plan);
-    let mut text = markdown::missing(&field.missing);
+    report::progress(format_args!("{}: detecting drivers", placement.as_str()));
+    let lineup = Lineup::new(plan);
+    let mut text = markdown::missing(&lineup.missing);
     report::show(&text);
     for section in sections {
         report::progress(format_args!("section {}, {}", section.name(), placement.as_str()));
-        let mut tables = section.measure(&field, plan)?;
+        let mut tables = section.measure(&lineup, plan)?;
         if placement == Placement::Floating {
-            tables.iter_mut().for_each(Table::say_unpinned);
+            tables.iter_mut().for_each(Table::mark_unpinned);
         }
         let of_section = markdown::section(section.title(), placement, section.note(), &tables);
         report::show(&of_section);
         text += &of_section;
         charts.extend(tables.iter().filter_map(Table::chart));
     }
-    let found = markdown::pieces(placement, &field.found());
+    let found = markdown::pieces(placement, &lineup.calibration_results());
     report::show(&found);
     Ok(text + &found)
 }

@@ -1,7 +1,7 @@
-//! The bench `side_by_side` works: no figure is looked at.
+//! Smoke tests for the `side_by_side` benchmark. They check the report's structure, not the measured values.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-#[allow(dead_code, reason = "what reads the environment is the bench's")]
+#[allow(dead_code, reason = "only the benchmark uses the entry point that reads the environment")]
 #[path = "../src/side_by_side.rs"]
 mod side_by_side;
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 use replink_bench::{Placement, Window};
 use side_by_side::{Arguments, Plan, run};
 
-/// What comes out of these words, and the folder that it is in.
+/// Runs the benchmark with the arguments `words`. Returns the report and its directory.
 fn written(folder: &str, words: &[&str]) -> (String, std::path::PathBuf) {
     let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join(folder);
     let _ = fs::remove_dir_all(&out);
@@ -27,7 +27,7 @@ fn written(folder: &str, words: &[&str]) -> (String, std::path::PathBuf) {
     (fs::read_to_string(out.join("results.md")).unwrap(), out)
 }
 
-/// What TLS does best where AWS-LC was not built, or was.
+/// The row name of the fastest TLS configuration in this build.
 const BEST_TLS: &str =
     if cfg!(feature = "aws-lc") { "rustls, aws-lc-rs, AES-128" } else { "rustls, ring, AES-128" };
 
@@ -37,7 +37,7 @@ fn assert_has(results: &str, names: &[&str]) {
     }
 }
 
-/// Every contender, peers too, in a section that is quick; then what is written.
+/// Uses a quick section that includes every contender.
 #[test]
 fn a_section_is_measured_and_written() {
     let (results, out) = written("side_by_side", &["roundtrip"]);
@@ -55,13 +55,12 @@ fn a_section_is_measured_and_written() {
     } else {
         assert!(results.contains("Nothing is pinned: "), "{results}");
     }
-    // What has no chart in docs/performance.md has none at all.
+    // Only the tables listed in `CHARTED` get a chart.
     assert!(!results.contains("round-trip-4096.svg") && !out.join("round-trip-4096.svg").exists());
 }
 
-/// What bytes are moved with is tried before, for each size, and told.
 #[test]
-fn raw_tcp_says_what_it_wrote_and_read_at_once() {
+fn report_lists_the_calibrated_raw_tcp_sizes() {
     let (results, _) = written("shards", &["shards", "unpinned"]);
     assert_has(&results, &["raw TCP, 2 connections | raw TCP |", "replink poll, 2 shards | replink poll |"]);
     for pieces in
@@ -71,9 +70,8 @@ fn raw_tcp_says_what_it_wrote_and_read_at_once() {
     }
 }
 
-/// So many links are held against so many connections.
 #[test]
-fn links_are_beside_as_many_connections() {
+fn parallel_links_are_compared_with_as_many_tcp_connections() {
     let (results, _) = written("links", &["links", "unpinned"]);
     for links in [16, 128] {
         let row = format!("replink poll, {links} links | raw TCP, {links} connections |");
@@ -82,21 +80,20 @@ fn links_are_beside_as_many_connections() {
 }
 
 #[test]
-fn nodes_that_look_are_beside_raw_tcp_that_spins() {
+fn busy_polling_nodes_are_compared_with_spinning_tcp() {
     let (results, _) = written("busy", &["busypoll"]);
     assert_has(&results, &["raw TCP, spinning |", "replink poll, busy poll | raw TCP, spinning |"]);
 }
 
-/// Links that are sealed are beside those that are not, and beside TLS of either provider.
 #[test]
-fn sealed_links_are_beside_unsealed_ones_and_tls() {
+fn sealed_links_are_compared_with_unsealed_links_and_tls() {
     let (results, _) = written("sealed", &["sealed", "unpinned"]);
     for size in ["256 B", "4 KiB", "64 KiB", "1 MiB"] {
-        for title in ["Seals, throughput", "Seals and TLS, throughput"] {
+        for title in ["Sealing, throughput", "Sealed links and TLS, throughput"] {
             assert!(results.contains(&format!("### {title}, frames of {size}, not pinned\n")), "{results}");
         }
     }
-    for title in ["Seals, round trips, frames of 256 B", "Seals, round trips, frames of 4 KiB"] {
+    for title in ["Sealing, round trips, frames of 256 B", "Sealing, round trips, frames of 4 KiB"] {
         assert!(results.contains(&format!("### {title}, not pinned\n")), "{results}");
     }
     assert!(results.contains(" | sealing, CPU s/GB |\n"), "{results}");
@@ -107,9 +104,9 @@ fn sealed_links_are_beside_unsealed_ones_and_tls() {
     }
 }
 
-/// Each peer of a sealed broadcast costs a cipher, so it is held against the one without.
+/// A sealed broadcast encrypts once per peer, so the unsealed broadcast is its baseline.
 #[test]
-fn a_sealed_broadcast_is_beside_the_unsealed_one() {
+fn sealed_broadcast_is_compared_with_unsealed_broadcast() {
     let (results, _) = written("broadcast", &["broadcast", "unpinned"]);
     for peers in [2, 4, 8] {
         assert!(results.contains(&format!("### Broadcast to {peers} peers, frames of 64 KiB")), "{results}");
@@ -118,13 +115,13 @@ fn a_sealed_broadcast_is_beside_the_unsealed_one() {
 }
 
 #[test]
-fn handshakes_of_sealed_links_are_beside_raw_tcp() {
+fn link_handshakes_are_compared_with_raw_tcp() {
     let (results, _) = written("handshakes", &["handshakes", "unpinned"]);
     assert_has(&results, &["replink poll | raw TCP |", "replink poll, sealed, forward secrecy | raw TCP |"]);
 }
 
 #[test]
-fn sections_have_names() {
+fn arguments_select_sections_and_placements() {
     let parsed = |word: &str| Arguments::parse([word.to_owned()].into_iter());
     assert!(parsed("strangers").is_ok());
     assert_eq!(parsed("pinned").unwrap().placements, [Placement::Pinned]);

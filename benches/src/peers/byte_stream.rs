@@ -1,4 +1,4 @@
-//! Frames over anything that is read and written: each behind its length, small ones collected.
+//! A contender that sends length-prefixed frames over an encrypted byte stream, such as TLS or Noise.
 
 use std::io::{BufReader, BufWriter, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -9,24 +9,24 @@ use replink_bench::{
     connected_pair, listener, on_threads, set_up,
 };
 
-use super::frames::{Numbered, look};
+use super::frames::{NumberedFrames, check_frame};
 
-/// Bytes that small frames are collected to; larger ones are written whole.
+/// The buffer size for coalescing small frames. Larger frames bypass the buffer.
 const BUFFER: usize = 64 << 10;
 
-/// What makes a socket a protected stream of bytes.
+/// A protocol that turns a socket into an encrypted byte stream.
 pub(crate) trait Protection: Sync {
     type Dialer: Read + Write;
     type Acceptor: Read + Write;
 
-    /// Of the row.
+    /// Returns the name shown in result tables.
     fn name(&self) -> &'static str;
 
     fn connect(&self, socket: TcpStream) -> Result<Self::Dialer, Failure>;
     fn accept(&self, socket: TcpStream) -> Result<Self::Acceptor, Failure>;
 }
 
-/// Frames over a protected stream of bytes.
+/// Length-prefixed frames over the protocol `P`.
 #[derive(Clone)]
 pub(crate) struct ByteStream<P>(pub(super) P);
 
@@ -64,7 +64,7 @@ fn send<S: Write>(
 ) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(course);
     let mut stream = BufWriter::with_capacity(BUFFER, open()?);
-    let mut frames = Numbered::with_length(size)?;
+    let mut frames = NumberedFrames::with_length(size)?;
     while counter.goes_on() {
         match stream.write_all(frames.next()) {
             Err(error) if !course.is_over() => return Err(error.into()),
@@ -85,7 +85,7 @@ fn receive<S: Read>(
     let mut order = Order::default();
     while counter.goes_on() {
         match read_frame(&mut stream, &mut frame) {
-            Ok(()) => counter.add(look(&mut order, &frame)?),
+            Ok(()) => counter.add(check_frame(&mut order, &frame)?),
             Err(_) if course.is_over() => {}
             Err(error) => return Err(error.into()),
         }
@@ -116,14 +116,14 @@ fn ping<S: Read + Write>(
 ) -> Result<Vec<Duration>, Failure> {
     let mut counter = Counter::new(course);
     let mut stream = open()?;
-    let (mut frames, mut frame) = (Numbered::with_length(size)?, Vec::with_capacity(size));
+    let (mut frames, mut frame) = (NumberedFrames::with_length(size)?, Vec::with_capacity(size));
     let (mut order, mut times) = (Order::default(), Vec::new());
     while counter.goes_on() {
         let sent = Instant::now();
         stream.write_all(frames.next())?;
         stream.flush()?;
         read_frame(&mut stream, &mut frame)?;
-        look(&mut order, &frame)?;
+        check_frame(&mut order, &frame)?;
         if counter.is_counting() {
             times.push(sent.elapsed());
             counter.add(0);
@@ -132,19 +132,19 @@ fn ping<S: Read + Write>(
     Ok(times)
 }
 
-/// Until the other end, which knows when it is over, leaves.
+/// Replies to each frame until the other end closes at the end of the window.
 fn echo<S: Read + Write>(
     open: impl FnOnce() -> Result<S, Failure>,
     size: usize,
     course: &Course,
 ) -> Result<Vec<Duration>, Failure> {
     let mut stream = open()?;
-    let (mut frames, mut frame) = (Numbered::with_length(size)?, Vec::with_capacity(size));
+    let (mut frames, mut frame) = (NumberedFrames::with_length(size)?, Vec::with_capacity(size));
     let mut order = Order::default();
     loop {
         let exchanged = read_frame(&mut stream, &mut frame)
             .map_err(Failure::from)
-            .and_then(|()| look(&mut order, &frame))
+            .and_then(|()| check_frame(&mut order, &frame))
             .and_then(|_| Ok(stream.write_all(frames.next()).and_then(|()| stream.flush())?));
         match exchanged {
             Ok(()) => {}
@@ -177,7 +177,7 @@ fn dial(protection: &impl Protection, address: SocketAddr, course: &Course) -> R
     Ok(counter.finish())
 }
 
-/// Until the dialer, which knows when it is over, connects and says nothing.
+/// Accepts handshakes until one fails after the window has ended. The dialer's [`Knock`] causes that failure.
 fn accept(protection: &impl Protection, listener: &TcpListener, course: &Course) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(course);
     loop {

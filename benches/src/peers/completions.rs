@@ -1,4 +1,4 @@
-//! A plain loop on `io_uring`: one write after the other, one read after the other, and nothing else.
+//! A minimal `io_uring` contender built on compio, with one write or read in flight at a time.
 
 use std::future::Future;
 use std::net::TcpStream as Socket;
@@ -14,15 +14,15 @@ use replink_bench::{
     on_threads,
 };
 
-use super::frames::{Batch, Walk};
+use super::frames::{Batch, FrameScanner};
 
-/// Bytes of frames that a write has; a larger frame is written alone.
+/// The target size of each write. A larger frame is written on its own.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// Room of a read.
+/// The size of the read buffer.
 const READ_BYTES: usize = 128 << 10;
 
-/// compio, which keeps the memory of an operation until that is complete; a runtime on each end's thread.
+/// compio, with one runtime per end. Each operation owns its buffer until it completes.
 pub(crate) struct Completions;
 
 impl Contender for Completions {
@@ -53,15 +53,15 @@ impl Contender for Completions {
     }
 }
 
-/// Whether the runtime works by `io_uring` here.
+/// Checks that compio uses `io_uring` on this machine.
 pub(super) fn check() -> Result<(), Failure> {
     match Runtime::new()?.driver_type() {
         DriverType::IoUring => Ok(()),
-        other => Err(format!("compio takes {other:?} instead of io_uring").into()),
+        other => Err(format!("compio uses {other:?} instead of io_uring").into()),
     }
 }
 
-/// A runtime on this thread, for one end.
+/// Runs one end on a new runtime on the current thread.
 fn block_on<T>(end: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     Runtime::new()?.block_on(end)
 }
@@ -70,7 +70,7 @@ async fn send(socket: Socket, size: usize, course: &Course) -> Result<Counted, F
     let mut counter = Counter::of_time(course);
     let mut stream = TcpStream::from_std(socket)?;
     let mut batch = Batch::new(size);
-    let mut piece = batch.room(WRITE_BYTES);
+    let mut piece = batch.buffer(WRITE_BYTES);
     while counter.goes_on() {
         batch.fill(&mut piece);
         let BufResult(written, back) = stream.write_all(piece).await;
@@ -86,15 +86,15 @@ async fn send(socket: Socket, size: usize, course: &Course) -> Result<Counted, F
 async fn receive(socket: Socket, course: &Course) -> Result<Counted, Failure> {
     let mut counter = Counter::new(course);
     let mut stream = TcpStream::from_std(socket)?;
-    let (mut walk, mut piece) = (Walk::default(), Vec::with_capacity(READ_BYTES));
+    let (mut scanner, mut piece) = (FrameScanner::default(), Vec::with_capacity(READ_BYTES));
     while counter.goes_on() {
         piece.clear();
         let BufResult(read, back) = stream.read(piece).await;
         piece = back;
         match read {
             Ok(0) | Err(_) if course.is_over() => {}
-            Ok(0) => return Err("the sender left early".into()),
-            Ok(count) => walk.take(&piece[..count], |size| counter.add(size))?,
+            Ok(0) => return Err("the sender closed the connection early".into()),
+            Ok(count) => scanner.take(&piece[..count], |size| counter.add(size))?,
             Err(error) => return Err(error.into()),
         }
     }
@@ -107,9 +107,9 @@ async fn ping(socket: Socket, size: usize, course: &Course) -> Result<Vec<Durati
     let mut times = Vec::new();
     while counter.goes_on() {
         let sent = Instant::now();
-        end.say().await?;
-        if !end.hear().await? {
-            return Err("the other end left early".into());
+        end.send().await?;
+        if !end.receive().await? {
+            return Err("the other end closed the connection early".into());
         }
         if counter.is_counting() {
             times.push(sent.elapsed());
@@ -119,12 +119,12 @@ async fn ping(socket: Socket, size: usize, course: &Course) -> Result<Vec<Durati
     Ok(times)
 }
 
-/// Until the other end, which knows when it is over, leaves.
+/// Replies to each frame until the other end closes at the end of the window.
 async fn echo(socket: Socket, size: usize, course: &Course) -> Result<Vec<Duration>, Failure> {
     let mut end = End::new(socket, size)?;
     loop {
-        let exchanged = match end.hear().await {
-            Ok(true) => end.say().await,
+        let exchanged = match end.receive().await {
+            Ok(true) => end.send().await,
             Ok(false) => return Ok(Vec::new()),
             Err(failure) => Err(failure),
         };
@@ -136,33 +136,39 @@ async fn echo(socket: Socket, size: usize, course: &Course) -> Result<Vec<Durati
     }
 }
 
-/// One end of round trips.
+/// One end of a round-trip measurement.
 struct End {
     stream: TcpStream,
     batch: Batch,
-    walk: Walk,
-    /// What is written, and what is read into.
-    own: Vec<u8>,
+    scanner: FrameScanner,
+    /// The write buffer, which holds one frame.
+    outgoing: Vec<u8>,
     read: Vec<u8>,
 }
 
 impl End {
     fn new(socket: Socket, size: usize) -> Result<Self, Failure> {
         let batch = Batch::new(size);
-        let own = batch.room(size);
+        let outgoing = batch.buffer(size);
         let read = Vec::with_capacity(READ_BYTES);
-        Ok(Self { stream: TcpStream::from_std(socket)?, batch, walk: Walk::default(), own, read })
+        Ok(Self {
+            stream: TcpStream::from_std(socket)?,
+            batch,
+            scanner: FrameScanner::default(),
+            outgoing,
+            read,
+        })
     }
 
-    async fn say(&mut self) -> Result<(), Failure> {
-        self.batch.fill(&mut self.own);
-        let BufResult(written, back) = self.stream.write_all(std::mem::take(&mut self.own)).await;
-        self.own = back;
+    async fn send(&mut self) -> Result<(), Failure> {
+        self.batch.fill(&mut self.outgoing);
+        let BufResult(written, back) = self.stream.write_all(std::mem::take(&mut self.outgoing)).await;
+        self.outgoing = back;
         Ok(written?)
     }
 
-    /// Whether a whole frame came, and not the end.
-    async fn hear(&mut self) -> Result<bool, Failure> {
+    /// Reads one frame. Returns `false` at the end of the stream.
+    async fn receive(&mut self) -> Result<bool, Failure> {
         let mut is_whole = false;
         while !is_whole {
             self.read.clear();
@@ -170,7 +176,7 @@ impl End {
             self.read = back;
             match read? {
                 0 => return Ok(false),
-                count => self.walk.take(&self.read[..count], |_| is_whole = true)?,
+                count => self.scanner.take(&self.read[..count], |_| is_whole = true)?,
             }
         }
         Ok(true)

@@ -1,4 +1,6 @@
-//! What one could take instead of links, as one would use it.
+//! Third-party transports that an application might use instead of replink, each used in the usual way.
+//!
+//! In this benchmark, "peer" means such a transport, not a remote replica.
 
 mod byte_stream;
 mod completions;
@@ -17,7 +19,7 @@ use tarpc_calls::TarpcCalls;
 use tls::Tls;
 use tokio_framed::TokioFramed;
 
-/// All of them that this machine has.
+/// Returns every transport that works on this machine.
 pub(crate) fn all() -> Result<Vec<Box<dyn Contender>>, Failure> {
     let mut all: Vec<Box<dyn Contender>> =
         vec![Box::new(TokioFramed::PLAIN), Box::new(TokioFramed::READS_AHEAD), Box::new(TarpcCalls)];
@@ -28,26 +30,22 @@ pub(crate) fn all() -> Result<Vec<Box<dyn Contender>>, Failure> {
     Ok(all)
 }
 
-/// Those that shake hands.
+/// Returns the transports that have a handshake.
 pub(crate) fn with_handshakes() -> Result<Vec<Box<dyn Contender>>, Failure> {
     Ok(vec![Box::new(tls()?), Box::new(best_tls()?), Box::new(ByteStream(Noise::new()))])
 }
 
-/// TLS as it comes.
+/// Returns rustls with the default cipher suites of the ring provider.
 pub(crate) fn tls() -> Result<ByteStream<Tls>, Failure> {
     Ok(ByteStream(Tls::with_ring()?))
 }
 
-/// The one that sealed links are held against.
+/// Returns the fastest rustls configuration, which is the baseline for sealed links.
 pub(crate) fn best_tls() -> Result<ByteStream<Tls>, Failure> {
-    Ok(ByteStream(Tls::at_its_best()?))
+    Ok(ByteStream(Tls::fastest()?))
 }
 
-/// Whether there is `io_uring` for the peer that has nothing else.
-///
-/// # Errors
-///
-/// [`Failure`] says why not.
+/// Checks that the compio contender can use `io_uring`, and returns the reason if it cannot.
 pub(crate) fn check_completions() -> Result<(), Failure> {
     completions::check()
 }

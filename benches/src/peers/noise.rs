@@ -1,4 +1,4 @@
-//! Noise with a shared key, of snow.
+//! The Noise contender, using snow with a pre-shared key.
 
 use std::io::{self, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -8,15 +8,16 @@ use snow::{Builder, HandshakeState, TransportState};
 
 use super::byte_stream::Protection;
 
-/// What a link with forward secrecy has: both ends prove the shared secret, and agree on ephemeral keys.
+/// The pattern closest to a forward-secret link: both ends authenticate with a shared secret and exchange
+/// ephemeral keys.
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 
-/// The most that a message of Noise has, and its tag.
+/// The maximum size of a Noise message, including its tag.
 const MESSAGE_MAX: usize = 65_535;
 const TAG: usize = 16;
 const PAYLOAD_MAX: usize = MESSAGE_MAX - TAG;
 
-/// Each message goes behind its length, in two bytes.
+/// The size of each message's length prefix.
 const LENGTH: usize = 2;
 
 /// snow over blocking sockets.
@@ -43,38 +44,38 @@ impl Protection for Noise {
     }
 
     fn connect(&self, socket: TcpStream) -> Result<Stream, Failure> {
-        let mut pending = Pending::new(self.builder()?.build_initiator()?, socket)?;
-        pending.say()?;
-        pending.hear()?;
-        pending.finish()
+        let mut handshake = Handshake::new(self.builder()?.build_initiator()?, socket)?;
+        handshake.send()?;
+        handshake.receive()?;
+        handshake.finish()
     }
 
     fn accept(&self, socket: TcpStream) -> Result<Stream, Failure> {
-        let mut pending = Pending::new(self.builder()?.build_responder()?, socket)?;
-        pending.hear()?;
-        pending.say()?;
-        pending.finish()
+        let mut handshake = Handshake::new(self.builder()?.build_responder()?, socket)?;
+        handshake.receive()?;
+        handshake.send()?;
+        handshake.finish()
     }
 }
 
-/// A handshake under way.
-struct Pending {
+/// A handshake in progress.
+struct Handshake {
     state: HandshakeState,
     sockets: Sockets,
     buffer: Vec<u8>,
 }
 
-impl Pending {
+impl Handshake {
     fn new(state: HandshakeState, socket: TcpStream) -> Result<Self, Failure> {
         Ok(Self { state, sockets: Sockets::new(socket)?, buffer: vec![0; 256] })
     }
 
-    fn say(&mut self) -> Result<(), Failure> {
+    fn send(&mut self) -> Result<(), Failure> {
         let count = self.state.write_message(&[], &mut self.buffer[LENGTH..])?;
         Ok(self.sockets.write_message(&mut self.buffer[..LENGTH + count])?)
     }
 
-    fn hear(&mut self) -> Result<(), Failure> {
+    fn receive(&mut self) -> Result<(), Failure> {
         self.sockets.read_message(&mut self.buffer)?;
         self.state.read_message(&self.buffer, &mut [])?;
         self.buffer.resize(256, 0);
@@ -104,7 +105,8 @@ impl Sockets {
         Ok(Self { writer: socket.try_clone()?, reader: BufReader::with_capacity(2 * MESSAGE_MAX, socket) })
     }
 
-    /// `message` has room for its length in front.
+    /// Fills in the length prefix, for which `message` reserves its first [`LENGTH`] bytes, and writes the
+    /// message.
     fn write_message(&mut self, message: &mut [u8]) -> io::Result<()> {
         let length = u16::try_from(message.len() - LENGTH).map_err(io::Error::other)?;
         message[..LENGTH].copy_from_slice(&length.to_be_bytes());
@@ -119,14 +121,14 @@ impl Sockets {
     }
 }
 
-/// A stream of bytes in messages of Noise.
+/// A byte stream carried in Noise messages.
 pub(crate) struct Stream {
     transport: TransportState,
     sockets: Sockets,
-    /// A message to be written, behind its length.
+    /// The buffer for an outgoing message and its length prefix.
     sealed: Vec<u8>,
     received: Vec<u8>,
-    /// What was received and opened, and what of it nobody has read.
+    /// The last decrypted message. `unread` is the part that the caller has not read yet.
     opened: Vec<u8>,
     unread: std::ops::Range<usize>,
 }
@@ -151,7 +153,7 @@ impl Read for Stream {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() {
             self.sockets.read_message(&mut self.received)?;
-            // Whoever has room for a whole message gets it without a copy.
+            // Decrypt directly into the caller's buffer if the whole message fits.
             if bytes.len() >= self.received.len() {
                 return self.transport.read_message(&self.received, bytes).map_err(io::Error::other);
             }

@@ -1,6 +1,7 @@
-//! tarpc over TCP: a call for each frame, which is answered with the frame's number.
+//! The tarpc contender: one RPC over TCP for each frame.
 
 use std::future::Future;
+use std::io;
 use std::net::TcpStream as Socket;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
@@ -20,34 +21,32 @@ use tarpc::tokio_serde::{Deserializer, Serializer};
 use tarpc::tokio_util::codec::LengthDelimitedCodec;
 use tarpc::{client, context, serde_transport};
 
-use super::frames::{Numbered, look};
+use super::frames::{NumberedFrames, check_frame};
 use super::tokio_framed::{asynchronous, block_on};
 
-/// Calls that wait for their answers at most; of large frames, fewer.
+/// The maximum number of calls in flight. `BYTES_IN_FLIGHT` lowers it for large frames.
 const IN_FLIGHT: usize = 64;
 const BYTES_IN_FLIGHT: usize = 8 << 20;
 
 const FRAME_MAX: usize = 16 << 20;
 
-/// The service, in a module of its own: the macro's code is not ours to document.
+/// A separate module, so that lints can be disabled for the macro's output.
 #[allow(missing_docs, unreachable_pub, missing_debug_implementations, clippy::pedantic)]
 mod service {
-    use serde::Serialize;
-    use serde::de::DeserializeOwned;
     use serde_bytes::ByteBuf;
 
     #[tarpc::service]
     pub trait Carrier {
-        /// Takes a frame; its size and whether its header was as expected come back.
+        /// Checks a frame, and returns its size.
         async fn carry(frame: ByteBuf) -> Result<u64, String>;
-        /// Takes a frame, and gives it back.
+        /// Returns the frame unchanged.
         async fn echo(frame: ByteBuf) -> ByteBuf;
     }
 }
 
 use service::{Carrier, CarrierClient};
 
-/// Unary calls over `serde_transport`, postcard; a runtime on each end's thread.
+/// Unary calls over `serde_transport` with postcard, with one runtime per end.
 pub(crate) struct TarpcCalls;
 
 impl Contender for TarpcCalls {
@@ -62,7 +61,7 @@ impl Contender for TarpcCalls {
             Task::receiving(move |course| block_on(serve(theirs, course))),
         ];
         let counted = on_threads(window, tasks)?;
-        // The caller counts what is answered: the other end has looked at it.
+        // The client counts the bytes, because a reply shows that the server has checked the frame.
         Ok(Flow::of(&counted[1..], &counted[..1]))
     }
 
@@ -87,8 +86,8 @@ struct Server;
 
 impl Carrier for Server {
     async fn carry(self, _: context::Context, frame: ByteBuf) -> Result<u64, String> {
-        // Calls are answered in any order: each frame is looked at as the first.
-        look(&mut Order::default(), &frame).map_err(|failure| failure.to_string())
+        // Calls may be handled in any order, so every frame has sequence number 0.
+        check_frame(&mut Order::default(), &frame).map_err(|failure| failure.to_string())
     }
 
     async fn echo(self, _: context::Context, frame: ByteBuf) -> ByteBuf {
@@ -100,20 +99,21 @@ impl Carrier for Server {
 struct Postcard;
 
 impl<T: Serialize> Serializer<T> for Postcard {
-    type Error = postcard::Error;
+    type Error = io::Error;
 
     fn serialize(self: Pin<&mut Self>, item: &T) -> Result<Bytes, Self::Error> {
         // Sizing the buffer first avoids copying a large frame while the buffer grows.
-        let buffer = Vec::with_capacity(postcard::experimental::serialized_size(item)?);
-        postcard::to_extend(item, buffer).map(Bytes::from)
+        let buffer =
+            Vec::with_capacity(postcard::experimental::serialized_size(item).map_err(io::Error::other)?);
+        postcard::to_extend(item, buffer).map(Bytes::from).map_err(io::Error::other)
     }
 }
 
 impl<T: DeserializeOwned> Deserializer<T> for Postcard {
-    type Error = postcard::Error;
+    type Error = io::Error;
 
     fn deserialize(self: Pin<&mut Self>, bytes: &BytesMut) -> Result<T, Self::Error> {
-        postcard::from_bytes(bytes)
+        postcard::from_bytes(bytes).map_err(io::Error::other)
     }
 }
 
@@ -141,7 +141,7 @@ fn client(socket: Socket) -> Result<CarrierClient, Failure> {
 async fn call(socket: Socket, size: usize, course: &Course) -> Result<Counted, Failure> {
     let mut counter = Counter::new(course);
     let client = client(socket)?;
-    let frame = ByteBuf::from(Numbered::new(size).next().to_vec());
+    let frame = ByteBuf::from(NumberedFrames::new(size).next().to_vec());
     let in_flight = IN_FLIGHT.min(BYTES_IN_FLIGHT / size).max(2);
     let mut calls: FuturesUnordered<_> = (0..in_flight).map(|_| carry(&client, &frame)).collect();
     while counter.goes_on() {
@@ -157,7 +157,7 @@ fn carry<'a>(
     client: &'a CarrierClient,
     frame: &ByteBuf,
 ) -> impl Future<Output = Result<u64, Failure>> + use<'a> {
-    // A call takes its argument: a copy for each, as a user has a frame for each.
+    // A call consumes its argument, so copy the frame. An application would also own one buffer per call.
     let frame = frame.clone();
     async move { Ok(client.carry(context::current(), frame).await??) }
 }
@@ -165,11 +165,11 @@ fn carry<'a>(
 async fn ping(socket: Socket, size: usize, course: &Course) -> Result<Vec<Duration>, Failure> {
     let mut counter = Counter::new(course);
     let client = client(socket)?;
-    let (mut frames, mut order, mut times) = (Numbered::new(size), Order::default(), Vec::new());
+    let (mut frames, mut order, mut times) = (NumberedFrames::new(size), Order::default(), Vec::new());
     while counter.goes_on() {
         let sent = Instant::now();
         let frame = ByteBuf::from(frames.next().to_vec());
-        look(&mut order, &client.echo(context::current(), frame).await?)?;
+        check_frame(&mut order, &client.echo(context::current(), frame).await?)?;
         if counter.is_counting() {
             times.push(sent.elapsed());
             counter.add(0);

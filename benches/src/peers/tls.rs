@@ -1,4 +1,4 @@
-//! TLS 1.3 of rustls.
+//! The TLS 1.3 contender, using rustls.
 
 use std::io;
 use std::net::TcpStream;
@@ -20,15 +20,15 @@ use rustls::{
 
 use super::byte_stream::Protection;
 
-/// What [`Tls::at_its_best`] is called in the tables.
+/// The name of [`Tls::fastest`] in result tables.
 const FASTEST: &str =
     if cfg!(feature = "aws-lc") { "rustls, aws-lc-rs, AES-128" } else { "rustls, ring, AES-128" };
 
 /// The name in the certificate.
 const NAME: &str = "localhost";
 
-/// rustls over blocking sockets. The server alone proves itself, with a certificate of ECDSA P-256; mutual TLS
-/// takes longer.
+/// rustls over blocking sockets. Only the server authenticates, with an ECDSA P-256 certificate; mutual TLS
+/// would be slower.
 #[derive(Clone)]
 pub(crate) struct Tls {
     name: &'static str,
@@ -37,13 +37,13 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    /// What rustls has where nobody chose: ring, and AES-256-GCM.
+    /// Uses the ring provider's defaults, which select AES-256-GCM.
     pub(crate) fn with_ring() -> Result<Self, Failure> {
         Self::new("rustls, TLS 1.3", ring::default_provider())
     }
 
-    /// The fastest that it has: AWS-LC, and AES-128-GCM. Where AWS-LC was not built, the same by ring.
-    pub(crate) fn at_its_best() -> Result<Self, Failure> {
+    /// Uses AES-128-GCM from AWS-LC, or from ring without the `aws-lc` feature.
+    pub(crate) fn fastest() -> Result<Self, Failure> {
         let cipher_suites = vec![fastest::cipher_suite::TLS13_AES_128_GCM_SHA256];
         let provider = CryptoProvider { cipher_suites, ..fastest::default_provider() };
         Self::new(FASTEST, provider)

@@ -1,4 +1,4 @@
-//! tokio, with the codec that most take for frames: a runtime on each end's thread.
+//! The tokio contender: `LengthDelimitedCodec` over plain TCP, with one runtime per end.
 
 use std::future::Future;
 use std::io;
@@ -15,28 +15,29 @@ use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 use tokio_util::codec::{Decoder, Encoder, Framed, LengthDelimitedCodec};
 
-use super::frames::{Numbered, look};
+use super::frames::{NumberedFrames, check_frame};
 
-/// Bytes that are collected before they are written.
+/// The number of bytes buffered before a write.
 const BUFFER: usize = 64 << 10;
 
-/// Room for a read of who reads ahead.
+/// The read buffer capacity of the read-ahead variant.
 const AHEAD: usize = 128 << 10;
 
 const FRAME_MAX: usize = 16 << 20;
 
-/// `Framed` with `LengthDelimitedCodec`, no protection of any kind.
+/// `Framed` with `LengthDelimitedCodec`, without authentication or encryption.
 #[derive(Clone, Copy)]
 pub(crate) struct TokioFramed {
-    /// How much room a read has at least, where the codec does not say.
+    /// The minimum free capacity for each read, or `None` to let the codec decide.
     ahead: Option<usize>,
 }
 
 impl TokioFramed {
-    /// As it comes: after the first buffer the codec makes room for the frame that it waits for.
+    /// The default behaviour: after the initial buffer, the codec reserves space only for the frame that it
+    /// is waiting for.
     pub(crate) const PLAIN: Self = Self { ahead: None };
 
-    /// Every read has room for [`AHEAD`].
+    /// Reserves [`AHEAD`] bytes for every read.
     pub(crate) const READS_AHEAD: Self = Self { ahead: Some(AHEAD) };
 }
 
@@ -73,12 +74,12 @@ impl Contender for TokioFramed {
     }
 }
 
-/// A runtime on this thread, for one end.
+/// Runs one end on a new runtime on the current thread.
 pub(super) fn block_on<T>(end: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     Builder::new_current_thread().enable_all().build()?.block_on(end)
 }
 
-/// A socket for the runtime that this is called in.
+/// Registers a socket with the current runtime.
 pub(super) fn asynchronous(socket: Socket) -> Result<TcpStream, Failure> {
     socket.set_nonblocking(true)?;
     Ok(TcpStream::from_std(socket)?)
@@ -86,7 +87,7 @@ pub(super) fn asynchronous(socket: Socket) -> Result<TcpStream, Failure> {
 
 type Frames = Framed<TcpStream, ReadAhead>;
 
-/// A socket, and how much of it is read at once.
+/// A socket and its read-ahead size.
 type Reading = (Socket, Option<usize>);
 
 fn framed((socket, ahead): Reading) -> Result<Frames, Failure> {
@@ -97,7 +98,7 @@ fn framed((socket, ahead): Reading) -> Result<Frames, Failure> {
     Ok(framed)
 }
 
-/// The codec, and room for what it has not asked for.
+/// Wraps `LengthDelimitedCodec` to reserve extra buffer space before each read.
 struct ReadAhead {
     inner: LengthDelimitedCodec,
     ahead: Option<usize>,
@@ -127,7 +128,7 @@ impl Encoder<&[u8]> for ReadAhead {
 async fn send(socket: Reading, size: usize, course: &Course) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(course);
     let mut connection = framed(socket)?;
-    let mut frames = Numbered::new(size);
+    let mut frames = NumberedFrames::new(size);
     let burst = (BUFFER / size).max(1);
     while counter.goes_on() {
         match send_burst(&mut connection, &mut frames, burst).await {
@@ -138,7 +139,7 @@ async fn send(socket: Reading, size: usize, course: &Course) -> Result<Counted, 
     Ok(counter.finish())
 }
 
-async fn send_burst(connection: &mut Frames, frames: &mut Numbered, burst: usize) -> io::Result<()> {
+async fn send_burst(connection: &mut Frames, frames: &mut NumberedFrames, burst: usize) -> io::Result<()> {
     for _ in 0..burst {
         connection.feed(&frames.next()[..]).await?;
     }
@@ -151,9 +152,9 @@ async fn receive(socket: Reading, course: &Course) -> Result<Counted, Failure> {
     let mut order = Order::default();
     while counter.goes_on() {
         match connection.next().await {
-            Some(Ok(frame)) => counter.add(look(&mut order, &frame)?),
+            Some(Ok(frame)) => counter.add(check_frame(&mut order, &frame)?),
             None | Some(Err(_)) if course.is_over() => {}
-            None => return Err("the sender left early".into()),
+            None => return Err("the sender closed the connection early".into()),
             Some(Err(error)) => return Err(error.into()),
         }
     }
@@ -163,13 +164,16 @@ async fn receive(socket: Reading, course: &Course) -> Result<Counted, Failure> {
 async fn ping(socket: Reading, size: usize, course: &Course) -> Result<Vec<Duration>, Failure> {
     let mut counter = Counter::new(course);
     let mut connection = framed(socket)?;
-    let mut frames = Numbered::new(size);
+    let mut frames = NumberedFrames::new(size);
     let mut order = Order::default();
     let mut times = Vec::new();
     while counter.goes_on() {
         let sent = Instant::now();
         connection.send(&frames.next()[..]).await?;
-        look(&mut order, &connection.next().await.ok_or("the other end left early")??)?;
+        check_frame(
+            &mut order,
+            &connection.next().await.ok_or("the other end closed the connection early")??,
+        )?;
         if counter.is_counting() {
             times.push(sent.elapsed());
             counter.add(0);
@@ -178,14 +182,14 @@ async fn ping(socket: Reading, size: usize, course: &Course) -> Result<Vec<Durat
     Ok(times)
 }
 
-/// Until the other end, which knows when it is over, leaves.
+/// Echoes each frame until the other end closes at the end of the window.
 async fn echo(socket: Reading, course: &Course) -> Result<Vec<Duration>, Failure> {
     let mut connection = framed(socket)?;
     let mut order = Order::default();
     while let Some(received) = connection.next().await {
         let exchanged = match received {
             Ok(frame) => {
-                look(&mut order, &frame)?;
+                check_frame(&mut order, &frame)?;
                 connection.send(&frame[..]).await
             }
             Err(error) => Err(error),

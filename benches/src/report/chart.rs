@@ -1,19 +1,19 @@
-//! Bars of ratios, as SVG that is readable on light and on dark pages.
+//! Renders ratios as an SVG bar chart that is readable on light and dark backgrounds.
 
 use std::fmt::Write as _;
 
 use super::{Kind, Row, rounded};
 
-/// Ratios of one figure.
+/// A bar chart of one table column.
 pub(crate) struct Chart {
-    /// The file that it goes into.
+    /// The output file name.
     pub(crate) file: String,
     pub(crate) title: String,
     pub(crate) less_is_better: bool,
     pub(crate) bars: Vec<Bar>,
 }
 
-/// One entry's ratio, and its spread.
+/// One row's median ratio and its range over the rounds.
 pub(crate) struct Bar {
     name: String,
     kind: Kind,
@@ -24,7 +24,7 @@ pub(crate) struct Bar {
 }
 
 impl Bar {
-    /// Of a row's ratio, unless there is none.
+    /// Returns the bar for a row's `column`, or `None` if the ratio is not finite.
     pub(crate) fn of(row: &Row, column: usize) -> Option<Self> {
         let ratio = row.ratios[column];
         ratio.median.is_finite().then(|| Self {
@@ -39,18 +39,18 @@ impl Bar {
 }
 
 const WIDTH: f64 = 820.0;
-/// Where the page begins, left of zero: the longest names need it.
+/// The left edge of the view box. It is negative to fit the longest names.
 const EDGE: f64 = -60.0;
-/// Where bars begin: names are left of it.
+/// The x coordinate at which bars start. Names are drawn to its left.
 const LEFT: f64 = 240.0;
-/// How long the longest bar is; figures are right of it.
+/// The maximum length of a bar. Values are drawn to the right of the bars.
 const LENGTH: f64 = 360.0;
-/// How much longer than the longest bar a spread may be.
+/// The scale extends to at most this multiple of the longest bar.
 const SPREAD_MAX: f64 = 1.25;
 const TOP: f64 = 58.0;
 const ROW: f64 = 26.0;
 
-/// Neutral colours without a background: the page's shows through, whichever it is.
+/// There is no background colour, so the surrounding page shows through.
 const STYLE: &str = "\
 text { font: 13px system-ui, sans-serif; fill: #24292f; }
 .title { font-weight: 600; font-size: 15px; }
@@ -72,11 +72,11 @@ text { fill: #e6edf3; }
 ";
 
 impl Chart {
-    /// The file's content.
+    /// Renders the SVG document.
     #[expect(clippy::cast_precision_loss, reason = "there are few bars")]
     pub(crate) fn svg(&self) -> String {
         let height = TOP + ROW * self.bars.len() as f64 + 12.0;
-        // A spread far beyond every bar ends at the edge: the bars stay readable.
+        // Clip outlying ranges so that they do not shrink the bars.
         let median = self.bars.iter().map(|bar| bar.median).fold(1.0, f64::max);
         let highest = self.bars.iter().map(|bar| bar.highest).fold(median, f64::max);
         let longest = highest.min(SPREAD_MAX * median);
@@ -88,8 +88,8 @@ impl Chart {
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"{EDGE} 0 {WIDTH} {height}\" width=\"{WIDTH}\" \
              height=\"{height}\" role=\"img\">\n<title>{title}</title>\n<style>\n{STYLE}</style>\n\
              <text class=\"title\" x=\"{begin}\" y=\"20\">{title}</text>\n\
-             <text class=\"note\" x=\"{begin}\" y=\"40\">ratio to the base, the dashed line; {better}; median and \
-             spread of the rounds</text>\n"
+             <text class=\"note\" x=\"{begin}\" y=\"40\">ratio to the baseline (dashed line); {better}; median and \
+             range over rounds</text>\n"
         );
         for (index, bar) in self.bars.iter().enumerate() {
             svg += &bar.svg(TOP + ROW * index as f64, scale);

@@ -1,8 +1,8 @@
-//! What the figures are of.
+//! Describes the machine for the report's header.
 
 use std::{fs, thread};
 
-/// Processor, how many of it, kernel and allocator.
+/// Returns the CPU model, core count, kernel version and allocator.
 pub(crate) fn describe() -> String {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpuinfo

@@ -1,4 +1,4 @@
-//! What is shown: tables, and charts of them.
+//! The report's tables, and its output to the terminal.
 
 pub(crate) mod chart;
 pub(crate) mod machine;
@@ -10,7 +10,8 @@ use replink_bench::Ratio;
 
 use chart::{Bar, Chart};
 
-/// The tables that have a chart: those that docs/performance.md shows. All else is in the tables alone.
+/// The IDs of the tables that also get an SVG chart in the output directory. docs/performance.md shows a copy
+/// of the `throughput-65536` chart.
 const CHARTED: [&str; 6] = [
     "throughput-256",
     "throughput-65536",
@@ -20,7 +21,7 @@ const CHARTED: [&str; 6] = [
     "sealed-and-tls-65536",
 ];
 
-/// What a contender is, for colours.
+/// A contender's category, which sets its colour in charts. `Peer` is a third-party transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Raw,
@@ -28,48 +29,48 @@ pub(crate) enum Kind {
     Peer,
 }
 
-/// A figure that all entries of a table have.
+/// A table column, and the function that extracts its value from a result.
 pub(crate) struct Measure<T> {
     pub(crate) column: Column,
     pub(crate) figure: fn(&T) -> f64,
 }
 
-/// How a figure is shown.
+/// A column's heading, and the direction in which its values improve.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Column {
     pub(crate) name: &'static str,
     pub(crate) less_is_better: bool,
 }
 
-/// Entries beside each other.
+/// One comparison, with a row per contender.
 pub(crate) struct Table {
-    /// What its chart's file is called.
+    /// The stem of the chart's file name.
     pub(crate) id: String,
     pub(crate) title: String,
     pub(crate) columns: Vec<Column>,
-    /// Columns that have no ratio.
-    pub(crate) further: Vec<&'static str>,
+    /// The headings of additional columns that have no ratio.
+    pub(crate) extra: Vec<&'static str>,
     pub(crate) rows: Vec<Row>,
 }
 
-/// One entry.
+/// One contender's results.
 pub(crate) struct Row {
     pub(crate) name: String,
     pub(crate) kind: Kind,
-    /// What its ratios are to.
+    /// The name of the baseline row.
     pub(crate) base: String,
     pub(crate) ratios: Vec<Ratio>,
-    pub(crate) further: Vec<String>,
+    pub(crate) extra: Vec<String>,
 }
 
 impl Table {
-    /// The ends were not pinned: it is another table than that of pinned ends.
-    pub(crate) fn say_unpinned(&mut self) {
+    /// Changes the ID and title to distinguish this table from the one measured with pinned threads.
+    pub(crate) fn mark_unpinned(&mut self) {
         self.id += "-unpinned";
         self.title += ", not pinned";
     }
 
-    /// The chart of its first column, where it is one of [`CHARTED`].
+    /// Returns a chart of the first column, if the table is listed in [`CHARTED`].
     pub(crate) fn chart(&self) -> Option<Chart> {
         let column = self.columns.first().filter(|_| CHARTED.contains(&self.id.as_str()))?;
         Some(Chart {
@@ -81,7 +82,7 @@ impl Table {
     }
 }
 
-/// Three digits or more.
+/// Formats a value with about three significant digits.
 pub(crate) fn rounded(figure: f64) -> String {
     match figure {
         figure if figure >= 100.0 => format!("{figure:.0}"),
@@ -91,14 +92,14 @@ pub(crate) fn rounded(figure: f64) -> String {
     }
 }
 
-/// For whoever keeps the figures.
-#[expect(clippy::print_stdout, reason = "figures are what it is for")]
+/// Prints results to stdout.
+#[expect(clippy::print_stdout, reason = "the benchmark prints its results")]
 pub(crate) fn show(text: &str) {
     print!("{text}");
 }
 
-/// For whoever waits.
-#[expect(clippy::print_stderr, reason = "stdout is for the figures")]
+/// Prints a progress message to stderr.
+#[expect(clippy::print_stderr, reason = "stdout is reserved for results")]
 pub(crate) fn progress(text: fmt::Arguments<'_>) {
     eprintln!("{text}");
 }

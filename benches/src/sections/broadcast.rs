@@ -1,4 +1,4 @@
-//! What one frame to many costs.
+//! The `broadcast` section: the throughput of sending each frame to several peers.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use replink_transport::frame::{ClusterId, GenericHeader, ReplicaId};
 use replink_transport::node::{Handle, Shard};
 
 use super::figures::{flows, size_name};
-use crate::side_by_side::field::Field;
+use crate::side_by_side::lineup::Lineup;
 use crate::side_by_side::report::{Kind, Table};
 use crate::side_by_side::rounds::{Entry, Plan};
 
-pub(super) const NOTE: &str = "Each frame goes from one node to all others, its body shared: \
-    sealed links encrypt it once for each, and are held against the same links without seals. GB/s is what all \
-    receivers got together. Raw TCP writes the same bytes to each connection in turn, from one thread. Every end \
-    has a thread of its own, also where the machine has fewer cores.";
+pub(super) const NOTE: &str = "One node sends each frame to all others, sharing the body. Sealed links encrypt \
+    it once per peer, and their baseline is the same link unsealed. GB/s is the total over all receivers. Raw TCP \
+    writes the same bytes to each connection in turn from one thread. Every end has its own thread, even if the \
+    machine has fewer cores.";
 
 const SIZE: usize = 64 << 10;
 const PEERS: [u8; 3] = [2, 4, 8];
@@ -28,7 +28,7 @@ const PEERS: [u8; 3] = [2, 4, 8];
 /// Frames between two polls of the sending shard.
 const BURST: usize = 16;
 
-pub(super) fn measure(field: &Field, plan: Plan) -> Result<Vec<Table>, Failure> {
+pub(super) fn measure(lineup: &Lineup, plan: Plan) -> Result<Vec<Table>, Failure> {
     let to_peers = |peers: u8| {
         let mut entries = vec![Entry {
             name: "raw TCP".to_owned(),
@@ -36,11 +36,11 @@ pub(super) fn measure(field: &Field, plan: Plan) -> Result<Vec<Table>, Failure> 
             base: 0,
             measure: Box::new(move |window| Raw::broadcast(peers, SIZE, window)),
         }];
-        for link in field.links(&[false, true]).into_iter().filter(|link| link.driver != Driver::Blocking) {
+        for link in lineup.links(&[false, true]).into_iter().filter(|link| link.driver != Driver::Blocking) {
             entries.push(Entry {
                 name: format!("replink {}", replink_bench::Contender::name(&link)),
                 kind: Kind::Link,
-                // A sealed link comes right behind the same one without seals.
+                // Each sealed link directly follows its unsealed counterpart.
                 base: if link.sealed { entries.len() - 1 } else { 0 },
                 measure: Box::new(move |window| links(&link, peers, window)),
             });
@@ -73,7 +73,7 @@ fn send(shard: &mut Shard, cluster: ClusterId, peers: u8, course: &Course) -> Re
     }
     while counter.goes_on() {
         for _ in 0..BURST {
-            // A body of its own for each frame, as an embedder has.
+            // One `Bytes` per frame, cloned for each peer, as in an application.
             let body = frames.body();
             for peer in (1..=peers).map(ReplicaId) {
                 queue_or_wait(shard, &handle, peer, (&frames.header(), &body), course)?;
@@ -85,7 +85,7 @@ fn send(shard: &mut Shard, cluster: ClusterId, peers: u8, course: &Course) -> Re
     Ok(counter.finish())
 }
 
-/// The slowest peer sets the pace: all get every frame.
+/// Polls while the send queue is full. Every peer gets every frame, so the slowest one sets the pace.
 fn queue_or_wait(
     shard: &mut Shard,
     handle: &Handle,

@@ -1,11 +1,11 @@
-//! The figures that several sections show, and tables of them.
+//! Column definitions and table builders shared by the sections.
 
 use replink_bench::{Failure, Flow, Handshakes, RoundTrips};
 
 use crate::side_by_side::report::{Column, Measure, Row, Table, rounded};
 use crate::side_by_side::rounds::{Entry, Plan, in_rounds, rows};
 
-/// The columns of throughput.
+/// The columns of a throughput table.
 pub(super) const FLOW: [Measure<Flow>; 2] = [
     Measure { column: Column { name: "GB/s", less_is_better: false }, figure: Flow::gigabytes_per_second },
     Measure {
@@ -14,7 +14,7 @@ pub(super) const FLOW: [Measure<Flow>; 2] = [
     },
 ];
 
-/// The columns of round trips.
+/// The columns of a round-trip table.
 pub(super) const TRIPS: [Measure<RoundTrips>; 3] = [
     Measure { column: Column { name: "p50 us", less_is_better: true }, figure: |trips| trips.quantile(0.5) },
     Measure { column: Column { name: "p99 us", less_is_better: true }, figure: |trips| trips.quantile(0.99) },
@@ -24,7 +24,7 @@ pub(super) const TRIPS: [Measure<RoundTrips>; 3] = [
     },
 ];
 
-/// The columns of handshakes.
+/// The columns of a handshake table.
 pub(super) const HANDSHAKES: [Measure<Handshakes>; 3] = [
     Measure {
         column: Column { name: "handshakes/s", less_is_better: false },
@@ -40,7 +40,7 @@ pub(super) const HANDSHAKES: [Measure<Handshakes>; 3] = [
     },
 ];
 
-/// Throughput of all entries. `with_calls` adds the system calls for each frame.
+/// Measures the entries and builds a throughput table. `with_calls` adds columns for system calls per frame.
 pub(super) fn flows(
     (id, title): (String, String),
     entries: &[Entry<'_, Flow>],
@@ -48,16 +48,16 @@ pub(super) fn flows(
     plan: Plan,
 ) -> Result<Table, Failure> {
     let found = in_rounds(&title, entries, plan)?;
-    let further: &[&str] = if with_calls { &["reads/frame", "writes/frame"] } else { &[] };
+    let extra: &[&str] = if with_calls { &["reads/frame", "writes/frame"] } else { &[] };
     let calls = |flows: &[Flow]| {
         let reads = median(flows.iter().filter_map(|flow| Some(flow.calls?.reads)));
         let writes = median(flows.iter().filter_map(|flow| Some(flow.calls?.writes)));
         if with_calls { vec![reads, writes] } else { Vec::new() }
     };
-    Ok(table((id, title), &FLOW, further, rows(entries, &found, &FLOW, calls)))
+    Ok(table((id, title), &FLOW, extra, rows(entries, &found, &FLOW, calls)))
 }
 
-/// Round trips of all entries.
+/// Measures the entries and builds a round-trip table.
 pub(super) fn trips(
     (id, title): (String, String),
     entries: &[Entry<'_, RoundTrips>],
@@ -70,21 +70,21 @@ pub(super) fn trips(
 pub(super) fn table<T>(
     (id, title): (String, String),
     measures: &[Measure<T>],
-    further: &[&'static str],
+    extra: &[&'static str],
     rows: Vec<Row>,
 ) -> Table {
     let columns = measures.iter().map(|measure| measure.column).collect();
-    Table { id, title, columns, further: further.to_vec(), rows }
+    Table { id, title, columns, extra: extra.to_vec(), rows }
 }
 
-/// As text; empty where nothing is counted.
+/// Formats the median, or returns an empty string if there are no values.
 pub(super) fn median(figures: impl Iterator<Item = f64>) -> String {
     let mut sorted: Vec<_> = figures.collect();
     sorted.sort_by(f64::total_cmp);
     sorted.get(sorted.len() / 2).copied().map(rounded).unwrap_or_default()
 }
 
-/// A size for people.
+/// Formats a size in B, KiB or MiB.
 pub(super) fn size_name(size: usize) -> String {
     match size {
         size if size >= 1 << 20 => format!("{} MiB", size >> 20),

@@ -1,4 +1,5 @@
-//! What is measured, section by section.
+//! The sections of the report. To add one, write a module with `NOTE` and `measure`, and add it to
+//! [`Section`].
 
 mod broadcast;
 mod busy_poll;
@@ -13,11 +14,11 @@ mod throughput;
 
 use replink_bench::Failure;
 
-use super::field::Field;
+use super::lineup::Lineup;
 use super::report::Table;
 use super::rounds::Plan;
 
-/// A kind of figures.
+/// A group of related tables that can be selected on the command line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Section {
     Throughput,
@@ -44,7 +45,7 @@ impl Section {
         Self::Sealed,
     ];
 
-    /// Its name on the command line.
+    /// Returns the name used on the command line.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Throughput => "throughput",
@@ -62,7 +63,7 @@ impl Section {
     pub(crate) fn named(name: &str) -> Result<Self, Failure> {
         let found = Self::ALL.into_iter().find(|section| section.name() == name);
         let names = || Self::ALL.map(Self::name).join(", ");
-        found.ok_or_else(|| format!("{name:?} is no section; there are {}", names()).into())
+        found.ok_or_else(|| format!("unknown section {name:?}; expected one of {}", names()).into())
     }
 
     pub(crate) const fn title(self) -> &'static str {
@@ -75,11 +76,11 @@ impl Section {
             Self::Links => "Number of links",
             Self::Shards => "Number of shards",
             Self::Strangers => "Unauthenticated connections",
-            Self::Sealed => "What seals cost",
+            Self::Sealed => "Cost of sealing",
         }
     }
 
-    /// How to read its tables.
+    /// Returns the paragraph that explains the section's tables.
     pub(crate) const fn note(self) -> &'static str {
         match self {
             Self::Throughput => throughput::NOTE,
@@ -94,17 +95,17 @@ impl Section {
         }
     }
 
-    pub(crate) fn measure(self, field: &Field, plan: Plan) -> Result<Vec<Table>, Failure> {
+    pub(crate) fn measure(self, lineup: &Lineup, plan: Plan) -> Result<Vec<Table>, Failure> {
         match self {
-            Self::Throughput => throughput::measure(field, plan),
-            Self::RoundTrip => round_trip::measure(field, plan),
-            Self::BusyPoll => busy_poll::measure(field, plan),
-            Self::Handshakes => handshakes::measure(field, plan),
-            Self::Broadcast => broadcast::measure(field, plan),
-            Self::Links => lanes::measure(field, plan),
-            Self::Shards => shards::measure(field, plan),
-            Self::Strangers => strangers::measure(field, plan),
-            Self::Sealed => sealed::measure(field, plan),
+            Self::Throughput => throughput::measure(lineup, plan),
+            Self::RoundTrip => round_trip::measure(lineup, plan),
+            Self::BusyPoll => busy_poll::measure(lineup, plan),
+            Self::Handshakes => handshakes::measure(lineup, plan),
+            Self::Broadcast => broadcast::measure(lineup, plan),
+            Self::Links => lanes::measure(lineup, plan),
+            Self::Shards => shards::measure(lineup, plan),
+            Self::Strangers => strangers::measure(lineup, plan),
+            Self::Sealed => sealed::measure(lineup, plan),
         }
     }
 }

@@ -1,23 +1,23 @@
-//! What is asked for.
+//! Command-line arguments of `against`.
 
 use crate::Failure;
 
-/// One run of one build: its windows are short, and there are many runs.
+/// The default duration of one run. It is short because there are many runs.
 const SECONDS: f64 = 4.0;
 
 const DRIVERS: [&str; 3] = ["blocking", "poll", "io_uring"];
 
-/// What to compare with, and how.
+/// The revision to compare with, and the options for each run.
 #[derive(Debug)]
 pub(crate) struct Arguments {
     pub(crate) revision: String,
-    /// About how long each run of a command takes.
+    /// The approximate duration of each `replink bench` run.
     pub(crate) seconds: f64,
     pub(crate) drivers: Vec<String>,
 }
 
 impl Arguments {
-    /// `REV [--seconds S] [--drivers A,B]`.
+    /// Parses `REV [--seconds S] [--drivers A,B]`.
     pub(crate) fn parse(words: impl Iterator<Item = String>) -> Result<Self, Failure> {
         let mut words = words;
         let (mut revision, mut seconds) = (None, SECONDS);
@@ -33,12 +33,12 @@ impl Arguments {
                     let text = words.next().ok_or("--drivers needs names")?;
                     drivers = text.split(',').map(str::to_owned).collect();
                 }
-                option if option.starts_with('-') => return Err(format!("there is no {option}").into()),
-                _ if revision.is_some() => return Err("one revision is compared with".into()),
+                option if option.starts_with('-') => return Err(format!("unknown option {option}").into()),
+                _ if revision.is_some() => return Err("expected only one revision".into()),
                 _ => revision = Some(word),
             }
         }
-        let revision = revision.ok_or("which revision is to be compared with?")?;
+        let revision = revision.ok_or("missing the revision to compare with")?;
         Ok(Self { revision, seconds, drivers })
     }
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revision_is_needed_and_nothing_unknown_is_taken() {
+    fn requires_one_revision_and_rejects_invalid_options() {
         let parsed = |text: &str| Arguments::parse(text.split_whitespace().map(str::to_owned));
         let arguments = parsed("HEAD~1 --seconds 2 --drivers poll,auto").unwrap();
         assert_eq!((arguments.revision.as_str(), arguments.drivers.len()), ("HEAD~1", 2));

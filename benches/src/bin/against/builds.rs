@@ -1,4 +1,4 @@
-//! The commands that are compared.
+//! Builds the two `replink` binaries to compare.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -6,18 +6,18 @@ use std::process::{Command, Stdio};
 
 use crate::{Failure, progress};
 
-/// A command that was built.
+/// A release build of `replink`.
 #[derive(Debug)]
 pub(crate) struct Build {
     pub(crate) name: String,
     pub(crate) command: PathBuf,
-    /// Whether it pins ends unless it is told not to.
+    /// Whether `replink bench` has `--unpinned`. Builds that have it pin threads by default; older ones never
+    /// pin.
     pub(crate) can_unpin: bool,
 }
 
 impl Build {
-    /// What the repository had at `revision`. What it is built from goes away; what was built stays, and is quick the
-    /// next time.
+    /// Builds `revision` in a temporary worktree. The target directory is kept, to speed up the next build.
     pub(crate) fn of_revision(revision: &str) -> Result<Self, Failure> {
         let root = root()?;
         let commit = git(&root, &["rev-parse", "--short=12", "--verify", &format!("{revision}^{{commit}}")])?;
@@ -27,7 +27,7 @@ impl Build {
         Self::new(commit, command)
     }
 
-    /// What the working tree is now, with what is not committed.
+    /// Builds the working tree, including uncommitted changes.
     pub(crate) fn of_working_tree() -> Result<Self, Failure> {
         let root = root()?;
         let name = git(&root, &["describe", "--always", "--abbrev=12", "--exclude=*", "--dirty"])?;
@@ -53,11 +53,11 @@ fn build(source: &Path, target: &Path) -> Result<PathBuf, Failure> {
     if built.success() {
         Ok(target.join("release/replink"))
     } else {
-        Err(format!("{} can't be built", source.display()).into())
+        Err(format!("failed to build {}", source.display()).into())
     }
 }
 
-/// A worktree that is removed when it is not needed any more.
+/// A git worktree that is removed on drop.
 struct Worktree {
     root: PathBuf,
     path: PathBuf,
@@ -65,8 +65,8 @@ struct Worktree {
 
 impl Worktree {
     fn add(root: &Path, path: PathBuf, commit: &str) -> Result<Self, Failure> {
-        let text = path.to_str().ok_or("the target directory's name is not text")?;
-        // One that was left there by a run that was ended; there is none as a rule.
+        let text = path.to_str().ok_or("the target directory's path is not valid UTF-8")?;
+        // Remove any worktree left by an interrupted run. Usually there is none, and this fails.
         let _ = git(root, &["worktree", "remove", "--force", text]);
         git(root, &["worktree", "add", "--detach", "--force", text, commit])?;
         Ok(Self { root: root.to_owned(), path })
@@ -86,7 +86,7 @@ fn root() -> Result<PathBuf, Failure> {
 }
 
 fn target(root: &Path) -> PathBuf {
-    // Where it is relative, cargo takes it from where it was called.
+    // Cargo resolves a relative path against its working directory, which differs between the two builds.
     let chosen = env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
     let chosen = chosen.and_then(|path| std::path::absolute(path).ok());
     chosen.unwrap_or_else(|| root.join("target"))

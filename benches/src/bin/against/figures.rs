@@ -1,11 +1,11 @@
-//! Figures of both builds beside each other.
+//! Collects the results of both builds and formats the comparison table.
 
 use std::fmt::Write as _;
 
-/// The row of what a command used as a whole: raw TCP, round trips and handshakes are in it.
+/// The name of the row for a whole run's CPU use, which includes raw TCP, round trips and handshakes.
 pub(crate) const WHOLE: &str = "whole command";
 
-/// One figure of one run.
+/// One measured value from one run.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Figure {
     pub(crate) name: String,
@@ -13,7 +13,7 @@ pub(crate) struct Figure {
     pub(crate) value: f64,
 }
 
-/// What both builds showed, round after round.
+/// The results of both builds, by round.
 #[derive(Default, Debug)]
 pub(crate) struct Rounds {
     old: Vec<Vec<Figure>>,
@@ -26,8 +26,8 @@ impl Rounds {
         self.new.push(new);
     }
 
-    /// A row for each figure that both builds have: the medians, and the median of the rounds' ratios with the lowest
-    /// and the highest.
+    /// Formats a row for each result that both builds reported in every round. A row shows each build's
+    /// median, and the median and range of the per-round ratios.
     pub(crate) fn table(&self) -> String {
         let mut text = format!("{:<18} {:<9} {:>9} {:>9} {:>8}   spread\n", "", "", "old", "new", "new/old");
         for row in self.new.first().into_iter().flatten() {
@@ -50,7 +50,7 @@ impl Rounds {
     }
 }
 
-/// The figure of this name and unit in each round that has it.
+/// Returns the value with `row`'s name and unit from each round that has one.
 fn of(rounds: &[Vec<Figure>], row: &Figure) -> Vec<f64> {
     let named = |round: &Vec<Figure>| {
         let found = round.iter().find(|one| one.name == row.name && one.unit == row.unit);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_has_what_both_builds_have() {
+    fn table_shows_only_results_that_both_builds_report() {
         let mut rounds = Rounds::default();
         for (old, new) in [(1.0, 2.0), (4.0, 4.0), (2.0, 6.0)] {
             rounds.add(

@@ -1,8 +1,9 @@
-//! Two builds of `replink bench` beside each other: `against REV [--seconds S] [--drivers poll,blocking]`.
+//! Compares `replink bench` in the working tree with another revision: `against REV [--seconds S] [--drivers
+//! poll,blocking]`.
 //!
-//! What REV was is built in a worktree that goes away again, and beside it what the working tree is. Both commands
-//! run in turn, round after round, so that a machine that is slower for a while is slower for both. What is compared
-//! is what both print: the figures of the link.
+//! Builds `REV` in a temporary worktree. The two binaries then run alternately for several rounds, so a
+//! temporary slowdown of the machine affects both. The table compares the link results that both of them
+//! report.
 
 mod arguments;
 mod builds;
@@ -16,10 +17,10 @@ use arguments::Arguments;
 use builds::Build;
 use figures::Rounds;
 
-/// Why there is no figure.
+/// The error returned when a build or a run fails.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// How often each build runs.
+/// The number of runs of each build, per driver.
 const ROUNDS: usize = 5;
 
 fn main() -> ExitCode {
@@ -34,13 +35,17 @@ fn main() -> ExitCode {
 
 fn compare(arguments: &Arguments) -> Result<(), Failure> {
     let (old, new) = (Build::of_revision(&arguments.revision)?, Build::of_working_tree()?);
-    // The ends run in the same way in both: pinned where both can, or else wherever the system puts them.
+    // Use the same placement for both builds: pinned if both support it, and unpinned otherwise.
     let both_pin = old.can_unpin && new.can_unpin;
     show(&format!(
         "old: {}, new: {}; {}; {ROUNDS} rounds of {} s each\n",
         old.name,
         new.name,
-        if both_pin { "ends are pinned" } else { "ends are not pinned, which one of the builds can't do" },
+        if both_pin {
+            "ends are pinned"
+        } else {
+            "ends are not pinned, because one build does not support it"
+        },
         arguments.seconds
     ));
     for driver in &arguments.drivers {
@@ -65,14 +70,14 @@ fn compare(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// For whoever keeps the figures.
-#[expect(clippy::print_stdout, reason = "figures are what it is for")]
+/// Prints results to stdout.
+#[expect(clippy::print_stdout, reason = "the tool prints its results")]
 fn show(text: &str) {
     println!("{text}");
 }
 
-/// For whoever waits.
-#[expect(clippy::print_stderr, reason = "stdout is for the figures")]
+/// Prints a progress message to stderr.
+#[expect(clippy::print_stderr, reason = "stdout is reserved for results")]
 fn progress(text: &str) {
     eprintln!("{text}");
 }

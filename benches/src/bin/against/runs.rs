@@ -1,4 +1,4 @@
-//! One run of a command.
+//! Runs `replink bench` once and parses its JSON output.
 
 use std::io::Read as _;
 use std::process::{Child, Command, Stdio};
@@ -12,10 +12,10 @@ use crate::builds::Build;
 use crate::figures::{Figure, WHOLE};
 use crate::usage::Usage;
 
-/// What a command may take beyond what it was given: it has windows that are not made shorter.
+/// Added to a run's timeout, because measurement windows have a minimum length.
 const GRACE: Duration = Duration::from_secs(60);
 
-/// Runs the command and returns its figures, and what it used as a whole.
+/// Runs the benchmark. Returns its results, plus the CPU use of the whole run.
 pub(crate) fn run(build: &Build, driver: &str, seconds: f64, both_pin: bool) -> Result<Vec<Figure>, Failure> {
     let mut command = Command::new(&build.command);
     command.args(["bench", "--driver", driver, "--json", "--seconds", &seconds.to_string()]);
@@ -31,18 +31,19 @@ pub(crate) fn run(build: &Build, driver: &str, seconds: f64, both_pin: bool) -> 
     Ok(figures)
 }
 
-/// What the command printed. It prints little, which the pipe has room for.
+/// Waits for the child and returns its stdout, or its stderr as the error. The output fits in the pipe
+/// buffer, so it can be read after the child exits.
 fn finish(child: Child, seconds: f64) -> Result<String, Failure> {
     let mut child = child;
-    let patience = Duration::from_secs_f64(4.0 * seconds) + GRACE;
+    let timeout = Duration::from_secs_f64(4.0 * seconds) + GRACE;
     let began = Instant::now();
     let status = loop {
         match child.try_wait()? {
             Some(status) => break status,
-            None if began.elapsed() > patience => {
+            None if began.elapsed() > timeout => {
                 child.kill()?;
                 child.wait()?;
-                return Err(format!("no figures within {patience:?}").into());
+                return Err(format!("timed out after {timeout:?}").into());
             }
             None => thread::sleep(Duration::from_millis(20)),
         }
@@ -57,7 +58,7 @@ fn finish(child: Child, seconds: f64) -> Result<String, Failure> {
     if status.success() { Ok(printed) } else { Err(printed.trim().to_owned().into()) }
 }
 
-/// The figures of the link; processor time where the build tells that for each row.
+/// Extracts the link's results, including CPU time per row if this build reports it.
 fn parse(printed: &str) -> Result<Vec<Figure>, Failure> {
     let found: Value = serde_json::from_str(printed)?;
     let mut figures = Vec::new();
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_shapes_of_results_are_read() {
+    fn parses_results_with_and_without_cpu_time() {
         let old = r#"{"results":[{"name":"throughput_256B","link":2.0,"raw":4.0,"unit":"GB/s"}]}"#;
         let new = r#"{"results":[{"name":"throughput_256B","link":3.0,"raw":4.0,"unit":"GB/s",
             "cpu_seconds_per_gb":{"link":0.5,"raw":0.25,"ratio":2.0}}]}"#;
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_fails_says_why() {
+    fn failed_command_returns_its_stderr() {
         let shell = |script: &str| {
             let mut command = Command::new("sh");
             command.args(["-c", script]).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -1,4 +1,4 @@
-//! What children used.
+//! Measures the CPU time that child processes use per byte of loopback traffic.
 
 use std::fs;
 use std::time::Duration;
@@ -8,8 +8,8 @@ use nix::sys::time::TimeVal;
 
 use crate::Failure;
 
-/// Processor time of all children that have ended, and bytes that loopback has carried: of the whole system, so
-/// nothing else should use it.
+/// A snapshot of the CPU time of all finished children, and of the bytes received on loopback. The byte
+/// counter is system-wide, so other loopback traffic distorts the result.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
     cpu: Duration,
@@ -23,8 +23,8 @@ impl Usage {
         Ok(Self { cpu, bytes: fs::read_to_string("/proc/net/dev").ok().and_then(|text| loopback(&text)) })
     }
 
-    /// Seconds of processor time since then for 10⁹ bytes on loopback.
-    #[allow(clippy::cast_precision_loss, reason = "a figure for people")]
+    /// Returns the CPU seconds used per 10⁹ loopback bytes since `before`.
+    #[allow(clippy::cast_precision_loss, reason = "the rate need not be exact")]
     pub(crate) fn cpu_seconds_per_gigabyte_since(&self, before: &Self) -> Option<f64> {
         let bytes = self.bytes?.checked_sub(before.bytes?).filter(|bytes| *bytes > 0)?;
         Some(self.cpu.saturating_sub(before.cpu).as_secs_f64() / (bytes as f64 / 1e9))
@@ -36,7 +36,7 @@ fn duration(time: TimeVal) -> Duration {
     Duration::from_secs(seconds.unwrap_or_default()) + Duration::from_micros(micros.unwrap_or_default())
 }
 
-/// Received bytes of the interface `lo`.
+/// Parses the bytes received on `lo` from the contents of `/proc/net/dev`.
 fn loopback(interfaces: &str) -> Option<u64> {
     let counters = interfaces.lines().find_map(|line| line.trim_start().strip_prefix("lo:"))?;
     counters.split_whitespace().next()?.parse().ok()
@@ -47,14 +47,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_counter_of_loopback_is_what_it_received() {
+    fn parses_bytes_received_on_loopback() {
         let text = "Inter-| Receive\n face |bytes packets\n  eth0: 7 1\n    lo: 1500 3 0\n";
         assert_eq!(loopback(text), Some(1500));
         assert_eq!(loopback("eth0: 7 1\n"), None);
     }
 
     #[test]
-    fn time_is_of_the_bytes_between() {
+    fn cpu_per_gigabyte_uses_the_difference_between_snapshots() {
         let at = |seconds, bytes| Usage { cpu: Duration::from_secs(seconds), bytes: Some(bytes) };
         let found = at(9, 5_000_000_000).cpu_seconds_per_gigabyte_since(&at(3, 2_000_000_000));
         assert_eq!(found, Some(2.0));

@@ -1,36 +1,36 @@
-//! The committed counts: one table for each kind of machine, one line for each operation.
+//! Reads and writes `instructions.toml`, which has a table per machine class and a budget per operation.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use toml::de::{DeTable, DeValue};
 
-/// How far from its budget a count may be, in percent of the budget.
+/// The allowed deviation of a count from its budget, in percent.
 const TOLERANCE_PERCENT: u64 = 5;
 
-/// What is counted on one kind of machine.
+/// The instruction counts for one machine class.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Budget {
     pub(crate) machine: String,
-    /// The compiler that the counts are of.
+    /// The version of the compiler that produced the counts.
     pub(crate) rustc: String,
-    /// Instructions of each operation.
+    /// Instructions per operation, by operation name.
     pub(crate) counts: BTreeMap<String, u64>,
 }
 
-/// All kinds.
+/// The budgets of all machine classes.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Budgets(BTreeMap<String, Budget>);
 
-/// What a count is beside its budget.
+/// How a count compares with its budget.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
     Within,
-    /// More than the tolerance above.
+    /// Above the budget by more than the tolerance.
     Over,
-    /// More than the tolerance below.
+    /// Below the budget by more than the tolerance.
     Under,
-    /// The operation has no budget, though others of this machine have one.
+    /// This machine class has budgets, but none for this operation.
     Missing,
 }
 
@@ -51,7 +51,7 @@ impl Budgets {
         let mut budgets = Self::default();
         for (machine, table) in document.get_ref() {
             let machine = machine.get_ref().to_string();
-            let table = table.get_ref().as_table().ok_or_else(|| format!("{machine} is no table"))?;
+            let table = table.get_ref().as_table().ok_or_else(|| format!("{machine} is not a table"))?;
             let mut budget = Budget { machine, rustc: String::new(), counts: BTreeMap::new() };
             for (name, value) in table {
                 let name = name.get_ref().to_string();
@@ -61,7 +61,7 @@ impl Budgets {
                         let count = count.as_str().parse().map_err(|error| format!("{name}: {error}"))?;
                         budget.counts.insert(name, count);
                     }
-                    _ => return Err(format!("{name} of {} is no count", budget.machine)),
+                    _ => return Err(format!("{name} in {} is not an integer", budget.machine)),
                 }
             }
             budgets.set(budget);
@@ -78,11 +78,11 @@ impl Budgets {
     }
 }
 
-/// The file's text.
+/// Formats the contents of `instructions.toml`.
 impl fmt::Display for Budgets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "# Instructions per operation, written by `just instructions-update`.")?;
-        writeln!(f, "# See docs/performance.md, \"Instructions, counted\".")?;
+        writeln!(f, "# See docs/internals/testing.md, \"Instruction counts\".")?;
         for budget in self.0.values() {
             writeln!(f, "\n[\"{}\"]\nrustc = \"{}\"", budget.machine, budget.rustc)?;
             for (name, count) in &budget.counts {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_can_be_read() {
+    fn budgets_round_trip_through_toml() {
         let mut budgets = Budgets::default();
         for machine in ["x86_64 linux avx2", "aarch64 linux"] {
             let counts = BTreeMap::from([("queue".to_owned(), 100), ("send".to_owned(), 200)]);
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_none_is_refused() {
+    fn malformed_budget_file_is_rejected() {
         for text in ["queue = 1", "[machine]\nqueue = \"many\"", "[machine]\nqueue = -1", "[machine"] {
             assert!(Budgets::parse(text).is_err(), "{text}");
         }

@@ -7,15 +7,15 @@ use std::thread;
 
 use crate::operations::TIMES;
 
-/// The argument with which this program prints the kind of machine that it sees.
+/// The argument that makes this program print its machine class.
 pub(crate) const MACHINE: &str = "machine";
 
-/// Large copies in a loop of vector instructions: valgrind takes each byte of a `rep movsb` for an
-/// instruction. (GNU libc; others don't look at it.)
+/// Makes glibc use vector loops for large copies and fills, because valgrind counts each byte of `rep movsb`
+/// as an instruction. Other C libraries ignore this setting.
 const TUNABLES: &str = "glibc.cpu.x86_rep_movsb_threshold=0x40000000:\
                         glibc.cpu.x86_rep_stosb_threshold=0x40000000";
 
-/// What the program sees of the processor under valgrind; `None` where there is no valgrind.
+/// Returns the machine class as seen under valgrind, or `None` if valgrind is not installed.
 pub(crate) fn machine() -> Result<Option<String>, String> {
     match valgrind(&["--tool=none", "--quiet"], &[MACHINE]) {
         Ok(output) => Ok(Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())),
@@ -24,13 +24,13 @@ pub(crate) fn machine() -> Result<Option<String>, String> {
     }
 }
 
-/// Instructions that the operation takes each time. What comes before and after is in both runs, and
-/// cancels.
+/// Returns the instructions per iteration of an operation. Subtracts a run of [`TIMES`] iterations from a run
+/// of twice as many, which cancels setup and teardown.
 pub(crate) fn count(name: &str) -> Result<u64, String> {
     let (once, twice) = thread::scope(|scope| {
         let once = scope.spawn(|| collected(name, TIMES));
         let twice = collected(name, 2 * TIMES);
-        (once.join().expect("it returns its errors"), twice)
+        (once.join().expect("the counting thread does not panic"), twice)
     });
     let times = TIMES as u64;
     Ok((twice?.saturating_sub(once?) + times / 2) / times)
@@ -41,16 +41,16 @@ fn collected(name: &str, times: usize) -> Result<u64, String> {
     let output =
         valgrind(&options, &["run", name, &times.to_string()]).map_err(|error| format!("{name}: {error}"))?;
     let text = String::from_utf8_lossy(&output.stderr);
-    parse(&text).ok_or_else(|| format!("{name}: callgrind says no count:\n{text}"))
+    parse(&text).ok_or_else(|| format!("{name}: no count in callgrind's output:\n{text}"))
 }
 
-/// The number in `==1234== Collected : 5678`.
+/// Extracts the count from a line such as `==1234== Collected : 5678`.
 fn parse(text: &str) -> Option<u64> {
     text.lines().find_map(|line| line.split_once("Collected : ")?.1.trim().parse().ok())
 }
 
 fn valgrind(options: &[&str], arguments: &[&str]) -> io::Result<Output> {
-    // Nothing of the environment chooses another allocator or another memcpy.
+    // Clear the environment so that it cannot select another allocator or `memcpy`.
     let kept = env::vars_os().filter(|(name, _)| name == "PATH" || name == "VALGRIND_LIB");
     let output = Command::new("valgrind")
         .args(options)
@@ -73,7 +73,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn the_count_is_found_in_what_callgrind_says() {
+    fn parses_the_count_from_callgrind_output() {
         let text = "==7== Callgrind, a call-graph tool\n==7== Events    : Ir\n==7== Collected : 227318\n";
         assert_eq!(parse(text), Some(227_318));
         assert_eq!(parse("==7== Process terminating"), None);

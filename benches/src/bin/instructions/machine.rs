@@ -1,7 +1,7 @@
-//! What of a processor decides which code runs.
+//! Classifies the machine by the CPU features that affect instruction counts.
 
-/// A name for all machines whose counts can be compared: BLAKE3 and libc choose their code at run time.
-/// Under valgrind it is what valgrind shows, and that is the same for all processors with AVX2.
+/// Returns the name shared by all machines with comparable counts. BLAKE3 and libc select code by CPU feature
+/// at run time. Valgrind reports the same features for every CPU that has AVX2.
 pub(crate) fn name() -> String {
     format!("{} {} {}", std::env::consts::ARCH, std::env::consts::OS, features())
 }
@@ -19,7 +19,7 @@ fn features() -> &'static str {
     }
 }
 
-/// Nothing is chosen.
+/// Other architectures have a single class.
 #[cfg(not(target_arch = "x86_64"))]
 fn features() -> &'static str {
     "all"

@@ -1,5 +1,5 @@
-//! Instructions per operation, counted by callgrind and held against a committed budget
-//! (`docs/performance.md`, "Instructions, counted").
+//! Counts instructions per operation with callgrind, and checks them against the budgets in
+//! `instructions.toml`. See "Instruction counts" in `docs/internals/testing.md`.
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a tool for developers")]
 
 mod budget;
@@ -14,12 +14,12 @@ use std::process::ExitCode;
 use budget::{Budget, Budgets};
 use operations::OPERATIONS;
 
-/// Of this package, wherever it is run from.
+/// An absolute path, so that the tool works from any directory.
 const BUDGET_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.toml");
 
 const USAGE: &str = "usage: instructions check | update | run <operation> <times>";
 
-const NO_VALGRIND: &str = "valgrind is not here; instructions are not counted";
+const NO_VALGRIND: &str = "valgrind is not installed; instructions are not counted";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Fails where an operation takes more instructions than its budget allows.
+/// Fails if an operation exceeds its budget, or if the operations and the budgets do not match.
 fn check() -> Result<(), String> {
     let Some(found) = count()? else {
         println!("{NO_VALGRIND}");
@@ -52,10 +52,10 @@ fn check() -> Result<(), String> {
     let budgets = read()?;
     let report = report::of(budgets.get(&found.machine), &found);
     print!("{report}");
-    if report.fails() { Err("the budget does not hold: see above".to_owned()) } else { Ok(()) }
+    if report.fails() { Err("the instruction budget check failed; see above".to_owned()) } else { Ok(()) }
 }
 
-/// Writes what is found as the budget of this kind of machine.
+/// Saves the current counts as the budgets for this machine class.
 fn update() -> Result<(), String> {
     let found = count()?.ok_or(NO_VALGRIND)?;
     let mut budgets = read()?;
@@ -64,7 +64,7 @@ fn update() -> Result<(), String> {
     fs::write(BUDGET_FILE, budgets.to_string()).map_err(|error| format!("{BUDGET_FILE}: {error}"))
 }
 
-/// `None` where there is no valgrind.
+/// Counts every operation. Returns `None` if valgrind is not installed.
 fn count() -> Result<Option<Budget>, String> {
     let Some(machine) = callgrind::machine()? else { return Ok(None) };
     let counts = OPERATIONS.iter().map(|operation| {
@@ -80,7 +80,7 @@ fn read() -> Result<Budgets, String> {
     Budgets::parse(&text).map_err(|error| format!("{BUDGET_FILE}: {error}"))
 }
 
-/// What is counted.
+/// Runs one operation `times` times. This is the subcommand that callgrind measures.
 fn run(name: &str, times: &str) -> Result<(), String> {
     let operation = OPERATIONS.iter().find(|operation| operation.name == name);
     let operation = operation.ok_or_else(|| format!("there is no operation {name}"))?;

@@ -1,23 +1,24 @@
-//! What is counted. Every input is the same each time.
+//! The operations whose instructions are counted. All inputs are deterministic.
 
 mod codecs;
 mod handshake;
 
-/// How often an operation is run; and in another run twice as often. A multiple of [`BATCH`].
+/// The iterations in the shorter of an operation's two runs. Must be a multiple of [`BATCH`].
 pub(crate) const TIMES: usize = 1024;
 
-/// Frames that come or go together, where that is more than one.
+/// The number of frames per batch, in operations that batch.
 const BATCH: usize = 64;
 
-/// Something that is done a number of times.
+/// A named operation to count.
 pub(crate) struct Operation {
     pub(crate) name: &'static str,
-    /// Sets up, does it this many times, tears down. Only what is done each time may depend on how many
-    /// times that are, up to twice [`TIMES`].
+    /// Sets up, runs the given number of iterations, and tears down. The cost of setup and teardown must be
+    /// the same for any count up to twice [`TIMES`].
     pub(crate) run: fn(usize),
 }
 
-/// All of them. `docs/performance.md` says what each is.
+/// Every operation. The names are the keys in `instructions.toml`, and each function documents what it
+/// counts.
 pub(crate) const OPERATIONS: &[Operation] = &[
     Operation { name: "header", run: codecs::header },
     Operation { name: "admit", run: codecs::admit },

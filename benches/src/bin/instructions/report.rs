@@ -1,13 +1,13 @@
-//! What was found, beside the budget.
+//! Compares the measured counts with their budgets.
 
 use std::fmt;
 
 use crate::budget::{Budget, Verdict, judge};
 
-/// Printed, it is a table with advice below.
+/// The outcome of a comparison. It displays as a table followed by advice.
 pub(crate) struct Report {
     lines: Vec<Line>,
-    /// Budgets of operations that there are no more.
+    /// The names of budgets whose operations no longer exist.
     stale: Vec<String>,
     notes: Vec<String>,
 }
@@ -16,11 +16,11 @@ struct Line {
     name: String,
     budget: Option<u64>,
     found: u64,
-    /// `None` where nothing of this machine has a budget.
+    /// `None` if this machine class has no budgets at all.
     verdict: Option<Verdict>,
 }
 
-/// `budget` is the one of this kind of machine, if there is one.
+/// Compares `found` with `budget`, the entry for this machine class if there is one.
 pub(crate) fn of(budget: Option<&Budget>, found: &Budget) -> Report {
     let lines: Vec<Line> = found
         .counts
@@ -36,17 +36,21 @@ pub(crate) fn of(budget: Option<&Budget>, found: &Budget) -> Report {
     match budget {
         None => notes.push(format!("there is no budget for this kind of machine, {}", found.machine)),
         Some(budget) if budget.rustc != found.rustc => {
-            notes.push(format!("the budget is of rustc {}, this is {}", budget.rustc, found.rustc));
+            notes.push(format!(
+                "the budget was recorded with rustc {}, this is {}",
+                budget.rustc, found.rustc
+            ));
         }
         Some(_) => {}
     }
     if has(Verdict::Over) {
         notes.push(
-            "OVER: make it cheaper; or run `just instructions-update`, and say why in the commit".into(),
+            "OVER: fix the regression, or run `just instructions-update` and explain why in the commit"
+                .into(),
         );
     }
     if has(Verdict::Under) {
-        notes.push("under: well done; lower the budget with `just instructions-update`".into());
+        notes.push("under: lower the budget with `just instructions-update`".into());
     }
     if has(Verdict::Missing) {
         notes.push("MISSING: there is no budget for it yet; run `just instructions-update`".into());
@@ -89,7 +93,7 @@ impl fmt::Display for Report {
     }
 }
 
-#[allow(clippy::cast_precision_loss, reason = "for people")]
+#[allow(clippy::cast_precision_loss, reason = "the percentage need not be exact")]
 fn change(budget: u64, found: u64) -> String {
     format!("{:+.1} %", (found as f64 / budget.max(1) as f64 - 1.0) * 100.0)
 }
@@ -109,21 +113,21 @@ mod tests {
     }
 
     #[test]
-    fn within_its_budget_nothing_is_said() {
+    fn count_within_budget_passes_without_advice() {
         let (fails, text) = report(&[("queue", 100)], &[("queue", 103)]);
         assert!(!fails);
         assert_eq!(text.lines().last(), Some("queue                      100       103   +3.0 %"));
     }
 
     #[test]
-    fn over_its_budget_it_fails() {
+    fn count_over_budget_fails() {
         let (fails, text) = report(&[("queue", 100), ("send", 100)], &[("queue", 100), ("send", 106)]);
         assert!(fails);
         assert!(text.contains("+6.0 % OVER") && text.contains("just instructions-update"), "{text}");
     }
 
     #[test]
-    fn under_its_budget_it_passes_and_says_to_lower_it() {
+    fn count_under_budget_passes_and_suggests_lowering_it() {
         let (fails, text) = report(&[("queue", 100)], &[("queue", 90)]);
         assert!(!fails);
         assert!(text.contains("-10.0 % under") && text.contains("lower the budget"), "{text}");
@@ -151,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn another_compiler_is_mentioned_and_held_to_the_same() {
+    fn different_compiler_is_noted_and_the_budget_still_applies() {
         let budget = counts("1.95.0", &[("queue", 100)]);
         let report = of(Some(&budget), &counts("1.96.0", &[("queue", 106)]));
         assert!(report.fails());

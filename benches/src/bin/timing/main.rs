@@ -116,10 +116,10 @@ fn mac_of_ticket(samples: &mut Samples, rng: &mut Random) {
     let nonce = [7; 32];
     let binding = TicketBinding { socket: b"socket", payload: &[b"payload"] };
     let mut issuer = TicketIssuer::new(nonce);
-    let ring = ring(&[SECRET]);
-    let ticket = issuer.issue(Ends::new(LinkKind::V2).dialer, &local(0), &ring, &binding).unwrap();
+    let keys = ring(&[SECRET]);
+    let ticket = issuer.issue(Ends::new(LinkKind::V2).dialer, &local(0), &keys, &binding).unwrap();
     let roster: Roster = (0..3).map(ReplicaId).collect();
-    let terms = TicketTerms::new(local(0), ring, roster);
+    let terms = TicketTerms::new(local(0), keys, roster);
     for _ in 0..SAMPLES {
         let (class, wrong) = draw(rng, 32);
         let mut bytes = ticket.bytes().to_vec();

@@ -1,20 +1,20 @@
-//! Frames of 256 bytes on an established link: a header, and no body. And what such a link's records cost.
+//! Codec and record operations on an established link. Frames are 256 bytes: a header with no body.
 
 use std::hint::black_box;
 use std::io::{self, IoSlice};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use replink_tests::frames::{Ends, LinkKind, ROOMY, plain, wire};
+use replink_transport::codec::{GatherWrite, Inbound, NextWrite, Outbound, Received, SharedOutbound};
 use replink_transport::frame::{GenericHeader, ReplicatedHeader, Version};
 use replink_transport::handshake::{RECORD_CIPHERTEXT_MAX, RECORD_OVERHEAD, RecordOpener, RecordSealer};
-use replink_transport::{GatherWrite, Inbound, Loan, Outbound, Received, SharedOutbound};
 
 use super::{BATCH, TIMES};
 
 const FRAME_SIZE: usize = 256;
 const RECORD_LEN: usize = FRAME_SIZE + RECORD_OVERHEAD;
 
-/// The view of a header, and its check.
+/// Views and validates a header.
 pub(crate) fn header(times: usize) {
     let frame = frame();
     let cluster = GenericHeader::view(&frame).cluster;
@@ -25,17 +25,17 @@ pub(crate) fn header(times: usize) {
     }
 }
 
-/// Frames that come together.
+/// Receives frames in batches.
 pub(crate) fn admit(times: usize) {
     receive(LinkKind::V2, BATCH, times);
 }
 
-/// Each comes by itself.
+/// Receives frames one at a time.
 pub(crate) fn admit_single(times: usize) {
     receive(LinkKind::V2, 1, times);
 }
 
-/// Each by itself, in memory that the codec lent and takes back.
+/// Receives frames one at a time, into a buffer borrowed from the codec.
 pub(crate) fn admit_lent(times: usize) {
     let mut inbound = Inbound::new(Ends::new(LinkKind::V2).acceptor.0, ROOMY.frame_size);
     let frame = frame();
@@ -49,27 +49,27 @@ pub(crate) fn admit_lent(times: usize) {
     assert!(inbound.is_at_frame_boundary());
 }
 
-/// One record for frames that come together.
+/// Receives sealed frames, with one record per batch.
 pub(crate) fn admit_sealed(times: usize) {
     receive(LinkKind::Sealed, BATCH, times);
 }
 
-/// A record for each.
+/// Receives sealed frames, with one record per frame.
 pub(crate) fn admit_sealed_single(times: usize) {
     receive(LinkKind::Sealed, 1, times);
 }
 
-/// Frames that go together, and as a whole to whoever writes.
+/// Queues frames in batches, and drains each batch.
 pub(crate) fn queue(times: usize) {
     queue_on(LinkKind::V2, times);
 }
 
-/// The same in one record.
+/// Like [`queue`], but seals each batch into one record.
 pub(crate) fn queue_sealed(times: usize) {
     queue_on(LinkKind::Sealed, times);
 }
 
-/// A frame on a link where nobody writes: each send writes.
+/// Sends on an idle link, so that every send writes immediately.
 pub(crate) fn send(times: usize) {
     let shared = SharedOutbound::new(outbound(LinkKind::V2), Sink(AtomicBool::new(true)), |_| {});
     let (header, body) = plain(0, 0);
@@ -78,7 +78,7 @@ pub(crate) fn send(times: usize) {
     }
 }
 
-/// A frame on a link that takes no more: most sends only queue, and all go out at once later.
+/// Sends on a blocked link, so that most sends only queue. Each batch is then flushed at once.
 pub(crate) fn send_blocked(times: usize) {
     let shared = SharedOutbound::new(outbound(LinkKind::V2), Sink(AtomicBool::new(false)), |_| {});
     let (header, body) = plain(0, 0);
@@ -92,24 +92,24 @@ pub(crate) fn send_blocked(times: usize) {
     }
 }
 
-/// A frame that is queued, lent to whoever writes it, and taken back.
+/// Queues a frame, lends it out for writing, and completes the write.
 pub(crate) fn send_lent(times: usize) {
     let shared = SharedOutbound::new(outbound(LinkKind::V2), Sink(AtomicBool::new(true)), |_| {});
     let (header, body) = plain(0, 0);
     for _ in 0..times {
         shared.queue(black_box(&header), body.clone()).unwrap();
-        let Loan::Batch(batch) = shared.lend().unwrap() else { unreachable!("a frame waits") };
+        let NextWrite::Batch(batch) = shared.lend().unwrap() else { unreachable!("a frame is queued") };
         let len = black_box(batch.only()).map_or(0, <[u8]>::len);
         shared.take_back(batch, Ok(len));
     }
 }
 
-/// A frame as a record of its own.
+/// Seals one frame into a record.
 pub(crate) fn seal(times: usize) {
     seal_of(&frame(), times);
 }
 
-/// A full record. What is counted is mostly the cipher; a copy more than it needs would show.
+/// Seals a maximum-size record. The cipher dominates, but an extra copy would show in the count.
 pub(crate) fn seal_full(times: usize) {
     seal_of(&vec![7; RECORD_CIPHERTEXT_MAX], times);
 }
@@ -123,12 +123,12 @@ fn seal_of(content: &[u8], times: usize) {
     }
 }
 
-/// A record of one frame.
+/// Opens a record that holds one frame.
 pub(crate) fn open(times: usize) {
     open_of(frame().into(), times);
 }
 
-/// A full record.
+/// Opens a maximum-size record.
 pub(crate) fn open_full(times: usize) {
     open_of(vec![7; RECORD_CIPHERTEXT_MAX], times);
 }
@@ -142,20 +142,20 @@ fn open_of(content: Vec<u8>, times: usize) {
     }
     let mut plaintext = content;
     for record in wire.chunks(record_len).take(times) {
-        let (head, behind) = black_box(record).split_first_chunk().unwrap();
-        let (ciphertext, tag) = behind.split_at(opener.ciphertext_len(*head).unwrap());
+        let (head, rest) = black_box(record).split_first_chunk().unwrap();
+        let (ciphertext, tag) = rest.split_at(opener.ciphertext_len(*head).unwrap());
         opener.open(ciphertext, tag.try_into().unwrap(), &mut plaintext).unwrap();
         black_box(&plaintext);
     }
 }
 
-/// Prepares as much however often an operation is run, so that it cancels.
+/// Returns the number of inputs to prepare. It is the same in both runs, so the cost of preparing cancels.
 fn prepared(times: usize) -> usize {
     times.max(2 * TIMES)
 }
 
 fn frame() -> [u8; FRAME_SIZE] {
-    wire(&plain(0, 0)).try_into().expect("a header alone")
+    wire(&plain(0, 0)).try_into().expect("the frame has no body")
 }
 
 fn outbound(kind: LinkKind) -> Outbound {
@@ -182,12 +182,13 @@ fn receive(kind: LinkKind, together: usize, times: usize) {
     assert!(inbound.is_at_frame_boundary());
 }
 
-/// The only place where frames are taken: so it is compiled to the same for all.
+/// Drains the decoded frames. All receive operations share this call site, so they measure the same machine
+/// code.
 fn take_all(inbound: &mut Inbound) {
     while let Some(received) = inbound.next().unwrap() {
         match received {
             Received::Frame(frame) => black_box(frame.header().view.get()),
-            Received::Control(_) => unreachable!("none was sent"),
+            Received::Control(_) => unreachable!("no control frame was sent"),
         };
     }
 }
@@ -205,7 +206,7 @@ fn queue_on(kind: LinkKind, times: usize) {
     }
 }
 
-/// Takes all that waits, as a gathered write would.
+/// Drains the queue as a vectored write would.
 fn write_out(outbound: &mut Outbound, mut write: impl FnMut(&[u8])) {
     while !outbound.is_empty() {
         let mut slices = [IoSlice::new(&[]); 64];
@@ -219,7 +220,7 @@ fn write_out(outbound: &mut Outbound, mut write: impl FnMut(&[u8])) {
     }
 }
 
-/// Takes all bytes, or none.
+/// A writer that accepts everything while its flag is set, and otherwise returns `WouldBlock`.
 struct Sink(AtomicBool);
 
 impl GatherWrite for Sink {
@@ -231,7 +232,7 @@ impl GatherWrite for Sink {
     }
 }
 
-/// Of one direction: what seals, and what opens.
+/// Returns the sealer and opener for one direction of a link.
 fn records() -> (RecordSealer, RecordOpener) {
     let (sending, receiving) = Ends::new(LinkKind::Sealed).direction(true);
     (sending.into_parts().1.unwrap(), receiving.into_parts().1.unwrap())

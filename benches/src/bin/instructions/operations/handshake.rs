@@ -1,4 +1,4 @@
-//! One side of a handshake of version 2 without forward secrecy, and the MAC of one of its frames.
+//! Handshake operations: each side of a version 2 handshake without forward secrecy, and one MAC check.
 
 use std::hint::black_box;
 
@@ -9,7 +9,7 @@ use replink_transport::handshake::{
     Acceptor, Availability, AwaitChallenge, AwaitFinish, ChannelBinding, DialTarget, Dialer,
 };
 
-/// A late reject is little more than a frame with a MAC over two.
+/// Verifies a late reject, whose cost is almost entirely one MAC over two frames.
 pub(crate) fn mac(times: usize) {
     let (receiving, frame) = late_reject(Version::V2, Status::BUSY);
     for _ in 0..times {
@@ -18,10 +18,10 @@ pub(crate) fn mac(times: usize) {
     }
 }
 
-/// Hello, and the answer to the challenge.
+/// Builds the Hello and answers the Challenge.
 pub(crate) fn dialer(times: usize) {
     let (dialer, acceptor) = ends();
-    // The randomness is the same each time, so the challenge fits every Hello.
+    // The randomness is fixed, so one Challenge is valid for every Hello.
     let challenge = challenge(&acceptor, &hello(&dialer).1).1;
     for _ in 0..times {
         let (link, finish) = hello(black_box(&dialer)).0.receive(black_box(&challenge)).unwrap();
@@ -29,7 +29,7 @@ pub(crate) fn dialer(times: usize) {
     }
 }
 
-/// The challenge, and the check of the Finish.
+/// Builds the Challenge and verifies the Finish.
 pub(crate) fn acceptor(times: usize) {
     let (dialer, acceptor) = ends();
     let (waiting, hello) = hello(&dialer);

@@ -1,4 +1,4 @@
-//! Who is compared.
+//! Selects the contenders for each comparison, and the baseline for each contender.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -10,54 +10,54 @@ use super::peers;
 use super::report::{Kind, progress};
 use super::rounds::Plan;
 
-/// How long a polling contender looks for bytes before it sleeps: longer than it takes to wake the other end, or both fall
-/// asleep in turn.
+/// The `busy_poll` setting. It must exceed the time needed to wake the other end, or the two ends keep
+/// falling asleep in turn.
 const BUSY_POLL: Duration = Duration::from_millis(1);
 
-/// How much shorter than others the windows are in which raw TCP tries its pieces.
-const TRIAL: u32 = 5;
+/// A calibration window for raw TCP is this many times shorter than a normal window.
+const TRIAL_DIVISOR: u32 = 5;
 
 pub(crate) const POLL: Driver = Driver::Node(config::DriverChoice::Poll);
 pub(crate) const IO_URING: Driver = Driver::Node(config::DriverChoice::IoUring);
 
-/// A contender among others.
+/// A contender together with its kind and baseline.
 pub(crate) struct Entrant {
     pub(crate) contender: Box<dyn Contender>,
     pub(crate) kind: Kind,
-    /// The name of the contender that its ratios are to.
+    /// The name of the baseline contender.
     base: String,
 }
 
 impl Entrant {
-    /// What tables call it: the name of a link says what is special about it only.
+    /// Returns the name for tables. A link's own name lists only its settings, so this prefixes "replink".
     pub(crate) fn name(&self) -> String {
         let name = self.contender.name();
         if self.kind == Kind::Link { format!("replink {name}") } else { name }
     }
 
-    /// The same, held against another one.
-    pub(crate) fn beside(self, base: &dyn Contender) -> Self {
+    /// Replaces the baseline.
+    pub(crate) fn with_baseline(self, base: &dyn Contender) -> Self {
         Self { base: base.name(), ..self }
     }
 
-    /// Where its base is in a list; the first one where the base is not in it.
+    /// Returns the index of the baseline in `entrants`, or 0 if it is not there.
     pub(crate) fn base_in(&self, entrants: &[&Self]) -> usize {
         entrants.iter().position(|other| other.contender.name() == self.base).unwrap_or(0)
     }
 }
 
-/// Everyone who can be measured on this machine.
-pub(crate) struct Field {
-    /// Drivers that links have here.
+/// The contenders available on this machine.
+pub(crate) struct Lineup {
+    /// The link drivers that work here.
     pub(crate) drivers: Vec<Driver>,
-    /// What is not available, and why.
+    /// One message for each unavailable contender, with the reason.
     pub(crate) missing: Vec<String>,
     trial: Window,
-    /// Raw TCP at its best, where it was asked for already.
-    tried: RefCell<Vec<(Connections, usize, Raw)>>,
+    /// Cached raw TCP calibrations, by connections and frame size.
+    calibrated: RefCell<Vec<(Connections, usize, Raw)>>,
 }
 
-impl Field {
+impl Lineup {
     pub(crate) fn new(plan: Plan) -> Self {
         let (mut drivers, mut missing) = (Vec::new(), Vec::new());
         for driver in [Driver::Blocking, POLL, IO_URING] {
@@ -69,32 +69,33 @@ impl Field {
         if let Err(failure) = peers::check_completions() {
             missing.push(format!("the plain loop on io_uring: {failure}"));
         }
-        let trial = Window::new(plan.window.length / TRIAL, plan.window.placement);
-        Self { drivers, missing, trial, tried: RefCell::default() }
+        let trial = Window::new(plan.window.length / TRIAL_DIVISOR, plan.window.placement);
+        Self { drivers, missing, trial, calibrated: RefCell::default() }
     }
 
-    /// Raw TCP with the pieces that are the best for frames of this size, found out when they are first asked for.
+    /// Returns raw TCP tuned for frames of `size` bytes, calibrating it on first use.
     pub(crate) fn raw(&self, size: usize, connections: Connections) -> Result<Raw, Failure> {
-        let known = self.tried.borrow().iter().find(|one| (one.0, one.1) == (connections, size)).cloned();
+        let known =
+            self.calibrated.borrow().iter().find(|one| (one.0, one.1) == (connections, size)).cloned();
         if let Some((_, _, raw)) = known {
             return Ok(raw);
         }
         let raw = Raw::at_its_best(&[size], connections, self.trial)?;
         let pieces = raw.pieces(size);
-        progress(format_args!("  {} at its best, frames of {size} bytes: {pieces}", raw.name()));
-        self.tried.borrow_mut().push((connections, size, raw.clone()));
+        progress(format_args!("  calibrated {}, frames of {size} bytes: {pieces}", raw.name()));
+        self.calibrated.borrow_mut().push((connections, size, raw.clone()));
         Ok(raw)
     }
 
-    /// What raw TCP has found to be the best.
-    pub(crate) fn found(&self) -> Vec<String> {
+    /// Describes the write and read sizes that each calibration chose.
+    pub(crate) fn calibration_results(&self) -> Vec<String> {
         let name = |(_, size, raw): &(Connections, usize, Raw)| {
             format!("{}, frames of {size} bytes: {}", raw.name(), raw.pieces(*size))
         };
-        self.tried.borrow().iter().map(name).collect()
+        self.calibrated.borrow().iter().map(name).collect()
     }
 
-    /// Raw TCP as it is given, links sealed and not, and peers.
+    /// Returns `base`, unsealed and sealed links, and the third-party transports.
     pub(crate) fn all(&self, base: &Raw) -> Result<Vec<Entrant>, Failure> {
         let mut all = vec![raw(base)];
         all.extend(self.links(&[false, true]).into_iter().map(|one| link(one, base)));
@@ -102,14 +103,14 @@ impl Field {
         Ok(all)
     }
 
-    /// Nodes with two shards, and two connections of raw TCP to hold them against.
+    /// Returns `base`, which should have two connections, and nodes with two shards.
     pub(crate) fn two_shards(&self, base: &Raw) -> Vec<Entrant> {
         let mut all = vec![raw(base)];
         all.extend(self.nodes().map(|one| link(ReplicaLink { shards: 2, ..one }, base)));
         all
     }
 
-    /// Nodes that look for bytes before they sleep, and raw TCP that always looks.
+    /// Returns spinning raw TCP and busy-polling nodes.
     pub(crate) fn busy(&self) -> Vec<Entrant> {
         let spinning = Raw::untried(true);
         let mut all = vec![raw(&spinning)];
@@ -117,8 +118,8 @@ impl Field {
         all
     }
 
-    /// Those who shake hands, and raw TCP that exchanges as many messages. Sealed links are forward-secret, as by
-    /// default.
+    /// Returns raw TCP and every contender that has a handshake. Sealed links use forward secrecy, as they do
+    /// by default.
     pub(crate) fn with_handshakes(&self) -> Result<Vec<Entrant>, Failure> {
         let base = Raw::untried(false);
         let mut all = vec![raw(&base)];
@@ -130,13 +131,13 @@ impl Field {
         Ok(all)
     }
 
-    /// A link of each driver, one shard, for each of `sealed`.
+    /// Returns a one-shard link for each combination of driver and value in `sealed`.
     pub(crate) fn links(&self, sealed: &[bool]) -> Vec<ReplicaLink> {
         let of_driver = |&driver| sealed.iter().map(move |&sealed| ReplicaLink::new(driver, sealed));
         self.drivers.iter().flat_map(of_driver).collect()
     }
 
-    /// An unsealed link of each driver that has shards, one of them.
+    /// Returns an unsealed one-shard link for each driver except the blocking one.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = ReplicaLink> {
         self.links(&[false]).into_iter().filter(|one| one.driver != Driver::Blocking)
     }

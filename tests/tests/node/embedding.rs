@@ -1,4 +1,4 @@
-//! A shard as a part of somebody else's loop.
+//! Tests of shards that run inside the embedder's own event loop.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -17,14 +17,14 @@ use replink_tests::nodes::{Ground, QUICK, Replica, Seen, poll_until, prepare, st
 use replink_tests::watchdog::watched;
 use replink_transport::node::{Node, NodeOptions, Shard};
 
-/// An embedder's loop over all shards of some nodes: it waits for their file descriptors and their
-/// timeouts, and polls without waiting.
-struct Outer {
+/// An embedder's event loop over the shards of several nodes. It waits on their descriptors and timeouts, and
+/// polls them without blocking.
+struct OuterLoop {
     poll: Poll,
     events: Events,
 }
 
-impl Outer {
+impl OuterLoop {
     fn new(replicas: &[Replica]) -> Self {
         let poll = Poll::new().unwrap();
         for (token, shard) in replicas.iter().flat_map(|replica| &replica.shards).enumerate() {
@@ -34,9 +34,9 @@ impl Outer {
         Self { poll, events: Events::with_capacity(64) }
     }
 
-    /// Waits without end but for the shards' own timeouts, and polls those that have something to
-    /// do. How many that were.
-    fn turn(&mut self, replicas: &mut [Replica]) -> usize {
+    /// Waits until a shard is readable or its timeout expires, and polls every such shard. Returns how many
+    /// it polled.
+    fn run_once(&mut self, replicas: &mut [Replica]) -> usize {
         let shards = || replicas.iter().flat_map(|replica| &replica.shards);
         let timeouts: Vec<_> = shards().map(Shard::timeout).collect();
         let wait = timeouts.iter().flatten().min().copied();
@@ -59,21 +59,21 @@ impl Outer {
 }
 
 #[test]
-fn a_shard_works_in_somebody_elses_loop() {
+fn shards_run_in_an_external_event_loop() {
     watched(|| {
         let ground = Ground::new(3, "");
-        // Without heartbeats there is nothing that wakes a shard up once all is quiet.
+        // Without heartbeats, no timer wakes an idle shard and hides a lost wake-up.
         let link = format!("{QUICK}heartbeat_interval = \"0s\"\n");
         let mut replicas = start_all(&ground, AUTH, &link, 2);
-        let mut outer = Outer::new(&replicas);
+        let mut outer = OuterLoop::new(&replicas);
         while !replicas.iter().all(|replica| replica.ups().count() == 2) {
-            outer.turn(&mut replicas);
+            outer.run_once(&mut replicas);
         }
-        // A frame goes round: each one that gets it sends it on. A wake-up that is lost ends that.
+        // The replicas pass a frame around a ring. A lost wake-up would stop it.
         let mut rounds = vec![0; replicas.len()];
         replicas[0].handle().send(ReplicaId(1), &prepare(0, 0), Bytes::new()).unwrap();
         while rounds[0] < 300 {
-            outer.turn(&mut replicas);
+            outer.run_once(&mut replicas);
             for from in 0..3usize {
                 if replicas[from].frames().count() > rounds[from] {
                     rounds[from] += 1;
@@ -83,7 +83,7 @@ fn a_shard_works_in_somebody_elses_loop() {
                 }
             }
         }
-        // What is asked of a node wakes it up as well.
+        // A command sent through the handle also wakes the node.
         let link = replicas[1].handle().link(ReplicaId(0), 0).unwrap();
         let at = |replicas: &[Replica]| {
             let links = replicas[1].handle().stats().links;
@@ -92,29 +92,29 @@ fn a_shard_works_in_somebody_elses_loop() {
         let to = 1 - at(&replicas);
         replicas[1].handle().move_link(link, to);
         while replicas[1].count(|seen| matches!(seen, Seen::Moved(_))) == 0 {
-            outer.turn(&mut replicas);
+            outer.run_once(&mut replicas);
         }
         assert_eq!(at(&replicas), to);
         for replica in &replicas {
             replica.handle().shutdown();
         }
         while !replicas.iter().all(|replica| replica.handle().is_stopped()) {
-            outer.turn(&mut replicas);
+            outer.run_once(&mut replicas);
         }
     });
 }
 
 #[test]
-fn a_quiet_shard_is_not_readable_and_a_busy_one_is() {
+fn shard_descriptor_is_readable_only_when_there_is_work() {
     watched(|| {
         let ground = Ground::new(2, "");
         let link = format!("{QUICK}heartbeat_interval = \"0s\"\n");
         let mut replicas = start_all(&ground, AUTH, &link, 1);
-        poll_until(&mut replicas, "they are connected", |all| all.iter().all(|one| one.links() == 1));
-        // Until both have nothing to do any more, but for a look now and then whether the peer's machine is there.
+        poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
+        // Wait until both are idle, apart from the occasional check that the peer's host is alive.
         let later = Duration::from_secs(1);
         let quiet = |one: &Replica| !readable(one) && one.shards[0].timeout().is_none_or(|due| due > later);
-        poll_until(&mut replicas, "all is quiet", |all| all.iter().all(quiet));
+        poll_until(&mut replicas, "both nodes are idle", |all| all.iter().all(quiet));
         for what in ["a frame", "a wake-up", "a request"] {
             assert!(!readable(&replicas[0]), "before {what}");
             match what {
@@ -125,18 +125,18 @@ fn a_quiet_shard_is_not_readable_and_a_busy_one_is() {
                 "a wake-up" => (replicas[0].shards[0].waker())(),
                 _ => replicas[0].handle().reload(ground.config(AUTH, &link)).unwrap(),
             }
-            // Loopback may take its time.
+            // Loopback delivery is not always immediate.
             let mut poll = outer_poll(&replicas[0]);
             wait_for(&mut poll.0, &mut poll.1, Some(Duration::from_secs(20)));
             assert!(readable(&replicas[0]), "after {what}");
-            poll_until(&mut replicas[..1], "that is done", |one| !readable(&one[0]));
+            poll_until(&mut replicas[..1], "the shard is idle again", |one| !readable(&one[0]));
         }
         assert_eq!(replicas[0].frames().count(), 1);
         assert_eq!(replicas[0].count(|seen| matches!(seen, Seen::Reloaded)), 1);
     });
 }
 
-/// As in any event loop, being interrupted is no failure; a ring's work may do that.
+/// Polls, and retries on `EINTR`, which `io_uring` task work can cause.
 fn wait_for(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) {
     while let Err(error) = poll.poll(events, timeout) {
         assert_eq!(error.kind(), ErrorKind::Interrupted);
@@ -167,7 +167,7 @@ fn a_waker_ends_a_poll_without_timeout() {
             let waker = shard.waker();
             thread::scope(|scope| {
                 scope.spawn(move || waker());
-                // It may come before this, or later: it ends this all the same.
+                // The poll must return whether the wake-up comes before or during it.
                 while shard.poll(None).unwrap().next().is_some() {}
             });
         }
@@ -175,20 +175,20 @@ fn a_waker_ends_a_poll_without_timeout() {
 }
 
 #[test]
-fn a_node_starts_no_thread_but_to_speak_for_a_busy_embedder() {
+fn node_starts_no_thread_except_for_busy_keepalives() {
     alone(None, || {
         let threads = || fs::read_dir("/proc/self/task").map(Iterator::count);
-        let Ok(before) = threads() else { return }; // no such files here
+        let Ok(before) = threads() else { return }; // no `/proc` on this system
         let ground = Ground::new(3, "");
         let mut replicas = start_all(&ground, AUTH, QUICK, 4);
-        poll_until(&mut replicas, "they are connected", |all| all.iter().all(|one| one.links() == 2));
+        poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 2));
         let handle = replicas[0].handle();
         handle.send(ReplicaId(1), &prepare(1, 3), Bytes::from("abc")).unwrap();
         handle.reload(ground.config(AUTH, QUICK)).unwrap();
         poll_until(&mut replicas, "a frame arrives", |all| all[1].frames().count() == 1);
         assert_eq!(threads().unwrap(), before);
         handle.shutdown();
-        poll_until(&mut replicas, "it stops", |all| all[0].shards.iter().all(Shard::is_stopped));
+        poll_until(&mut replicas, "the node has stopped", |all| all[0].shards.iter().all(Shard::is_stopped));
         assert_eq!(threads().unwrap(), before);
 
         let options = NodeOptions::new(ReplicaId(1));

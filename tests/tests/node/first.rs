@@ -1,4 +1,4 @@
-//! A cluster, as it is meant to be.
+//! Basic tests of a healthy three-replica cluster.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use replink_tests::watchdog::watched;
 use replink_transport::node::Event;
 
 #[test]
-fn three_replicas_connect_and_frames_go_between_all_of_them() {
+fn three_replicas_connect_and_exchange_frames() {
     watched(|| {
         let (_ground, mut replicas) = connected(2, "");
         for from in 0..3u8 {
@@ -19,7 +19,7 @@ fn three_replicas_connect_and_frames_go_between_all_of_them() {
                 handle.send(ReplicaId(to), &prepare(from.into(), body.len()), body).unwrap();
             }
         }
-        poll_until(&mut replicas, "every frame is there", |replicas| {
+        poll_until(&mut replicas, "every frame has arrived", |replicas| {
             replicas.iter().all(|replica| replica.frames().count() == 2)
         });
         for replica in &replicas {
@@ -33,7 +33,7 @@ fn three_replicas_connect_and_frames_go_between_all_of_them() {
 }
 
 #[test]
-fn a_link_moves_once_the_embedder_has_taken_what_was_said_of_it() {
+fn link_moves_only_after_the_embedder_consumes_its_events() {
     watched(|| {
         let (_ground, mut replicas) = connected(2, "");
         let handle = replicas[0].handle();
@@ -41,15 +41,15 @@ fn a_link_moves_once_the_embedder_has_taken_what_was_said_of_it() {
         let (from, to) = (link.shard, 1 - link.shard);
         handle.move_link(link.link, to);
         let shards = &mut replicas[0].shards;
-        // It is told to let the link go; its embedder takes no event.
+        // The old shard has been asked to release the link, but its embedder consumes no events.
         for _ in 0..5 {
             let _untaken = shards[from].poll(Some(Duration::ZERO)).unwrap();
             let mut events = shards[to].poll(Some(Duration::ZERO)).unwrap();
             while let Some(event) = events.next() {
-                assert!(!matches!(event, Event::Adopted { .. }), "nobody has heard that it was released");
+                assert!(!matches!(event, Event::Adopted { .. }), "adopted before Released was consumed");
             }
         }
-        poll_until(&mut replicas, "it has moved", |replicas| {
+        poll_until(&mut replicas, "the link has moved", |replicas| {
             let moved = |seen: &Seen| matches!(seen, Seen::Moved(moved) if *moved == link.link);
             replicas[0].seen.iter().any(moved)
         });

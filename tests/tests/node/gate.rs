@@ -1,4 +1,4 @@
-//! Who gets in, and what becomes of those who do not.
+//! Tests of a node's admission control: the allow list, limits on pending handshakes, timeouts and floods.
 
 use std::time::Duration;
 
@@ -13,22 +13,24 @@ use replink_transport::exchange::DialFailure;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, RejectedBy};
 
-/// Replica 2 of three, alone: the others are the test's.
-fn alone(auth: &str) -> (Ground, [Replica; 1]) {
+/// Starts only replica 2 of three. The test plays the others.
+fn start_acceptor(auth: &str) -> (Ground, [Replica; 1]) {
     let ground = Ground::new(3, "");
     let config = ground.config(&format!("{AUTH}\n{auth}"), QUICK);
     let replica = Replica::start(&ground, config, NodeOptions::new(ReplicaId(2)), 1);
     (ground, [replica])
 }
 
-/// Replica 0 comes from its address of the roster, is let in, and leaves.
-fn serves(ground: &Ground, node: &mut [Replica]) {
+/// Asserts that replica 0 can connect from its roster address, and then closes that link gracefully.
+fn assert_serves(ground: &Ground, node: &mut [Replica]) {
     let before = node[0].ups().count();
     let endpoint = ground.endpoint(0, 1 + before as u64);
     let link = poll_while(node, || ground.dial(&endpoint, 2, 1).unwrap());
-    poll_until(node, "it is up", |node| node[0].ups().count() == before + 1);
+    poll_until(node, "the link is up", |node| node[0].ups().count() == before + 1);
     link.0.goodbye(GoodbyeReason::OPERATOR).unwrap();
-    poll_until(node, "it is down", |node| node[0].links() == 0 && node[0].downs().count() == before + 1);
+    poll_until(node, "the link is down", |node| {
+        node[0].links() == 0 && node[0].downs().count() == before + 1
+    });
     assert_eq!(node[0].downs().last().unwrap().reason, DownReason::Left(GoodbyeReason::OPERATOR));
 }
 
@@ -39,42 +41,43 @@ fn is_over(node: &mut [Replica], link: &mut RawLink) -> bool {
 #[test]
 fn an_address_that_is_not_allowed_is_closed_unread() {
     watched(|| {
-        let (ground, mut node) = alone("allow = [\"127.0.0.1/32\"]");
-        let mut stranger = ground.raw(2, 9);
-        stranger.send(&RawPeer::new(0, SECRET).hello());
-        assert!(is_over(&mut node, &mut stranger), "not one byte of an answer");
+        let (ground, mut node) = start_acceptor("allow = [\"127.0.0.1/32\"]");
+        let mut client = ground.raw(2, 9);
+        client.send(&RawPeer::new(0, SECRET).hello());
+        assert!(is_over(&mut node, &mut client), "the node sent a reply");
         let stats = node[0].handle().stats();
         assert_eq!((stats.accepted, stats.closed_unread, stats.pending), (1, 1, 0));
         assert_eq!(stats.handshakes, [(Status::NOT_ALLOWED, RejectedBy::Us, 1)]);
         let refusal = node[0].refusals().next().unwrap();
         assert_eq!((refusal.peer, refusal.status), (None, Status::NOT_ALLOWED));
-        assert_eq!(refusal.address, stranger.0.local_addr().unwrap());
+        assert_eq!(refusal.address, client.0.local_addr().unwrap());
         assert!(refusal.explanation.contains("cluster.auth.allow"), "{}", refusal.explanation);
-        serves(&ground, &mut node);
+        assert_serves(&ground, &mut node);
     });
 }
 
 #[test]
-fn strangers_fill_what_is_shared_and_a_replica_gets_in_all_the_same() {
+fn replica_connects_while_unknown_sources_fill_the_shared_slots() {
     watched(|| {
-        // 2 of the 8 are kept back for 127.0.0.1, 6 are shared, 2 for each address at most.
-        let (ground, mut node) = alone("max_pending = 8\nmax_pending_per_address = 2");
+        // Of the 8 slots, 2 are reserved for the roster address 127.0.0.1 and 6 are shared. Each address may
+        // use 2.
+        let (ground, mut node) = start_acceptor("max_pending = 8\nmax_pending_per_address = 2");
         let mut silent: Vec<_> = [2, 2, 3, 3, 4].map(|from| ground.raw(2, from)).into();
-        poll_until(&mut node, "they are pending", |node| node[0].handle().stats().pending == 5);
-        assert!(is_over(&mut node, &mut ground.raw(2, 2)), "the third one of an address");
+        poll_until(&mut node, "five handshakes are pending", |node| node[0].handle().stats().pending == 5);
+        assert!(is_over(&mut node, &mut ground.raw(2, 2)), "exceeds the per-address limit");
         assert_eq!(node[0].handle().stats().closed_unread, 1);
         let text = &node[0].refusals().last().unwrap().explanation;
         assert!(text.contains("max_pending_per_address"), "{text}");
 
         silent.push(ground.raw(2, 5));
-        poll_until(&mut node, "all shared ones are taken", |node| node[0].handle().stats().pending == 6);
-        assert!(is_over(&mut node, &mut ground.raw(2, 6)), "none is left for strangers");
+        poll_until(&mut node, "all shared slots are taken", |node| node[0].handle().stats().pending == 6);
+        assert!(is_over(&mut node, &mut ground.raw(2, 6)), "exceeds the shared slots");
         let text = &node[0].refusals().last().unwrap().explanation;
         assert!(text.contains("max_pending less 2"), "{text}");
-        serves(&ground, &mut node);
-        assert_eq!(node[0].handle().stats().pending, 6, "the strangers are still there");
+        assert_serves(&ground, &mut node);
+        assert_eq!(node[0].handle().stats().pending, 6, "the silent clients are still pending");
 
-        // One of them speaks: there are too many of its kind.
+        // One of them sends a Hello. The shared slots are full, so it is rejected as busy.
         let hello = RawPeer::new(1, SECRET).hello();
         silent[4].send(&hello);
         let reject = poll_while(&mut node, || silent[4].read());
@@ -82,21 +85,21 @@ fn strangers_fill_what_is_shared_and_a_replica_gets_in_all_the_same() {
         let retry_after = u32::from_le_bytes(reject[at::RETRY_AFTER..][..4].try_into().unwrap());
         assert!((250..=5000).contains(&retry_after), "{retry_after}");
         drop(silent);
-        poll_until(&mut node, "they are gone", |node| node[0].handle().stats().pending == 0);
-        serves(&ground, &mut node);
+        poll_until(&mut node, "no handshake is pending", |node| node[0].handle().stats().pending == 0);
+        assert_serves(&ground, &mut node);
     });
 }
 
 #[test]
-fn whoever_comes_while_the_node_leaves_is_told_to_come_back() {
+fn dialer_is_rejected_with_a_retry_delay_during_shutdown() {
     watched(|| {
-        let (ground, mut node) = alone("");
+        let (ground, mut node) = start_acceptor("");
         let endpoint = ground.endpoint(0, 1);
         let link = poll_while(&mut node, || ground.dial(&endpoint, 2, 1).unwrap());
-        poll_until(&mut node, "it is up", |node| node[0].links() == 1);
-        // The link stays for as long as its other end does not close it.
+        poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
+        // The node keeps draining until the peer closes this link.
         node[0].handle().shutdown();
-        poll_until(&mut node, "it leaves", |node| node[0].links() == 0);
+        poll_until(&mut node, "the node is closing its link", |node| node[0].links() == 0);
         let second = ground.endpoint(1, 1);
         let failure = poll_while(&mut node, || ground.dial(&second, 2, 1).unwrap_err());
         let DialFailure::Handshake(DialError::Rejected(reject)) = failure else { panic!("{failure}") };
@@ -104,24 +107,24 @@ fn whoever_comes_while_the_node_leaves_is_told_to_come_back() {
         assert!((250..=5000).contains(&reject.retry_after_ms), "{reject:?}");
         assert!(!node[0].handle().is_stopped());
         drop(link);
-        poll_until(&mut node, "it has stopped", |node| node[0].shards[0].is_stopped());
+        poll_until(&mut node, "the node has stopped", |node| node[0].shards[0].is_stopped());
         assert_eq!(node[0].count(|seen| matches!(seen, Seen::Stopped)), 1);
     });
 }
 
 #[test]
-fn the_silent_the_half_and_the_dripping_have_their_time_and_no_more() {
+fn silent_partial_and_slow_handshakes_time_out() {
     watched(|| {
-        let (ground, mut node) = alone("handshake_timeout = \"1s\"");
+        let (ground, mut node) = start_acceptor("handshake_timeout = \"1s\"");
         let hello = RawPeer::new(0, SECRET).hello();
         let mut silent = ground.raw(2, 2);
         let mut half = ground.raw(2, 3);
         half.send(&hello[..128]);
         let mut dripping = ground.raw(2, 4);
         let dripped = poll_while(&mut node, || dripping.drip(&hello, Duration::from_millis(10)));
-        assert!(dripped < hello.len(), "the time is for the whole handshake, not for each byte");
+        assert!(dripped < hello.len(), "the timeout must cover the whole handshake");
         assert!(is_over(&mut node, &mut silent) && is_over(&mut node, &mut half));
-        // One that stops behind the Challenge.
+        // A client that stalls after the Challenge.
         let mut challenged = ground.raw(2, 5);
         challenged.send(&hello);
         let challenge = poll_while(&mut node, || challenged.read());
@@ -129,14 +132,14 @@ fn the_silent_the_half_and_the_dripping_have_their_time_and_no_more() {
         assert!(is_over(&mut node, &mut challenged));
         let stats = node[0].handle().stats();
         assert_eq!((stats.broken, stats.pending, stats.accepted), (4, 0, 4));
-        serves(&ground, &mut node);
+        assert_serves(&ground, &mut node);
     });
 }
 
 #[test]
-fn after_each_bad_peer_the_next_good_one_is_served() {
+fn node_still_serves_after_each_bad_dialer() {
     watched(|| {
-        let (ground, mut node) = alone("");
+        let (ground, mut node) = start_acceptor("");
         let insider = RawPeer::new(0, SECRET);
         let changed = |offset: usize, bytes: &[u8]| {
             let mut frame = insider.hello();
@@ -151,10 +154,11 @@ fn after_each_bad_peer_the_next_good_one_is_served() {
             ("its own id", changed(at::REPLICA, &[2]), Some(Status::DIRECTIONAL_RULE)),
             ("another key", RawPeer::new(0, OTHER_SECRET).hello().into(), Some(Status::UNKNOWN_KEY)),
             ("another version", changed(at::VERSION, &[77]), Some(Status::UNSUPPORTED_VERSION)),
-            ("nothing", Vec::new(), None),
-            ("a part", vec![0; 100], None),
+            ("empty", Vec::new(), None),
+            ("truncated", vec![0; 100], None),
         ];
-        // From an address each: the same from the same address is told of once a minute.
+        // Use a different address each time, because a repeated reject from one address is reported only once
+        // a minute.
         for (from, (what, bytes, status)) in (2..).zip(attacks) {
             let before = node[0].refusals().count();
             let mut bad = ground.raw(2, from);
@@ -169,7 +173,7 @@ fn after_each_bad_peer_the_next_good_one_is_served() {
             );
             let statuses: Vec<_> = node[0].refusals().skip(before).map(|refusal| refusal.status).collect();
             assert_eq!(statuses, Vec::from_iter(status), "{what}");
-            serves(&ground, &mut node);
+            assert_serves(&ground, &mut node);
         }
         // A forged Finish.
         let mut bad = ground.raw(2, 2);
@@ -180,18 +184,18 @@ fn after_each_bad_peer_the_next_good_one_is_served() {
         let reject = poll_while(&mut node, || bad.read());
         assert_eq!(challenge[at::STATUS], 0);
         assert_ne!(reject[at::STATUS], 0);
-        serves(&ground, &mut node);
-        // The first frame behind a good handshake is bad.
+        assert_serves(&ground, &mut node);
+        // A valid handshake followed by an invalid frame.
         let mut bad = ground.raw(2, 2);
         bad.send(&hello);
         let challenge = poll_while(&mut node, || bad.read());
         bad.send(&insider.finish(&hello, &challenge));
         bad.send(&[0xff; 256]);
-        poll_until(&mut node, "it is down", |node| {
+        poll_until(&mut node, "the link is down", |node| {
             node[0].ups().count() == 11 && node[0].downs().count() == 11
         });
-        // C-3: it is told so.
-        let said = poll_while(&mut node, || {
+        // C-3: the peer receives a goodbye with the reason.
+        let goodbye_reason = poll_while(&mut node, || {
             loop {
                 let frame = bad.read();
                 if frame[at::COMMAND] == command::GOODBYE {
@@ -199,18 +203,18 @@ fn after_each_bad_peer_the_next_good_one_is_served() {
                 }
             }
         });
-        assert_eq!(said, GoodbyeReason::FRAME_TOO_LARGE.0);
+        assert_eq!(goodbye_reason, GoodbyeReason::FRAME_TOO_LARGE.0);
         assert!(is_over(&mut node, &mut bad));
         let reason = node[0].downs().last().unwrap().reason;
         assert!(matches!(reason, DownReason::Lost(Loss::Violation(_))), "{reason}");
-        serves(&ground, &mut node);
+        assert_serves(&ground, &mut node);
     });
 }
 
 #[test]
-fn a_flood_of_every_kind_leaves_nothing_behind() {
+fn flood_leaves_no_pending_handshakes_and_is_fully_counted() {
     watched(|| {
-        let (ground, mut node) = alone("max_pending = 32\nhandshake_timeout = \"1s\"");
+        let (ground, mut node) = start_acceptor("max_pending = 32\nhandshake_timeout = \"1s\"");
         let hello = RawPeer::new(0, SECRET).hello();
         let kinds: [&[u8]; 4] = [b"", &[0xa5; 600], &hello[..128], &hello];
         let flood = 400;
@@ -223,27 +227,27 @@ fn a_flood_of_every_kind_leaves_nothing_behind() {
                 }
             }
         });
-        serves(&ground, &mut node);
-        poll_until(&mut node, "none is left", |node| {
+        assert_serves(&ground, &mut node);
+        poll_until(&mut node, "no handshake is pending", |node| {
             let stats = node[0].handle().stats();
             stats.pending == 0 && stats.accepted == flood as u64 + 1
         });
         let stats = node[0].handle().stats();
         let rejected: u64 =
             stats.handshakes.iter().filter(|(status, ..)| *status != Status::OK).map(|of| of.2).sum();
-        // Every one of them is counted, as closed unread (and so rejected), rejected or broken.
+        // Every connection counts as rejected (which includes closed unread) or as broken.
         assert_eq!(rejected + stats.broken, flood as u64, "{stats:?}");
         assert!(stats.closed_unread <= rejected);
         assert_eq!(stats.accept_errors, 0);
-        let told = node[0].refusals().count() as u64;
-        assert!(told <= rejected);
+        let reported = node[0].refusals().count() as u64;
+        assert!(reported <= rejected);
     });
 }
 
 #[test]
-fn a_dial_target_that_is_another_replica_is_no_link() {
+fn dialer_refuses_a_node_with_the_wrong_id() {
     watched(|| {
-        let (ground, mut node) = alone("");
+        let (ground, mut node) = start_acceptor("");
         let endpoint = ground.endpoint(0, 1);
         let failure = poll_while(&mut node, || {
             let link = replink_transport::Link::new(ground.raw(2, 1).0).unwrap();
@@ -252,11 +256,11 @@ fn a_dial_target_that_is_another_replica_is_no_link() {
                 .unwrap_err()
         });
         assert!(matches!(failure, DialFailure::Handshake(DialError::WrongPeer { .. })), "{failure:?}");
-        serves(&ground, &mut node);
+        assert_serves(&ground, &mut node);
     });
 }
 
-/// An honest start is no flood, however many lanes there are and although all replicas share one address.
+/// A normal start must not trip the flood limits, even with many lanes and all replicas on one address.
 #[test]
 fn all_lanes_come_up_without_a_refusal() {
     watched(|| {
@@ -275,24 +279,24 @@ fn all_lanes_come_up_without_a_refusal() {
     });
 }
 
-/// However many connect at once: links have their turn in between, and no more descriptors are held than that.
+/// Accepting in batches lets established links make progress in between, and bounds the descriptors held.
 #[test]
-fn one_turn_accepts_only_so_many() {
+fn one_poll_accepts_at_most_64_connections() {
     watched(|| {
         for driver in ["poll", "auto"] {
             let ground = Ground::new(3, "");
             let config = ground.config(AUTH, &format!("{QUICK}driver = \"{driver}\"\n"));
             let mut node = [Replica::start(&ground, config, NodeOptions::new(ReplicaId(2)), 1)];
-            let strangers: Vec<_> = (0..300).map(|_| ground.raw(2, 9)).collect();
-            let (mut before, mut turns) = (0, 0);
-            while before < strangers.len() as u64 {
+            let clients: Vec<_> = (0..300).map(|_| ground.raw(2, 9)).collect();
+            let (mut before, mut polls) = (0, 0);
+            while before < clients.len() as u64 {
                 node[0].poll(Duration::from_millis(10));
                 let accepted = node[0].handle().stats().accepted;
-                assert!(accepted - before <= 64, "{} in one turn of {driver}", accepted - before);
-                turns += usize::from(accepted > before);
+                assert!(accepted - before <= 64, "{} in one poll of {driver}", accepted - before);
+                polls += usize::from(accepted > before);
                 before = accepted;
             }
-            assert!(turns > 300 / 64);
+            assert!(polls > 300 / 64);
         }
     });
 }

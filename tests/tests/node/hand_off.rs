@@ -1,4 +1,5 @@
-//! A node hands its links to the next process while frames flow; the peers notice nothing.
+//! Tests of hot upgrades: a node hands off its links to a new process under traffic, without the peers
+//! noticing.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -29,12 +30,12 @@ use replink_transport::node::{
 use replink_transport::{Inbound, Outbound, SendCause};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What one end of a link has to get: views that count up from 1, and how far it is.
+/// The last view received from each peer and lane. Views count up from 1.
 #[derive(Default)]
-struct Counted(BTreeMap<(u8, u16), u32>);
+struct LastViews(BTreeMap<(u8, u16), u32>);
 
-impl Counted {
-    /// Takes the frames that have come, which must be the next ones.
+impl LastViews {
+    /// Removes the received frames from `replica.seen`, and asserts that they are in sequence.
     fn take(&mut self, replica: &mut Replica) {
         replica.seen.retain(|seen| {
             let Seen::Frame(_, peer, lane, frame) = seen else { return true };
@@ -47,13 +48,13 @@ impl Counted {
     }
 }
 
-/// Small ones, and now and then one that does not fit the read-ahead.
+/// Returns the body of frame `view`. Most are small, and every 64th exceeds the read-ahead buffer.
 fn body(view: u32) -> Bytes {
     let len = if view.is_multiple_of(64) { 300_000 } else { (view as usize * 37) % 3000 };
     vec![u8::try_from(view % 251).unwrap(); len].into()
 }
 
-/// Sends the next frame on a lane, if it is taken.
+/// Tries to send the next frame on a lane. Returns whether the node accepted it.
 fn send(from: &Replica, to: u8, lane: u16, sent: &mut BTreeMap<(u8, u8, u16), u32>) -> bool {
     let next = sent.entry((from.id.0, to, lane)).or_default();
     let body = body(*next + 1);
@@ -77,12 +78,12 @@ fn send(from: &Replica, to: u8, lane: u16, sent: &mut BTreeMap<(u8, u8, u16), u3
 }
 
 #[test]
-fn the_next_process_goes_on_with_all_links_and_no_frame_is_lost() {
+fn successor_keeps_all_links_and_loses_no_frame() {
     watched(|| {
         let link = "lanes = 2\n";
         let (ground, mut replicas) = connected(2, link);
         let mut sent = BTreeMap::new();
-        let mut got: Vec<Counted> = (0..3).map(|_| Counted::default()).collect();
+        let mut got: Vec<LastViews> = (0..3).map(|_| LastViews::default()).collect();
         // Replica 0 dials both others; replica 1 is dialed by it and dials replica 2.
         for generation in 0..3 {
             let upgraded = [1u8, 0, 1][generation];
@@ -104,7 +105,7 @@ fn the_next_process_goes_on_with_all_links_and_no_frame_is_lost() {
             assert_eq!(node.taken_over(), 4);
             let next = Replica::of(ReplicaId(upgraded), replink_tests::drivers::shards(node, 2));
             let mut old = std::mem::replace(&mut replicas[usize::from(upgraded)], next);
-            // The old process has nothing more to yield but the end.
+            // The old node only has its final events left.
             old.poll(Duration::ZERO);
             got[usize::from(upgraded)].take(&mut old);
             assert!(old.downs().all(|down| down.reason == DownReason::HandedOver), "{:?}", old.seen);
@@ -116,7 +117,7 @@ fn the_next_process_goes_on_with_all_links_and_no_frame_is_lost() {
             }
             assert_eq!(incarnations(&replicas, upgraded), incarnation);
         }
-        // Everything that was taken arrives, and no peer has noticed anything.
+        // Every accepted frame arrives, and replica 2, which was never upgraded, saw no link go down.
         poll_until(&mut replicas, "every frame has arrived", |replicas| {
             for (replica, got) in replicas.iter_mut().zip(&mut got) {
                 got.take(replica);
@@ -131,20 +132,21 @@ fn the_next_process_goes_on_with_all_links_and_no_frame_is_lost() {
     });
 }
 
-/// The upgrade has brought the configuration along: a peer is on another machine, and the old one is still there.
+/// The successor's configuration has a new address for a peer that is still linked at its old address.
 #[test]
-fn the_next_process_looks_for_peers_where_they_are_now() {
+fn successor_probes_the_new_address_of_a_linked_peer() {
     watched(|| {
         let (_ground, mut replicas, moved) = replaced();
         upgrade_first(&mut replicas, moved);
-        let is_told = |warning: &Warning| matches!(warning, Warning::Mesh(MeshWarning::Duplicate { .. }));
-        poll_until(&mut replicas, "both are told of", |all| all[0].warnings().any(is_told));
+        let is_duplicate =
+            |warning: &Warning| matches!(warning, Warning::Mesh(MeshWarning::Duplicate { .. }));
+        poll_until(&mut replicas, "the duplicate is reported", |all| all[0].warnings().any(is_duplicate));
     });
 }
 
-/// It listens where the one before did, whatever the configuration says.
+/// The successor inherits the listener, whatever address its configuration gives it.
 #[test]
-fn the_next_process_may_have_another_address_of_its_own() {
+fn successor_may_be_configured_with_another_own_address() {
     watched(|| {
         let (ground, mut replicas) = connected(1, "");
         let moved = |port: u16| {
@@ -154,13 +156,13 @@ fn the_next_process_may_have_another_address_of_its_own() {
         };
         upgrade_first(&mut replicas, moved(1));
         assert_eq!(replicas[0].handle().reload(moved(2)), Ok(()));
-        // One that it was bound to can't change.
+        // If the configured address is the one that the listener is bound to, a reload cannot change it.
         upgrade_first(&mut replicas, ground.config(AUTH, QUICK));
         assert!(matches!(replicas[0].handle().reload(moved(2)), Err(ReloadError::Fixed(_))));
     });
 }
 
-/// Another process has the links of the first replica from here on.
+/// Hands off the first replica's links to a new node with `config`, which replaces it in `replicas`.
 fn upgrade_first(replicas: &mut [Replica], config: Config) {
     let (ours, theirs) = UnixStream::pair().unwrap();
     let (id, handle) = (replicas[0].id, replicas[0].handle());
@@ -172,12 +174,12 @@ fn upgrade_first(replicas: &mut [Replica], config: Config) {
         taken.unwrap()
     });
     replicas[0] = Replica::of(id, replink_tests::drivers::shards(node, 1));
-    poll_until(replicas, "it has the links", |all| all[0].links() == links);
+    poll_until(replicas, "the successor has all links", |all| all[0].links() == links);
 }
 
-/// The embedder of one shard works on and on. Its link is lost, and no other.
+/// One shard is not polled during the hand-off. Only its link is lost.
 #[test]
-fn a_shard_that_is_late_costs_the_others_no_link() {
+fn late_shard_loses_only_its_own_links() {
     watched(|| {
         let ground = Ground::new(3, "");
         let config = || ground.config(AUTH, QUICK);
@@ -185,13 +187,13 @@ fn a_shard_that_is_late_costs_the_others_no_link() {
         let mut replicas: Vec<_> = [(0, 2), (1, 1), (2, 1)]
             .map(|(id, shards)| Replica::start(&ground, config(), options(id), shards))
             .into();
-        poll_until(&mut replicas, "they are connected", |replicas| {
+        poll_until(&mut replicas, "the nodes are linked", |replicas| {
             replicas.iter().all(|one| one.links() == 2)
         });
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (handle, next) = (replicas[0].handle(), config());
         let deadline = Instant::now() + Duration::from_secs(6);
-        // More than a socket takes: the rest is for the late shard to write.
+        // This exceeds the socket buffer, so the late shard still has data to write.
         let body = vec![1; 30 << 20];
         replicas[0].handle().send(ReplicaId(1), &prepare(1, body.len()), body).unwrap();
         let giving = thread::spawn(move || handle.hand_over(&ours, deadline));
@@ -205,11 +207,11 @@ fn a_shard_that_is_late_costs_the_others_no_link() {
         let node = taking.join().unwrap().unwrap();
         replicas.push(Replica::of(ReplicaId(0), replink_tests::drivers::shards(node, 1)));
         let (mut old, mut peers) = (replicas.remove(0), replicas);
-        poll_until(&mut peers, "the one that was lost is made anew", |peers| peers[2].links() == 2);
-        // Replica 1 was the late shard's.
+        poll_until(&mut peers, "the lost link is reconnected", |peers| peers[2].links() == 2);
+        // The late shard owned the link to replica 1.
         assert_eq!([0, 1].map(|peer: usize| peers[peer].downs().count()), [1, 0]);
 
-        // The others wait for that shard no longer, and what it hears of its link is what became of that.
+        // Shard 0 stops without waiting for the late shard, which then reports its link as lost.
         while !old.shards[0].is_stopped() {
             assert!(Instant::now() < deadline + Duration::from_secs(5), "{old:?}");
             old.poll_shard(0, Duration::from_millis(1));
@@ -222,9 +224,9 @@ fn a_shard_that_is_late_costs_the_others_no_link() {
     });
 }
 
-/// Where it is shard 0, nobody says how many links there are, and all of them are lost.
+/// If shard 0 is the late one, no link is handed off, and the result still counts them all as lost.
 #[test]
-fn a_node_that_is_late_has_lost_all_links_and_says_so() {
+fn late_shard_0_loses_all_links_and_reports_them() {
     watched(|| {
         let (ground, mut replicas) = connected(1, "");
         let (ours, theirs) = UnixStream::pair().unwrap();
@@ -233,7 +235,7 @@ fn a_node_that_is_late_has_lost_all_links_and_says_so() {
         let giving = thread::spawn(move || handle.hand_over(&ours, deadline));
         let taking =
             thread::spawn(move || Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, deadline));
-        poll_until(&mut replicas[1..], "the peers see them end", |peers| {
+        poll_until(&mut replicas[1..], "the peers have lost their links", |peers| {
             peers.iter().all(|peer| peer.links() == 1)
         });
         let handed = giving.join().unwrap().unwrap();
@@ -242,9 +244,9 @@ fn a_node_that_is_late_has_lost_all_links_and_says_so() {
     });
 }
 
-/// The successor would get the listener, and be told that there are no links.
+/// Otherwise the successor would receive the listener without any links.
 #[test]
-fn a_node_that_is_shut_down_is_not_handed_over() {
+fn hand_off_is_refused_after_shutdown() {
     watched(|| {
         let (_ground, replicas) = connected(1, "");
         let (ours, theirs) = UnixStream::pair().unwrap();
@@ -252,24 +254,24 @@ fn a_node_that_is_shut_down_is_not_handed_over() {
         let handed = replicas[0].handle().hand_over(&ours, soon());
         assert!(matches!(handed, Err(HandOverError::Stopping)), "{handed:?}");
         theirs.set_nonblocking(true).unwrap();
-        assert!((&theirs).read(&mut [0]).is_err(), "the successor was told nothing");
+        assert!((&theirs).read(&mut [0]).is_err(), "data was sent to the successor");
     });
 }
 
-/// A thread that panics as the node is handed over gives no link, and nobody waits for it.
+/// A shard that is dropped during a hand-off, as by a panic, gives up no links and must not be waited for.
 #[test]
-fn a_shard_that_is_gone_keeps_no_hand_over_waiting() {
+fn dropped_shard_does_not_block_a_hand_off() {
     watched(|| {
         let (_ground, mut replicas) = connected(2, "lanes = 2\n");
         let surrender = replicas[0].handle().surrender().unwrap();
         drop(replicas[0].shards.remove(1));
-        poll_until(&mut replicas, "it has stopped", |replicas| replicas[0].shards[0].is_stopped());
+        poll_until(&mut replicas, "the node has stopped", |replicas| replicas[0].shards[0].is_stopped());
         assert!(surrender.is_complete());
     });
 }
 
-/// One round of everybody sending and receiving.
-fn pump(replicas: &mut [Replica], sent: &mut BTreeMap<(u8, u8, u16), u32>, got: &mut [Counted]) {
+/// Runs one round in which every replica sends on every link and then receives.
+fn pump(replicas: &mut [Replica], sent: &mut BTreeMap<(u8, u8, u16), u32>, got: &mut [LastViews]) {
     for from in 0..3u8 {
         for to in (0..3u8).filter(|&to| to != from) {
             for lane in 0..2 {
@@ -287,16 +289,17 @@ fn pump(replicas: &mut [Replica], sent: &mut BTreeMap<(u8, u8, u16), u32>, got: 
     }
 }
 
-/// What the others know `replica` by.
+/// Returns the incarnation that each link of the other replicas records for `replica`.
 fn incarnations(replicas: &[Replica], replica: u8) -> Vec<u64> {
     let others = replicas.iter().filter(|other| other.id.0 != replica);
     let links = others.flat_map(|other| other.handle().stats().links);
     links.filter(|link| link.peer.replica.0 == replica).map(|link| link.peer.incarnation).collect()
 }
 
-/// A shard reads the peer's last word when shard 0 has given the link away already: nobody here answers it any more.
+/// Shard 1 reads the peer's goodbye after shard 0 has released the link for the hand-off, so the old process
+/// can no longer answer it.
 #[test]
-fn a_goodbye_that_comes_meanwhile_is_answered_by_the_next_process() {
+fn goodbye_during_a_hand_off_is_answered_by_the_successor() {
     watched(|| {
         let ground = Ground::new(2, "");
         let config = || ground.config(AUTH, QUICK);
@@ -305,7 +308,7 @@ fn a_goodbye_that_comes_meanwhile_is_answered_by_the_next_process() {
             Replica::start(&ground, config(), options(), 2),
             Replica::start(&ground, config(), NodeOptions::new(ReplicaId(1)), 1),
         ];
-        poll_until(&mut replicas, "they are connected", |replicas| {
+        poll_until(&mut replicas, "the nodes are linked", |replicas| {
             replicas.iter().all(|replica| replica.links() == 1)
         });
         let [old, peer] = &mut replicas[..] else { unreachable!() };
@@ -334,7 +337,7 @@ fn a_goodbye_that_comes_meanwhile_is_answered_by_the_next_process() {
         poll_until(&mut replicas, "the peer has left", |replicas| replicas[1].shards[0].is_stopped());
         assert!(
             began.elapsed() < Duration::from_secs(3),
-            "it has waited for an answer: {:?}",
+            "the peer's goodbye was not answered in time: {:?}",
             began.elapsed()
         );
         let left = DownReason::Left(GoodbyeReason::SHUTDOWN);
@@ -343,7 +346,7 @@ fn a_goodbye_that_comes_meanwhile_is_answered_by_the_next_process() {
 }
 
 #[test]
-fn without_a_successor_the_node_goes_on() {
+fn node_keeps_running_if_the_successor_is_gone() {
     watched(|| {
         let (_ground, mut replicas) = connected(1, "");
         let (ours, theirs) = UnixStream::pair().unwrap();
@@ -351,13 +354,13 @@ fn without_a_successor_the_node_goes_on() {
         replicas[0].handle().hand_over(&ours, soon()).unwrap_err();
         let body = Bytes::from_static(b"still here");
         replicas[0].handle().send(ReplicaId(1), &prepare(1, body.len()), body).unwrap();
-        poll_until(&mut replicas, "the frame is there", |replicas| replicas[1].frames().count() == 1);
+        poll_until(&mut replicas, "the frame has arrived", |replicas| replicas[1].frames().count() == 1);
     });
 }
 
-/// It would take the listener, and this process would end although nobody has its links.
+/// Otherwise the wrong process would take the listener, and this one would stop with its links lost.
 #[test]
-fn another_replica_gets_nothing_and_the_node_goes_on() {
+fn hand_off_to_another_replica_or_cluster_is_refused() {
     watched(|| {
         let (ground, mut replicas) = connected(1, "");
         let config = || ground.config(AUTH, QUICK);
@@ -379,9 +382,9 @@ fn another_replica_gets_nothing_and_the_node_goes_on() {
     });
 }
 
-/// The system says nothing but that something is missing.
+/// The kernel reports only that the descriptor is missing, so the error must name the likely cause.
 #[test]
-fn a_successor_without_room_for_files_says_so() {
+fn successor_reports_the_open_file_limit() {
     alone(None, || {
         let ground = Ground::new(2, "");
         let (config, endpoint) = (ground.config(AUTH, QUICK), ground.endpoint(0, 1));
@@ -398,14 +401,14 @@ fn a_successor_without_room_for_files_says_so() {
             error.starts_with("can't take over the listener: ") && error.contains("open files"),
             "{error}"
         );
-        let told = HandOffError::Refused(RefusalCode::DESCRIPTOR).to_string();
-        assert_eq!(giving.join().unwrap(), told);
+        let expected = HandOffError::Refused(RefusalCode::DESCRIPTOR).to_string();
+        assert_eq!(giving.join().unwrap(), expected);
     });
 }
 
-/// What [`HandOverError::BrokenOff`] says of it.
+/// Checks the behaviour documented on [`HandOverError::BrokenOff`].
 #[test]
-fn a_node_that_did_not_get_all_keeps_no_link() {
+fn successor_keeps_no_link_from_an_incomplete_transfer() {
     watched(|| {
         let ground = Ground::new(2, "");
         let (node, peer) = (ground.endpoint(0, 1), ground.endpoint(1, 1));
@@ -430,11 +433,11 @@ fn a_node_that_did_not_get_all_keeps_no_link() {
 }
 
 #[test]
-fn a_successor_with_another_key_gets_no_link_and_the_peers_make_new_ones() {
+fn successor_with_another_key_gets_no_link() {
     watched(|| {
         let ground = Ground::new(2, "");
         let mut replicas = replink_tests::nodes::start_all(&ground, AUTH, QUICK, 1);
-        poll_until(&mut replicas, "they are connected", |replicas| {
+        poll_until(&mut replicas, "the nodes are linked", |replicas| {
             replicas.iter().all(|replica| replica.links() == 1)
         });
         let (ours, theirs) = UnixStream::pair().unwrap();
@@ -451,9 +454,10 @@ fn a_successor_with_another_key_gets_no_link_and_the_peers_make_new_ones() {
     });
 }
 
-/// A dialer has a link as soon as it has answered the challenge. What it sent there would be lost.
+/// A dialer considers the link up once it has sent its Finish. Dropping that handshake would lose the frames
+/// that it then sends.
 #[test]
-fn a_link_that_its_peer_takes_for_made_goes_along() {
+fn handshake_that_the_peer_has_finished_is_handed_off() {
     watched(|| {
         let ground = Ground::new(2, "");
         let options = NodeOptions::new(ReplicaId(1));
@@ -465,9 +469,9 @@ fn a_link_that_its_peer_takes_for_made_goes_along() {
         let surrender = node[0].handle().surrender().unwrap();
         node[0].poll(Duration::ZERO);
         link.send(&peer.finish(&hello, &challenge));
-        poll_until(&mut node, "it is there", |_| surrender.is_complete());
+        poll_until(&mut node, "the links are surrendered", |_| surrender.is_complete());
         assert_eq!(node[0].ups().count(), 1);
         assert_eq!(node[0].downs().next().unwrap().reason, DownReason::HandedOver);
-        poll_until(&mut node, "it has stopped", |node| node[0].shards[0].is_stopped());
+        poll_until(&mut node, "the node has stopped", |node| node[0].shards[0].is_stopped());
     });
 }

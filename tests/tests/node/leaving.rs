@@ -1,4 +1,4 @@
-//! Leaving loses nothing, and who is at fault is told so (C-3).
+//! Tests that a graceful close loses no frames, and that a peer at fault receives the reason (C-3).
 
 use bytes::Bytes;
 use replink_frame::{Command, GoodbyeReason, ReplicaId, Status};
@@ -13,59 +13,62 @@ use replink_transport::node::{NodeOptions, Warning};
 
 use crate::mesh::{acceptor, dialed};
 
-/// Larger than what sockets keep.
-const MUCH: usize = 500_000;
+/// A body length at which a few frames overflow the socket buffers.
+const LARGE_BODY: usize = 500_000;
 
 #[test]
-fn who_leaves_delivers_what_still_comes() {
+fn closing_node_still_delivers_incoming_frames() {
     watched(|| {
         let (ground, mut node) = acceptor("");
         let (mut sender, mut receiver) = dialed(&ground, &mut node, 5);
         node[0].handle().shutdown();
-        let said = poll_while(&mut node, || receive_control(&mut receiver));
-        assert_eq!(said, ControlMessage::Goodbye(GoodbyeReason::SHUTDOWN));
+        let message = poll_while(&mut node, || receive_control(&mut receiver));
+        assert_eq!(message, ControlMessage::Goodbye(GoodbyeReason::SHUTDOWN));
         let end = poll_while(&mut node, || receive(&mut receiver).unwrap_err());
-        assert!(matches!(end, LinkEnd::Left(GoodbyeReason::SHUTDOWN)), "and then nothing: {end:?}");
+        assert!(
+            matches!(end, LinkEnd::Left(GoodbyeReason::SHUTDOWN)),
+            "expected the end of the link: {end:?}"
+        );
         let refused = node[0].handle().send(ReplicaId(0), &prepare(9, 0), Bytes::new()).unwrap_err();
         assert!(matches!(refused.cause(), SendCause::NotConnected | SendCause::Leaving));
         poll_while(&mut node, || {
             for view in 0..20 {
-                sender.send(&prepare(view, MUCH), vec![1; MUCH]).unwrap();
+                sender.send(&prepare(view, LARGE_BODY), vec![1; LARGE_BODY]).unwrap();
             }
             sender.goodbye(GoodbyeReason::SHUTDOWN).unwrap();
         });
-        poll_until(&mut node, "it has stopped", |node| node[0].shards[0].is_stopped());
+        poll_until(&mut node, "the node has stopped", |node| node[0].shards[0].is_stopped());
         let views: Vec<u32> = node[0].frames().map(|(_, _, frame)| frame.header.view.get()).collect();
         assert!(views.into_iter().eq(0..20));
         let reason = node[0].downs().next().unwrap().reason;
         assert_eq!(reason, DownReason::Ended(GoodbyeReason::SHUTDOWN));
         let last = node[0].seen.iter().rposition(|seen| matches!(seen, Seen::Frame(..))).unwrap();
-        assert!(matches!(node[0].seen[last + 1], Seen::Down(_)), "behind all of it");
+        assert!(matches!(node[0].seen[last + 1], Seen::Down(_)), "Down must follow the last frame");
     });
 }
 
-/// Each link waits for the end of those before it, and keeps its descriptor until then. A peer that never ends the first one
-/// would take all that there are.
+/// A replaced link keeps its descriptor until all earlier links have ended. Without a limit, a peer that
+/// never closes its first link could exhaust the descriptors.
 #[test]
-fn whoever_leaves_one_link_for_long_has_not_many_others() {
+fn links_waiting_on_an_unclosed_link_are_limited() {
     watched(|| {
         let (ground, mut node) = acceptor("");
         let _first = dialed(&ground, &mut node, 5);
         let mut last = None;
         for _ in 0..30 {
-            // The one before is closed by that.
+            // The assignment closes the previous connection.
             last = Some(poll_while(&mut node, || ground.dial(&ground.endpoint(0, 5), 1, 1).unwrap()));
         }
         let is_busy = |node: &Replica| node.refusals().any(|refusal| refusal.status == Status::BUSY);
-        poll_until(&mut node, "there are too many", |node| is_busy(&node[0]));
+        poll_until(&mut node, "the node rejects the peer as busy", |node| is_busy(&node[0]));
         assert!(node[0].ups().count() <= 17, "{}", node[0].ups().count());
         drop(last);
     });
 }
 
-/// What it sent before it was taken off the roster it was allowed to send.
+/// Frames that a replica sent before its removal from the roster were permitted, so they are delivered.
 #[test]
-fn what_a_removed_replica_has_sent_before_is_delivered() {
+fn frames_in_flight_from_a_removed_replica_are_delivered() {
     watched(|| {
         let ground = Ground::new(2, "");
         let commands = CommandPolicy::default().deny(Role::Standby, Command::PREPARE);
@@ -73,46 +76,46 @@ fn what_a_removed_replica_has_sent_before_is_delivered() {
         let mut node = [Replica::start(&ground, ground.config(AUTH, QUICK), options, 1)];
         let (mut sender, mut receiver) = dialed(&ground, &mut node, 5);
         node[0].handle().reload(ground.roster(AUTH, QUICK, |id| (id == 1).then_some(""))).unwrap();
-        let said = poll_while(&mut node, || receive_control(&mut receiver));
-        assert_eq!(said, ControlMessage::Goodbye(GoodbyeReason::OPERATOR));
+        let message = poll_while(&mut node, || receive_control(&mut receiver));
+        assert_eq!(message, ControlMessage::Goodbye(GoodbyeReason::OPERATOR));
         poll_while(&mut node, || {
             (0..20).for_each(|view| sender.send(&prepare(view, 9), vec![1; 9]).unwrap());
             sender.goodbye(GoodbyeReason::OPERATOR).unwrap();
         });
-        poll_until(&mut node, "it is down", |node| node[0].downs().count() == 1);
+        poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
         assert_eq!(node[0].downs().next().unwrap().reason, DownReason::Ended(GoodbyeReason::OPERATOR));
         assert_eq!(node[0].frames().count(), 20);
     });
 }
 
 #[test]
-fn who_is_left_sends_what_is_queued_and_says_goodbye() {
+fn node_flushes_its_queue_before_answering_a_goodbye() {
     watched(|| {
         let (ground, mut node) = acceptor("");
         let (sender, mut receiver) = dialed(&ground, &mut node, 5);
-        let body = Bytes::from(vec![7; MUCH]);
+        let body = Bytes::from(vec![7; LARGE_BODY]);
         for view in 0..20 {
-            node[0].handle().send(ReplicaId(0), &prepare(view, MUCH), body.clone()).unwrap();
+            node[0].handle().send(ReplicaId(0), &prepare(view, LARGE_BODY), body.clone()).unwrap();
         }
-        assert!(node[0].handle().stats().links[0].sent.queued_frames > 0, "some of it waits");
+        assert!(node[0].handle().stats().links[0].sent.queued_frames > 0, "some frames should be queued");
         sender.goodbye(GoodbyeReason::OPERATOR).unwrap();
-        poll_until(&mut node, "it is down", |node| node[0].downs().count() == 1);
+        poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
         assert_eq!(node[0].downs().next().unwrap().reason, DownReason::Left(GoodbyeReason::OPERATOR));
         let views: Vec<u32> = poll_while(&mut node, || {
             (0..20).map(|_| receive(&mut receiver).unwrap().frame().header.view.get()).collect()
         });
         assert!(views.into_iter().eq(0..20));
-        let said = poll_while(&mut node, || receive_control(&mut receiver));
-        assert!(matches!(said, ControlMessage::Goodbye(_)), "{said:?}");
+        let message = poll_while(&mut node, || receive_control(&mut receiver));
+        assert!(matches!(message, ControlMessage::Goodbye(_)), "{message:?}");
         let end = poll_while(&mut node, || receive(&mut receiver).unwrap_err());
         assert!(matches!(end, LinkEnd::Left(_)), "{end:?}");
     });
 }
 
-/// A dialer without authentication has a link as soon as somebody takes its connection (H-12): one that ends would cost it
-/// a link each time that it dials anew.
+/// Without authentication, a dialer considers a link up as soon as its connection is accepted (H-12). If a
+/// stopping node kept accepting, each redial would appear as another link that comes up and is lost.
 #[test]
-fn who_ends_takes_no_connection_of_peers_without_a_key() {
+fn stopping_node_does_not_accept_unauthenticated_peers() {
     watched(|| {
         let mut ground = Ground::new(3, "");
         let start = |id, auth: &str| {
@@ -121,63 +124,63 @@ fn who_ends_takes_no_connection_of_peers_without_a_key() {
         };
         let mut replicas = [start(1, "enabled = false"), start(2, &format!("{AUTH}\nmigrating = true"))];
         ground.close(2);
-        // Its goodbye is waited for.
+        // This peer never answers the goodbye, which keeps the node in its shutdown phase.
         let slow = ground.endpoint(0, 5);
         let _slow = poll_while(&mut replicas, || ground.dial(&slow, 2, 1).unwrap());
         poll_until(&mut replicas, "all are linked", |all| all[1].links() == 2 && all[0].links() == 1);
         replicas[1].handle().shutdown();
-        poll_until(&mut replicas, "it has stopped", |all| all[1].shards[0].is_stopped());
+        poll_until(&mut replicas, "the node has stopped", |all| all[1].shards[0].is_stopped());
         let downs: Vec<_> = replicas[0].downs().map(|down| down.reason).collect();
         assert_eq!((replicas[0].ups().count(), downs.len()), (1, 1), "{downs:?}");
     });
 }
 
-/// The peer says goodbye and reads no more: the embedder was told that what waits still goes out.
+/// The peer says goodbye and stops reading. `Down` reported no undelivered frames, so a warning must follow.
 #[test]
-fn what_a_link_that_is_left_did_not_get_out_is_told() {
+fn frames_left_unsent_after_a_goodbye_cause_a_warning() {
     watched(|| {
         let (ground, mut node) = acceptor("");
         let (sender, receiver) = dialed(&ground, &mut node, 5);
-        let body = Bytes::from(vec![7; MUCH]);
+        let body = Bytes::from(vec![7; LARGE_BODY]);
         for view in 0..20 {
-            node[0].handle().send(ReplicaId(0), &prepare(view, MUCH), body.clone()).unwrap();
+            node[0].handle().send(ReplicaId(0), &prepare(view, LARGE_BODY), body.clone()).unwrap();
         }
         sender.goodbye(GoodbyeReason::OPERATOR).unwrap();
-        poll_until(&mut node, "it is down", |node| node[0].downs().count() == 1);
-        assert_eq!(node[0].downs().next().unwrap().undelivered, 0, "it still goes out");
+        poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
+        assert_eq!(node[0].downs().next().unwrap().undelivered, 0, "the queue is still draining");
         drop(receiver);
-        let told = |node: &Replica| {
+        let undelivered = |node: &Replica| {
             node.warnings().find_map(|warning| match warning {
                 Warning::Undelivered { peer, lane: 0, frames, .. } => Some((peer.0, *frames)),
                 _ => None,
             })
         };
-        poll_until(&mut node, "it is told", |node| told(&node[0]).is_some());
-        let (peer, frames) = told(&node[0]).unwrap();
+        poll_until(&mut node, "the warning is emitted", |node| undelivered(&node[0]).is_some());
+        let (peer, frames) = undelivered(&node[0]).unwrap();
         assert!(peer == 0 && (1..=20).contains(&frames), "{frames}");
     });
 }
 
-/// A frame above the limit ends the link; its sender learns why, although it is in the middle of it.
+/// An oversized frame ends the link. Its sender receives the reason although it is still sending the frame.
 #[test]
-fn a_frame_that_is_too_large_is_called_that() {
+fn oversized_frame_is_answered_with_frame_too_large() {
     watched(|| {
         for sealed in ["required", "off"] {
             let link = format!("max_frame_size = \"64KiB\"\nsealed = \"{sealed}\"\n");
             let (ground, mut node) = acceptor(&link);
             let (mut sender, mut receiver) = dialed(&ground, &mut node, 5);
-            let said = poll_while(&mut node, || {
+            let message = poll_while(&mut node, || {
                 std::thread::scope(|scope| {
-                    // It may fail: the other end closes once it has said why.
+                    // The send may fail, because the node closes after its goodbye.
                     scope.spawn(|| sender.send(&prepare(1, 900_000), vec![0; 900_000]));
                     receive_control(&mut receiver)
                 })
             });
-            assert_eq!(said, ControlMessage::Goodbye(GoodbyeReason::FRAME_TOO_LARGE));
-            poll_until(&mut node, "it is down", |node| node[0].downs().count() == 1);
+            assert_eq!(message, ControlMessage::Goodbye(GoodbyeReason::FRAME_TOO_LARGE));
+            poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
             let reason = node[0].downs().next().unwrap().reason;
             assert!(matches!(reason, DownReason::Lost(Loss::Violation(_))), "{reason:?}");
-            // The link of the one that was told is not in the way of its next one.
+            // The failed link must not block the peer's next one.
             drop((sender, receiver));
             let _again = dialed(&ground, &mut node, 5);
         }

@@ -1,4 +1,4 @@
-//! What counts as life (C-1), and who asks for it (C-2).
+//! Tests of what counts as evidence that a peer is alive (C-1), and of when a node sends pings (C-2).
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -20,7 +20,8 @@ use crate::mesh::{acceptor, dialed, dialed_by_hand};
 
 const HEARTBEATS: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"300ms\"\n";
 
-/// Now and then a byte of something that never becomes whole: what someone on the path can make who holds no key.
+/// Slowly sends the bytes of a record or header that never completes, as an on-path attacker without a key
+/// could.
 struct Drip {
     rest: std::vec::IntoIter<u8>,
     last: Instant,
@@ -29,27 +30,27 @@ struct Drip {
 impl Drip {
     fn new() -> Self {
         let mut bytes = vec![0; 250];
-        bytes[2] = 1; // as a length it is one that can be
+        bytes[2] = 1; // makes the first bytes a valid record length
         Self { rest: bytes.into_iter(), last: Instant::now() }
     }
 
-    fn go_on(&mut self, stream: &mut impl Write) {
+    fn send_if_due(&mut self, stream: &mut impl Write) {
         if self.last.elapsed() >= Duration::from_millis(8) {
             self.last = Instant::now();
-            let byte = self.rest.next().expect("the test is over before it is whole");
+            let byte = self.rest.next().expect("ran out of bytes to drip");
             stream.write_all(&[byte]).unwrap();
         }
     }
 }
 
 #[test]
-fn bytes_that_prove_nothing_keep_no_sealed_link() {
+fn unauthenticated_bytes_do_not_keep_a_sealed_link_alive() {
     watched(|| {
         let (ground, mut node) = acceptor(&format!("{HEARTBEATS}sealed = \"required\"\n"));
         let (sender, _receiver) = dialed(&ground, &mut node, 5);
         let mut drip = Drip::new();
-        poll_until(&mut node, "its silence is noticed", |node| {
-            drip.go_on(&mut sender.link().stream());
+        poll_until(&mut node, "the link has timed out", |node| {
+            drip.send_if_due(&mut sender.link().stream());
             node[0].downs().count() == 1
         });
         let reason = node[0].downs().next().unwrap().reason;
@@ -57,23 +58,24 @@ fn bytes_that_prove_nothing_keep_no_sealed_link() {
     });
 }
 
-/// A large frame may take longer than the timer.
+/// On an unsealed link any byte counts, because a large frame may take longer than the timeout.
 #[test]
-fn bytes_keep_a_link_that_is_not_sealed() {
+fn any_bytes_keep_an_unsealed_link_alive() {
     watched(|| {
         let (ground, mut node) = acceptor(&format!("{HEARTBEATS}sealed = \"off\"\n"));
         let (sender, _receiver) = dialed(&ground, &mut node, 5);
         let (mut drip, began) = (Drip::new(), Instant::now());
-        poll_until(&mut node, "three times the timeout", |_| {
-            drip.go_on(&mut sender.link().stream());
+        poll_until(&mut node, "three timeouts have passed", |_| {
+            drip.send_if_due(&mut sender.link().stream());
             began.elapsed() > Duration::from_millis(900)
         });
         assert_eq!((node[0].links(), node[0].downs().count()), (1, 0));
     });
 }
 
-/// A follower that is at work for a while reads nothing, and its window is shut. It is heard from all the time, and its
-/// machine answers: that is backpressure, and no loss. In version 1, where nothing is heard, its machine speaks for it.
+/// A busy follower stops reading, so its TCP window closes. It still sends pings and its host still
+/// acknowledges probes, so this is backpressure and not a loss. Version 1 has no pings, and relies on the
+/// host alone.
 #[test]
 fn a_peer_that_does_not_read_keeps_its_link() {
     watched(|| {
@@ -84,9 +86,9 @@ fn a_peer_that_does_not_read_keeps_its_link() {
             let mut node = [Replica::start(&ground, config, NodeOptions::new(ReplicaId(1)), 1)];
             let (mut sender, _unread) = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
             SockRef::from(sender.link()).set_recv_buffer_size(4096).unwrap();
-            poll_until(&mut node, "it is up", |node| node[0].links() == 1);
+            poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
             let (mut began, mut full) = (Instant::now(), false);
-            poll_until(&mut node, "five times the timeout without room", |node| {
+            poll_until(&mut node, "the queue has been full for five timeouts", |node| {
                 sender.ping().unwrap();
                 let sent = node[0].handle().send(ReplicaId(0), &prepare(1, 1 << 16), vec![7; 1 << 16]);
                 if sent.is_err() && !std::mem::replace(&mut full, true) {
@@ -99,10 +101,10 @@ fn a_peer_that_does_not_read_keeps_its_link() {
     });
 }
 
-/// Someone has kept what a replica said before it died, and lets it out little by little: frames, and pongs for
-/// pings of long ago. The replica that comes back is let in at once.
+/// An on-path attacker delays the traffic of a replica that has since died, and releases it slowly: frames,
+/// and pongs for old pings. The restarted replica must still be admitted at once.
 #[test]
-fn what_was_held_back_does_not_keep_a_restarted_replica_out() {
+fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
     watched(|| {
         for sealed in ["required", "off"] {
             let link = format!("heartbeat_interval = \"50ms\"\nsealed = \"{sealed}\"\n");
@@ -110,12 +112,13 @@ fn what_was_held_back_does_not_keep_a_restarted_replica_out() {
             let (mut sender, mut receiver) = dialed(&ground, &mut node, 5);
             receiver.set_timeout(Some(Duration::from_millis(1))).unwrap();
             let (mut pings, began) = (Vec::new(), Instant::now());
-            poll_until(&mut node, "the newcomer would win", |_| {
+            poll_until(&mut node, "the last timely pong is stale", |_| {
                 if let Some(Received::Control(ControlMessage::Ping { counter })) = receiver.receive().unwrap()
                 {
                     pings.push(counter);
                 }
-                // As long as it lived it answered at once. Then comes a pong now and then, and frames all the time.
+                // While the replica is alive, it answers at once. After that, pongs lag by eight pings and
+                // frames keep flowing.
                 let living = began.elapsed() < Duration::from_millis(200);
                 if pings.len() > if living { 0 } else { 8 } {
                     sender.pong(pings.remove(0)).unwrap();
@@ -123,20 +126,24 @@ fn what_was_held_back_does_not_keep_a_restarted_replica_out() {
                 sender.send(&prepare(1, 0), Bytes::new()).unwrap();
                 began.elapsed() > Duration::from_millis(900)
             });
-            assert_eq!((node[0].links(), node[0].downs().count()), (1, 0), "it is kept where nobody comes");
+            assert_eq!(
+                (node[0].links(), node[0].downs().count()),
+                (1, 0),
+                "the link stays up until it is replaced"
+            );
             let endpoint = ground.endpoint(0, 6);
             let _restarted = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
-            poll_until(&mut node, "it is up", |node| node[0].ups().count() == 2);
+            poll_until(&mut node, "the link is up", |node| node[0].ups().count() == 2);
             assert_eq!(node[0].downs().next().unwrap().reason, DownReason::Superseded);
             assert_eq!(node[0].ups().last().unwrap().peer.incarnation, 6);
-            assert_eq!(node[0].warnings().count(), 0, "and nobody is accused");
+            assert_eq!(node[0].warnings().count(), 0, "no duplicate should be reported");
         }
     });
 }
 
-/// C-2: an end without heartbeats answers pings, and while a frame is arriving it sends pings of its own.
+/// C-2: a node without heartbeats still answers pings, and sends its own while a frame is arriving.
 #[test]
-fn without_heartbeats_a_frame_that_is_arriving_brings_pings() {
+fn node_without_heartbeats_pings_while_a_frame_arrives() {
     watched(|| {
         let (ground, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
         let (mut link, session) = dialed_by_hand(&ground, &mut node);
@@ -144,7 +151,7 @@ fn without_heartbeats_a_frame_that_is_arriving_brings_pings() {
         link.send(&peer.control(&session, "dialer->acceptor", command::PING, 1, 0));
         let pong = poll_while(&mut node, || link.read());
         assert_eq!((pong[at::COMMAND], &pong[136..144]), (command::PONG, &1u64.to_le_bytes()[..]));
-        // A header, of whose body nothing comes yet.
+        // Send a header without its body.
         let mut frame = peer.frame(command::PREPARE);
         put(&mut frame, at::SIZE, &100_256u32.to_le_bytes());
         link.send(&frame);
@@ -156,20 +163,21 @@ fn without_heartbeats_a_frame_that_is_arriving_brings_pings() {
         assert!(Duration::from_secs(2) <= took && took < Duration::from_secs(10), "{took:?}");
         assert_eq!((node[0].links(), node[0].downs().count()), (1, 0));
         link.send(&vec![0; 100_000]);
-        poll_until(&mut node, "the frame is there", |node| node[0].frames().count() == 1);
+        poll_until(&mut node, "the frame has arrived", |node| node[0].frames().count() == 1);
     });
 }
 
-/// The frames of the next link have to wait for the one before (C-3), and the peer's pings lie behind them.
+/// The new link is not read until the previous link ends (C-3), so the node cannot see the peer's pings on
+/// it. It must send pings of its own.
 #[test]
-fn a_link_that_waits_for_its_turn_shows_life() {
+fn link_waiting_for_its_predecessor_sends_pings() {
     watched(|| {
         let (ground, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
         let peer = RawPeer::new(0, SECRET);
         let mut frame = peer.frame(command::PREPARE);
         put(&mut frame, at::SIZE, &100_256u32.to_le_bytes());
         let (mut before, _) = dialed_by_hand(&ground, &mut node);
-        before.send(&frame); // of whose body nothing comes
+        before.send(&frame); // the body never follows
         let (mut next, _) = dialed_by_hand(&ground, &mut node);
         next.send(&peer.frame(command::PREPARE));
         assert_eq!(poll_while(&mut node, || next.read())[at::COMMAND], command::PING);

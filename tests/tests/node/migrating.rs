@@ -1,4 +1,5 @@
-//! From no authentication to a key, and from one shared key to pair secrets, while the cluster works (H-12, K-3).
+//! Tests that a working cluster can migrate from no authentication to a shared key (H-12), and from a shared
+//! key to pair secrets (K-3).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,60 +15,61 @@ use replink_tests::watchdog::watched;
 use replink_transport::config::Config;
 use replink_transport::node::{NodeOptions, RejectedBy, Warning};
 
-/// What replicas have told each other: as a consensus does, each sends a number again until it is acknowledged.
+/// A consensus-like workload: each replica resends a number to each peer until it is acknowledged, then sends
+/// the next.
 #[derive(Default)]
-struct Work {
-    /// The number that is under way, by sender and receiver.
-    under_way: BTreeMap<(u8, u8), u32>,
-    /// What came last, by receiver and sender.
-    came: BTreeMap<(u8, u8), u32>,
-    /// Events looked at already, by replica.
-    looked: [usize; 3],
-    turns: u32,
+struct Workload {
+    /// The unacknowledged number, by sender and receiver.
+    in_flight: BTreeMap<(u8, u8), u32>,
+    /// The last number received, by receiver and sender.
+    last_received: BTreeMap<(u8, u8), u32>,
+    /// The number of events already processed, by replica.
+    processed: [usize; 3],
+    steps: u32,
 }
 
-impl Work {
-    fn go_on(&mut self, replicas: &mut [Replica]) {
-        self.turns += 1;
+impl Workload {
+    fn step(&mut self, replicas: &mut [Replica]) {
+        self.steps += 1;
         for replica in replicas.iter() {
             let me = replica.id.0;
-            let seen = &replica.seen[self.looked[usize::from(me)].min(replica.seen.len())..];
-            self.looked[usize::from(me)] = replica.seen.len();
+            let seen = &replica.seen[self.processed[usize::from(me)].min(replica.seen.len())..];
+            self.processed[usize::from(me)] = replica.seen.len();
             for seen in seen {
                 let Seen::Frame(_, from, _, frame) = seen else { continue };
                 let number = frame.header.view.get();
                 if frame.header.command == Command::PREPARE {
-                    let last = self.came.entry((me, from.0)).or_default();
-                    // Again what was not acknowledged, or the next: none was left out.
+                    let last = self.last_received.entry((me, from.0)).or_default();
+                    // A retransmission or the next number, but never a gap.
                     assert!(number == *last || number == *last + 1, "{number} after {last}");
                     *last = number;
                     let mut acknowledgement = prepare(number, 0);
                     acknowledgement.command = Command::PREPARE_OK;
                     let _again = replica.handle().send(*from, &acknowledgement, Bytes::new());
-                } else if self.under_way.get(&(me, from.0)) == Some(&number) {
-                    self.under_way.insert((me, from.0), number + 1);
+                } else if self.in_flight.get(&(me, from.0)) == Some(&number) {
+                    self.in_flight.insert((me, from.0), number + 1);
                 }
             }
             for to in (0..3).filter(|&to| to != me) {
-                let number = *self.under_way.entry((me, to)).or_insert(1);
+                let number = *self.in_flight.entry((me, to)).or_insert(1);
                 let header: GenericHeader = prepare(number, 0);
                 let _again = replica.handle().send(ReplicaId(to), &header, Bytes::new());
             }
         }
-        // A quorum of links: two replicas that are linked are a majority of three.
-        assert!(replicas.iter().any(|replica| replica.links() > 0), "in turn {}", self.turns);
+        // A quorum must remain: two linked replicas are a majority of three.
+        assert!(replicas.iter().any(|replica| replica.links() > 0), "no quorum in step {}", self.steps);
     }
 
     fn least(&self) -> u32 {
-        self.came.values().copied().min().unwrap_or(0)
+        self.last_received.values().copied().min().unwrap_or(0)
     }
 }
 
-/// All have all their links, and all of these are as `right` says.
-fn settled(replicas: &[Replica], right: impl Fn(Authentication) -> bool) -> bool {
+/// Returns whether every replica has both its links, and `is_expected` accepts the authentication of each.
+fn settled(replicas: &[Replica], is_expected: impl Fn(Authentication) -> bool) -> bool {
     replicas.iter().all(|replica| {
         let links = replica.handle().stats().links;
-        links.len() == 2 && links.iter().all(|link| right(link.peer.authentication))
+        links.len() == 2 && links.iter().all(|link| is_expected(link.peer.authentication))
     })
 }
 
@@ -85,39 +87,39 @@ fn three_nodes_get_a_key_without_an_outage() {
         let ground = Ground::new(3, "");
         let mut replicas: Vec<_> = (0..3).map(|id| start(&ground, id, "enabled = false")).collect();
         poll_until(&mut replicas, "all are connected", |all| settled(all, |one| !keyed(one)));
-        let mut work = Work::default();
+        let mut work = Workload::default();
         let migrating = format!("{AUTH}\nmigrating = true");
         for id in [1, 0, 2] {
-            // `enabled` takes a restart.
+            // Changing `enabled` requires a restart.
             drop(replicas.remove(id));
             replicas.insert(id, start(&ground, u8::try_from(id).unwrap(), &migrating));
-            work.looked[id] = 0;
+            work.processed[id] = 0;
             let before = work.least();
-            poll_until(&mut replicas, "all are connected, and work goes on", |all| {
-                work.go_on(all);
+            poll_until(&mut replicas, "all are connected, and the workload advances", |all| {
+                work.step(all);
                 settled(all, |_| true) && work.least() > before + 5
             });
         }
         poll_until(&mut replicas, "all have authenticated links", |all| {
-            work.go_on(all);
+            work.step(all);
             settled(all, keyed)
         });
         let unauthenticated = |one: &Replica| {
             one.warnings().filter(|warning| matches!(warning, Warning::Unauthenticated { .. })).count()
         };
-        assert!(replicas[..2].iter().all(|one| unauthenticated(one) > 0), "each such link is warned of");
+        assert!(replicas[..2].iter().all(|one| unauthenticated(one) > 0), "expected a warning");
         let before: Vec<usize> = replicas.iter().map(|one| one.downs().count()).collect();
         for id in 0..3 {
             let reloads = |all: &[Replica]| all[id].count(|seen| matches!(seen, Seen::Reloaded));
             replicas[id].handle().reload(ground.config(AUTH, QUICK)).unwrap();
-            poll_until(&mut replicas, "it is in force", |all| {
-                work.go_on(all);
+            poll_until(&mut replicas, "the reload is applied", |all| {
+                work.step(all);
                 reloads(all) == 1
             });
         }
         let least = work.least();
-        poll_until(&mut replicas, "work goes on", |all| {
-            work.go_on(all);
+        poll_until(&mut replicas, "the workload advances", |all| {
+            work.step(all);
             work.least() > least + 20
         });
         assert!(settled(&replicas, keyed));
@@ -129,7 +131,7 @@ fn three_nodes_get_a_key_without_an_outage() {
 
 const SHARED: &str = "a secret for tests, 32 bytes or more";
 
-/// The configuration of replica `id`, with pair secrets in a file of its own.
+/// Writes the pair secrets and the configuration of replica `id` to files, and loads them.
 fn pairwise(ground: &Ground, directory: &Path, id: u8, accepted: &str) -> Config {
     let root = Secret::new(b"a root that stays offline, 32 bytes and more".to_vec()).unwrap();
     let lines = (0..3).filter(|&peer| peer != id).map(|peer| {
@@ -163,7 +165,7 @@ fn three_nodes_go_from_a_shared_key_to_pair_secrets() {
         let mut replicas: Vec<_> = (0..3).map(|id| start(&ground, id, AUTH)).collect();
         poll_until(&mut replicas, "all are connected", |all| settled(all, keyed));
         let shared = replicas[0].ups().next().unwrap().peer.authentication;
-        let mut work = Work::default();
+        let mut work = Workload::default();
         for accepted in [format!("accept_secrets = [\"{SHARED}\"]"), String::new()] {
             for id in [2, 0, 1] {
                 let config = pairwise(&ground, directory.path(), id, &accepted);
@@ -171,35 +173,36 @@ fn three_nodes_go_from_a_shared_key_to_pair_secrets() {
                 let before = replicas[replica].count(|seen| matches!(seen, Seen::Reloaded));
                 replicas[replica].handle().reload(config).unwrap();
                 let least = work.least();
-                poll_until(&mut replicas, "it is in force, and work goes on", |all| {
-                    work.go_on(all);
+                poll_until(&mut replicas, "the reload is applied and the workload advances", |all| {
+                    work.step(all);
                     all[replica].count(|seen| matches!(seen, Seen::Reloaded)) > before
                         && settled(all, keyed)
                         && work.least() > least + 5
                 });
             }
         }
-        poll_until(&mut replicas, "all links are of pairs", |all| {
-            work.go_on(all);
+        poll_until(&mut replicas, "all links use pair secrets", |all| {
+            work.step(all);
             settled(all, |one| keyed(one) && one != shared)
         });
-        // C-3: links of a key that is not accepted any more leave, and lose nothing.
+        // C-3: links under the retired key close gracefully, without losing frames.
         assert!(replicas.iter().flat_map(Replica::downs).all(|down| down.undelivered == 0));
     });
 }
 
-/// Somebody without a key waits for the moment at which the replica that he says he is has no link.
+/// A client without a key claims the id of a replica that has an authenticated link. The reject must be
+/// reported.
 #[test]
-fn who_is_turned_away_without_a_key_is_told_of() {
+fn unauthenticated_impostor_is_rejected_and_reported() {
     watched(|| {
         let ground = Ground::new(2, "");
         let mut replicas = [start(&ground, 0, AUTH), start(&ground, 1, &format!("{AUTH}\nmigrating = true"))];
-        poll_until(&mut replicas, "they are linked", |all| all.iter().all(|one| one.links() == 1));
-        let unproved = ground.config("enabled = false", QUICK).endpoint(ReplicaId(0), None, 6).unwrap();
-        let dialed = poll_while(&mut replicas, || ground.dial(&unproved, 1, 1));
+        poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
+        let keyless = ground.config("enabled = false", QUICK).endpoint(ReplicaId(0), None, 6).unwrap();
+        let dialed = poll_while(&mut replicas, || ground.dial(&keyless, 1, 1));
         let refused =
             |seen: &Seen| matches!(seen, Seen::Rejected(refusal) if refusal.peer == Some(ReplicaId(0)));
-        poll_until(&mut replicas, "it is told", |all| all[1].count(refused) == 1);
+        poll_until(&mut replicas, "the reject is reported", |all| all[1].count(refused) == 1);
         assert!(replicas[1].handle().stats().handshakes.iter().any(|(_, by, _)| *by == RejectedBy::Us));
         assert_eq!(replicas[1].links(), 1);
         drop(dialed);

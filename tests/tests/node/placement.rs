@@ -1,4 +1,4 @@
-//! Which shard has which link, and which lane it sends on.
+//! Tests of which shard owns each link, and on which lane each shard sends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use replink_tests::watchdog::watched;
 use replink_transport::SendCause;
 use replink_transport::node::{Event, Node, NodeOptions, Placement, Shard};
 
-/// Peer and shard of each link of replica 2 of three, whose links are placed by `placement`.
+/// Starts three replicas with `placement`, and returns the peer and shard of each link of replica 2.
 fn placed(placement: &Placement, shards: usize) -> Vec<(u8, usize)> {
     let ground = Ground::new(3, "");
     let start = |id| {
@@ -28,11 +28,11 @@ fn placed(placement: &Placement, shards: usize) -> Vec<(u8, usize)> {
 }
 
 #[test]
-fn links_go_where_their_placement_says() {
+fn links_are_assigned_to_shards_by_the_placement() {
     watched(|| {
         let mut shards: Vec<_> = placed(&Placement::Balanced, 2).iter().map(|link| link.1).collect();
         shards.sort_unstable();
-        assert_eq!(shards, [0, 1], "one each, in whichever order they came");
+        assert_eq!(shards, [0, 1], "expected one link per shard");
         assert_eq!(placed(&Placement::ByPeer, 2), [(0, 0), (1, 1)]);
         assert_eq!(placed(&Placement::ByPeer, 1), [(0, 0), (1, 0)]);
         let function = Placement::Function(Arc::new(|peer| usize::from(peer.replica.0) + 6));
@@ -40,9 +40,9 @@ fn links_go_where_their_placement_says() {
     });
 }
 
-/// Else two of them would soon have the work of all.
+/// Otherwise reconnects would pile the links up on a few shards.
 #[test]
-fn a_link_that_comes_back_goes_to_the_shard_that_has_none() {
+fn reconnected_link_goes_to_the_idle_shard() {
     watched(|| {
         let ground = Ground::new(3, "");
         let start =
@@ -52,7 +52,7 @@ fn a_link_that_comes_back_goes_to_the_shard_that_has_none() {
         let links = |replicas: &[Replica]| replicas[2].handle().stats().links;
         let second = links(&replicas).iter().find(|link| link.shard == 1).unwrap().peer.replica;
         replicas.remove(usize::from(second.0));
-        poll_until(&mut replicas, "it is down", |all| all[1].links() == 1);
+        poll_until(&mut replicas, "the link is down", |all| all[1].links() == 1);
         replicas.insert(second.0.into(), start(second.0));
         poll_until(&mut replicas, "all are connected again", |all| all.iter().all(|one| one.links() == 2));
         let shards: Vec<_> =
@@ -72,7 +72,7 @@ fn each_shard_has_a_lane_of_its_own() {
                 assert_eq!(link.shard, usize::from(link.peer.lane) % 2);
             }
         }
-        // What a shard sends goes on its lane, whatever its embedder's other threads do.
+        // A shard and its handle both send on that shard's lane by default.
         for shard in 0..2u16 {
             let from = &replicas[0].shards[usize::from(shard)];
             assert_eq!(from.lane(), shard);
@@ -82,7 +82,7 @@ fn each_shard_has_a_lane_of_its_own() {
         replicas[0].handle().send((ReplicaId(1), 2), &prepare(2, 0), Bytes::new()).unwrap();
         let error = replicas[0].handle().send((ReplicaId(1), 3), &prepare(3, 0), Bytes::new()).unwrap_err();
         assert_eq!(error.cause(), SendCause::NoSuchLink);
-        poll_until(&mut replicas, "all are there", |all| all[1].frames().count() == 5);
+        poll_until(&mut replicas, "all frames have arrived", |all| all[1].frames().count() == 5);
         for (_, lane, frame) in replicas[1].frames() {
             assert_eq!(u32::from(lane), frame.header.view.get());
         }
@@ -90,12 +90,12 @@ fn each_shard_has_a_lane_of_its_own() {
 }
 
 #[test]
-fn a_lane_that_nobody_reads_does_not_hold_up_the_others() {
+fn unread_lane_does_not_block_other_lanes() {
     watched(|| {
         let (_ground, mut replicas) = connected(2, "lanes = 2\nsend_queue_frames = 4\n");
         let body = Bytes::from(vec![7; 256 * 1024]);
         let before = replicas[1].frames().count();
-        // Shard 1 of replica 1 has lane 1, and is not polled: the lane fills up.
+        // Shard 1 of replica 1 owns lane 1 and is not polled, so that lane fills up.
         let handle = replicas[0].handle();
         let mut stuck = 0;
         let error = loop {
@@ -115,7 +115,7 @@ fn a_lane_that_nobody_reads_does_not_hold_up_the_others() {
             replicas[1].poll_shard(0, Duration::from_millis(1));
         }
         assert!(replicas[1].frames().all(|(_, lane, _)| lane == 0));
-        // Then it is polled, and gets all of it in order.
+        // Once shard 1 is polled, it receives all its frames in order.
         poll_until(&mut replicas, "the slow lane catches up", |all| {
             all[1].frames().filter(|(_, lane, _)| *lane == 1).count() == stuck as usize
         });
@@ -124,10 +124,10 @@ fn a_lane_that_nobody_reads_does_not_hold_up_the_others() {
     });
 }
 
-/// Two shards have a link each of one peer, one after the other. What the first one had under way is the second one's to
-/// answer, so an embedder that has one table for both has to hear of them in order.
+/// Two successive links to one peer are on different shards. Requests in flight on the first are answered on
+/// the second, so an embedder with one table for both needs their end events in order.
 #[test]
-fn the_end_of_a_link_is_told_behind_what_became_of_the_one_before() {
+fn end_events_of_successive_links_are_ordered_across_shards() {
     watched(|| {
         let ground = Ground::new(2, "");
         let next = AtomicUsize::new(1);
@@ -136,7 +136,7 @@ fn the_end_of_a_link_is_told_behind_what_became_of_the_one_before() {
         let node = Node::with_listener(ground.config(AUTH, QUICK), options, ground.listener(1)).unwrap();
         let [mut zero, mut one] = <[_; 2]>::try_from(drivers::shards(node, 2)).unwrap();
         let (handle, endpoint) = (zero.handle(), ground.endpoint(0, 5));
-        let turn = |shard: &mut Shard| -> [usize; 2] {
+        let poll_once = |shard: &mut Shard| -> [usize; 2] {
             let mut events = shard.poll(Some(Duration::from_millis(1))).unwrap();
             let (mut ups, mut ends) = (0, 0);
             while let Some(event) = events.next() {
@@ -149,32 +149,32 @@ fn the_end_of_a_link_is_told_behind_what_became_of_the_one_before() {
             thread::scope(|scope| {
                 let dialing = scope.spawn(|| ground.dial(&endpoint, 1, 1).unwrap());
                 while !dialing.is_finished() {
-                    assert_eq!(turn(zero)[1], 0);
+                    assert_eq!(poll_once(zero)[1], 0);
                 }
                 dialing.join().unwrap()
             })
         };
         let first = dial(&mut zero);
-        while turn(&mut one) != [1, 0] {
-            turn(&mut zero);
+        while poll_once(&mut one) != [1, 0] {
+            poll_once(&mut zero);
         }
         let second = dial(&mut zero);
         while handle.stats().links.iter().all(|link| link.shard != 0) {
-            assert_eq!(turn(&mut zero)[1], 0);
+            assert_eq!(poll_once(&mut zero)[1], 0);
         }
         drop((first, second));
-        // Shard 1 has other things to do.
+        // While shard 1 is not polled, shard 0 must hold back the end event of the second link.
         while !handle.stats().links.is_empty() {
-            assert_eq!(turn(&mut zero)[1], 0);
+            assert_eq!(poll_once(&mut zero)[1], 0);
         }
         for _ in 0..20 {
-            assert_eq!(turn(&mut zero)[1], 0);
+            assert_eq!(poll_once(&mut zero)[1], 0);
         }
-        while turn(&mut one)[1] == 0 {
-            assert_eq!(turn(&mut zero)[1], 0);
+        while poll_once(&mut one)[1] == 0 {
+            assert_eq!(poll_once(&mut zero)[1], 0);
         }
-        while turn(&mut zero)[1] == 0 {
-            turn(&mut one);
+        while poll_once(&mut zero)[1] == 0 {
+            poll_once(&mut one);
         }
     });
 }

@@ -1,4 +1,4 @@
-//! Nodes whose sockets something else waits for.
+//! Tests of nodes that use a custom `Poller`, as under an async runtime.
 
 use std::collections::HashSet;
 use std::io;
@@ -14,18 +14,18 @@ use replink_transport::driver::poll::{Poller, Readiness, SystemPoller, Watched};
 use replink_transport::driver::{Token, Waker};
 use replink_transport::node::{Event, Node, NodeOptions, Placement};
 
-/// The sockets that a poller has.
+/// The sockets registered with a poller.
 type Sockets = Arc<Mutex<HashSet<RawFd>>>;
 
-/// The system's poller, which also writes down how many sockets another shard's poller has when it is woken.
-struct Watching {
+/// Wraps the system poller. On each wake-up, records how many sockets the other shard's poller has.
+struct RecordingPoller {
     system: SystemPoller,
     sockets: Sockets,
     others: Sockets,
     seen: Arc<Mutex<Vec<usize>>>,
 }
 
-impl Poller for Watching {
+impl Poller for RecordingPoller {
     fn register(&mut self, token: Token, socket: &Watched) -> io::Result<()> {
         self.sockets.lock().unwrap().insert(socket.as_fd().as_raw_fd());
         self.system.register(token, socket)
@@ -53,10 +53,10 @@ impl Poller for Watching {
     }
 }
 
-/// Tells each time that all sockets have something: what it has may be from before the last receive.
-struct Late(SystemPoller, HashSet<Token>);
+/// Reports every socket as readable on each wait, like a poller whose readiness predates the last read.
+struct StalePoller(SystemPoller, HashSet<Token>);
 
-impl Poller for Late {
+impl Poller for StalePoller {
     fn register(&mut self, token: Token, socket: &Watched) -> io::Result<()> {
         self.1.insert(token);
         self.0.register(token, socket)
@@ -68,9 +68,9 @@ impl Poller for Late {
     }
 
     fn wait(&mut self, timeout: Option<Duration>, ready: &mut Vec<Readiness>) -> io::Result<bool> {
-        let told =
+        let stale =
             self.1.iter().map(|&token| Readiness { token, readable: true, writable: false, ended: false });
-        ready.extend(told);
+        ready.extend(stale);
         self.0.wait(timeout, ready)
     }
 
@@ -83,9 +83,10 @@ impl Poller for Late {
     }
 }
 
-/// C-1: a peer that hangs is missed, although its last words are told of once more, and another one has always something.
+/// C-1: a hung peer times out even though its socket is still reported as readable and another peer keeps the
+/// shard busy.
 #[test]
-fn what_was_received_before_is_no_life() {
+fn stale_readiness_does_not_count_as_liveness() {
     watched(|| {
         let ground = Ground::new(3, "");
         let beating = "heartbeat_interval = \"100ms\"\nheartbeat_timeout = \"500ms\"\n";
@@ -93,12 +94,12 @@ fn what_was_received_before_is_no_life() {
         let options = NodeOptions::new(ReplicaId(0)).busy_max(Duration::ZERO);
         let node = Node::with_listener(config(), options, ground.listener(0)).unwrap();
         let mut shards =
-            node.into_shards_by(vec![Late(SystemPoller::new().unwrap(), HashSet::new())]).unwrap();
+            node.into_shards_by(vec![StalePoller(SystemPoller::new().unwrap(), HashSet::new())]).unwrap();
         let start = |id| Replica::start(&ground, config(), NodeOptions::new(ReplicaId(id)), 1);
         let (mut hangs, mut talks) = (start(1), start(2));
         let (mut is_up, mut is_down) = (false, false);
         while !is_down {
-            // One at a time: there is more, most of the time.
+            // Consume one event per poll, so that the shard usually has more pending.
             match shards[0].poll(Some(Duration::from_millis(1))).unwrap().next() {
                 Some(Event::Up(up)) => is_up |= up.peer.replica == hangs.id,
                 Some(Event::Down(down)) => is_down = down.peer.replica == hangs.id,
@@ -115,15 +116,15 @@ fn what_was_received_before_is_no_life() {
     });
 }
 
-/// All shards of a runtime may have one poller, which takes no socket twice.
+/// The shards of a runtime may share one poller, which refuses to register a socket twice.
 #[test]
-fn a_link_that_is_given_to_another_shard_is_registered_with_none() {
+fn link_is_deregistered_before_it_moves_to_another_shard() {
     watched(|| {
         let ground = Ground::new(2, "");
         let options = NodeOptions::new(ReplicaId(0)).placement(Placement::Function(Arc::new(|_| 1)));
         let node = Node::with_listener(ground.config(AUTH, QUICK), options, ground.listener(0)).unwrap();
         let (sockets, seen) = ([Sockets::default(), Sockets::default()], Arc::default());
-        let pollers = [0, 1].map(|shard| Watching {
+        let pollers = [0, 1].map(|shard| RecordingPoller {
             system: SystemPoller::new().unwrap(),
             sockets: Arc::clone(&sockets[shard]),
             others: Arc::clone(&sockets[1 - shard]),
@@ -141,7 +142,7 @@ fn a_link_that_is_given_to_another_shard_is_registered_with_none() {
             }
             peer.poll(Duration::from_millis(1));
         }
-        // Shard 0 has the listener.
+        // The only socket left on shard 0 is the listener.
         let most = seen.lock().unwrap().iter().max().copied();
         assert_eq!(most, Some(1));
     });

@@ -1,4 +1,4 @@
-//! Which releases of peers get in.
+//! Tests of `cluster.release` and `cluster.releases`, which decide which peer releases a node accepts.
 
 use std::ops::RangeInclusive;
 
@@ -15,7 +15,7 @@ fn config(ground: &Ground, release: u32, releases: RangeInclusive<u32>) -> Confi
     config
 }
 
-/// Two replicas: their releases, and which they let in.
+/// Starts two replicas, each with its own release and the range of releases that it accepts.
 fn start(ground: &Ground, settings: [(u32, RangeInclusive<u32>); 2]) -> Vec<Replica> {
     let numbered = (0u8..).zip(settings);
     let replicas = numbered.map(|(id, (release, releases))| {
@@ -27,22 +27,22 @@ fn start(ground: &Ground, settings: [(u32, RangeInclusive<u32>); 2]) -> Vec<Repl
 fn reload(replicas: &mut [Replica], at: usize, config: Config) {
     let before = replicas[at].count(|seen| matches!(seen, Seen::Reloaded));
     replicas[at].handle().reload(config).unwrap();
-    poll_until(replicas, "it is in force", |all| {
+    poll_until(replicas, "the reload is applied", |all| {
         all[at].count(|seen| matches!(seen, Seen::Reloaded)) > before
     });
 }
 
-/// Each end that lets the other one out is told, and tells it; then a reload lets it in.
+/// Both the rejecting and the rejected end report the mismatch. A reload that widens the range fixes it.
 #[test]
-fn a_release_that_does_not_fit_is_told_on_both_sides_until_a_reload_lets_it_in() {
+fn release_mismatch_is_reported_on_both_ends_until_a_reload_fixes_it() {
     watched(|| {
-        // Who refuses: the acceptor on the Hello, or the dialer on the Challenge (D-12).
+        // Either the acceptor rejects the Hello, or the dialer rejects the Challenge (D-12).
         for (refuses, settings) in
             [(1, [(4, 0..=u32::MAX), (3, 3..=3)]), (0, [(4, 4..=u32::MAX), (3, 0..=u32::MAX)])]
         {
             let ground = Ground::new(2, "");
             let mut replicas = start(&ground, settings);
-            poll_until(&mut replicas, "both are told", |all| {
+            poll_until(&mut replicas, "both report the reject", |all| {
                 all.iter().all(|one| one.refusals().count() > 0)
             });
             for (at, replica) in replicas.iter().enumerate() {
@@ -56,19 +56,20 @@ fn a_release_that_does_not_fit_is_told_on_both_sides_until_a_reload_lets_it_in()
             }
             let release = if refuses == 0 { 4 } else { 3 };
             reload(&mut replicas, refuses, config(&ground, release, 3..=4));
-            poll_until(&mut replicas, "they are linked", |all| all.iter().all(|one| one.links() == 1));
+            poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
             assert_eq!(replicas[0].ups().next().unwrap().peer.release, 3);
             assert_eq!(replicas[1].ups().next().unwrap().peer.release, 4);
-            // A link that is up stays.
+            // Narrowing the range does not close an established link.
             reload(&mut replicas, refuses, config(&ground, release, release..=release));
             assert!(replicas.iter().all(|one| one.downs().count() == 0 && one.links() == 1));
         }
     });
 }
 
-/// A file's release can't change while running, and one of the embedder's never does.
+/// A reload cannot change the configured release. If the embedder sets the release, the configured one is
+/// ignored.
 #[test]
-fn the_release_is_the_files_unless_the_embedder_says_another() {
+fn embedder_release_overrides_the_configured_release() {
     watched(|| {
         let ground = Ground::new(1, "");
         let start = |options| Replica::start(&ground, config(&ground, 4, 0..=9), options, 1);

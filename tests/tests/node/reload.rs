@@ -1,4 +1,4 @@
-//! Changes while everything runs, and the end.
+//! Tests of reloading the configuration of a running node, and of shutdown.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -30,19 +30,19 @@ fn reload_with(ground: &Ground, replicas: &mut [Replica], (auth, link): (&str, &
     for at in 0..replicas.len() {
         let before = replicas[at].count(|seen| matches!(seen, Seen::Reloaded));
         replicas[at].handle().reload(ground.config(auth, link)).unwrap();
-        poll_until(replicas, "it is in force", |all| {
+        poll_until(replicas, "the reload is applied", |all| {
             all[at].count(|seen| matches!(seen, Seen::Reloaded)) > before
         });
     }
 }
 
 #[test]
-fn a_rotation_in_two_steps_loses_no_frame_that_was_taken() {
+fn two_step_key_rotation_loses_no_accepted_frame() {
     watched(|| {
         let (ground, mut replicas) = connected(2, "");
         let authentication = replicas[0].ups().next().unwrap().peer.authentication;
         let Authentication::PreSharedKey(old_key) = authentication else { panic!("{authentication:?}") };
-        // Frames flow from everybody to everybody all the time.
+        // Every replica sends to every other throughout the rotation.
         let mut sent: BTreeMap<(u8, u8), u32> = BTreeMap::new();
         let mut flow = |replicas: &mut [Replica]| {
             for from in 0..3u8 {
@@ -54,7 +54,7 @@ fn a_rotation_in_two_steps_loses_no_frame_that_was_taken() {
                         Bytes::new(),
                     ) {
                         Ok(_) => *next += 1,
-                        Err(error) => panic!("there is a link all the time: {error}"),
+                        Err(error) => panic!("send failed during the rotation: {error}"),
                     }
                 }
             }
@@ -77,15 +77,15 @@ fn a_rotation_in_two_steps_loses_no_frame_that_was_taken() {
             replicas.iter().all(|one| one.handle().key_in_use(old_key) == 0 && one.links() == 2)
         });
         let renewed = |one: &Replica| one.count(|seen| matches!(seen, Seen::Renewed(..)));
-        poll_until(&mut replicas, "all is told", |all| all.iter().all(|one| renewed(one) >= 2));
+        poll_until(&mut replicas, "all renewals are reported", |all| all.iter().all(|one| renewed(one) >= 2));
         for replica in &replicas {
-            let told = (replica.ups().count(), renewed(replica), replica.downs().count());
-            assert_eq!(told, (4, 2, 0), "each link is made anew once, and none is down: {:#?}", replica.seen);
+            let counts = (replica.ups().count(), renewed(replica), replica.downs().count());
+            assert_eq!(counts, (4, 2, 0), "expected one renewal per link and no Down: {:#?}", replica.seen);
             let stats = replica.handle().stats();
             assert!(stats.links_renewed.iter().all(|&(_, count)| count == 1), "{:?}", stats.links_renewed);
             assert_eq!((stats.links_renewed.len(), stats.links_ended), (2, vec![]));
         }
-        // Nothing is lost, doubled or out of order, whatever link it came on.
+        // No frame is lost, duplicated or reordered across the renewals.
         for _ in 0..10 {
             flow(&mut replicas);
         }
@@ -98,14 +98,14 @@ fn a_rotation_in_two_steps_loses_no_frame_that_was_taken() {
                 assert!(views.iter().copied().eq(0..u32::try_from(views.len()).unwrap()), "{views:?}");
             }
         }
-        // Whoever has only the old key is refused.
+        // A replica that has only the old key is rejected.
         let outdated = ground.endpoint(0, 3);
         let failed = poll_while(&mut replicas[1..], || ground.dial(&outdated, 1, 1).unwrap_err());
         assert!(failed.to_string().contains("unknown_key"), "{failed}");
     });
 }
 
-/// What waits for a replica that reads slowly takes longer than a link may take to leave.
+/// The peer reads so slowly that draining the queue takes longer than the time limit for a graceful close.
 #[test]
 fn a_rotation_loses_nothing_of_a_long_queue() {
     const LARGE: u32 = 80;
@@ -121,25 +121,27 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
         for replica in &replicas {
             replica.handle().reload(ground.config(NEW, &link)).unwrap();
         }
-        // How much a look finds is for the system to say, which gives slow readers small windows: only the time is ours.
-        let (mut next_look, mut sent) = (Instant::now(), LARGE);
-        let slowly_until = next_look + 2 * LEAVE_MAX;
+        // The kernel decides how much each poll reads, and gives slow readers small windows. So bound this
+        // phase by time.
+        let (mut next_poll, mut sent) = (Instant::now(), LARGE);
+        let slowly_until = next_poll + 2 * LEAVE_MAX;
         while Instant::now() < slowly_until {
             replicas[0].poll(Duration::from_millis(1));
             replicas[2].poll(Duration::from_millis(1));
-            if Instant::now() >= next_look {
+            if Instant::now() >= next_poll {
                 replicas[1].poll(Duration::ZERO);
-                next_look = Instant::now() + Duration::from_millis(150);
-                // On the next link once there is one, where they wait for all of the old one.
+                next_poll = Instant::now() + Duration::from_millis(150);
+                // Once the new link is up, these frames use it, and are delivered after everything on the old
+                // link.
                 replicas[0].handle().send(ReplicaId(1), &prepare(sent, 0), Bytes::new()).unwrap();
                 sent += 1;
             }
         }
-        assert!(views(&replicas[1], 0).len() < LARGE as usize, "it has read all");
-        poll_until(&mut replicas, "all has come", |all| views(&all[1], 0).len() == sent as usize);
+        assert!(views(&replicas[1], 0).len() < LARGE as usize, "the queue drained too early");
+        poll_until(&mut replicas, "all frames have arrived", |all| views(&all[1], 0).len() == sent as usize);
         assert!(views(&replicas[1], 0).into_iter().eq(0..sent));
         let renewed = |one: &Replica| one.count(|seen| matches!(seen, Seen::Renewed(..)));
-        poll_until(&mut replicas, "all is told", |all| all.iter().all(|one| renewed(one) == 2));
+        poll_until(&mut replicas, "all renewals are reported", |all| all.iter().all(|one| renewed(one) == 2));
         for replica in &replicas {
             assert_eq!(replica.downs().count(), 0, "{:?}", replica.downs().collect::<Vec<_>>());
             assert_eq!(replica.warnings().count(), 0, "{:?}", replica.warnings().collect::<Vec<_>>());
@@ -147,10 +149,10 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
     });
 }
 
-/// A link that is made anew once more before the one in front of it has come to its end: what is answered on the second
-/// is awaited there.
+/// A link is renewed a second time before the first link has drained. The `Renewed` events must form a chain,
+/// because the embedder waits for replies on the link that each event names.
 #[test]
-fn links_succeed_each_other_in_their_order() {
+fn successive_renewals_are_reported_in_order() {
     const LARGE: u32 = 110;
     const LAST: &str = "shared_secret = \"one more secret, which is long enough\"";
     watched(|| {
@@ -161,7 +163,7 @@ fn links_succeed_each_other_in_their_order() {
         for view in 0..LARGE {
             replicas[0].handle().send(ReplicaId(1), &prepare(view, body.len()), body.clone()).unwrap();
         }
-        // Replica 1 reads so slowly that its old link is not at its end when there are two newer ones.
+        // Replica 1 reads so slowly that its first link is still draining when two newer ones exist.
         let both = format!("{LAST}\naccept_secrets = [\"the new secret, which is long enough\"]");
         for (reloads, auth, ups) in [(2, NEW, 4), (3, &both, 4), (4, LAST, 6)] {
             for replica in &replicas {
@@ -179,9 +181,9 @@ fn links_succeed_each_other_in_their_order() {
                 }
             }
         }
-        assert!(views(&replicas[1], 0).len() < LARGE as usize, "it has read all");
+        assert!(views(&replicas[1], 0).len() < LARGE as usize, "the queue drained too early");
         let renewed = |one: &Replica| one.count(|seen| matches!(seen, Seen::Renewed(..)));
-        poll_until(&mut replicas, "all is told", |all| all.iter().all(|one| renewed(one) == 4));
+        poll_until(&mut replicas, "all renewals are reported", |all| all.iter().all(|one| renewed(one) == 4));
         assert!(views(&replicas[1], 0).into_iter().eq(0..LARGE));
         for (replica, peer) in [(&replicas[0], 1), (&replicas[1], 0)] {
             let links = replica.ups().filter(|up| up.peer.replica.0 == peer).map(|up| up.link);
@@ -197,7 +199,7 @@ fn links_succeed_each_other_in_their_order() {
     });
 }
 
-/// From links that can be read to links that can't, and not one is down meanwhile.
+/// Migrates from unsealed to sealed links without any link going down.
 #[test]
 fn links_are_sealed_by_two_reloads() {
     watched(|| {
@@ -212,13 +214,15 @@ fn links_are_sealed_by_two_reloads() {
                 let config = ground.config(AUTH, &format!("{QUICK}sealed = \"{policy}\"\n"));
                 replicas[at].handle().reload(config).unwrap();
                 let reloads = if policy == "optional" { 1 } else { 2 };
-                poll_until(&mut replicas, "it is in force", |all| {
+                poll_until(&mut replicas, "the reload is applied", |all| {
                     all[at].count(|seen| matches!(seen, Seen::Reloaded)) == reloads
                 });
             }
-            // Whoever dials asks once for what is optional; the peer may not have heard of it yet.
+            // A dialer renews only once for an optional flag, and the peer may not have reloaded by then.
             let renewed = |one: &Replica| one.count(|seen| matches!(seen, Seen::Renewed(..)));
-            poll_until(&mut replicas, "all were asked", |all| all.iter().all(|one| renewed(one) >= 2));
+            poll_until(&mut replicas, "all links were renewed", |all| {
+                all.iter().all(|one| renewed(one) >= 2)
+            });
         }
         poll_until(&mut replicas, "all are sealed", |all| all.iter().all(|one| sealed(one) == 2));
         assert!(replicas.iter().all(|one| one.downs().count() == 0), "{replicas:#?}");
@@ -238,7 +242,7 @@ fn last(replica: &Replica, from: u8) -> Option<u32> {
 }
 
 #[test]
-fn what_can_not_change_changes_nothing() {
+fn reload_of_a_fixed_setting_is_refused_and_has_no_effect() {
     watched(|| {
         let (ground, mut replicas) = connected(1, "");
         let handle = replicas[0].handle();
@@ -258,7 +262,7 @@ fn what_can_not_change_changes_nothing() {
         }
         let without = ground.roster(AUTH, QUICK, |id| (id != 0).then_some(""));
         let error = handle.reload(without).unwrap_err();
-        assert!(matches!(error, ReloadError::Config(_)), "it is not on the roster itself: {error}");
+        assert!(matches!(error, ReloadError::Config(_)), "the node is not on the roster: {error}");
         let mut another = ground.config(AUTH, QUICK);
         another.replica_id = Some(ReplicaId(1));
         assert_eq!(handle.reload(another).unwrap_err(), ReloadError::Fixed("cluster.replica_id"));
@@ -279,7 +283,7 @@ fn the_roster_can_lose_and_gain_a_replica() {
         let (ground, mut replicas) = connected(1, "");
         let without = || ground.roster(AUTH, QUICK, |id| (id != 2).then_some(""));
         replicas[0].handle().reload(without()).unwrap();
-        poll_until(&mut replicas, "its link is ended", |all| {
+        poll_until(&mut replicas, "the link to replica 2 is down", |all| {
             all[0].downs().count() == 1 && all[2].downs().count() >= 1
         });
         let down = replicas[0].downs().next().unwrap();
@@ -294,14 +298,14 @@ fn the_roster_can_lose_and_gain_a_replica() {
             replicas[0].handle().send(ReplicaId(2), &prepare(1, 0), Bytes::new()).unwrap_err().cause();
         assert_eq!(cause, SendCause::NotConnected);
 
-        // The same of the end that accepts: the peer is refused when it dials.
+        // If the acceptor removes the dialer, it rejects the dialer's next attempt.
         replicas[1].handle().reload(ground.roster(AUTH, QUICK, |id| (id != 0).then_some(""))).unwrap();
-        poll_until(&mut replicas, "it is refused", |all| {
+        poll_until(&mut replicas, "the dialer is rejected", |all| {
             all[1].refusals().any(|refusal| refusal.status == replink_frame::Status::NOT_ALLOWED)
         });
         assert_eq!(replicas[1].downs().next().unwrap().reason, DownReason::Ended(GoodbyeReason::OPERATOR));
 
-        // Back again, and dialed at once.
+        // Restoring the roster reconnects at once.
         replicas[1].handle().reload(ground.config(AUTH, QUICK)).unwrap();
         replicas[0].handle().reload(ground.config(AUTH, QUICK)).unwrap();
         poll_until(&mut replicas, "all are connected", |all| all.iter().all(|one| one.links() == 2));
@@ -309,14 +313,14 @@ fn the_roster_can_lose_and_gain_a_replica() {
 }
 
 #[test]
-fn the_allow_list_and_the_limits_follow() {
+fn reload_applies_the_allow_list_and_limits() {
     watched(|| {
         let ground = Ground::new(2, "");
         let mut node =
             [Replica::start(&ground, ground.config(AUTH, QUICK), NodeOptions::new(ReplicaId(1)), 1)];
         let endpoint = ground.endpoint(0, 3);
         let link = poll_while(&mut node, || ground.dial(&endpoint, 1, 7).unwrap());
-        poll_until(&mut node, "it is up", |node| node[0].links() == 1);
+        poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
         reload(&ground, &mut node, &format!("{AUTH}\nallow = [\"127.0.0.1/32\"]"));
         assert_eq!(node[0].links(), 1, "a link that is up stays");
         let mut refused = ground.raw(1, 7);
@@ -324,23 +328,23 @@ fn the_allow_list_and_the_limits_follow() {
         assert_eq!(node[0].handle().stats().closed_unread, 1);
         reload(&ground, &mut node, &format!("{AUTH}\nmax_pending = 2\nmax_pending_per_address = 1"));
         let _silent = ground.raw(1, 8);
-        poll_until(&mut node, "it is pending", |node| node[0].handle().stats().pending == 1);
+        poll_until(&mut node, "one handshake is pending", |node| node[0].handle().stats().pending == 1);
         let mut refused = ground.raw(1, 8);
         assert!(poll_while(&mut node, || refused.is_over()));
         assert_eq!(node[0].handle().stats().closed_unread, 2);
-        // A limit of frames holds for links that are made from now on.
+        // A new frame size limit applies only to new links.
         let smaller = ground.config(AUTH, &format!("{QUICK}max_frame_size = \"1KiB\"\n"));
         node[0].handle().reload(smaller).unwrap();
-        poll_until(&mut node, "it is in force", |node| {
+        poll_until(&mut node, "the reload is applied", |node| {
             node[0].count(|seen| matches!(seen, Seen::Reloaded)) == 3
         });
         let large = || (prepare(1, 2000), Bytes::from(vec![0; 2000]));
         let send = |node: &Replica| node.handle().send(ReplicaId(0), &large().0, large().1);
         send(&node[0]).unwrap();
         drop(link);
-        poll_until(&mut node, "it is down", |node| node[0].links() == 0);
+        poll_until(&mut node, "the link is down", |node| node[0].links() == 0);
         let _link = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
-        poll_until(&mut node, "it is up again", |node| node[0].links() == 1);
+        poll_until(&mut node, "the link is up again", |node| node[0].links() == 1);
         assert!(matches!(send(&node[0]).unwrap_err().cause(), SendCause::Frame(_)));
     });
 }
@@ -353,15 +357,15 @@ fn a_shutdown_sends_what_is_queued_and_then_says_goodbye() {
         let mut node = [Replica::start(&ground, ground.config(AUTH, QUICK), options, 3)];
         let endpoint = ground.endpoint(0, 3);
         let (sender, mut receiver) = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
-        poll_until(&mut node, "it is up", |node| node[0].links() == 1);
+        poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
         let body = Bytes::from(vec![9; 500_000]);
         let handle = node[0].handle();
         for view in 0..60 {
             handle.send(ReplicaId(0), &prepare(view, body.len()), body.clone()).unwrap();
         }
-        assert!(handle.stats().links[0].sent.queued_frames > 0, "some of it waits");
+        assert!(handle.stats().links[0].sent.queued_frames > 0, "some frames should be queued");
         handle.shutdown();
-        poll_until(&mut node, "it leaves", |node| node[0].links() == 0);
+        poll_until(&mut node, "the node is closing its link", |node| node[0].links() == 0);
         let cause = handle.send(ReplicaId(0), &prepare(99, 0), Bytes::new()).unwrap_err().cause();
         assert!(matches!(cause, SendCause::NotConnected | SendCause::Leaving), "{cause}");
         poll_while(&mut node, || {
@@ -383,9 +387,9 @@ fn a_shutdown_sends_what_is_queued_and_then_says_goodbye() {
     });
 }
 
-/// H-13: version 1 has one lane, and shards would go on sending on the others.
+/// H-13: version 1 has only one lane, but the shards would keep sending on the others.
 #[test]
-fn the_version_stays_where_it_decides_how_many_lanes_there_are() {
+fn reload_cannot_switch_to_version_1_with_several_lanes() {
     watched(|| {
         let version_1 = format!("{AUTH}\nversion = 1\nmin_version = 1");
         for (link, is_fixed) in [("lanes = 2\n", true), ("", false)] {
@@ -400,7 +404,7 @@ fn the_version_stays_where_it_decides_how_many_lanes_there_are() {
 }
 
 #[test]
-fn a_cluster_that_is_shut_down_at_once_stops_everywhere() {
+fn simultaneous_shutdown_stops_all_nodes_without_a_lost_link() {
     watched(|| {
         let (_ground, mut replicas) = connected(2, "lanes = 2\n");
         for replica in &replicas {
@@ -416,10 +420,10 @@ fn a_cluster_that_is_shut_down_at_once_stops_everywhere() {
     });
 }
 
-/// Both ends say goodbye at once: a shard may read the peer's before it was told that its own node has
-/// left.
+/// Both ends say goodbye at once. A shard may read the peer's goodbye before it learns that its own node is
+/// closing the link.
 #[test]
-fn nodes_that_stop_together_stop_at_once() {
+fn crossed_goodbyes_do_not_delay_shutdown() {
     watched(|| {
         let ground = Ground::new(2, "");
         let on_shard_1 = Placement::Function(Arc::new(|_| 1));
@@ -429,28 +433,28 @@ fn nodes_that_stop_together_stop_at_once() {
                 Replica::start(&ground, ground.config(AUTH, QUICK), options, 2)
             })
             .collect();
-        poll_until(&mut replicas, "they are connected", |replicas| {
+        poll_until(&mut replicas, "the nodes are linked", |replicas| {
             replicas.iter().all(|replica| replica.ups().count() == 1)
         });
         let began = Instant::now();
         replicas[1].handle().shutdown();
         for _ in 0..3 {
-            replicas[1].poll(Duration::ZERO); // its goodbye is in the socket
+            replicas[1].poll(Duration::ZERO); // writes its goodbye to the socket
         }
         let (first, rest) = replicas[0].shards.split_at_mut(1);
         first[0].handle().shutdown();
         let mut events = rest[0].poll(Some(Duration::ZERO)).unwrap();
-        let _ = first[0].poll(Some(Duration::ZERO)).unwrap(); // it leaves as well, and tells shard 1
-        while events.next().is_some() {} // which reads the goodbye
+        let _ = first[0].poll(Some(Duration::ZERO)).unwrap(); // shard 0 also closes, and notifies shard 1
+        while events.next().is_some() {} // shard 1 reads the goodbye
         poll_until(&mut replicas, "all have stopped", |replicas| {
             replicas.iter().all(|replica| replica.handle().is_stopped())
         });
-        // Else somebody has waited for as long as a goodbye may take.
+        // A longer time would mean that one end waited for the goodbye timeout.
         assert!(began.elapsed() < LEAVE_MAX, "{:?}", began.elapsed());
     });
 }
 
-/// What was dialed before would have all the time that a handshake has.
+/// The reload must abort the dial to the old address, which would otherwise last until the handshake timeout.
 #[test]
 fn a_corrected_address_is_dialed_at_once() {
     watched(|| {
@@ -464,24 +468,25 @@ fn a_corrected_address_is_dialed_at_once() {
             .map(|(id, config)| Replica::start(&ground, config, NodeOptions::new(ReplicaId(id)), 1))
             .into();
         let mut dialed = None;
-        poll_until(&mut replicas, "it dials", |_| {
+        poll_until(&mut replicas, "the node dials the wrong address", |_| {
             dialed = dialed.take().or_else(|| silent.accept().ok());
             dialed.is_some()
         });
         replicas[0].handle().reload(right).unwrap();
-        poll_until(&mut replicas, "it is there", |replicas| replicas[0].links() == 1);
+        poll_until(&mut replicas, "the link is up", |replicas| replicas[0].links() == 1);
     });
 }
 
-/// The replica was moved to another machine, and the old one is still there. Both answer as replica 1.
+/// Replica 1 has moved to another machine, but the old instance is still running.
 #[test]
-fn who_is_linked_at_the_old_address_looks_at_the_new_one() {
+fn reload_probes_the_new_address_of_a_linked_peer() {
     watched(|| {
         let (ground, mut replicas, moved) = replaced();
         replicas[0].handle().reload(moved).unwrap();
-        let is_told = |warning: &Warning| matches!(warning, Warning::Mesh(MeshWarning::Duplicate { .. }));
-        poll_until(&mut replicas, "both are told of", |all| all[0].warnings().any(is_told));
-        assert_eq!(replicas[0].downs().count(), 0, "who was there first stays");
+        let is_duplicate =
+            |warning: &Warning| matches!(warning, Warning::Mesh(MeshWarning::Duplicate { .. }));
+        poll_until(&mut replicas, "the duplicate is reported", |all| all[0].warnings().any(is_duplicate));
+        assert_eq!(replicas[0].downs().count(), 0, "the existing link must stay up");
         drop(replicas.remove(1));
         poll_until(&mut replicas, "the new one is linked", |all| {
             all[0].ups().last().is_some_and(|up| up.address == ground.address(2))
@@ -489,9 +494,9 @@ fn who_is_linked_at_the_old_address_looks_at_the_new_one() {
     });
 }
 
-/// Whoever was given a port listens there, whatever the configuration says.
+/// A node that was given its listener ignores the configured listen address.
 #[test]
-fn the_address_to_listen_on_stays_where_it_counts() {
+fn listen_address_is_fixed_only_if_the_node_bound_it() {
     watched(|| {
         let ground = Ground::new(2, "");
         let config = |port: u16| {
@@ -507,6 +512,6 @@ fn the_address_to_listen_on_stays_where_it_counts() {
         let fixed = ReloadError::Fixed("the address that this replica listens on");
         assert_eq!(bound[0].handle().reload(config(free)), Err(fixed));
         assert_eq!(given[0].handle().reload(config(free)), Ok(()));
-        assert_eq!(given[0].handle().reload(config(0)), Ok(()), "and so it stays");
+        assert_eq!(given[0].handle().reload(config(0)), Ok(()), "a later reload is accepted too");
     });
 }

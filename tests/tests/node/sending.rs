@@ -1,4 +1,4 @@
-//! Sending: order, queues that are full, and bodies that go to several.
+//! Tests of sending through a node: ordering, backpressure, shared bodies and invalid frames.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use replink_transport::SendCause;
 use replink_transport::node::{Event, WaitError};
 
 #[test]
-fn a_full_queue_gives_the_frame_back_and_says_when_it_is_empty() {
+fn full_queue_returns_the_frame_and_later_emits_drained() {
     watched(|| {
         let (_ground, mut replicas) = connected(1, "send_queue_frames = 8\n");
         let (handle, to) = (replicas[0].handle(), ReplicaId(1));
@@ -35,28 +35,30 @@ fn a_full_queue_gives_the_frame_back_and_says_when_it_is_empty() {
             assert!(bytes > 7 * 128 * 1024, "{bytes}");
             let (header, given_back) = error.into_frame();
             assert_eq!((header.view.get(), given_back.as_ptr()), (sent, body.as_ptr()));
-            // The queue of the other link has room.
+            // The other link's queue is unaffected.
             handle.send(ReplicaId(2), &prepare(0, 0), Bytes::new()).unwrap();
             let link = handle.link(to, 0).unwrap();
             let drained = |replica: &Replica| {
                 replica.count(|seen| matches!(seen, Seen::Drained(drained) if *drained == link))
             };
             assert_eq!(drained(&replicas[0]), round - 1);
-            poll_until(&mut replicas, "it is empty", |all| drained(&all[0]) == round);
+            poll_until(&mut replicas, "the queue has drained", |all| drained(&all[0]) == round);
             handle.send(to, &header, given_back).unwrap();
             let all = before + 1 + sent as usize;
-            poll_until(&mut replicas, "all are there", |replicas| replicas[1].frames().count() == all);
+            poll_until(&mut replicas, "all frames have arrived", |replicas| {
+                replicas[1].frames().count() == all
+            });
             let views = replicas[1].frames().skip(before).map(|(_, _, frame)| frame.header.view.get());
-            assert!(views.eq(0..=sent), "in order, and the one that was given back once");
-            assert_eq!(drained(&replicas[0]), round, "once each time");
+            assert!(views.eq(0..=sent), "expected each frame once, in order");
+            assert_eq!(drained(&replicas[0]), round, "expected one Drained per round");
         }
     });
 }
 
 #[test]
-fn threads_that_wait_for_an_empty_queue_are_always_told() {
-    // A queue of few frames, whose senders all wait for Event::Drained and for nothing else: one that
-    // is not said hangs. The frames of each thread stay in order.
+fn drained_is_emitted_for_every_blocked_sender() {
+    // The queue is tiny and the senders retry only after `Event::Drained`, so a missing event fails the test.
+    // Each thread's frames must stay in order.
     const SENDERS: u32 = 4;
     const FRAMES: u64 = 3000;
     watched(|| {
@@ -78,7 +80,7 @@ fn threads_that_wait_for_an_empty_queue_are_always_told() {
                 }
             }),
         ];
-        wait_until("they are connected", || handle.link(ReplicaId(1), 0).is_some());
+        wait_until("the nodes are linked", || handle.link(ReplicaId(1), 0).is_some());
         thread::scope(|scope| {
             for stream in 0..SENDERS {
                 let (handle, drained, sink) = (&handle, &drained, &sink);
@@ -92,39 +94,41 @@ fn threads_that_wait_for_an_empty_queue_are_always_told() {
                             let Err(error) = handle.send(ReplicaId(1), &header, body) else { break };
                             assert!(matches!(error.cause(), SendCause::Backpressure { .. }), "{error}");
                             (header, body) = error.into_frame();
-                            wait_until("Drained", || drained.load(Ordering::SeqCst) > before);
+                            wait_until("Drained is emitted", || drained.load(Ordering::SeqCst) > before);
                         }
                     }
-                    wait_until("all has arrived", || sink.sum(stream).0 == FRAMES);
+                    wait_until("all frames have arrived", || sink.sum(stream).0 == FRAMES);
                     assert_eq!(sink.sum(stream), source.sum());
                 });
             }
         });
-        assert!(drained.load(Ordering::SeqCst) > 0, "the queue was full now and then");
+        assert!(drained.load(Ordering::SeqCst) > 0, "the queue was never full");
         drop(running);
     });
 }
 
 #[test]
-fn one_body_goes_to_all() {
+fn one_body_is_shared_by_several_peers() {
     watched(|| {
         let (_ground, mut replicas) = connected(2, "");
         let body = Bytes::from((0..=255u8).cycle().take(700_000).collect::<Vec<_>>());
         for to in [1, 2] {
             replicas[0].handle().send(ReplicaId(to), &prepare(to.into(), body.len()), body.clone()).unwrap();
         }
-        poll_until(&mut replicas, "both have it", |all| all[1..].iter().all(|one| one.frames().count() == 1));
+        poll_until(&mut replicas, "both peers have it", |all| {
+            all[1..].iter().all(|one| one.frames().count() == 1)
+        });
         for (to, replica) in replicas.iter().enumerate().skip(1) {
             let (peer, _, frame) = replica.frames().next().unwrap();
             assert_eq!((peer, frame.header.view.get() as usize), (ReplicaId(0), to));
             assert_eq!(frame.body, body);
         }
-        assert!(body.is_unique(), "nothing keeps it once it is out");
+        assert!(body.is_unique(), "the node still holds the body");
     });
 }
 
 #[test]
-fn frames_that_no_link_may_carry_come_back() {
+fn invalid_sends_are_refused_and_the_link_stays_up() {
     watched(|| {
         let (_ground, mut replicas) = connected(1, "max_frame_size = \"4KiB\"\n");
         let handle = replicas[0].handle();
@@ -140,7 +144,7 @@ fn frames_that_no_link_may_carry_come_back() {
         assert!(on_lane.cause() == SendCause::NoSuchLink && on_lane.cause().is_misuse(), "there is one lane");
         for (peer, lane) in [(0, 0), (1, 1)] {
             let waited = handle.wait_until_up(ReplicaId(peer), lane, Duration::from_secs(10));
-            assert_eq!(waited.map(drop), Err(WaitError::NoSuchLink), "nobody waits for that");
+            assert_eq!(waited.map(drop), Err(WaitError::NoSuchLink), "this link can never exist");
         }
         handle.send(ReplicaId(1), &prepare(2, 3840), vec![0; 3840]).unwrap();
         poll_until(&mut replicas, "the largest one arrives", |all| all[1].frames().count() == 1);

@@ -1,4 +1,4 @@
-//! A process that is out of file descriptors.
+//! Tests that a node survives running out of file descriptors.
 
 use std::fs::File;
 
@@ -18,8 +18,8 @@ fn a_node_without_file_descriptors_waits_and_recovers() {
             let mut node = [Replica::start(&ground, ground.config(AUTH, QUICK), options, 1)];
             let endpoint = ground.endpoint(0, 3);
             let _link = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
-            poll_until(&mut node, "it is up", |node| node[0].links() == 1);
-            // The rest is used up, all but the one that the client needs.
+            poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
+            // Use up all descriptors except one for the client.
             let mut filling: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
             assert!(!filling.is_empty());
             filling.pop();
@@ -28,28 +28,30 @@ fn a_node_without_file_descriptors_waits_and_recovers() {
             let errors = |node: &Replica| node.handle().stats().accept_errors;
             let mut polls = 0;
             let started = std::time::Instant::now();
-            poll_until(&mut node, "it has tried five times", |node| {
+            poll_until(&mut node, "accept has failed five times", |node| {
                 polls += 1;
                 errors(&node[0]) >= 5
             });
             let waited = started.elapsed();
-            // 10 + 20 + 40 + 80 ms lie between them: it does not spin.
+            // The node backs off instead of spinning: 10 + 20 + 40 + 80 ms.
             assert!(waited.as_millis() >= 150, "{waited:?}");
             assert_eq!(errors(&node[0]), 5);
-            // Each cause is told of once; a driver with faults has some of its own.
+            // Each cause is reported once. The fault-injecting driver adds causes of its own.
             let warnings: Vec<_> = node[0].warnings().collect();
             assert!(warnings.iter().all(|warning| matches!(warning, Warning::Accept { .. })), "{warnings:?}");
             let advises = |warning: &&&Warning| warning.to_string().contains("raise the limit of open files");
             assert_eq!(warnings.iter().filter(advises).count(), 1, "{warnings:?}");
-            assert_eq!(node[0].links(), 1, "what is up stays up");
-            // What ends the operations that accept goes to the system with the next wait, and a ping can be due just now.
-            poll_until(&mut node, "there is nothing to do", |node| {
+            assert_eq!(node[0].links(), 1, "the existing link must stay up");
+            // The next poll submits the cancellation of the pending accepts, and a ping may be due just now.
+            poll_until(&mut node, "the shard is idle", |node| {
                 node[0].shards[0].timeout().is_some_and(|due| !due.is_zero())
             });
 
-            // There are some again: nobody has to tell the node.
+            // Once descriptors are free again, the node recovers by itself.
             drop(filling);
-            poll_until(&mut node, "the one that waited is in", |node| node[0].handle().stats().pending == 1);
+            poll_until(&mut node, "the waiting client is accepted", |node| {
+                node[0].handle().stats().pending == 1
+            });
             let endpoint = ground.endpoint(0, 3);
             let _newer = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
             poll_until(&mut node, "a replica is served", |node| node[0].ups().count() == 2);

@@ -1,21 +1,21 @@
-//! What comes and goes leaves nothing behind. `just soak` does more of it.
+//! A short soak test for descriptor and memory leaks. `just soak` runs a longer one.
 
 use replink_tests::alone::alone;
 use replink_tests::soak::Soak;
 
 #[test]
-fn a_thousand_links_and_failed_handshakes_leave_nothing_behind() {
+fn soak_of_links_and_failed_handshakes_leaks_nothing() {
     alone(None, || {
         let mut soak = Soak::new();
         soak.run(200);
-        let Some(before) = soak.held() else { return }; // the system does not say
+        let Some(before) = soak.held() else { return }; // no `/proc` on this system
         soak.run(1000);
         let after = soak.held().unwrap();
         assert_eq!(soak.counts(), (1200, 600));
-        // One or two may be about to be closed at either time; what is left behind by any kind of cycle
-        // is a hundred of them.
+        // One or two descriptors may be about to close at either measurement. A leak in any one kind of cycle
+        // would leave about a hundred.
         assert!(after.files <= before.files + 2, "{before:?}, {after:?}");
-        // One link that is kept has a read-ahead of 256 KiB.
+        // Each leaked link would hold a read-ahead buffer of 256 KiB.
         let grown = after.memory.saturating_sub(before.memory);
         assert!(grown < 8 << 20, "{before:?}, {after:?}");
     });

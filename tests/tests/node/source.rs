@@ -1,4 +1,4 @@
-//! The address that a replica dials from.
+//! Tests of the configured source address, from which a replica dials.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use replink_transport::node::NodeOptions;
 const SOURCE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 2));
 
 fn config(ground: &Ground, source: Option<IpAddr>) -> Config {
-    // Nobody else gets in.
+    // Allow only `SOURCE`, so that a link proves which address was used.
     let auth = format!("{AUTH}\nallow = [\"{SOURCE}\"]");
     let mut config = ground.config(&auth, QUICK);
     config.source = source;
@@ -23,7 +23,7 @@ fn config(ground: &Ground, source: Option<IpAddr>) -> Config {
 }
 
 #[test]
-fn a_replica_dials_from_its_source_and_from_another_after_a_reload() {
+fn node_dials_from_the_source_address_set_by_a_reload() {
     watched(|| {
         let ground = Ground::new(2, "");
         let start =
@@ -36,13 +36,13 @@ fn a_replica_dials_from_its_source_and_from_another_after_a_reload() {
         }
         assert_eq!(replicas[1].ups().count(), 0, "only 127.0.0.2 is allowed");
         replicas[0].handle().reload(config(&ground, Some(SOURCE))).unwrap();
-        poll_until(&mut replicas, "they are linked", |all| all.iter().all(|one| one.links() == 1));
+        poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
         assert_eq!(replicas[1].ups().next().unwrap().address.ip(), SOURCE);
     });
 }
 
 #[test]
-fn the_blocking_driver_and_so_a_probe_dials_from_its_source() {
+fn blocking_driver_dials_from_the_source_address() {
     watched(|| {
         let ground = Ground::new(2, "");
         let options = NodeOptions::new(ReplicaId(1));
@@ -53,7 +53,7 @@ fn the_blocking_driver_and_so_a_probe_dials_from_its_source() {
             blocking::connect(&endpoint, DialTarget::new(ReplicaId(1)), &[address], soon()).unwrap()
         });
         assert_eq!(dialed.link().stream().local_addr().unwrap().ip(), SOURCE);
-        poll_until(&mut replicas, "it is up", |all| all[0].links() == 1);
+        poll_until(&mut replicas, "the link is up", |all| all[0].links() == 1);
         assert_eq!(replicas[0].ups().next().unwrap().address.ip(), SOURCE);
     });
 }

@@ -1,4 +1,4 @@
-//! What an operator is told, how often, and what is only counted.
+//! Tests of which failures a node reports to the operator, how often, and which it only counts.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use replink_transport::node::{NodeOptions, NodeStats, RejectedBy, Unreachable};
 
 use super::mesh::{acceptor, dialed_by_hand};
 
-/// Replica 0 of two, which dials replica 1.
+/// Starts replica 0 of two, which dials replica 1.
 fn dialer(ground: &Ground) -> [Replica; 1] {
     let config = ground.config(AUTH, "reconnect_min = \"1ms\"\nreconnect_max = \"2ms\"\n");
     [Replica::start(ground, config, NodeOptions::new(ReplicaId(0)), 1)]
@@ -28,11 +28,11 @@ fn with_another_key(ground: &Ground) -> Config {
 }
 
 fn unreachable(replica: &Replica) -> Vec<&Unreachable> {
-    let told = replica.seen.iter().filter_map(|seen| match seen {
+    let events = replica.seen.iter().filter_map(|seen| match seen {
         Seen::Unreachable(unreachable) => Some(unreachable),
         _ => None,
     });
-    told.collect()
+    events.collect()
 }
 
 fn failures(stats: &NodeStats, reason: UnreachableReason) -> u64 {
@@ -40,16 +40,18 @@ fn failures(stats: &NodeStats, reason: UnreachableReason) -> u64 {
 }
 
 #[test]
-fn a_peer_that_is_not_there_is_told_of_once_and_counted_each_time() {
+fn unreachable_peer_is_reported_once_and_counted_each_time() {
     watched(|| {
         let mut ground = Ground::new(2, "");
         let address = ground.address(1);
         ground.close(1);
         let mut node = dialer(&ground);
         let refused = UnreachableReason::Refused;
-        poll_until(&mut node, "many have failed", |node| failures(&node[0].handle().stats(), refused) >= 20);
-        let told = unreachable(&node[0]);
-        let [only] = told[..] else { panic!("{told:?}") };
+        poll_until(&mut node, "20 dials have failed", |node| {
+            failures(&node[0].handle().stats(), refused) >= 20
+        });
+        let events = unreachable(&node[0]);
+        let [only] = events[..] else { panic!("{events:?}") };
         assert_eq!((only.peer, only.lane, only.address), (ReplicaId(1), 0, Some(address)));
         assert_eq!((only.reason, only.status, only.attempts), (refused, None, 1));
         assert!(only.explanation.contains(&address.to_string()), "{}", only.explanation);
@@ -59,9 +61,9 @@ fn a_peer_that_is_not_there_is_told_of_once_and_counted_each_time() {
     });
 }
 
-/// The address of replica 1 leads to replica 2, with which nothing is wrong as far as this one knows.
+/// Replica 2 answers at the address of replica 1. The event must name replica 1, the peer that was dialed.
 #[test]
-fn a_refusal_is_told_of_the_peer_that_was_dialed() {
+fn reject_event_names_the_peer_that_was_dialed() {
     watched(|| {
         let ground = Ground::new(3, "");
         let config = ground.roster(AUTH, "", |id| (id < 2).then_some(""));
@@ -69,7 +71,7 @@ fn a_refusal_is_told_of_the_peer_that_was_dialed() {
             Replica::start(&ground, config, NodeOptions::new(ReplicaId(0)), 1),
             Replica::start_at(&ground, 1, with_another_key(&ground), NodeOptions::new(ReplicaId(2)), 1),
         ];
-        poll_until(&mut nodes, "it is refused", |nodes| nodes[0].refusals().count() > 0);
+        poll_until(&mut nodes, "the dialer is rejected", |nodes| nodes[0].refusals().count() > 0);
         let refusal = nodes[0].refusals().next().unwrap();
         assert_eq!((refusal.peer, refusal.by), (Some(ReplicaId(1)), RejectedBy::Peer));
         assert!(refusal.explanation.contains("replica 2"), "{}", refusal.explanation);
@@ -77,17 +79,19 @@ fn a_refusal_is_told_of_the_peer_that_was_dialed() {
 }
 
 #[test]
-fn a_peer_that_refuses_is_told_of_once_for_each_status() {
+fn repeated_reject_is_reported_once_per_status() {
     watched(|| {
         let ground = Ground::new(2, "");
         let mut node = dialer(&ground);
         let one = Replica::start(&ground, with_another_key(&ground), NodeOptions::new(ReplicaId(1)), 1);
         let mut both = [node.into_iter().next().unwrap(), one];
         let rejected = UnreachableReason::Rejected;
-        poll_until(&mut both, "many have failed", |both| failures(&both[0].handle().stats(), rejected) >= 10);
+        poll_until(&mut both, "10 dials have failed", |both| {
+            failures(&both[0].handle().stats(), rejected) >= 10
+        });
         node = both.into_iter().next().map(|zero| [zero]).unwrap();
-        let told = unreachable(&node[0]);
-        let [only] = told[..] else { panic!("{told:?}") };
+        let events = unreachable(&node[0]);
+        let [only] = events[..] else { panic!("{events:?}") };
         assert_eq!((only.reason, only.status), (rejected, Some(Status::UNKNOWN_KEY)));
         let statuses: Vec<_> = node[0].refusals().map(|refusal| (refusal.status, refusal.by)).collect();
         assert_eq!(statuses, [(Status::UNKNOWN_KEY, RejectedBy::Peer)]);
@@ -96,9 +100,9 @@ fn a_peer_that_refuses_is_told_of_once_for_each_status() {
     });
 }
 
-/// A port scan, or a load balancer that looks every second whether there is somebody.
+/// Such connections come from port scans and from the health checks of load balancers.
 #[test]
-fn who_connects_and_leaves_is_counted_and_not_told_of() {
+fn empty_connections_are_counted_but_not_reported() {
     watched(|| {
         let (ground, mut node) = acceptor("");
         let logged = Warnings::of(|| {
@@ -116,7 +120,8 @@ fn who_connects_and_leaves_is_counted_and_not_told_of() {
     });
 }
 
-/// Five tries with a wrong key from a replica's address are five events, whatever strangers do.
+/// Five attempts with a wrong key from a roster address cause five events, even while events from unknown
+/// sources are rate-limited.
 #[test]
 fn a_flood_hides_no_attempt_from_a_replicas_address() {
     watched(|| {
@@ -129,31 +134,31 @@ fn a_flood_hides_no_attempt_from_a_replicas_address() {
             poll_while(&mut node, || while link.try_read().is_ok() {});
         };
         for round in 0..5 {
-            for stranger in 0..40 {
-                attempt(10 + round * 40 + stranger);
+            for client in 0..40 {
+                attempt(10 + round * 40 + client);
             }
             attempt(1);
         }
         let replicas = node[0].refusals().filter(|refusal| refusal.address.ip() == ground.address(0).ip());
         assert_eq!(replicas.count(), 5);
-        let strangers = node[0].refusals().count() - 5;
-        assert!((1..=20).contains(&strangers), "{strangers}");
+        let others = node[0].refusals().count() - 5;
+        assert!((1..=20).contains(&others), "{others}");
         let stats = node[0].handle().stats();
         assert_eq!(stats.handshakes, [(Status::UNKNOWN_KEY, RejectedBy::Us, 205)]);
     });
 }
 
-/// Loses a link. What it gives stays open meanwhile.
+/// Breaks a link from the peer's side. Returns the connection if it must stay open.
 type Lose = fn(RawLink) -> Option<RawLink>;
 
-/// Why a link was lost, and what was lost with it.
+/// `Down` reports why a link was lost, and how many frames were not delivered.
 #[test]
-fn a_loss_has_its_reason_and_its_count() {
+fn lost_link_reports_its_reason_and_undelivered_frames() {
     let reset = |link: RawLink| {
         link.reset();
         None
     };
-    // It stays open: closing it with what it has not read would be a reset.
+    // Keep the socket open, because closing it with unread data would send a reset.
     let end = |link: RawLink| {
         link.stop_sending();
         Some(link)
@@ -163,7 +168,7 @@ fn a_loss_has_its_reason_and_its_count() {
         watched(move || {
             let (ground, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
             let (link, _) = dialed_by_hand(&ground, &mut node);
-            // The peer takes nothing, and each is larger than what a socket has room for.
+            // The peer reads nothing, and each frame exceeds the socket buffers.
             let body = Bytes::from(vec![7; 30 << 20]);
             let handle = node[0].handle();
             for view in 1..=3 {
@@ -171,7 +176,7 @@ fn a_loss_has_its_reason_and_its_count() {
             }
             node[0].poll(Duration::from_millis(1));
             let _open = lose(link);
-            poll_until(&mut node, "it is down", |node| node[0].downs().count() == 1);
+            poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
             let down = *node[0].downs().next().unwrap();
             assert_eq!((down.reason.name(), down.undelivered), (name, 3), "{}", down.reason);
             let ended = node[0].handle().stats().links_ended;
@@ -182,7 +187,7 @@ fn a_loss_has_its_reason_and_its_count() {
     }
 }
 
-/// A frame above this end's limit is named as such, with the key that an operator has to look at.
+/// Both ends report an oversized frame with the configuration key that the operator must check.
 #[test]
 fn a_frame_that_is_too_large_names_the_setting() {
     watched(|| {
@@ -190,18 +195,18 @@ fn a_frame_that_is_too_large_names_the_setting() {
         let (mut link, _) = dialed_by_hand(&ground, &mut node);
         let header = prepare(1, 2 << 20);
         link.send(header.bytes());
-        poll_until(&mut node, "it is down", |node| node[0].downs().count() == 1);
+        poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
         let reason = node[0].downs().next().unwrap().reason;
         assert_eq!(reason.name(), "frame_too_large");
         assert!(reason.to_string().contains("cluster.link.max_frame_size"), "{reason}");
-        let told = DownReason::Left(replink_frame::GoodbyeReason::FRAME_TOO_LARGE);
-        assert_eq!(told.name(), "frame_too_large", "and so the other end calls it");
-        assert!(told.to_string().contains("cluster.link.max_frame_size"), "{told}");
+        let peer_reason = DownReason::Left(replink_frame::GoodbyeReason::FRAME_TOO_LARGE);
+        assert_eq!(peer_reason.name(), "frame_too_large", "the sender uses the same name");
+        assert!(peer_reason.to_string().contains("cluster.link.max_frame_size"), "{peer_reason}");
     });
 }
 
 #[test]
-fn every_reason_has_a_word_of_the_list() {
+fn every_down_reason_name_is_in_the_list_of_names() {
     let reasons = [
         DownReason::Superseded,
         DownReason::HandedOver,

@@ -1,4 +1,4 @@
-//! Rings of keys on links of version 1 (K-2, D-6).
+//! Tests of version 1 links: key rotation without key ids (K-2, D-6), and their single lane (H-13).
 
 use std::sync::Arc;
 use std::thread;
@@ -16,31 +16,33 @@ const BOTH: &str = "shared_secret = \"the new secret, which is long enough\"\n\
                     accept_secrets = [\"a secret for tests, 32 bytes or more\"]";
 const NEW: &str = "shared_secret = \"the new secret, which is long enough\"";
 
-/// The dialer's version, and that of the whole cluster otherwise: a mixed one takes both.
+/// Starts a replica that dials with `version` and accepts both versions.
 fn start(ground: &Ground, id: u8, auth: &str, version: u8) -> Replica {
     let auth = format!("{auth}\nmin_version = 1\nversion = {version}");
     Replica::start(ground, ground.config(&auth, QUICK), NodeOptions::new(ReplicaId(id)), 1)
 }
 
-/// From the old key to the new one, one replica after the other, in every order of the four steps.
+/// Rotates the key in two steps by restarting one replica at a time, in several orders.
 #[test]
 fn a_cluster_with_links_of_version_1_can_rotate() {
     watched(|| {
         for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2]] {
             let ground = Ground::new(3, "");
-            // Replica 1 dials with version 2, so there are links of both.
+            // Replica 1 dials with version 2, so the cluster has links of both versions.
             let versions = [1, 2, 1];
             let mut replicas: Vec<_> =
                 (0..3).map(|id| start(&ground, id, OLD, versions[usize::from(id)])).collect();
             let connected = |all: &mut [Replica]| all.iter().all(|one| one.links() == 2);
-            poll_until(&mut replicas, "they are connected", connected);
+            poll_until(&mut replicas, "the nodes are linked", connected);
             for auth in [BOTH, NEW] {
                 for id in order {
-                    // A new process: it has no link that would stay.
+                    // Restart instead of reloading, so that every link needs a new handshake.
                     drop(replicas.remove(id));
-                    poll_until(&mut replicas, "it is missed", |all| all.iter().all(|one| one.links() == 1));
+                    poll_until(&mut replicas, "its links are down", |all| {
+                        all.iter().all(|one| one.links() == 1)
+                    });
                     replicas.insert(id, start(&ground, u8::try_from(id).unwrap(), auth, versions[id]));
-                    poll_until(&mut replicas, "they are connected again", connected);
+                    poll_until(&mut replicas, "the nodes are linked again", connected);
                 }
             }
             let peers = replicas.iter().flat_map(|one| one.ups().map(|up| up.peer));
@@ -49,31 +51,32 @@ fn a_cluster_with_links_of_version_1_can_rotate() {
     });
 }
 
-/// D-6: else somebody could have a replica in the middle of a rotation fail as often as he connects.
+/// D-6: otherwise an attacker could make a replica's handshakes fail during a rotation just by connecting.
 #[test]
-fn only_who_comes_from_the_roster_has_a_say_in_which_key_is_next() {
+fn only_failures_from_roster_addresses_advance_the_next_key() {
     const OTHER: &str = "shared_secret = \"somebody else's secret, which is long enough\"";
     watched(|| {
-        for (from, has_a_say) in [(9, false), (1, true)] {
+        for (from, advances_key) in [(9, false), (1, true)] {
             let ground = Ground::new(2, "");
             let mut node = [start(&ground, 1, BOTH, 1)];
             let mut dial = |auth: &str, from| {
                 let auth = format!("{auth}\nmin_version = 1\nversion = 1");
                 let endpoint = ground.config(&auth, "").endpoint(ReplicaId(0), 7, 5).unwrap();
                 let is_linked = poll_while(&mut node, || ground.dial(&endpoint, 1, from).is_ok());
-                poll_until(&mut node, "it is up, or gone", |node| {
+                poll_until(&mut node, "the handshake has ended", |node| {
                     node[0].ups().count() == usize::from(is_linked) && node[0].handle().stats().pending == 0
                 });
                 is_linked
             };
-            // It leaves after the Challenge. With an even number of times it would be the first key's turn again.
+            // These dialers close after the Challenge. The count is odd, because an even one would cycle back
+            // to the first key.
             (0..3).for_each(|_| assert!(!dial(OTHER, from)));
-            assert_eq!(dial(NEW, 1), !has_a_say, "after three from 127.0.0.{from}");
+            assert_eq!(dial(NEW, 1), !advances_key, "after three from 127.0.0.{from}");
         }
     });
 }
 
-/// Who accepts with threads of its own can have the same.
+/// `accept_trying_keys` gives the same key cycling to embedders that accept on their own threads.
 #[test]
 fn a_blocking_acceptor_can_try_its_keys() {
     watched(|| {
@@ -99,7 +102,7 @@ fn a_blocking_acceptor_can_try_its_keys() {
     });
 }
 
-/// H-13: it has one lane, which is the other shards' as well.
+/// H-13: a version 1 peer has one lane, which all shards share.
 #[test]
 fn every_shard_reaches_a_peer_that_has_one_lane() {
     watched(|| {
@@ -108,12 +111,12 @@ fn every_shard_reaches_a_peer_that_has_one_lane() {
         let config = ground.config(&format!("{AUTH}\nmin_version = 1"), &lanes);
         let ours = Replica::start(&ground, config, NodeOptions::new(ReplicaId(1)), 2);
         let mut replicas = [ours, start(&ground, 0, AUTH, 1)];
-        poll_until(&mut replicas, "they are linked", |all| all.iter().all(|one| one.links() == 1));
+        poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
         for shard in &replicas[0].shards {
             shard.queue(ReplicaId(0), &prepare(1, 0), "").unwrap();
             let on_its_lane = shard.queue((ReplicaId(0), 1), &prepare(1, 0), "").unwrap_err();
             assert_eq!(on_its_lane.cause(), SendCause::NotConnected);
         }
-        poll_until(&mut replicas, "both come", |all| all[1].frames().count() == 2);
+        poll_until(&mut replicas, "both frames have arrived", |all| all[1].frames().count() == 2);
     });
 }

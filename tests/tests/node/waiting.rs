@@ -1,4 +1,4 @@
-//! Threads and tasks that wait until something can be sent.
+//! Tests of threads and tasks that wait for a link to come up or for space in its send queue.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,12 +14,12 @@ use replink_tests::watchdog::{TEST_TIME_MAX, watched};
 use replink_transport::SendCause;
 use replink_transport::node::{Handle, NodeOptions, WaitError};
 
-const PATIENCE: Duration = TEST_TIME_MAX;
+const WAIT_TIMEOUT: Duration = TEST_TIME_MAX;
 
 #[derive(Default)]
-struct Counted(AtomicUsize);
+struct WakeCounter(AtomicUsize);
 
-impl Wake for Counted {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
@@ -40,18 +40,18 @@ fn a_thread_waits_for_a_peer_that_is_not_there_yet() {
         assert_eq!(early.map(|_| ()), Err(WaitError::TimedOut));
         let waits = thread::spawn({
             let handle = nodes[0].handle();
-            move || handle.wait_until_up(ReplicaId(1), 0, PATIENCE).map(|sender| sender.peer())
+            move || handle.wait_until_up(ReplicaId(1), 0, WAIT_TIMEOUT).map(|sender| sender.peer())
         });
         nodes.push(replica(&ground, 1));
         poll_until(&mut nodes, "the thread has its link", |_| waits.is_finished());
         assert_eq!(waits.join().unwrap(), Ok(ReplicaId(1)));
-        // And one that comes later does not wait at all.
+        // Once the link is up, the call returns at once.
         assert!(nodes[0].handle().wait_until_up(ReplicaId(1), 0, Duration::ZERO).is_ok());
     });
 }
 
 #[test]
-fn who_waits_for_a_peer_learns_that_the_node_has_stopped() {
+fn waiting_for_a_peer_ends_when_the_node_stops() {
     watched(|| {
         let ground = Ground::new(2, "");
         let mut nodes = [replica(&ground, 0)];
@@ -59,7 +59,7 @@ fn who_waits_for_a_peer_learns_that_the_node_has_stopped() {
         let waited = poll_while(&mut nodes, || {
             let waits = thread::spawn({
                 let handle = handle.clone();
-                move || handle.wait_until_up(ReplicaId(1), 0, PATIENCE).map(|_| ())
+                move || handle.wait_until_up(ReplicaId(1), 0, WAIT_TIMEOUT).map(|_| ())
             });
             handle.shutdown();
             waits.join().unwrap()
@@ -68,10 +68,10 @@ fn who_waits_for_a_peer_learns_that_the_node_has_stopped() {
     });
 }
 
-/// Two threads that send as fast as they can, to a peer that reads when the test has it do so: each frame arrives,
-/// and nobody waits for ever.
+/// Two threads send at full speed into a queue of two frames. Every frame must arrive, and neither thread may
+/// hang.
 #[test]
-fn threads_wait_for_room_and_lose_no_wake_up() {
+fn threads_waiting_for_queue_space_lose_no_wake_up() {
     watched(|| {
         let (_ground, mut nodes) = connected(1, "send_queue_frames = 2\n");
         let handle = nodes[0].handle();
@@ -79,33 +79,33 @@ fn threads_wait_for_room_and_lose_no_wake_up() {
             thread::scope(|scope| {
                 for _ in 0..2 {
                     scope.spawn(|| {
-                        let sender = handle.wait_until_up(ReplicaId(1), 0, PATIENCE).unwrap();
+                        let sender = handle.wait_until_up(ReplicaId(1), 0, WAIT_TIMEOUT).unwrap();
                         for _ in 0..300 {
                             let mut frame = (prepare(1, 1 << 16), Bytes::from(vec![1; 1 << 16]));
                             while let Err(error) = sender.queue(&frame.0, frame.1) {
                                 assert!(error.is_backpressure(), "{error}");
                                 frame = error.into_frame();
-                                sender.wait_for_room(PATIENCE).unwrap();
+                                sender.wait_for_room(WAIT_TIMEOUT).unwrap();
                             }
                         }
                     });
                 }
             });
         });
-        poll_until(&mut nodes, "all have come", |nodes| nodes[1].frames().count() == 600);
+        poll_until(&mut nodes, "all frames have arrived", |nodes| nodes[1].frames().count() == 600);
     });
 }
 
-/// What is taken back makes room, and whoever waits hears of it.
+/// Withdrawing frames frees queue space, which must wake the waiters.
 #[test]
-fn who_waits_for_room_is_woken_by_what_is_withdrawn() {
+fn withdrawal_wakes_a_task_waiting_for_queue_space() {
     watched(|| {
         let (_ground, mut nodes) = connected(1, "send_queue_frames = 2\n");
         let sender = nodes[0].handle().sender(ReplicaId(1), 0).unwrap();
         let queue = || sender.queue_withdrawable(&prepare(1, 3), "abc");
         let frames = [queue().unwrap(), queue().unwrap()];
         assert!(queue().unwrap_err().is_backpressure());
-        let woken = Arc::new(Counted::default());
+        let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
         let mut room = Box::pin(sender.when_room());
         assert_eq!(room.as_mut().poll(&mut Context::from_waker(&waker)), Poll::Pending);
@@ -117,13 +117,13 @@ fn who_waits_for_room_is_woken_by_what_is_withdrawn() {
 }
 
 #[test]
-fn who_waits_for_room_learns_that_the_link_has_gone() {
+fn waiting_for_queue_space_ends_when_the_link_is_lost() {
     watched(|| {
         let (_ground, mut nodes) = connected(1, "send_queue_frames = 2\n");
         let sender = nodes[0].handle().sender(ReplicaId(1), 0).unwrap();
         let body = Bytes::from(vec![1; 1 << 20]);
         while sender.send(&prepare(1, 1 << 20), body.clone()).is_ok() {}
-        let woken = Arc::new(Counted::default());
+        let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
         let mut room = Box::pin(sender.when_room());
         assert_eq!(room.as_mut().poll(&mut Context::from_waker(&waker)), Poll::Pending);
@@ -138,82 +138,83 @@ fn who_waits_for_room_learns_that_the_link_has_gone() {
     });
 }
 
-/// A future that is dropped leaves nothing behind that would be woken.
+/// Dropping the future deregisters its waker.
 #[test]
-fn a_wait_that_is_given_up_wakes_nobody() {
+fn dropped_future_is_not_woken() {
     watched(|| {
         let ground = Ground::new(2, "");
         let mut nodes = vec![replica(&ground, 0)];
-        let woken = Arc::new(Counted::default());
+        let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
         let mut up = Box::pin(nodes[0].handle().when_up(ReplicaId(1), 0));
         assert!(up.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         drop(up);
-        assert_eq!(Arc::strong_count(&woken), 2, "the test and its waker");
+        assert_eq!(Arc::strong_count(&woken), 2, "the node still holds the waker");
         nodes.push(replica(&ground, 1));
-        poll_until(&mut nodes, "they are connected", |nodes| nodes.iter().all(|node| node.links() == 1));
+        poll_until(&mut nodes, "the nodes are linked", |nodes| nodes.iter().all(|node| node.links() == 1));
         assert_eq!(woken.0.load(Ordering::SeqCst), 0);
     });
 }
 
-/// Nobody waits for ever for a replica that was taken out.
+/// Otherwise the waiter would hang forever.
 #[test]
-fn who_waits_for_a_replica_that_is_taken_out_is_told() {
+fn waiting_for_a_peer_ends_when_it_is_removed_from_the_roster() {
     watched(|| {
         let ground = Ground::new(3, "");
         let mut nodes = vec![replica(&ground, 0)];
         let handle = nodes[0].handle();
         let mut waits = [1, 2, 7].map(|peer| Box::pin(handle.when_up(ReplicaId(peer), 0)));
-        let mut look = || {
+        let mut poll_all = || {
             waits
                 .each_mut()
                 .map(|wait| wait.as_mut().poll(&mut Context::from_waker(Waker::noop())).map_ok(drop))
         };
-        assert_eq!(look(), [Poll::Pending; 3]);
+        assert_eq!(poll_all(), [Poll::Pending; 3]);
         let mut config = ground.config(AUTH, QUICK);
         config.nodes.retain(|node| node.id != ReplicaId(2));
         handle.reload(config).unwrap();
-        poll_until(&mut nodes, "it is reloaded", |nodes| {
+        poll_until(&mut nodes, "the reload is applied", |nodes| {
             nodes[0].count(|seen| matches!(seen, Seen::Reloaded)) == 1
         });
-        assert_eq!(look(), [Poll::Pending, Poll::Ready(Err(WaitError::Removed)), Poll::Pending]);
-        assert_eq!(handle.wait_until_up(ReplicaId(2), 0, PATIENCE).map(drop), Err(WaitError::Removed));
+        assert_eq!(poll_all(), [Poll::Pending, Poll::Ready(Err(WaitError::Removed)), Poll::Pending]);
+        assert_eq!(handle.wait_until_up(ReplicaId(2), 0, WAIT_TIMEOUT).map(drop), Err(WaitError::Removed));
     });
 }
 
-/// Looks at the counters whenever it is woken.
-struct Scraping(Handle, Mutex<Vec<u64>>);
+/// A waker that records the number of written frames each time it is woken.
+struct StatsWaker(Handle, Mutex<Vec<u64>>);
 
-impl Wake for Scraping {
+impl Wake for StatsWaker {
     fn wake(self: Arc<Self>) {
         self.1.lock().unwrap().push(self.0.stats().sent().written_frames);
     }
 }
 
-/// Who waits for some peer is woken by each link that comes up: at the very moment at which it has the place of another one. To
-/// whoever keeps metrics a counter that goes back is a restart, behind which all of it is new traffic.
+/// A metrics system takes a decreasing counter for a restart, and counts its whole value as new traffic.
+///
+/// Each new link wakes every waiter, which lets this test read the counters at the moment of the replacement.
 #[test]
-fn counters_do_not_go_back_when_a_link_is_made_anew() {
+fn counters_do_not_decrease_when_a_link_is_renewed() {
     watched(|| {
         let ground = Ground::new(3, "");
         let unsealed = ground.config(AUTH, &format!("{QUICK}sealed = \"off\"\n"));
         let mut nodes =
             [Replica::start(&ground, unsealed, NodeOptions::new(ReplicaId(0)), 1), replica(&ground, 1)];
-        poll_until(&mut nodes, "they are linked", |nodes| nodes[0].links() == 1);
+        poll_until(&mut nodes, "the nodes are linked", |nodes| nodes[0].links() == 1);
         let handle = nodes[0].handle();
         handle.send(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap();
         poll_until(&mut nodes, "the frame is out", |_| handle.stats().sent().written_frames > 0);
         let before = handle.stats().sent().written_frames;
 
-        let scraping = Arc::new(Scraping(nodes[0].handle(), Mutex::default()));
+        let stats_waker = Arc::new(StatsWaker(nodes[0].handle(), Mutex::default()));
         let mut waits = Box::pin(handle.when_up(ReplicaId(2), 0));
-        let waker = Waker::from(Arc::clone(&scraping));
-        handle.reload(ground.config(AUTH, QUICK)).unwrap(); // so the link can be sealed
+        let waker = Waker::from(Arc::clone(&stats_waker));
+        handle.reload(ground.config(AUTH, QUICK)).unwrap(); // renews the link to seal it
         poll_until(&mut nodes, "there is another link", |nodes| {
             assert!(waits.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
             nodes[0].ups().count() == 2
         });
-        let scraped = scraping.1.lock().unwrap().clone();
+        let scraped = stats_waker.1.lock().unwrap().clone();
         assert!(!scraped.is_empty() && scraped.iter().all(|&frames| frames >= before), "{scraped:?}");
     });
 }

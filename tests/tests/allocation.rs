@@ -1,7 +1,7 @@
-//! Memory, counted: nothing per frame on the steady path, and nothing for a body whose size was not
-//! checked.
+//! Counts allocations with a global allocator. The steady state must not allocate per frame, nothing may be
+//! allocated for a body before its size is checked, and idle links must release their memory.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
-#![allow(unsafe_code, reason = "a global allocator that counts can't be written without")]
+#![allow(unsafe_code, reason = "implementing `GlobalAlloc` requires unsafe code")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -21,17 +21,17 @@ use replink_transport::memory::BLOCK_SIZE;
 use replink_transport::node::{Event, NodeOptions, Placement};
 use replink_transport::{Inbound, Outbound, Received};
 
-struct Counting;
+struct CountingAllocator;
 
-/// Allocations of one thread, so that tests do not count one another's.
+/// Allocation statistics. They are kept per thread, so parallel tests do not affect each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Counted {
+struct AllocationStats {
     allocations: usize,
     largest: usize,
 }
 
 thread_local! {
-    static COUNTED: Cell<Counted> = const { Cell::new(Counted { allocations: 0, largest: 0 }) };
+    static STATS: Cell<AllocationStats> = const { Cell::new(AllocationStats { allocations: 0, largest: 0 }) };
     /// Bytes that this thread has allocated and not freed.
     static HELD: Cell<isize> = const { Cell::new(0) };
 }
@@ -41,15 +41,15 @@ fn hold(size: isize) {
 }
 
 fn count(size: usize) {
-    // Without a destructor, this works until the thread's very end.
-    COUNTED.with(|counted| {
-        let Counted { allocations, largest } = counted.get();
-        counted.set(Counted { allocations: allocations + 1, largest: largest.max(size) });
+    // The thread-local has no destructor, so it stays accessible while the thread exits.
+    STATS.with(|counted| {
+        let AllocationStats { allocations, largest } = counted.get();
+        counted.set(AllocationStats { allocations: allocations + 1, largest: largest.max(size) });
     });
 }
 
-// SAFETY: everything is passed on to the system's allocator as it is; counting allocates nothing.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: every call is forwarded unchanged to the system allocator, and counting does not allocate.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
         hold(layout.size().cast_signed());
@@ -72,15 +72,15 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-fn counted(run: impl FnOnce()) -> Counted {
-    COUNTED.set(Counted::default());
+fn counted(run: impl FnOnce()) -> AllocationStats {
+    STATS.set(AllocationStats::default());
     run();
-    COUNTED.get()
+    STATS.get()
 }
 
-/// A codec that has its block, and whatever else it needs for a first frame.
+/// Returns a codec that has already allocated its receive block.
 fn inbound(kind: LinkKind, limit: u32) -> Inbound {
     let mut inbound = Inbound::new(Ends::new(kind).direction(true).1, limit);
     assert!(inbound.room().iter().any(|place| !place.is_empty()));
@@ -88,9 +88,9 @@ fn inbound(kind: LinkKind, limit: u32) -> Inbound {
 }
 
 #[test]
-fn the_count_counts() {
+fn allocator_counts_allocations() {
     let counted = counted(|| drop(std::hint::black_box(vec![0u8; 1000])));
-    assert_eq!(counted, Counted { allocations: 1, largest: 1000 });
+    assert_eq!(counted, AllocationStats { allocations: 1, largest: 1000 });
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn small_frames_lent_in_place_allocate_nothing() {
                     }
                 }
             });
-            assert_eq!(counted, Counted::default(), "chunks of {chunk_size}");
+            assert_eq!(counted, AllocationStats::default(), "chunks of {chunk_size}");
         }
     }
 }
@@ -120,7 +120,7 @@ fn small_frames_lent_in_place_allocate_nothing() {
 fn control_frames_allocate_nothing() {
     let (mut sending, receiving) = Ends::new(LinkKind::V2).direction(true);
     let mut inbound = Inbound::new(receiving, 1 << 20);
-    assert!(!inbound.room()[1].is_empty(), "it has its block");
+    assert!(!inbound.room()[1].is_empty(), "the receive block is allocated");
     let counted = counted(|| {
         for _ in 0..2000 {
             let (_, ping) = sending.control_mut().ping().unwrap();
@@ -128,10 +128,10 @@ fn control_frames_allocate_nothing() {
             assert!(matches!(inbound.next(), Ok(Some(Received::Control(_)))));
         }
     });
-    assert_eq!(counted, Counted::default());
+    assert_eq!(counted, AllocationStats::default());
 }
 
-/// What is kept is what is paid for: a frame does not hold the memory that it came in.
+/// A retained small body is copied, so it does not pin the receive block.
 #[test]
 fn a_small_body_taken_out_is_one_allocation_of_its_size() {
     for kind in EVERY_KIND {
@@ -152,14 +152,18 @@ fn a_small_body_taken_out_is_one_allocation_of_its_size() {
                 let Some(Received::Frame(admitted)) = inbound.next().unwrap() else { panic!("no frame") };
                 kept.push(admitted.into_body());
             });
-            assert_eq!(counted, Counted { allocations: usize::from(len > 0), largest: len }, "{kind:?}");
+            assert_eq!(
+                counted,
+                AllocationStats { allocations: usize::from(len > 0), largest: len },
+                "{kind:?}"
+            );
         }
-        // And the codec's own block is nobody else's.
+        // No body refers to the receive block, so the codec can release it.
         assert!(inbound.find().unwrap().is_none() && inbound.give_up_block().is_some());
     }
 }
 
-/// A body does not get the memory of a much larger one that came before it.
+/// A body does not reuse the buffer of a much larger earlier body.
 #[test]
 fn a_body_that_is_kept_holds_no_more_than_twice_its_size() {
     let mut inbound = inbound(LinkKind::V2, 2 << 20);
@@ -177,10 +181,10 @@ fn a_body_that_is_kept_holds_no_more_than_twice_its_size() {
         largest
     };
     assert_eq!(kept(1 << 20, false), 1 << 20);
-    assert_eq!(kept(16 * 1024, true), 16 * 1024, "not what the large one had left");
+    assert_eq!(kept(16 * 1024, true), 16 * 1024, "the large body's buffer must not be reused");
 }
 
-/// A link that is quiet holds nothing, whatever came on it.
+/// An idle link releases its buffers, whatever traffic it carried before.
 #[test]
 fn a_quiet_link_holds_no_memory() {
     for kind in EVERY_KIND {
@@ -203,18 +207,18 @@ fn a_quiet_link_holds_no_memory() {
         inbound.relax();
         outbound.relax();
         let all = HELD.get() - before;
-        // A few queues have found their sizes.
+        // Only the capacity of a few internal queues remains.
         assert!(all < 4096, "{kind:?}: {all} bytes");
     }
 }
 
-/// The same where a node has the link: whatever it and its driver keep is for the next link as well.
+/// The same for links inside a node. The node and its driver keep only memory that other links can reuse.
 #[test]
 fn a_node_whose_links_are_quiet_holds_little_memory() {
     const LARGE: usize = 1 << 20;
     let ground = Ground::new(2, "");
     let mut replicas = start_all(&ground, AUTH, &format!("{QUICK}heartbeat_interval = \"20ms\"\n"), 1);
-    poll_until(&mut replicas, "they are connected", |all| all.iter().all(|one| one.ups().count() == 1));
+    poll_until(&mut replicas, "the link is up", |all| all.iter().all(|one| one.ups().count() == 1));
     let before = HELD.get();
     for (from, replica) in replicas.iter().enumerate() {
         let (header, body) = (prepare(1, LARGE), vec![1; LARGE]);
@@ -233,69 +237,70 @@ fn a_node_whose_links_are_quiet_holds_little_memory() {
     }
 }
 
-/// A pong takes memory as well, and is the last that goes out for some time.
+/// Sending a pong needs a buffer too. No later frame may follow, so the buffer must still be released.
 #[test]
-fn who_answers_pings_holds_nothing_for_that() {
+fn answering_pings_retains_no_memory() {
     let ground = Ground::new(2, "");
     let silent = format!("{QUICK}heartbeat_interval = \"20s\"\nheartbeat_timeout = \"60s\"\n");
     let options = NodeOptions::new(ReplicaId(1));
     let mut replicas = [Replica::start(&ground, ground.config(AUTH, &silent), options, 1)];
     let endpoint = ground.endpoint(0, 9);
     let (mut sender, _receiver) = poll_while(&mut replicas, || ground.dial(&endpoint, 1, 5).unwrap());
-    poll_until(&mut replicas, "it is up", |all| all[0].ups().count() == 1);
+    poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() == 1);
     let (before, mut held) = (HELD.get(), Vec::new());
     for _ in 0..3 {
         let begun = Instant::now();
         poll_while(&mut replicas, || sender.ping().unwrap());
-        // Two pings that come together say nothing about how quiet a link is.
-        poll_until(&mut replicas, "some time is over", |_| begun.elapsed() > Duration::from_millis(50));
+        // Space the pings out, so that the link is idle between them.
+        poll_until(&mut replicas, "50 ms have passed", |_| begun.elapsed() > Duration::from_millis(50));
         held.push(HELD.get() - before);
     }
-    // The driver may have a block for whatever comes next.
+    // The driver may keep one block for the next read.
     let at_most = (BLOCK_SIZE + 4096).cast_signed();
-    assert!(held[2] < at_most, "held behind each: {held:?} bytes");
+    assert!(held[2] < at_most, "held after each ping: {held:?} bytes");
 }
 
-/// Shard 0 does not look, because its embedder works, and a replica sends what that shard has to hear of.
+/// Shard 0 is not polled, as if its embedder were busy, while a peer floods shard 1 with pongs that must be
+/// reported to shard 0.
 #[test]
-fn what_a_busy_shard_has_to_hear_of_does_not_pile_up() {
+fn messages_for_a_busy_shard_do_not_accumulate() {
     const PONGS: u64 = 50_000;
     let ground = Ground::new(2, "");
     let options = NodeOptions::new(ReplicaId(1)).placement(Placement::Function(Arc::new(|_| 1)));
     let mut replicas = [Replica::start(&ground, ground.config(AUTH, QUICK), options, 2)];
     let endpoint = ground.endpoint(0, 9);
     let (mut sender, _receiver) = poll_while(&mut replicas, || ground.dial(&endpoint, 1, 5).unwrap());
-    poll_until(&mut replicas, "it is up", |all| all[0].ups().count() == 1);
+    poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() == 1);
     let handle = replicas[0].handle();
     let (before, deadline) = (HELD.get(), Instant::now() + TEST_TIME_MAX);
     thread::scope(|scope| {
         scope.spawn(move || (1..=PONGS).for_each(|echo| sender.pong(echo).unwrap()));
         while handle.stats().links[0].received.bytes < PONGS * 256 {
-            assert!(Instant::now() < deadline, "not all has come");
+            assert!(Instant::now() < deadline, "timed out waiting for the pongs");
             replicas[0].poll_shard(1, Duration::from_millis(1));
         }
     });
     assert!(HELD.get() - before < 1 << 20, "{} bytes are held", HELD.get() - before);
 }
 
-/// The memory that was to receive what a peer does not send any more is there for the next one.
+/// The receive block of a closed link is reused by the next link.
 #[test]
-fn links_that_end_leave_their_memory_to_the_next() {
+fn new_links_reuse_the_memory_of_closed_links() {
     let ground = Ground::new(2, "");
     let (config, options) = (ground.config(AUTH, QUICK), NodeOptions::new(ReplicaId(1)));
     let mut replicas = vec![Replica::start(&ground, config, options, 1)];
-    let mut come_and_go = |times: Range<usize>| {
+    let mut connect_and_close = |times: Range<usize>| {
         for before in times {
             thread::scope(|scope| {
                 let dialing = scope.spawn(|| ground.dial(&ground.endpoint(0, 9), 1, 5));
-                poll_until(&mut replicas, "it is up", |all| all[0].ups().count() > before);
+                poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() > before);
                 drop(dialing.join().unwrap().unwrap());
-                poll_until(&mut replicas, "it is down", |all| all[0].downs().count() > before);
+                poll_until(&mut replicas, "the link is down", |all| all[0].downs().count() > before);
             });
         }
     };
-    come_and_go(0..4);
-    let counted = counted(|| come_and_go(4..20));
+    connect_and_close(0..4);
+    let counted = counted(|| connect_and_close(4..20));
     assert!(counted.largest < BLOCK_SIZE, "{counted:?}");
 }
 
@@ -312,12 +317,12 @@ fn a_larger_body_is_one_allocation_of_its_size() {
                 }
             }
         });
-        assert_eq!(counted, Counted { allocations: 1, largest: body_len });
+        assert_eq!(counted, AllocationStats { allocations: 1, largest: body_len });
     }
 }
 
 #[test]
-fn a_larger_body_that_nobody_takes_leaves_its_memory_to_the_next() {
+fn buffer_of_an_unclaimed_large_body_is_reused() {
     for kind in LINK_KINDS {
         for body_len in [16 * 1024, 100_000, 300_000, (1 << 20) - 256] {
             let mut inbound = inbound(kind, 2 << 20);
@@ -332,13 +337,13 @@ fn a_larger_body_that_nobody_takes_leaves_its_memory_to_the_next() {
             };
             (0..2).for_each(|_| round());
             let counted = counted(|| (0..20).for_each(|_| round()));
-            assert_eq!(counted, Counted::default(), "{body_len}");
+            assert_eq!(counted, AllocationStats::default(), "{body_len}");
         }
     }
 }
 
 #[test]
-fn a_larger_body_that_came_whole_is_lent_in_place() {
+fn large_body_received_in_one_read_is_lent_in_place() {
     let mut inbound = inbound(LinkKind::V2, 1 << 20);
     let bytes = wire(&plain(100_000, 1));
     let counted = counted(|| {
@@ -348,7 +353,7 @@ fn a_larger_body_that_came_whole_is_lent_in_place() {
             assert_eq!(admitted.body().len(), 100_000);
         }
     });
-    assert_eq!(counted, Counted::default());
+    assert_eq!(counted, AllocationStats::default());
 }
 
 #[test]
@@ -367,7 +372,7 @@ fn nothing_is_allocated_for_a_frame_before_its_header_was_checked() {
             inbound.push(header.bytes());
             assert!(inbound.next().is_err());
         });
-        assert_eq!(counted, Counted::default());
+        assert_eq!(counted, AllocationStats::default());
     }
 }
 
@@ -389,14 +394,14 @@ fn small_frames_are_sent_without_allocating() {
         }
     };
     for _ in 0..3 {
-        round(20, 1000); // the queue finds its size
+        round(20, 1000); // warm up, so that the queue reaches its final capacity
     }
     let counted = counted(|| (0..500).for_each(|_| round(20, 1000)));
-    assert_eq!(counted, Counted::default());
+    assert_eq!(counted, AllocationStats::default());
 }
 
 #[test]
-fn large_bodies_are_sent_from_where_they_are() {
+fn large_bodies_are_sent_without_copying() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, ROOMY);
     let (header, body) = plain(1 << 20, 1);
@@ -415,18 +420,18 @@ fn large_bodies_are_sent_from_where_they_are() {
     };
     (0..3).for_each(|_| round());
     let counted = counted(|| (0..1000).for_each(|_| round()));
-    assert_eq!(counted, Counted::default());
+    assert_eq!(counted, AllocationStats::default());
 }
 
 #[test]
 fn nodes_that_send_and_receive_allocate_nothing() {
     for (shards, body_len) in [(1, 0), (1, 700), (2, 700), (1, 60_000), (1, 255 * 1024), (1, 1_000_000)] {
         let ground = Ground::new(2, "");
-        // A ping or two are no frames; here is nothing but frames.
+        // Make heartbeats rare, so that only data frames are counted.
         let heartbeats = "heartbeat_interval = \"60s\"\nheartbeat_timeout = \"120s\"";
         let link = format!("{QUICK}{heartbeats}\n");
         let mut replicas = start_all(&ground, AUTH, &link, shards);
-        poll_until(&mut replicas, "they are connected", |all| all.iter().all(|one| one.ups().count() == 1));
+        poll_until(&mut replicas, "the link is up", |all| all.iter().all(|one| one.ups().count() == 1));
         let handles: Vec<_> = replicas.iter().map(replink_tests::nodes::Replica::handle).collect();
         let (header, body) = (prepare(1, body_len), Bytes::from(vec![1; body_len]));
         let rounds = if body_len > 1000 { 20 } else { 200_usize };
@@ -451,15 +456,15 @@ fn nodes_that_send_and_receive_allocate_nothing() {
                 }
             }
         };
-        (0..60).for_each(|_| round(50)); // queues, buffers and rings find their sizes
+        (0..60).for_each(|_| round(50)); // warm up the queues, buffers and rings
         let before: Vec<_> = handles.iter().map(|handle| handle.stats().links[0]).collect();
         let counted = counted(|| (0..rounds).for_each(|_| round(50)));
         let what = format!("{counted:?}: {shards} shards, bodies of {body_len} bytes");
         if body_len <= 60_000 {
-            assert_eq!(counted, Counted::default(), "{what}");
+            assert_eq!(counted, AllocationStats::default(), "{what}");
         } else {
-            // The longer the socket takes, the more headers wait: now and then they need a chunk more. The
-            // frames themselves need nothing.
+            // While the socket is slow, queued headers accumulate and occasionally need another chunk. The
+            // bodies need no allocation.
             assert!(counted.largest <= 64 * 1024 && counted.allocations <= rounds / 2, "{what}");
         }
         for (before, handle) in before.iter().zip(&handles) {
@@ -474,7 +479,8 @@ fn nodes_that_send_and_receive_allocate_nothing() {
                 (50 * rounds as u64, 50 * rounds as u64)
             );
             if body_len <= 1000 {
-                // A thread that finds nobody writing writes its frame at once, and one read takes many.
+                // A sender writes immediately if no other thread is writing, and one read can return many
+                // frames.
                 assert!(writes <= sent && reads <= sent, "{writes} writes and {reads} reads");
             }
             if std::env::var_os("REPLINK_TEST_FIGURES").is_some() {
@@ -484,7 +490,7 @@ fn nodes_that_send_and_receive_allocate_nothing() {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "figures are asked for")]
+#[expect(clippy::print_stdout, reason = "prints figures when `REPLINK_TEST_FIGURES` is set")]
 fn print(text: &str) {
     println!("{text}");
 }

@@ -1,4 +1,6 @@
-//! Alone in its process, for it changes what a signal does in all of it.
+//! Checks that writing to a closed socket returns an error and does not raise `SIGPIPE`.
+//!
+//! This test has its own binary because it changes the signal's disposition for the whole process.
 #![cfg(target_os = "linux")]
 #![allow(unsafe_code, reason = "the standard library does not set signal handlers")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
@@ -18,8 +20,8 @@ const SIGPIPE: i32 = 13;
 const DEFAULT_ACTION: usize = 0;
 
 #[test]
-fn a_peer_that_is_gone_is_an_error_and_not_the_end_of_the_process() {
-    // SAFETY: `signal` of the C library, which every process has; the default action runs no code.
+fn writing_to_a_closed_peer_fails_without_sigpipe() {
+    // SAFETY: this is the C library's `signal`, and the default action installs no handler.
     unsafe { signal(SIGPIPE, DEFAULT_ACTION) };
     watched(|| {
         let [(mut sender, _receiver), theirs] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
@@ -27,7 +29,7 @@ fn a_peer_that_is_gone_is_an_error_and_not_the_end_of_the_process() {
         let (header, body) = plain(1000, 1);
         let failed = loop {
             match sender.send(&header, body.clone()) {
-                Ok(()) => {} // the kernel took it; it has yet to hear that nobody reads
+                Ok(()) => {} // the kernel has not yet learned that the peer closed
                 Err(SendFailure::Io(error)) => break error,
                 Err(refused) => panic!("{refused}"),
             }

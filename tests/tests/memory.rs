@@ -1,8 +1,8 @@
-//! What is left of secrets in a process once everything that held one is dropped: its whole memory is
-//! searched, as an attacker would who reads it later.
+//! Checks that no secret remains in memory once its owners are dropped. The tests scan the process's memory,
+//! as an attacker with a later memory dump would.
 //!
-//! The search knows its patterns masked, so that it does not find itself. Keys are computed by another
-//! process, which reports them masked; the secret itself this process reads only as the library does.
+//! A separate oracle process derives the keys and reports them masked, so the scan does not find its own
+//! patterns. This process reads the secret only through the library.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -18,7 +18,7 @@ use memory::{oracle, sources, work};
 use replink_tests::alone::alone;
 use replink_transport::config::Config;
 
-/// The other process: computes keys from files, and prints them masked. Does nothing unless told to.
+/// The entry point of the oracle process. It does nothing in a normal test run.
 #[test]
 fn oracle_process() {
     oracle::run_if_asked();
@@ -40,7 +40,7 @@ fn nothing_is_left_of_a_node_and_its_links() {
 
         let mut world = work::World::start(folder.path());
         let patterns = oracle::ask(folder.path(), "links");
-        // The search finds what is alive.
+        // The scan must find the keys that are in use.
         let alive = scanner.find(&patterns);
         let expected = [
             "control acceptor->dialer",
@@ -56,10 +56,10 @@ fn nothing_is_left_of_a_node_and_its_links() {
         for name in expected {
             assert!(names_alive.contains(&name), "{name} is in use, and was not found: {alive:#?}");
         }
-        assert!(!names_alive.contains(&"secret"), "only keys are kept: {alive:#?}");
+        assert!(!names_alive.contains(&"secret"), "only derived keys may be kept: {alive:#?}");
         assert!(!names_alive.contains(&"session key"), "only subkeys are kept: {alive:#?}");
 
-        // S-5: while the link goes on, nothing of the step before.
+        // S-5: after a key update, the previous record secrets and keys are gone.
         world.step();
         let alive = scanner.find(&patterns);
         for direction in ["dialer->acceptor", "acceptor->dialer"] {
@@ -72,7 +72,7 @@ fn nothing_is_left_of_a_node_and_its_links() {
         let left = scanner.find(&patterns);
         assert!(left.is_empty(), "{left:#?}");
 
-        // The search finds what was left behind on purpose.
+        // Sanity check: the scan finds a deliberate leak.
         let leaked = std::fs::read(folder.path().join("cluster.key")).unwrap();
         assert_eq!(names(&scanner.find(&patterns)), ["secret"]);
         drop(leaked);
@@ -98,9 +98,10 @@ fn nothing_is_left_of_ephemeral_secrets() {
     });
 }
 
-/// A secret in the configuration itself, with and without an escape in it, in a list, in a file of pairs.
+/// Covers a secret file, an inline secret with and without escapes, a list of secrets, and a pair-secret
+/// file.
 #[test]
-fn nothing_is_left_of_a_secret_whatever_its_source() {
+fn nothing_is_left_of_a_secret_from_any_source() {
     alone(None, || {
         let scanner = Scanner::start();
         let folder = tempfile::tempdir().unwrap();
@@ -108,7 +109,10 @@ fn nothing_is_left_of_a_secret_whatever_its_source() {
         let patterns = oracle::ask(folder.path(), "source");
         for source in sources::GOOD {
             let config = Config::load(folder.path().join(source)).unwrap_or_else(|errors| panic!("{errors}"));
-            assert!(!names(&scanner.find(&patterns)).contains(&"secret"), "{source}: only keys are kept");
+            assert!(
+                !names(&scanner.find(&patterns)).contains(&"secret"),
+                "{source}: only derived keys may be kept"
+            );
             drop(config);
             let left = scanner.find(&patterns);
             assert!(left.is_empty(), "{source}: {left:#?}");
@@ -116,9 +120,10 @@ fn nothing_is_left_of_a_secret_whatever_its_source() {
     });
 }
 
-/// The text of a configuration that is no TOML, or contradicts itself, is wiped as well: a reload has met one.
+/// The text of an invalid configuration is wiped too. This matters because a process survives a failed
+/// reload.
 #[test]
-fn nothing_is_left_of_a_secret_after_a_mistake() {
+fn nothing_is_left_of_a_secret_after_a_configuration_error() {
     alone(None, || {
         let scanner = Scanner::start();
         let folder = tempfile::tempdir().unwrap();

@@ -1,6 +1,8 @@
-//! What is left of a secret in a process that was given it in its environment, once it was taken out and dropped.
+//! Checks that a secret passed in an environment variable leaves no trace in memory once it is taken and
+//! dropped.
 //!
-//! A program of its own, without a test harness, which would start a thread before anything can be taken.
+//! This binary has no test harness. The harness would start a thread, and `TakenVariable::take` requires a
+//! single-threaded process.
 #![cfg_attr(not(target_os = "linux"), allow(unused))]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -12,7 +14,7 @@ mod memory {
     pub(super) mod sources;
 }
 
-/// The folder with the secret, in the process that was given it.
+/// The variable that names the secret's folder. It is set only in the child process that receives the secret.
 const FOLDER: &str = "REPLINK_TEST_FOLDER";
 
 #[cfg(not(target_os = "linux"))]
@@ -27,7 +29,7 @@ fn main() {
     if let Some(folder) = std::env::var_os(FOLDER) {
         return nothing_is_left(taken.unwrap(), folder.as_ref());
     }
-    // A shell draws the secret, so that this process never knows it.
+    // A shell generates the secret and runs this program again with it, so the parent never sees it.
     let folder = tempfile::tempdir().unwrap();
     let prepare = format!(
         "head -c 36 /dev/urandom | base64 > \"$1/cluster.key\"\n{FOLDER}=$1 {}=$(cat \"$1/cluster.key\") exec \"$2\"",
@@ -35,10 +37,10 @@ fn main() {
     );
     let mut shell = std::process::Command::new("/bin/sh");
     shell.args(["-c", &prepare, "sh"]).arg(folder.path()).arg(std::env::current_exe().unwrap());
-    assert!(shell.status().unwrap().success(), "it fails in the process that has the secret");
+    assert!(shell.status().unwrap().success(), "the child process that holds the secret failed");
 }
 
-/// Out of the environment block and the stack as well; and no child has it.
+/// Checks that the secret is gone from the environment block and the stack too, so no child can inherit it.
 #[cfg(target_os = "linux")]
 fn nothing_is_left(taken: replink_transport::config::TakenVariable, folder: &std::path::Path) {
     use memory::{oracle, scan::Scanner, sources};
@@ -53,11 +55,11 @@ fn nothing_is_left(taken: replink_transport::config::TakenVariable, folder: &std
     assert_eq!(
         names(scanner.find(&patterns)),
         ["secret", "secret"],
-        "both halves, once, as long as it is held"
+        "exactly one copy (two halves) exists while the variable is held"
     );
     for _ in 0..2 {
         let config = Config::load_with(folder.join("environment.toml"), &taken).unwrap();
-        assert!(config.auth.keys.is_some(), "a reload finds it again");
+        assert!(config.auth.keys.is_some(), "every load must find the secret");
     }
     assert_eq!(format!("{taken:?}"), "TakenVariable { is_set: true }");
     assert!(std::env::var_os(SECRET_VARIABLE).is_none());
@@ -65,7 +67,7 @@ fn nothing_is_left(taken: replink_transport::config::TakenVariable, folder: &std
     let entry = format!("{SECRET_VARIABLE}=").into_bytes();
     let entries: Vec<_> =
         block.split(|&byte| byte == 0).filter(|variable| variable.starts_with(&entry)).collect();
-    assert_eq!(entries, [&entry], "its name, and no value");
+    assert_eq!(entries, [&entry], "only the variable's name remains");
     drop(taken);
     let left = scanner.find(&patterns);
     assert!(left.is_empty(), "{left:#?}");

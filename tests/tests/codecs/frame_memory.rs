@@ -1,4 +1,5 @@
-//! Received frames in the embedder's memory, and bodies that are sent in several pieces.
+//! Tests of receiving frames into buffers that the embedder supplies (`FrameMemory`), and of sending a body
+//! as several fragments.
 
 use std::io::IoSlice;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,23 +19,23 @@ use replink_transport::{Inbound, Outbound, Received, SendCause};
 
 const ALIGNMENT: usize = 4096;
 
-/// Buffers that are used again.
+/// A `FrameMemory` that reuses buffers and counts how many it has handed out and got back.
 #[derive(Debug, Default)]
 struct Pool {
     free: Mutex<Vec<FrameBuffer>>,
     given: AtomicUsize,
-    came_back: AtomicUsize,
+    returned: AtomicUsize,
 }
 
 impl FrameMemory for Pool {
     fn buffer(&self, len: usize) -> FrameBuffer {
         self.given.fetch_add(1, Ordering::SeqCst);
-        // Whatever is there, whether it is long enough or not.
+        // May return a buffer shorter than `len`. The codec must cope with that.
         self.free.lock().unwrap().pop().unwrap_or_else(|| FrameBuffer::new(len, ALIGNMENT))
     }
 
     fn give_back(&self, buffer: FrameBuffer) {
-        self.came_back.fetch_add(1, Ordering::SeqCst);
+        self.returned.fetch_add(1, Ordering::SeqCst);
         self.free.lock().unwrap().push(buffer);
     }
 }
@@ -43,7 +44,7 @@ fn header(len: usize) -> GenericHeader {
     GenericHeader::new(local(0).cluster, Command::PREPARE, len)
 }
 
-/// All that `outbound` has to say.
+/// Drains `outbound` and returns the bytes that it would write.
 fn written(outbound: &mut Outbound) -> Vec<u8> {
     let mut all = Vec::new();
     loop {
@@ -59,8 +60,8 @@ fn written(outbound: &mut Outbound) -> Vec<u8> {
 }
 
 #[test]
-fn frames_lie_in_the_embedders_memory_whatever_pieces_they_come_in() {
-    let mut came_back = 0;
+fn frames_land_in_the_embedders_buffers_for_any_chunk_size() {
+    let mut returned = 0;
     for kind in EVERY_KIND {
         for_each_seed(30, |random| {
             let pool = Arc::new(Pool::default());
@@ -75,42 +76,42 @@ fn frames_lie_in_the_embedders_memory_whatever_pieces_they_come_in() {
                 sent.push(body);
             }
             let bytes = written(&mut outbound);
-            let (mut rest, mut came, mut kept) = (&bytes[..], 0, 0);
+            let (mut rest, mut delivered, mut kept) = (&bytes[..], 0, 0);
             while !rest.is_empty() {
                 let most = random.pick(&[100, 5000, 70_000, 1 << 20]);
                 rest = &rest[inbound.push(&rest[..most.min(rest.len())])..];
                 while let Some(received) = inbound.next().unwrap() {
                     let Received::Frame(frame) = received else { panic!("no control frame was sent") };
-                    assert_eq!(frame.body(), sent[came]);
+                    assert_eq!(frame.body(), sent[delivered]);
                     let kept_as = random.below(4);
                     if kept_as < 2 {
                         let mut buffer = frame.into_buffer();
-                        assert_eq!(buffer.header().unwrap(), &header(sent[came].len()));
-                        assert_eq!(buffer.body(), sent[came]);
+                        assert_eq!(buffer.header().unwrap(), &header(sent[delivered].len()));
+                        assert_eq!(buffer.body(), sent[delivered]);
                         assert_eq!(buffer.bytes().as_ptr() as usize % ALIGNMENT, 0);
-                        assert!(buffer.padded()[256 + sent[came].len()..].iter().all(|&byte| byte == 0));
+                        assert!(buffer.padded()[256 + sent[delivered].len()..].iter().all(|&byte| byte == 0));
                         pool.free.lock().unwrap().push(buffer);
                         kept += 1;
                     } else if kept_as == 2 {
-                        assert_eq!(frame.into_body(), sent[came]);
+                        assert_eq!(frame.into_body(), sent[delivered]);
                     }
-                    came += 1;
+                    delivered += 1;
                 }
             }
-            assert_eq!(came, sent.len());
+            assert_eq!(delivered, sent.len());
             assert!(pool.given.load(Ordering::SeqCst) >= kept);
-            came_back += pool.came_back.load(Ordering::SeqCst);
+            returned += pool.returned.load(Ordering::SeqCst);
         });
     }
-    assert!(came_back > 100, "only {came_back} of what nobody took came back");
+    assert!(returned > 100, "only {returned} unclaimed buffers were returned");
 }
 
-/// A large body that comes after its header is received where it stays.
+/// A large body that arrives after its header is received directly into its final buffer.
 #[test]
 fn a_large_frame_is_not_copied() {
     let pool = Arc::new(Pool::default());
     pool.free.lock().unwrap().push(FrameBuffer::new(1 << 20, ALIGNMENT));
-    let place = pool.free.lock().unwrap()[0].bytes().as_ptr();
+    let address = pool.free.lock().unwrap()[0].bytes().as_ptr();
     let (sending, receiving) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, ROOMY);
     let mut inbound = Inbound::new(receiving, ROOMY.frame_size).with_memory(Arc::clone(&pool) as _);
@@ -119,24 +120,29 @@ fn a_large_frame_is_not_copied() {
     assert_eq!(inbound.push(&bytes[..300]), 300);
     assert!(inbound.next().unwrap().is_none());
     let [body, _] = inbound.room();
-    assert_eq!(body.as_ptr() as usize, place as usize + 300, "where 44 bytes of it are already");
+    assert_eq!(
+        body.as_ptr() as usize,
+        address as usize + 300,
+        "receiving continues after the first 44 body bytes"
+    );
     let mut rest = &bytes[300..];
     while !rest.is_empty() {
         rest = &rest[inbound.push(rest)..];
     }
-    let Some(Received::Frame(frame)) = inbound.next().unwrap() else { panic!("it has come") };
-    assert_eq!(frame.into_buffer().bytes().as_ptr(), place);
+    let Some(Received::Frame(frame)) = inbound.next().unwrap() else { panic!("expected a complete frame") };
+    assert_eq!(frame.into_buffer().bytes().as_ptr(), address);
 }
 
-/// Else a few bytes would keep the memory of a whole snapshot.
+/// Otherwise a small retained body could pin a buffer large enough for a snapshot.
 #[test]
-fn a_body_that_is_kept_leaves_a_buffer_that_is_much_longer() {
-    keeps_a_body(1 << 20, 1);
-    keeps_a_body(1 << 15, 0);
+fn retained_body_does_not_pin_a_much_larger_buffer() {
+    check_buffer_returns(1 << 20, 1);
+    check_buffer_returns(1 << 15, 0);
 }
 
-/// Of a frame that came into a buffer of `len` bytes, which came back so many times.
-fn keeps_a_body(len: usize, times: usize) {
+/// Receives a 20,000-byte body into a buffer of `len` bytes and takes the body. Checks that the pool gets the
+/// buffer back `times` times.
+fn check_buffer_returns(len: usize, times: usize) {
     let pool = Arc::new(Pool::default());
     pool.free.lock().unwrap().push(FrameBuffer::new(len, ALIGNMENT));
     let (sending, receiving) = Ends::new(LinkKind::V2).direction(true);
@@ -147,14 +153,14 @@ fn keeps_a_body(len: usize, times: usize) {
     assert_eq!(inbound.push(&bytes[..300]), 300);
     assert!(inbound.next().unwrap().is_none());
     assert_eq!(inbound.push(&bytes[300..]), bytes.len() - 300);
-    let Some(Received::Frame(frame)) = inbound.next().unwrap() else { panic!("it has come") };
+    let Some(Received::Frame(frame)) = inbound.next().unwrap() else { panic!("expected a complete frame") };
     assert_eq!(frame.into_body(), vec![5; 20_000]);
     assert!(inbound.next().unwrap().is_none());
-    assert_eq!(pool.came_back.load(Ordering::SeqCst), times);
+    assert_eq!(pool.returned.load(Ordering::SeqCst), times);
 }
 
 #[test]
-fn without_memory_of_its_own_an_embedder_gets_one_piece_all_the_same() {
+fn into_buffer_works_without_frame_memory() {
     let (sending, receiving) = Ends::new(LinkKind::Sealed).direction(true);
     let (mut outbound, mut inbound) =
         (Outbound::new(sending, ROOMY), Inbound::new(receiving, ROOMY.frame_size));
@@ -162,21 +168,21 @@ fn without_memory_of_its_own_an_embedder_gets_one_piece_all_the_same() {
         outbound.push(&header(len), vec![3; len]).unwrap();
         let bytes = written(&mut outbound);
         let mut rest = &bytes[..];
-        let mut came = None;
+        let mut delivered = None;
         while !rest.is_empty() {
             rest = &rest[inbound.push(rest)..];
             if let Some(Received::Frame(frame)) = inbound.next().unwrap() {
-                came = Some(frame.into_buffer());
+                delivered = Some(frame.into_buffer());
             }
         }
-        let buffer = came.unwrap();
+        let buffer = delivered.unwrap();
         assert_eq!((buffer.header().unwrap(), buffer.body()), (&header(len), &vec![3; len][..]));
         assert_eq!(buffer.into_shared().len(), 256 + len);
     }
 }
 
 #[test]
-fn the_pieces_of_a_body_are_one_on_the_wire() {
+fn fragments_arrive_as_one_body() {
     for kind in EVERY_KIND {
         for_each_seed(20, |random| {
             let (sending, receiving) = Ends::new(kind).direction(true);
@@ -194,32 +200,32 @@ fn the_pieces_of_a_body_are_one_on_the_wire() {
             outbound.push_fragments(&header(whole.len()), &pieces).unwrap();
             outbound.push(&header(1), vec![1]).unwrap();
             let bytes = written(&mut outbound);
-            let (mut rest, mut came) = (&bytes[..], Vec::new());
+            let (mut rest, mut delivered) = (&bytes[..], Vec::new());
             while !rest.is_empty() {
                 rest = &rest[inbound.push(rest)..];
                 while let Some(Received::Frame(frame)) = inbound.next().unwrap() {
-                    came.push(frame.into_body());
+                    delivered.push(frame.into_body());
                 }
             }
-            assert_eq!(came, [Bytes::from(whole), Bytes::from(vec![1])]);
+            assert_eq!(delivered, [Bytes::from(whole), Bytes::from(vec![1])]);
         });
     }
 }
 
 #[test]
-fn large_pieces_go_out_from_where_they_are() {
+fn large_fragments_are_sent_without_copying() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, ROOMY);
     let pieces = [Bytes::from(vec![1; 10]), Bytes::from(vec![2; 5000]), Bytes::from(vec![3; 6000])];
     outbound.push_fragments(&header(11_010), &pieces).unwrap();
     let mut slices = [IoSlice::new(&[]); 8];
     let count = outbound.slices(&mut slices);
-    let places: Vec<_> = slices[..count].iter().map(|slice| (slice.as_ptr(), slice.len())).collect();
-    assert_eq!(places[0].1, 266);
-    assert_eq!(places[1..], [(pieces[1].as_ptr(), 5000), (pieces[2].as_ptr(), 6000)]);
+    let locations: Vec<_> = slices[..count].iter().map(|slice| (slice.as_ptr(), slice.len())).collect();
+    assert_eq!(locations[0].1, 266);
+    assert_eq!(locations[1..], [(pieces[1].as_ptr(), 5000), (pieces[2].as_ptr(), 6000)]);
 }
 
-/// The same through whole nodes.
+/// Covers `FrameMemory` and fragments end to end, with two nodes.
 #[test]
 fn a_node_receives_into_the_embedders_memory() {
     watched(|| {
@@ -228,11 +234,11 @@ fn a_node_receives_into_the_embedders_memory() {
         let options = NodeOptions::new(ReplicaId(1)).memory(Arc::clone(&pool) as _);
         let start = |options: NodeOptions| Replica::start(&ground, ground.config(AUTH, QUICK), options, 1);
         let mut nodes = [start(NodeOptions::new(ReplicaId(0))), start(options)];
-        poll_until(&mut nodes, "they are connected", |nodes| nodes.iter().all(|node| node.links() == 1));
+        poll_until(&mut nodes, "the link is up", |nodes| nodes.iter().all(|node| node.links() == 1));
         let sender = nodes[0].handle().sender(ReplicaId(1), 0).unwrap();
         let pieces = [Bytes::from(vec![1; 300_000]), Bytes::from(vec![2; 400_000])];
         sender.queue_fragments(&prepare(1, 700_000), &pieces).unwrap();
-        poll_until(&mut nodes, "it has come", |nodes| nodes[1].frames().count() == 1);
+        poll_until(&mut nodes, "the frame arrives", |nodes| nodes[1].frames().count() == 1);
         let (_, _, frame) = nodes[1].frames().next().unwrap();
         assert_eq!(frame.body, pieces.concat());
         assert_eq!(pool.given.load(Ordering::SeqCst), 1);

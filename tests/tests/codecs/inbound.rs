@@ -1,5 +1,5 @@
-//! The receiving codec: whatever the frames and however the bytes come, the frames come out as
-//! they were sent, and what breaks the protocol ends the link.
+//! Tests of `Inbound`, the receiving codec. Frames must decode exactly as they were sent, however the bytes
+//! are split, and any protocol violation must end the link.
 
 use std::mem;
 
@@ -14,14 +14,14 @@ use replink_transport::{Found, Inbound, InboundError, Outbound, Received};
 
 const LIMIT: u32 = 4 << 20;
 
-/// What must come out.
+/// An item that the codec should decode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Expected {
     Frame(Box<GenericHeader>, Bytes),
     Control(ControlMessage),
 }
 
-/// A random sequence of frames, and its bytes.
+/// Generates `count` random frames. Returns the expected items and their wire bytes.
 fn sequence(random: &mut Random, sending: &mut SendingControl, count: usize) -> (Vec<Expected>, Vec<u8>) {
     let (mut expected, mut bytes) = (Vec::new(), Vec::new());
     for _ in 0..count {
@@ -46,14 +46,15 @@ fn sequence(random: &mut Random, sending: &mut SendingControl, count: usize) -> 
     (expected, bytes)
 }
 
-/// How the bytes come.
+/// How the wire bytes are split before they reach the codec.
 #[derive(Clone, Copy)]
 enum Chunks {
     Whole,
     UpTo(usize),
 }
 
-/// Takes frames as an embedder might: looks in place, keeps bodies for a while, ignores some.
+/// Consumes frames as an embedder might: it reads some in place, retains some bodies for a while, and ignores
+/// the rest.
 #[derive(Default)]
 struct Embedder {
     seen: usize,
@@ -78,13 +79,13 @@ impl Embedder {
                     }
                     #[expect(
                         clippy::forget_non_drop,
-                        reason = "safe code may do this, and nothing must come of it"
+                        reason = "safe code may forget a frame, and that must be harmless"
                     )]
                     2 => mem::forget(admitted),
                     _ => {}
                 }
             }
-            (received, expected) => panic!("{received:?} came where {expected:?} was sent"),
+            (received, expected) => panic!("received {received:?}, expected {expected:?}"),
         }
         if !self.kept.is_empty() && random.once_in(6) {
             let (kept, sent) = self.kept.swap_remove(random.below(self.kept.len()));
@@ -102,18 +103,19 @@ impl Embedder {
     }
 }
 
-/// Puts what comes first of `bytes` into places, and says how much.
-fn fill(places: [&mut [u8]; 2], bytes: &[u8]) -> usize {
+/// Copies a prefix of `bytes` into `buffers` and returns its length.
+fn fill(buffers: [&mut [u8]; 2], bytes: &[u8]) -> usize {
     let mut rest = bytes;
-    for place in places {
-        let len = place.len().min(rest.len());
-        place[..len].copy_from_slice(&rest[..len]);
+    for buffer in buffers {
+        let len = buffer.len().min(rest.len());
+        buffer[..len].copy_from_slice(&rest[..len]);
         rest = &rest[len..];
     }
     bytes.len() - rest.len()
 }
 
-/// Gives the codec what comes first of `bytes`, in any of its ways, and says how much it took.
+/// Passes a prefix of `bytes` to the codec through a randomly chosen input method. Returns the prefix's
+/// length.
 fn give(inbound: &mut Inbound, bytes: &[u8], random: &mut Random) -> usize {
     let most = if random.once_in(3) { random.between(0, bytes.len()) } else { bytes.len() };
     match random.below(5) {
@@ -123,7 +125,7 @@ fn give(inbound: &mut Inbound, bytes: &[u8], random: &mut Random) -> usize {
             inbound.received(len);
             len
         }
-        // Memory of somebody else's.
+        // Receive into a block that does not belong to the codec.
         2 if inbound.holds_nothing() => {
             let mut memory = ReceiveMemory::from(Block::new());
             let len = fill(memory.slices(), &bytes[..most.min(inbound.receive_max())]);
@@ -132,31 +134,31 @@ fn give(inbound: &mut Inbound, bytes: &[u8], random: &mut Random) -> usize {
         }
         3 => {
             let mut memory = inbound.lend();
-            assert_eq!(inbound.find().unwrap(), None, "nothing can be looked at meanwhile");
+            assert_eq!(inbound.find().unwrap(), None, "no frame is available while the memory is lent");
             let len = fill(memory.slices(), &bytes[..most]);
             inbound.take_back(memory, len);
             len
         }
-        // As an operation has it that owns its memory.
+        // Receive as a completion-based driver does, which owns the buffers during the operation.
         _ => {
             let memory = inbound.lend();
             let room = memory.room();
-            let mut places = memory.into_places();
-            assert_eq!(places.iter().map(|place| place.range.len()).sum::<usize>(), room);
-            let slices = places.each_mut().map(|place| &mut place.bytes[place.range.clone()]);
+            let mut buffers = memory.into_places();
+            assert_eq!(buffers.iter().map(|buffer| buffer.range.len()).sum::<usize>(), room);
+            let slices = buffers.each_mut().map(|buffer| &mut buffer.bytes[buffer.range.clone()]);
             let len = fill(slices, &bytes[..most]);
-            inbound.take_back(ReceiveMemory::from_places(places), len);
+            inbound.take_back(ReceiveMemory::from_places(buffers), len);
             len
         }
     }
 }
 
-/// Feeds all `bytes`, taking at most `greed` frames after each push.
+/// Feeds all of `bytes` to the codec, taking at most `frames_per_push` frames after each push.
 fn feed(
     inbound: &mut Inbound,
     bytes: &[u8],
     chunks: Chunks,
-    greed: usize,
+    frames_per_push: usize,
     expected: &[Expected],
     random: &mut Random,
 ) {
@@ -172,18 +174,18 @@ fn feed(
         assert!(taken <= chunk);
         rest = &rest[taken..];
         let mut got = 0;
-        while got < greed {
+        while got < frames_per_push {
             if random.once_in(3) {
-                inbound.find().unwrap(); // asking changes nothing
+                inbound.find().unwrap(); // `find` does not consume the frame
             }
             let Some(received) = inbound.next().unwrap() else { break };
             embedder.take(received, expected, random);
             got += 1;
         }
-        // Once is fine: a large body may just have moved to a buffer of its own and made room.
-        // And nothing may have been given.
+        // An iteration may make no progress: the codec may have just moved a large body to its own buffer, or
+        // `give` may have offered no bytes.
         idle = if taken > 0 || got > 0 { 0 } else { idle + 1 };
-        assert!(idle < 20, "stalled: no room, and no frame either");
+        assert!(idle < 20, "stalled: the codec neither accepts bytes nor yields a frame");
     }
     while let Some(received) = inbound.next().unwrap() {
         embedder.take(received, expected, random);
@@ -194,13 +196,13 @@ fn feed(
 }
 
 #[test]
-fn frames_come_out_as_sent_in_any_chunks() {
+fn frames_decode_unchanged_for_any_chunk_size() {
     for_each_seed(40, |random| {
         let kind = random.pick(&LINK_KINDS);
         let (sending, receiving) = Ends::new(kind).direction(random.once_in(2));
         let mut sending = sending.into_parts().0;
         let mut inbound = Inbound::new(receiving, LIMIT);
-        // Several rounds over one codec: the read-ahead is in another state at each.
+        // Reuse the codec, so that each round starts with the read-ahead buffer in a different state.
         for _ in 0..4 {
             let count = random.between(1, 30);
             let (expected, bytes) = sequence(random, &mut sending, count);
@@ -211,14 +213,14 @@ fn frames_come_out_as_sent_in_any_chunks() {
                 3 => Chunks::UpTo(20_000),
                 _ => Chunks::UpTo(2 * BLOCK_SIZE),
             };
-            let greed = random.pick(&[1, 2, usize::MAX, usize::MAX]);
-            feed(&mut inbound, &bytes, chunks, greed, &expected, random);
+            let frames_per_push = random.pick(&[1, 2, usize::MAX, usize::MAX]);
+            feed(&mut inbound, &bytes, chunks, frames_per_push, &expected, random);
         }
     });
 }
 
 #[test]
-fn frames_come_out_as_sent_byte_by_byte() {
+fn frames_decode_unchanged_byte_by_byte() {
     for_each_seed(2, |random| {
         let (sending, receiving) = Ends::new(LinkKind::V2).direction(true);
         let mut sending = sending.into_parts().0;
@@ -228,9 +230,9 @@ fn frames_come_out_as_sent_byte_by_byte() {
     });
 }
 
-/// Sizes whose parts lie differently in the two buffers, cut in two everywhere.
+/// The body sizes lie on both sides of the threshold at which a body gets its own buffer.
 #[test]
-fn one_frame_cut_in_two_at_every_byte() {
+fn frame_split_at_any_byte_decodes() {
     for body in [0, 1, 700, 16 * 1024 - 1, 16 * 1024] {
         let (_, receiving) = Ends::new(LinkKind::V2).direction(true);
         let mut inbound = Inbound::new(receiving, LIMIT);
@@ -253,9 +255,9 @@ fn one_frame_cut_in_two_at_every_byte() {
     }
 }
 
-/// Nor where one was found and not taken, be it a control frame, which lies nowhere.
+/// This also holds for a control frame, which occupies no buffer once it has been found.
 #[test]
-fn no_stream_ends_well_with_a_frame_that_nobody_took() {
+fn stream_is_not_at_a_boundary_until_a_found_frame_is_taken() {
     let Ends { mut dialer, acceptor } = Ends::new(LinkKind::V2);
     let mut inbound = Inbound::new(acceptor.0, LIMIT);
     let (_, ping) = dialer.1.control_mut().ping().unwrap();
@@ -265,11 +267,11 @@ fn no_stream_ends_well_with_a_frame_that_nobody_took() {
 }
 
 #[test]
-fn a_body_that_is_kept_stays_as_it_is_however_much_comes_later() {
+fn retained_body_is_not_overwritten_by_later_frames() {
     let (_, receiving) = Ends::new(LinkKind::V1).direction(true);
     let mut inbound = Inbound::new(receiving, LIMIT);
     let mut kept = Vec::new();
-    // Far more than the read-ahead holds, with every size of frame among the kept ones.
+    // Send far more than the read-ahead buffer holds, and retain bodies of every size.
     for round in 0..400usize {
         let len = [1, 100, 5000, 16 * 1024, 40_000][round % 5];
         let fill = u8::try_from(round % 251).unwrap();
@@ -299,11 +301,11 @@ fn an_empty_body_holds_no_memory() {
     let Some(Received::Frame(admitted)) = inbound.next().unwrap() else { panic!("no frame") };
     let body = admitted.into_body();
     assert!(body.is_empty());
-    // Only memory that is shared with nothing has an owner to ask for it back.
+    // The body must be the static empty `Bytes`, which refers to no buffer.
     assert!(body.as_ptr() == Bytes::new().as_ptr(), "the empty body keeps the read-ahead alive");
 }
 
-/// What a frame does to a link that has carried a good frame before, or has not.
+/// Feeds the valid frames in `after`, then `bytes`. Returns the error and checks that it is permanent.
 fn refused(receiving: replink_handshake::Receiving, after: &[u8], bytes: &[u8], limit: u32) -> InboundError {
     let mut inbound = Inbound::new(receiving, limit);
     assert_eq!(inbound.push(after), after.len());
@@ -316,7 +318,7 @@ fn refused(receiving: replink_handshake::Receiving, after: &[u8], bytes: &[u8], 
     inbound.push(&bytes[255..]);
     let error = inbound.next().unwrap_err();
 
-    // It stays refused, and nothing behind it comes out.
+    // The error repeats, and no later frame is delivered.
     inbound.push(&wire(&plain(10, 1)));
     for _ in 0..3 {
         assert_eq!(inbound.next().unwrap_err(), error);
@@ -326,7 +328,8 @@ fn refused(receiving: replink_handshake::Receiving, after: &[u8], bytes: &[u8], 
     error
 }
 
-/// The frame is refused in both roles, on every kind of link, first or later.
+/// Checks that the frame gets the same error in both roles, on every kind of link, and as the first or a
+/// later frame.
 fn refused_everywhere(bytes: &[u8; 256], limit: u32) -> InboundError {
     let good = wire(&plain(0, 1));
     let mut errors = Vec::new();
@@ -338,7 +341,7 @@ fn refused_everywhere(bytes: &[u8; 256], limit: u32) -> InboundError {
             }
         }
     }
-    assert!(errors.iter().all(|error| *error == errors[0]), "the same error everywhere: {errors:?}");
+    assert!(errors.iter().all(|error| *error == errors[0]), "the errors differ: {errors:?}");
     errors[0]
 }
 
@@ -380,7 +383,7 @@ fn another_clusters_frame_is_refused() {
 }
 
 #[test]
-fn commands_that_are_not_the_embedders_are_refused() {
+fn non_embedder_commands_are_refused() {
     // Section 1.1
     for command in [0, 248, 249, 253, 254, 255].map(Command) {
         let (mut header, _) = plain(0, 0);
@@ -390,7 +393,7 @@ fn commands_that_are_not_the_embedders_are_refused() {
     }
 }
 
-/// F-4: version 1 has no use for them, and whoever has carries them.
+/// F-4: version 1 does not use these bytes, so it passes them through for an embedder that does.
 #[test]
 fn the_transports_reserved_bytes_are_carried_on_version_1() {
     for kind in [LinkKind::V1, LinkKind::Disabled] {
@@ -407,7 +410,7 @@ fn the_transports_reserved_bytes_are_carried_on_version_1() {
 }
 
 #[test]
-fn the_transports_reserved_bytes_must_be_zero() {
+fn reserved_bytes_must_be_zero_on_version_2() {
     for offset in 62..128 {
         for value in [1, 0x80] {
             let mut bytes: [u8; 256] = *plain(0, 0).0.bytes();
@@ -425,7 +428,7 @@ fn handshake_frames_after_the_handshake_are_refused() {
     for command in [Command::REPLICA_HELLO, Command::REPLICA_CHALLENGE, Command::REPLICA_FINISH] {
         let (mut header, _) = plain(0, 0);
         header.command = command;
-        // An ok challenge is no reject, whatever else it says.
+        // A challenge with status 0 is not a late reject.
         let error = refused_everywhere(header.bytes(), LIMIT);
         assert_eq!(error, InboundError::HandshakeFrame { command });
         assert!(error.to_string().contains(&command.to_string()));
@@ -433,7 +436,7 @@ fn handshake_frames_after_the_handshake_are_refused() {
 }
 
 #[test]
-fn a_late_reject_counts_only_first_and_only_for_the_dialer() {
+fn late_reject_is_valid_only_as_the_dialers_first_frame() {
     // H-9
     for version in [Version::V1, Version::V2] {
         let reject = || late_reject(version, Status::DUPLICATE_REPLICA);
@@ -443,7 +446,7 @@ fn a_late_reject_counts_only_first_and_only_for_the_dialer() {
         };
         assert_eq!(reason.from, ReplicaId(2));
         assert_eq!(reason.authenticated, version == Version::V2);
-        // Version 1 has no code for it.
+        // Version 1 has no `duplicate_replica` status.
         let status = if version == Version::V1 { Status::UNKNOWN_COMMAND } else { Status::DUPLICATE_REPLICA };
         assert_eq!(reason.status, status);
 
@@ -452,11 +455,11 @@ fn a_late_reject_counts_only_first_and_only_for_the_dialer() {
         assert_eq!(refused(receiving, &wire(&plain(5, 1)), &bytes, LIMIT), violation);
         let (receiving, bytes) = reject();
         assert_eq!(refused(receiving, &wire(&plain(20_000, 1)), &bytes, LIMIT), violation);
-        // The acceptor never gets one.
+        // An acceptor never receives a late reject.
         let kind = if version == Version::V1 { LinkKind::V1 } else { LinkKind::V2 };
         let acceptors = Ends::new(kind).direction(true).1;
         assert_eq!(refused(acceptors, &[], &bytes, LIMIT), violation);
-        // Nor does a link of the other version.
+        // A reject of the other version is a violation too.
         let other = if version == Version::V1 { LinkKind::V2 } else { LinkKind::V1 };
         assert_eq!(refused(Ends::new(other).direction(false).1, &[], &bytes, LIMIT), violation);
     }
@@ -484,13 +487,13 @@ fn a_retry_hint_reaches_the_dialer() {
 }
 
 #[test]
-fn control_frames_that_were_not_made_for_this_moment_are_refused() {
+fn modified_reflected_or_replayed_control_frames_are_refused() {
     for from_dialer in [true, false] {
         let control = |error| InboundError::Control(error);
         let ends = || Ends::new(LinkKind::V2).direction(from_dialer);
         let ping = |sending: &mut SendingControl| *sending.ping().unwrap().1.header();
 
-        // Any bit of the counter, the MAC or what else the MAC covers.
+        // Flip a bit in the counter, the MAC, or another field that the MAC covers.
         for offset in [56, 57, 128, 135, 160, 191] {
             let (sending, receiving) = ends();
             let mut sending = sending.into_parts().0;
@@ -498,7 +501,7 @@ fn control_frames_that_were_not_made_for_this_moment_are_refused() {
             bytes[offset] ^= 1;
             assert_eq!(refused(receiving, &[], &bytes, LIMIT), control(ControlError::Mac), "byte {offset}");
         }
-        // Bytes that are not in use.
+        // Set an unused byte.
         for offset in [0, 31, 52, 62, 80, 127, 136, 144, 159, 192, 255] {
             let (sending, receiving) = ends();
             let mut sending = sending.into_parts().0;
@@ -507,14 +510,14 @@ fn control_frames_that_were_not_made_for_this_moment_are_refused() {
             let unused = ControlError::Frame(FrameError::UnusedByte { offset });
             assert_eq!(refused(receiving, &[], &bytes, LIMIT), control(unused));
         }
-        // Another size.
+        // Declare a body.
         let (sending, receiving) = ends();
         let mut sending = sending.into_parts().0;
         let mut header = ping(&mut sending);
         header.size = 257.into();
         let size = ControlError::Frame(FrameError::Size { found: 257, limit: 256 });
         assert_eq!(refused(receiving, &[], header.bytes(), LIMIT), control(size));
-        // Another sender: our own frame, reflected.
+        // Reflect a frame back to its sender.
         let ends_of_link = Ends::new(LinkKind::V2);
         let (mut ours, receiving) = if from_dialer {
             (ends_of_link.dialer.1, ends_of_link.dialer.0)
@@ -551,7 +554,7 @@ fn links_without_a_session_key_have_no_control_frames() {
 }
 
 #[test]
-fn good_frames_before_a_bad_one_come_out() {
+fn frames_before_an_invalid_one_are_delivered() {
     let (_, receiving) = Ends::new(LinkKind::V2).direction(true);
     let mut inbound = Inbound::new(receiving, LIMIT);
     let mut bytes = Vec::new();
@@ -568,9 +571,9 @@ fn good_frames_before_a_bad_one_come_out() {
     assert!(inbound.next().is_err());
 }
 
-/// Somebody looks for a frame, and gives the memory away before it is taken.
+/// The caller finds a frame, then lends out the receive memory before taking the frame.
 #[test]
-fn what_was_found_is_there_again_once_the_memory_is_back() {
+fn found_frame_is_available_again_after_lent_memory_returns() {
     let mut links: Vec<_> = LINK_KINDS.map(|kind| (kind, Vec::new())).into();
     links.push((LinkKind::Sealed, Vec::new()));
     for (kind, bytes) in &mut links {
@@ -589,10 +592,14 @@ fn what_was_found_is_there_again_once_the_memory_is_back() {
         for _ in 0..3 + control {
             let found = inbound.find().unwrap();
             let mut memory = inbound.lend();
-            assert_eq!(inbound.find().unwrap(), None, "{kind:?}: nothing is to be found meanwhile");
+            assert_eq!(
+                inbound.find().unwrap(),
+                None,
+                "{kind:?}: no frame is available while the memory is lent"
+            );
             assert!(inbound.take().is_none() && !inbound.is_at_frame_boundary() || found.is_none());
             assert_eq!((inbound.push(rest), inbound.receive_max()), (0, 0));
-            assert!(inbound.room().iter().all(|place| place.is_empty()));
+            assert!(inbound.room().iter().all(|buffer| buffer.is_empty()));
             assert!(!inbound.holds_nothing() && inbound.give_up_block().is_none());
             inbound.relax();
             let len = fill(memory.slices(), &rest[..rest.len().min(2000)]);
@@ -614,9 +621,10 @@ fn what_was_found_is_there_again_once_the_memory_is_back() {
     }
 }
 
-/// What is no block has no room for the rest of a frame, or takes more than a link may hold.
+/// The codec must not keep foreign memory that is not block-sized. A smaller buffer has no space for the rest
+/// of a frame, and a larger one exceeds what a link may hold.
 #[test]
-fn memory_of_any_size_will_do_where_nothing_is_held() {
+fn empty_codec_accepts_memory_of_any_size() {
     let bytes = wire(&plain(5000, 1)).repeat(50);
     for len in [1, 100, 255, 256, 5000, BLOCK_SIZE - 1, BLOCK_SIZE, 4 * BLOCK_SIZE] {
         let (_, receiving) = Ends::new(LinkKind::V2).direction(true);
@@ -634,7 +642,7 @@ fn memory_of_any_size_will_do_where_nothing_is_held() {
                 inbound.received(taken);
                 taken
             };
-            assert!(taken > 0, "there is room where no frame is whole, with {len} bytes");
+            assert!(taken > 0, "no progress with a buffer of {len} bytes");
             rest = &rest[taken..];
             while inbound.next().unwrap().is_some() {
                 frames += 1;
@@ -650,7 +658,7 @@ fn memory_of_any_size_will_do_where_nothing_is_held() {
 
 #[test]
 #[should_panic(expected = "not the buffer that was lent out")]
-fn memory_of_another_link_is_the_callers_bug() {
+fn returning_another_links_memory_panics() {
     let [mut one, mut other] =
         [(); 2].map(|()| Inbound::new(Ends::new(LinkKind::V2).direction(true).1, LIMIT));
     one.push(&[0; 10]);
@@ -660,7 +668,7 @@ fn memory_of_another_link_is_the_callers_bug() {
 
 #[test]
 #[should_panic(expected = "not the buffer that was lent out")]
-fn memory_that_comes_back_shorter_is_the_callers_bug() {
+fn returning_truncated_memory_panics() {
     let mut inbound = Inbound::new(Ends::new(LinkKind::V2).direction(true).1, LIMIT);
     let [body, mut ahead] = inbound.lend().into_places();
     ahead.bytes.truncate(300);
@@ -670,7 +678,7 @@ fn memory_that_comes_back_shorter_is_the_callers_bug() {
 
 #[test]
 #[should_panic(expected = "the range is out of bounds")]
-fn a_place_beyond_its_bytes_is_the_callers_bug() {
+fn out_of_bounds_receive_range_panics() {
     let [body, mut ahead] = ReceiveMemory::with_len(4).into_places();
     ahead.range.end = 5;
     let _memory = ReceiveMemory::from_places([body, ahead]);
@@ -678,15 +686,15 @@ fn a_place_beyond_its_bytes_is_the_callers_bug() {
 
 #[test]
 #[should_panic(expected = "already lent out")]
-fn lending_twice_is_the_callers_bug() {
+fn lending_twice_panics() {
     let mut inbound = Inbound::new(Ends::new(LinkKind::V2).direction(true).1, LIMIT);
     let _memory = inbound.lend();
     let _again = inbound.lend();
 }
 
 #[test]
-fn what_is_held_is_bounded() {
-    // Without taking frames out, the read-ahead fills up and takes no more.
+fn buffered_bytes_are_bounded() {
+    // If the caller takes no frames, the read-ahead buffer fills up and the codec accepts no more bytes.
     let (_, receiving) = Ends::new(LinkKind::V2).direction(true);
     let mut inbound = Inbound::new(receiving, LIMIT);
     let bytes: Vec<u8> = (0..4000).flat_map(|_| wire(&plain(0, 0))).collect();
@@ -702,9 +710,9 @@ fn what_is_held_is_bounded() {
     assert_eq!(frames, taken / 256);
 }
 
-/// C-1: on a link that is not sealed whatever comes is a sign of life, and that nothing has come is none.
+/// C-1: on an unsealed link any received byte counts for liveness, but an empty read does not.
 #[test]
-fn only_what_has_come_is_life() {
+fn only_a_nonempty_read_counts_for_liveness() {
     let mut inbound = Inbound::new(Ends::new(LinkKind::V2).direction(true).1, ROOMY.frame_size);
     inbound.push(&[]);
     let memory = inbound.lend();

@@ -1,5 +1,5 @@
-//! The sending codec: whatever is queued and however little the socket takes, the bytes are those
-//! of the frames one behind the other, and the queue keeps to its limits.
+//! Tests of `Outbound`, the sending codec. It must write the queued frames in order however short the
+//! socket's writes are, and the queue must respect its limits.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -11,11 +11,11 @@ use replink_tests::frames::{Ends, LINK_KINDS, LinkKind, ROOMY, body_len, frame, 
 use replink_tests::random::{Random, for_each_seed};
 use replink_transport::{Inbound, Outbound, OutboundLimits, Received, SendCause};
 
-/// All that waits, by way of [`Outbound::slices`].
+/// Returns the queued bytes without consuming them.
 fn waiting(outbound: &mut Outbound) -> Vec<u8> {
     let Some(batch) = outbound.lend() else { return Vec::new() };
     let bytes = batch.iter().flatten().copied().collect();
-    assert!(outbound.lend().is_none(), "it is lent once");
+    assert!(outbound.lend().is_none(), "only one batch can be lent at a time");
     outbound.take_back(batch, 0);
     bytes
 }
@@ -28,11 +28,11 @@ fn joined(slices: &[IoSlice<'_>]) -> Vec<u8> {
     bytes
 }
 
-/// What an [`Outbound`] should be: one vector of bytes.
+/// A reference model of [`Outbound`]: a single vector of bytes.
 #[derive(Default)]
 struct Model {
     bytes: Vec<u8>,
-    /// Bytes left of each frame.
+    /// The number of unwritten bytes in each queued frame.
     frames: VecDeque<usize>,
 }
 
@@ -69,7 +69,7 @@ impl Model {
     }
 }
 
-/// Writes part of what waits, as a socket would that takes `most` bytes of `slots` slices.
+/// Simulates one vectored write of at most `slots` slices and `most` bytes. Returns the bytes written.
 fn write_some(outbound: &mut Outbound, slots: usize, most: usize) -> Vec<u8> {
     let mut slices = vec![IoSlice::new(&[]); slots];
     let count = outbound.slices(&mut slices);
@@ -94,7 +94,7 @@ fn queue_control(outbound: &mut Outbound, model: &mut Model, random: &mut Random
 }
 
 #[test]
-fn the_bytes_are_those_of_the_frames_however_they_are_written() {
+fn output_matches_the_model_for_any_write_size() {
     for_each_seed(100, |random| {
         let (sending, _) = Ends::new(random.pick(&LINK_KINDS)).direction(random.once_in(2));
         let limits = OutboundLimits {
@@ -119,7 +119,10 @@ fn the_bytes_are_those_of_the_frames_however_they_are_written() {
                         Err(refused) => {
                             assert!(full);
                             assert_eq!(refused.cause(), SendCause::Backpressure { frames, bytes });
-                            assert!(refused.into_frame() == (header, body), "the very frame comes back");
+                            assert!(
+                                refused.into_frame() == (header, body),
+                                "the error returns the original frame"
+                            );
                         }
                     }
                 }
@@ -143,9 +146,9 @@ fn the_bytes_are_those_of_the_frames_however_they_are_written() {
     });
 }
 
-/// What is queued while an operation has the bytes goes out behind what that leaves over.
+/// Frames queued while a batch is lent out are sent after the unwritten part of that batch.
 #[test]
-fn what_is_queued_while_it_is_lent_comes_behind() {
+fn frames_queued_during_a_send_keep_their_order() {
     for_each_seed(50, |random| {
         let kind = random.pick(&LINK_KINDS);
         let (sending, receiving) = Ends::new(kind).direction(random.once_in(2));
@@ -163,7 +166,11 @@ fn what_is_queued_while_it_is_lent_comes_behind() {
             let batch = outbound.lend().unwrap();
             for _ in 0..random.below(3) {
                 queue(&mut outbound, random);
-                assert_eq!(outbound.slices(&mut [IoSlice::new(&[]); 4]), 0, "somebody else is writing");
+                assert_eq!(
+                    outbound.slices(&mut [IoSlice::new(&[]); 4]),
+                    0,
+                    "no slices while a batch is lent"
+                );
             }
             let all = batch.len();
             let written = random.pick(&[0, 1, 300, all / 2, all]).min(all);
@@ -192,7 +199,7 @@ fn what_is_queued_while_it_is_lent_comes_behind() {
 }
 
 #[test]
-fn what_goes_out_comes_in() {
+fn frames_round_trip_through_both_codecs() {
     for_each_seed(20, |random| {
         let kind = random.pick(&LINK_KINDS);
         let (sending, receiving) = Ends::new(kind).direction(random.once_in(2));
@@ -247,7 +254,7 @@ fn take_all(
 }
 
 #[test]
-fn the_queue_has_a_limit_of_frames() {
+fn queue_is_limited_by_frame_count() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, OutboundLimits { queue_frames: 3, ..ROOMY });
     let (header, body) = plain(10, 1);
@@ -258,7 +265,7 @@ fn the_queue_has_a_limit_of_frames() {
     assert_eq!(refused.cause(), SendCause::Backpressure { frames: 3, bytes: 798 });
     assert!(refused.to_string().contains("backpressure: 3 frames and 798 bytes are already"), "{refused}");
     assert_eq!(refused.into_frame(), (header, body.clone()));
-    // A frame that is partly written still waits.
+    // A partly written frame still counts as queued.
     outbound.advance(265);
     assert!(outbound.push(&header, body.clone()).is_err());
     outbound.advance(1);
@@ -266,7 +273,7 @@ fn the_queue_has_a_limit_of_frames() {
 }
 
 #[test]
-fn the_queue_has_a_limit_of_bytes_and_takes_one_frame_whatever_its_size() {
+fn queue_is_limited_by_bytes_but_always_accepts_one_frame() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, OutboundLimits { queue_bytes: 1000, ..ROOMY });
     let (large, large_body) = plain(5000, 1);
@@ -284,9 +291,10 @@ fn the_queue_has_a_limit_of_bytes_and_takes_one_frame_whatever_its_size() {
     outbound.push(&plain(0, 0).0, Bytes::new()).unwrap();
 }
 
-/// The same body many times takes no more memory, but each length in the queue is one that can be counted.
+/// Queuing one body many times uses no extra memory, but the total length must still not overflow on a 32-bit
+/// target.
 #[test]
-fn no_queue_is_longer_than_memory_could_be() {
+fn queued_length_does_not_overflow_usize() {
     let (sending, _) = Ends::new(LinkKind::Sealed).direction(true);
     let (header, body) = plain((32 << 20) - 256, 1);
     let limits = OutboundLimits { frame_size: 32 << 20, queue_frames: u32::MAX, queue_bytes: u64::MAX };
@@ -297,7 +305,7 @@ fn no_queue_is_longer_than_memory_could_be() {
 }
 
 #[test]
-fn headers_that_no_link_carries_are_given_back() {
+fn invalid_frames_are_refused_and_returned() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let limit = 1000;
     let mut outbound = Outbound::new(sending, OutboundLimits { frame_size: limit, ..ROOMY });
@@ -336,7 +344,7 @@ fn headers_that_no_link_carries_are_given_back() {
 }
 
 #[test]
-fn control_frames_go_past_the_queues_limits_but_not_without_end() {
+fn control_frames_exceed_the_queue_limits_by_a_bounded_amount() {
     let (sending, receiving) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, OutboundLimits { queue_frames: 2, queue_bytes: 600, ..ROOMY });
     let (header, body) = plain(10, 1);
@@ -351,8 +359,8 @@ fn control_frames_go_past_the_queues_limits_but_not_without_end() {
     }
     let held = outbound.queued_frames();
     assert!((3..=2 + 64).contains(&held), "{held} frames held");
-    assert_eq!(outbound.ping(), None, "no ping that could not be answered in time");
-    // Leaving is always possible, and is the last thing that goes out.
+    assert_eq!(outbound.ping(), None, "no ping is queued once the control allowance is used up");
+    // A goodbye is always accepted, and is the last frame sent.
     outbound.goodbye(GoodbyeReason::KEY_RETIRED);
 
     let mut inbound = Inbound::new(receiving, 1000);
@@ -383,7 +391,7 @@ fn version_1_has_no_control_frames() {
 
 #[test]
 #[should_panic(expected = "sent more bytes than the batch holds")]
-fn writing_what_was_never_queued_is_the_callers_bug() {
+fn advancing_past_the_queued_bytes_panics() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, ROOMY);
     outbound.push(&plain(0, 0).0, Bytes::new()).unwrap();
@@ -392,7 +400,7 @@ fn writing_what_was_never_queued_is_the_callers_bug() {
 
 #[test]
 #[should_panic(expected = "sent more bytes than the batch holds")]
-fn so_is_writing_more_than_is_left_of_a_batch() {
+fn advancing_past_the_end_of_a_batch_panics() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, ROOMY);
     outbound.push(&plain(0, 0).0, Bytes::new()).unwrap();
@@ -401,9 +409,9 @@ fn so_is_writing_more_than_is_left_of_a_batch() {
     batch.advance(157);
 }
 
-/// The memory for small frames may be full to the last byte when what was lent comes back.
+/// The chunk that collects small frames may be exactly full when a lent batch is returned.
 #[test]
-fn a_full_chunk_stays_behind_what_was_lent() {
+fn full_chunk_is_sent_after_a_returned_batch() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let mut outbound = Outbound::new(sending, ROOMY);
     let mut expected = Vec::new();

@@ -1,4 +1,4 @@
-//! Sealed links (section 5), without a socket.
+//! Tests of sealed links (section 5 of the protocol) at the codec level, without sockets.
 
 use std::io::IoSlice;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,7 +22,7 @@ fn pair(from_dialer: bool) -> (Outbound, Inbound) {
     (Outbound::new(sending, ROOMY), Inbound::new(receiving, LIMIT))
 }
 
-/// What a peer seals with that sends whatever it likes, and what receives it.
+/// Returns a raw sealer, which can seal arbitrary bytes, and the codec that receives its records.
 fn sealer_and_inbound(from_dialer: bool) -> (RecordSealer, Inbound) {
     let (sending, receiving) = Ends::new(LinkKind::Sealed).direction(from_dialer);
     (sending.into_parts().1.unwrap(), Inbound::new(receiving, LIMIT))
@@ -34,7 +34,7 @@ fn record(sealer: &mut RecordSealer, plaintext: &[u8]) -> Vec<u8> {
     record
 }
 
-/// All that waits, as it goes over the wire.
+/// Drains `outbound` and returns the wire bytes.
 fn written(outbound: &mut Outbound) -> Vec<u8> {
     let mut bytes = Vec::new();
     loop {
@@ -51,7 +51,7 @@ fn written(outbound: &mut Outbound) -> Vec<u8> {
     }
 }
 
-/// All that comes out when `bytes` go in, in pieces that `size` chooses.
+/// Feeds `bytes` to `inbound` in chunks whose lengths `size` chooses. Returns the frames and any error.
 fn received(
     inbound: &mut Inbound,
     bytes: &[u8],
@@ -71,19 +71,19 @@ fn received(
             return (frames, Ok(()));
         }
         let taken = inbound.push(&rest[..size().clamp(1, rest.len())]);
-        assert!(taken > 0, "there is room as long as nothing is ready");
+        assert!(taken > 0, "the codec must accept bytes while no frame is ready");
         rest = &rest[taken..];
     }
 }
 
-/// The error when all of it has come at once.
+/// Feeds all of `bytes` at once and returns the error. No frame may be delivered.
 fn refused(inbound: &mut Inbound, bytes: &[u8]) -> InboundError {
     let (frames, end) = received(inbound, bytes, || bytes.len());
     assert!(frames.is_empty());
     end.unwrap_err()
 }
 
-/// The records of a wire image, as byte ranges.
+/// Returns the byte range of each record in `bytes`.
 fn records_of(bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
     let (mut ranges, mut at) = (Vec::new(), 0);
     while at < bytes.len() {
@@ -95,27 +95,27 @@ fn records_of(bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
     ranges
 }
 
-/// Bytes of frames in each record.
+/// Returns the plaintext length of each record.
 fn plaintext_lens(wire: &[u8]) -> Vec<usize> {
     records_of(wire).iter().map(|range| range.len() - RECORD_OVERHEAD).collect()
 }
 
-/// S-4: whoever has pieces that panic, and goes on.
+/// S-4: `seal` consumes the record number even if it panics and the caller catches the panic.
 #[test]
-fn a_number_that_may_be_used_is_never_used_again() {
+fn record_number_is_not_reused_after_a_panic() {
     let (mut sealer, mut inbound) = sealer_and_inbound(true);
     let too_few =
         catch_unwind(AssertUnwindSafe(|| sealer.seal([&[1, 2, 3][..]], &mut [0; RECORD_OVERHEAD + 4])));
     assert!(too_few.is_err());
     assert_eq!(sealer.number(), 1);
-    // The peer misses one, and takes nothing more.
+    // The peer never sees record 0, so it refuses the next record.
     let next = record(&mut sealer, &[0; 256]);
     inbound.push(&next);
     assert!(inbound.next().is_err());
 }
 
 #[test]
-fn what_goes_in_comes_out_whatever_the_pieces() {
+fn frames_round_trip_for_any_chunk_size() {
     for_each_seed(150, |random| {
         let (mut outbound, mut inbound) = pair(random.once_in(2));
         let mut sent = Vec::new();
@@ -144,9 +144,9 @@ fn what_goes_in_comes_out_whatever_the_pieces() {
     });
 }
 
-/// S-1: frames begin and end anywhere in records, and any peer may cut them elsewhere than this one does.
+/// S-1: frames may begin and end anywhere in a record. A peer may split them differently than replink does.
 #[test]
-fn records_may_be_cut_anywhere() {
+fn record_boundaries_may_fall_anywhere() {
     for_each_seed(60, |random| {
         let (mut sealer, mut inbound) = sealer_and_inbound(random.once_in(2));
         let mut sent = Vec::new();
@@ -160,9 +160,9 @@ fn records_may_be_cut_anywhere() {
         let most = random.pick(&[300, 5000, RECORD_CIPHERTEXT_MAX]);
         let (mut wire, mut rest) = (Vec::new(), &stream[..]);
         while !rest.is_empty() {
-            let (first, behind) = rest.split_at(random.between(1, most).min(rest.len()));
+            let (first, tail) = rest.split_at(random.between(1, most).min(rest.len()));
             wire.extend(record(&mut sealer, first));
-            rest = behind;
+            rest = tail;
         }
         let mut random = random.clone();
         let (got, end) = received(&mut inbound, &wire, || random.between(1, 200_000));
@@ -172,10 +172,10 @@ fn records_may_be_cut_anywhere() {
     });
 }
 
-/// S-1: what is written at once is sealed at once, in as few records as there may be; nothing comes before a large body
-/// in its records.
+/// S-1: frames that are written together are packed into as few records as possible, except that a large body
+/// always starts a new record.
 #[test]
-fn records_are_as_large_as_they_may_be() {
+fn frames_are_packed_into_few_records() {
     let lens = |bodies: &[usize]| {
         let (mut outbound, mut inbound) = pair(true);
         for &len in bodies {
@@ -189,17 +189,17 @@ fn records_are_as_large_as_they_may_be() {
     assert_eq!(lens(&[0]), [256]);
     assert_eq!(lens(&[10, 0, 1000, 4000, 0]), [5 * 256 + 5010]);
     assert_eq!(lens(&[4000; 20]), [RECORD_CIPHERTEXT_MAX, 20 * 4256 - RECORD_CIPHERTEXT_MAX]);
-    // The header of a large body comes first, and the rest of one that is not much goes with what follows.
+    // A large body's header goes in the preceding record. A short tail shares a record with the next frame.
     assert_eq!(lens(&[65_536]), [256, 65_536]);
     assert_eq!(lens(&[100, 65_536, 100]), [256 + 100 + 256, 65_536, 256 + 100]);
     assert_eq!(lens(&[70_000, 0]), [256, 65_536, 70_000 - 65_536 + 256]);
     assert_eq!(lens(&[100_000, 100]), [256, 65_536, 100_000 - 65_536, 256 + 100]);
-    // The next header goes with the end of a large body, where there is room.
+    // The next header joins the last record of a large body if it fits.
     assert_eq!(lens(&[100_000, 0]), [256, 65_536, 100_000 - 65_536 + 256]);
     assert_eq!(lens(&[65_280; 3]), [256, 65_536, 65_536, 65_280]);
     assert_eq!(lens(&[65_281; 2]), [256, 65_281, 256, 65_281]);
 
-    // Nothing stays open to wait for more.
+    // The codec never holds a record open to wait for more frames.
     let (mut outbound, _) = pair(true);
     for _ in 0..3 {
         let (header, body) = plain(10, 1);
@@ -208,7 +208,7 @@ fn records_are_as_large_as_they_may_be() {
     }
 }
 
-/// A few frames of each kind, in three records.
+/// Returns the wire bytes of three records, and the five frames in them.
 fn sample() -> (Vec<u8>, Vec<OwnedFrame>) {
     let (mut outbound, _) = pair(true);
     let mut random = Random::new(1);
@@ -225,18 +225,18 @@ fn sample() -> (Vec<u8>, Vec<OwnedFrame>) {
     (wire, sent)
 }
 
-/// How many frames of [`sample`] are in its first so many records.
+/// `WHOLE[n]` is the number of frames in the first `n` records of [`sample`].
 const WHOLE: [usize; 4] = [0, 2, 3, 5];
 
-/// Feeds what is left of `wire` after someone was at it: all frames that come out are those of the records before
-/// the one that is affected, and the rest never comes.
+/// Feeds a tampered `wire`. Checks that exactly the frames in the records before `first_affected` are
+/// delivered.
 fn assert_detected(what: &str, wire: &[u8], sent: &[OwnedFrame], first_affected: usize) {
     let (_, mut inbound) = pair(true);
     let (got, end) = received(&mut inbound, wire, || 400);
     assert!(got == sent[..WHOLE[first_affected]], "{what}: {} frames, {end:?}", got.len());
     let ended = end.is_err() || !inbound.is_at_frame_boundary();
-    assert!(ended, "{what}: not noticed");
-    // S-3: what follows is not looked at, whatever it is.
+    assert!(ended, "{what}: not detected");
+    // S-3: after an error the codec ignores all further input.
     if let Err(error) = end {
         inbound.push(wire);
         assert_eq!(inbound.next().unwrap_err(), error);
@@ -278,7 +278,7 @@ fn dropped_repeated_and_swapped_records_are_detected() {
     ] {
         assert_detected(&format!("{order:?}"), &rebuilt(order), &sent, affected);
     }
-    // A stream that is cut short is noticed by who sees that it has ended.
+    // The caller detects truncation at end of stream, because the codec is not at a frame boundary.
     for end in 1..wire.len() {
         if !ranges.iter().any(|range| range.end == end) {
             let (_, mut inbound) = pair(true);
@@ -288,14 +288,14 @@ fn dropped_repeated_and_swapped_records_are_detected() {
     }
 }
 
-/// A record of the other direction, and one of another session of the same replicas.
+/// Uses records from the opposite direction, and from another session between the same replicas.
 #[test]
 fn reflected_and_spliced_records_are_detected() {
     let (wire, _) = sample();
     let (_, mut other_direction) = pair(false);
     assert_eq!(refused(&mut other_direction, &wire), RecordError::Tag.into());
 
-    // A session with other nonces.
+    // A different incarnation gives the session different keys.
     let mut sides = Sides::with_flags(Flags::SEALED);
     sides.dialer.local.incarnation ^= 1;
     let run = sides.run();
@@ -304,21 +304,21 @@ fn reflected_and_spliced_records_are_detected() {
     assert_eq!(refused(&mut inbound, &wire), RecordError::Tag.into());
 }
 
-/// S-3, before anything is received or allocated for it.
+/// S-3: the length is checked before the record is received or memory is allocated for it.
 #[test]
-fn a_length_that_no_record_has_ends_the_link() {
+fn invalid_record_length_ends_the_link() {
     for (found, from_dialer) in [(0, true), (65_537, true), (65_537, false), (u32::MAX, true)] {
         let (_, mut inbound) = pair(from_dialer);
         assert_eq!(refused(&mut inbound, &found.to_le_bytes()), RecordError::Length { found }.into());
     }
     let (_, mut inbound) = pair(true);
     let full = u32::try_from(RECORD_CIPHERTEXT_MAX).unwrap().to_le_bytes();
-    assert_eq!(received(&mut inbound, &full, || 4), (Vec::new(), Ok(())), "the longest one");
+    assert_eq!(received(&mut inbound, &full, || 4), (Vec::new(), Ok(())), "the maximum length is valid");
 }
 
-/// A peer that says frames where records are due.
+/// The peer sends a bare frame where a record is expected.
 #[test]
-fn a_frame_in_clear_ends_the_link() {
+fn plaintext_frame_ends_the_link() {
     let (_, mut inbound) = pair(true);
     let (mut header, body) = plain(10, 1);
     assert_eq!(
@@ -331,7 +331,8 @@ fn a_frame_in_clear_ends_the_link() {
     assert_eq!(refused(&mut inbound, &wire(&(header, body))), RecordError::Length { found }.into());
 }
 
-/// The dialer's half, and the late reject that its acceptor sends.
+/// Returns the dialer's receiving half, the acceptor's receiving half and sealer, and a late reject that is
+/// valid for this session.
 fn refusal() -> (Receiving, Receiving, RecordSealer, [u8; 256]) {
     let sides = Sides::with_flags(Flags::SEALED);
     let ((), reply, _) = sides.run().verified.refuse(Status::DUPLICATE_REPLICA, 0).into_parts();
@@ -341,9 +342,9 @@ fn refusal() -> (Receiving, Receiving, RecordSealer, [u8; 256]) {
     (receiving, acceptors, sending.into_parts().1.unwrap(), reply)
 }
 
-/// H-9: in clear, in the place of the acceptor's first record.
+/// H-9: a late reject is sent in plaintext, in place of the acceptor's first record.
 #[test]
-fn a_late_reject_in_clear_is_told() {
+fn plaintext_late_reject_is_reported() {
     let (receiving, _, _, reply) = refusal();
     let mut inbound = Inbound::new(receiving, LIMIT);
     assert_eq!(received(&mut inbound, &reply[..255], || 255), (Vec::new(), Ok(())));
@@ -353,12 +354,13 @@ fn a_late_reject_in_clear_is_told() {
     assert!(reject.authenticated && reject.status == Status::DUPLICATE_REPLICA);
 }
 
-/// H-9: whatever is not the acceptor's own, in its place, is a protocol violation, and its status is told nowhere.
+/// H-9: a late reject that is forged or out of position is a protocol violation, and its status is not
+/// reported.
 #[test]
-fn no_other_late_reject_is_told() {
+fn forged_or_misplaced_late_reject_is_a_violation() {
     let violation = InboundError::HandshakeFrame { command: Command::REPLICA_CHALLENGE };
     let no_record = InboundError::Record(RecordError::Length { found: 0 });
-    // Forged, in any bit that is not one of its length's place.
+    // Forged: flip each bit except the first 32, which are read as the record length.
     for bit in 32..256 * 8 {
         let (receiving, _, _, mut reply) = refusal();
         reply[bit / 8] ^= 1 << (bit % 8);
@@ -366,36 +368,36 @@ fn no_other_late_reject_is_told() {
         let error = refused(&mut inbound, &reply);
         let expected = match error {
             InboundError::HandshakeFrame { .. } => bit / 8 == 60 || error == violation,
-            _ => bit / 8 == 60 && error == no_record, // its command is none of the handshake's
+            _ => bit / 8 == 60 && error == no_record, // no longer a handshake command
         };
         assert!(expected, "bit {bit}: {error}");
     }
-    // Later than first.
+    // After the first record.
     let (receiving, _, mut sealer, reply) = refusal();
     let mut inbound = Inbound::new(receiving, LIMIT);
     let first = record(&mut sealer, &wire(&plain(10, 1)));
     assert_eq!(received(&mut inbound, &first, || 4000).0.len(), 1);
     assert_eq!(refused(&mut inbound, &reply), no_record);
-    // Inside of a record.
+    // Inside a record.
     let (receiving, _, mut sealer, reply) = refusal();
     let mut inbound = Inbound::new(receiving, LIMIT);
     assert_eq!(refused(&mut inbound, &record(&mut sealer, &reply)), violation);
-    // Toward an acceptor.
+    // Sent to an acceptor.
     let (_, acceptors, _, reply) = refusal();
     assert_eq!(refused(&mut Inbound::new(acceptors, LIMIT), &reply), no_record);
 }
 
-/// What a link says of itself and what its codec proves can't come apart.
+/// A half whose flags say `SEALED` but which has no record opener must not produce a codec.
 #[test]
 #[should_panic(expected = "a sealed link has records, no other has")]
-fn an_unsealed_half_that_passes_for_a_sealed_one_makes_no_codec() {
+fn codec_panics_if_flags_and_opener_disagree() {
     let [mut sealed, mut plain] =
         [LinkKind::Sealed, LinkKind::V2].map(|kind| Ends::new(kind).direction(true).1);
     std::mem::swap(sealed.control_mut(), plain.control_mut());
     let _codec = Inbound::new(plain, ROOMY.frame_size);
 }
 
-/// S-2 holds for control frames too: a goodbye that is not proved is none.
+/// S-2 also covers control frames: none is delivered before its record's tag has been verified.
 #[test]
 fn control_frames_are_sealed() {
     let (mut outbound, mut inbound) = pair(true);
@@ -403,7 +405,7 @@ fn control_frames_are_sealed() {
     outbound.goodbye(GoodbyeReason::SHUTDOWN);
     let wire = written(&mut outbound);
     assert_eq!(inbound.push(&wire[..wire.len() - 1]), wire.len() - 1);
-    assert!(inbound.find().unwrap().is_none(), "the tag has not come as a whole");
+    assert!(inbound.find().unwrap().is_none(), "the tag is incomplete");
     inbound.push(&wire[wire.len() - 1..]);
     let mut next = || match inbound.next().unwrap() {
         Some(Received::Control(control)) => control,
@@ -413,9 +415,9 @@ fn control_frames_are_sealed() {
     assert_eq!(next(), ControlMessage::Goodbye(GoodbyeReason::SHUTDOWN));
 }
 
-/// From the first byte behind the Finish on, nothing that was sent can be read: no eight bytes of it are there.
+/// No eight consecutive plaintext bytes appear on the wire after the handshake.
 #[test]
-fn what_goes_over_the_wire_holds_nothing_of_what_was_sent() {
+fn wire_contains_no_plaintext() {
     let (mut outbound, mut inbound) = pair(true);
     let mut random = Random::new(3);
     let mut sent = Vec::new();
@@ -428,16 +430,17 @@ fn what_goes_over_the_wire_holds_nothing_of_what_was_sent() {
     let captured = written(&mut outbound);
     let windows: std::collections::HashSet<&[u8]> = captured.windows(8).collect();
     for bytes in &sent {
-        // Zeros of a header would be found where there are zeros: only what says something is looked for.
-        let told = bytes.windows(8).filter(|window| window.iter().filter(|byte| **byte != 0).count() > 4);
-        assert_eq!(told.filter(|window| windows.contains(window)).count(), 0);
+        // Skip windows that are mostly zeros, which could match by coincidence.
+        let distinctive =
+            bytes.windows(8).filter(|window| window.iter().filter(|byte| **byte != 0).count() > 4);
+        assert_eq!(distinctive.filter(|window| windows.contains(window)).count(), 0);
     }
     assert_eq!(received(&mut inbound, &captured, || 100_000).0.len(), sent.len());
 }
 
-/// A body for several peers is sealed for each of them, and all get it.
+/// One shared body yields different ciphertext on each link, and each peer decodes it.
 #[test]
-fn what_goes_to_several_peers_is_sealed_for_each() {
+fn shared_body_is_sealed_separately_for_each_peer() {
     let (header, body) = plain(100_000, 3);
     let wires = [true, false].map(|from_dialer| {
         let (mut outbound, mut inbound) = pair(from_dialer);
@@ -452,12 +455,13 @@ fn what_goes_to_several_peers_is_sealed_for_each() {
     assert_eq!(same.count(), 0);
 }
 
-/// S-4: what the socket did not take is sent as it is, and what comes behind it is sealed only then.
+/// S-4: the unwritten part of a record is sent unchanged, never sealed again. Later frames are sealed only
+/// after it.
 #[test]
-fn records_that_are_written_in_part_stay_as_they_are() {
+fn partly_written_records_are_not_resealed() {
     for_each_seed(100, |random| {
         let (mut outbound, mut inbound) = pair(true);
-        let (mut wire, mut sent, mut waits) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut wire, mut sent, mut unwritten) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..random.between(2, 60) {
             let len = if random.once_in(6) { random.between(4000, 300_000) } else { random.below(2000) };
             let (header, body) = frame(random, len);
@@ -470,16 +474,16 @@ fn records_that_are_written_in_part_stay_as_they_are() {
                     slices[..count].iter().flat_map(|slice| slice.to_vec()).collect()
                 } else {
                     let batch = outbound.lend().unwrap();
-                    assert!(!batch.can_be_shared(), "its memory is used again");
+                    assert!(!batch.can_be_shared(), "the record buffer is reused");
                     let bytes: Vec<u8> = batch.iter().flat_map(<[u8]>::to_vec).collect();
                     outbound.take_back(batch, 0);
                     bytes
                 };
-                assert!(bytes.starts_with(&waits), "sealed again");
+                assert!(bytes.starts_with(&unwritten), "the unwritten bytes changed");
                 let part = random.between(0, bytes.len());
                 wire.extend_from_slice(&bytes[..part]);
                 outbound.advance(part);
-                waits = bytes[part..].to_vec();
+                unwritten = bytes[part..].to_vec();
             }
         }
         wire.extend(written(&mut outbound));
@@ -490,9 +494,9 @@ fn records_that_are_written_in_part_stay_as_they_are() {
     });
 }
 
-/// A frame waits until the record with its last byte is written.
+/// A frame counts as queued until the record that holds its last byte is fully written.
 #[test]
-fn what_waits_is_counted_by_whole_records() {
+fn queue_counters_drop_by_whole_records() {
     let (mut outbound, _) = pair(true);
     let (header, body) = plain(44, 1);
     for _ in 0..2 {
@@ -507,9 +511,10 @@ fn what_waits_is_counted_by_whole_records() {
     assert_eq!((outbound.queued_frames(), outbound.queued_bytes()), (0, 0));
 }
 
-/// Eight of the largest records at once: what waits beyond them may still be withdrawn, and takes no memory twice.
+/// The codec seals at most eight full records ahead. Frames beyond those can still be withdrawn, and are not
+/// held in memory twice.
 #[test]
-fn so_much_is_sealed_at_once_and_no_more() {
+fn at_most_eight_records_are_sealed_ahead() {
     let (mut outbound, _) = pair(true);
     outbound.advance(0);
     let (header, body) = plain(1024 - 256, 1);
@@ -523,9 +528,9 @@ fn so_much_is_sealed_at_once_and_no_more() {
     assert!(batch.is_empty());
 }
 
-/// S-4: past some steps to next secrets, in both directions.
+/// S-4: sends enough records for several key updates, in both directions.
 #[test]
-fn both_ends_step_together() {
+fn both_ends_update_keys_in_step() {
     for from_dialer in [true, false] {
         let (mut outbound, mut inbound) = pair(from_dialer);
         let (header, body) = plain(3, 1);
@@ -537,9 +542,9 @@ fn both_ends_step_together() {
     }
 }
 
-/// C-1: half a record, or one that is not the peer's, is no sign of life.
+/// C-1: a partial or forged record does not show that the peer is alive.
 #[test]
-fn only_a_record_that_was_opened_counts_as_life() {
+fn only_a_verified_record_counts_for_liveness() {
     let (mut outbound, mut inbound) = pair(true);
     let (header, body) = plain(3, 1);
     outbound.push(&header, body).unwrap();
@@ -547,7 +552,7 @@ fn only_a_record_that_was_opened_counts_as_life() {
     inbound.push(&wire[..wire.len() - 1]);
     assert!(inbound.find().unwrap().is_none() && !inbound.take_life());
     inbound.push(&wire[wire.len() - 1..]);
-    assert!(!inbound.take_life(), "it was not opened yet");
+    assert!(!inbound.take_life(), "the record has not been opened yet");
     assert!(inbound.find().unwrap().is_some() && inbound.take_life() && !inbound.take_life());
 
     let (_, mut inbound) = pair(true);
@@ -555,7 +560,7 @@ fn only_a_record_that_was_opened_counts_as_life() {
     inbound.push(&wire);
     assert!(inbound.find().is_err() && !inbound.take_life());
 
-    // On a link without seals bytes are what there is.
+    // On an unsealed link, any byte counts.
     let (_, receiving) = Ends::new(LinkKind::V2).direction(true);
     let mut inbound = Inbound::new(receiving, LIMIT);
     assert!(!inbound.take_life());
@@ -564,22 +569,22 @@ fn only_a_record_that_was_opened_counts_as_life() {
 }
 
 #[test]
-fn looking_at_a_link_on_which_nothing_has_come_takes_no_memory() {
+fn polling_an_idle_link_allocates_no_block() {
     let (_outbound, mut inbound) = pair(true);
     assert!(inbound.find().unwrap().is_none());
     assert!(inbound.holds_nothing());
 }
 
-/// A block in which nothing lies is of use to other links, whatever was opened from it.
+/// Once every record in a receive block has been opened, other links can reuse the block.
 #[test]
-fn the_block_of_what_was_opened_can_be_given_up() {
+fn block_is_released_once_its_records_are_opened() {
     let (mut outbound, mut inbound) = pair(true);
     let (header, body) = plain(100_000, 1);
     outbound.push(&header, Bytes::clone(&body)).unwrap();
     let wire = written(&mut outbound);
     let (half, rest) = wire.split_at(BLOCK_SIZE / 2);
     assert!(received(&mut inbound, half, || half.len()).0.is_empty());
-    assert!(inbound.give_up_block().is_none(), "half a record lies there");
+    assert!(inbound.give_up_block().is_none(), "the block still holds a partial record");
     assert_eq!(received(&mut inbound, rest, || rest.len()).0.len(), 1);
     assert!(inbound.give_up_block().is_some());
     assert!(inbound.holds_nothing());

@@ -1,6 +1,8 @@
-//! One link that many threads send on: nothing is lost, mixed up or overtaken, whatever the socket
-//! does, and few writes carry many frames. `loom.rs` goes through the orders of few steps; this is
-//! many steps in the orders that happen.
+//! Tests of `SharedOutbound`, the send queue that many threads share. Frames must not be lost, interleaved or
+//! reordered, whatever the socket does, and one write should carry many frames.
+//!
+//! The `loom` test binary explores the interleavings of short scenarios. These tests run long scenarios on
+//! real threads.
 
 use std::io::{self, IoSlice};
 use std::net::TcpListener;
@@ -15,35 +17,36 @@ use replink_handshake::{ControlMessage, Receiving};
 use replink_tests::fixtures::local;
 use replink_tests::frames::{Ends, LINK_KINDS, LinkKind, ROOMY, plain, wire};
 use replink_tests::random::{Random, for_each_seed};
+use replink_transport::codec::{NextWrite, OwnerRequest};
 use replink_transport::memory::SendBatch;
 use replink_transport::{
-    Attention, Flushed, GatherWrite, Inbound, Link, Loan, Outbound, OutboundLimits, Received, SendCause,
-    SendError, Sent, SharedOutbound,
+    Flushed, GatherWrite, Inbound, Link, Outbound, OutboundLimits, Received, SendCause, SendError, Sent,
+    SharedOutbound,
 };
 
-/// Only a broken build waits so long.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The limit for every wait. A passing test never reaches it.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn share<W: GatherWrite>(
     kind: LinkKind,
     limits: OutboundLimits,
     writer: W,
-) -> (SharedOutbound<W>, Inbound, Receiver<Attention>) {
+) -> (SharedOutbound<W>, Inbound, Receiver<OwnerRequest>) {
     let (sending, receiving): (_, Receiving) = Ends::new(kind).direction(true);
-    let (asking, asked) = mpsc::channel();
-    let attention = move |attention| _ = asking.send(attention);
-    let outbound = SharedOutbound::new(Outbound::new(sending, limits), writer, attention);
-    (outbound, Inbound::new(receiving, limits.frame_size), asked)
+    let (request_sender, requests) = mpsc::channel();
+    let request = move |request| _ = request_sender.send(request);
+    let outbound = SharedOutbound::new(Outbound::new(sending, limits), writer, request);
+    (outbound, Inbound::new(receiving, limits.frame_size), requests)
 }
 
-/// A frame that says who sent it, and which of its sender's it is.
+/// Builds a frame whose body identifies its sender and sequence number.
 fn numbered(sender: u8, sequence: u32, len: usize) -> (GenericHeader, Bytes) {
     let mut body = vec![sender; len.max(5)];
     body[1..5].copy_from_slice(&sequence.to_le_bytes());
     (GenericHeader::new(local(0).cluster, Command::PREPARE, body.len()), body.into())
 }
 
-/// Checks frames of [`numbered`] as they come.
+/// Decodes frames built by [`numbered`] and checks each sender's order.
 struct Checker {
     inbound: Inbound,
     next: Vec<u32>,
@@ -63,8 +66,12 @@ impl Checker {
                     Received::Frame(frame) => {
                         let body = frame.body();
                         let next = &mut self.next[usize::from(body[0])];
-                        assert_eq!(body[1..5], next.to_le_bytes(), "lost, doubled or overtaken");
-                        assert!(body[5..].iter().all(|&byte| byte == body[0]), "frames are mixed up");
+                        assert_eq!(
+                            body[1..5],
+                            next.to_le_bytes(),
+                            "a frame was lost, duplicated or reordered"
+                        );
+                        assert!(body[5..].iter().all(|&byte| byte == body[0]), "frames are interleaved");
                         *next += 1;
                     }
                     Received::Control(control) => self.control.push(control),
@@ -74,14 +81,14 @@ impl Checker {
     }
 }
 
-/// A socket that takes as little as it likes.
-struct Fickle {
+/// A socket that randomly blocks, is interrupted, or accepts only part of a write.
+struct FlakySocket {
     state: Mutex<(Random, Vec<u8>)>,
-    /// Told when it has refused to take anything: it is writable again at once.
+    /// Signalled after each `WouldBlock`, because the socket is immediately writable again.
     writable: Sender<()>,
 }
 
-impl GatherWrite for Fickle {
+impl GatherWrite for FlakySocket {
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut state = self.state.try_lock().expect("two threads write at once");
         let (random, written) = &mut *state;
@@ -105,8 +112,8 @@ impl GatherWrite for Fickle {
     }
 }
 
-/// Sends again what is given back, the very frame, until it is taken.
-fn send_patiently<W: GatherWrite>(
+/// Retries on backpressure until the frame is accepted. Checks that each error returns the original frame.
+fn send_with_retries<W: GatherWrite>(
     outbound: &SharedOutbound<W>,
     frame: &(GenericHeader, Bytes),
     refusals: &mut usize,
@@ -122,13 +129,14 @@ fn send_patiently<W: GatherWrite>(
 }
 
 #[test]
-fn many_threads_over_a_fickle_link() {
+fn many_threads_send_on_a_socket_with_short_writes() {
     const SENDERS: u8 = 4;
     for_each_seed(20, |random| {
         let (writable, is_writable) = mpsc::channel();
         let socket = Mutex::new((Random::new(random.number()), Vec::new()));
         let limits = OutboundLimits { queue_frames: 50, ..ROOMY };
-        let (outbound, inbound, asked) = share(LinkKind::V2, limits, Fickle { state: socket, writable });
+        let (outbound, inbound, requests) =
+            share(LinkKind::V2, limits, FlakySocket { state: socket, writable });
         let frames = u32::try_from(random.between(50, 150)).unwrap();
         thread::scope(|scope| {
             let mut senders = Vec::new();
@@ -137,18 +145,18 @@ fn many_threads_over_a_fickle_link() {
                 senders.push(scope.spawn(move || {
                     for sequence in 0..frames {
                         let len = random.pick(&[0, 5, 300, 4096, 4097, 20_000]);
-                        send_patiently(outbound, &numbered(sender, sequence, len), &mut 0);
+                        send_with_retries(outbound, &numbered(sender, sequence, len), &mut 0);
                         if random.once_in(20) {
                             outbound.pong(1);
                         }
                     }
                 }));
             }
-            // The owner: told of an edge for each refusal, and asked for more by the others.
+            // Act as the owner: flush after each writability event and each request from a sender.
             while senders.iter().any(|sender| !sender.is_finished()) || outbound.stats().queued_frames > 0 {
-                let asked_to = asked.try_iter().any(|attention| attention == Attention::Flush);
+                let flush_requested = requests.try_iter().any(|request| request == OwnerRequest::Flush);
                 let writable = is_writable.try_recv().is_ok();
-                if asked_to || writable {
+                if flush_requested || writable {
                     while outbound.flush().unwrap() == Flushed::More {}
                 }
                 thread::yield_now();
@@ -164,39 +172,41 @@ fn many_threads_over_a_fickle_link() {
     });
 }
 
-/// A socket whose first write is held until it is let go.
-struct Held {
+/// A socket whose writes wait until the test releases them.
+struct PausedSocket {
     began: Sender<()>,
-    go_on: Mutex<Receiver<()>>,
-    /// Where the slices of each write were, and their lengths.
+    released: Mutex<Receiver<()>>,
+    /// The address and length of each slice, per write.
     slices: Mutex<Vec<Vec<(usize, usize)>>>,
 }
 
-impl Held {
+impl PausedSocket {
     fn new() -> (Self, Receiver<()>, Sender<()>) {
         let (began, has_begun) = mpsc::channel();
-        let (let_go, go_on) = mpsc::channel();
-        (Self { began, go_on: Mutex::new(go_on), slices: Mutex::default() }, has_begun, let_go)
+        let (release, released) = mpsc::channel();
+        (Self { began, released: Mutex::new(released), slices: Mutex::default() }, has_begun, release)
     }
 }
 
-impl GatherWrite for Held {
+impl GatherWrite for PausedSocket {
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let _ = self.began.send(());
-        match self.go_on.lock().unwrap().recv_timeout(PATIENCE) {
+        match self.released.lock().unwrap().recv_timeout(TIMEOUT) {
             Ok(()) | Err(RecvTimeoutError::Disconnected) => {}
-            Err(RecvTimeoutError::Timeout) => panic!("a sender waits for the write"),
+            Err(RecvTimeoutError::Timeout) => {
+                panic!("the write was never released: a sender is blocked on it")
+            }
         }
-        let places = slices.iter().map(|slice| (slice.as_ptr() as usize, slice.len())).collect();
-        self.slices.lock().unwrap().push(places);
+        let locations = slices.iter().map(|slice| (slice.as_ptr() as usize, slice.len())).collect();
+        self.slices.lock().unwrap().push(locations);
         Ok(slices.iter().map(|slice| slice.len()).sum())
     }
 }
 
 #[test]
-fn who_comes_during_a_write_does_not_wait_and_goes_out_with_the_next() {
-    let (held, has_begun, let_go) = Held::new();
-    let (outbound, _, asked) = share(LinkKind::V2, ROOMY, held);
+fn senders_do_not_wait_for_a_write_in_progress() {
+    let (socket, has_begun, release) = PausedSocket::new();
+    let (outbound, _, requests) = share(LinkKind::V2, ROOMY, socket);
     thread::scope(|scope| {
         let (header, body) = plain(5, 1);
         let outbound = &outbound;
@@ -204,8 +214,8 @@ fn who_comes_during_a_write_does_not_wait_and_goes_out_with_the_next() {
             let body = body.clone();
             move || outbound.send(&header, body).unwrap()
         });
-        has_begun.recv_timeout(PATIENCE).unwrap();
-        // The write is under way, and stays so until they are all back.
+        has_begun.recv_timeout(TIMEOUT).unwrap();
+        // The first write stays in progress until all these senders have returned.
         let senders: Vec<_> = (0..8)
             .map(|_| {
                 let body = body.clone();
@@ -220,30 +230,30 @@ fn who_comes_during_a_write_does_not_wait_and_goes_out_with_the_next() {
             sender.join().unwrap();
         }
         assert_eq!(outbound.flush().unwrap(), Flushed::Elsewhere);
-        drop(let_go);
+        drop(release);
         assert_eq!(first.join().unwrap(), Sent::Written);
     });
     let stats = outbound.stats();
     assert_eq!((stats.written_frames, stats.queued_frames, stats.writes), (801, 0, 2));
-    assert!(asked.try_recv().is_err(), "nothing is left for the owner");
+    assert!(requests.try_recv().is_err(), "nothing is left for the owner");
 }
 
 #[test]
-fn a_broadcast_body_goes_out_from_where_it_is() {
+fn broadcast_body_is_sent_without_copying() {
     let (header, body) = plain(100_000, 1);
     for _ in 0..3 {
-        let (held, ..) = Held::new();
-        let (outbound, ..) = share(LinkKind::V2, ROOMY, held);
+        let (socket, ..) = PausedSocket::new();
+        let (outbound, ..) = share(LinkKind::V2, ROOMY, socket);
         assert_eq!(outbound.send(&header, body.clone()).unwrap(), Sent::Written);
         let slices = outbound.writer().slices.lock().unwrap();
         assert_eq!(slices[0][1], (body.as_ptr() as usize, body.len()));
     }
 }
 
-/// Writes as scripted, then without end.
-struct Scripted(Mutex<Vec<io::Result<usize>>>);
+/// A socket that returns the scripted results, last one first, and then accepts everything.
+struct ScriptedSocket(Mutex<Vec<io::Result<usize>>>);
 
-impl GatherWrite for Scripted {
+impl GatherWrite for ScriptedSocket {
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let all = slices.iter().map(|slice| slice.len()).sum();
         let next = self.0.lock().unwrap().pop();
@@ -254,30 +264,30 @@ impl GatherWrite for Scripted {
 fn scripted(
     kind: LinkKind,
     answers: Vec<io::Result<usize>>,
-) -> (SharedOutbound<Scripted>, Receiver<Attention>) {
-    let (outbound, _, asked) = share(kind, ROOMY, Scripted(Mutex::new(answers)));
-    (outbound, asked)
+) -> (SharedOutbound<ScriptedSocket>, Receiver<OwnerRequest>) {
+    let (outbound, _, requests) = share(kind, ROOMY, ScriptedSocket(Mutex::new(answers)));
+    (outbound, requests)
 }
 
 fn cause(result: Result<Sent, SendError>) -> SendCause {
     let refused = result.unwrap_err();
     let cause = refused.cause();
     let (header, body) = plain(5, 1);
-    assert!(refused.into_frame() == (header, body), "the very frame comes back");
+    assert!(refused.into_frame() == (header, body), "the error returns the original frame");
     cause
 }
 
 #[test]
-fn nobody_writes_for_the_others_without_end() {
-    let (outbound, asked) = scripted(LinkKind::V2, (0..20).map(|_| Ok(10)).collect());
+fn each_thread_makes_a_bounded_number_of_writes() {
+    let (outbound, requests) = scripted(LinkKind::V2, (0..20).map(|_| Ok(10)).collect());
     let (header, body) = plain(5, 1);
     assert_eq!(outbound.send(&header, body).unwrap(), Sent::Queued);
-    assert_eq!(asked.try_iter().collect::<Vec<_>>(), [Attention::Flush]);
-    let turn = outbound.stats().writes;
-    assert!(turn < 20);
-    // The owner goes on, or another sender.
+    assert_eq!(requests.try_iter().collect::<Vec<_>>(), [OwnerRequest::Flush]);
+    let writes_per_call = outbound.stats().writes;
+    assert!(writes_per_call < 20);
+    // The owner or another sender continues the writing.
     assert_eq!(outbound.flush().unwrap(), Flushed::More);
-    assert_eq!(outbound.stats().writes, 2 * turn);
+    assert_eq!(outbound.stats().writes, 2 * writes_per_call);
     assert_eq!(outbound.ping(), Some(1));
     let stats = outbound.stats();
     assert_eq!((stats.queued_frames, stats.written_frames, stats.written_bytes), (0, 2, 261 + 256));
@@ -287,13 +297,13 @@ fn nobody_writes_for_the_others_without_end() {
 #[test]
 fn queued_frames_go_out_together_and_in_order() {
     let frames: Vec<_> = (0..100).map(|sequence| numbered(0, sequence, 5)).collect();
-    let (held, bytes) = Kept::new();
-    let (outbound, inbound, asked) = share(LinkKind::V2, ROOMY, held);
+    let (socket, bytes) = RecordingSocket::new();
+    let (outbound, inbound, requests) = share(LinkKind::V2, ROOMY, socket);
     let (first, rest) = frames.split_first().unwrap();
     outbound.queue(&first.0, first.1.clone()).unwrap();
     outbound.queue_all(rest.iter().map(|(header, body)| (header, body.clone()))).unwrap();
     assert_eq!((outbound.stats().queued_frames, outbound.stats().writes), (100, 0));
-    assert!(asked.try_iter().all(|attention| attention == Attention::Flush));
+    assert!(requests.try_iter().all(|request| request == OwnerRequest::Flush));
     assert_eq!(outbound.flush().unwrap(), Flushed::Empty);
     assert_eq!((outbound.stats().written_frames, outbound.stats().writes), (100, 1));
     let mut checker = Checker::new(inbound, 1);
@@ -301,80 +311,82 @@ fn queued_frames_go_out_together_and_in_order() {
     assert_eq!(checker.next, [100]);
 }
 
-/// Frames that wait are written by the next who sends, or by the owner: who is asked whenever nobody is at it.
+/// Queued frames are written by the next sender or by the owner. The owner gets a flush request unless a
+/// write is already in progress.
 #[test]
 fn the_owner_is_asked_to_write_what_is_queued() {
-    let (kept, _) = Kept::new();
-    let (outbound, _, asked) = share(LinkKind::V2, ROOMY, kept);
+    let (socket, _) = RecordingSocket::new();
+    let (outbound, _, requests) = share(LinkKind::V2, ROOMY, socket);
     let (header, body) = plain(5, 1);
-    let ways: [&dyn Fn(); 3] = [
+    let methods: [&dyn Fn(); 3] = [
         &|| outbound.queue(&header, body.clone()).unwrap(),
         &|| outbound.queue_fragments(&header, std::slice::from_ref(&body)).unwrap(),
         &|| outbound.queue_all([(header, body.clone())]).unwrap(),
     ];
-    for way in ways {
-        way();
-        assert_eq!(asked.try_iter().collect::<Vec<_>>(), [Attention::Flush]);
+    for method in methods {
+        method();
+        assert_eq!(requests.try_iter().collect::<Vec<_>>(), [OwnerRequest::Flush]);
         outbound.queue_all(std::iter::empty::<(GenericHeader, Bytes)>()).unwrap();
-        assert!(asked.try_recv().is_err(), "nothing was queued");
-        let Loan::Batch(batch) = outbound.lend().unwrap() else { panic!("nothing waits") };
-        way();
-        assert!(asked.try_recv().is_err(), "the owner is at it");
+        assert!(requests.try_recv().is_err(), "nothing was queued");
+        let NextWrite::Batch(batch) = outbound.lend().unwrap() else { panic!("expected a batch") };
+        method();
+        assert!(requests.try_recv().is_err(), "the owner is already writing");
         let len = batch.len();
         outbound.take_back(batch, Ok(len));
         while outbound.flush().unwrap() != Flushed::Empty {}
-        asked.try_iter().for_each(drop);
+        requests.try_iter().for_each(drop);
     }
 }
 
 /// An embedder may keep the writer, or share it.
 #[test]
 fn a_writer_may_be_borrowed_or_shared() {
-    let (kept, bytes) = Kept::new();
-    let kept = Arc::new(kept);
+    let (socket, bytes) = RecordingSocket::new();
+    let socket = Arc::new(socket);
     let frame = plain(5, 1);
-    let (shared, ..) = share(LinkKind::V2, ROOMY, Arc::clone(&kept));
+    let (shared, ..) = share(LinkKind::V2, ROOMY, Arc::clone(&socket));
     assert_eq!(shared.send(&frame.0, frame.1.clone()).unwrap(), Sent::Written);
-    let (borrowed, ..) = share(LinkKind::V2, ROOMY, &*kept);
+    let (borrowed, ..) = share(LinkKind::V2, ROOMY, &*socket);
     assert_eq!(borrowed.send(&frame.0, frame.1.clone()).unwrap(), Sent::Written);
     assert!(*bytes.lock().unwrap() == [wire(&frame), wire(&frame)].concat());
 }
 
 #[test]
 fn a_ping_is_answered() {
-    let (kept, bytes) = Kept::new();
-    let (outbound, inbound, _) = share(LinkKind::V2, ROOMY, kept);
+    let (socket, bytes) = RecordingSocket::new();
+    let (outbound, inbound, _) = share(LinkKind::V2, ROOMY, socket);
     outbound.pong(7);
     let mut checker = Checker::new(inbound, 0);
     checker.take(&bytes.lock().unwrap());
     assert_eq!(checker.control, [ControlMessage::Pong { echo: 7 }]);
 }
 
-/// Which frame is given back, and what is queued then and what not, wherever the queue is full.
+/// For several queue capacities, checks which frames are queued, which one is returned, and which stay in the
+/// iterator.
 #[test]
-fn the_first_frame_without_room_comes_back_and_the_next_are_left() {
-    for room in [1, 31, 32, 33, 64, 70] {
-        let limits = OutboundLimits { queue_frames: room, ..ROOMY };
-        let (kept, _) = Kept::new();
-        let (outbound, _inbound, _asked) = share(LinkKind::V2, limits, kept);
+fn queue_all_stops_at_the_first_frame_that_does_not_fit() {
+    for capacity in [1, 31, 32, 33, 64, 70] {
+        let limits = OutboundLimits { queue_frames: capacity, ..ROOMY };
+        let (socket, _) = RecordingSocket::new();
+        let (outbound, _inbound, _asked) = share(LinkKind::V2, limits, socket);
         let mut frames = (0..100).map(|sequence| numbered(0, sequence, 5));
         let refused = outbound.queue_all(&mut frames).unwrap_err();
         assert!(matches!(refused.cause(), SendCause::Backpressure { .. }));
-        let (header, body) = numbered(0, room, 5);
-        assert!(refused.into_frame() == (header, body), "the very frame comes back");
-        assert_eq!(outbound.stats().queued_frames, room as usize);
-        assert!(frames.next().unwrap() == numbered(0, room + 1, 5), "the next one was not taken");
+        let (header, body) = numbered(0, capacity, 5);
+        assert!(refused.into_frame() == (header, body), "the error returns the original frame");
+        assert_eq!(outbound.stats().queued_frames, capacity as usize);
+        assert!(frames.next().unwrap() == numbered(0, capacity + 1, 5), "the next one was not taken");
         outbound.close();
         let refused = outbound.queue_all(&mut frames).unwrap_err();
         assert_eq!(refused.cause(), SendCause::Closed);
     }
 }
 
-/// Whoever sends to a link that has gone to another process is told so.
+/// Every send method fails with `HandedOff` once the link has moved to another process.
 #[test]
 fn a_link_that_was_handed_off_takes_no_more_frames() {
-    let (kept, _) = Kept::new();
-    let (outbound, _inbound, _asked) = share(LinkKind::V2, ROOMY, kept);
+    let (socket, _) = RecordingSocket::new();
+    let (outbound, _inbound, _asked) = share(LinkKind::V2, ROOMY, socket);
     let _taken = outbound.take_for_hand_off().unwrap();
     let frame = || numbered(0, 1, 5);
     let refused = [
@@ -386,17 +398,17 @@ fn a_link_that_was_handed_off_takes_no_more_frames() {
     assert!(outbound.is_empty() && outbound.stats().queued_frames == 0);
 }
 
-/// Takes everything, and keeps it.
-struct Kept(Arc<Mutex<Vec<u8>>>);
+/// A socket that accepts and records every byte.
+struct RecordingSocket(Arc<Mutex<Vec<u8>>>);
 
-impl Kept {
+impl RecordingSocket {
     fn new() -> (Self, Arc<Mutex<Vec<u8>>>) {
         let bytes = Arc::default();
         (Self(Arc::clone(&bytes)), bytes)
     }
 }
 
-impl GatherWrite for Kept {
+impl GatherWrite for RecordingSocket {
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut bytes = self.0.lock().unwrap();
         let before = bytes.len();
@@ -408,15 +420,15 @@ impl GatherWrite for Kept {
 }
 
 #[test]
-fn a_blocked_link_is_the_owners() {
+fn only_the_owner_retries_a_blocked_link() {
     let would_block = || Err(io::ErrorKind::WouldBlock.into());
-    let (outbound, asked) = scripted(LinkKind::V2, vec![would_block(), Ok(3), would_block()]);
+    let (outbound, requests) = scripted(LinkKind::V2, vec![would_block(), Ok(3), would_block()]);
     let (header, body) = plain(5, 1);
     for _ in 0..10 {
         assert_eq!(outbound.send(&header, body.clone()).unwrap(), Sent::Queued);
     }
-    assert_eq!(outbound.stats().writes, 1, "senders do not try");
-    assert_eq!(asked.try_iter().collect::<Vec<_>>(), [Attention::Writable]);
+    assert_eq!(outbound.stats().writes, 1, "senders do not write to a blocked link");
+    assert_eq!(requests.try_iter().collect::<Vec<_>>(), [OwnerRequest::Writable]);
     assert_eq!(outbound.flush().unwrap(), Flushed::Blocked);
     assert_eq!(outbound.send(&header, body.clone()).unwrap(), Sent::Queued);
     assert_eq!(outbound.flush().unwrap(), Flushed::Empty);
@@ -424,28 +436,29 @@ fn a_blocked_link_is_the_owners() {
     assert_eq!(outbound.send(&header, body).unwrap(), Sent::Written);
 }
 
-/// C-1: the owner may be at work for long, and the peer has read all that there was.
+/// C-1: the owner may be busy for a long time after the peer has drained the socket, so a ping retries the
+/// write.
 #[test]
 fn a_ping_is_tried_on_a_link_that_was_blocked() {
     let would_block = || Err(io::ErrorKind::WouldBlock.into());
-    let (outbound, asked) = scripted(LinkKind::V2, vec![would_block(), would_block()]);
+    let (outbound, requests) = scripted(LinkKind::V2, vec![would_block(), would_block()]);
     let (header, body) = plain(5, 1);
     assert_eq!(outbound.send(&header, body.clone()).unwrap(), Sent::Queued);
     assert_eq!(outbound.ping(), Some(1));
-    assert_eq!(outbound.stats().written_frames, 0, "it was still full");
+    assert_eq!(outbound.stats().written_frames, 0, "the socket was still full");
     assert_eq!(outbound.send(&header, body).unwrap(), Sent::Queued);
     assert_eq!(outbound.ping(), Some(2));
     assert_eq!((outbound.stats().written_frames, outbound.stats().queued_frames), (4, 0));
-    assert!(asked.try_iter().all(|asked| asked == Attention::Writable));
+    assert!(requests.try_iter().all(|requests| requests == OwnerRequest::Writable));
 }
 
 #[test]
-fn a_goodbye_is_the_last() {
+fn no_frame_is_accepted_after_a_goodbye() {
     for kind in LINK_KINDS {
-        let (outbound, asked) = scripted(kind, vec![Err(io::ErrorKind::WouldBlock.into())]);
+        let (outbound, requests) = scripted(kind, vec![Err(io::ErrorKind::WouldBlock.into())]);
         let (header, body) = plain(5, 1);
         outbound.send(&header, body.clone()).unwrap();
-        assert_eq!(asked.try_iter().collect::<Vec<_>>(), [Attention::Writable]);
+        assert_eq!(requests.try_iter().collect::<Vec<_>>(), [OwnerRequest::Writable]);
         outbound.goodbye(GoodbyeReason::SHUTDOWN);
         outbound.goodbye(GoodbyeReason::OPERATOR);
         assert_eq!(cause(outbound.send(&header, body.clone())), SendCause::Leaving);
@@ -455,20 +468,24 @@ fn a_goodbye_is_the_last() {
         assert_eq!(outbound.flush().unwrap(), Flushed::Empty);
         let frames = if kind == LinkKind::V2 { 2 } else { 1 };
         assert_eq!(outbound.stats().written_frames, frames);
-        assert_eq!(asked.try_iter().collect::<Vec<_>>(), [Attention::Close], "once");
+        assert_eq!(
+            requests.try_iter().collect::<Vec<_>>(),
+            [OwnerRequest::Close],
+            "closing is requested only once"
+        );
         outbound.close();
         assert_eq!(cause(outbound.send(&header, body)), SendCause::Closed);
     }
 }
 
 #[test]
-fn a_link_that_failed_says_so_and_gives_frames_back() {
+fn failed_link_reports_its_error_and_returns_frames() {
     let reset = io::ErrorKind::ConnectionReset;
     for (failure, kind) in [(Err(reset.into()), reset), (Ok(0), io::ErrorKind::WriteZero)] {
-        let (outbound, asked) = scripted(LinkKind::V2, vec![failure, Ok(100)]);
+        let (outbound, requests) = scripted(LinkKind::V2, vec![failure, Ok(100)]);
         let (header, body) = plain(5, 1);
         assert_eq!(outbound.send(&header, body.clone()).unwrap(), Sent::Queued);
-        assert_eq!(asked.try_iter().collect::<Vec<_>>(), [Attention::Close]);
+        assert_eq!(requests.try_iter().collect::<Vec<_>>(), [OwnerRequest::Close]);
         assert_eq!(outbound.ended(), Some(SendCause::Failed(kind)));
         assert_eq!(cause(outbound.send(&header, body)), SendCause::Failed(kind));
         assert_eq!(outbound.flush().unwrap_err().kind(), kind);
@@ -479,12 +496,12 @@ fn a_link_that_failed_says_so_and_gives_frames_back() {
 }
 
 #[test]
-fn a_writer_that_panics_or_lies_ends_the_link() {
-    let (outbound, asked) = scripted(LinkKind::V2, vec![Ok(1000)]);
+fn writer_that_overreports_causes_a_panic_and_ends_the_link() {
+    let (outbound, requests) = scripted(LinkKind::V2, vec![Ok(1000)]);
     let (header, body) = plain(5, 1);
     let panicked = thread::scope(|scope| scope.spawn(|| outbound.send(&header, body.clone())).join());
     assert!(panicked.is_err());
-    assert_eq!(asked.try_iter().collect::<Vec<_>>(), [Attention::Close]);
+    assert_eq!(requests.try_iter().collect::<Vec<_>>(), [OwnerRequest::Close]);
     assert_eq!(cause(outbound.send(&header, body)), SendCause::Failed(io::ErrorKind::Other));
 }
 
@@ -499,7 +516,7 @@ fn many_threads_to_a_slow_reader_over_tcp() {
     stream.set_nonblocking(true).unwrap();
     let link = Link::new(stream).unwrap();
     let limits = OutboundLimits { queue_frames: 64, queue_bytes: 256 * 1024, ..ROOMY };
-    let (outbound, inbound, asked) = share(LinkKind::V2, limits, link);
+    let (outbound, inbound, requests) = share(LinkKind::V2, limits, link);
     let (refused, was_refused) = mpsc::channel();
     let most = thread::scope(|scope| {
         for sender in 0..SENDERS {
@@ -512,14 +529,14 @@ fn many_threads_to_a_slow_reader_over_tcp() {
                     if let Err(error) = outbound.send(&frame.0, frame.1.clone()) {
                         assert!(matches!(error.cause(), SendCause::Backpressure { .. }), "{error}");
                         let _ = refused.send(());
-                        send_patiently(outbound, &frame, &mut refusals);
+                        send_with_retries(outbound, &frame, &mut refusals);
                     }
                 }
             });
         }
         let reader = scope.spawn(move || {
-            // So slow that it begins when the senders have met backpressure.
-            was_refused.recv_timeout(PATIENCE).unwrap();
+            // Start reading only after a sender has hit backpressure.
+            was_refused.recv_timeout(TIMEOUT).unwrap();
             let mut checker = Checker::new(inbound, usize::from(SENDERS));
             let mut buffer = vec![0; 30_000];
             while checker.next.iter().any(|&next| next < FRAMES) || checker.control.is_empty() {
@@ -529,7 +546,7 @@ fn many_threads_to_a_slow_reader_over_tcp() {
             }
             assert_eq!(checker.control, [ControlMessage::Goodbye(GoodbyeReason::SHUTDOWN)]);
         });
-        // The owner. A blocked link would be polled; here it is tried again and again.
+        // Act as the owner. A real owner would wait for writability; this one retries in a loop.
         let mut most = 0;
         let all = u64::from(SENDERS) * u64::from(FRAMES);
         while outbound.stats().written_frames < all {
@@ -543,19 +560,20 @@ fn many_threads_to_a_slow_reader_over_tcp() {
         most
     });
     assert!(most <= limits.queue_bytes);
-    assert!(asked.try_iter().any(|attention| attention == Attention::Writable));
+    assert!(requests.try_iter().any(|request| request == OwnerRequest::Writable));
     let stats = outbound.stats();
     assert_eq!(stats.written_frames, 6001);
 }
 
-/// Takes everything, and has a frame come while the last write of a turn is under way.
-struct Visited {
-    shared: OnceLock<Weak<SharedOutbound<Visited>>>,
+/// A socket that accepts everything and queues another frame during each write, including a thread's last
+/// one.
+struct RefillingSocket {
+    shared: OnceLock<Weak<SharedOutbound<RefillingSocket>>>,
     writes: Mutex<usize>,
     bytes: Mutex<Vec<u8>>,
 }
 
-impl GatherWrite for Visited {
+impl GatherWrite for RefillingSocket {
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         *self.writes.lock().unwrap() += 1;
         let mut bytes = self.bytes.lock().unwrap();
@@ -574,15 +592,19 @@ impl GatherWrite for Visited {
     }
 }
 
-/// A turn of writing may end just when it has taken out what it does not write any more: on a sealed link
-/// that is not sealed yet.
+/// A thread may reach its write limit just after it has dequeued more frames. On a sealed link these are not
+/// yet sealed. A hand-off must include them.
 #[test]
-fn what_a_turn_has_taken_out_and_left_goes_along_to_the_next_owner() {
+fn dequeued_but_unwritten_frames_survive_a_hand_off() {
     for kind in [LinkKind::V2, LinkKind::Sealed] {
         let (sending, receiving) = Ends::new(kind).direction(true);
         let (mut inbound, writer) = (
             Inbound::new(receiving, ROOMY.frame_size),
-            Visited { shared: std::sync::OnceLock::new(), writes: Mutex::default(), bytes: Mutex::default() },
+            RefillingSocket {
+                shared: std::sync::OnceLock::new(),
+                writes: Mutex::default(),
+                bytes: Mutex::default(),
+            },
         );
         let shared = Arc::new(SharedOutbound::new(Outbound::new(sending, ROOMY), writer, |_| {}));
         shared.writer().shared.set(Arc::downgrade(&shared)).unwrap();
@@ -605,8 +627,8 @@ fn what_a_turn_has_taken_out_and_left_goes_along_to_the_next_owner() {
 
 #[test]
 #[should_panic(expected = "no batch is lent out")]
-fn a_loan_that_was_not_given_out_is_the_callers_bug() {
-    let writer = Fickle { state: Mutex::new((Random::new(1), Vec::new())), writable: mpsc::channel().0 };
+fn returning_a_batch_that_was_not_lent_panics() {
+    let writer = FlakySocket { state: Mutex::new((Random::new(1), Vec::new())), writable: mpsc::channel().0 };
     let (shared, _, _) = share(LinkKind::V2, ROOMY, writer);
     shared.take_back(SendBatch::default(), Ok(0));
 }

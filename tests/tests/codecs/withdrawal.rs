@@ -1,4 +1,5 @@
-//! Frames that are withdrawn while they wait: what arrives is what was queued, without exactly those.
+//! Tests of withdrawing frames from the send queue. The peer must receive exactly the frames that were not
+//! withdrawn.
 
 use std::io::{self, IoSlice};
 use std::sync::Mutex;
@@ -8,50 +9,51 @@ use replink_frame::{Command, GenericHeader};
 use replink_tests::fixtures::local;
 use replink_tests::frames::{EVERY_KIND, Ends, LinkKind, ROOMY};
 use replink_tests::random::{Random, for_each_seed};
+use replink_transport::codec::NextWrite;
 use replink_transport::{
-    Flushed, GatherWrite, Inbound, Loan, Outbound, OutboundLimits, QueuedFrame, Received, SharedOutbound,
+    Flushed, GatherWrite, Inbound, Outbound, OutboundLimits, QueuedFrame, Received, SharedOutbound,
 };
 
-/// A socket that takes so much, and then no more until it is given leave again.
+/// A socket with a byte budget. It blocks once the budget is spent, until `take_more` raises it.
 #[derive(Default)]
-struct Rationed(Mutex<(usize, Vec<u8>)>);
+struct BudgetSocket(Mutex<(usize, Vec<u8>)>);
 
-impl Rationed {
+impl BudgetSocket {
     fn take_more(&self, bytes: usize) {
         self.0.lock().unwrap().0 += bytes;
     }
 }
 
-impl GatherWrite for Rationed {
+impl GatherWrite for BudgetSocket {
     fn write_gathered(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut state = self.0.lock().unwrap();
-        let (ration, written) = &mut *state;
+        let (budget, written) = &mut *state;
         let mut taken = 0;
         for slice in slices {
-            let piece = &slice[..slice.len().min(*ration)];
+            let piece = &slice[..slice.len().min(*budget)];
             written.extend_from_slice(piece);
-            *ration -= piece.len();
+            *budget -= piece.len();
             taken += piece.len();
         }
         if taken == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(taken) }
     }
 }
 
-struct Line {
-    outbound: SharedOutbound<Rationed>,
+struct TestLink {
+    outbound: SharedOutbound<BudgetSocket>,
     inbound: Inbound,
-    /// The frames that wait, as far as is known, by the number in their body, and their sizes.
+    /// Every frame queued so far: the number in its body, its handle and its size.
     queued: Vec<(u32, QueuedFrame, u64)>,
     withdrawn: Vec<u32>,
     next: u32,
 }
 
-impl Line {
+impl TestLink {
     fn new(kind: LinkKind, limits: OutboundLimits) -> Self {
         let (sending, receiving) = Ends::new(kind).direction(true);
         let outbound = Outbound::new(sending, limits);
         Self {
-            outbound: SharedOutbound::new(outbound, Rationed::default(), |_| {}),
+            outbound: SharedOutbound::new(outbound, BudgetSocket::default(), |_| {}),
             inbound: Inbound::new(receiving, limits.frame_size),
             queued: Vec::new(),
             withdrawn: Vec::new(),
@@ -70,7 +72,7 @@ impl Line {
         true
     }
 
-    /// Withdraws one of all that were ever queued, if that can be.
+    /// Tries to withdraw `self.queued[at]`, and checks the queue's counters. Returns whether it succeeded.
     fn withdraw(&mut self, at: usize) -> bool {
         let (number, frame, size) = self.queued[at];
         let before = self.outbound.stats();
@@ -79,20 +81,20 @@ impl Line {
         assert_eq!(before.queued_frames - after.queued_frames, usize::from(withdrawn));
         assert_eq!(before.queued_bytes - after.queued_bytes, if withdrawn { size } else { 0 });
         if withdrawn {
-            assert!(!self.outbound.withdraw(frame), "once is enough");
+            assert!(!self.outbound.withdraw(frame), "a frame can be withdrawn only once");
             self.withdrawn.push(number);
         }
         withdrawn
     }
 
-    /// Writes by one of the two ways as much as the socket takes.
+    /// Raises the socket's budget and writes, either with `flush` or with a lent batch.
     fn write(&mut self, random: &mut Random) {
         self.outbound.writer().take_more(random.between(1, 60_000));
         if random.once_in(2) {
             while self.outbound.flush().unwrap() == Flushed::More {}
-        } else if let Loan::Batch(batch) = self.outbound.lend().unwrap() {
+        } else if let NextWrite::Batch(batch) = self.outbound.lend().unwrap() {
             if let Some(at) = self.queued.len().checked_sub(1) {
-                self.withdraw(random.between(at.saturating_sub(8), at)); // while it is lent
+                self.withdraw(random.between(at.saturating_sub(8), at)); // while the batch is lent
             }
             let mut slices = [IoSlice::new(&[]); 64];
             let count = batch.slices(&mut slices, usize::MAX);
@@ -101,7 +103,7 @@ impl Line {
         }
     }
 
-    /// The numbers of all that has arrived.
+    /// Decodes the written bytes and returns the frames' numbers.
     fn arrived(&mut self) -> Vec<u32> {
         let written = std::mem::take(&mut self.outbound.writer().0.lock().unwrap().1);
         let (mut bytes, mut numbers) = (&written[..], Vec::new());
@@ -110,7 +112,7 @@ impl Line {
             while let Some(received) = self.inbound.next().unwrap() {
                 let Received::Frame(frame) = received else { panic!("no control frame was sent") };
                 let (number, rest) = frame.body().split_first_chunk::<4>().unwrap();
-                assert!(rest == vec![7; rest.len()], "frames are mixed up");
+                assert!(rest == vec![7; rest.len()], "frames are interleaved");
                 numbers.push(u32::from_le_bytes(*number));
             }
         }
@@ -119,100 +121,101 @@ impl Line {
 }
 
 #[test]
-fn what_is_withdrawn_never_arrives_and_all_else_does() {
+fn only_withdrawn_frames_are_missing() {
     let mut withdrawn_in_all = 0;
     for kind in EVERY_KIND {
         for_each_seed(60, |random| {
-            let mut line = Line::new(kind, OutboundLimits { queue_frames: 40, ..ROOMY });
+            let mut link = TestLink::new(kind, OutboundLimits { queue_frames: 40, ..ROOMY });
             for _ in 0..400 {
                 match random.below(5) {
-                    0..=1 => _ = line.queue(random.pick(&[0, 5, 300, 1024, 1025, 20_000, 70_000])),
-                    2..=3 if !line.queued.is_empty() => {
-                        let last = line.queued.len() - 1;
-                        line.withdraw(random.between(last.saturating_sub(30), last));
+                    0..=1 => _ = link.queue(random.pick(&[0, 5, 300, 1024, 1025, 20_000, 70_000])),
+                    2..=3 if !link.queued.is_empty() => {
+                        let last = link.queued.len() - 1;
+                        link.withdraw(random.between(last.saturating_sub(30), last));
                     }
-                    _ => line.write(random),
+                    _ => link.write(random),
                 }
             }
-            while line.outbound.stats().queued_frames > 0 {
-                line.write(random);
+            while link.outbound.stats().queued_frames > 0 {
+                link.write(random);
             }
-            let stats = line.outbound.stats();
+            let stats = link.outbound.stats();
             assert_eq!((stats.queued_bytes, stats.dropped_frames), (0, 0));
             let expected: Vec<u32> =
-                (0..line.next).filter(|number| !line.withdrawn.contains(number)).collect();
+                (0..link.next).filter(|number| !link.withdrawn.contains(number)).collect();
             assert_eq!(stats.written_frames, expected.len() as u64);
-            assert_eq!(line.arrived(), expected);
-            withdrawn_in_all += line.withdrawn.len();
+            assert_eq!(link.arrived(), expected);
+            withdrawn_in_all += link.withdrawn.len();
         });
     }
     assert!(withdrawn_in_all > 1000, "only {withdrawn_in_all} were withdrawn");
 }
 
-/// A full queue has room again, and what was begun can't be taken back.
+/// Withdrawing frees capacity in a full queue. A partly written frame cannot be withdrawn.
 #[test]
-fn withdrawing_makes_room() {
+fn withdrawing_frees_queue_capacity() {
     for kind in EVERY_KIND {
-        let mut line = Line::new(kind, OutboundLimits { queue_frames: 3, ..ROOMY });
-        assert!((0..3).all(|_| line.queue(2000)));
-        assert!(!line.queue(2000), "it is full");
-        assert!(line.withdraw(1));
-        assert!(line.queue(2000));
-        line.outbound.writer().take_more(100);
-        assert_eq!(line.outbound.flush().unwrap(), Flushed::Blocked);
-        assert!(!line.withdraw(0), "a part of it is written");
-        line.outbound.writer().take_more(1 << 20);
-        assert_eq!(line.outbound.flush().unwrap(), Flushed::Empty);
-        assert_eq!(line.arrived(), [0, 2, 3]);
-        assert!(!line.withdraw(2), "it is long gone");
+        let mut link = TestLink::new(kind, OutboundLimits { queue_frames: 3, ..ROOMY });
+        assert!((0..3).all(|_| link.queue(2000)));
+        assert!(!link.queue(2000), "the queue is full");
+        assert!(link.withdraw(1));
+        assert!(link.queue(2000));
+        link.outbound.writer().take_more(100);
+        assert_eq!(link.outbound.flush().unwrap(), Flushed::Blocked);
+        assert!(!link.withdraw(0), "the frame is partly written");
+        link.outbound.writer().take_more(1 << 20);
+        assert_eq!(link.outbound.flush().unwrap(), Flushed::Empty);
+        assert_eq!(link.arrived(), [0, 2, 3]);
+        assert!(!link.withdraw(2), "the frame was already sent");
     }
 }
 
-/// After a link was made anew its frames have the numbers of those of the one before.
+/// After a reconnect, the new link reuses the frame numbers of the old one.
 #[test]
 fn a_frame_of_another_link_is_not_withdrawn() {
-    let (mut one, mut other) = (Line::new(LinkKind::V2, ROOMY), Line::new(LinkKind::V2, ROOMY));
+    let (mut one, mut other) = (TestLink::new(LinkKind::V2, ROOMY), TestLink::new(LinkKind::V2, ROOMY));
     assert!(one.queue(4) && other.queue(4));
     assert!(!other.outbound.withdraw(one.queued[0].1));
     assert_eq!(other.outbound.stats().queued_frames, 1);
     assert!(other.withdraw(0));
 }
 
-/// Frames that were withdrawn keep their places behind one that waits: of those there are only so many.
+/// Withdrawn frames keep their slots while an earlier frame is still queued, so the number of slots must be
+/// bounded.
 #[test]
-fn what_is_withdrawn_behind_one_that_waits_takes_bounded_memory() {
-    let mut line = Line::new(LinkKind::V2, ROOMY);
-    assert!(line.queue(2000));
-    while line.queue(4) {
-        assert!(line.withdraw(line.queued.len() - 1));
-        assert!(line.queued.len() < 100_000, "without end");
+fn slots_of_withdrawn_frames_are_bounded() {
+    let mut link = TestLink::new(LinkKind::V2, ROOMY);
+    assert!(link.queue(2000));
+    while link.queue(4) {
+        assert!(link.withdraw(link.queued.len() - 1));
+        assert!(link.queued.len() < 100_000, "the queue grows without bound");
     }
-    assert_eq!(line.outbound.stats().queued_frames, 1);
-    line.outbound.writer().take_more(1 << 20);
-    assert_eq!(line.outbound.flush().unwrap(), Flushed::Empty);
-    assert!(line.queue(4), "all places are free again");
+    assert_eq!(link.outbound.stats().queued_frames, 1);
+    link.outbound.writer().take_more(1 << 20);
+    assert_eq!(link.outbound.flush().unwrap(), Flushed::Empty);
+    assert!(link.queue(4), "the slots are free again");
 }
 
-/// What the socket has not taken yet waits ahead of what is queued later, and may be withdrawn as well.
+/// Frames left over from a blocked write stay ahead of newer frames, and can still be withdrawn.
 #[test]
-fn what_a_blocked_socket_has_left_can_be_withdrawn() {
-    let mut line = Line::new(LinkKind::V2, ROOMY);
-    assert!(line.queue(2000) && line.withdraw(0), "the only one");
-    assert!((0..3).all(|_| line.queue(2000)));
-    line.outbound.writer().take_more(100);
-    assert_eq!(line.outbound.flush().unwrap(), Flushed::Blocked);
-    assert!(line.queue(10) && line.queue(10));
-    assert!(line.withdraw(2), "behind the one that is begun");
-    line.outbound.writer().take_more(1 << 20);
-    assert_eq!(line.outbound.flush().unwrap(), Flushed::Empty);
-    assert_eq!(line.arrived(), [1, 3, 4, 5]);
+fn frames_left_by_a_blocked_write_can_be_withdrawn() {
+    let mut link = TestLink::new(LinkKind::V2, ROOMY);
+    assert!(link.queue(2000) && link.withdraw(0), "the only queued frame can be withdrawn");
+    assert!((0..3).all(|_| link.queue(2000)));
+    link.outbound.writer().take_more(100);
+    assert_eq!(link.outbound.flush().unwrap(), Flushed::Blocked);
+    assert!(link.queue(10) && link.queue(10));
+    assert!(link.withdraw(2), "the frame after the partly written one can be withdrawn");
+    link.outbound.writer().take_more(1 << 20);
+    assert_eq!(link.outbound.flush().unwrap(), Flushed::Empty);
+    assert_eq!(link.arrived(), [1, 3, 4, 5]);
 }
 
 #[test]
-fn what_waited_on_a_link_that_is_closed_is_not_withdrawn() {
-    let mut line = Line::new(LinkKind::V2, ROOMY);
-    assert!(line.queue(10));
-    line.outbound.close();
-    assert!(!line.withdraw(0));
-    assert_eq!(line.outbound.stats().dropped_frames, 1);
+fn frames_of_a_closed_link_cannot_be_withdrawn() {
+    let mut link = TestLink::new(LinkKind::V2, ROOMY);
+    assert!(link.queue(10));
+    link.outbound.close();
+    assert!(!link.withdraw(0));
+    assert_eq!(link.outbound.stats().dropped_frames, 1);
 }

@@ -1,4 +1,8 @@
-//! What an attacker on the path, a stranger, and an insider that breaks the protocol try.
+//! Attacks on the handshake and on control frames.
+//!
+//! The attacker is on the network path, is a client without the key, or is an *insider*: a peer that holds
+//! the key but violates the protocol. `Forge` computes MACs independently of the library. Rule and section
+//! numbers refer to `docs/internals/protocol.md`.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +23,7 @@ use replink_tests::vectors::unhex;
 
 const VERSIONS: [Version; 2] = [Version::V1, Version::V2];
 
-/// What the dialer of these sides says to `challenge`.
+/// Returns the error with which a new dialer of `sides` refuses `challenge`.
 fn dial_error(sides: &Sides, challenge: &Challenge) -> DialError {
     sides.dial().0.receive(challenge.bytes()).unwrap_err().error
 }
@@ -28,7 +32,7 @@ fn refused(result: Result<impl Sized, impl Into<AcceptFailed<()>>>) -> Status {
     rejected(result.map(drop).err().unwrap()).rejection().status
 }
 
-/// The acceptor's second state and its challenge, and a Finish that would be right for it.
+/// Runs a handshake until the acceptor awaits the Finish. Returns that state and the three genuine frames.
 fn up_to_finish(sides: &Sides) -> (AwaitFinish<()>, Hello, Challenge, Finish) {
     let (waiting, hello) = sides.dial();
     let (accepting, challenge) = sides.answer(hello.bytes()).unwrap();
@@ -39,7 +43,7 @@ fn up_to_finish(sides: &Sides) -> (AwaitFinish<()>, Hello, Challenge, Finish) {
 // Replays and reflections.
 
 #[test]
-fn a_replayed_hello_and_finish_meet_a_new_nonce() {
+fn replayed_hello_and_finish_fail_against_a_new_nonce() {
     for version in VERSIONS {
         let sides = Sides::new(version);
         let old = sides.run();
@@ -51,7 +55,7 @@ fn a_replayed_hello_and_finish_meet_a_new_nonce() {
 }
 
 #[test]
-fn a_replayed_challenge_is_not_for_the_new_nonce() {
+fn replayed_challenge_fails_against_a_new_nonce() {
     for version in VERSIONS {
         let sides = Sides::new(version);
         let old = sides.run().challenge;
@@ -61,13 +65,13 @@ fn a_replayed_challenge_is_not_for_the_new_nonce() {
 }
 
 #[test]
-fn a_dialer_s_own_frames_come_back() {
+fn dialer_refuses_its_own_reflected_hello() {
     for version in VERSIONS {
         let sides = Sides::new(version);
         let (waiting, hello) = sides.dial();
         let error = waiting.receive(hello.bytes()).unwrap_err().error;
         assert!(matches!(error, DialError::Frame(_)), "{error}");
-        // With the acceptor's command and id the Hello has its nonce, but no MAC.
+        // With the acceptor's command and id, the Hello parses as a challenge, but it has no MAC.
         let mut reflected = *hello.bytes();
         reflected[60] = Command::REPLICA_CHALLENGE.0;
         reflected[61] = 2;
@@ -77,19 +81,19 @@ fn a_dialer_s_own_frames_come_back() {
 }
 
 #[test]
-fn an_acceptor_s_challenge_comes_back() {
+fn acceptor_refuses_its_own_reflected_challenge() {
     for version in VERSIONS {
         let sides = Sides::new(version);
         let (accepting, _, challenge, _) = up_to_finish(&sides);
         assert_eq!(refused(accepting.receive(challenge.bytes())), Status::UNKNOWN_COMMAND);
 
-        // As a Finish: the acceptor's own MAC with the dialer's command and id.
+        // Reflected as a Finish: the acceptor's own MAC with the dialer's command and id.
         let (accepting, hello, challenge, finish) = up_to_finish(&sides);
         let mut reflected = finish;
         reflected.fields_mut().mac = challenge.fields().mac;
         assert_eq!(refused(accepting.receive(reflected.bytes())), Status::MAC_MISMATCH);
 
-        // As a Hello to the same node: its own id is not lower than its own.
+        // Reflected as a Hello: the sender's id equals the acceptor's, but a dialer's id must be lower.
         let mut reflected = hello;
         reflected.fields_mut().nonce = challenge.fields().nonce;
         let mut reflected = *reflected.bytes();
@@ -100,10 +104,10 @@ fn an_acceptor_s_challenge_comes_back() {
 }
 
 #[test]
-fn a_mac_of_the_wrong_direction() {
+fn mac_for_the_wrong_direction_is_refused() {
     let forge = Forge::new(SECRET);
 
-    // The control: this forge's right MACs are taken.
+    // Sanity check: with the right direction, the forge computes the same MACs as the library.
     let sides = Sides::new(Version::V1);
     let (_, hello, mut challenge, mut finish) = up_to_finish(&sides);
     assert_eq!(challenge.fields().mac, forge.mac_v1(&hello, &challenge, Dir::Acceptor));
@@ -128,10 +132,10 @@ fn a_mac_of_the_wrong_direction() {
     assert_eq!(dial_error(&sides, &challenge), DialError::Mac);
 }
 
-// Another key, domain or channel.
+// Wrong key, application or channel.
 
 #[test]
-fn another_secret() {
+fn mac_under_another_secret_is_refused() {
     let forge = Forge::new(OTHER_SECRET);
     let sides = Sides::new(Version::V2);
     let (accepting, hello, challenge, finish) = up_to_finish(&sides);
@@ -139,7 +143,7 @@ fn another_secret() {
     let finish = forge.sign_finish(hello.bytes(), &challenge, finish);
     assert_eq!(refused(accepting.receive(finish.bytes())), Status::MAC_MISMATCH);
 
-    // Version 1 names no key, so that two nodes find out by the MAC.
+    // Version 1 has no key id, so mismatched secrets show up only as a wrong MAC.
     let mut sides = Sides::new(Version::V1);
     let (accepting, hello, challenge, mut finish) = up_to_finish(&sides);
     finish.fields_mut().mac = forge.mac_v1(&hello, &challenge, Dir::Dialer);
@@ -150,9 +154,9 @@ fn another_secret() {
     assert_eq!(waiting.receive(challenge.bytes()).unwrap_err().error, DialError::Mac);
 }
 
-/// The same secret in another product proves nothing here.
+/// The same secret does not authenticate a peer that uses a different application name.
 #[test]
-fn another_app() {
+fn peer_of_another_app_is_refused() {
     let other = App::new("replink-other").unwrap();
     for version in VERSIONS {
         let mut sides = Sides::new(version);
@@ -168,7 +172,7 @@ fn another_app() {
             assert_eq!(waiting.receive(challenge.bytes()).unwrap_err().error, DialError::Mac);
         }
     }
-    // The key alone does not do: the domain is in the transcript, too.
+    // Even with the same key the handshake fails, because the transcript includes the application name.
     for version in VERSIONS {
         let mut sides = Sides::new(version);
         sides.acceptor.local.app = other.clone();
@@ -178,11 +182,11 @@ fn another_app() {
     }
 }
 
-/// A relay that terminates TLS on both sides carries the frames from one session to the other.
+/// A relay terminates TLS on both sides and forwards the frames between the two sessions.
 #[test]
-fn a_relay_between_two_channels() {
+fn relay_between_two_channels_is_detected() {
     let [tls_1, tls_2] = [[1; 32], [2; 32]].map(ChannelBinding::TlsExporter);
-    let zeros = ChannelBinding::TlsExporter([0; 32]); // unlike a bare socket, by its mode
+    let zeros = ChannelBinding::TlsExporter([0; 32]); // differs from `None` only in its mode
     let bare = ChannelBinding::None;
     for version in VERSIONS {
         for ends in [(tls_1, tls_2), (tls_1, bare), (bare, tls_2), (zeros, bare), (bare, zeros)] {
@@ -192,7 +196,7 @@ fn a_relay_between_two_channels() {
             let (accepting, challenge) = sides.answer(hello.bytes()).unwrap();
             assert_eq!(waiting.receive(challenge.bytes()).unwrap_err().error, DialError::Mac, "{ends:?}");
 
-            // Nor is a Finish that is right for the dialer's channel right for the acceptor's.
+            // The acceptor also refuses a Finish that is valid for the dialer's channel.
             let forge = Forge { binding: ends.0, ..Forge::new(SECRET) };
             let mut finish = Finish::new(hello.cluster(), ReplicaId(0), version);
             if version == Version::V1 {
@@ -208,9 +212,9 @@ fn a_relay_between_two_channels() {
     }
 }
 
-/// A reject is bound to its channel as well (H-7).
+/// H-7: a reject is also bound to its channel.
 #[test]
-fn a_reject_from_another_channel_is_a_hint() {
+fn reject_from_another_channel_is_unauthenticated() {
     let mut sides = Sides::new(Version::V2);
     sides.acceptor.local.cluster = cluster_id("other");
     sides.acceptor_binding = ChannelBinding::TlsExporter([9; 32]);
@@ -222,9 +226,9 @@ fn a_reject_from_another_channel_is_a_hint() {
 
 // Downgrades.
 
-/// The insider answers in the version that was not asked for, with a right MAC.
+/// An insider answers with a valid MAC, but in a version that the dialer did not request.
 #[test]
-fn a_version_that_was_not_asked_for() {
+fn answer_in_another_version_is_refused() {
     let forge = Forge::new(SECRET);
     let sides = Sides::new(Version::V2);
     let (_, hello) = sides.dial();
@@ -242,7 +246,7 @@ fn a_version_that_was_not_asked_for() {
     let (asked, answered) = (Version::V1, Version::V2);
     assert_eq!(dial_error(&sides, &challenge), DialError::Version { asked, answered });
 
-    // The Finish, too, is of the Hello's version.
+    // The Finish must also have the version of the Hello.
     let sides = Sides::new(Version::V2);
     let (accepting, hello, challenge, _) = up_to_finish(&sides);
     let mut finish = Finish::new(hello.cluster(), ReplicaId(0), Version::V1);
@@ -251,7 +255,7 @@ fn a_version_that_was_not_asked_for() {
 }
 
 #[test]
-fn a_hello_turned_into_version_1_on_the_way() {
+fn hello_downgraded_to_version_1_is_refused() {
     let mut sides = Sides::new(Version::V2);
     let (_, hello) = sides.dial();
     let mut downgraded = Hello::new(hello.cluster(), hello.sender(), Version::V1);
@@ -259,16 +263,16 @@ fn a_hello_turned_into_version_1_on_the_way() {
     let rejected = sides.answer(downgraded.bytes()).unwrap_err();
     assert_eq!(rejected.rejection().status, Status::UNSUPPORTED_VERSION);
     let ((), reply, _) = rejected.into_parts();
-    assert_eq!(reply[192..194], [Status::UNKNOWN_COMMAND.0, 0], "said in version 1");
+    assert_eq!(reply[192..194], [Status::UNKNOWN_COMMAND.0, 0], "the reject uses version 1");
 
-    // An acceptor that speaks version 1 answers, but the dialer asked for 2.
+    // An acceptor that allows version 1 answers, but the dialer requested version 2.
     sides.acceptor.min_version = Version::V1;
     let (_, challenge) = sides.answer(downgraded.bytes()).unwrap();
     assert!(matches!(dial_error(&sides, &challenge), DialError::Version { .. }));
 }
 
 #[test]
-fn flags_stripped_on_the_way() {
+fn flags_stripped_in_transit_are_detected() {
     let offered = Flags::SEALED | Flags::EPHEMERAL;
     let sides = Sides::with_flags(offered);
     let (_, hello) = sides.dial();
@@ -282,7 +286,7 @@ fn flags_stripped_on_the_way() {
         assert_eq!(challenge.fields().flags(), left);
         assert_eq!(dial_error(&sides, &challenge), DialError::Mac);
 
-        // In the challenge instead.
+        // Strip the flags from the challenge instead.
         let (_, mut challenge) = sides.answer(hello.bytes()).unwrap();
         challenge.fields_mut().flags = left.0.into();
         if !left.contains(Flags::EPHEMERAL) {
@@ -291,7 +295,7 @@ fn flags_stripped_on_the_way() {
         assert_eq!(dial_error(&sides, &challenge), DialError::Mac);
     }
 
-    // What is required is asked for before any MAC at the acceptor, after it at the dialer.
+    // The acceptor checks its required flags before any MAC. The dialer checks them after the MAC.
     let mut sides = Sides::with_flags(Flags::SEALED);
     sides.acceptor.flags.required = Flags::SEALED;
     let mut stripped = hello;
@@ -309,10 +313,10 @@ fn flags_stripped_on_the_way() {
     assert_eq!(dial_error(&sides, &challenge), DialError::Policy { required, selected });
 }
 
-/// Section 2: flags 1 and 2 had other meanings. Who offers them gets nothing for them, and who requires seals
-/// takes them for none.
+/// Section 2: flags 1 and 2 are retired. The acceptor never selects them, and they do not satisfy a
+/// requirement for `SEALED`.
 #[test]
-fn flags_with_former_meanings_are_no_seals() {
+fn retired_flags_do_not_count_as_sealed() {
     for former in [Flags(1), Flags(2), Flags(3)] {
         let mut sides = Sides::with_flags(Flags::SEALED);
         sides.dialer.flags = supports(former);
@@ -324,9 +328,9 @@ fn flags_with_former_meanings_are_no_seals() {
     }
 }
 
-/// S-6: inside a TLS session, which encrypts already, seals are offered only where they are required.
+/// S-6: TLS already encrypts, so inside TLS the dialer offers `SEALED` only if it requires it.
 #[test]
-fn a_tls_session_makes_the_seal_needless() {
+fn sealing_inside_tls_is_offered_only_if_required() {
     let mut sides = Sides::with_flags(Flags::SEALED | Flags::EPHEMERAL);
     sides.dialer_binding = ChannelBinding::TlsExporter([7; 32]);
     sides.acceptor_binding = ChannelBinding::TlsExporter([7; 32]);
@@ -335,9 +339,9 @@ fn a_tls_session_makes_the_seal_needless() {
     assert_eq!(sides.run().verified.peer().flags, Flags::SEALED | Flags::EPHEMERAL);
 }
 
-/// The insider selects what was not offered, or a flag nobody knows.
+/// An insider selects a flag that the dialer did not offer, or an unknown flag.
 #[test]
-fn flags_that_were_not_offered() {
+fn flags_that_were_not_offered_are_refused() {
     let sides = Sides::with_flags(Flags::SEALED);
     let (_, hello) = sides.dial();
     for selected in [Flags(2), Flags::SEALED | Flags::EPHEMERAL, Flags(0x8008)] {
@@ -347,17 +351,17 @@ fn flags_that_were_not_offered() {
         let offered = Flags::SEALED;
         assert_eq!(dial_error(&sides, &challenge), DialError::NotOffered { selected, offered });
     }
-    // A dialer that offers what nobody knows does not get it.
+    // The acceptor does not select unknown flags that the dialer offers.
     let mut sides = sides;
     sides.dialer.flags = supports(Flags(0x8009));
     let run = sides.run();
     assert_eq!(run.verified.peer().flags, Flags::SEALED);
 }
 
-// Ids, key ids, nonces.
+// Replica ids, key ids and nonces.
 
 #[test]
-fn ids_swapped_on_the_way() {
+fn replica_ids_changed_in_transit_are_detected() {
     for version in VERSIONS {
         let sides = Sides::new(version);
         let (accepting, hello, challenge, finish) = up_to_finish(&sides);
@@ -366,15 +370,15 @@ fn ids_swapped_on_the_way() {
             frame[61] = sender;
             frame
         };
-        // The acceptor takes replica 0 for replica 1: its MAC is for replica 1.
+        // The acceptor mistakes replica 0 for replica 1, so it computes its MAC for replica 1.
         let swapped = with_sender(hello.bytes(), 1);
         let (state, for_1) = sides.answer(&swapped).unwrap();
         assert_eq!(state.claimed(), ReplicaId(1));
         assert_eq!(dial_error(&sides, &for_1), DialError::Mac);
-        // Nor does the Finish of replica 0 finish it.
+        // Replica 0's Finish does not complete that handshake either.
         assert_eq!(refused(state.receive(&with_sender(finish.bytes(), 1))), Status::MAC_MISMATCH);
 
-        // Another replica answers, or the challenge says so.
+        // The challenge names the wrong sender, or the wrong replica really answers.
         let swapped = Challenge::parse(&with_sender(challenge.bytes(), 1)).unwrap();
         let (expected, found) = (ReplicaId(2), ReplicaId(1));
         assert_eq!(dial_error(&sides, &swapped), DialError::WrongPeer { expected, found });
@@ -383,11 +387,11 @@ fn ids_swapped_on_the_way() {
         let (_, genuine) = elsewhere.answer(hello.bytes()).unwrap();
         assert_eq!(dial_error(&sides, &genuine), DialError::WrongPeer { expected, found });
 
-        // The Finish comes from another replica than the Hello.
+        // The Finish names a different sender than the Hello.
         let swapped = with_sender(finish.bytes(), 1);
         assert_eq!(refused(accepting.receive(&swapped)), Status::DIRECTIONAL_RULE);
     }
-    // Even if an insider proves it.
+    // A changed sender is refused even if an insider signs the Finish.
     let (accepting, hello, challenge, finish) = up_to_finish(&Sides::new(Version::V2));
     let mut swapped = Finish::new(hello.cluster(), ReplicaId(1), Version::V2);
     *swapped.fields_mut() = *finish.fields();
@@ -396,7 +400,7 @@ fn ids_swapped_on_the_way() {
 }
 
 #[test]
-fn another_cluster_in_the_challenge_or_the_finish() {
+fn challenge_or_finish_from_another_cluster_is_refused() {
     let other = cluster_id("other");
     for version in VERSIONS {
         let sides = Sides::new(version);
@@ -411,9 +415,9 @@ fn another_cluster_in_the_challenge_or_the_finish() {
     }
 }
 
-/// What the later frames must repeat they repeat, whoever signs them.
+/// Some fields of the challenge and the Finish must match the earlier frames, even when the MAC is valid.
 #[test]
-fn fields_that_must_be_repeated() {
+fn repeated_fields_must_match_earlier_frames() {
     type Change<F> = fn(&mut F);
     let sides = Sides::with_flags(Flags::SEALED);
     let forge = Forge::new(SECRET);
@@ -424,7 +428,7 @@ fn fields_that_must_be_repeated() {
     for (field, change) in challenges {
         let (_, hello, mut challenge, _) = up_to_finish(&sides);
         change(&mut challenge);
-        assert_eq!(dial_error(&sides, &challenge), DialError::Mac, "{field} by someone on the path");
+        assert_eq!(dial_error(&sides, &challenge), DialError::Mac, "{field} changed in transit");
         let challenge = forge.sign_challenge(hello.bytes(), challenge);
         assert_eq!(dial_error(&sides, &challenge), DialError::NotRepeated { field });
     }
@@ -445,16 +449,16 @@ fn fields_that_must_be_repeated() {
     }
 }
 
-/// The acceptor holds both keys, and the Hello is made to name the other one.
+/// The acceptor holds two keys, and an attacker changes the Hello to name the other one.
 #[test]
-fn the_key_id_swapped_on_the_way() {
+fn key_id_changed_in_transit_is_detected() {
     let mut sides = Sides::new(Version::V2);
     sides.acceptor.ring = ring(&[SECRET, OTHER_SECRET]);
     let (_, mut hello) = sides.dial();
     hello.fields_mut().key_id = Forge::new(OTHER_SECRET).key_id();
     let (accepting, challenge) = sides.answer(hello.bytes()).unwrap();
     assert_eq!(dial_error(&sides, &challenge), DialError::Mac);
-    // The Hello names the one key; the Finish is made with the other.
+    // The Hello names one key, but the Finish is signed with the other.
     let mut finish = Finish::new(hello.cluster(), ReplicaId(0), Version::V2);
     *finish.fields_mut() = *hello.fields();
     finish.fields_mut().nonce = [0; 32];
@@ -462,17 +466,17 @@ fn the_key_id_swapped_on_the_way() {
     assert_eq!(refused(accepting.receive(finish.bytes())), Status::MAC_MISMATCH);
 }
 
-/// K-3: replica 1 holds the secrets of its own pairs, and so can't speak as replica 0, though
-/// replica 2 holds a key that replica 1 holds as well.
+/// K-3: replica 1 holds only the secrets of its own pairs. It cannot impersonate replica 0, even to replica
+/// 2, with which it shares a key.
 #[test]
-fn the_key_of_one_pair_proves_no_other_replica() {
+fn pair_key_does_not_authenticate_another_replica() {
     let (app, root) = (App::default(), Secret::new(SECRET.to_vec()).unwrap());
     let pair_key = |a, b| Key::derive(&app, &Secret::for_pair(&app, &root, ReplicaId(a), ReplicaId(b)));
     let pair_secret = blake3::derive_key("replink replica-auth v2 pair-secret", &[SECRET, &[1, 2]].concat());
     let insider = Forge::new(&pair_secret);
     assert_eq!(insider.key_id(), pair_key(1, 2).id());
 
-    // What replicas 0 and 2 hold of pair secrets, their own.
+    // Replicas 0 and 2 each hold only their own pair secrets.
     let mut sides = Sides::new(Version::V2);
     sides.dialer.ring = KeyRing::new(pair_key(0, 1), [pair_key(0, 2)]).into();
     sides.acceptor.ring = KeyRing::new(pair_key(1, 2), [pair_key(0, 2)]).into();
@@ -483,15 +487,15 @@ fn the_key_of_one_pair_proves_no_other_replica() {
         assert_eq!(run.dialed.peer().authentication, run.verified.peer().authentication);
     }
 
-    // Replica 1 dials as replica 0 with the key of the pair 1 and 2.
+    // Replica 1 claims to be replica 0, using the key of the pair (1, 2).
     sides.acceptor.min_version = Version::V1;
     sides.dialer.version = Version::V2;
     let (_, mut hello) = sides.dial();
     hello.fields_mut().key_id = insider.key_id();
     let rejected = sides.answer(hello.bytes()).unwrap_err();
     assert_eq!(rejected.rejection().status, Status::UNKNOWN_KEY);
-    assert!(!rejected.rejection().authenticated, "no key of that peer's was named");
-    // In version 1, which names no key, the acceptor takes the pair's.
+    assert!(!rejected.rejection().authenticated, "the Hello named no key of the claimed replica");
+    // Version 1 has no key id, so the acceptor uses the key that it shares with the claimed replica.
     sides.dialer.version = Version::V1;
     let (_, hello) = sides.dial();
     let (accepting, challenge) = sides.answer(hello.bytes()).unwrap();
@@ -499,13 +503,13 @@ fn the_key_of_one_pair_proves_no_other_replica() {
     finish.fields_mut().mac = insider.mac_v1(&hello, &challenge, Dir::Dialer);
     assert_eq!(refused(accepting.receive(finish.bytes())), Status::MAC_MISMATCH);
 
-    // As itself it is welcome.
+    // Replica 1 is accepted under its own id.
     sides.dialer.local.replica = ReplicaId(1);
     sides.dialer.ring = KeyRing::new(pair_key(0, 1), [pair_key(1, 2)]).into();
     sides.dialer.version = Version::V2;
     assert_eq!(sides.run().verified.peer().replica, ReplicaId(1));
 
-    // A dialer without a key of the pair has none to try, whatever else it holds.
+    // A dialer that lacks the key for this pair does not try its other keys.
     sides.dialer.ring = KeyRing::new(pair_key(0, 1), [pair_key(1, 3)]).into();
     let target = DialTarget::new(ReplicaId(2));
     let failed = Dialer::new(sides.dialer).begin((), target, ChannelBinding::None, fresh(1)).unwrap_err();
@@ -513,7 +517,7 @@ fn the_key_of_one_pair_proves_no_other_replica() {
 }
 
 #[test]
-fn all_zero_nonces() {
+fn all_zero_nonces_are_refused() {
     assert!(Nonce::new([0; 32]).is_none());
     let forge = Forge::new(SECRET);
     for version in VERSIONS {
@@ -530,7 +534,7 @@ fn all_zero_nonces() {
         assert_eq!(rejected.rejection().status, Status::AUTH_REQUIRED);
     }
 
-    // A reject without a nonce is a hint, even with a right MAC (H-7).
+    // H-7: a reject without a nonce is unauthenticated, even if its MAC is valid.
     let sides = Sides::new(Version::V2);
     let (_, hello) = sides.dial();
     for (nonce, authenticated) in [([0; 32], false), ([5; 32], true)] {
@@ -565,9 +569,9 @@ fn low_order_points() -> Vec<[u8; 32]> {
     [points, top_bit_set].concat()
 }
 
-/// K-4, towards the dialer: the insider's challenge is right but for its share.
+/// K-4 at the dialer: an insider's challenge is valid except for its X25519 share.
 #[test]
-fn low_order_shares_in_a_challenge() {
+fn low_order_share_in_a_challenge_is_refused() {
     let sides = Sides::with_flags(Flags::EPHEMERAL);
     let (_, hello, honest, _) = up_to_finish(&sides);
     let with_share = |share| {
@@ -578,15 +582,15 @@ fn low_order_shares_in_a_challenge() {
     for share in low_order_points() {
         assert_eq!(dial_error(&sides, &with_share(share)), DialError::LowOrderShare, "{share:02x?}");
     }
-    // The control: a share like any other, the base point, is taken.
+    // Sanity check: an ordinary share, the base point, is accepted.
     let mut base = [0; 32];
     base[0] = 9;
     sides.dial().0.receive(with_share(base).bytes()).unwrap();
 }
 
-/// K-4, towards the acceptor: it answers the Hello, and refuses the Finish, which is right.
+/// K-4 at the acceptor: it answers the Hello, then refuses the correctly signed Finish.
 #[test]
-fn low_order_shares_in_a_hello() {
+fn low_order_share_in_a_hello_is_refused() {
     let sides = Sides::with_flags(Flags::EPHEMERAL);
     let forge = Forge::new(SECRET);
     let finish_with_share = |share| {
@@ -608,7 +612,7 @@ fn low_order_shares_in_a_hello() {
     finish_with_share(base).1.unwrap();
 }
 
-// Late rejects (H-9).
+// Late rejects (H-9): the acceptor refuses the Finish when the dialer already considers the link up.
 
 fn genuine_late_reject(run: Run, status: Status) -> (Authenticated<()>, [u8; 256]) {
     let ((), reply, _) = run.verified.refuse(status, 0).into_parts();
@@ -616,13 +620,14 @@ fn genuine_late_reject(run: Run, status: Status) -> (Authenticated<()>, [u8; 256
 }
 
 #[test]
-fn late_rejects_genuine_and_forged() {
+fn only_genuine_late_rejects_are_accepted() {
     let sides = Sides::new(Version::V2);
     let (dialed, genuine) = genuine_late_reject(sides.run(), Status::DUPLICATE_REPLICA);
     let reject = late_reject(dialed, &genuine).unwrap();
     assert_eq!((reject.status, reject.authenticated), (Status::DUPLICATE_REPLICA, true));
 
-    // Changed, made without the key, made with another: this acceptor has proved that it can do better.
+    // This acceptor has shown that it holds the key, so the dialer does not accept a reject that is modified,
+    // has no MAC, or is signed with another key.
     let run = sides.run();
     let mut changed = Challenge::parse(&genuine).unwrap();
     changed.fields_mut().status = Status::NOT_ALLOWED;
@@ -637,9 +642,9 @@ fn late_rejects_genuine_and_forged() {
     }
 }
 
-/// A reject that was right in another handshake of the same two nodes.
+/// The reject was valid in a different handshake between the same two nodes.
 #[test]
-fn a_late_reject_of_another_session_is_none() {
+fn late_reject_from_another_session_is_ignored() {
     let sides = Sides::new(Version::V2);
     let (_, other) = genuine_late_reject(sides.run(), Status::DUPLICATE_REPLICA);
     let (waiting, hello) = sides.dial_with(fresh(7));
@@ -648,11 +653,11 @@ fn a_late_reject_of_another_session_is_none() {
     assert_eq!(late_reject(dialed, &other), None);
 }
 
-/// Someone on the path sends the dialer's Hello over a connection of their own as well, is
-/// refused there, and carries that reject over to the link. It is of this very Hello, but of
-/// another challenge: nobody refused this dialer's Finish.
+/// An attacker replays the dialer's Hello on a second connection, is refused there, and injects that reject
+/// into the real link. The reject matches the Hello but not the challenge, so it says nothing about this
+/// dialer's Finish.
 #[test]
-fn a_late_reject_of_the_same_hello_elsewhere_is_none() {
+fn late_reject_for_a_replayed_hello_is_ignored() {
     let sides = Sides::new(Version::V2);
     let (waiting, hello) = sides.dial();
     let (accepting, challenge) = sides.answer(hello.bytes()).unwrap();
@@ -674,38 +679,39 @@ fn a_late_reject_of_the_same_hello_elsewhere_is_none() {
     assert!(receiving.control().late_reject(&genuine).unwrap().authenticated);
 }
 
-/// F-3, and the sender: a late reject is of the cluster and the replica that the link is with.
+/// F-3: a late reject must name the link's cluster. Its sender must also be the link's peer.
 #[test]
-fn a_late_reject_of_another_cluster_or_replica_is_none() {
+fn late_reject_from_another_cluster_or_replica_is_ignored() {
     for version in VERSIONS {
         let sides = Sides::new(version);
         let run = sides.run();
         let (cluster, elsewhere) = (run.hello.cluster(), cluster_id("other"));
         let (receiving, _) = run.dialed.into_parts().1.split();
-        for (cluster, sender, heard) in [(cluster, 2, true), (elsewhere, 2, false), (cluster, 1, false)] {
+        for (cluster, sender, recognized) in [(cluster, 2, true), (elsewhere, 2, false), (cluster, 1, false)]
+        {
             let mut reject = Challenge::new(cluster, ReplicaId(sender), version);
             reject.fields_mut().status = Status::MAC_MISMATCH;
-            // H-9: on version 2 an unproved one is none.
-            let bare = heard && version == Version::V1;
+            // H-9: version 2 ignores a late reject without a MAC.
+            let bare = recognized && version == Version::V1;
             assert_eq!(receiving.control().late_reject(reject.bytes()).is_some(), bare);
             if version == Version::V2 {
                 reject.fields_mut().nonce = run.challenge.fields().nonce;
-                let proved = Forge::new(SECRET).sign_challenge(run.hello.bytes(), reject);
-                assert_eq!(receiving.control().late_reject(proved.bytes()).is_some(), heard);
+                let signed = Forge::new(SECRET).sign_challenge(run.hello.bytes(), reject);
+                assert_eq!(receiving.control().late_reject(signed.bytes()).is_some(), recognized);
             }
         }
     }
-    // Where nothing is authenticated, whoever answers at that address may say why it does not.
+    // With authentication disabled, any server at the dialed address may send a reject.
     let local = &Sides::new(Version::V1).dialer.local;
     let (dialed, _) = disabled::dial((), local, ReplicaId(2)).unwrap();
     let mut reject = Challenge::new(cluster_id("other"), ReplicaId(1), Version::V1);
     reject.fields_mut().status = Status::CLUSTER_MISMATCH;
-    let heard = late_reject(dialed, reject.bytes()).unwrap();
-    assert_eq!((heard.from, heard.authenticated), (ReplicaId(1), false));
+    let recognized = late_reject(dialed, reject.bytes()).unwrap();
+    assert_eq!((recognized.from, recognized.authenticated), (ReplicaId(1), false));
 }
 
 #[test]
-fn frames_that_are_no_late_reject() {
+fn other_frames_are_not_late_rejects() {
     for version in VERSIONS {
         let other = if version == Version::V1 { Version::V2 } else { Version::V1 };
         let sides = Sides::new(version);
@@ -723,7 +729,7 @@ fn frames_that_are_no_late_reject() {
         for frame in frames {
             assert_eq!(late_reject(sides.run().dialed, frame), None);
         }
-        // An acceptor has no late reject to expect.
+        // An acceptor never expects a late reject.
         let (_, reject) = genuine_late_reject(run, Status::BUSY);
         assert_eq!(late_reject(sides.run().verified.admit(), &reject), None);
     }
@@ -731,7 +737,7 @@ fn frames_that_are_no_late_reject() {
 
 // Control frames (section 4).
 
-/// The halves of both ends, and the session key made by hand.
+/// The session halves of both ends, and the session key as derived by `Forge`.
 struct Link {
     dialer: (Receiving, Sending),
     acceptor: (Receiving, Sending),
@@ -754,7 +760,7 @@ fn link(seed: u8) -> Link {
 const FROM_DIALER: &str = "control dialer->acceptor";
 const FROM_ACCEPTOR: &str = "control acceptor->dialer";
 
-/// A ping made by hand.
+/// Builds an unsigned ping without using the session.
 fn ping(sender: u8, counter: u64) -> ControlFrame {
     let cluster = cluster_id("orders");
     let mut frame = ControlFrame::new(cluster, Command::LINK_PING, ReplicaId(sender), 1);
@@ -763,10 +769,14 @@ fn ping(sender: u8, counter: u64) -> ControlFrame {
 }
 
 #[test]
-fn control_frames_made_by_hand_with_the_right_key() {
+fn independently_signed_control_frames_are_accepted() {
     let mut link = link(1);
     let from_dialer = sign_control(&subkey(&link.session, FROM_DIALER), ping(0, 1));
-    assert_eq!(&from_dialer, link.dialer.1.control_mut().ping().unwrap().1.header(), "byte for byte");
+    assert_eq!(
+        &from_dialer,
+        link.dialer.1.control_mut().ping().unwrap().1.header(),
+        "the library must produce the same bytes"
+    );
     assert_eq!(
         link.acceptor.0.control_mut().open_control(&from_dialer),
         Ok(ControlMessage::Ping { counter: 1 })
@@ -779,12 +789,12 @@ fn control_frames_made_by_hand_with_the_right_key() {
 }
 
 #[test]
-fn control_frames_with_a_wrong_key() {
+fn control_frames_under_a_wrong_key_are_refused() {
     let mut link = link(1);
     let other = self::link(9);
     let wrong_keys = [
-        subkey(&link.session, FROM_ACCEPTOR), // the other direction's
-        subkey(&other.session, FROM_DIALER),  // another session's
+        subkey(&link.session, FROM_ACCEPTOR), // the key of the other direction
+        subkey(&other.session, FROM_DIALER),  // the key of another session
         subkey(&link.session, "export control dialer->acceptor"),
         link.session,
         [0; 32],
@@ -793,13 +803,13 @@ fn control_frames_with_a_wrong_key() {
         let frame = sign_control(&key, ping(0, 1));
         assert_eq!(link.acceptor.0.control_mut().open_control(&frame), Err(ControlError::Mac));
     }
-    // Nothing of this used up the counter.
+    // The refused frames did not advance the counter.
     let right = sign_control(&subkey(&link.session, FROM_DIALER), ping(0, 1));
     link.acceptor.0.control_mut().open_control(&right).unwrap();
 }
 
 #[test]
-fn control_frames_reflected_spliced_and_changed() {
+fn reflected_spliced_or_modified_control_frames_are_refused() {
     let mut link = link(1);
     let reflected = *link.dialer.1.control_mut().ping().unwrap().1.header();
     let (expected, found) = (ReplicaId(2), ReplicaId(0));
@@ -814,15 +824,15 @@ fn control_frames_reflected_spliced_and_changed() {
     let elsewhere = *self::link(9).dialer.1.control_mut().ping().unwrap().1.header();
     assert_eq!(link.acceptor.0.control_mut().open_control(&elsewhere), Err(ControlError::Mac));
 
-    // An insider that signs in another's name.
+    // An insider signs a frame that names another replica as its sender.
     let (expected, found) = (ReplicaId(0), ReplicaId(1));
-    let stranger = sign_control(&subkey(&link.session, FROM_DIALER), ping(1, 1));
+    let impersonated = sign_control(&subkey(&link.session, FROM_DIALER), ping(1, 1));
     assert_eq!(
-        link.acceptor.0.control_mut().open_control(&stranger),
+        link.acceptor.0.control_mut().open_control(&impersonated),
         Err(ControlError::Sender { expected, found })
     );
 
-    // Every bit counts.
+    // Flipping any bit invalidates the frame.
     let genuine = *link.dialer.1.control_mut().pong(0x0102).unwrap().header();
     for bit in 0..256 * 8 {
         let mut changed = *genuine.bytes();
@@ -836,21 +846,21 @@ fn control_frames_reflected_spliced_and_changed() {
 }
 
 #[test]
-fn control_counters_only_go_up() {
+fn control_counters_must_increase() {
     let mut link = link(1);
     let key = subkey(&link.session, FROM_DIALER);
     let mut open =
         |counter| link.acceptor.0.control_mut().open_control(&sign_control(&key, ping(0, counter)));
     let refused = |last, found| Err(ControlError::Counter { last, found });
-    assert_eq!(open(0), refused(0, 0), "they begin at 1");
+    assert_eq!(open(0), refused(0, 0), "counters start at 1");
     assert_eq!(open(1), Ok(ControlMessage::Ping { counter: 1 }));
     assert_eq!(open(1), refused(1, 1));
     assert_eq!(open(7), Ok(ControlMessage::Ping { counter: 7 }));
     assert_eq!(open(6), refused(7, 6));
     assert_eq!(open(u64::MAX), Ok(ControlMessage::Ping { counter: u64::MAX }));
-    assert_eq!(open(1), refused(u64::MAX, 1), "and do not wrap");
+    assert_eq!(open(1), refused(u64::MAX, 1), "counters do not wrap");
 
-    // One counter for all three commands.
+    // Ping, pong and goodbye share one counter.
     let mut link = self::link(1);
     let (first, second) =
         (link.dialer.1.control_mut().ping().unwrap().1, link.dialer.1.control_mut().pong(1).unwrap());
@@ -864,16 +874,16 @@ fn control_counters_only_go_up() {
     }
 }
 
-/// The key holder sets a byte that section 4 wants zero, or leaves the frame's bounds.
+/// An insider sets a byte that section 4 requires to be zero, or declares a body.
 #[test]
-fn control_frames_with_unused_bytes_set() {
+fn control_frames_with_unused_bytes_set_are_refused() {
     let mut link = link(1);
     let key = subkey(&link.session, FROM_DIALER);
     let unused = (0..32).chain(52..56).chain(62..128).chain(136..160).chain(192..256);
     for offset in unused {
         let mut frame = *ping(0, 1).header().bytes();
         frame[offset] = 1;
-        // The MAC as section 4 has it: with its own and the seal's bytes zeroed.
+        // Section 4 computes the MAC with the MAC field and bytes 62..80 zeroed.
         let mut authenticated = frame;
         authenticated[62..80].fill(0);
         let mac = *blake3::keyed_hash(&key, &authenticated).as_bytes();
@@ -887,7 +897,7 @@ fn control_frames_with_unused_bytes_set() {
     assert_eq!(error, ControlError::Frame(FrameError::Size { found: 257, limit: 256 }));
 }
 
-// Splices of two sessions.
+// Mixing frames from two sessions.
 
 #[test]
 fn frames_of_two_handshakes_do_not_mix() {
@@ -909,9 +919,9 @@ fn frames_of_two_handshakes_do_not_mix() {
     }
 }
 
-/// No two sessions share a key, whichever of nonces, incarnation or channel tells them apart.
+/// Sessions that differ in flags, incarnation or channel binding have different keys.
 #[test]
-fn every_session_has_keys_of_its_own() {
+fn every_session_has_distinct_keys() {
     let exported = |sides: &Sides| {
         let run = sides.run();
         let keys =

@@ -1,5 +1,5 @@
-//! The reject that a dialer sends in the place of its Finish (D-12): every byte of it, what it proves,
-//! and what it does not.
+//! Tests of the reject that a dialer sends instead of its Finish (D-12): its exact bytes, and when the
+//! acceptor treats it as authenticated.
 
 use replink_frame::{Challenge, Flags, HandshakeFrameError, Hello, KeyId, ReplicaId, Status, Version};
 use replink_handshake::{
@@ -11,24 +11,24 @@ use replink_tests::fixtures::{
 use replink_tests::forge::{Dir, Forge};
 use replink_tests::raw_peer::{Frame, RawPeer, at, command, put};
 
-/// The acceptor has what it takes to read the dialer's reject.
+/// A handshake in which the acceptor awaits the Finish and the dialer is about to reject the challenge.
 struct Declined {
     sides: Sides,
     accepting: AwaitFinish<()>,
     hello: Hello,
     challenge: Challenge,
-    /// The reject, made by hand.
+    /// The dialer's reject, built independently of the library.
     reject: Frame,
 }
 
-/// The dialer requires `flags`, of which the acceptor has none.
+/// Returns sides whose dialer requires `flags` and whose acceptor supports none of them.
 fn demanding(flags: Flags) -> Sides {
     let mut sides = Sides::new(Version::V2);
     sides.dialer.flags.required = flags;
     sides
 }
 
-fn by_hand() -> RawPeer<'static> {
+fn raw_dialer() -> RawPeer<'static> {
     RawPeer::new(0, SECRET)
 }
 
@@ -36,11 +36,12 @@ fn declined() -> Declined {
     let sides = demanding(Flags::SEALED);
     let (_, hello) = sides.dial();
     let (accepting, challenge) = sides.answer(hello.bytes()).unwrap();
-    let reject = by_hand().dialer_reject(hello.bytes(), challenge.bytes(), Status::POLICY_MISMATCH.0);
+    let reject = raw_dialer().dialer_reject(hello.bytes(), challenge.bytes(), Status::POLICY_MISMATCH.0);
     Declined { sides, accepting, hello, challenge, reject }
 }
 
-/// What the acceptor makes of `frame`: what the peer says, or what this end says to it.
+/// Passes `frame` to the acceptor. Returns the reject that it read, or the status with which it refused the
+/// frame.
 fn read(declined: Declined, frame: &Frame) -> Result<PeerReject, Status> {
     match declined.accepting.receive(frame).map(drop).unwrap_err() {
         AcceptFailed::RejectedByPeer { reject, .. } => Ok(reject),
@@ -52,9 +53,10 @@ fn reject_with(status: Status, authenticated: bool) -> PeerReject {
     PeerReject::new(ReplicaId(0), status, 0, authenticated)
 }
 
-/// Everything that a dialer can find behind the MAC, and the reject that it owes then, byte by byte.
+/// Covers every fault that a dialer can find after the challenge's MAC has verified, and checks the bytes of
+/// the resulting reject.
 #[test]
-fn what_is_proved_is_told() {
+fn dialer_sends_a_reject_to_an_authenticated_acceptor() {
     type Change = fn(&mut Challenge);
     let with = |flags| Sides::with_flags(flags);
     let old = {
@@ -81,35 +83,35 @@ fn what_is_proved_is_told() {
         let challenge = Forge::new(SECRET).sign_challenge(hello.bytes(), challenge);
         let failed = waiting.receive(challenge.bytes()).unwrap_err();
         assert_eq!((failed.error.status(), failed.error.is_proved()), (Some(status), true));
-        let expected = by_hand().dialer_reject(hello.bytes(), challenge.bytes(), status.0);
+        let expected = raw_dialer().dialer_reject(hello.bytes(), challenge.bytes(), status.0);
         assert_eq!(failed.reply, Some(expected), "{status}");
-        // What makes it unlike an acceptor's: no nonce. And nothing that is selected.
+        // Unlike an acceptor's reject, it has no nonce. It also selects no flags and has no X25519 share.
         assert_eq!(expected[at::NONCE..at::MAC], [0; 32]);
         assert_eq!(expected[at::FLAGS..at::KEY_ID], [0; 6]);
         assert_eq!(expected[at::EPHEMERAL..at::INCARNATION], [0; 32]);
-        let told = rejected_by_peer(accepting.receive(&expected));
-        assert_eq!(told, reject_with(status, challenge == genuine));
+        let received = rejected_by_peer(accepting.receive(&expected));
+        assert_eq!(received, reject_with(status, challenge == genuine));
     }
 }
 
-/// An acceptor that has proved nothing is owed nothing, and so is one of version 1.
+/// The dialer sends no reject to an acceptor that has not authenticated, or in version 1.
 #[test]
-fn what_is_not_proved_is_not_told() {
+fn dialer_sends_no_reject_to_an_unauthenticated_acceptor() {
     for version in [Version::V1, Version::V2] {
         let sides = Sides::new(version);
         let (_, hello) = sides.dial();
         let challenge = *sides.answer(hello.bytes()).unwrap().1.bytes();
         for byte in (0..256).filter(|byte| !(at::KEY_ID..at::EPHEMERAL).contains(byte)) {
-            let mut spoiled = challenge;
-            spoiled[byte] ^= 1;
-            let failed = sides.dial().0.receive(&spoiled).unwrap_err();
+            let mut corrupted = challenge;
+            corrupted[byte] ^= 1;
+            let failed = sides.dial().0.receive(&corrupted).unwrap_err();
             assert_eq!((failed.reply, failed.error.is_proved()), (None, false), "byte {byte}: {failed:?}");
         }
         let mut elsewhere = sides.clone();
         elsewhere.dialer_binding = ChannelBinding::TlsExporter([1; 32]);
         assert_eq!(elsewhere.dial().0.receive(&challenge).unwrap_err().reply, None);
     }
-    // A reject is not answered with one, proved or not.
+    // The dialer never answers a reject with a reject, even an authenticated one.
     let mut sides = demanding(Flags::SEALED);
     let (waiting, hello) = sides.dial();
     sides.acceptor.flags.required = Flags::EPHEMERAL;
@@ -118,9 +120,9 @@ fn what_is_not_proved_is_not_told() {
     assert_eq!(waiting.receive(&reply).unwrap_err().reply, None);
 }
 
-/// Section 2.1: any nonzero status, and its delay where it may have one.
+/// Section 2.1: any nonzero status is delivered, with its retry delay if the status allows one.
 #[test]
-fn every_status_arrives() {
+fn acceptor_reads_every_status() {
     for code in 1..=u8::MAX {
         for authenticated in [true, false] {
             let it = declined();
@@ -129,10 +131,10 @@ fn every_status_arrives() {
             frame[at::STATUS] = code;
             put(&mut frame, at::RETRY_AFTER, &u32::from(delayed).to_le_bytes());
             if authenticated {
-                frame = by_hand().sign_dialer_reject(it.hello.bytes(), it.challenge.bytes(), frame);
+                frame = raw_dialer().sign_dialer_reject(it.hello.bytes(), it.challenge.bytes(), frame);
             }
             let expected = reject_with(Status(code), authenticated);
-            // Without a MAC of its own it still has that of policy_mismatch.
+            // A frame that was not signed again still has the valid MAC for `policy_mismatch`.
             let authenticated = authenticated || code == Status::POLICY_MISMATCH.0;
             let expected = PeerReject::new(expected.from, expected.status, delayed.into(), authenticated);
             assert_eq!(read(it, &frame), Ok(expected));
@@ -141,7 +143,7 @@ fn every_status_arrives() {
 }
 
 #[test]
-fn no_bit_of_it_can_be_changed() {
+fn reject_with_a_flipped_bit_is_never_authenticated() {
     assert_eq!(read(declined(), &declined().reject), Ok(reject_with(Status::POLICY_MISMATCH, true)));
     for bit in 0..256 * 8 {
         let it = declined();
@@ -149,17 +151,18 @@ fn no_bit_of_it_can_be_changed() {
         frame[bit / 8] ^= 1 << (bit % 8);
         match read(it, &frame) {
             Ok(reject) => assert!(!reject.authenticated, "bit {bit}: {reject}"),
-            // It is not even a hint: who sent it has broken the protocol.
+            // The frame is no longer a well-formed reject, so the acceptor refuses it as a protocol
+            // violation.
             Err(status) => assert!(matches!(status.0, 1 | 2 | 3 | 6 | 14), "bit {bit}: {status}"),
         }
     }
 }
 
 #[test]
-fn one_of_another_connection_proves_nothing() {
+fn reject_from_another_connection_is_unauthenticated() {
     let old = declined();
     let sides = old.sides.clone();
-    // The same Hello, another challenge; another Hello as well; another end of TLS.
+    // Three cases: a different challenge, a different Hello, and a different TLS channel.
     let (accepting, challenge) = sides.answer_with(old.hello.bytes(), Availability::Open, fresh(3)).unwrap();
     assert_ne!(challenge, old.challenge);
     assert_eq!(rejected_by_peer(accepting.receive(&old.reject)), reject_with(Status::POLICY_MISMATCH, false));
@@ -173,12 +176,12 @@ fn one_of_another_connection_proves_nothing() {
 }
 
 #[test]
-fn only_the_key_of_the_handshake_makes_one() {
+fn only_the_handshake_key_authenticates_a_reject() {
     let it = declined();
-    let stranger = RawPeer::new(0, OTHER_SECRET);
-    let mut frame = stranger.sign_dialer_reject(it.hello.bytes(), it.challenge.bytes(), it.reject);
+    let wrong_key_peer = RawPeer::new(0, OTHER_SECRET);
+    let mut frame = wrong_key_peer.sign_dialer_reject(it.hello.bytes(), it.challenge.bytes(), it.reject);
     assert_eq!(read(it, &frame), Ok(reject_with(Status::POLICY_MISMATCH, false)));
-    // The right key with the acceptor's direction, or over too little.
+    // The right key, but with the acceptor's direction or without the challenge in the transcript.
     for mac in [
         |it: &Declined, frame: &Frame| {
             Forge::new(SECRET).mac_v2(Dir::Acceptor, &[it.hello.bytes(), it.challenge.bytes(), frame])
@@ -195,27 +198,28 @@ fn only_the_key_of_the_handshake_makes_one() {
     }
 }
 
-/// The MAC of a Finish is none of a reject, and the reverse: what the frame is, is covered.
+/// The MAC covers the command and status, so a Finish's MAC is invalid on a reject and vice versa.
 #[test]
-fn it_is_no_finish() {
+fn reject_and_finish_macs_are_not_interchangeable() {
     let sides = Sides::new(Version::V2);
     let run = sides.run();
     let (accepting, challenge) = sides.answer(run.hello.bytes()).unwrap();
-    let mut frame = by_hand().dialer_reject(run.hello.bytes(), challenge.bytes(), 13);
+    let mut frame = raw_dialer().dialer_reject(run.hello.bytes(), challenge.bytes(), 13);
     put(&mut frame, at::MAC, &run.finish.fields().mac);
     assert!(!rejected_by_peer(accepting.receive(&frame)).authenticated);
 
     let (accepting, challenge) = sides.answer(run.hello.bytes()).unwrap();
-    let mut finish = by_hand().dialer_reject(run.hello.bytes(), challenge.bytes(), 13);
+    let mut finish = raw_dialer().dialer_reject(run.hello.bytes(), challenge.bytes(), 13);
     finish[at::COMMAND] = command::FINISH;
     finish[at::STATUS] = 0;
     let refused = rejected(accepting.receive(&finish).unwrap_err());
     assert_eq!(refused.rejection().status, Status::MAC_MISMATCH);
 }
 
-/// Whoever holds the key and breaks the protocol learns of it with a reject, as with a Finish (D-4).
+/// The acceptor answers a signed but malformed reject with its own reject, as it does for a malformed Finish
+/// (D-4).
 #[test]
-fn what_is_wrong_with_it_though_it_is_signed() {
+fn signed_but_malformed_reject_is_refused() {
     let cases: [(&str, usize, &[u8], Status); 9] = [
         ("no status", at::STATUS, &[0], Status::UNKNOWN_COMMAND),
         ("a size", at::SIZE, &[1], Status::MALFORMED_FRAME),
@@ -232,7 +236,7 @@ fn what_is_wrong_with_it_though_it_is_signed() {
         let (hello, challenge) = (*it.hello.bytes(), *it.challenge.bytes());
         let mut frame = it.reject;
         put(&mut frame, offset, bytes);
-        let frame = by_hand().sign_dialer_reject(&hello, &challenge, frame);
+        let frame = raw_dialer().sign_dialer_reject(&hello, &challenge, frame);
         let rejected = rejected(it.accepting.receive(&frame).unwrap_err());
         assert_eq!(rejected.rejection().status, status, "{what}");
         if what == "a nonce" {
@@ -247,25 +251,26 @@ fn what_is_wrong_with_it_though_it_is_signed() {
     }
 }
 
-/// Where another frame is due it is what it was before: no reject of the dialer's.
+/// A dialer's reject is valid only in place of the Finish.
 #[test]
-fn elsewhere_it_is_nothing() {
+fn dialer_reject_is_not_accepted_in_other_states() {
     let it = declined();
     // As the first frame.
     assert_eq!(it.sides.answer(&it.reject).unwrap_err().rejection().status, Status::UNKNOWN_COMMAND);
-    // Reflected to the dialer, in the place of the challenge: a hint, as anyone can make one.
+    // Reflected to the dialer in place of the challenge. It is unauthenticated, like a reject that anyone
+    // could forge.
     let DialError::Rejected(reflected) = it.sides.dial().0.receive(&it.reject).unwrap_err().error else {
         panic!()
     };
     assert!(!reflected.authenticated);
-    // Reflected to a dialer whose link is up: the acceptor has not sent it.
+    // Reflected to a dialer whose link is up. It does not pass as the acceptor's late reject.
     let run = Sides::new(Version::V2).run();
-    let mut reflected = by_hand().dialer_reject(run.hello.bytes(), run.challenge.bytes(), 13);
+    let mut reflected = raw_dialer().dialer_reject(run.hello.bytes(), run.challenge.bytes(), 13);
     assert_eq!(late_reject(run.dialed, &reflected), None);
     let run = Sides::new(Version::V2).run();
     reflected[at::REPLICA] = run.challenge.sender().0;
     assert_eq!(late_reject(run.dialed, &reflected), None);
-    // An acceptor's own rejects, sent back to it: the sender is not the dialer.
+    // The acceptor's own reject, reflected to the acceptor, does not pass as the dialer's.
     let run = Sides::new(Version::V2).run();
     let ((), own, _) = run.verified.refuse(Status::DUPLICATE_REPLICA, 0).into_parts();
     let it = Sides::new(Version::V2);
@@ -273,17 +278,18 @@ fn elsewhere_it_is_nothing() {
     let refused = rejected(accepting.receive(&own).unwrap_err());
     assert_eq!(refused.rejection().status, Status::MALFORMED_FRAME, "it has a nonce");
 
-    // Version 1 has none: what is no Finish is an unknown command there.
+    // Version 1 has no dialer reject. Any frame other than a Finish is an unknown command.
     let sides = Sides::new(Version::V1);
     let (_, hello) = sides.dial();
     let (accepting, challenge) = sides.answer(hello.bytes()).unwrap();
-    let frame = by_hand().dialer_reject(hello.bytes(), challenge.bytes(), 13);
+    let frame = raw_dialer().dialer_reject(hello.bytes(), challenge.bytes(), 13);
     let refused = rejected(accepting.receive(&frame).unwrap_err());
     assert_eq!(refused.rejection().status, Status::UNKNOWN_COMMAND);
 }
 
-/// What an acceptor without D-12 does with it, which is what it does with any frame but a Finish:
-/// there is no link. And with both, no policy ever ends in a link without what one of them requires.
+/// For every combination of flags, either the link has all flags that the dialer requires, or the dialer
+/// sends a reject. An acceptor that does not implement D-12 treats that reject like any frame other than a
+/// Finish, so it creates no link either.
 #[test]
 fn a_required_flag_is_never_missing() {
     let flags = [Flags::NONE, Flags::SEALED, Flags::EPHEMERAL, Flags::SEALED | Flags::EPHEMERAL];
@@ -300,8 +306,8 @@ fn a_required_flag_is_never_missing() {
             }
             Err(failed) => {
                 assert!(!supported.contains(required));
-                let told = rejected_by_peer(accepting.receive(&failed.reply.unwrap()));
-                assert_eq!(told, reject_with(Status::POLICY_MISMATCH, true));
+                let received = rejected_by_peer(accepting.receive(&failed.reply.unwrap()));
+                assert_eq!(received, reject_with(Status::POLICY_MISMATCH, true));
             }
         }
     }

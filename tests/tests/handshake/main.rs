@@ -4,9 +4,9 @@
 mod attacks;
 mod constant_time;
 mod dialer_reject;
-mod distinctions;
 mod pairwise;
 mod policy;
+mod predicates;
 mod redaction;
 mod reject_order;
 mod state_table;

@@ -1,4 +1,4 @@
-//! What the secrets of one replica are good for in the hands of another (K-3).
+//! Checks what an attacker can do with the pair secrets stolen from one replica (K-3).
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 const REPLICAS: u8 = 4;
 
-/// Whose file was stolen.
+/// The replica whose secrets were stolen.
 const STOLEN: u8 = 2;
 
 const VERSIONS: [(Version, u8); 2] = [(Version::V1, 1), (Version::V2, 2)];
@@ -34,25 +34,26 @@ fn peers(replica: u8) -> impl Iterator<Item = u8> {
     (0..REPLICAS).filter(move |&peer| peer != replica)
 }
 
-/// What an honest replica holds.
+/// Returns the key ring of an honest replica: one key per peer.
 fn ring(replica: u8) -> Arc<KeyRing> {
     let mut keys = peers(replica).map(|peer| pair_key(replica, peer));
     Arc::new(KeyRing::new(keys.next().unwrap(), keys))
 }
 
-/// The frame with the id of the key that an honest replica would have.
-fn named_as(mut frame: Frame, key: KeyId, version: u8) -> Frame {
+/// Sets the key id of `frame`. Version 1 frames have none and are returned unchanged.
+fn with_key_id(mut frame: Frame, key: KeyId, version: u8) -> Frame {
     if version == 2 {
         put(&mut frame, at::KEY_ID, &key.0);
     }
     frame
 }
 
-/// Dials `peer` as `claimed`; names the key of these two where `guess`, which is no secret.
+/// Dials `peer` with `secret`, claiming to be `claimed`. If `guess` is set, the frames carry the public key
+/// id of that pair instead of the id of `secret`.
 fn dial(secret: &[u8; 32], claimed: u8, peer: u8, version: u8, guess: bool) -> Result<(), Status> {
     let raw = RawPeer { version, ..RawPeer::new(claimed, secret) };
     let named = if guess { pair_key(claimed, peer).id() } else { raw.forge.key_id() };
-    let hello = named_as(raw.hello(), named, version);
+    let hello = with_key_id(raw.hello(), named, version);
     let mut config = acceptor_config(peer);
     config.ring = ring(peer);
     config.roster = (0..REPLICAS).map(ReplicaId).collect();
@@ -61,12 +62,12 @@ fn dial(secret: &[u8; 32], claimed: u8, peer: u8, version: u8, guess: bool) -> R
     let (waiting, challenge) = acceptor
         .receive(&hello, Availability::Open, fresh(2))
         .map_err(|rejected| rejected.rejection().status)?;
-    let finish = named_as(raw.finish(&hello, challenge.bytes()), named, version);
+    let finish = with_key_id(raw.finish(&hello, challenge.bytes()), named, version);
     let finish = raw.sign_finish(&hello, challenge.bytes(), finish);
     waiting.receive(&finish).map(drop).map_err(|failed| rejected(failed).rejection().status)
 }
 
-/// Answers `peer`, which wants to reach `claimed`.
+/// Uses `secret` to answer a dial from `peer` to `claimed`.
 fn answer(secret: &[u8; 32], claimed: u8, peer: u8, version: (Version, u8)) -> Result<(), DialError> {
     let raw = RawPeer { version: version.1, ..RawPeer::new(claimed, secret) };
     let mut config = dialer_config(peer);
@@ -75,19 +76,19 @@ fn answer(secret: &[u8; 32], claimed: u8, peer: u8, version: (Version, u8)) -> R
     let target = DialTarget::new(ReplicaId(claimed));
     let begun = Dialer::new(config).begin((), target, ChannelBinding::None, fresh(1));
     let (waiting, hello) = begun.map_err(|failed| failed.error)?;
-    let challenge = named_as(raw.challenge(hello.bytes()), pair_key(claimed, peer).id(), version.1);
+    let challenge = with_key_id(raw.challenge(hello.bytes()), pair_key(claimed, peer).id(), version.1);
     let challenge = raw.sign_challenge(hello.bytes(), challenge);
     waiting.receive(&challenge).map(drop).map_err(|failed| failed.error)
 }
 
 #[test]
-fn a_stolen_file_speaks_as_nobody_else_to_nobody_else() {
-    let (mut refused, mut let_in) = (0, 0);
+fn stolen_pair_secret_works_only_within_its_pair() {
+    let (mut refused, mut admitted) = (0, 0);
     for of in peers(STOLEN) {
         let secret = pair_bytes(STOLEN, of);
         for claimed in 0..REPLICAS {
             for peer in peers(claimed) {
-                // A secret that two hold is good for either one of them, to the other.
+                // A pair secret lets its holder pose as either member of the pair to the other.
                 let pair = (claimed, peer) == (STOLEN, of) || (claimed, peer) == (of, STOLEN);
                 assert!(!pair || claimed == STOLEN || peer == STOLEN);
                 for version in VERSIONS {
@@ -107,17 +108,18 @@ fn a_stolen_file_speaks_as_nobody_else_to_nobody_else() {
                         };
                         let outcome = dial(&secret, claimed, peer, version.1, guess);
                         assert_eq!(outcome, expected, "{context}, guess {guess}");
-                        *(if outcome.is_ok() { &mut let_in } else { &mut refused }) += 1;
+                        *(if outcome.is_ok() { &mut admitted } else { &mut refused }) += 1;
                     }
                 }
             }
         }
     }
-    // Six pairs of which one is the secret's, for three secrets, two versions and two names.
-    assert_eq!((refused, let_in), (5 * 3 * 2 * 2, 3 * 2 * 2));
+    // Of the six pairs, one matches the secret. Each is tried with three secrets, two versions and two key
+    // ids.
+    assert_eq!((refused, admitted), (5 * 3 * 2 * 2, 3 * 2 * 2));
 }
 
-/// Without the ids in its derivation one pair's key would be another's.
+/// The derivation must include both replica ids, or different pairs would share a key.
 #[test]
 fn no_two_pairs_share_a_key() {
     let mut ids: Vec<_> = (0..REPLICAS).flat_map(|a| (0..a).map(move |b| pair_key(a, b).id().0)).collect();

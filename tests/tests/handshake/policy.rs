@@ -1,4 +1,5 @@
-//! What both ends want of a link, in every combination: what it has then, or who refuses it.
+//! Tests every combination of the `sealed` and `forward_secrecy` policies of two ends: which flags the link
+//! gets, which end refuses it, and what the nodes report.
 
 use replink_frame::{Flags, ReplicaId, Status, Version};
 use replink_handshake::{DialError, FlagPolicy};
@@ -15,19 +16,19 @@ use replink_transport::{Endpoint, EndpointError, EndpointSettings};
 
 const POLICIES: [Policy; 3] = [Off, Optional, Required];
 
-/// What a link has, or how it comes to nothing.
+/// The result for one flag: the link has it, lacks it, or is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Outcome {
     With,
     Without,
-    /// The acceptor says so, with a MAC.
+    /// The acceptor sends an authenticated reject.
     RefusedByAcceptor,
-    /// The dialer finds out from the challenge, and says so, with a MAC (D-12).
+    /// The dialer sees the mismatch in the challenge and sends an authenticated reject (D-12).
     RefusedByDialer,
 }
 use Outcome::{RefusedByAcceptor, RefusedByDialer, With, Without};
 
-/// Dialer by dialer, acceptor by acceptor: `off`, `optional`, `required`.
+/// Rows are the dialer's policy and columns are the acceptor's, both in the order of `POLICIES`.
 const TABLE: [[Outcome; 3]; 3] = [
     [Without, Without, RefusedByAcceptor], //
     [Without, With, With],
@@ -36,7 +37,7 @@ const TABLE: [[Outcome; 3]; 3] = [
 
 const SETTINGS: [(&str, Flags); 2] = [("sealed", Flags::SEALED), ("forward_secrecy", Flags::EPHEMERAL)];
 
-/// Every combination of both settings.
+/// Returns every pair of indexes into `POLICIES`, one index for each entry of `SETTINGS`.
 fn combinations() -> impl Iterator<Item = [usize; 2]> {
     (0..POLICIES.len()).flat_map(|one| (0..POLICIES.len()).map(move |other| [one, other]))
 }
@@ -50,7 +51,7 @@ fn link_settings(policies: [usize; 2]) -> String {
 }
 
 #[test]
-fn every_combination_has_what_both_want_or_is_refused() {
+fn every_policy_combination_gives_the_expected_outcome() {
     watched(|| {
         for (dialer, acceptor) in combinations().flat_map(|one| combinations().map(move |other| (one, other)))
         {
@@ -97,9 +98,10 @@ fn every_combination_has_what_both_want_or_is_refused() {
     });
 }
 
-/// H-12, H-13: there are no flags; whoever requires one has no such link.
+/// H-12, H-13: unauthenticated and version 1 links have no flags, so an end that requires one gets no such
+/// link.
 #[test]
-fn where_there_are_no_flags_none_is_required_in_vain() {
+fn links_without_flags_are_refused_if_a_flag_is_required() {
     watched(|| {
         let version_1 = format!("{AUTH}\nversion = 1\nmin_version = 1");
         for auth in [&version_1[..], "enabled = false"] {
@@ -112,7 +114,8 @@ fn where_there_are_no_flags_none_is_required_in_vain() {
                 }
             }
         }
-        // One that takes both versions, as a program can make it: no configuration may ask for this.
+        // An acceptor that allows version 1 and requires a flag. The configuration file forbids this, but the
+        // API allows it.
         for (setting, flag) in SETTINGS {
             let config = config_with(AUTH, "");
             let local = config.endpoint(ReplicaId(ACCEPTOR), 7, 1).unwrap().local().clone();
@@ -133,8 +136,8 @@ fn where_there_are_no_flags_none_is_required_in_vain() {
     });
 }
 
-/// Replica 0 dials replica 1; each with its own settings of the link.
-fn two(dialer: &str, acceptor: &str) -> (Ground, [Replica; 2]) {
+/// Starts replica 0 (the dialer) and replica 1, each with its own link settings.
+fn start_pair(dialer: &str, acceptor: &str) -> (Ground, [Replica; 2]) {
     let ground = Ground::new(2, "");
     let start = |id, link: &str| {
         let config = ground.config(AUTH, &format!("{QUICK}{link}"));
@@ -145,20 +148,20 @@ fn two(dialer: &str, acceptor: &str) -> (Ground, [Replica; 2]) {
 }
 
 #[test]
-fn nodes_tell_of_it_on_both_sides() {
+fn both_nodes_report_a_policy_mismatch() {
     watched(|| {
         for (setting, flag) in SETTINGS {
             let others = if flag == Flags::SEALED { "" } else { "sealed = \"off\"\n" };
             let [required, off] =
                 ["required", "off"].map(|policy| format!("{others}{setting} = \"{policy}\"\n"));
 
-            // Whichever end requires it refuses with a MAC, and both have proof.
+            // The end that requires the flag sends the reject, and both ends see it as authenticated.
             for (dialer, acceptor, by) in [
                 (&off, &required, [RejectedBy::Peer, RejectedBy::Us]),
                 (&required, &off, [RejectedBy::Us, RejectedBy::Peer]),
             ] {
-                let (_ground, mut replicas) = two(dialer, acceptor);
-                poll_until(&mut replicas, "both know", |replicas| {
+                let (_ground, mut replicas) = start_pair(dialer, acceptor);
+                poll_until(&mut replicas, "both nodes report a refusal", |replicas| {
                     replicas.iter().all(|replica| replica.refusals().count() > 0)
                 });
                 for ((replica, by), peer) in replicas.iter().zip(by).zip([1, 0]) {
@@ -172,46 +175,55 @@ fn nodes_tell_of_it_on_both_sides() {
                         (status, who) == (Status::POLICY_MISMATCH, by) && count > 0
                     }));
                     let declined = |warning: &&Warning| matches!(warning, Warning::Declined { .. });
-                    assert_eq!(replica.warnings().filter(declined).count(), 0, "nothing is guessed");
-                    assert_eq!(replica.ups().count(), 0, "no link without it");
+                    assert_eq!(
+                        replica.warnings().filter(declined).count(),
+                        0,
+                        "no `Declined` warning when the reason is known"
+                    );
+                    assert_eq!(replica.ups().count(), 0, "no link without the required flag");
                 }
             }
         }
     });
 }
 
-/// Whoever would have had a link better is told so: once, however many links there are, while all are counted.
+/// The node that offered the missing flag warns once per peer, but counts every weaker link.
 #[test]
-fn nodes_tell_of_links_that_are_weaker_than_they_could_be() {
+fn node_warns_once_about_links_that_lack_an_optional_flag() {
     watched(|| {
         for (setting, flag) in SETTINGS {
             let lanes = "lanes = 2\n";
             let (optional, off) = (lanes.to_owned(), format!("{lanes}{setting} = \"off\"\n"));
-            for (files, loser) in [([&optional, &off], 0), ([&off, &optional], 1)] {
-                let (_ground, mut replicas) = two(files[0], files[1]);
+            for (files, offering) in [([&optional, &off], 0), ([&off, &optional], 1)] {
+                let (_ground, mut replicas) = start_pair(files[0], files[1]);
                 let up = |replicas: &mut [Replica]| replicas.iter().all(|replica| replica.ups().count() == 2);
-                poll_until(&mut replicas, "all is up", up);
-                poll_until(&mut replicas, "it is told", |replicas| replicas[loser].warnings().count() > 0);
-                let other = ReplicaId(u8::from(loser == 0));
-                let told: Vec<_> = replicas[loser].warnings().collect();
-                let Warning::Mesh(MeshWarning::Weaker { peer, missing, .. }) = told[0] else {
-                    panic!("{told:?}")
+                poll_until(&mut replicas, "all links are up", up);
+                poll_until(&mut replicas, "the node warns", |replicas| {
+                    replicas[offering].warnings().count() > 0
+                });
+                let other = ReplicaId(u8::from(offering == 0));
+                let warnings: Vec<_> = replicas[offering].warnings().collect();
+                let Warning::Mesh(MeshWarning::Weaker { peer, missing, .. }) = warnings[0] else {
+                    panic!("{warnings:?}")
                 };
-                assert_eq!((told.len(), *peer, *missing), (1, other, flag), "{told:?}");
-                assert_eq!(replicas[loser].handle().stats().weaker_links, [(other, 2)]);
-                let winner = &replicas[1 - loser];
-                assert_eq!((winner.warnings().count(), winner.handle().stats().weaker_links), (0, vec![]));
+                assert_eq!((warnings.len(), *peer, *missing), (1, other, flag), "{warnings:?}");
+                assert_eq!(replicas[offering].handle().stats().weaker_links, [(other, 2)]);
+                let declining = &replicas[1 - offering];
+                assert_eq!(
+                    (declining.warnings().count(), declining.handle().stats().weaker_links),
+                    (0, vec![])
+                );
             }
         }
     });
 }
 
-/// Nodes with the least that a file can say have all of it.
+/// A minimal configuration enables both protections.
 #[test]
 fn links_are_sealed_and_forward_secret_by_default() {
     watched(|| {
-        let (_ground, mut replicas) = two("", "");
-        poll_until(&mut replicas, "it is up", |replicas| {
+        let (_ground, mut replicas) = start_pair("", "");
+        poll_until(&mut replicas, "the link is up", |replicas| {
             replicas.iter().all(|replica| replica.ups().count() == 1)
         });
         for replica in &replicas {
@@ -222,10 +234,10 @@ fn links_are_sealed_and_forward_secret_by_default() {
     });
 }
 
-/// A dialer that does not know D-12 leaves without a word. What the acceptor declined is then likely
-/// to be why.
+/// A dialer that does not implement D-12 closes the connection without a reject. If the acceptor declined one
+/// of its flags, the acceptor warns that this is the likely cause.
 #[test]
-fn who_leaves_without_a_word_has_likely_been_declined() {
+fn silent_close_after_a_declined_flag_causes_a_warning() {
     watched(|| {
         for (setting, flag) in SETTINGS {
             let ground = Ground::new(2, "");
@@ -236,7 +248,7 @@ fn who_leaves_without_a_word_has_likely_been_declined() {
             put(&mut hello, at::FLAGS, &flag.0.to_le_bytes());
             older.send(&hello);
             older.stop_sending();
-            poll_until(&mut replicas, "it is told", |replicas| replicas[0].warnings().count() > 0);
+            poll_until(&mut replicas, "the node warns", |replicas| replicas[0].warnings().count() > 0);
             let warning = replicas[0].warnings().next().unwrap();
             let Warning::Declined { peer, flags, .. } = warning else { panic!("{warning}") };
             assert_eq!((*peer, *flags), (ReplicaId(0), flag));
@@ -247,17 +259,19 @@ fn who_leaves_without_a_word_has_likely_been_declined() {
     });
 }
 
-/// A peer that merely goes away after our challenge, when nothing was declined, is no news.
+/// If no flag was declined, a peer that disconnects after the challenge is only counted.
 #[test]
-fn who_leaves_for_another_reason_is_not_taken_for_one() {
+fn silent_close_without_a_declined_flag_causes_no_warning() {
     watched(|| {
         let ground = Ground::new(2, "");
         let config = ground.config(AUTH, QUICK);
         let mut replicas = [Replica::start(&ground, config, NodeOptions::new(ReplicaId(1)), 1)];
-        let mut stranger = ground.raw(1, 1);
-        stranger.send(&RawPeer::new(0, SECRET).hello());
-        drop(stranger);
-        poll_until(&mut replicas, "it is counted", |replicas| replicas[0].handle().stats().broken > 0);
+        let mut client = ground.raw(1, 1);
+        client.send(&RawPeer::new(0, SECRET).hello());
+        drop(client);
+        poll_until(&mut replicas, "the broken handshake is counted", |replicas| {
+            replicas[0].handle().stats().broken > 0
+        });
         assert_eq!(replicas[0].warnings().count(), 0);
     });
 }

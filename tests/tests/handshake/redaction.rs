@@ -11,18 +11,18 @@ use replink_handshake::{
 use replink_tests::fixtures::{Sides, fresh, key, rejected_by_peer, ring};
 use replink_tests::forge::{Forge, subkey};
 
-/// As many bytes of a secret in a row as nothing may show.
+/// Output counts as a leak if it contains this many consecutive bytes of a secret.
 const WINDOW: usize = 8;
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
-/// What must not be shown, by name.
+/// Named secrets that must not appear in any output.
 struct Secrets(Vec<(&'static str, Vec<u8>)>);
 
 impl Secrets {
-    /// The name of the secret of which `text` shows a part, if any.
+    /// Returns the name of a secret that `text` partly reveals, if any.
     fn shown_in(&self, text: &str) -> Option<&'static str> {
         let compact: String = text.chars().filter(|c| !c.is_whitespace()).collect();
         let shown = |window: &[u8]| {
@@ -57,7 +57,7 @@ impl Secrets {
     }
 }
 
-/// A secret that is no words, for words are in every message.
+/// A secret without dictionary words, which could appear in a message by coincidence.
 const KNOWN: &[u8] = b"kQ7vZp2xWn9RtY4uLs6bHd1mXc8fJg3eVa5o";
 
 const EXPORTER: [u8; 32] = [
@@ -65,7 +65,7 @@ const EXPORTER: [u8; 32] = [
     5, 173, 68, 110, 197, 52, 239, 81,
 ];
 
-/// Randomness whose every part differs, so that a part can be found.
+/// Returns a `Fresh` and its ephemeral secret, whose bytes vary so that any window of them is recognizable.
 fn known_fresh(seed: u8) -> (Fresh, [u8; 32]) {
     let bytes = *blake3::hash(&[seed]).as_bytes();
     (Fresh::new(fresh(seed).nonce, EphemeralSecret::new(bytes)), bytes)
@@ -83,7 +83,7 @@ fn sides(version: Version) -> Sides {
     sides
 }
 
-/// All that comes from the secret alone.
+/// Returns the secrets that do not depend on a session.
 fn long_lived() -> Secrets {
     let forge = Forge::new(KNOWN);
     Secrets(vec![
@@ -94,11 +94,11 @@ fn long_lived() -> Secrets {
     ])
 }
 
-/// The search finds what it looks for; else all that follows says nothing.
+/// Checks the leak detector itself. The other tests mean nothing if it cannot find a leak.
 #[test]
-fn a_careless_type_is_caught() {
+fn detector_finds_a_leaked_secret() {
     #[derive(Debug)]
-    #[allow(dead_code, reason = "it is there to be printed")]
+    #[allow(dead_code, reason = "the field is only read by `Debug`")]
     struct Careless([u8; 32]);
     let secret = EXPORTER;
     let secrets = Secrets(vec![("it", secret.to_vec())]);
@@ -123,7 +123,7 @@ fn a_careless_type_is_caught() {
 }
 
 #[test]
-fn secrets_keys_and_configurations() {
+fn secrets_keys_and_configurations_are_redacted() {
     let secrets = long_lived();
     let secret = || Secret::new(KNOWN.to_vec()).unwrap();
     secrets.absent_from_debug(&secret());
@@ -137,7 +137,7 @@ fn secrets_keys_and_configurations() {
     let derived = blake3::derive_key("replink replica-auth v2 pair-secret", &[KNOWN, &[0, 2]].concat());
     let pair_secrets = Secrets(vec![("pair secret", derived.to_vec())]);
     let pair_key = Key::derive(&App::default(), &pair);
-    assert_eq!(pair_key.id(), Forge::new(&derived).key_id(), "derived by hand as by the library");
+    assert_eq!(pair_key.id(), Forge::new(&derived).key_id(), "the test derives the same key as the library");
     pair_secrets.absent_from_debug(&pair);
     let held = Secret::of_pair(derived.to_vec(), ReplicaId(2), ReplicaId(0)).unwrap();
     assert_eq!(Key::derive(&App::default(), &held).id(), pair_key.id());
@@ -154,7 +154,7 @@ fn secrets_keys_and_configurations() {
 }
 
 #[test]
-fn randomness() {
+fn nonces_and_ephemeral_secrets_are_redacted() {
     let (fresh, ephemeral) = known_fresh(1);
     let nonce = *blake3::hash(b"nonce").as_bytes();
     let secrets = Secrets(vec![("ephemeral", ephemeral.to_vec()), ("nonce", nonce.to_vec())]);
@@ -163,9 +163,9 @@ fn randomness() {
     secrets.absent_from_debug(&Nonce::new(nonce).unwrap());
 }
 
-/// Every state of a handshake that agrees on ephemeral keys, and every way out of it.
+/// Covers every handshake state and every failure, with ephemeral keys in use.
 #[test]
-fn states() {
+fn handshake_states_and_errors_are_redacted() {
     for version in [Version::V1, Version::V2] {
         let mut sides = sides(version);
         let mut flags = Flags::NONE;
@@ -228,9 +228,9 @@ fn states() {
     }
 }
 
-/// What both ends hold once the link is up, with the session key derived by hand.
+/// Covers the state of both ends once the link is up. `Forge` derives the session key to search for.
 #[test]
-fn sessions() {
+fn sessions_are_redacted() {
     let sides = sides(Version::V2);
     let run = sides.run();
     let forge = Forge { binding: sides.dialer_binding, ..Forge::new(KNOWN) };
@@ -245,7 +245,11 @@ fn sessions() {
         let ((), session_end) = end.into_parts();
         secrets.absent_from_debug(&session_end);
         let exported = session_end.export("test").unwrap();
-        assert_eq!(exported.bytes(), &subkey(&session, "export test"), "the secrets are the real ones");
+        assert_eq!(
+            exported.bytes(),
+            &subkey(&session, "export test"),
+            "the test derives the same subkey as the library"
+        );
         secrets.absent_from_debug(&exported);
         let (mut receiving, mut sending) = session_end.split();
         let goodbye = sending.control_mut().goodbye(GoodbyeReason::SHUTDOWN).unwrap();

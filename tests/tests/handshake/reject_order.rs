@@ -1,5 +1,7 @@
-//! H-11: a Hello that is wrong in everything is refused for the first reason; once that one is
-//! mended, for the next. And H-7: what each reject looks like, and what the dialer makes of it.
+//! Tests of the acceptor's rejects.
+//!
+//! H-11 fixes the order of the checks: a Hello with several faults is refused for the first one. H-7 defines
+//! the bytes of each reject and how the dialer interprets it.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +22,7 @@ type Frame = [u8; 256];
 const BUSY: Availability = Availability::Busy { retry_after_ms: 250 };
 const DRAINING: Availability = Availability::Draining { retry_after_ms: 30_000 };
 
-// Offsets of section 1 and, from 128 on, of section 2.
+// Field offsets from `docs/internals/protocol.md`: section 1, and section 2 from offset 128.
 const CLUSTER: usize = 32;
 const SIZE: usize = 48;
 const RELEASE: usize = 56;
@@ -34,7 +36,7 @@ const KEY_ID: usize = 200;
 const LANE: usize = 248;
 const LAST: usize = 255;
 
-/// One more thing that is wrong with a Hello, where it is, and the reason that it yields.
+/// A fault to inject into a Hello: the bytes `wrong` at `offset` cause a reject with `status`.
 struct Fault {
     status: Status,
     offset: usize,
@@ -45,7 +47,8 @@ const fn fault(status: Status, offset: usize, wrong: &'static [u8]) -> Fault {
     Fault { status, offset, wrong }
 }
 
-/// In the order of H-11. Later faults at the same offset count once the earlier is mended.
+/// The faults in the order of H-11. Where two share an offset, the later one applies once the earlier is
+/// removed.
 const FAULTS: [Fault; 11] = [
     fault(Status::UNKNOWN_COMMAND, COMMAND, &[6]),
     fault(Status::MALFORMED_FRAME, SIZE, &[0, 2, 0, 0]),
@@ -60,7 +63,8 @@ const FAULTS: [Fault; 11] = [
     fault(Status::POLICY_MISMATCH, FLAGS, &[0, 0]),
 ];
 
-/// Replica 0, release 1, lane 3, offers what replica 2, with 0 and 2 on its roster, requires.
+/// Returns sides whose acceptor (replica 2) requires sealing, a release in `0..=9` and a dialer from the
+/// roster {0, 2}. The dialer (replica 0) satisfies all three.
 fn strict_sides() -> Sides {
     let mut sides = Sides::with_flags(Flags::SEALED);
     sides.acceptor.flags.required = Flags::SEALED;
@@ -77,7 +81,7 @@ fn good_hello(sides: &Sides) -> Frame {
     hello
 }
 
-/// `good` with the faults from `first` on, the first of them on top.
+/// Applies `faults` to `good`. Where they overlap, the earlier fault wins.
 fn with_faults(good: &Frame, faults: &[&Fault]) -> Frame {
     let mut hello = *good;
     for fault in faults.iter().rev() {
@@ -92,8 +96,8 @@ fn refusal(sides: &Sides, hello: &Frame, availability: Availability) -> (Frame, 
     (reply, rejection)
 }
 
-/// H-7 and H-11, byte for byte: the version 2 reject that `hello` deserves. `proof` is whether
-/// the acceptor holds the key that it names.
+/// Builds the version 2 reject that H-7 and H-11 prescribe for `hello`. `proof` is whether the acceptor holds
+/// the key that the Hello names, and so can sign the reject.
 fn expected_v2(sides: &Sides, hello: &Frame, status: Status, retry_after_ms: u32, proof: bool) -> Frame {
     let local = &sides.acceptor.local;
     let theirs = HandshakeFields::view(GenericHeader::view(hello));
@@ -114,8 +118,8 @@ fn expected_v2(sides: &Sides, hello: &Frame, status: Status, retry_after_ms: u32
     *reject.bytes()
 }
 
-/// The version 1 reject, or with another version byte the one for a version nobody knows:
-/// all zero from offset 65 on but for that byte.
+/// Builds a version 1 reject. With a nonzero `version_byte`, it is the reject for an unknown version. Apart
+/// from the status and that byte, everything from offset 65 is zero.
 fn expected_v1(sides: &Sides, status: Status, version_byte: u8) -> Frame {
     let local = &sides.acceptor.local;
     let mut reject = Challenge::new(local.cluster, local.replica, Version::V1);
@@ -135,12 +139,12 @@ fn check_order_v2(key_known: bool) {
         assert_eq!(rejection.status, fault.status, "fault {first}");
         let is_hello = fault.offset != COMMAND;
         assert_eq!(rejection.claimed, is_hello.then_some(ReplicaId(hello[REPLICA])));
-        // The key id is mended once its turn is over.
+        // The key id is valid again once its fault has been removed.
         let named = hello[KEY_ID..][..8] == good[KEY_ID..][..8];
         let expected = match fault.offset {
             COMMAND => expected_v1(&sides, Status::UNKNOWN_COMMAND, 0),
             VERSION => expected_v1(&sides, Status::UNSUPPORTED_VERSION, 77),
-            // The faulty version byte is still there when the size is at fault.
+            // The size fault comes before the version fault, so the bad version byte is still present.
             SIZE => expected_v1(&sides, Status::MALFORMED_FRAME, 77),
             _ => expected_v2(&sides, &hello, fault.status, 0, named),
         };
@@ -156,18 +160,18 @@ fn check_order_v2(key_known: bool) {
 }
 
 #[test]
-fn version_2_with_an_unknown_key() {
+fn version_2_faults_are_checked_in_order_with_an_unknown_key() {
     check_order_v2(false);
 }
 
 #[test]
-fn version_2_with_a_known_key() {
+fn version_2_faults_are_checked_in_order_with_a_known_key() {
     check_order_v2(true);
 }
 
-/// One fault at a time, so that nothing but its own check can refuse it.
+/// Injects one fault at a time, so that only the check for that fault can refuse the Hello.
 #[test]
-fn each_fault_alone() {
+fn each_fault_alone_gives_its_status() {
     let sides = strict_sides();
     let good = good_hello(&sides);
     for fault in &FAULTS {
@@ -180,14 +184,14 @@ fn each_fault_alone() {
     }
 }
 
-/// Version 1 has no key id, release or flags of its own, so those are not among its faults.
+/// Version 1 has no key id, release or flags, so those faults are skipped.
 #[test]
-fn version_1() {
+fn version_1_faults_are_checked_in_order() {
     let mut sides = Sides::new(Version::V1);
     sides.acceptor.roster = [0, 2].map(ReplicaId).into_iter().collect();
-    sides.acceptor.releases = 9..=9; // not asked in version 1
+    sides.acceptor.releases = 9..=9; // not checked in version 1
     let good = good_hello(&sides);
-    let told = |status: Status| if status.0 <= 5 { status } else { Status(1) };
+    let wire_status = |status: Status| if status.0 <= 5 { status } else { Status(1) };
     let unused = [KEY_ID, RELEASE, FLAGS];
     let faults: Vec<_> = FAULTS.iter().filter(|fault| !unused.contains(&fault.offset)).collect();
     for (first, fault) in faults.iter().enumerate() {
@@ -197,12 +201,12 @@ fn version_1() {
         assert!(!rejection.authenticated);
         let expected = match fault.offset {
             SIZE | VERSION => expected_v1(&sides, fault.status, 77),
-            _ => expected_v1(&sides, told(fault.status), 0),
+            _ => expected_v1(&sides, wire_status(fault.status), 0),
         };
         assert_eq!(reply, expected, "{}", fault.status);
         assert!(reply[RELEASE..COMMAND] == [0; 4] && reply[VERSION + 1..] == [0; 62]);
     }
-    // What the acceptor refuses by its own settings, in turn.
+    // Rejects caused by the acceptor's own settings: first the policy, then availability.
     sides.acceptor.flags.required = Flags::SEALED;
     for status in [Status::POLICY_MISMATCH, Status::BUSY] {
         let (reply, rejection) = refusal(&sides, &good, BUSY);
@@ -213,10 +217,10 @@ fn version_1() {
     sides.answer(&good).unwrap();
 }
 
-/// A byte that version 1 does not use is set, and the acceptor does not speak version 1: the
-/// version comes first.
+/// The acceptor does not allow version 1, and the version 1 Hello has other faults too. The reject reports
+/// the version.
 #[test]
-fn the_lowest_version_is_checked_before_unused_bytes() {
+fn min_version_is_checked_before_unused_bytes() {
     let mut sides = Sides::new(Version::V1);
     let mut hello = good_hello(&sides);
     sides.acceptor.min_version = Version::V2;
@@ -228,7 +232,7 @@ fn the_lowest_version_is_checked_before_unused_bytes() {
     }
 }
 
-/// The dialer's report of a reject that the acceptor made of the dialer's own Hello.
+/// Runs a handshake that the acceptor refuses, and returns the reject as the dialer reports it.
 fn reported(sides: &Sides, availability: Availability) -> PeerReject {
     let (waiting, hello) = sides.dial();
     let (reply, rejection) = refusal(sides, hello.bytes(), availability);
@@ -240,11 +244,11 @@ fn reported(sides: &Sides, availability: Availability) -> PeerReject {
     reject
 }
 
-/// Two honest nodes whose configurations do not fit.
+/// Both nodes are honest, but their configurations do not match.
 #[test]
-fn what_the_dialer_reports() {
-    type Misfit = (Status, bool, fn(&mut Sides));
-    let misfits: [Misfit; 7] = [
+fn dialer_reports_each_configuration_mismatch() {
+    type Mismatch = (Status, bool, fn(&mut Sides));
+    let mismatches: [Mismatch; 7] = [
         (Status::CLUSTER_MISMATCH, true, |sides| sides.acceptor.local.cluster = cluster_id("other")),
         (Status::DIRECTIONAL_RULE, true, |sides| sides.dialer.local.replica = ReplicaId(1)),
         (Status::NOT_ALLOWED, true, |sides| sides.dialer.local.replica = ReplicaId(1)),
@@ -253,16 +257,16 @@ fn what_the_dialer_reports() {
         (Status::POLICY_MISMATCH, true, |sides| sides.dialer.flags = FlagPolicy::default()),
         (Status::OK, true, |_| {}),
     ];
-    for (status, authenticated, misfit) in misfits {
+    for (status, authenticated, misconfigure) in mismatches {
         let mut sides = strict_sides();
-        misfit(&mut sides);
+        misconfigure(&mut sides);
         if status.is_ok() {
             sides.run();
             continue;
         }
         let (waiting, hello) = sides.dial();
         if status == Status::DIRECTIONAL_RULE {
-            // The address of replica 2 leads to replica 1.
+            // The address configured for replica 2 actually belongs to replica 1.
             sides.acceptor.local.replica = ReplicaId(1);
         }
         let (reply, rejection) = refusal(&sides, hello.bytes(), Availability::Open);
@@ -278,10 +282,10 @@ fn what_the_dialer_reports() {
     assert!(draining.authenticated);
 }
 
-/// A Hello that was changed on the way is refused with a MAC over what arrived, which is not
-/// what the dialer sent: to the dialer the reject is a hint, or no reject of its version at all.
+/// The acceptor signs its reject over the modified Hello, not the one that the dialer sent. The dialer
+/// therefore sees an unauthenticated reject, or a frame of the wrong version.
 #[test]
-fn what_the_dialer_reports_of_a_hello_changed_on_the_way() {
+fn reject_of_a_hello_modified_in_transit_is_unauthenticated() {
     let sides = strict_sides();
     for fault in &FAULTS {
         let (waiting, hello) = sides.dial();
@@ -299,7 +303,7 @@ fn what_the_dialer_reports_of_a_hello_changed_on_the_way() {
 }
 
 #[test]
-fn version_1_rejects_are_hints() {
+fn version_1_rejects_are_unauthenticated() {
     let mut sides = Sides::new(Version::V1);
     let busy = reported(&sides, BUSY);
     assert_eq!((busy.status, busy.retry_after_ms, busy.authenticated), (Status::UNKNOWN_COMMAND, 0, false));
@@ -310,9 +314,9 @@ fn version_1_rejects_are_hints() {
     assert_eq!(reported(&sides, Availability::Open).status, Status::UNKNOWN_COMMAND);
 }
 
-/// The late reject of a Finish with a wrong MAC (H-9).
+/// H-9.
 #[test]
-fn mac_mismatch() {
+fn finish_with_a_wrong_mac_gets_a_late_reject() {
     for version in [Version::V1, Version::V2] {
         let sides = Sides::new(version);
         let (waiting, hello) = sides.dial();
@@ -332,9 +336,10 @@ fn mac_mismatch() {
     }
 }
 
-/// A Finish is read as the version that it names, before that is held against the Hello's (D-4).
+/// D-4: a Finish is first parsed as the version that it declares. Only then is that version compared with the
+/// Hello's.
 #[test]
-fn a_finish_of_the_other_version() {
+fn finish_of_another_version_is_refused() {
     let sides = Sides::new(Version::V2);
     for (is_version_1, status) in [(false, Status::MALFORMED_FRAME), (true, Status::UNSUPPORTED_VERSION)] {
         let (waiting, hello) = sides.dial();
@@ -350,9 +355,9 @@ fn a_finish_of_the_other_version() {
     }
 }
 
-/// Every code there is, and one that there is not, from `Verified::refuse` to the dialer.
+/// Sends every defined status, and an undefined one, from `Verified::refuse` to the dialer.
 #[test]
-fn every_status_arrives() {
+fn late_reject_delivers_every_status() {
     let mut arrived = BTreeSet::new();
     for status in (1..=14).chain([77]).map(Status) {
         let retry_after_ms = if matches!(status, Status::BUSY | Status::DRAINING) { 40 } else { 0 };
@@ -363,16 +368,16 @@ fn every_status_arrives() {
             let ((), reply, rejection) = run.verified.refuse(status, 40).into_parts();
             assert_eq!((rejection.status, rejection.authenticated), (status, v2));
             assert_eq!(rejection.claimed, Some(ReplicaId(0)));
-            let told = if v2 || status.0 <= 5 { status } else { Status::UNKNOWN_COMMAND };
+            let wire_status = if v2 || status.0 <= 5 { status } else { Status::UNKNOWN_COMMAND };
             let expected = match version {
-                Version::V1 => expected_v1(&sides, told, 0),
-                Version::V2 => expected_v2(&sides, run.hello.bytes(), told, retry_after_ms, true),
+                Version::V1 => expected_v1(&sides, wire_status, 0),
+                Version::V2 => expected_v2(&sides, run.hello.bytes(), wire_status, retry_after_ms, true),
             };
             assert_eq!(reply, expected, "{status} in version {version}");
             let late = late_reject(run.dialed, &reply).unwrap();
             let retry_after_ms = if v2 { retry_after_ms } else { 0 };
             let from = ReplicaId(2);
-            assert_eq!(late, PeerReject::new(from, told, retry_after_ms, v2));
+            assert_eq!(late, PeerReject::new(from, wire_status, retry_after_ms, v2));
             if v2 {
                 arrived.insert(late.status.0);
             }
@@ -381,7 +386,7 @@ fn every_status_arrives() {
     assert!(arrived.iter().copied().eq((1..=14).chain([77])));
 }
 
-/// The same codes as the first answer, which is all that an acceptor of another make may send.
+/// Another implementation may send any of these statuses in place of the challenge.
 #[test]
 fn every_status_is_read_instead_of_a_challenge() {
     for status in (1..=14).chain([77]).map(Status) {
@@ -401,7 +406,7 @@ fn every_status_is_read_instead_of_a_challenge() {
 }
 
 #[test]
-fn a_second_process_of_a_replica_is_told_so() {
+fn duplicate_replica_gets_a_clear_reject() {
     let run = Sides::new(Version::V2).run();
     let rejected = run.verified.refuse(Status::DUPLICATE_REPLICA, 0);
     assert!(rejected.rejection().to_string().contains("duplicate_replica (11)"));
@@ -415,11 +420,11 @@ fn a_second_process_of_a_replica_is_told_so() {
     );
 }
 
-/// H-12, from both sides.
+/// H-12, with authentication disabled first at the dialer and then at the acceptor.
 #[test]
-fn a_node_without_authentication_and_one_with() {
-    // The dialer does not authenticate: told auth_required whatever the lowest version is, and
-    // only once all that comes before is right.
+fn authenticated_and_unauthenticated_nodes_refuse_each_other() {
+    // An unauthenticated dialer gets `auth_required` regardless of `min_version`, provided that the earlier
+    // checks pass.
     let sides = Sides::new(Version::V2);
     let plain = |local: &Local| disabled::dial((), local, ReplicaId(2)).unwrap();
     let (dialed, hello) = plain(&dialer_config(0).local);
@@ -427,28 +432,31 @@ fn a_node_without_authentication_and_one_with() {
     assert_eq!(rejection.status, Status::AUTH_REQUIRED);
     assert_eq!(reply, expected_v1(&sides, Status::AUTH_REQUIRED, 0));
     assert_eq!(late_reject(dialed, &reply).unwrap().status, Status::AUTH_REQUIRED);
-    let mut stranger = dialer_config(0).local;
-    stranger.cluster = cluster_id("other");
-    let (_, hello) = plain(&stranger);
+    let mut foreign = dialer_config(0).local;
+    foreign.cluster = cluster_id("other");
+    let (_, hello) = plain(&foreign);
     assert_eq!(refusal(&sides, hello.bytes(), BUSY).1.status, Status::CLUSTER_MISMATCH);
 
-    // The acceptor does not: policy_mismatch, in version 1 as far as it can be said.
-    for (version, told) in [(Version::V1, Status::UNKNOWN_COMMAND), (Version::V2, Status::POLICY_MISMATCH)] {
+    // An unauthenticated acceptor answers `policy_mismatch`. Version 1 lacks that status and sends
+    // `unknown_command`.
+    for (version, wire_status) in
+        [(Version::V1, Status::UNKNOWN_COMMAND), (Version::V2, Status::POLICY_MISMATCH)]
+    {
         let sides = Sides::new(version);
         let (waiting, hello) = sides.dial();
         let state = disabled::accept((), &sides.acceptor.local, sides.acceptor.roster);
         let ((), reply, rejection) = state.receive(hello.bytes(), BUSY).unwrap_err().into_parts();
         assert_eq!((rejection.status, rejection.authenticated), (Status::POLICY_MISMATCH, false));
         let expected = match version {
-            Version::V1 => expected_v1(&sides, told, 0),
-            Version::V2 => expected_v2(&sides, hello.bytes(), told, 0, false),
+            Version::V1 => expected_v1(&sides, wire_status, 0),
+            Version::V2 => expected_v2(&sides, hello.bytes(), wire_status, 0, false),
         };
         assert_eq!(reply, expected);
         let DialError::Rejected(reject) = waiting.receive(&reply).unwrap_err().error else { panic!() };
-        assert_eq!((reject.status, reject.authenticated), (told, false));
+        assert_eq!((reject.status, reject.authenticated), (wire_status, false));
     }
 
-    // And it checks all else in the order of H-11 first.
+    // That acceptor still runs the earlier checks first, in the order of H-11.
     let sides = strict_sides();
     let good = good_hello(&sides);
     let faults: Vec<_> = FAULTS[..7].iter().collect();
@@ -464,9 +472,9 @@ fn a_node_without_authentication_and_one_with() {
     assert_eq!(rejected.rejection().status, Status::BUSY);
 }
 
-/// Nobody but a Hello has a say in the reject: the fields of any other command are not read.
+/// The acceptor reads no field of a frame that is not a Hello, so the reject is always the same.
 #[test]
-fn a_first_frame_that_is_no_hello() {
+fn first_frame_other_than_a_hello_is_an_unknown_command() {
     let sides = strict_sides();
     for command in (0..=u8::MAX).filter(|&command| command != Command::REPLICA_HELLO.0) {
         let mut frame = good_hello(&sides);

@@ -1,5 +1,5 @@
-//! Every state against every frame. The outcomes are in `snapshots/state_table.txt`, one line
-//! each, so that a change of any of them shows in review.
+//! Feeds every kind of frame to every handshake state. The outcomes are recorded one per line in
+//! `tests/snapshots/state_table.txt`, so any change shows up in review.
 
 use std::fmt::Write as _;
 
@@ -17,7 +17,8 @@ use replink_tests::snapshot;
 
 type Frame = [u8; 256];
 
-/// Both versions' handshakes are this one, so that each state meets the frames of its own.
+/// Returns the sides for `version`. The states and the frames both come from these, so each state also
+/// receives the frames of its own handshake.
 fn sides(version: Version) -> Sides {
     match version {
         Version::V1 => Sides::new(version),
@@ -54,7 +55,7 @@ fn frames() -> Vec<(String, Frame)> {
         }
     }
 
-    // D-12.
+    // Rejects sent by the dialer (D-12).
     let run = sides(Version::V2).run();
     let dialer = RawPeer::new(0, SECRET);
     for code in [0, 9, 12, 13, 77] {
@@ -91,7 +92,7 @@ fn control_frames(sending: &mut Sending) -> [(&'static str, Frame); 3] {
     frames.map(|(name, frame)| (name, *frame.header().bytes()))
 }
 
-/// A frame that this end sends: command, version and status.
+/// Describes an outgoing frame: its command, version and status, and whether it has a MAC.
 fn sent(frame: &Frame) -> String {
     let header = GenericHeader::view(frame);
     let fields = HandshakeFields::view(header);
@@ -186,7 +187,7 @@ fn disabled_link(accepted: bool) -> Authenticated<()> {
 }
 
 #[test]
-fn every_state_with_every_frame() {
+fn every_state_handles_every_frame_as_in_the_snapshot() {
     type State = (&'static str, Box<dyn Fn(&Frame) -> String>);
     let handshake = |name, outcome: fn(Version, &Frame) -> String, version| -> State {
         (name, Box::new(move |frame| outcome(version, frame)))

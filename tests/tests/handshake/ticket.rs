@@ -1,4 +1,5 @@
-//! Tickets: what they carry, and what they are not good for.
+//! Tests of tickets, which carry a link's session state to another process during a hand-off: their format,
+//! and the conditions under which they are refused.
 
 use std::sync::Arc;
 
@@ -48,12 +49,12 @@ fn redeem(
     }
 }
 
-/// The first ticket of a transfer: the dialer's, replica 0.
+/// Issues the first ticket of a transfer, for the dialer's end (replica 0) of a new link.
 fn ticket(kind: LinkKind) -> Vec<u8> {
     issue(&mut TicketIssuer::new(NONCE), Ends::new(kind).dialer, &local(0), kind)
 }
 
-/// What becomes of it as the first of a transfer.
+/// Redeems `ticket` as the first ticket of a transfer.
 fn outcome(ticket: &[u8], terms: &TicketTerms, kind: LinkKind) -> Result<(Receiving, Sending), TicketError> {
     redeem(&mut redeemer(), ticket, terms, kind, &BINDING)
 }
@@ -63,11 +64,11 @@ fn error(ticket: &[u8], terms: &TicketTerms) -> TicketError {
 }
 
 #[test]
-fn both_roles_of_every_kind_of_link_go_on_where_they_were() {
+fn both_ends_of_every_link_kind_resume_from_a_ticket() {
     for kind in EVERY_KIND {
         let Ends { mut dialer, mut acceptor } = Ends::new(kind);
         let is_v2 = matches!(kind, LinkKind::V2 | LinkKind::Sealed);
-        let mut heard = None;
+        let mut last_ping = None;
         for counter in 1..=3 {
             let Some((sent, ping)) = dialer.1.control_mut().ping() else { break };
             assert_eq!(sent, counter);
@@ -80,30 +81,34 @@ fn both_roles_of_every_kind_of_link_go_on_where_they_were() {
                 dialer.0.control_mut().open_control(answer.header()).unwrap(),
                 ControlMessage::Pong { echo: counter }
             );
-            heard = Some(ping);
+            last_ping = Some(ping);
         }
         let replayed = acceptor.1.control_mut().pong(9);
         let (peers, cluster) = ((*dialer.0.peer(), *acceptor.0.peer()), dialer.0.cluster());
 
-        let move_on = |halves, replica: u8| {
+        let hand_off = |halves, replica: u8| {
             let ticket = issue(&mut TicketIssuer::new(NONCE), halves, &local(replica), kind);
             assert_eq!(ticket.len(), TICKET_LEN);
             outcome(&ticket, &terms(local(replica)), kind).unwrap()
         };
-        dialer = move_on(dialer, 0);
-        acceptor = move_on(acceptor, 2);
+        dialer = hand_off(dialer, 0);
+        acceptor = hand_off(acceptor, 2);
         assert_eq!((*dialer.0.peer(), *dialer.1.peer()), (peers.0, peers.0));
         assert_eq!((*acceptor.0.peer(), *acceptor.1.peer()), (peers.1, peers.1));
         assert_eq!((dialer.0.cluster(), dialer.1.cluster()), (cluster, cluster));
 
-        if let Some(heard) = heard {
-            let error = acceptor.0.control_mut().open_control(heard.header()).unwrap_err();
-            assert_eq!(error, ControlError::Counter { last: 3, found: 3 }, "what was heard before");
+        if let Some(last_ping) = last_ping {
+            let error = acceptor.0.control_mut().open_control(last_ping.header()).unwrap_err();
+            assert_eq!(
+                error,
+                ControlError::Counter { last: 3, found: 3 },
+                "a ping from before the hand-off is a replay"
+            );
         }
         let ping = dialer.1.control_mut().ping();
         assert_eq!(ping.is_some(), is_v2);
         if let Some((counter, ping)) = ping {
-            assert_eq!(counter, 4, "the counter goes on");
+            assert_eq!(counter, 4, "the counter continues");
             assert_eq!(
                 acceptor.0.control_mut().open_control(ping.header()).unwrap(),
                 ControlMessage::Ping { counter }
@@ -119,9 +124,9 @@ fn both_roles_of_every_kind_of_link_go_on_where_they_were() {
     }
 }
 
-/// Every field and the MAC, by hand after `docs/hand-off.md`.
+/// Checks every field and the MAC against `docs/internals/hand-off.md`.
 #[test]
-fn the_format_is_the_documented_one() {
+fn ticket_format_matches_the_documentation() {
     let run = Sides::with_flags(Flags::EPHEMERAL).run();
     let session_peer = *run.dialed.peer();
     let ((), session): ((), Session) = run.dialed.into_parts();
@@ -143,7 +148,7 @@ fn the_format_is_the_documented_one() {
     assert_eq!(fields[56..64], local(0).incarnation.to_le_bytes());
     assert_eq!(fields[64..80], [0, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]);
     assert_ne!(fields[80..112], fields[112..144]);
-    assert_eq!(fields[144..224], [0; 80], "it is not sealed");
+    assert_eq!(fields[144..224], [0; 80], "an unsealed link has no record state");
 
     let key = blake3::derive_key("replink replica-auth v2 psk->hand-off-key", SECRET);
     let payload = blake3::hash(b"payload");
@@ -159,7 +164,7 @@ fn the_format_is_the_documented_one() {
     ];
     assert_eq!(mac, blake3::keyed_hash(&key, &input.concat()).as_bytes());
 
-    // Without authentication the key is no secret.
+    // With authentication disabled, the MAC key is a public constant.
     let ticket = self::ticket(LinkKind::Disabled);
     let (fields, mac) = ticket.split_at(224);
     assert_eq!(fields[..4], [2, 1, 0, 0]);
@@ -169,15 +174,15 @@ fn the_format_is_the_documented_one() {
     assert_eq!(mac, blake3::keyed_hash(&key, &input.concat()).as_bytes());
 }
 
-/// What the ticket of a sealed link has besides.
+/// Checks the fields that only a sealed link uses.
 #[test]
-fn a_sealed_links_ticket_has_its_numbers_and_secrets() {
+fn ticket_of_a_sealed_link_has_record_numbers_and_secrets() {
     let ticket = ticket(LinkKind::Sealed);
     assert_eq!(ticket[24..26], [8, 0], "flags");
     assert_eq!(ticket[144..160], [0; 16], "no record was opened or sealed");
     let keys: Vec<_> = ticket[80..144].chunks(32).chain(ticket[160..224].chunks(32)).collect();
     for (index, key) in keys.iter().enumerate() {
-        assert!(**key != [0; 32] && !keys[..index].contains(key), "a key of its own for each purpose");
+        assert!(**key != [0; 32] && !keys[..index].contains(key), "each key must be distinct");
     }
 }
 
@@ -196,7 +201,7 @@ fn a_ticket_with_any_bit_changed_is_refused() {
     }
 }
 
-/// The format before this one, which carried seals, and one that comes behind it.
+/// Format 2 is current. Both older and newer formats are refused.
 #[test]
 fn a_ticket_of_another_format_is_refused() {
     for found in [0, 1, 3, 255] {
@@ -241,7 +246,7 @@ fn random_bytes_are_refused_without_a_panic() {
 }
 
 #[test]
-fn a_ticket_is_good_for_one_socket_and_one_payload() {
+fn ticket_is_bound_to_its_socket_and_payload() {
     for kind in EVERY_KIND {
         let good = ticket(kind);
         let others: [TicketBinding<'_>; 6] = [
@@ -262,18 +267,18 @@ fn a_ticket_is_good_for_one_socket_and_one_payload() {
 }
 
 #[test]
-fn a_ticket_is_good_once_at_its_place_of_one_transfer() {
+fn ticket_is_valid_only_at_its_position_in_one_transfer() {
     for kind in EVERY_KIND {
         let mut issuer = TicketIssuer::new(NONCE);
         let tickets: Vec<_> =
             (0..3).map(|_| issue(&mut issuer, Ends::new(kind).dialer, &local(0), kind)).collect();
         let mut redeemer = redeemer();
-        let mut try_it =
+        let mut try_redeem =
             |ticket: &[u8]| redeem(&mut redeemer, ticket, &terms(local(0)), kind, &BINDING).map(|_| ());
-        assert_eq!(try_it(&tickets[0]), Ok(()));
-        assert_eq!(try_it(&tickets[0]), Err(TicketError::Mac), "used before");
-        assert_eq!(try_it(&tickets[1]), Err(TicketError::Mac), "its place has passed");
-        assert_eq!(try_it(&tickets[1]), Err(TicketError::Mac));
+        assert_eq!(try_redeem(&tickets[0]), Ok(()));
+        assert_eq!(try_redeem(&tickets[0]), Err(TicketError::Mac), "already redeemed");
+        assert_eq!(try_redeem(&tickets[1]), Err(TicketError::Mac), "its position has passed");
+        assert_eq!(try_redeem(&tickets[1]), Err(TicketError::Mac));
 
         let mut other = TicketRedeemer::new(Nonce::new([8; 32]).unwrap());
         let result = redeem(&mut other, &tickets[0], &terms(local(0)), kind, &BINDING);
@@ -282,7 +287,7 @@ fn a_ticket_is_good_once_at_its_place_of_one_transfer() {
 }
 
 #[test]
-fn a_ticket_is_good_for_one_replica_of_one_cluster_and_its_incarnation() {
+fn ticket_is_bound_to_its_cluster_replica_and_incarnation() {
     let good = ticket(LinkKind::V2);
     let with = |change: fn(&mut TicketTerms)| {
         let mut terms = terms(local(0));
@@ -317,9 +322,9 @@ fn a_ticket_is_good_for_one_replica_of_one_cluster_and_its_incarnation() {
     assert_eq!(outcome(&ticket(LinkKind::V1), &strict, LinkKind::V1).unwrap_err(), TicketError::Terms);
 }
 
-/// The key's id is public: a forger may name a key, but has not got it.
+/// Key ids are public, so a forger can name a key without holding it.
 #[test]
-fn another_key_under_the_same_id_does_not_exist() {
+fn ticket_with_a_substituted_key_id_is_refused() {
     let good = ticket(LinkKind::V2);
     let other = key(OTHER_SECRET).id();
     let mut renamed = good;
@@ -330,7 +335,7 @@ fn another_key_under_the_same_id_does_not_exist() {
 }
 
 #[test]
-fn a_pair_key_is_good_for_its_pair_only() {
+fn ticket_under_a_pair_key_needs_that_pair_key() {
     let root = Secret::new(SECRET.to_vec()).unwrap();
     let pair_ring = |a: u8, b: u8| {
         let secret = Secret::for_pair(&App::default(), &root, ReplicaId(a), ReplicaId(b));
@@ -350,7 +355,7 @@ fn a_pair_key_is_good_for_its_pair_only() {
 }
 
 #[test]
-fn tickets_of_links_that_proved_nothing_say_so() {
+fn tickets_of_unauthenticated_links_are_recognizable() {
     for kind in EVERY_KIND {
         assert_eq!(disabled::is_ticket(&ticket(kind)), matches!(kind, LinkKind::Disabled));
     }
@@ -358,7 +363,7 @@ fn tickets_of_links_that_proved_nothing_say_so() {
 }
 
 #[test]
-fn proved_and_unproved_links_are_not_taken_for_each_other() {
+fn authenticated_and_unauthenticated_tickets_are_not_interchangeable() {
     let terms = terms(local(0));
     let wrong = TicketError::Authentication;
     assert_eq!(outcome(&ticket(LinkKind::Disabled), &terms, LinkKind::V2).unwrap_err(), wrong);
@@ -374,7 +379,7 @@ fn proved_and_unproved_links_are_not_taken_for_each_other() {
 }
 
 #[test]
-fn a_ticket_that_can_not_be_issued_uses_up_no_place() {
+fn failed_issue_does_not_consume_a_position() {
     let mut issuer = TicketIssuer::new(NONCE);
     let mut refused =
         |halves, local: &Local, ring: &KeyRing| issuer.issue(halves, local, ring, &BINDING).unwrap_err();
@@ -389,7 +394,7 @@ fn a_ticket_that_can_not_be_issued_uses_up_no_place() {
     assert_eq!(refused(mixed, &local(0), &held), IssueError::Halves);
     let mixed = (ends().dialer.0, Ends::new(LinkKind::V1).dialer.1);
     assert_eq!(refused(mixed, &local(0), &held), IssueError::Halves);
-    // S-3: a record was broken.
+    // S-3: a record failed to verify.
     let (receiving, sending) = Ends::new(LinkKind::Sealed).dialer;
     let (control, mut opener) = receiving.into_parts();
     opener.as_mut().unwrap().open(&[1], &[0; 16], &mut [0]).unwrap_err();
@@ -400,7 +405,7 @@ fn a_ticket_that_can_not_be_issued_uses_up_no_place() {
 }
 
 #[test]
-fn a_late_reject_is_not_known_after_the_hand_off() {
+fn late_reject_is_not_recognized_after_a_hand_off() {
     let run = Sides::new(Version::V2).run();
     let ((), reply, _) = run.verified.refuse(replink_frame::Status::BUSY, 250).into_parts();
     let ((), session): ((), Session) = run.dialed.into_parts();
@@ -412,12 +417,12 @@ fn a_late_reject_is_not_known_after_the_hand_off() {
 }
 
 #[test]
-fn nothing_shows_what_is_in_a_ticket() {
+fn ticket_contents_are_redacted() {
     let halves = Ends::new(LinkKind::Sealed).dialer;
     let ticket = TicketIssuer::new(NONCE).issue(halves, &local(0), &ring(&[SECRET]), &BINDING).unwrap();
     assert_eq!(format!("{ticket:?}"), "Ticket(redacted)");
     assert_eq!(format!("{ticket:#?}"), "Ticket(redacted)");
-    assert!(!format!("{BINDING:?}").contains("112"), "no bytes of the payload");
+    assert!(!format!("{BINDING:?}").contains("112"), "the payload must not be shown");
     let keys = [&ticket.bytes()[80..144], &ticket.bytes()[160..224]].concat();
     let (receiving, sending) = outcome(ticket.bytes(), &terms(local(0)), LinkKind::V2).unwrap();
     for text in [format!("{receiving:?}"), format!("{sending:?}")] {

@@ -1,4 +1,4 @@
-//! Known answers for both roles, byte for byte, and every single-bit flip refused.
+//! Known-answer tests for the dialer and the acceptor, and checks that every single-bit flip is refused.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use replink_tests::frames::ROOMY;
 use replink_tests::vectors::{self, VectorV1, VectorV2, unhex};
 use replink_transport::{Inbound, Received};
 
-/// What both kinds of vector have in common, as the API takes it.
+/// The inputs of a version 1 or version 2 vector, converted to API types. Arrays hold the dialer's value
+/// first.
 struct Case {
     app: App,
     cluster: ClusterId,
@@ -70,7 +71,7 @@ impl Case {
         (state, *challenge.bytes())
     }
 
-    /// Both roles against the recorded frames, each on its own.
+    /// Checks each role separately against the recorded frames. Returns the dialer's and the acceptor's end.
     fn check(&self, hello: &[u8; 256], challenge: &[u8; 256], finish: &[u8; 256]) -> [Authenticated<()>; 2] {
         let (dialing, our_hello) = self.dial();
         assert_eq!(&our_hello, hello, "hello");
@@ -140,7 +141,7 @@ impl From<&VectorV2> for Case {
 }
 
 #[test]
-fn version_1_both_roles() {
+fn both_roles_match_the_version_1_vectors() {
     let vectors = vectors::v1();
     assert_eq!(vectors.len(), 10);
     for vector in &vectors {
@@ -155,7 +156,7 @@ fn version_1_both_roles() {
 }
 
 #[test]
-fn version_2_both_roles() {
+fn both_roles_match_the_version_2_vectors() {
     let vectors = vectors::v2();
     assert_eq!(vectors.len(), 20);
     for vector in &vectors {
@@ -172,7 +173,7 @@ fn version_2_both_roles() {
 }
 
 #[test]
-fn pair_secrets() {
+fn pair_secrets_match_the_vectors() {
     let mut pairs = 0;
     for vector in vectors::v2() {
         if !vector.pairwise {
@@ -184,7 +185,7 @@ fn pair_secrets() {
         let root = Secret::new(vector.root_secret.clone()).unwrap();
         let (a, b) = (ReplicaId(vector.dialer), ReplicaId(vector.acceptor));
         for (a, b) in [(a, b), (b, a)] {
-            // K-3: the id of the derived key is the vector's, so its secret is.
+            // K-3: the secret cannot be read back, but equal key ids imply equal secrets.
             let key = Key::derive(&app, &Secret::for_pair(&app, &root, a, b));
             assert_eq!(key.id(), KeyId(vector.key_id));
         }
@@ -210,7 +211,7 @@ fn busy_is_an_authenticated_reject() {
 }
 
 #[test]
-fn goodbye_of_the_dialer() {
+fn dialer_goodbye_matches_the_vectors() {
     for vector in vectors::v2() {
         let [dialed, accepted] = Case::from(&vector).check(&vector.hello, &vector.challenge, &vector.finish);
         let (_, mut sending) = dialed.into_parts().1.split();
@@ -232,7 +233,7 @@ fn flips(frame: &[u8; 256]) -> impl Iterator<Item = [u8; 256]> {
     })
 }
 
-/// H-5: every byte of all three frames is authenticated. With all flags in play.
+/// H-5: every byte of all three frames is authenticated. The vector has both flags set.
 #[test]
 fn every_bit_flip_of_a_version_2_handshake_is_refused() {
     let vector = &vectors::v2()[2];
@@ -240,31 +241,32 @@ fn every_bit_flip_of_a_version_2_handshake_is_refused() {
     let case = Case::from(vector);
     let mut accepted_hellos = 0;
     for hello in flips(&vector.hello) {
-        // A Hello that still reads as one is answered; the dialer then refuses the answer, and
-        // the acceptor the Finish.
+        // The acceptor answers a Hello that still parses. The dialer then refuses the challenge, and the
+        // acceptor refuses the Finish.
         if let Ok((accepting, challenge)) = case.accept().receive(&hello, Availability::Open, case.fresh(1)) {
             accepted_hellos += 1;
             let failed = case.dial().0.receive(challenge.bytes()).unwrap_err();
-            assert!(failed.reply.is_none(), "who proves nothing is owed nothing");
+            assert!(failed.reply.is_none(), "an unauthenticated acceptor gets no reply");
             assert!(accepting.receive(&vector.finish).is_err());
         }
     }
     assert!(accepted_hellos > 0);
     for challenge in flips(&vector.challenge) {
         let failed = case.dial().0.receive(&challenge).unwrap_err();
-        assert!(failed.reply.is_none(), "who proves nothing is owed nothing");
+        assert!(failed.reply.is_none(), "an unauthenticated acceptor gets no reply");
     }
     for finish in flips(&vector.finish) {
         assert!(case.challenge(&vector.hello).0.receive(&finish).is_err());
     }
     for reject in flips(&vector.reject_busy) {
         if let DialError::Rejected(reject) = case.dial().0.receive(&reject).unwrap_err().error {
-            assert!(!reject.authenticated, "a flipped reject is a hint");
+            assert!(!reject.authenticated, "a flipped reject must be unauthenticated");
         }
     }
 }
 
-/// H-4 covers less than H-5, but its frames have no byte that may vary.
+/// The version 1 MAC (H-4) covers fewer bytes than that of version 2 (H-5), but all other bytes have fixed
+/// values.
 #[test]
 fn every_bit_flip_of_a_version_1_handshake_is_refused() {
     let vector = &vectors::v1()[1];
@@ -272,20 +274,20 @@ fn every_bit_flip_of_a_version_1_handshake_is_refused() {
     for hello in flips(&vector.hello) {
         if let Ok((accepting, challenge)) = case.accept().receive(&hello, Availability::Open, case.fresh(1)) {
             let failed = case.dial().0.receive(challenge.bytes()).unwrap_err();
-            assert!(failed.reply.is_none(), "who proves nothing is owed nothing");
+            assert!(failed.reply.is_none(), "an unauthenticated acceptor gets no reply");
             assert!(accepting.receive(&vector.finish).is_err());
         }
     }
     for challenge in flips(&vector.challenge) {
         let failed = case.dial().0.receive(&challenge).unwrap_err();
-        assert!(failed.reply.is_none(), "who proves nothing is owed nothing");
+        assert!(failed.reply.is_none(), "an unauthenticated acceptor gets no reply");
     }
     for finish in flips(&vector.finish) {
         assert!(case.challenge(&vector.hello).0.receive(&finish).is_err());
     }
 }
 
-/// Where flag 8 was selected: what the dialer seals with, and what the acceptor opens with.
+/// Returns the dialer's sealer and the acceptor's opener. The vector must have the `SEALED` flag.
 fn records_of(vector: &VectorV2) -> (RecordSealer, RecordOpener) {
     let [dialed, accepted] = Case::from(vector).check(&vector.hello, &vector.challenge, &vector.finish);
     let sealer = dialed.into_parts().1.split().1.into_parts().1.unwrap();
@@ -300,40 +302,40 @@ fn sealed_vectors() -> Vec<VectorV2> {
     sealed
 }
 
-/// Seals `plaintext`, opens what comes of it, and returns that.
+/// Seals `plaintext`, checks that the record opens to the same bytes, and returns the record.
 fn seal_and_open(sealer: &mut RecordSealer, opener: &mut RecordOpener, plaintext: &[u8]) -> Vec<u8> {
     let mut record = vec![0xaa; plaintext.len() + RECORD_OVERHEAD];
-    // In two pieces, of which one may be empty.
+    // Pass the plaintext in two pieces. The first may be empty.
     let (first, second) = plaintext.split_at(plaintext.len() / 3);
     sealer.seal([first, second], &mut record).unwrap();
-    let (head, behind) = record.split_first_chunk().unwrap();
+    let (head, rest) = record.split_first_chunk().unwrap();
     let len = opener.ciphertext_len(*head).unwrap();
-    let (ciphertext, tag) = behind.split_at(len);
+    let (ciphertext, tag) = rest.split_at(len);
     let mut result = vec![0xbb; len];
     opener.open(ciphertext, tag.try_into().unwrap(), &mut result).unwrap();
     assert!(result == plaintext);
     record
 }
 
-/// S-2: what did not verify is overwritten, whoever would look at it.
+/// S-2: the output buffer is wiped, so a caller cannot read unverified plaintext.
 #[test]
-fn nothing_is_left_of_a_record_that_does_not_verify() {
+fn output_is_zeroed_when_a_record_fails_to_verify() {
     for vector in sealed_vectors() {
         let (_, mut opener) = records_of(&vector);
         let mut record = vector.records[0].record.clone();
         *record.last_mut().unwrap() ^= 1;
-        let (head, behind) = record.split_first_chunk().unwrap();
+        let (head, rest) = record.split_first_chunk().unwrap();
         let len = opener.ciphertext_len(*head).unwrap();
-        let (ciphertext, tag) = behind.split_at(len);
+        let (ciphertext, tag) = rest.split_at(len);
         let mut result = vec![0xbb; len];
         assert!(opener.open(ciphertext, tag.try_into().unwrap(), &mut result).is_err());
         assert!(result.iter().all(|&byte| byte == 0));
     }
 }
 
-/// Section 5: the records of the dialer, sealed and opened.
+/// Section 5 of the protocol.
 #[test]
-fn records_of_the_dialer() {
+fn dialer_records_match_the_vectors() {
     for vector in sealed_vectors() {
         let (mut sealer, mut opener) = records_of(&vector);
         assert_eq!(vector.records.len(), 8);
@@ -344,16 +346,16 @@ fn records_of_the_dialer() {
     }
 }
 
-/// The same as a stream of frames, which begin and end anywhere in records (S-1).
+/// S-1: the same records decode as a stream of frames, which may begin and end anywhere in a record.
 #[test]
-fn frames_of_the_dialers_records() {
+fn dialer_records_decode_as_frames() {
     for vector in sealed_vectors() {
         let accepted =
             Case::from(&vector).check(&vector.hello, &vector.challenge, &vector.finish).into_iter().nth(1);
         let receiving = accepted.unwrap().into_parts().1.split().0;
         let mut inbound = Inbound::new(receiving, ROOMY.frame_size);
         let (mut wire, mut stream, mut opened) = (Vec::new(), Vec::new(), Vec::new());
-        // The one behind that seals a single byte, which begins no frame.
+        // Stop at the record that holds a single byte, which is not the start of a frame.
         for record in vector.records.iter().take_while(|record| record.plaintext.len() > 1) {
             wire.extend_from_slice(&record.record);
             stream.extend_from_slice(&record.plaintext);
@@ -375,9 +377,9 @@ fn frames_of_the_dialers_records() {
     }
 }
 
-/// S-4, around and behind steps to next secrets.
+/// S-4: checks records around and after the points where the record secret is replaced.
 #[test]
-fn records_much_later() {
+fn records_across_key_updates_match_the_vectors() {
     for vector in sealed_vectors() {
         let (mut sealer, mut opener) = records_of(&vector);
         assert!(vector.records_much_later.len() >= 4);

@@ -1,9 +1,10 @@
-//! `SharedOutbound` in every order that threads can come in: `just loom`.
+//! Model checks of `SharedOutbound` with loom, which explores thread interleavings. Run them with `just
+//! loom`.
 #![cfg(loom)]
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
-    reason = "tests fail by panicking, and say how far they went"
+    reason = "tests fail by panicking, and print how many interleavings they explored"
 )]
 
 mod model;

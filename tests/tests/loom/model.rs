@@ -1,8 +1,9 @@
-//! A link on a socket that takes what it likes, and several threads that send on it.
+//! The fixture for the loom tests: a `SharedOutbound` on a fake socket, with methods that act as its senders
+//! and its owner.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
-use std::sync::Mutex as StdMutex; // for what the model is not about
+use std::sync::Mutex as StdMutex; // for state that loom need not track
 
 use bytes::Bytes;
 use loom::sync::Mutex;
@@ -11,20 +12,20 @@ use loom::thread;
 use replink_frame::{Command, GenericHeader};
 use replink_tests::fixtures::local;
 use replink_tests::frames::{Ends, LinkKind, ROOMY};
+use replink_transport::codec::{NextWrite, OwnerRequest};
 use replink_transport::memory::{SLICES_MAX, SendBatch};
 use replink_transport::{
-    Attention, Flushed, GatherWrite, Inbound, Loan, Outbound, Received, Sent, SharedOutbound,
-    TakeOutboundError,
+    Flushed, GatherWrite, Inbound, Outbound, Received, Sent, SharedOutbound, TakeOutboundError,
 };
 
-/// A socket that has room for some bytes, takes at most so many at once, and notices when two
-/// threads write to it at the same time.
+/// A fake socket that accepts `room` more bytes in total and `at_once` bytes per write. It panics if two
+/// threads write concurrently.
 pub(crate) struct Wire {
     pub(crate) busy: AtomicBool,
     pub(crate) room: Mutex<usize>,
     at_once: usize,
     pub(crate) bytes: StdMutex<Vec<u8>>,
-    /// Fails with this when there is no room.
+    /// The error that a write returns when the socket is full.
     without_room: io::ErrorKind,
 }
 
@@ -42,9 +43,9 @@ impl GatherWrite for Wire {
     }
 }
 
-/// What the owner was asked to do.
+/// The requests that the link's owner has received.
 #[derive(Default)]
-pub(crate) struct Asked {
+pub(crate) struct OwnerRequests {
     pub(crate) flush: bool,
     pub(crate) writable: bool,
     pub(crate) closes: u32,
@@ -53,7 +54,7 @@ pub(crate) struct Asked {
 pub(crate) struct Model {
     pub(crate) outbound: SharedOutbound<Wire>,
     pub(crate) inbound: StdMutex<Inbound>,
-    pub(crate) asked: Arc<StdMutex<Asked>>,
+    pub(crate) asked: Arc<StdMutex<OwnerRequests>>,
 }
 
 impl Model {
@@ -67,10 +68,10 @@ impl Model {
         at_once: usize,
         without_room: io::ErrorKind,
     ) -> Arc<Self> {
-        // A handshake takes more stack than the model checker's threads have.
+        // A handshake needs more stack than loom's threads have.
         let ends = std::thread::spawn(move || Ends::new(kind)).join().unwrap();
         let (sending, receiving) = ends.direction(true);
-        let asked = Arc::<StdMutex<Asked>>::default();
+        let asked = Arc::<StdMutex<OwnerRequests>>::default();
         let wire = Wire {
             busy: AtomicBool::new(false),
             room: Mutex::new(room),
@@ -79,19 +80,19 @@ impl Model {
             without_room,
         };
         let asking = Arc::clone(&asked);
-        let outbound = SharedOutbound::new(Outbound::new(sending, ROOMY), wire, move |attention| {
+        let outbound = SharedOutbound::new(Outbound::new(sending, ROOMY), wire, move |request| {
             let mut asked = asking.lock().unwrap();
-            match attention {
-                Attention::Flush => asked.flush = true,
-                Attention::Writable => asked.writable = true,
-                Attention::Close => asked.closes += 1,
+            match request {
+                OwnerRequest::Flush => asked.flush = true,
+                OwnerRequest::Writable => asked.writable = true,
+                OwnerRequest::Close => asked.closes += 1,
             }
         });
         let inbound = StdMutex::new(Inbound::new(receiving, ROOMY.frame_size));
         Arc::new(Self { outbound, inbound, asked })
     }
 
-    /// Sends frames `0..count` of `sender`, and says how many were taken.
+    /// Sends frames `0..count` of `sender`. Returns how many were accepted.
     pub(crate) fn send(&self, sender: u8, count: u8) -> u8 {
         for sequence in 0..count {
             let body = Bytes::copy_from_slice(&[sender, sequence]);
@@ -101,12 +102,16 @@ impl Model {
                     let bytes = self.outbound.writer().bytes.lock().unwrap();
                     assert!(
                         bytes.windows(2).any(|found| found == &body[..]),
-                        "told to be written, but is not"
+                        "`send` returned `Written`, but the frame is not on the wire"
                     );
                 }
                 Ok(Sent::Queued) => {}
                 Err(refused) => {
-                    assert_eq!(refused.into_frame(), (header, body.into()), "the very frame comes back");
+                    assert_eq!(
+                        refused.into_frame(),
+                        (header, body.into()),
+                        "the error returns the original frame"
+                    );
                     return sequence;
                 }
             }
@@ -114,7 +119,7 @@ impl Model {
         count
     }
 
-    /// Queues frames `0..count` of `sender` for others to write.
+    /// Queues frames `0..count` of `sender` without writing. Returns how many were accepted.
     pub(crate) fn queue(&self, sender: u8, count: u8) -> u8 {
         for sequence in 0..count {
             let body = Bytes::copy_from_slice(&[sender, sequence]);
@@ -131,7 +136,7 @@ impl Model {
         thread::spawn(move || run(&model))
     }
 
-    /// What the owner does when it is asked to, until it is done.
+    /// Acts as the owner: flushes if a flush was requested.
     pub(crate) fn serve(&self) {
         let asked = std::mem::take(&mut self.asked.lock().unwrap().flush);
         if asked {
@@ -149,7 +154,7 @@ impl Model {
         }
     }
 
-    /// As [`Model::serve`], for an owner whose writes are operations.
+    /// Like [`Model::serve`], for an owner that borrows batches and writes them itself, as with `io_uring`.
     pub(crate) fn serve_by_operations(&self) {
         let asked = {
             let mut asked = self.asked.lock().unwrap();
@@ -160,17 +165,17 @@ impl Model {
         }
     }
 
-    /// One operation after the other, until there is nothing for the owner to write, or no room.
+    /// Borrows and writes batches until none is available or the socket is full.
     pub(crate) fn operate(&self) {
-        while let Ok(Loan::Batch(batch)) = self.outbound.lend() {
+        while let Ok(NextWrite::Batch(batch)) = self.outbound.lend() {
             if self.end_operation(batch) == Err(io::ErrorKind::WouldBlock) {
-                self.asked.lock().unwrap().writable = true; // it waits for room, and tries once more
+                self.asked.lock().unwrap().writable = true; // retry once the socket is writable
                 return;
             }
         }
     }
 
-    /// Writes once of what was lent, and gives it back.
+    /// Makes one write from a lent batch and returns the batch to the queue.
     pub(crate) fn end_operation(&self, batch: SendBatch) -> Result<(), io::ErrorKind> {
         let result = self.write(&batch);
         let outcome = result.as_ref().map(|_| ()).map_err(io::Error::kind);
@@ -184,16 +189,16 @@ impl Model {
         self.outbound.writer().write_gathered(&slices[..count])
     }
 
-    /// What is to be written first, which somebody has queued.
+    /// Borrows the next batch. Panics unless a frame is queued and no thread is writing.
     pub(crate) fn lend(&self) -> SendBatch {
         match self.outbound.lend().unwrap() {
-            Loan::Batch(batch) => batch,
-            other => panic!("{other:?} where a frame waits and nobody writes"),
+            NextWrite::Batch(batch) => batch,
+            other => panic!("expected a batch, got {other:?}"),
         }
     }
 
-    /// Checks that the frames on the wire are whole, and in each sender's order. Returns the number
-    /// of each sender's frames, and whether a goodbye came, which must have been the last.
+    /// Checks that the frames on the wire are intact and in each sender's order. Returns the frame count per
+    /// sender, and whether a goodbye arrived. A goodbye must be the last frame.
     pub(crate) fn received<const SENDERS: usize>(&self) -> ([u8; SENDERS], bool) {
         let mut inbound = self.inbound.lock().unwrap();
         let bytes = self.outbound.writer().bytes.lock().unwrap();
@@ -201,11 +206,11 @@ impl Model {
         while !bytes.is_empty() {
             bytes = &bytes[inbound.push(bytes)..];
             while let Some(received) = inbound.next().unwrap() {
-                assert!(!goodbye, "something behind the goodbye");
+                assert!(!goodbye, "a frame follows the goodbye");
                 match received {
                     Received::Frame(frame) => {
                         let count = &mut counts[usize::from(frame.body()[0])];
-                        assert_eq!(frame.body()[1], *count, "out of order, lost or doubled");
+                        assert_eq!(frame.body()[1], *count, "a frame was lost, duplicated or reordered");
                         *count += 1;
                     }
                     Received::Control(_) => goodbye = true,
@@ -215,7 +220,8 @@ impl Model {
         (counts, goodbye)
     }
 
-    /// Takes the queue, and writes it as the next owner would. False while a thread writes.
+    /// Takes the queue for a hand-off and writes it as the next owner would. Returns false if a thread is
+    /// writing.
     pub(crate) fn take(&self) -> bool {
         match self.outbound.take_for_hand_off() {
             Ok(mut taken) => {
@@ -227,7 +233,7 @@ impl Model {
                     bytes.extend_from_slice(&slices[0]);
                     taken.advance(len);
                 }
-                assert_eq!(taken.queued_frames(), 0, "the sizes fit the bytes");
+                assert_eq!(taken.queued_frames(), 0, "the frame sizes must add up to the queued bytes");
                 true
             }
             Err(TakeOutboundError::Busy) => false,
@@ -241,10 +247,10 @@ impl Model {
     }
 }
 
-/// Most switches away from a thread that could go on.
+/// The maximum number of times that loom preempts a runnable thread in one execution.
 const PREEMPTIONS: usize = 5;
 
-/// Every order with at most [`PREEMPTIONS`].
+/// Runs `model` in every interleaving with at most [`PREEMPTIONS`] preemptions.
 pub(crate) fn check(model: impl Fn() + Sync + Send + 'static) {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(PREEMPTIONS);
@@ -256,5 +262,5 @@ pub(crate) fn check(model: impl Fn() + Sync + Send + 'static) {
         counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         model();
     });
-    println!("{runs:?} orders in {:?}", began.elapsed());
+    println!("{runs:?} interleavings in {:?}", began.elapsed());
 }

@@ -1,15 +1,16 @@
-//! What holds in every order.
+//! Properties of `SharedOutbound` that must hold in every interleaving of its senders and its owner.
 
 use std::io;
 
 use replink_frame::GoodbyeReason;
 use replink_tests::frames::LinkKind;
-use replink_transport::{Flushed, Loan, SendCause};
+use replink_transport::codec::NextWrite;
+use replink_transport::{Flushed, SendCause};
 
 use super::model::{Model, check};
 
 #[test]
-fn nothing_is_lost_or_mixed_up_when_three_threads_send() {
+fn three_senders_lose_and_interleave_nothing() {
     check(|| {
         let model = Model::new(LinkKind::Disabled, usize::MAX, usize::MAX);
         let one = model.spawn(|model| model.send(1, 1));
@@ -24,9 +25,9 @@ fn nothing_is_lost_or_mixed_up_when_three_threads_send() {
 }
 
 #[test]
-fn short_writes_hand_the_role_over_and_someone_always_goes_on() {
+fn another_thread_continues_after_short_writes() {
     check(|| {
-        // Three writes per frame, two per turn.
+        // Each frame needs three writes, and under loom a thread stops after two.
         let model = Model::new(LinkKind::Disabled, usize::MAX, 100);
         let one = model.spawn(|model| model.send(1, 1));
         let owner = model.spawn(|model| {
@@ -47,7 +48,7 @@ fn one_flush_when_the_link_becomes_writable_is_enough() {
     check(|| {
         let model = Model::new(LinkKind::Disabled, 100, usize::MAX);
         let one = model.spawn(|model| model.send(1, 1));
-        // The owner, told by an edge: once.
+        // The owner gets a single, edge-triggered writability event.
         let owner = model.spawn(|model| {
             *model.outbound.writer().room.lock().unwrap() = usize::MAX;
             model.flush();
@@ -63,7 +64,7 @@ fn one_flush_when_the_link_becomes_writable_is_enough() {
 }
 
 #[test]
-fn who_finds_the_link_full_asks_for_it_to_be_polled() {
+fn sender_on_a_full_socket_requests_a_writability_poll() {
     check(|| {
         let model = Model::new(LinkKind::Disabled, 300, usize::MAX);
         let one = model.spawn(|model| model.send(1, 1));
@@ -80,7 +81,7 @@ fn who_finds_the_link_full_asks_for_it_to_be_polled() {
 }
 
 #[test]
-fn nothing_goes_out_behind_a_goodbye() {
+fn no_frame_follows_a_goodbye() {
     check(|| {
         let model = Model::new(LinkKind::V2, usize::MAX, usize::MAX);
         let one = model.spawn(|model| model.send(1, 1));
@@ -100,7 +101,7 @@ fn nothing_goes_out_behind_a_goodbye() {
 }
 
 #[test]
-fn closing_does_not_wait_and_what_went_out_is_a_beginning_of_what_was_sent() {
+fn close_does_not_block_and_leaves_a_prefix_on_the_wire() {
     check(|| {
         let model = Model::new(LinkKind::Disabled, usize::MAX, 150);
         let one = model.spawn(|model| model.send(1, 1));
@@ -111,7 +112,7 @@ fn closing_does_not_wait_and_what_went_out_is_a_beginning_of_what_was_sent() {
         model.send(0, 2);
         one.join().unwrap();
         closing.join().unwrap();
-        model.received::<2>(); // whole and in order as far as it goes
+        model.received::<2>(); // checks that the frames written so far are intact and in order
         assert_eq!(model.send(0, 1), 0);
         assert_eq!(model.outbound.ended(), Some(SendCause::Closed));
         assert_eq!(model.outbound.flush().unwrap_err().kind(), io::ErrorKind::NotConnected);
@@ -121,7 +122,7 @@ fn closing_does_not_wait_and_what_went_out_is_a_beginning_of_what_was_sent() {
 }
 
 #[test]
-fn a_failure_is_told_once() {
+fn write_failure_is_reported_once() {
     check(|| {
         let model = Model::failing(LinkKind::Disabled, 300, usize::MAX, io::ErrorKind::BrokenPipe);
         let one = model.spawn(|model| model.send(1, 1));
@@ -138,16 +139,16 @@ fn a_failure_is_told_once() {
 }
 
 #[test]
-fn what_is_taken_for_a_hand_off_is_what_nobody_has_written() {
+fn hand_off_takes_exactly_the_unwritten_bytes() {
     check(|| {
-        // Part of a frame, and then nothing more.
+        // The socket fills up in the middle of a frame.
         let model = Model::new(LinkKind::Disabled, 300, 150);
         let one = model.spawn(|model| model.send(1, 1));
         let taking = model.spawn(|model| model.take().into());
         let sent = [model.send(0, 2), one.join().unwrap()];
         if taking.join().unwrap() == 0 {
             model.serve();
-            assert!(model.take(), "nobody writes any more");
+            assert!(model.take(), "no thread is writing any more");
         }
         assert_eq!(model.received(), (sent, false));
         assert_eq!(model.outbound.ended(), Some(SendCause::HandedOff));
@@ -158,7 +159,7 @@ fn what_is_taken_for_a_hand_off_is_what_nobody_has_written() {
 }
 
 #[test]
-fn an_owner_with_a_loan_and_senders_do_not_get_in_each_others_way() {
+fn owner_with_a_lent_batch_does_not_conflict_with_senders() {
     check(|| {
         let model = Model::new(LinkKind::Disabled, usize::MAX, 200);
         assert_eq!(model.queue(2, 1), 1);
@@ -176,9 +177,10 @@ fn an_owner_with_a_loan_and_senders_do_not_get_in_each_others_way() {
     });
 }
 
-/// The owner is not asked for what is queued while it has a loan: it looks again when that is over.
+/// Frames queued while a batch is lent trigger no flush request. The owner checks the queue again when it
+/// returns the batch.
 #[test]
-fn what_is_queued_during_a_loan_is_seen_by_the_owner() {
+fn owner_sees_frames_queued_while_a_batch_is_lent() {
     for kind in [LinkKind::Disabled, LinkKind::Sealed] {
         check(move || {
             let model = Model::new(kind, usize::MAX, usize::MAX);
@@ -197,9 +199,9 @@ fn what_is_queued_during_a_loan_is_seen_by_the_owner() {
     }
 }
 
-/// A loan that comes back without a byte having been written goes out first the next time, whoever writes then.
+/// The unwritten part of a returned batch is sent first, whichever thread writes next.
 #[test]
-fn what_a_loan_leaves_goes_out_first() {
+fn unwritten_part_of_a_batch_is_sent_first() {
     check(|| {
         let model = Model::new(LinkKind::Disabled, 100, usize::MAX);
         assert_eq!(model.queue(0, 1), 1);
@@ -220,7 +222,7 @@ fn what_a_loan_leaves_goes_out_first() {
 }
 
 #[test]
-fn a_loan_that_comes_back_after_close_changes_nothing() {
+fn returning_a_batch_after_close_has_no_effect() {
     for kind in [LinkKind::Disabled, LinkKind::Sealed] {
         check(move || {
             let model = Model::new(kind, usize::MAX, 150);
@@ -233,7 +235,7 @@ fn a_loan_that_comes_back_after_close_changes_nothing() {
             model.operate();
             closing.join().unwrap();
             one.join().unwrap();
-            model.received::<2>(); // whole and in order as far as it goes
+            model.received::<2>(); // checks that the frames written so far are intact and in order
             assert_eq!(model.outbound.ended(), Some(SendCause::Closed));
             assert_eq!(model.outbound.lend().unwrap_err().kind(), io::ErrorKind::NotConnected);
             assert_eq!((model.send(0, 1), model.queue(0, 1)), (0, 0));
@@ -244,7 +246,7 @@ fn a_loan_that_comes_back_after_close_changes_nothing() {
 }
 
 #[test]
-fn nothing_goes_out_behind_a_goodbye_whoever_writes_it() {
+fn no_frame_follows_a_goodbye_when_the_owner_writes_batches() {
     check(|| {
         let model = Model::new(LinkKind::V2, usize::MAX, usize::MAX);
         assert_eq!(model.queue(0, 1), 1);
@@ -273,13 +275,13 @@ fn a_queue_is_not_taken_while_its_bytes_are_lent() {
             assert_eq!(model.queue(0, 1), 1);
             let taking = model.spawn(|model| model.take().into());
             let one = model.spawn(|model| model.send(1, 1));
-            if let Ok(Loan::Batch(batch)) = model.outbound.lend() {
-                assert!(!model.take(), "the owner has its bytes");
+            if let Ok(NextWrite::Batch(batch)) = model.outbound.lend() {
+                assert!(!model.take(), "a batch is still lent");
                 model.end_operation(batch).unwrap();
             }
             let sent = [1, one.join().unwrap()];
             if taking.join().unwrap() == 0 {
-                assert!(model.take(), "nobody writes any more");
+                assert!(model.take(), "no thread is writing any more");
             }
             assert_eq!(model.received(), (sent, false));
             assert_eq!(model.outbound.ended(), Some(SendCause::HandedOff));
@@ -290,7 +292,7 @@ fn a_queue_is_not_taken_while_its_bytes_are_lent() {
 }
 
 #[test]
-fn letting_memory_go_loses_nothing() {
+fn releasing_idle_memory_loses_no_frames() {
     check(|| {
         let model = Model::new(LinkKind::Sealed, usize::MAX, 150);
         assert_eq!(model.queue(0, 1), 1);
@@ -310,7 +312,7 @@ fn letting_memory_go_loses_nothing() {
 }
 
 #[test]
-fn an_operation_that_fails_is_told_once() {
+fn failed_batch_write_is_reported_once() {
     check(|| {
         let model = Model::failing(LinkKind::Disabled, 300, usize::MAX, io::ErrorKind::BrokenPipe);
         assert_eq!(model.queue(0, 2), 2);

@@ -1,4 +1,5 @@
-//! A process that may know everything, because it is not the one that is searched.
+//! The oracle: a child process that derives the keys to search for. Its own memory is never scanned, so it
+//! may hold them in plaintext.
 
 use std::io::Write;
 use std::path::Path;
@@ -13,12 +14,13 @@ use super::scan::{Pattern, mask};
 const FOLDER: &str = "REPLINK_TEST_ORACLE";
 const WHAT: &str = "REPLINK_TEST_ORACLE_WHAT";
 
-/// Patterns of all that follows from the secret and the frames in `folder`.
+/// Runs the oracle and returns the masked patterns of every key derived from the secret and handshake frames
+/// in `folder`. If `what` is `"ephemeral"`, the X25519 secrets are included.
 pub(crate) fn ask(folder: &Path, what: &str) -> Vec<Pattern> {
-    let mut asked = Command::new(env::current_exe().unwrap());
-    asked.args(["oracle_process", "--exact", "--test-threads=1", "--nocapture"]);
-    asked.env(FOLDER, folder).env(WHAT, what).stdin(Stdio::null());
-    let output = asked.output().unwrap();
+    let mut child = Command::new(env::current_exe().unwrap());
+    child.args(["oracle_process", "--exact", "--test-threads=1", "--nocapture"]);
+    child.env(FOLDER, folder).env(WHAT, what).stdin(Stdio::null());
+    let output = child.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     fs::read_to_string(folder.join("patterns")).unwrap().lines().map(read).collect()
 }
@@ -29,7 +31,7 @@ fn read(line: &str) -> Pattern {
     Pattern { name: name.to_owned(), masked: std::array::from_fn(byte) }
 }
 
-/// Whether this process is the one that is asked.
+/// Does the oracle's work if this process was started by [`ask`]. Returns whether it was.
 pub(crate) fn run_if_asked() -> bool {
     let (Some(folder), Ok(what)) = (env::var_os(FOLDER), env::var(WHAT)) else { return false };
     let folder = Path::new(&folder);
@@ -57,7 +59,7 @@ pub(crate) fn run_if_asked() -> bool {
         for label in ["control dialer->acceptor", "control acceptor->dialer", "export test"] {
             known.push((label, subkey(&session, label)));
         }
-        // Of the step that all records of the test are in, and what would come of the next one.
+        // The first record secret and its key, and the secret that replaces it at the first key update.
         for (label, key, next) in [
             ("record dialer->acceptor", "record key dialer->acceptor", "next secret dialer->acceptor"),
             ("record acceptor->dialer", "record key acceptor->dialer", "next secret acceptor->dialer"),

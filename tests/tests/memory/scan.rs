@@ -1,4 +1,4 @@
-//! A search through all memory of this process that can be written.
+//! Searches the private, writable memory of this process for key material.
 
 use std::fs::{self, File};
 use std::ops::Range;
@@ -6,34 +6,34 @@ use std::os::unix::fs::FileExt;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
-/// As many bytes in a row as count as a find: either half of a key.
+/// The length of a match. Finding either half of a 32-byte key counts.
 const HALF: usize = 16;
 
-/// Bytes to look for, masked.
+/// A key to search for. It is stored masked, so that the search does not find its own pattern.
 #[derive(Clone, Debug)]
 pub(crate) struct Pattern {
     pub(crate) name: String,
     pub(crate) masked: [u8; 2 * HALF],
 }
 
-/// What a pattern is masked with: nothing that is in memory anyway.
+/// Returns the XOR mask for byte `index`. The sequence is unlikely to occur in memory by chance.
 pub(crate) fn mask(index: usize) -> u8 {
     u8::try_from((index * 89 + 57) % 251).unwrap()
 }
 
-/// Where something was found.
+/// A match and its location.
 #[derive(Debug)]
-#[allow(dead_code, reason = "they are shown")]
+#[allow(dead_code, reason = "the fields are only read by `Debug`")]
 pub(crate) struct Found {
     pub(crate) name: String,
-    /// Which half.
+    /// Which half of the key matched: 0 or 1.
     half: usize,
     address: String,
-    /// The line of `/proc/self/maps`.
+    /// The line of `/proc/self/maps` that describes the mapping.
     map: String,
 }
 
-/// A thread that searches, so that the stack of the one that asks stays as it was left.
+/// Scans on a separate thread, so that the scan does not overwrite what is left on the caller's stack.
 pub(crate) struct Scanner {
     ask: Sender<Vec<Pattern>>,
     answers: Receiver<Vec<Found>>,
@@ -60,7 +60,7 @@ impl Scanner {
 }
 
 fn scan(patterns: &[Pattern], buffer: &mut [u8]) -> Vec<Found> {
-    // The buffer holds what was read last: a copy of ours, and no find.
+    // The scan buffer holds a copy of the memory read last, so matches inside it do not count.
     let start = buffer.as_ptr() as usize;
     let own = start..start + buffer.len();
     let mut first = [const { Vec::new() }; 256];
@@ -75,14 +75,14 @@ fn scan(patterns: &[Pattern], buffer: &mut [u8]) -> Vec<Found> {
     let mut searched = 0;
     for line in fs::read_to_string("/proc/self/maps").unwrap().lines() {
         let Some(range) = private_and_writable(line) else { continue };
-        // What is read overlaps, so that nothing is cut in two.
+        // Consecutive reads overlap, so that a match across their boundary is found.
         let mut address = range.start;
         while address < range.end {
             let len = buffer.len().min(range.end - address);
             if memory.read_exact_at(&mut buffer[..len], address as u64).is_err() {
-                // A thread that has just ended takes memory of its own along.
+                // A mapping may disappear during the scan, when a thread exits.
                 let now = fs::read_to_string("/proc/self/maps").unwrap();
-                assert!(!now.lines().any(|now| now == line), "can't be read: {line}");
+                assert!(!now.lines().any(|now| now == line), "cannot read mapping: {line}");
                 break;
             }
             searched += len;
@@ -93,8 +93,8 @@ fn scan(patterns: &[Pattern], buffer: &mut [u8]) -> Vec<Found> {
                 for &(index, half) in &first[usize::from(buffer[offset])] {
                     let masked = &patterns[index].masked[half * HALF..][..HALF];
                     let bytes = &buffer[offset..offset + HALF];
-                    let is_it = (0..HALF).all(|at| bytes[at] ^ mask(half * HALF + at) == masked[at]);
-                    if is_it {
+                    let is_match = (0..HALF).all(|at| bytes[at] ^ mask(half * HALF + at) == masked[at]);
+                    if is_match {
                         let (name, map) = (patterns[index].name.clone(), line.to_owned());
                         found.push(Found { name, half, address: format!("{:x}", address + offset), map });
                     }
@@ -106,7 +106,7 @@ fn scan(patterns: &[Pattern], buffer: &mut [u8]) -> Vec<Found> {
             address += len - HALF;
         }
     }
-    assert!(searched > 1 << 20, "searched {searched} bytes only");
+    assert!(searched > 1 << 20, "searched only {searched} bytes");
     found
 }
 

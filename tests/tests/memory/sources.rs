@@ -1,9 +1,10 @@
-//! Configurations with one secret in each place that there is for it. Another process writes them.
+//! Configuration files that supply the same secret in every supported way. A shell writes them, so the test
+//! process never holds the secret itself.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Those that are right.
+/// The valid configurations.
 pub(crate) const GOOD: [&str; 6] = [
     "file.toml",
     "inline.toml",
@@ -13,7 +14,7 @@ pub(crate) const GOOD: [&str; 6] = [
     "pairwise.toml",
 ];
 
-/// Those that are not, and what is said of them.
+/// The invalid configurations, each with a fragment of its error message.
 pub(crate) const BAD: [(&str, &str); 9] = [
     ("bad-line.toml", "is not valid TOML"),
     ("bad-unquoted.toml", "is not valid TOML"),
@@ -26,15 +27,15 @@ pub(crate) const BAD: [(&str, &str); 9] = [
     ("bad-place.toml", "is not valid"),
 ];
 
-/// Draws a secret, and writes all of them.
+/// Generates a secret in `cluster.key` and writes all the configurations.
 pub(crate) fn write(folder: &Path) {
     run("head -c 36 /dev/urandom | base64 > cluster.key; chmod 600 cluster.key", folder);
     write_others(folder);
 }
 
-/// Writes them with the secret that is there.
+/// Writes the configurations, using the existing `cluster.key`.
 pub(crate) fn write_others(folder: &Path) {
-    // A shell, which nobody searches.
+    // The shell's memory is not scanned.
     let script = r#"
         umask 077
         secret=$(cat cluster.key)

@@ -1,4 +1,5 @@
-//! What a replica does with secrets: configuration, links, records both ways, a hand-off.
+//! The workload that uses secrets before the memory scan: loading a configuration, opening a link, exchanging
+//! records and handing the link off.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -20,11 +21,12 @@ use replink_transport::config::Config;
 use replink_transport::hand_off::{Predecessor, Successor, Taken};
 use replink_transport::{Endpoint, Inbound, Link, Outbound};
 
-/// A configuration and a secret file, which another process fills.
+/// Writes a configuration and its secret files. A shell generates the secrets, so this process never sees
+/// them.
 pub(crate) fn write_configuration(folder: &Path) {
-    let draw = "head -c 36 /dev/urandom | base64 > cluster.key; chmod 600 cluster.key
+    let generate = "head -c 36 /dev/urandom | base64 > cluster.key; chmod 600 cluster.key
         head -c 32 /dev/urandom > ephemeral-dialer; head -c 32 /dev/urandom > ephemeral-acceptor";
-    assert!(Command::new("/bin/sh").args(["-c", draw]).current_dir(folder).status().unwrap().success());
+    assert!(Command::new("/bin/sh").args(["-c", generate]).current_dir(folder).status().unwrap().success());
     let toml = "[cluster]\nname = \"orders\"\n[cluster.auth]\nshared_secret_file = \"cluster.key\"\n\
         [cluster.link]\nsealed = \"required\"\nforward_secrecy = \"off\"\n\
         [[cluster.nodes]]\nid = 0\naddress = \"127.0.0.1:7400\"\n\
@@ -52,7 +54,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    #[allow(clippy::similar_names, reason = "who dials is the dialer, and what comes of it is dialed")]
+    #[allow(clippy::similar_names, reason = "`dialer` is the endpoint and `dialed` is its link")]
     pub(crate) fn start(folder: &Path) -> Self {
         let config = load(folder);
         let (dialer, acceptor) = (endpoint(&config, 0), endpoint(&config, 1));
@@ -84,7 +86,7 @@ impl World {
         world
     }
 
-    /// Frames in records both ways, and control frames.
+    /// Exchanges sealed frames in both directions, and sends pings.
     fn exchange(&mut self) {
         let (link, inbound, outbound) = &mut self.parts;
         assert!(inbound.peer().flags.contains(Flags::SEALED));
@@ -105,7 +107,7 @@ impl World {
         }
     }
 
-    /// Enough records both ways for each direction to step to its next secret (S-5).
+    /// Sends enough records for both directions to move to their next record secret (S-5).
     pub(crate) fn step(&mut self) {
         let (link, inbound, outbound) = &mut self.parts;
         let (header, body) = plain(10, 5);
@@ -122,8 +124,8 @@ impl World {
         }
     }
 
-    /// The dialer's end goes to the next process of its replica (which is this one as well), carries
-    /// frames there, and everything ends.
+    /// Hands off the dialer's end, exchanges frames on it again, and drops everything. This process acts as
+    /// both predecessor and successor.
     pub(crate) fn hand_over_and_end(self) {
         let Self { dialer, acceptor, parts, peer, relay } = self;
         let (ours, theirs) = UnixStream::pair().unwrap();
@@ -148,7 +150,7 @@ impl World {
     }
 }
 
-/// Passes on what comes, and writes the three frames of the handshake to a file.
+/// Forwards traffic in both directions, and saves the three handshake frames to `file` for the oracle.
 fn relay(mut dialer: TcpStream, mut acceptor: TcpStream, file: &Path) {
     let mut frames = Vec::new();
     for step in 0..3 {
@@ -161,7 +163,7 @@ fn relay(mut dialer: TcpStream, mut acceptor: TcpStream, file: &Path) {
         }
         to.write_all(&frame).unwrap();
     }
-    // Each direction to its end, and then the end is passed on.
+    // Copy each direction until EOF, then forward the shutdown.
     let pass = |mut from: &TcpStream, mut to: &TcpStream| {
         let _ = std::io::copy(&mut from, &mut to);
         let _ = to.shutdown(Shutdown::Write);
@@ -173,7 +175,7 @@ fn relay(mut dialer: TcpStream, mut acceptor: TcpStream, file: &Path) {
     });
 }
 
-/// A handshake with ephemeral keys that are known, without sockets.
+/// A handshake without sockets whose ephemeral secrets come from files, so that the oracle knows them.
 pub(crate) mod ephemeral {
     use std::fs::File;
     use std::io::Read;
@@ -193,14 +195,14 @@ pub(crate) mod ephemeral {
         Fresh::new(Nonce::new([nonce; 32]).unwrap(), EphemeralSecret::new(*bytes))
     }
 
-    pub(crate) struct Begun {
+    pub(crate) struct PendingHandshake {
         waiting: AwaitChallenge<()>,
         accepting: AwaitFinish<()>,
         hello: Hello,
         challenge: Challenge,
     }
 
-    pub(crate) fn begin(folder: &Path) -> Begun {
+    pub(crate) fn begin(folder: &Path) -> PendingHandshake {
         let config = super::load(folder);
         let ring = config.auth.keys.clone().unwrap();
         let (mut dialer, mut acceptor) = (dialer_config(0), acceptor_config(2));
@@ -213,11 +215,11 @@ pub(crate) mod ephemeral {
         let theirs = fresh(folder, "ephemeral-acceptor", 2);
         let accepting = Acceptor::new(acceptor).begin((), bare);
         let (accepting, challenge) = accepting.receive(hello.bytes(), Availability::Open, theirs).unwrap();
-        Begun { waiting, accepting, hello, challenge }
+        PendingHandshake { waiting, accepting, hello, challenge }
     }
 
-    pub(crate) fn finish(begun: Begun, folder: &Path) {
-        let Begun { waiting, accepting, hello, challenge } = begun;
+    pub(crate) fn finish(pending: PendingHandshake, folder: &Path) {
+        let PendingHandshake { waiting, accepting, hello, challenge } = pending;
         let (dialed, finish) = waiting.receive(challenge.bytes()).unwrap();
         let accepted = accepting.receive(finish.bytes()).unwrap().admit();
         let frames = [*hello.bytes(), *challenge.bytes(), *finish.bytes()].concat();

@@ -1,7 +1,9 @@
-//! What the types rule out does not compile, and for the reason that is meant: `snapshots/compile_fail.txt` has each error
-//! with its place. `just compile-fail` accepts new ones.
+//! Checks that each program in `compile_fail/` fails to compile, and for the intended reason.
+//! `tests/snapshots/compile_fail.txt` records every error with its line and column. `just compile-fail`
+//! updates it.
 //!
-//! The compiler is called for each program alone, with libraries that cargo mostly has checked before.
+//! The test runs `rustc` on each program separately, against library metadata from `cargo check`, which is
+//! usually cached.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -12,15 +14,15 @@ use replink_tests::packages::{cargo, root};
 use replink_tests::snapshot;
 use serde_json::Value;
 
-/// What the programs use. The last one needs the others.
+/// The crates that the programs use. The last one depends on the others.
 const LIBRARIES: [&str; 3] = ["replink_frame", "replink_handshake", "replink_transport"];
 
-/// The lines of JSON in what a command said.
+/// Parses the JSON lines in a command's output.
 fn messages(output: &[u8]) -> impl Iterator<Item = Value> {
     output.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok())
 }
 
-/// Where the libraries are, as the compiler wants to be told.
+/// Runs `cargo check` and returns the `rustc` arguments that locate the libraries.
 fn libraries() -> Vec<String> {
     let checked =
         ["check", "--locked", "--all-features", "-p", "replink-transport", "--message-format", "json"];
@@ -36,7 +38,7 @@ fn libraries() -> Vec<String> {
     arguments
 }
 
-/// Each error of a program: its line and column, its code, and what the compiler says of the program and of the place.
+/// Compiles `program` and returns one line per error: line, column, code, message and span label.
 fn errors(program: &Path, libraries: &[String]) -> String {
     let mut rustc = Command::new("rustc");
     rustc.args([
@@ -49,11 +51,11 @@ fn errors(program: &Path, libraries: &[String]) -> String {
     let output = rustc.args(libraries).arg(program).current_dir(root()).output().unwrap();
     let mut errors = String::new();
     for error in messages(&output.stderr).filter(|message| message["level"] == "error") {
-        // One without a place says how many there were.
-        for place in error["spans"].as_array().unwrap().iter().filter(|place| place["is_primary"] == true) {
-            let said = [&error["code"]["code"], &error["message"], &place["label"]].map(Value::as_str);
-            let said = said.into_iter().flatten().collect::<Vec<_>>().join(": ");
-            writeln!(errors, "{}:{}: {said}", place["line_start"], place["column_start"]).unwrap();
+        // The final summary error has no span, so this skips it.
+        for span in error["spans"].as_array().unwrap().iter().filter(|span| span["is_primary"] == true) {
+            let text = [&error["code"]["code"], &error["message"], &span["label"]].map(Value::as_str);
+            let text = text.into_iter().flatten().collect::<Vec<_>>().join(": ");
+            writeln!(errors, "{}:{}: {text}", span["line_start"], span["column_start"]).unwrap();
         }
     }
     assert!(!output.status.success() && !errors.is_empty(), "{} compiles", program.display());
@@ -61,7 +63,7 @@ fn errors(program: &Path, libraries: &[String]) -> String {
 }
 
 #[test]
-fn what_must_not_compile() {
+fn api_misuse_does_not_compile() {
     let libraries = libraries();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/packaging/compile_fail");
     let mut programs: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();

@@ -1,4 +1,4 @@
-//! What goes to the registry is complete, and holds nothing else.
+//! Checks that the packages for the registry are complete and contain no stray files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,8 +7,8 @@ use std::path::Path;
 use replink_tests::packages::{Published, cargo, dependencies, metadata, published, root};
 use serde_json::Value;
 
-/// What may be at the top of a package, beside `src`.
-const AT_THE_TOP: [&str; 9] = [
+/// The entries allowed at the top level of a package, besides `src`.
+const TOP_LEVEL_ENTRIES: [&str; 9] = [
     ".cargo_vcs_info.json",
     "Cargo.lock",
     "Cargo.toml",
@@ -21,7 +21,7 @@ const AT_THE_TOP: [&str; 9] = [
 ];
 
 #[test]
-fn every_package_says_what_it_is() {
+fn every_package_has_metadata_a_readme_and_a_license() {
     let license = fs::read_to_string(root().join("LICENSE")).unwrap();
     let root_manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
     for Published { name, folder, metadata } in published() {
@@ -29,19 +29,29 @@ fn every_package_says_what_it_is() {
             assert!(metadata[key].is_string(), "{name} has no {key}");
         }
         let repository = metadata["repository"].as_str().unwrap();
-        assert_eq!(root_manifest.matches(repository).count(), 1, "{name} has a repository of its own");
+        assert_eq!(
+            root_manifest.matches(repository).count(),
+            1,
+            "{name} does not use the workspace's repository URL"
+        );
         assert_eq!(metadata["readme"], "README.md", "{name}");
         let readme = fs::read_to_string(folder.join("README.md")).unwrap();
-        assert!(readme.starts_with(&format!("# {name}\n")), "{name}'s README is of something else");
+        assert!(
+            readme.starts_with(&format!("# {name}\n")),
+            "{name}'s README does not start with the package name"
+        );
         assert!(readme.contains("\n```"), "{name}'s README has no example");
         let own = fs::symlink_metadata(folder.join("LICENSE"));
-        assert!(own.is_ok_and(|own| own.is_file()), "{name} has no LICENSE; links are none in a package");
+        assert!(
+            own.is_ok_and(|own| own.is_file()),
+            "{name} needs a LICENSE that is a regular file, not a symlink"
+        );
         assert_eq!(fs::read_to_string(folder.join("LICENSE")).unwrap(), license, "{name}");
     }
 }
 
 #[test]
-fn documentation_is_made_with_every_feature() {
+fn docs_rs_builds_with_all_features() {
     for package in published() {
         let docs = &package.metadata["metadata"]["docs"]["rs"];
         assert!(docs.is_object(), "{} has no package.metadata.docs.rs", package.name);
@@ -52,7 +62,7 @@ fn documentation_is_made_with_every_feature() {
     }
 }
 
-/// Neither tests, which need what is not published, nor anything that somebody has left lying about.
+/// Tests are excluded because they depend on unpublished crates.
 #[test]
 fn a_package_holds_its_sources_and_nothing_else() {
     for package in published() {
@@ -64,15 +74,16 @@ fn a_package_holds_its_sources_and_nothing_else() {
         }
         for file in files {
             let top = file.split('/').next().unwrap();
-            let known = top == "src" || AT_THE_TOP.contains(&top);
-            assert!(known, "{} would hold {file}: name in `include` what it needs", package.name);
+            let known = top == "src" || TOP_LEVEL_ENTRIES.contains(&top);
+            assert!(known, "{} would contain {file}: list only the needed files in `include`", package.name);
         }
     }
 }
 
-/// All together, as they need each other and none is in a registry yet. That they build is seen before a release.
+/// The crates are packaged together, because they depend on each other and may not be in the registry yet.
+/// Building the packages is left to the release procedure.
 #[test]
-fn packages_can_be_made() {
+fn packages_can_be_created() {
     let published = published();
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packages");
     let mut arguments = vec!["package", "--no-verify", "--allow-dirty", "--locked", "--quiet"];
@@ -82,13 +93,18 @@ fn packages_can_be_made() {
     for package in &published {
         let version = package.metadata["version"].as_str().unwrap();
         let made = target.join(format!("package/{}-{version}.crate", package.name));
-        assert!(fs::metadata(&made).is_ok_and(|made| made.len() > 1000), "{} is not there", made.display());
+        assert!(
+            fs::metadata(&made).is_ok_and(|made| made.len() > 1000),
+            "{} is missing or too small",
+            made.display()
+        );
     }
 }
 
-/// A package that is published can't need one that is not, nor one of another version.
+/// A published package may depend on a workspace member only if that member is published, and only at its
+/// current version.
 #[test]
-fn packages_need_published_ones_alone() {
+fn packages_depend_only_on_published_packages() {
     let all = metadata(&["--no-deps"]);
     let members: BTreeSet<&str> =
         all["packages"].as_array().unwrap().iter().filter_map(|package| package["name"].as_str()).collect();
@@ -107,9 +123,9 @@ fn packages_need_published_ones_alone() {
     }
 }
 
-/// RELEASING.md has them all, each one behind those that it needs.
+/// RELEASING.md must list every package after its dependencies.
 #[test]
-fn they_are_released_in_an_order_that_works() {
+fn release_order_follows_dependencies() {
     let page = fs::read_to_string(root().join("RELEASING.md")).unwrap();
     let order = page.split("cargo publish").skip(1).filter_map(|rest| rest.trim_start().strip_prefix("-p "));
     let order: Vec<&str> = order.filter_map(|rest| rest.split_whitespace().next()).collect();
@@ -124,10 +140,11 @@ fn they_are_released_in_an_order_that_works() {
     }
 }
 
-/// Those that state which compiler they need. What the others use is found out by a build with ours at its oldest.
+/// Covers only dependencies that declare a `rust-version`. A build with the minimum supported compiler checks
+/// the rest.
 #[test]
-fn no_dependency_needs_a_newer_compiler_than_we_say() {
-    let all = metadata(&[]); // within the workspace published packages have all of their features
+fn no_dependency_exceeds_the_minimum_rust_version() {
+    let all = metadata(&[]); // in the workspace, published packages have all their features enabled
     let array = |value: &Value| value.as_array().unwrap().clone();
     let packages: BTreeMap<String, Value> =
         array(&all["packages"]).into_iter().map(|package| (text(&package["id"]), package)).collect();
@@ -148,14 +165,14 @@ fn no_dependency_needs_a_newer_compiler_than_we_say() {
             }
         }
     }
-    assert!(seen.len() > 50, "looked in the wrong place");
+    assert!(seen.len() > 50, "too few dependencies: is the metadata incomplete?");
 }
 
 fn text(value: &Value) -> String {
     value.as_str().unwrap().to_owned()
 }
 
-/// Major, minor and patch.
+/// Parses a version into major, minor and patch.
 fn version(value: &Value) -> Vec<u32> {
     let mut parts: Vec<u32> = value.as_str().unwrap().split('.').map(|part| part.parse().unwrap()).collect();
     parts.resize(3, 0);

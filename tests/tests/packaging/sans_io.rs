@@ -1,12 +1,12 @@
-//! The part of the transport that knows no socket, no file and no clock stands alone: it compiles without any
-//! feature, and drags nothing of an operating system along.
+//! Checks that the sans-I/O part of the transport crate compiles with no features and has no dependency on
+//! the operating system.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
-/// All that the pure part is made of, with what those need in turn. What is new here is argued for in
-/// docs/decisions/0002-dependencies.md.
-const PURE: [&str; 26] = [
+/// All dependencies of the sans-I/O build, including transitive ones. Justify any addition in
+/// `docs/internals/decisions.md`.
+const SANS_IO_DEPENDENCIES: [&str; 26] = [
     "aegis",
     "arrayvec",
     "blake3",
@@ -35,8 +35,9 @@ const PURE: [&str; 26] = [
     "zeroize",
 ];
 
-/// What would tie it to a system, or to a way of configuring and logging.
-const OF_A_SYSTEM: [&str; 9] =
+/// Crates that would tie the sans-I/O build to an operating system, a configuration format or a logging
+/// framework.
+const SYSTEM_CRATES: [&str; 9] =
     ["getrandom", "io-uring", "libc", "mio", "rand", "rustix", "socket2", "toml", "tracing"];
 
 fn cargo(package: &str, arguments: &[&str]) -> Output {
@@ -49,27 +50,30 @@ fn cargo(package: &str, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn it_depends_on_nothing_of_a_system() {
-    has_only("replink-transport", &BTreeSet::from(PURE));
+fn sans_io_transport_has_no_system_dependencies() {
+    assert_dependencies("replink-transport", &BTreeSet::from(SANS_IO_DEPENDENCIES));
 }
 
 #[test]
-fn what_is_on_top_of_it_brings_nothing_of_a_system_either() {
-    has_only("replink-requests", &PURE.into_iter().chain(["replink-requests"]).collect());
+fn requests_crate_has_no_system_dependencies() {
+    assert_dependencies(
+        "replink-requests",
+        &SANS_IO_DEPENDENCIES.into_iter().chain(["replink-requests"]).collect(),
+    );
 }
 
-fn has_only(package: &str, expected: &BTreeSet<&str>) {
-    // Of one target, whatever this machine is: elsewhere blake3 asks the system what the processor can do.
+fn assert_dependencies(package: &str, expected: &BTreeSet<&str>) {
+    // Use a fixed target, because on some others blake3 asks the operating system for CPU features.
     let target = "x86_64-unknown-linux-gnu";
     let output = cargo(package, &["tree", "-e", "normal", "--prefix", "none", "--target", target]);
     let tree = String::from_utf8(output.stdout).unwrap();
     let found: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
-    let of_a_system: Vec<_> = OF_A_SYSTEM.iter().filter(|name| found.contains(*name)).collect();
-    assert!(of_a_system.is_empty(), "{of_a_system:?} in\n{tree}");
+    let system_crates: Vec<_> = SYSTEM_CRATES.iter().filter(|name| found.contains(*name)).collect();
+    assert!(system_crates.is_empty(), "{system_crates:?} in\n{tree}");
     assert_eq!(&found, expected, "\n{tree}");
 }
 
 #[test]
-fn it_compiles_alone() {
+fn transport_compiles_without_features() {
     cargo("replink-transport", &["check", "--quiet"]);
 }

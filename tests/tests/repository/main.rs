@@ -1,4 +1,4 @@
-//! Checks of the source tree and the documents that the compiler does not make.
+//! Checks of the source tree and the documents, for rules that the compiler cannot enforce.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod documents;

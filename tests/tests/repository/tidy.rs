@@ -1,8 +1,9 @@
-//! What no compiler checks about the source itself.
+//! Checks conventions of the source tree: where unsafe code may appear, protocol rule citations, import
+//! cycles and committed binary files.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stderr,
-    reason = "tests fail by panicking, and say what they skip"
+    reason = "tests fail by panicking, and report when they are skipped"
 )]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,22 +34,22 @@ fn files_under(folder: &Path, extension: &str, found: &mut Vec<PathBuf>) {
 fn sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
     files_under(&root().join("crates"), "rs", &mut files);
-    assert!(files.len() > 50, "looked in the wrong place");
+    assert!(files.len() > 50, "too few source files: is the path wrong?");
     files.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
 #[test]
-fn unsafe_code_is_in_sys_and_at_the_border_to_c_alone_and_says_why_it_is_sound() {
+fn unsafe_code_is_confined_to_sys_and_the_c_api_and_is_justified() {
     for (path, text) in sources() {
-        // Where functions of a system are called; and the package whose functions C calls, with the test that calls
-        // them as C does.
-        let may_have = path.components().any(|part| part.as_os_str() == "sys")
+        // Unsafe code is allowed in `sys` modules, which make system calls, and in the C API crate and its
+        // tests.
+        let unsafe_allowed = path.components().any(|part| part.as_os_str() == "sys")
             || path.starts_with(root().join("crates/c"));
         let blocks = text.matches("unsafe {").count() + text.matches("unsafe fn").count();
         let implementations = text.matches("unsafe impl").count();
-        assert!(blocks + implementations == 0 || may_have, "{} has unsafe code", path.display());
-        // What C calls is unsafe to call because it takes pointers, each of which null or good: its comment in the
-        // header says what they are.
+        assert!(blocks + implementations == 0 || unsafe_allowed, "{} has unsafe code", path.display());
+        // Exported C functions are unsafe because they take pointers, which must be null or valid. Their
+        // comments in the C header describe those pointers.
         let called_by_c = text.matches("pub unsafe extern \"C\" fn").count();
         assert_eq!(
             called_by_c,
@@ -56,13 +57,17 @@ fn unsafe_code_is_in_sys_and_at_the_border_to_c_alone_and_says_why_it_is_sound()
             "{}",
             path.display()
         );
-        // A block says why it is sound, a function what its callers have to see to.
+        // Each unsafe block needs a `SAFETY:` comment, and each unsafe function a `# Safety` section.
         let reasons = text.matches("SAFETY:").count() + text.matches("/// # Safety").count();
-        assert!(reasons >= blocks + implementations, "{} does not say why", path.display());
+        assert!(
+            reasons >= blocks + implementations,
+            "{} has unsafe code without a safety comment",
+            path.display()
+        );
     }
 }
 
-/// Every rule that the code cites is one that the protocol has, and every rule is cited.
+/// Every rule that the code cites must exist in the protocol, and every rule in the protocol must be cited.
 #[test]
 fn code_and_protocol_cite_the_same_rules() {
     let rules_in = |text: &str| rules::cited(text).map(|(_, rule)| rule.to_owned()).collect::<Vec<_>>();
@@ -70,7 +75,11 @@ fn code_and_protocol_cite_the_same_rules() {
     let mut cited = Vec::new();
     for (path, text) in sources() {
         for rule in rules_in(&text) {
-            assert!(protocol.contains(&rule), "{} cites {rule}, which is no rule", path.display());
+            assert!(
+                protocol.contains(&rule),
+                "{} cites {rule}, which is not in the protocol",
+                path.display()
+            );
             cited.push(rule);
         }
     }
@@ -79,15 +88,15 @@ fn code_and_protocol_cite_the_same_rules() {
     }
 }
 
-/// Whoever reads a folder has to know those that it imports, and no other.
+/// Without cycles, a reader of one module needs to know only the modules that it imports.
 #[test]
-fn no_folder_of_the_transport_crate_imports_itself_by_way_of_others() {
+fn transport_modules_have_no_import_cycles() {
     let imports = imports_between_modules(&root().join("crates/transport/src"));
-    let circle = imports.keys().find_map(|from| circle_from(from, &imports));
-    assert_eq!(circle, None, "modules that import each other in a circle");
+    let cycle = imports.keys().find_map(|from| cycle_from(from, &imports));
+    assert_eq!(cycle, None, "these modules form an import cycle");
 }
 
-/// The modules at the top of a crate, and which others of them each one imports.
+/// Maps each top-level module of a crate to the other top-level modules that it imports.
 fn imports_between_modules(crate_root: &Path) -> BTreeMap<String, BTreeSet<String>> {
     let mut files = Vec::new();
     files_under(crate_root, "rs", &mut files);
@@ -96,9 +105,9 @@ fn imports_between_modules(crate_root: &Path) -> BTreeMap<String, BTreeSet<Strin
         below.iter().next().unwrap().to_str().unwrap().to_owned()
     };
     let modules: BTreeSet<String> = files.iter().map(|path| module_of(path)).collect();
-    assert!(modules.len() > 10, "looked in the wrong place");
+    assert!(modules.len() > 10, "too few modules: is the path wrong?");
     let whole = without_comments(&fs::read_to_string(crate_root.join("lib.rs")).unwrap());
-    // What the root exports, and where it is from.
+    // Map each name that the crate root re-exports to its module.
     let mut exported = BTreeMap::new();
     for item in whole.split("pub use ").skip(1).filter_map(|rest| rest.split_once(';')) {
         if let Some((module, names)) = item.0.split_once("::").filter(|(module, _)| modules.contains(*module))
@@ -122,7 +131,7 @@ fn imports_between_modules(crate_root: &Path) -> BTreeMap<String, BTreeSet<Strin
     imports
 }
 
-/// The first name of each path that follows `crate::`: one, or those of a list in braces.
+/// Returns the first segment of the path that follows `crate::`, or of each path in a braced list.
 fn first_names(rest: &str) -> Vec<&str> {
     let Some(list) = rest.strip_prefix('{') else { return words(rest).take(1).collect() };
     let (mut names, mut depth, mut start) = (Vec::new(), 0, 0);
@@ -152,27 +161,27 @@ fn without_comments(text: &str) -> String {
     text.lines().map(code).collect()
 }
 
-/// A way from `start` back to itself, if there is one.
-fn circle_from(start: &str, imports: &BTreeMap<String, BTreeSet<String>>) -> Option<Vec<String>> {
-    let mut ways = vec![vec![start.to_owned()]];
+/// Returns a path of imports from `start` back to itself, if there is one.
+fn cycle_from(start: &str, imports: &BTreeMap<String, BTreeSet<String>>) -> Option<Vec<String>> {
+    let mut paths = vec![vec![start.to_owned()]];
     let mut seen = BTreeSet::new();
-    while let Some(way) = ways.pop() {
-        for next in imports.get(way.last()?).into_iter().flatten() {
-            let longer: Vec<_> = way.iter().chain([next]).cloned().collect();
+    while let Some(path) = paths.pop() {
+        for next in imports.get(path.last()?).into_iter().flatten() {
+            let longer: Vec<_> = path.iter().chain([next]).cloned().collect();
             if next == start {
                 return Some(longer);
             }
             if seen.insert(next.clone()) {
-                ways.push(longer);
+                paths.push(longer);
             }
         }
     }
     None
 }
 
-/// What the test above relies on.
+/// Tests the helpers of the import cycle check.
 #[test]
-fn circles_are_found() {
+fn cycle_detection_works() {
     assert_eq!(first_names("gate::{Terms, Gate};"), ["gate"]);
     assert_eq!(
         first_names("{Endpoint, mesh::{self, Role}, gate::Terms}; more"),
@@ -186,18 +195,18 @@ fn circles_are_found() {
         imports
     };
     let tree = graph(&[("a", "b"), ("a", "c"), ("b", "d"), ("c", "d")]);
-    assert_eq!(circle_from("a", &tree), None);
-    let circle = graph(&[("a", "b"), ("b", "c"), ("c", "b")]);
-    assert_eq!(circle_from("a", &circle), None, "a is in none");
-    assert_eq!(circle_from("b", &circle).unwrap(), ["b", "c", "b"]);
+    assert_eq!(cycle_from("a", &tree), None);
+    let cycle = graph(&[("a", "b"), ("b", "c"), ("c", "b")]);
+    assert_eq!(cycle_from("a", &cycle), None, "`a` is not part of the cycle");
+    assert_eq!(cycle_from("b", &cycle).unwrap(), ["b", "c", "b"]);
 }
 
-/// Profiles, databases and programs that somebody's tools left behind are no part of the house.
+/// Catches profiles, databases and executables that were committed by accident.
 #[test]
-fn what_is_committed_is_text_but_for_the_corpora() {
+fn committed_files_are_text_except_corpora_fixtures_and_images() {
     let listed = Command::new("git").arg("-C").arg(root()).args(["ls-files", "-z"]).output();
     let Ok(listed) = listed.map(|output| String::from_utf8(output.stdout).unwrap()) else {
-        skipped("no git here");
+        skipped("git is not available");
         return;
     };
     let may_be_binary = |file: &str| {
@@ -205,8 +214,8 @@ fn what_is_committed_is_text_but_for_the_corpora() {
             || Path::new(file).extension().is_some_and(|extension| extension == "png")
     };
     for file in listed.split('\0').filter(|file| !file.is_empty() && !may_be_binary(file)) {
-        // What is deleted and not committed yet is listed as well.
+        // Git also lists files whose deletion is not yet committed.
         let Ok(content) = fs::read(root().join(file)) else { continue };
-        assert!(String::from_utf8(content).is_ok(), "{file} is no text");
+        assert!(String::from_utf8(content).is_ok(), "{file} is not UTF-8 text");
     }
 }

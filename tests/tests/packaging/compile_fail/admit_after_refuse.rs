@@ -1,4 +1,4 @@
-//! A peer that was turned away stays out.
+//! `refuse` consumes `Verified`, so a refused peer cannot be admitted afterwards.
 fn main() {}
 
 fn both(verified: replink_handshake::Verified<()>) {

@@ -1,4 +1,4 @@
-//! Proof, and what leads to it, is not copied.
+//! Handshake states and their results do not implement `Clone`.
 use replink_handshake::{Authenticated, AwaitChallenge, AwaitFinish, AwaitHello, Verified};
 fn main() {}
 

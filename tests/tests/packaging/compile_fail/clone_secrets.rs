@@ -1,4 +1,4 @@
-//! There is one of each, and dropping it wipes it.
+//! Types that hold secrets do not implement `Clone`, so dropping one wipes the only copy.
 use replink_handshake::{
     EphemeralSecret, ExportedKey, Fresh, Key, Nonce, Receiving, RecordOpener, RecordSealer, Secret, Sending, Session,
 };

@@ -1,4 +1,4 @@
-//! Comparing secrets would take the time that it takes to find the first difference.
+//! `Secret` does not implement `PartialEq`, because an ordinary comparison leaks timing.
 fn main() {}
 
 fn compare(a: &replink_handshake::Secret, b: &replink_handshake::Secret) -> bool {

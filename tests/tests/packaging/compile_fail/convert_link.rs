@@ -1,4 +1,4 @@
-//! A link alone does not become an authenticated one.
+//! A plain socket cannot be converted into `Authenticated`.
 fn main() {}
 
 fn convert(link: std::net::TcpStream) -> replink_handshake::Authenticated<std::net::TcpStream> {

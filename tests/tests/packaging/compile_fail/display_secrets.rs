@@ -1,4 +1,4 @@
-//! What is secret is not shown.
+//! Types that hold secrets do not implement `Display`.
 use replink_handshake::{EphemeralSecret, ExportedKey, Key, Secret};
 fn main() {}
 

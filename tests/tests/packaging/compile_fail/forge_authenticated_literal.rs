@@ -1,4 +1,4 @@
-//! Its fields are private.
+//! `Authenticated` has private fields, so a struct literal cannot build it.
 fn main() {}
 
 fn forge(session: replink_handshake::Session) -> replink_handshake::Authenticated<()> {

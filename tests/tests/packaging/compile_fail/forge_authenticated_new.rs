@@ -1,4 +1,4 @@
-//! Its constructor is the handshake's.
+//! The constructor of `Authenticated` is private to the handshake crate.
 fn main() {}
 
 fn forge(session: replink_handshake::Session) -> replink_handshake::Authenticated<()> {

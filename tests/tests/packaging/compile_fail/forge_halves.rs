@@ -1,4 +1,4 @@
-//! The half of a session that sends frames can't be put together of its parts: so none is without what seals its records.
+//! `Sending` cannot be built from its parts, so a caller cannot leave out its record sealer.
 use replink_handshake::{Sending, SendingControl};
 
 fn forge(control: SendingControl) -> Sending {

@@ -1,4 +1,4 @@
-//! A session comes out of a handshake.
+//! `Session` has no `Default`. Only a handshake creates one.
 fn main() {}
 
 fn forge() -> replink_handshake::Session {

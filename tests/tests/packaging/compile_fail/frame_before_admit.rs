@@ -1,4 +1,4 @@
-//! A frame's codec wants the halves of a session, and a state is none.
+//! A handshake state cannot stand in for the session half that a codec needs.
 fn main() {}
 
 fn frame(state: replink_handshake::AwaitFinish<()>, codec: fn(replink_handshake::Receiving)) {

@@ -1,4 +1,4 @@
-//! A lent frame is gone with the next call, so it can't be read after its bytes were overwritten.
+//! A frame borrows from `Inbound`, so it cannot be read after the next call may have overwritten it.
 use replink_transport::{Inbound, Received};
 
 fn read(mut inbound: Inbound) {

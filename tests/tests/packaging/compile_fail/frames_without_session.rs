@@ -1,4 +1,4 @@
-//! No frame comes from a link that is still shaking hands: the codec asks for a session's half.
+//! `Inbound` needs a session half, so it cannot read from a link that is still in its handshake.
 use replink_handshake::AwaitFinish;
 use replink_transport::{Inbound, Link};
 

@@ -1,4 +1,4 @@
-//! So is all of one side's randomness.
+//! A handshake consumes its `Fresh` randomness, so it cannot be used twice.
 use replink_handshake::{Acceptor, Availability, ChannelBinding, Fresh};
 fn main() {}
 

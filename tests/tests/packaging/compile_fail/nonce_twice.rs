@@ -1,4 +1,4 @@
-//! A nonce is used up by the handshake that it begins.
+//! `Nonce` is not `Copy`, so it cannot be used twice.
 fn main() {}
 
 fn twice(nonce: replink_handshake::Nonce, used: fn(replink_handshake::Nonce)) {

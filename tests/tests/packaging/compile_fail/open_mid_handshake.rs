@@ -1,4 +1,4 @@
-//! Only an authenticated link opens for sending and receiving.
+//! `blocking::open` needs an `Authenticated` link, not one that is only `Verified`.
 use replink_handshake::Verified;
 use replink_transport::{Link, OutboundLimits, blocking};
 

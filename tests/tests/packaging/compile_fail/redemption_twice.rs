@@ -1,4 +1,4 @@
-//! The right to redeem a ticket is used up by it.
+//! `redeem` consumes the `Redemption`, so it cannot be used twice.
 use replink_handshake::{Redemption, TicketBinding, TicketTerms};
 
 fn main() {}

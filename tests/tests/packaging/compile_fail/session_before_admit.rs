@@ -1,4 +1,4 @@
-//! A proved peer is not yet an admitted one.
+//! `Verified` gives no access to the session until the peer is admitted.
 fn main() {}
 
 fn session(verified: replink_handshake::Verified<()>) {

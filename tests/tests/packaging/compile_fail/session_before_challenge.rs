@@ -1,4 +1,4 @@
-//! The dialer's first state has no session yet.
+//! The dialer has no session before it receives the challenge.
 fn main() {}
 
 fn session(state: replink_handshake::AwaitChallenge<()>) {

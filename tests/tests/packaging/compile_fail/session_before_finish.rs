@@ -1,4 +1,4 @@
-//! The acceptor's state before the Finish has no session yet.
+//! The acceptor cannot admit a peer before it receives the Finish.
 fn main() {}
 
 fn session(state: replink_handshake::AwaitFinish<()>) {

@@ -1,4 +1,4 @@
-//! A failure ends the state.
+//! `AwaitChallenge::receive` consumes the state, so a failed dial cannot be retried with it.
 fn main() {}
 
 fn again(state: replink_handshake::AwaitChallenge<()>) {

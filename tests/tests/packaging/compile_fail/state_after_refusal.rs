@@ -1,4 +1,4 @@
-//! One Hello for each handshake, one Finish for each challenge.
+//! `AwaitFinish::receive` consumes the state, so a peer gets only one Finish per challenge.
 fn main() {}
 
 fn again(state: replink_handshake::AwaitFinish<()>) {

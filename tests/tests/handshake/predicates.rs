@@ -1,5 +1,5 @@
-//! What has to be told apart: bindings, Hellos with and without a proof, what version 1 has and has not, and replicas'
-//! addresses from those of others.
+//! Tests of small predicates and accessors: equality of channel bindings, detection of unauthenticated
+//! Hellos, the limits of version 1, known replica addresses and the peer's key id.
 
 use replink_frame::{Flags, ReplicaId, Version};
 use replink_handshake::{ChannelBinding, DialError, DialTarget, Dialer, disabled};
@@ -7,7 +7,7 @@ use replink_tests::fixtures::{SECRET, Sides, dialer_config, fresh, key, local, s
 use replink_transport::gate::{Gate, Terms};
 
 #[test]
-fn bindings_are_the_same_where_mode_and_value_are() {
+fn bindings_are_equal_only_if_mode_and_value_are() {
     let [none, zeros, one, last] = [
         ChannelBinding::None,
         ChannelBinding::TlsExporter([0; 32]),
@@ -22,9 +22,10 @@ fn bindings_are_the_same_where_mode_and_value_are() {
     }
 }
 
-/// H-12: who takes both kinds asks no proof of a Hello that offers none, and of no other.
+/// H-12: an acceptor that allows both kinds of peer skips authentication only for a Hello that `is_hello`
+/// recognizes.
 #[test]
-fn only_a_hello_without_a_nonce_offers_no_proof() {
+fn only_a_version_1_hello_without_a_nonce_is_unauthenticated() {
     let ((), hello) = {
         let (dialed, hello) = disabled::dial((), &local(0), ReplicaId(2)).unwrap();
         (dialed.into_parts().0, hello)
@@ -33,15 +34,16 @@ fn only_a_hello_without_a_nonce_offers_no_proof() {
     for version in [Version::V1, Version::V2] {
         assert!(!disabled::is_hello(Sides::new(version).dial().1.bytes()), "{version}");
     }
-    // One that nobody sends, but for who wants to be asked for nothing.
+    // No honest dialer sends a version 2 Hello without a nonce, but an attacker might, to avoid
+    // authentication.
     let mut without_nonce = Sides::new(Version::V2).dial().1;
     without_nonce.fields_mut().nonce = [0; 32];
     assert!(!disabled::is_hello(without_nonce.bytes()));
 }
 
-/// H-13: neither a lane nor a flag is dropped in silence.
+/// H-13: version 1 has no lanes or flags. Requesting one is an error, so it is never silently dropped.
 #[test]
-fn a_version_1_dialer_asks_for_nothing_that_there_is_not() {
+fn version_1_dialer_refuses_lanes_and_flags() {
     for (flags, lane, asks) in
         [(Flags::NONE, 0, false), (Flags::NONE, 1, true), (Flags::SEALED, 0, true), (Flags::SEALED, 1, true)]
     {
@@ -55,20 +57,21 @@ fn a_version_1_dialer_asks_for_nothing_that_there_is_not() {
     }
 }
 
-/// Refusals of replicas are told of one by one, and those of strangers within a budget.
+/// The distinction matters because refusals of known replicas are each reported, while those of unknown
+/// sources are rate-limited.
 #[test]
-fn a_replicas_address_is_known_however_it_is_written() {
+fn replica_address_is_recognized_in_ipv4_mapped_form() {
     let gate = Gate::new(Terms::new(), ["192.0.2.1".parse().unwrap()]);
     for (address, known) in [("192.0.2.1", true), ("::ffff:192.0.2.1", true), ("192.0.2.2", false)] {
         assert_eq!(gate.knows(address.parse().unwrap()), known, "{address}");
     }
 }
 
-/// What operators are told of a peer.
+/// Operators see this key id in reports about the peer.
 #[test]
-fn a_peer_that_proved_a_key_is_known_by_it() {
+fn authenticated_peer_reports_its_key_id() {
     let run = Sides::new(Version::V2).run();
     assert_eq!(run.dialed.peer().authentication.key_id(), Some(key(SECRET).id()));
-    let (unproved, _) = disabled::dial((), &local(0), ReplicaId(2)).unwrap();
-    assert_eq!(unproved.peer().authentication.key_id(), None);
+    let (unauthenticated, _) = disabled::dial((), &local(0), ReplicaId(2)).unwrap();
+    assert_eq!(unauthenticated.peer().authentication.key_id(), None);
 }

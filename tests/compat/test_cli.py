@@ -10,7 +10,7 @@ from typing import Any
 import support
 from support import CURRENT, FIRST, RELEASES, ROOT, SECOND, fields, free_addresses, request, run
 
-TEST_MODULES = {"tests", "documented"}
+TEST_MODULES = {"tests", "documented", "manual_tests"}
 
 # The two releases contradict each other here, and the second one counts. The changelog lists these under "Upgrading".
 CHANGED_IN_SECOND = {"a shutdown is reported as shutdown", "serve on a port in use exits with 1"}

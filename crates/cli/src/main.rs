@@ -14,13 +14,13 @@ mod configuration;
 mod demo;
 mod descriptors;
 mod dns;
-#[cfg(test)]
-mod documented;
 mod exit;
 mod hex;
 mod keygen;
 mod labels;
 mod log;
+#[cfg(test)]
+mod manual_tests;
 mod metrics;
 mod output;
 mod probe;

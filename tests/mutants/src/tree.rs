@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::Failure;
 use crate::mutant::Mutant;
+use crate::trial::TestProgram;
 use crate::weave::weave;
 
 /// The source of `crate::mutated`, which selects the active mutant and logs the mutants that a test reaches.
@@ -24,13 +25,6 @@ pub(crate) struct Tree<'a> {
     mutants: &'a [Mutant],
     /// The numbers of the mutants that are in the copy.
     pub(crate) built: BTreeSet<u32>,
-}
-
-/// A test binary.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct TestProgram {
-    pub(crate) path: PathBuf,
-    pub(crate) package_folder: PathBuf,
 }
 
 /// For each file in the copy, the byte range and number of each mutant.

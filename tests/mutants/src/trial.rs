@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
-use crate::tree::TestProgram;
 
 /// The longest that a test may take during profiling to count as fast.
 const FAST_MAX: Duration = Duration::from_secs(1);
@@ -107,6 +106,13 @@ impl<'a> Tests<'a> {
         let reached = self.0.iter().any(|(_, test)| test.reaches.contains(&number));
         Ok(if reached { Outcome::Missed } else { Outcome::Unreached })
     }
+}
+
+/// A test binary.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct TestProgram {
+    pub(crate) path: PathBuf,
+    pub(crate) package_folder: PathBuf,
 }
 
 impl TestProgram {

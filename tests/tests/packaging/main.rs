@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod compile_fail;
+mod packages;
 #[cfg(unix)]
 mod public_api;
-mod publishing;
 mod released_api;
 mod sans_io;

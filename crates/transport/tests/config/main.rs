@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod builder;
-mod deprecated;
+mod deprecations;
 #[cfg(unix)]
 mod files;
 mod hints;

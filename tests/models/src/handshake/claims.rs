@@ -2,7 +2,7 @@
 
 use stateright::Property;
 
-use super::{Accepting, Dialing, FIRST_ACCEPTOR, NEXT_ATTEMPT, Outcome, Scenario, State};
+use super::{Accepting, FIRST_ACCEPTOR, NEXT_ATTEMPT, Outcome, Scenario, State};
 use crate::frame::Frame;
 
 /// Every accepted link matches exactly one session of the dialer that it names, with identical frames.
@@ -31,46 +31,6 @@ pub(super) fn all() -> Vec<Property<Scenario>> {
         Property::always(STRENGTH, strength),
         Property::always(SECRECY, secrecy),
     ]
-}
-
-impl Scenario {
-    fn is_honest(&self, replica: u8) -> bool {
-        self.owned != Some(replica)
-    }
-
-    /// Iterates over the dialers' links to honest replicas, including links that a late reject ended.
-    fn links_of_dialers<'a>(
-        &'a self,
-        state: &'a State,
-    ) -> impl Iterator<Item = (usize, Dialing, Frame)> + 'a {
-        let honest = |index: &usize| self.is_honest(self.dialers[*index].to);
-        state.dialers.iter().enumerate().filter(move |(index, _)| honest(index)).filter_map(
-            |(index, dialing)| match dialing.outcome {
-                Outcome::Up(challenge) | Outcome::RejectReceived(Some(challenge), _) => {
-                    Some((index, *dialing, challenge))
-                }
-                _ => None,
-            },
-        )
-    }
-
-    fn links_of_acceptors<'a>(
-        &'a self,
-        state: &'a State,
-    ) -> impl Iterator<Item = (usize, Frame, Frame)> + 'a {
-        state.acceptors.iter().enumerate().filter_map(|(index, accepting)| match accepting {
-            Accepting::Answered(hello, challenge, Outcome::Up(_)) if self.is_honest(hello.replica) => {
-                Some((index, *hello, *challenge))
-            }
-            _ => None,
-        })
-    }
-
-    fn flags_of_both(&self, dialer: usize, acceptor: usize) -> u8 {
-        let dialer = self.dialers[dialer];
-        // H-13: version 1 has no flags.
-        if dialer.version == 1 { 0 } else { dialer.offers & self.acceptors[acceptor].supports }
-    }
 }
 
 fn accepted(scenario: &Scenario, state: &State) -> bool {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use replink_transport::frame::{ClusterId, ReplicaId};
 use replink_transport::node::Shard;
 
-use super::sending::queue;
+use super::sender::queue;
 use super::{PATIENCE, next_frame};
 use crate::link::{Cluster, ReplicaLink, Replicas};
 use crate::{Counted, Counter, Course, Failure, Flow, Frames, Order, Task, Window, on_threads};

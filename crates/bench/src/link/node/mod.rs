@@ -3,15 +3,15 @@
 mod handshakes;
 mod lanes;
 mod round_trip;
-mod sending;
+mod sender;
 mod throughput;
 
 pub(super) use handshakes::measure as handshakes;
 pub use lanes::throughput_on_lanes;
 pub use round_trip::between as round_trip_between;
 pub(super) use round_trip::measure as round_trip;
-pub(super) use sending::BURST_BYTES;
-pub use sending::{connect, fill, next_frame};
+pub(super) use sender::BURST_BYTES;
+pub use sender::{connect, fill, next_frame};
 pub use throughput::between as throughput_between;
 pub(super) use throughput::measure as throughput;
 

@@ -129,7 +129,9 @@ impl<S: Socket> SharedLink<S> {
     /// Lets this link carry the replies to frames from `predecessor`, if both lead to the same peer process.
     pub(super) fn inherit_from(&self, predecessor: &Self) {
         let incarnation = self.peer().incarnation;
-        if incarnation != 0 && incarnation == predecessor.peer().incarnation {
+        // Only the handshake proves an incarnation.
+        let authenticated = self.is_authenticated() && predecessor.is_authenticated();
+        if authenticated && incarnation != 0 && incarnation == predecessor.peer().incarnation {
             let older = predecessor.predecessors.get().into_iter().flatten().copied();
             let ids = std::iter::once(predecessor.id()).chain(older).take(PREDECESSORS_MAX).collect();
             let _ = self.predecessors.set(ids);

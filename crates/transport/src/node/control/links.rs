@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use replink_frame::ReplicaId;
-use replink_handshake::Peer;
+use replink_handshake::{Authentication, Peer};
 
 use crate::driver::Socket;
 use crate::mesh::LinkId;
@@ -45,6 +45,8 @@ use crate::unanswered::Unanswered;
 ///
 /// A queued link keeps its descriptor even after its connection has ended. Without a limit, a peer could
 /// stall the oldest link and reconnect until this node runs out of descriptors.
+///
+/// Unauthenticated links do not count against an authenticated peer, so a queue can hold twice this many.
 const QUEUED_LINKS_MAX: usize = 16;
 
 /// The most probes served at once.
@@ -118,7 +120,7 @@ impl<S: Socket> LinkTable<S> {
 
     /// Returns whether another link with `peer` may come up.
     pub(super) fn has_capacity_for(&self, peer: &Peer) -> bool {
-        self.order.has_capacity(peer.into())
+        self.order.has_capacity(peer.into(), peer.authentication != Authentication::Disabled)
     }
 
     /// Adds a link that has come up. Returns whether it may deliver at once.
@@ -131,7 +133,7 @@ impl<S: Socket> LinkTable<S> {
         };
         let previous = self.entries.insert(link.id(), entry);
         debug_assert!(previous.is_none(), "link IDs are never reused");
-        self.order.push(link.id(), link.peer().into())
+        self.order.push(link.id(), link.peer().into(), link.is_authenticated())
     }
 
     /// Records that the mesh has declared a link down, which it does once per link.
@@ -303,17 +305,25 @@ impl<S: Socket> LinkTable<S> {
 
 /// For each peer and lane, the links that may still deliver, oldest first. Only the front link delivers.
 #[derive(Default)]
-struct DeliveryOrder(BTreeMap<PeerLane, VecDeque<LinkId>>);
+struct DeliveryOrder(BTreeMap<PeerLane, VecDeque<QueuedLink>>);
+
+#[derive(Clone, Copy)]
+struct QueuedLink {
+    id: LinkId,
+    authenticated: bool,
+}
 
 impl DeliveryOrder {
-    fn has_capacity(&self, target: PeerLane) -> bool {
-        self.0.get(&target).is_none_or(|queue| queue.len() < QUEUED_LINKS_MAX)
+    /// Returns whether another link fits. Only authenticated links count against an `authenticated` one.
+    fn has_capacity(&self, target: PeerLane, authenticated: bool) -> bool {
+        let queue = self.0.get(&target).into_iter().flatten();
+        queue.filter(|link| link.authenticated || !authenticated).count() < QUEUED_LINKS_MAX
     }
 
     /// Appends a link. Returns whether it is at the front.
-    fn push(&mut self, id: LinkId, target: PeerLane) -> bool {
+    fn push(&mut self, id: LinkId, target: PeerLane, authenticated: bool) -> bool {
         let queue = self.0.entry(target).or_default();
-        queue.push_back(id);
+        queue.push_back(QueuedLink { id, authenticated });
         queue.len() == 1
     }
 
@@ -321,7 +331,7 @@ impl DeliveryOrder {
     fn position(&self, id: LinkId) -> Option<(PeerLane, usize)> {
         self.0
             .iter()
-            .find_map(|(&target, queue)| Some((target, queue.iter().position(|&other| other == id)?)))
+            .find_map(|(&target, queue)| Some((target, queue.iter().position(|link| link.id == id)?)))
     }
 
     /// Returns whether an older link is ahead of `id`.
@@ -329,10 +339,10 @@ impl DeliveryOrder {
         self.position(id).is_some_and(|(_, index)| index > 0)
     }
 
-    /// Returns the link that delivers after `id`.
+    /// Returns the next authenticated link after `id`.
     fn successor(&self, id: LinkId) -> Option<LinkId> {
         let (target, index) = self.position(id)?;
-        self.0[&target].get(index + 1).copied()
+        self.0[&target].iter().skip(index + 1).find(|link| link.authenticated).map(|link| link.id)
     }
 
     /// Removes a link. Returns the link that has moved to the front as a result.
@@ -340,7 +350,7 @@ impl DeliveryOrder {
         let (target, index) = self.position(id)?;
         let queue = self.0.get_mut(&target)?;
         queue.remove(index);
-        let front = queue.front().copied();
+        let front = queue.front().map(|link| link.id);
         if front.is_none() {
             self.0.remove(&target);
         }
@@ -357,9 +367,9 @@ mod tests {
     #[test]
     fn links_of_one_lane_deliver_oldest_first() {
         let mut order = DeliveryOrder::default();
-        assert!(order.push(LinkId(1), LANE));
-        assert!(!order.push(LinkId(2), LANE) && !order.push(LinkId(3), LANE));
-        assert!(order.push(LinkId(4), PeerLane { lane: 1, ..LANE }), "lanes are independent");
+        assert!(order.push(LinkId(1), LANE, true));
+        assert!(!order.push(LinkId(2), LANE, true) && !order.push(LinkId(3), LANE, true));
+        assert!(order.push(LinkId(4), PeerLane { lane: 1, ..LANE }, true), "lanes are independent");
         let ids = [1, 2, 3, 4, 5].map(LinkId);
         assert_eq!(ids.map(|id| order.must_wait(id)), [false, true, true, false, false]);
         assert_eq!(
@@ -371,5 +381,27 @@ mod tests {
         assert_eq!(order.remove(LinkId(1)), None);
         assert_eq!((order.remove(LinkId(3)), order.remove(LinkId(4))), (None, None));
         assert!(order.0.is_empty());
+    }
+
+    #[test]
+    fn unauthenticated_links_do_not_use_up_the_capacity_of_authenticated_ones() {
+        let (mut order, mut ids) = (DeliveryOrder::default(), (1..).map(LinkId));
+        for authenticated in [false, true] {
+            for id in ids.by_ref().take(QUEUED_LINKS_MAX) {
+                assert!(order.has_capacity(LANE, authenticated));
+                order.push(id, LANE, authenticated);
+            }
+            assert!(!order.has_capacity(LANE, authenticated));
+        }
+    }
+
+    #[test]
+    fn an_unauthenticated_link_is_never_a_successor() {
+        let mut order = DeliveryOrder::default();
+        order.push(LinkId(1), LANE, true);
+        order.push(LinkId(2), LANE, false);
+        assert_eq!(order.successor(LinkId(1)), None);
+        order.push(LinkId(3), LANE, true);
+        assert_eq!(order.successor(LinkId(1)), Some(LinkId(3)));
     }
 }

@@ -142,6 +142,55 @@ impl<S: Socket> Handle<S> {
         self.submit_to(to.into(), header, Bytes::new(), check).map_err(|error| error.cause())
     }
 
+    /// Queues a frame on the given lane.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Handle::queue`].
+    #[deprecated(note = "use `queue((peer, lane), ..)`")]
+    pub fn queue_on(
+        &self,
+        peer: ReplicaId,
+        lane: u16,
+        header: &GenericHeader,
+        body: impl Into<Bytes>,
+    ) -> Result<(), SendError> {
+        self.queue((peer, lane), header, body)
+    }
+
+    /// Sends a frame at once on the given lane.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Handle::queue`].
+    #[deprecated(note = "use `send((peer, lane), ..)`")]
+    pub fn send_on(
+        &self,
+        peer: ReplicaId,
+        lane: u16,
+        header: &GenericHeader,
+        body: impl Into<Bytes>,
+    ) -> Result<Sent, SendError> {
+        self.send((peer, lane), header, body)
+    }
+
+    /// Sends a reply at once.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Handle::queue`].
+    #[deprecated(note = "use `send(To::back(link, peer, lane), ..)`")]
+    pub fn send_back(
+        &self,
+        link: LinkId,
+        peer: ReplicaId,
+        lane: u16,
+        header: &GenericHeader,
+        body: impl Into<Bytes>,
+    ) -> Result<Sent, SendError> {
+        self.send(To::back(link, peer, lane), header, body)
+    }
+
     /// Returns a sender for the link to `peer` on `lane`, if that link is up.
     pub fn sender(&self, peer: ReplicaId, lane: u16) -> Option<LinkSender<S>> {
         let link = self.shared.routes.find(PeerLane { peer, lane })?;
@@ -256,6 +305,13 @@ impl<S: Socket> Handle<S> {
         SecurityStatus::of(&settings.config, Some(self.shared.replica)).log(self.shared.replica);
         self.shared.mailboxes.send_to_control(ControlCommand::Reload(settings));
         Ok(())
+    }
+
+    /// Resolves the host names of all replicas again, in the background.
+    ///
+    /// This is rarely needed, because the node resolves a name again whenever its replica is unreachable.
+    pub fn refresh_addresses(&self) {
+        self.shared.mailboxes.send_to_control(ControlCommand::RefreshAddresses);
     }
 
     /// Starts a graceful shutdown.

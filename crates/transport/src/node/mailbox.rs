@@ -54,6 +54,8 @@ pub(super) enum ControlCommand<S> {
     Report { link: LinkId, report: LinkReport },
     /// Apply new settings.
     Reload(Arc<Settings>),
+    /// Resolve all host names again.
+    RefreshAddresses,
     /// Handle the result of a DNS lookup.
     Resolved(Box<Resolution>),
     /// Close all links gracefully and stop.

@@ -159,6 +159,7 @@ impl<D: Driver> Control<D> {
         match command {
             ControlCommand::Report { link, report } => self.handle_report(link, report, driver),
             ControlCommand::Reload(settings) => self.reload(settings, driver),
+            ControlCommand::RefreshAddresses => self.addresses.look_up_all(driver.now()),
             ControlCommand::Resolved(resolution) => self.handle_resolution(*resolution, driver),
             ControlCommand::Shutdown => self.shut_down(driver),
             ControlCommand::HandOff(collector) => self.begin_hand_off(collector, driver),

@@ -17,6 +17,7 @@ mod pollers;
 mod release;
 mod reload;
 mod sending;
+mod setup_warnings;
 mod short_of_files;
 mod soak;
 mod source;

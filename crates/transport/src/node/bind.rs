@@ -1,7 +1,7 @@
 //! Opens the listening socket.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,9 @@ const IN_USE_MAX: Duration = Duration::from_secs(2);
 
 /// The time between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The listen backlog, the same as that of [`TcpListener::bind`].
+const BACKLOG: i32 = 128;
 
 /// Binds the first usable one of `addresses`.
 pub(super) fn bind(addresses: &[SocketAddr], replica: ReplicaId) -> io::Result<TcpListener> {
@@ -37,7 +40,7 @@ pub(super) fn bind(addresses: &[SocketAddr], replica: ReplicaId) -> io::Result<T
 fn bind_first(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
     let mut failed = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in addresses {
-        match TcpListener::bind(address) {
+        match bind_one(*address, bind_dual_stack) {
             Err(error) if error.kind() != io::ErrorKind::AddrInUse => failed = error,
             result => return result,
         }
@@ -45,9 +48,44 @@ fn bind_first(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
     Err(failed)
 }
 
+/// Binds one address. `[::]` means all addresses of both families, or of IPv4 if the kernel has no IPv6.
+fn bind_one(
+    address: SocketAddr,
+    bind_dual_stack: impl FnOnce(SocketAddr) -> io::Result<TcpListener>,
+) -> io::Result<TcpListener> {
+    if address.ip() != Ipv6Addr::UNSPECIFIED {
+        return TcpListener::bind(address);
+    }
+    bind_dual_stack(address).or_else(|error| match error.raw_os_error() {
+        Some(libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::EADDRNOTAVAIL) => {
+            tracing::info!("IPv6 is unavailable ({error}); listening on IPv4 only");
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port()))
+        }
+        _ => Err(error),
+    })
+}
+
+/// Like [`TcpListener::bind`], but accepts IPv4 connections whatever `net.ipv6.bindv6only` is set to.
+fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = socket2::Socket::new(socket2::Domain::IPV6, socket2::Type::STREAM, None)?;
+    socket.set_only_v6(false)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_ipv6_wildcard_falls_back_to_ipv4_only_without_ipv6() {
+        let bind =
+            |code| bind_one((Ipv6Addr::UNSPECIFIED, 0).into(), |_| Err(io::Error::from_raw_os_error(code)));
+        assert_eq!(bind(libc::EAFNOSUPPORT).unwrap().local_addr().unwrap().ip(), Ipv4Addr::UNSPECIFIED);
+        assert_eq!(bind(libc::EADDRINUSE).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
 
     #[test]
     fn a_port_in_use_is_retried_for_a_limited_time() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{Peer, PeerReject, Rejection, settings_of};
 
+use super::own_address::AddressMismatch;
 use crate::Admitted;
 use crate::exchange::UnreachableReason;
 use crate::lack::SET_A_KEY;
@@ -306,6 +307,31 @@ pub enum Warning {
         /// The number of failures that were not reported individually.
         count: u64,
     },
+    /// Peers cannot reach this replica at its address in `cluster.nodes`.
+    ///
+    /// Emitted at start, on a reload, and when the replica's own name resolves to new addresses.
+    OwnAddress(AddressMismatch),
+    /// The node's links do not fit the limit on open files. Emitted at start.
+    DescriptorLimit {
+        /// The descriptors that the process needs with all links up.
+        needed: u64,
+        /// The soft limit, `RLIMIT_NOFILE`.
+        limit: u64,
+    },
+    /// The node's threads do not fit the limit of the process's cgroup or user. Emitted at start.
+    ThreadLimit {
+        /// The threads that count against the limit once the node runs.
+        needed: u64,
+        /// The limit: `pids.max` or `RLIMIT_NPROC`.
+        limit: u64,
+    },
+    /// A reload removed a majority of the voters, or made them standbys. It was applied regardless.
+    VotersRemoved {
+        /// The replicas that are no longer voters.
+        removed: Vec<ReplicaId>,
+        /// The number of voters before the reload.
+        before: usize,
+    },
 }
 
 impl Warning {
@@ -319,6 +345,9 @@ impl Warning {
             Self::Accept { .. } => "accept",
             Self::Undelivered { .. } => "undelivered",
             Self::RefusalsUntold { .. } => "refusals_untold",
+            Self::OwnAddress(_) => "own_address",
+            Self::DescriptorLimit { .. } | Self::ThreadLimit { .. } => "resource_limit",
+            Self::VotersRemoved { .. } => "voters_removed",
         }
     }
 }
@@ -327,6 +356,27 @@ impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Mesh(warning) => warning.fmt(f),
+            Self::OwnAddress(mismatch) => mismatch.fmt(f),
+            Self::DescriptorLimit { needed, limit } => write!(
+                f,
+                "this process needs about {needed} file descriptors with all links up, but its limit of open files \
+                 is {limit}: raise it (ulimit -n, LimitNOFILE) or lower cluster.link.lanes"
+            ),
+            Self::ThreadLimit { needed, limit } => write!(
+                f,
+                "this replica brings the number of threads to {needed}, but the limit is {limit}: raise it \
+                 (ulimit -u, TasksMax, pids.max) or use fewer shards"
+            ),
+            Self::VotersRemoved { removed, before } => {
+                let ids: Vec<_> = removed.iter().map(ToString::to_string).collect();
+                write!(
+                    f,
+                    "the reload removed a majority of the voters ({} of {before}: replicas {}), so the rest count as \
+                     a majority without them; if that was not intended, restore cluster.nodes and reload",
+                    removed.len(),
+                    ids.join(", ")
+                )
+            }
             Self::Unauthenticated { peer, address } => {
                 write!(f, "accepted {address} as replica {peer} without authentication: {SET_A_KEY}")
             }

@@ -17,6 +17,7 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 use super::collector::{Collector, ExportedLink, InheritedLinks};
+use super::control::Startup;
 use super::control::resolver::Resolver;
 use super::handle::Handle;
 use super::link::{OpenLink, SharedLink};
@@ -367,7 +368,7 @@ impl<S: Socket> Relay<S> {
         drivers: Vec<D>,
     ) -> Result<Vec<Shard<D>>, BindError> {
         let Self { settings, options, inherited, .. } = self;
-        assemble(settings, options, resolver, listener, inherited, drivers)
+        assemble(settings, options, Startup::new(resolver, listener, inherited), drivers)
             .map_err(|source| BindError::Listen { address: "the driver's listener".to_owned(), source })
     }
 }

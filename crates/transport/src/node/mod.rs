@@ -48,6 +48,7 @@ mod event;
 mod hand_off;
 mod handle;
 mod lane;
+mod limits;
 mod link;
 mod liveness;
 #[cfg_attr(
@@ -57,7 +58,7 @@ mod liveness;
 mod mailbox;
 #[cfg(all(test, loom))]
 mod orders;
-mod preflight;
+mod own_address;
 mod settings;
 mod shard;
 #[cfg_attr(
@@ -80,7 +81,7 @@ use replink_frame::ReplicaId;
 use replink_handshake::Peer;
 use thiserror::Error;
 
-use crate::config::{Config, DriverChoice, UnusableConfig};
+use crate::config::{Address, Config, DriverChoice, UnusableConfig};
 use crate::driver::poll::{PollDriver, Poller};
 use crate::driver::{Driver, SystemDriver};
 use crate::memory::FrameMemory;
@@ -88,10 +89,11 @@ use crate::mesh::CommandPolicy;
 use crate::security::SecurityStatus;
 use crate::{CipherSpeed, EndpointError, EntropyError, Link, incarnation};
 use collector::InheritedLinks;
-use control::Control;
 use control::resolver::system_resolver;
-use link::OpenLink;
+use control::{Control, Startup};
+use limits::ThreadBudget;
 use mailbox::Mailboxes;
+use own_address::OwnAddressWatch;
 use settings::Settings;
 use shared::Shared;
 
@@ -100,7 +102,7 @@ pub use event::{Event, LinkDown, LinkUp, Refusal, RejectedBy, Reloaded, Unreacha
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub use hand_off::{HandOverError, HandedOver, Relay, Surrender, TakeOverError};
 pub use handle::{Handle, LinkSender, To, WhenRoom, WhenUp};
-pub use preflight::{AddressMismatch, check_own_address};
+pub use own_address::{AddressMismatch, check_own_address};
 pub use settings::ReloadError;
 pub use shard::{Events, Shard};
 pub use stats::{EndedStats, Histogram, InboundStats, LinkStats, NodeStats, PeerStats, ShardStats};
@@ -202,7 +204,8 @@ impl NodeOptions {
 pub struct Node {
     settings: Settings,
     options: NodeOptions,
-    resolver: Resolver,
+    /// Replaces the system's resolver in tests.
+    resolver: Option<Resolver>,
     listener: TcpListener,
     address: SocketAddr,
     inherited: InheritedLinks,
@@ -289,8 +292,7 @@ impl Node {
         let replica = settings.endpoint.local().replica;
         tracing::info!(%replica, %address, "listening");
         SecurityStatus::of(&settings.config, Some(replica)).log(replica);
-        let resolver = system_resolver();
-        Self { settings, options, resolver, listener, address, inherited: InheritedLinks::default() }
+        Self { settings, options, resolver: None, listener, address, inherited: InheritedLinks::default() }
     }
 
     /// Returns the address that the node listens on.
@@ -330,7 +332,8 @@ impl Node {
             tracing::warn!(%replica, "cluster.link.busy_poll has no effect: this program's async runtime polls the links");
         }
         tracing::info!(%replica, driver = "runtime", shards = pollers.len(), "starting");
-        self.into_shards_on(pollers.into_iter().map(PollDriver::on).collect())
+        // The runtime's threads exist already.
+        self.start(pollers.into_iter().map(PollDriver::on).collect(), 0)
     }
 
     /// Starts the node with one shard for each of the given drivers.
@@ -342,12 +345,35 @@ impl Node {
     where
         D: Driver<Socket = Link, Listener = TcpListener>,
     {
-        let Self { settings, options, resolver, listener, mut inherited, .. } = self;
+        let shard_threads = drivers.len();
+        self.start(drivers, shard_threads)
+    }
+
+    /// Starts the node. The embedder is expected to start `shard_threads` more threads to poll the shards.
+    fn start<D>(self, drivers: Vec<D>, shard_threads: usize) -> io::Result<Vec<Shard<D>>>
+    where
+        D: Driver<Socket = Link, Listener = TcpListener>,
+    {
+        let Self { settings, options, resolver, listener, address, mut inherited } = self;
         let busy_max = options.busy_max;
         // A duplicate to pass on in a hand-off.
         let duplicate = listener.try_clone()?;
         let inherited = std::mem::take(&mut inherited.0);
-        let shards = assemble(settings, options, resolver, listener, inherited, drivers)?;
+        let links = settings.mesh.members.len().saturating_sub(1) * usize::from(settings.mesh.lanes);
+        let descriptors = limits::check_descriptors(links.saturating_sub(inherited.len()) as u64);
+        // Besides the shards, the node needs the keepalive thread and one thread for lookups.
+        let has_names = settings.config.nodes.iter().any(|node| matches!(node.address, Address::Name { .. }));
+        let threads =
+            ThreadBudget::new(shard_threads as u64 + u64::from(!busy_max.is_zero()) + u64::from(has_names));
+        let resolver = resolver.unwrap_or_else(|| system_resolver(threads.lookups));
+        let startup = Startup {
+            own_address: Some(OwnAddressWatch::new(&listener, address)),
+            warnings: descriptors.into_iter().chain(threads.warning).collect(),
+            resolver,
+            listener,
+            inherited,
+        };
+        let shards = assemble(settings, options, startup, drivers)?;
         if let Some(shard) = shards.first() {
             let shared = &shard.handle().shared;
             shared.set_listener(duplicate);
@@ -385,7 +411,7 @@ pub fn with_drivers<D: Driver>(
     drivers: Vec<D>,
 ) -> Result<Vec<Shard<D>>, BindError> {
     let settings = Settings::new(config, &options, incarnation)?;
-    assemble(settings, options, resolver, listener, Vec::new(), drivers)
+    assemble(settings, options, Startup::new(resolver, listener, Vec::new()), drivers)
         .map_err(|source| BindError::Listen { address: "the driver's listener".to_owned(), source })
 }
 
@@ -402,20 +428,13 @@ fn measure_cipher(replica: ReplicaId) {
 fn assemble<D: Driver>(
     settings: Settings,
     options: NodeOptions,
-    resolver: Resolver,
-    listener: D::Listener,
-    inherited: Vec<OpenLink<D::Socket>>,
+    startup: Startup<D>,
     mut drivers: Vec<D>,
 ) -> io::Result<Vec<Shard<D>>> {
-    let Some(first) = drivers.first_mut() else { return Ok(Vec::new()) };
-    let epoch = first.now();
+    let Some(epoch) = drivers.first().map(Driver::now) else { return Ok(Vec::new()) };
     let mailboxes = Arc::new(Mailboxes::new(drivers.iter().map(Driver::waker)));
     let shared = Arc::new(Shared::new(settings, options.memory, mailboxes, epoch));
-    let mut control = None;
-    if let Some(first) = drivers.first_mut() {
-        control =
-            Some(Control::new(Arc::clone(&shared), options.placement, resolver, listener, inherited, first)?);
-    }
+    let mut control = Some(Control::new(Arc::clone(&shared), options.placement, startup, &mut drivers[0])?);
     let shards = drivers.into_iter().enumerate();
     Ok(shards.map(|(index, driver)| Shard::new(index, driver, Arc::clone(&shared), control.take())).collect())
 }

@@ -22,7 +22,7 @@ pub(super) struct Settings {
     /// The embedder's override of the configured release.
     release: Option<u32>,
     /// Whether the listener was supplied or inherited, so that the configured listen address does not apply.
-    has_external_listener: bool,
+    pub(super) has_external_listener: bool,
 }
 
 /// The error returned by [`Handle::reload`](super::Handle::reload). The old configuration stays in force.

@@ -14,10 +14,11 @@ use replink_handshake::{Availability, DialTarget};
 use socket2::{Domain, Socket, Type};
 use zeroize::Zeroizing;
 
-use super::control::resolver::threaded_resolver;
-use super::event::Event;
+use super::control::resolver::{Resolver, threaded_resolver};
+use super::event::{Event, Warning};
+use super::limits::LOOKUP_THREADS_MAX;
 use super::{Node, NodeOptions};
-use crate::config::{Config, SecretFileError, Sources};
+use crate::config::{Address, Config, SecretFileError, Sources};
 use crate::{Link, blocking};
 
 /// Each of a peer's two addresses gets half of this.
@@ -47,6 +48,13 @@ pub(super) fn config(driver: &str) -> Config {
          [[cluster.nodes]]\nid = 1\naddress = \"one.example:7401\"\n"
     );
     Config::parse(&text, Path::new("/cluster.toml"), &NoSources).unwrap()
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is the type of `Node::resolver`")]
+fn resolver(
+    look_up: impl Fn(&Address) -> std::io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
+) -> Option<Resolver> {
+    Some(threaded_resolver(LOOKUP_THREADS_MAX, look_up))
 }
 
 fn listen() -> TcpListener {
@@ -91,7 +99,7 @@ fn dial_succeeds_despite(driver: &str, what: &str, server: WrongServer) {
         let ours = NodeOptions::new(ReplicaId(0));
         let mut node = Node::with_listener(config(driver), ours, listen()).unwrap();
         let found = addresses.clone();
-        node.resolver = threaded_resolver(move |_| Ok(found.clone()));
+        node.resolver = resolver(move |_| Ok(found.clone()));
         let mut shards = node.into_shards(1).unwrap();
         let up = loop {
             assert!(began.elapsed() < TEST_TIME_MAX, "{driver}: {what}: no link");
@@ -122,12 +130,13 @@ fn the_next_address_of_a_peer_is_tried_within_the_handshake_timeout() {
 fn a_pending_lookup_is_not_reported_as_unreachable() {
     let (config, one) = (config("auto"), listen());
     let address = one.local_addr().unwrap();
-    let other = Node::with_listener(config.clone(), NodeOptions::new(ReplicaId(1)), one).unwrap();
+    let mut other = Node::with_listener(config.clone(), NodeOptions::new(ReplicaId(1)), one).unwrap();
+    other.resolver = resolver(|_| Err(std::io::ErrorKind::NotFound.into()));
     let mut peer_shards = other.into_shards(1).unwrap();
     let mut node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listen()).unwrap();
     let (answer, asked) = channel();
     let asked = Mutex::new(asked);
-    node.resolver = threaded_resolver(move |_| {
+    node.resolver = resolver(move |_| {
         let _ = asked.lock().map(|asked| asked.recv());
         Ok(vec![address])
     });
@@ -176,7 +185,7 @@ fn a_hanging_name_server_blocks_nothing_else() {
     let config = with_names(&["two.example:7402"]);
     let mut node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listen()).unwrap();
     let closed_port = listen().local_addr().unwrap();
-    node.resolver = threaded_resolver(move |name| {
+    node.resolver = resolver(move |name| {
         if name.to_string().starts_with("three") {
             return Ok(vec![closed_port]);
         }
@@ -244,11 +253,11 @@ fn a_replica_that_moves_during_a_flood_is_admitted() {
     let address = listener.local_addr().unwrap();
     let mut node = Node::with_listener(config, NodeOptions::new(ReplicaId(1)), listener).unwrap();
     let asked = AtomicBool::new(false);
-    node.resolver = Arc::new(move |_, answer| {
+    node.resolver = Some(Arc::new(move |_, answer| {
         let last = if asked.swap(true, Ordering::Relaxed) { 1 } else { 9 };
         answer(Ok(vec![SocketAddr::from(([127, 0, 0, last], 7400))]));
         Ok(())
-    });
+    }));
     let mut shards = node.into_shards(1).unwrap();
     for _ in 0..3 {
         let _ = shards[0].poll(Some(Duration::ZERO)).unwrap(); // Resolves the name to the old address.
@@ -286,12 +295,12 @@ fn a_replica_that_moves_during_a_flood_is_admitted() {
 fn a_dial_to_a_stale_address_is_cancelled() {
     let (silent, one) = (listen(), listen());
     let addresses = [&silent, &one].map(|listener| listener.local_addr().unwrap());
-    let other = Node::with_listener(config("auto"), NodeOptions::new(ReplicaId(1)), one).unwrap();
+    let mut other = Node::with_listener(config("auto"), NodeOptions::new(ReplicaId(1)), one).unwrap();
+    other.resolver = resolver(|_| Err(std::io::ErrorKind::NotFound.into()));
     let mut peer_shards = other.into_shards(1).unwrap();
     let mut node = Node::with_listener(config("auto"), NodeOptions::new(ReplicaId(0)), listen()).unwrap();
     let asked = AtomicUsize::new(0);
-    node.resolver =
-        threaded_resolver(move |_| Ok(vec![addresses[asked.fetch_add(1, Ordering::Relaxed).min(1)]]));
+    node.resolver = resolver(move |_| Ok(vec![addresses[asked.fetch_add(1, Ordering::Relaxed).min(1)]]));
     let mut local_shards = node.into_shards(1).unwrap();
     let (handle, began) = (local_shards[0].handle(), Instant::now());
     loop {
@@ -318,7 +327,7 @@ fn reconnects_start_at_the_last_working_address() {
         (Duration::from_millis(10), Duration::from_millis(10));
     let endpoint = config.endpoint(ReplicaId(1), 0, 7).unwrap();
     let mut node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listen()).unwrap();
-    node.resolver = threaded_resolver(move |_| Ok(addresses.to_vec()));
+    node.resolver = resolver(move |_| Ok(addresses.to_vec()));
     let (mut shards, mut wasted_dials, mut ups) = (node.into_shards(1).unwrap(), 0, 0);
     let deadline = Instant::now() + TEST_TIME_MAX;
     thread::scope(|scope| {
@@ -339,4 +348,26 @@ fn reconnects_start_at_the_last_working_address() {
         accepting.join().unwrap();
     });
     assert_eq!(wasted_dials, 1);
+}
+
+#[test]
+fn a_node_warns_when_its_own_name_moves_away_from_its_listener() {
+    let listener = listen();
+    let old = listener.local_addr().unwrap();
+    let new = SocketAddr::from(([192, 0, 2, 1], old.port()));
+    // Replica 1 dials no peer, so nothing is sent to either address.
+    let mut node = Node::with_listener(config("auto"), NodeOptions::new(ReplicaId(1)), listener).unwrap();
+    let lookups = AtomicUsize::new(0);
+    node.resolver =
+        resolver(move |_| Ok(vec![if lookups.fetch_add(1, Ordering::Relaxed) == 0 { old } else { new }]));
+    let (mut shards, began) = (node.into_shards(1).unwrap(), Instant::now());
+    loop {
+        assert!(began.elapsed() < TEST_TIME_MAX, "no warning");
+        let mut events = shards[0].poll(Some(Duration::from_secs(1))).unwrap();
+        while let Some(event) = events.next() {
+            if let Event::Warning(Warning::OwnAddress(mismatch)) = event {
+                return assert_eq!((mismatch.listener, mismatch.resolved), (old, vec![new]));
+            }
+        }
+    }
 }

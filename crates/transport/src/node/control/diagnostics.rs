@@ -16,7 +16,7 @@ use replink_handshake::{DialError, Peer, PeerReject, Rejection};
 
 use crate::exchange::{AcceptFailure, Declined, DialFailure, Step, StreamError, UnreachableReason};
 use crate::gate::{Refused, Source};
-use crate::mesh::{DownReason, Warned};
+use crate::mesh::{DownReason, MeshSettings, Role, Warned};
 use crate::node::event::{Event, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
 use crate::node::lane::PeerLane;
 use crate::node::stats::Counters;
@@ -117,6 +117,17 @@ impl Diagnostics {
         self.counters.retain_last_heard(is_configured);
         tracing::info!(replica = %self.replica, changed = changed.join(", "), "configuration reloaded");
         self.events.push_back(Event::Reloaded(Reloaded { changed }));
+    }
+
+    /// Warns if a reload has removed a majority of the voters, as a template with incomplete input might.
+    pub(super) fn check_voters(&mut self, before: &MeshSettings, after: &MeshSettings) {
+        let voters = before.members.iter().filter(|(_, role)| **role == Role::Voter).map(|(&id, _)| id);
+        let removed: Vec<_> =
+            voters.clone().filter(|id| after.members.get(id) != Some(&Role::Voter)).collect();
+        let before = voters.count();
+        if removed.len() > before / 2 {
+            self.warn(Warning::VotersRemoved { removed, before });
+        }
     }
 
     /// Reports a link that has come up on `shard`.

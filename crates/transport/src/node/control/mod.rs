@@ -36,6 +36,7 @@ use super::lane::PeerLane;
 use super::link::{Ending, LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::AckMonitor;
 use super::mailbox::{ControlCommand, LinkReport, Resolution, ShardCommand};
+use super::own_address::OwnAddressWatch;
 use super::settings::Settings;
 use super::shared::Shared;
 use crate::driver::{Completion, Driver, Socket};
@@ -71,8 +72,31 @@ pub(super) struct Control<D: Driver> {
     handshakes: Handshakes<D::Socket>,
     links: LinkTable<D::Socket>,
     addresses: AddressBook,
+    /// `None` on custom drivers, whose listener has no known address.
+    own_address: Option<OwnAddressWatch>,
     acks: AckMonitor,
     diagnostics: Diagnostics,
+}
+
+/// What control starts with, besides the settings.
+pub(super) struct Startup<D: Driver> {
+    pub(super) resolver: Resolver,
+    pub(super) listener: D::Listener,
+    /// Links taken over from another process.
+    pub(super) inherited: Vec<OpenLink<D::Socket>>,
+    pub(super) own_address: Option<OwnAddressWatch>,
+    /// Problems found before the start, to be emitted as the first events.
+    pub(super) warnings: Vec<Warning>,
+}
+
+impl<D: Driver> Startup<D> {
+    pub(super) fn new(
+        resolver: Resolver,
+        listener: D::Listener,
+        inherited: Vec<OpenLink<D::Socket>>,
+    ) -> Self {
+        Self { resolver, listener, inherited, own_address: None, warnings: Vec::new() }
+    }
 }
 
 /// How far the node is on its way to stopping.
@@ -109,17 +133,20 @@ impl<D: Driver> Control<D> {
     pub(super) fn new(
         shared: Arc<Shared<D::Socket>>,
         placement: Placement,
-        resolver: Resolver,
-        listener: D::Listener,
-        inherited: Vec<OpenLink<D::Socket>>,
+        startup: Startup<D>,
         driver: &mut D,
     ) -> io::Result<Self> {
+        let Startup { resolver, listener, inherited, own_address, warnings } = startup;
         let settings = shared.settings();
         let mailboxes = Arc::clone(&shared.mailboxes);
-        let mut addresses = AddressBook::new(resolver, move |resolution| {
+        let mut addresses = AddressBook::new(shared.replica, resolver, move |resolution| {
             mailboxes.send_to_control(ControlCommand::Resolved(Box::new(resolution)));
         });
-        addresses.configure(&settings.config, shared.replica);
+        addresses.configure(&settings.config, own_address.is_some());
+        let mut diagnostics = Diagnostics::new(shared.replica, Arc::clone(&shared.counters));
+        for warning in warnings {
+            diagnostics.warn(warning);
+        }
         Ok(Self {
             placement,
             state: RunState::Running,
@@ -130,7 +157,8 @@ impl<D: Driver> Control<D> {
             links: LinkTable::new(),
             addresses,
             acks: AckMonitor::default(),
-            diagnostics: Diagnostics::new(shared.replica, Arc::clone(&shared.counters)),
+            own_address,
+            diagnostics,
             settings,
             shared,
         })
@@ -184,6 +212,9 @@ impl<D: Driver> Control<D> {
             self.discount_unobserved_silence(now);
             self.mesh.handle_timeout(now, driver.random());
         }
+        if self.own_address.as_mut().is_some_and(|watch| watch.poll_lookup(now)) {
+            self.addresses.look_up(self.shared.replica, now);
+        }
         self.continue_hand_off(driver);
         self.close_vanished_links(driver);
         let unauthenticated = || self.links.up().filter(|link| !link.is_authenticated()).count();
@@ -212,6 +243,7 @@ impl<D: Driver> Control<D> {
             self.listener.next_timeout(),
             self.handshakes.next_timeout(),
             self.links.next_timeout(),
+            self.own_address.as_ref().and_then(OwnAddressWatch::next_timeout),
             self.acks.next_timeout(),
             self.diagnostics.next_timeout(),
             self.mesh.next_timeout(),
@@ -254,6 +286,7 @@ impl<D: Driver> Control<D> {
     fn start(&mut self, driver: &mut D) {
         let Some(inherited) = self.inherited.take() else { return }; // Already started.
         self.addresses.look_up_all(driver.now());
+        self.watch_own_address(driver.now());
         for open in inherited {
             let (id, address) = (LinkId(self.handshakes.next_token().0), open.socket.peer_address());
             self.offer_link(id, open, address, driver);
@@ -715,7 +748,7 @@ impl<D: Driver> Control<D> {
         if terms != Terms::from(&previous.config.auth) || settings.mesh.keys != previous.mesh.keys {
             self.handshakes.set_terms(terms);
         }
-        if self.addresses.configure(&settings.config, self.shared.replica) {
+        if self.addresses.configure(&settings.config, self.own_address.is_some()) {
             self.apply_address_change(driver);
         }
         self.addresses.look_up_all(now);
@@ -731,15 +764,42 @@ impl<D: Driver> Control<D> {
         self.handshakes.cancel_dials(|target, _| !is_configured(target));
         self.shared.set_settings(&settings);
         self.diagnostics.reloaded(previous.config.changed(&settings.config), is_configured);
+        self.diagnostics.check_voters(&previous.mesh, &settings.mesh);
+        self.watch_own_address(now);
         self.run_mesh_actions(None, driver);
     }
 
     fn handle_resolution(&mut self, resolution: Resolution, driver: &mut D) {
         let (peer, now) = (resolution.peer, driver.now());
-        if self.addresses.handle_resolution(resolution, now) {
+        let changed = self.addresses.handle_resolution(resolution, now);
+        if peer == self.shared.replica {
+            self.check_own_address();
+        } else if changed {
             self.apply_address_change(driver);
             self.renew_links_to_stale_addresses(driver);
             self.mesh.peer_is_back(peer, now);
+        }
+    }
+
+    /// Checks this replica's roster address now, and schedules further lookups if it is a name.
+    fn watch_own_address(&mut self, now: Instant) {
+        if let Some((watch, node)) =
+            self.own_address.as_mut().zip(self.settings.config.node(self.shared.replica))
+        {
+            watch.reset(&node.address, now);
+        }
+        self.check_own_address();
+    }
+
+    /// Warns if the listener does not receive connections made to this replica's roster address.
+    fn check_own_address(&mut self) {
+        let (config, local) = (&self.settings.config, self.shared.replica);
+        let may_be_forwarded = config.listen.is_some() || self.settings.has_external_listener;
+        if let Some((watch, node)) = self.own_address.as_mut().zip(config.node(local))
+            && let Some(mismatch) =
+                watch.check(&node.address, self.addresses.addresses(local), may_be_forwarded)
+        {
+            self.diagnostics.warn(Warning::OwnAddress(mismatch));
         }
     }
 

@@ -1,13 +1,13 @@
 //! Peer addresses and their DNS lookups.
 //!
-//! Each name is looked up independently and in the background, so a name server that hangs delays only the
-//! peer with that name.
+//! Names are looked up in the background on a small pool of threads. A name server that hangs delays only the
+//! peers with host names, and only once it occupies the whole pool does one name delay another.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::mem;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
@@ -28,27 +28,57 @@ pub type Resolver = Arc<dyn Fn(&Address, ResolverAnswer) -> io::Result<()> + Sen
 /// Receives the result of a lookup. It may be called on any thread.
 pub type ResolverAnswer = Box<dyn FnOnce(io::Result<Vec<SocketAddr>>) + Send>;
 
-/// Returns the operating system's resolver.
-pub(in crate::node) fn system_resolver() -> Resolver {
-    threaded_resolver(|name| Ok(name.to_socket_addrs()?.collect()))
+/// Returns the operating system's resolver, running on at most `threads_max` threads.
+pub(in crate::node) fn system_resolver(threads_max: u64) -> Resolver {
+    threaded_resolver(threads_max, |name| Ok(name.to_socket_addrs()?.collect()))
 }
 
-/// Turns a blocking lookup function into a [`Resolver`] that runs each lookup on its own thread.
+/// The lookups that wait for a thread. There is at most one per configured name.
+#[derive(Default)]
+struct LookupQueue {
+    waiting: VecDeque<(Address, ResolverAnswer)>,
+    threads: u64,
+}
+
+/// Turns a blocking lookup function into a [`Resolver`] with up to `threads_max` threads, which exit when idle.
 pub(in crate::node) fn threaded_resolver(
+    threads_max: u64,
     look_up: impl Fn(&Address) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
 ) -> Resolver {
-    let look_up = Arc::new(look_up);
+    let (queue, look_up) = (Arc::new(Mutex::new(LookupQueue::default())), Arc::new(look_up));
     Arc::new(move |name, answer| {
-        let (name, look_up) = (name.clone(), Arc::clone(&look_up));
-        start_thread("replink-dns", move || answer(look_up(&name)))
+        let mut locked = queue.lock().unwrap_or_else(PoisonError::into_inner);
+        if locked.threads < threads_max {
+            let (queue, look_up) = (Arc::clone(&queue), Arc::clone(&look_up));
+            match start_thread("replink-dns", move || run_lookups(&queue, &*look_up)) {
+                Ok(()) => locked.threads += 1,
+                Err(error) if locked.threads == 0 => return Err(error),
+                Err(_) => {} // A running thread will get to it.
+            }
+        }
+        locked.waiting.push_back((name.clone(), answer));
+        Ok(())
     })
 }
 
-/// The socket addresses of the other replicas, as far as they are known.
+fn run_lookups(queue: &Mutex<LookupQueue>, look_up: impl Fn(&Address) -> io::Result<Vec<SocketAddr>>) {
+    loop {
+        let mut locked = queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some((name, answer)) = locked.waiting.pop_front() else {
+            locked.threads -= 1;
+            return;
+        };
+        drop(locked);
+        answer(look_up(&name));
+    }
+}
+
+/// The socket addresses of the replicas, as far as they are known.
 ///
 /// [`AddressBook::look_up`] starts a lookup. Its result reaches the `on_resolution` callback, on any thread,
 /// and must then be passed to [`AddressBook::handle_resolution`].
 pub(super) struct AddressBook {
+    local: ReplicaId,
     entries: BTreeMap<ReplicaId, Entry>,
     resolver: Resolver,
     on_resolution: Arc<dyn Fn(Resolution) + Send + Sync>,
@@ -76,18 +106,21 @@ struct Lookup {
 impl AddressBook {
     /// Creates an empty book. [`AddressBook::configure`] fills it.
     pub(super) fn new(
+        local: ReplicaId,
         resolver: Resolver,
         on_resolution: impl Fn(Resolution) + Send + Sync + 'static,
     ) -> Self {
         let on_resolution = Arc::new(on_resolution);
-        Self { entries: BTreeMap::new(), resolver, on_resolution, missing_looked_up_at: None }
+        Self { local, entries: BTreeMap::new(), resolver, on_resolution, missing_looked_up_at: None }
     }
 
     /// Applies the roster of `config`, keeping the state of unchanged entries. Returns whether it changed.
-    pub(super) fn configure(&mut self, config: &Config, local: ReplicaId) -> bool {
+    ///
+    /// The local replica gets an entry only if `include_local` is set. It never counts as a peer.
+    pub(super) fn configure(&mut self, config: &Config, include_local: bool) -> bool {
         let mut previous = mem::take(&mut self.entries);
         let mut changed = false;
-        for node in config.nodes.iter().filter(|node| node.id != local) {
+        for node in config.nodes.iter().filter(|node| include_local || node.id != self.local) {
             let kept = previous.remove(&node.id).filter(|entry| entry.configured == node.address);
             changed |= kept.is_none();
             self.entries.insert(node.id, kept.unwrap_or_else(|| Entry::new(node.address.clone())));
@@ -102,14 +135,14 @@ impl AddressBook {
 
     /// Returns every peer with a known address, and its addresses.
     pub(super) fn iter(&self) -> impl Iterator<Item = (ReplicaId, &[SocketAddr])> {
-        let known = self.entries.iter().filter(|(_, entry)| !entry.addresses.is_empty());
-        known.map(|(&peer, entry)| (peer, &entry.addresses[..]))
+        let known = self.peers().filter(|(_, entry)| !entry.addresses.is_empty());
+        known.map(|(peer, entry)| (peer, &entry.addresses[..]))
     }
 
     /// Returns the IP addresses that peers connect from. A shared address appears once for each peer.
     pub(super) fn peer_ips(&self) -> Vec<IpAddr> {
         let distinct = |entry: &Entry| entry.addresses.iter().map(SocketAddr::ip).collect::<BTreeSet<_>>();
-        self.entries.values().flat_map(distinct).collect()
+        self.peers().flat_map(|(_, entry)| distinct(entry)).collect()
     }
 
     /// Dials `peer` at `address` first from now on, because an authenticated link was made there.
@@ -132,7 +165,7 @@ impl AddressBook {
         lookup.is_some_and(|lookup| lookup.in_flight && now < lookup.began + age_max)
     }
 
-    /// Starts a lookup for every peer that has a host name.
+    /// Starts a lookup for every host name.
     pub(super) fn look_up_all(&mut self, now: Instant) {
         for peer in self.entries.keys().copied().collect::<Vec<_>>() {
             self.look_up(peer, now);
@@ -145,7 +178,7 @@ impl AddressBook {
             return;
         }
         self.missing_looked_up_at = Some(now);
-        let named = self.entries.iter().filter(|(_, entry)| entry.is_name()).map(|(&peer, _)| peer);
+        let named = self.peers().filter(|(_, entry)| entry.is_name()).map(|(peer, _)| peer);
         for peer in named.filter(|&peer| is_missing(peer)).collect::<Vec<_>>() {
             self.look_up(peer, now);
         }
@@ -190,10 +223,15 @@ impl AddressBook {
             Ok(_) => io::Error::other("the name has no addresses"),
             Err(error) => error,
         };
-        if entry.warned.is_due((), now) {
+        // With `cluster.listen` set, a replica's own name need not resolve on its own machine.
+        if peer != self.local && entry.warned.is_due((), now) {
             tracing::warn!(%peer, "can't look up {name}: {error}");
         }
         false
+    }
+
+    fn peers(&self) -> impl Iterator<Item = (ReplicaId, &Entry)> {
+        self.entries.iter().map(|(&id, entry)| (id, entry)).filter(|&(id, _)| id != self.local)
     }
 }
 
@@ -240,6 +278,26 @@ mod tests {
     fn entry() -> (Entry, [SocketAddr; 3]) {
         let addresses = [1, 2, 3].map(|last| SocketAddr::from(([10, 0, 0, last], 7401)));
         (Entry::new("one.example:7401".parse().unwrap()), addresses)
+    }
+
+    #[test]
+    fn lookups_beyond_the_pool_wait_instead_of_starting_threads() {
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let released = Mutex::new(released);
+        let resolver = threaded_resolver(2, move |_| {
+            let _ = released.lock().unwrap().recv();
+            Ok(Vec::new())
+        });
+        let (answered, answers) = std::sync::mpsc::channel();
+        for _ in 0..50 {
+            let answered = answered.clone();
+            let answer = Box::new(move |_| answered.send(std::thread::current().id()).unwrap());
+            resolver(&entry().0.configured, answer).unwrap();
+        }
+        drop((release, answered));
+        let threads: Vec<_> = answers.iter().collect();
+        assert_eq!(threads.len(), 50, "every lookup is answered");
+        assert!(threads.iter().collect::<std::collections::HashSet<_>>().len() <= 2);
     }
 
     #[test]

@@ -143,9 +143,9 @@ fn shard() -> (Shard<InstantDriver>, Arc<SharedLink<FullSocket>>, Arc<[Barrier; 
     };
     let (address, place) = (open.socket.peer_address(), LinkOwner::new(LinkId(1), 0));
     let link = OwnedLink::new(open, address, place, Activity::new(0), mailboxes, now);
-    let shared = Arc::clone(&link.shared);
+    let shared_link = Arc::clone(&link.shared);
     shard.insert(link);
-    (shard, shared, barriers)
+    (shard, shared_link, barriers)
 }
 
 /// Another thread is writing when the export is requested. Its frame is not written, so it must be exported.

@@ -1,11 +1,16 @@
-//! Checks for setups that are valid on paper but are unlikely to work.
+//! Checks that a replica listens where its peers dial it.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::mem;
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
 
 use crate::config::{Address, Config};
+
+/// How often a running node resolves its own name.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A replica's listener does not receive connections made to its address in `cluster.nodes`.
 ///
@@ -41,7 +46,66 @@ pub fn check_own_address(
     // Without `cluster.listen` the replica binds its roster address.
     let listener = *addresses(config.listen.as_ref()?)?.first()?;
     let advertised = &config.node(replica)?.address;
-    AddressMismatch::find(listener, advertised, &addresses(advertised)?, true)
+    AddressMismatch::find(
+        ListenAddress { address: listener, ipv6_only: false },
+        advertised,
+        &addresses(advertised)?,
+        true,
+    )
+}
+
+/// Where a listener receives connections.
+#[derive(Clone, Copy)]
+struct ListenAddress {
+    address: SocketAddr,
+    /// Whether `IPV6_V6ONLY` is set, which only happens on a listener that the node did not open.
+    ipv6_only: bool,
+}
+
+/// Repeats the check while a node runs, because its own name may move to another address.
+pub(super) struct OwnAddressWatch {
+    listener: ListenAddress,
+    next_lookup: Option<Instant>,
+    /// The mismatch that was last reported, while it lasts.
+    reported: Option<AddressMismatch>,
+}
+
+impl OwnAddressWatch {
+    pub(super) fn new(listener: &TcpListener, address: SocketAddr) -> Self {
+        let ipv6_only = address.is_ipv6() && socket2::SockRef::from(listener).only_v6().unwrap_or(false);
+        Self { listener: ListenAddress { address, ipv6_only }, next_lookup: None, reported: None }
+    }
+
+    /// Starts over for a new configuration, so that a lasting mismatch is reported again.
+    pub(super) fn reset(&mut self, advertised: &Address, now: Instant) {
+        self.reported = None;
+        self.next_lookup = matches!(advertised, Address::Name { .. }).then(|| now + LOOKUP_INTERVAL);
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.next_lookup
+    }
+
+    /// Returns whether it is time to resolve the replica's own name again.
+    pub(super) fn poll_lookup(&mut self, now: Instant) -> bool {
+        let is_due = self.next_lookup.is_some_and(|due| due <= now);
+        if is_due {
+            self.next_lookup = Some(now + LOOKUP_INTERVAL);
+        }
+        is_due
+    }
+
+    /// Returns the mismatch with the `resolved` roster address, unless there is none or it has been reported.
+    pub(super) fn check(
+        &mut self,
+        advertised: &Address,
+        resolved: &[SocketAddr],
+        may_be_forwarded: bool,
+    ) -> Option<AddressMismatch> {
+        let mismatch = AddressMismatch::find(self.listener, advertised, resolved, may_be_forwarded);
+        let previous = mem::replace(&mut self.reported, mismatch.clone());
+        mismatch.filter(|mismatch| previous.as_ref() != Some(mismatch))
+    }
 }
 
 impl AddressMismatch {
@@ -49,16 +113,17 @@ impl AddressMismatch {
     ///
     /// `may_be_forwarded` is false if the listener was bound to the roster address itself. Any difference
     /// then means that the name has moved.
-    pub(super) fn find(
-        listener: SocketAddr,
+    fn find(
+        listener: ListenAddress,
         advertised: &Address,
         resolved: &[SocketAddr],
         may_be_forwarded: bool,
     ) -> Option<Self> {
+        let ListenAddress { address: listener, ipv6_only } = listener;
         let bound = listener.ip().to_canonical();
         let is_reachable = |dialed: &SocketAddr| {
             let ip = dialed.ip().to_canonical();
-            let is_dual_stack = bound.is_ipv6() && bound.is_unspecified();
+            let is_dual_stack = bound.is_ipv6() && bound.is_unspecified() && !ipv6_only;
             if !is_dual_stack && bound.is_ipv4() != ip.is_ipv4() {
                 return false;
             }
@@ -66,11 +131,12 @@ impl AddressMismatch {
             // A loopback address in the roster with another listener is how local proxies are set up.
             is_direct || may_be_forwarded && (ip.is_loopback() || !bound.is_loopback() && !is_local(ip))
         };
-        (!resolved.is_empty() && !resolved.iter().any(is_reachable)).then(|| Self {
-            listener,
-            advertised: advertised.clone(),
-            resolved: resolved.to_vec(),
-        })
+        if resolved.is_empty() || resolved.iter().any(is_reachable) {
+            return None;
+        }
+        let mut resolved = resolved.to_vec();
+        resolved.sort_unstable(); // Name servers rotate the order.
+        Some(Self { listener, advertised: advertised.clone(), resolved })
     }
 }
 

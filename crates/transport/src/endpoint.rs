@@ -232,7 +232,7 @@ impl Endpoint {
 
     /// Returns whether the link with `peer` is unauthenticated and this side must warn about it (H-12). A
     /// migrating node always warns. If neither side has a key, only the acceptor does.
-    pub(crate) fn tells_of_no_proof(&self, peer: &Peer) -> bool {
+    pub(crate) fn warns_unauthenticated(&self, peer: &Peer) -> bool {
         let is_responsible = self.migrating || peer.side == Side::Acceptor;
         peer.authentication == Authentication::Disabled && is_responsible
     }
@@ -247,7 +247,7 @@ impl Endpoint {
         let missing = self
             .missing_protection(peer, inside_tls)
             .map(|missing| format!("the link with replica {replica} is {missing}"));
-        let unauthenticated = self.tells_of_no_proof(peer);
+        let unauthenticated = self.warns_unauthenticated(peer);
         let unauthenticated = unauthenticated
             .then(|| format!("accepted the peer as replica {replica} without authentication: {SET_A_KEY}"));
         missing.into_iter().chain(unauthenticated)

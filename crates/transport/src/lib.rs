@@ -98,9 +98,6 @@ mod sync;
 #[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
 mod sys;
 
-#[cfg(feature = "node")]
-use {ack_timeout as unanswered, endpoint as lack};
-
 /// The sans-I/O codecs of an established link.
 ///
 /// A handshake yields an [`Authenticated`](handshake::Authenticated) session, whose two halves are the only

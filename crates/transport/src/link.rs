@@ -209,7 +209,7 @@ impl Link {
 
     /// Makes writes non-blocking, regardless of the socket's mode.
     #[cfg(all(feature = "hand-off", target_os = "linux"))]
-    pub(crate) fn without_waiting(self) -> Self {
+    pub(crate) fn into_nonblocking(self) -> Self {
         Self { dont_wait: true, ..self }
     }
 }

@@ -64,7 +64,7 @@ use std::io;
 
 use replink_handshake::Authenticated;
 
-use crate::ack_timeout::LOOK_EVERY;
+use crate::ack_timeout::ACK_CHECK_INTERVAL;
 use crate::{Inbound, Link, Outbound, OutboundLimits};
 
 pub use handshake::{accept, accept_trying_keys, connect, connect_with_address, dial};
@@ -92,8 +92,8 @@ pub fn resume(link: Link, inbound: Inbound, outbound: Outbound) -> io::Result<(S
     let link = link.into_blocking()?;
     // The caller might never send pings, so rely on TCP to detect a vanished host.
     link.keep_alive()?;
-    link.stream().set_read_timeout(Some(LOOK_EVERY))?;
-    link.stream().set_write_timeout(Some(LOOK_EVERY))?;
+    link.stream().set_read_timeout(Some(ACK_CHECK_INTERVAL))?;
+    link.stream().set_write_timeout(Some(ACK_CHECK_INTERVAL))?;
     Ok((Sender::new(link.try_clone()?, outbound), Receiver::new(link, inbound)))
 }
 

@@ -8,7 +8,7 @@ use replink_handshake::{ControlMessage, Peer};
 use thiserror::Error;
 
 use super::is_transient;
-use crate::ack_timeout::{LOOK_EVERY, Unanswered};
+use crate::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
 use crate::mesh::owed_for;
 use crate::{Inbound, InboundError, Link, Received};
 
@@ -18,7 +18,7 @@ pub struct Receiver {
     link: Link,
     inbound: Inbound,
     received_bytes: u64,
-    ack_timeout: Unanswered,
+    ack_timeout: AckTimeout,
     /// The reason in the peer's goodbye, once that has been received.
     goodbye: Option<GoodbyeReason>,
 }
@@ -57,7 +57,7 @@ impl LinkEnd {
 
 impl Receiver {
     pub(super) fn new(link: Link, inbound: Inbound) -> Self {
-        Self { link, inbound, received_bytes: 0, ack_timeout: Unanswered::default(), goodbye: None }
+        Self { link, inbound, received_bytes: 0, ack_timeout: AckTimeout::default(), goodbye: None }
     }
 
     /// Returns the peer's identity.
@@ -93,7 +93,9 @@ impl Receiver {
     ///
     /// Returns the socket's error. A zero timeout is invalid.
     pub fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
-        self.link.stream().set_read_timeout(Some(timeout.unwrap_or(LOOK_EVERY).min(LOOK_EVERY)))
+        self.link
+            .stream()
+            .set_read_timeout(Some(timeout.unwrap_or(ACK_CHECK_INTERVAL).min(ACK_CHECK_INTERVAL)))
     }
 
     /// Returns whether the peer has shown liveness since the last call ([C-1](crate::protocol#c-1)). On a

@@ -9,7 +9,7 @@ use replink_handshake::Peer;
 use thiserror::Error;
 
 use super::is_transient;
-use crate::ack_timeout::Unanswered;
+use crate::ack_timeout::AckTimeout;
 use crate::memory::SLICES_MAX;
 use crate::{GatherWrite, Link, Outbound, SendCause, SendError};
 
@@ -18,7 +18,7 @@ use crate::{GatherWrite, Link, Outbound, SendCause, SendError};
 pub struct Sender {
     link: Link,
     outbound: Outbound,
-    ack_timeout: Unanswered,
+    ack_timeout: AckTimeout,
 }
 
 /// The reason why a frame was not sent.
@@ -35,7 +35,7 @@ pub enum SendFailure {
 
 impl Sender {
     pub(super) fn new(link: Link, outbound: Outbound) -> Self {
-        Self { link, outbound, ack_timeout: Unanswered::default() }
+        Self { link, outbound, ack_timeout: AckTimeout::default() }
     }
 
     /// Returns the peer's identity.

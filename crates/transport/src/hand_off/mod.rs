@@ -68,8 +68,6 @@ mod channel;
 mod error;
 pub(crate) mod link_state;
 mod message;
-#[cfg(feature = "node")]
-pub(crate) use link_state as parcel;
 mod predecessor;
 mod successor;
 

@@ -55,7 +55,7 @@ impl<'a> Predecessor<'a> {
     /// Replaces the endpoint whose keys issue tickets. The configuration may have been reloaded since
     /// `begin`.
     #[cfg(feature = "node")]
-    pub(crate) fn proves_by(&mut self, endpoint: &'a Endpoint) {
+    pub(crate) fn set_endpoint(&mut self, endpoint: &'a Endpoint) {
         self.endpoint = endpoint;
     }
 

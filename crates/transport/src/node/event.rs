@@ -9,8 +9,8 @@ use replink_handshake::{Peer, PeerReject, Rejection, settings_of};
 
 use super::own_address::AddressMismatch;
 use crate::Admitted;
+use crate::endpoint::SET_A_KEY;
 use crate::exchange::UnreachableReason;
-use crate::lack::SET_A_KEY;
 use crate::mesh::{self, DownReason, LinkId};
 
 /// An event from [`Shard::poll`](super::Shard::poll).

@@ -28,7 +28,7 @@ use super::{BindError, Node, NodeOptions, assemble};
 use crate::SendCause;
 use crate::config::{Config, DriverChoice, UnusableConfig};
 use crate::driver::{Driver, Socket, SystemDriver};
-use crate::hand_off::parcel::{self, Body, Failure};
+use crate::hand_off::link_state::{self, Body, Failure};
 use crate::hand_off::{HandOffError, Predecessor, RefusedLink, Successor, Taken};
 use crate::mesh::MeshSettings;
 
@@ -161,7 +161,7 @@ impl Handle {
         let mut done = HandedOver::default();
         let (links, requested) = collector.wait(until);
         // That reload may also have changed the links' keys.
-        predecessor.proves_by(&settings.get_or_init(|| self.shared.settings()).endpoint);
+        predecessor.set_endpoint(&settings.get_or_init(|| self.shared.settings()).endpoint);
         let was_exported = |id| links.iter().any(|link| link.shared.id() == id);
         let is_late = |link: &SharedLink<_>| {
             !was_exported(link.id()) && matches!(link.outbound.ended(), None | Some(SendCause::HandedOff))
@@ -227,7 +227,7 @@ impl Node {
             match next {
                 Taken::Listener(found) => listener = Some(found),
                 Taken::Link { link, inbound, outbound } => {
-                    inherited.0.push(OpenLink { socket: link.without_waiting(), inbound, outbound });
+                    inherited.0.push(OpenLink { socket: link.into_nonblocking(), inbound, outbound });
                 }
                 // The listener is sent before any link, so this refusal is about the listener.
                 Taken::Refused(refused) if listener.is_none() => {
@@ -293,7 +293,7 @@ impl<S: Socket> Surrender<S> {
         for ExportedLink { shared, inbound, outbound } in self.collector.take() {
             let (socket, codecs) = (shared.socket(), (inbound, outbound));
             let endpoint = &self.settings.endpoint;
-            let taken = parcel::pack(&mut issuer, endpoint, &name(socket), codecs, |parts| {
+            let taken = link_state::pack(&mut issuer, endpoint, &name(socket), codecs, |parts| {
                 give(socket, &Zeroizing::new(parts.concat()))
             });
             match taken {
@@ -345,7 +345,7 @@ impl<S: Socket> Relay<S> {
     pub fn take(&mut self, socket: S, name: &[u8], parcel: &[u8]) -> Result<(), HandOffError> {
         let redemption = self.redeemer.advance();
         let mut body = Body::new(parcel, parcel.len() as u64);
-        match parcel::unpack(&mut body, name, redemption, &self.settings.endpoint) {
+        match link_state::unpack(&mut body, name, redemption, &self.settings.endpoint) {
             Ok((inbound, outbound)) => {
                 self.inherited.push(OpenLink { socket, inbound, outbound });
                 Ok(())

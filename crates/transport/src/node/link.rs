@@ -40,9 +40,10 @@ use super::liveness::{self, Activity};
 use super::mailbox::{Mailboxes, ShardCommand};
 use super::stats::ReceiveCounters;
 use super::wait::Waiters;
+use crate::codec::OwnerRequest;
 use crate::driver::{Registration, Socket};
 use crate::mesh::{DownReason, LinkId, Loss, PINGS_UNDER_WAY_MAX, RoundTrip};
-use crate::{Attention, Inbound, Outbound, OutboundLimits, SendCause, SharedOutbound, sync};
+use crate::{Inbound, Outbound, OutboundLimits, SendCause, SharedOutbound, sync};
 
 /// How many predecessors a link remembers for [`To::back`](super::To::back). Older ones are long gone.
 const PREDECESSORS_MAX: usize = 8;
@@ -323,7 +324,7 @@ impl<S: Socket> OwnedLink<S> {
         // A flush inspects the queue, so the kind of attention does not matter.
         let request_flush = {
             let owner = Arc::clone(&owner);
-            move |_: Attention| {
+            move |_: OwnerRequest| {
                 if owner.request_flush() {
                     mailboxes.send(owner.shard(), ShardCommand::Flush(Arc::clone(&owner)));
                 }

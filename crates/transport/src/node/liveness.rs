@@ -17,10 +17,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::ack_timeout::{ACK_CHECK_INTERVAL, AckTimeout};
 use crate::driver::Socket;
 use crate::mesh::{LinkId, MeshSettings};
 use crate::sys::start_thread;
-use crate::unanswered::{LOOK_EVERY, Unanswered};
 
 /// An embedder that runs this long between two polls may have made its shard miss signs of life.
 const BUSY_NANOS_MIN: u64 = 10_000_000;
@@ -277,7 +277,7 @@ impl AckMonitor {
     /// Enables TCP keepalive on `socket` and makes sure that a check is scheduled.
     pub(super) fn watch(&mut self, socket: &impl Socket, now: Instant) {
         socket.keep_alive();
-        self.next_check.get_or_insert(now + LOOK_EVERY);
+        self.next_check.get_or_insert(now + ACK_CHECK_INTERVAL);
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
@@ -287,14 +287,14 @@ impl AckMonitor {
     /// Checks the `watched` links if a check is due, and returns those whose host has vanished.
     pub(super) fn poll_vanished<'a, S: Socket>(
         &mut self,
-        watched: impl Iterator<Item = (LinkId, &'a S, &'a mut Unanswered)>,
+        watched: impl Iterator<Item = (LinkId, &'a S, &'a mut AckTimeout)>,
         now: Instant,
     ) -> Vec<LinkId> {
         if self.next_check.is_none_or(|due| due > now) {
             return Vec::new();
         }
         let mut watched = watched.peekable();
-        self.next_check = watched.peek().map(|_| now + LOOK_EVERY);
+        self.next_check = watched.peek().map(|_| now + ACK_CHECK_INTERVAL);
         watched
             .filter_map(|(id, socket, acks)| acks.is_over(socket.unacknowledged_for(), now).then_some(id))
             .collect()

@@ -29,10 +29,11 @@ use super::lane::PeerLane;
 use super::link::{Ending, OwnedLink, SharedLink};
 use super::mailbox::{ControlCommand, LinkReport, Message, ShardCommand};
 use super::shared::Shared;
+use crate::codec::NextWrite;
 use crate::driver::{Completion, CountedHasher, Driver, Released, Socket, SystemDriver, Token, Waker};
 use crate::memory::{BLOCK_SIZE, ReceiveMemory};
 use crate::mesh::{DownReason, LinkId, Loss};
-use crate::{Flushed, Found, InboundError, Loan, Received, SendCause, SendError, Sent, TakeOutboundError};
+use crate::{Flushed, Found, InboundError, Received, SendCause, SendError, Sent, TakeOutboundError};
 
 /// The most receives handled between two calls of [`Shard::poll`], so that timers and commands are not starved.
 const RECEIVES_PER_POLL: u32 = 64;
@@ -638,13 +639,13 @@ impl<D: Driver> Shard<D> {
         let loan =
             if self.embedder_runs_next { shared.outbound.lend_nothing() } else { shared.outbound.lend() };
         match loan {
-            Ok(Loan::Batch(batch)) => self.driver.send(Token(id.0), batch),
-            Ok(Loan::Nothing(Flushed::More)) => {
+            Ok(NextWrite::Batch(batch)) => self.driver.send(Token(id.0), batch),
+            Ok(NextWrite::Nothing(Flushed::More)) => {
                 if shared.owner.request_flush() {
                     self.local.push_back(Message::Shard(ShardCommand::Flush(Arc::clone(&shared.owner))));
                 }
             }
-            Ok(Loan::Nothing(Flushed::Empty)) => {
+            Ok(NextWrite::Nothing(Flushed::Empty)) => {
                 // Clear the flag first. A new waiter is then either woken here or sets the flag again.
                 let drain_requested = shared.drain_requested.swap(false, Ordering::AcqRel);
                 shared.capacity_waiters.wake();
@@ -662,7 +663,7 @@ impl<D: Driver> Shard<D> {
                 }
             }
             // A write is in progress. The writer requests another flush if one is needed.
-            Ok(Loan::Nothing(_)) => {}
+            Ok(NextWrite::Nothing(_)) => {}
             Err(_) if link.state.has_peer_left() => self.disconnect(id, DownReason::Lost(Loss::Ended)),
             // Frames that the peer has already sent are still delivered. The end of the stream follows them.
             Err(_) => {

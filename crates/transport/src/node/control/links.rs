@@ -34,12 +34,12 @@ use std::time::Instant;
 use replink_frame::ReplicaId;
 use replink_handshake::{Authentication, Peer};
 
+use crate::ack_timeout::AckTimeout;
 use crate::driver::Socket;
 use crate::mesh::LinkId;
 use crate::node::lane::PeerLane;
 use crate::node::link::{Ending, SharedLink};
 use crate::node::stats::Tally;
-use crate::unanswered::Unanswered;
 
 /// The most links that may be in the delivery queue of one peer and lane.
 ///
@@ -72,7 +72,7 @@ pub(super) struct LinkEntry<S> {
     /// How much of its traffic is already in the totals of ended links.
     pub(super) tally: Tally,
     /// Its state for the `AckMonitor`.
-    pub(super) acks: Unanswered,
+    pub(super) acks: AckTimeout,
     state: LinkState,
 }
 
@@ -128,7 +128,7 @@ impl<S: Socket> LinkTable<S> {
         let entry = LinkEntry {
             link: Arc::clone(link),
             tally: Tally::default(),
-            acks: Unanswered::default(),
+            acks: AckTimeout::default(),
             state: LinkState::Up,
         };
         let previous = self.entries.insert(link.id(), entry);

@@ -515,7 +515,7 @@ impl<D: Driver> Control<D> {
         if self.settings.mesh.lacks(&peer) != Flags::NONE {
             self.shared.counters.weaker.count(peer.replica);
         }
-        if self.settings.endpoint.tells_of_no_proof(&peer) {
+        if self.settings.endpoint.warns_unauthenticated(&peer) {
             self.diagnostics.warn(Warning::Unauthenticated { peer: peer.replica, address }); // H-12
         }
         if !self.settings.mesh.pings(&peer) {

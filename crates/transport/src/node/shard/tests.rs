@@ -13,6 +13,7 @@ use replink_frame::{Command, GenericHeader, GoodbyeReason, ReplicaId};
 use replink_handshake::{Fresh, cluster_id};
 
 use super::{Events, Shard};
+use crate::codec::NextWrite;
 use crate::driver::{Completion, Departures, Driver, Registration, Released, Socket, Token, Waker};
 use crate::exchange::tests::session;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
@@ -28,7 +29,7 @@ use crate::node::shared::Shared;
 use crate::node::stats::Tally;
 use crate::node::tests::config;
 use crate::node::wait::WaitError;
-use crate::{EntropyError, GatherWrite, Inbound, Loan, Outbound, OutboundLimits, SendCause};
+use crate::{EntropyError, GatherWrite, Inbound, Outbound, OutboundLimits, SendCause};
 
 const LIMITS: OutboundLimits = OutboundLimits { frame_size: 4096, queue_frames: 8, queue_bytes: 32_768 };
 
@@ -202,7 +203,7 @@ fn the_writer_that_empties_the_queue_wakes_capacity_waiters() {
     link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&woken)));
     shard.shared.after_write(&link);
     assert_eq!(woken.0.load(Ordering::Relaxed), 0, "the queue is not empty yet");
-    let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
+    let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
     let len = batch.iter().map(<[u8]>::len).sum();
     link.outbound.take_back(batch, Ok(len));
     shard.shared.after_write(&link);
@@ -231,7 +232,7 @@ fn the_driver_holds_no_batch_while_the_embedder_runs() {
     for _ in 0..3 {
         let _ = shard.poll(Some(Duration::ZERO)).unwrap();
         assert_eq!(link.outbound.stats().queued_frames, 1, "the frame queued after the wait remains");
-        let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("the driver holds the batch") };
+        let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("the driver holds the batch") };
         link.outbound.take_back(batch, Ok(0));
     }
 }
@@ -362,7 +363,7 @@ fn the_write_half_stays_open_until_the_goodbye_is_written() {
 /// Makes a write on `link` fail_write without the shard noticing.
 fn fail_write(link: &SharedLink<FullSocket>) {
     link.outbound.queue(&prepare(), "").expect("the queue has capacity");
-    let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
+    let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
     link.outbound.take_back(batch, Err(io::ErrorKind::ConnectionReset.into()));
 }
 
@@ -407,7 +408,7 @@ fn an_unsent_goodbye_does_not_change_the_undelivered_count() {
     for is_queued in [true, false] {
         let (_shard, link, _) = shard();
         link.outbound.queue(&prepare(), "").expect("the queue has capacity");
-        let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
+        let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
         if is_queued {
             link.outbound.goodbye(GoodbyeReason::SHUTDOWN);
         }
@@ -484,7 +485,7 @@ fn a_link_with_a_lost_buffer_is_neither_moved_nor_exported() {
 fn a_write_that_fails_during_an_export_is_reported_as_a_loss() {
     let (mut shard, link, barriers) = shard();
     link.outbound.queue(&prepare(), "").unwrap();
-    let Ok(Loan::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
+    let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
     drop(barriers);
     let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
     collector.expect(1);

@@ -62,7 +62,8 @@ impl<S> Collector<S> {
         self.lock().outstanding == Some(0)
     }
 
-    /// Returns whether the caller waits for no more links. A late shard does not keep the others from stopping.
+    /// Returns whether the caller waits for no more links. A late shard does not keep the others from
+    /// stopping.
     pub(super) fn is_over(&self) -> bool {
         let state = self.lock();
         state.taken || state.outstanding == Some(0)
@@ -81,7 +82,8 @@ impl<S> Collector<S> {
         self.finish(self.lock()).0
     }
 
-    /// Empties the collector. A link left here would keep a connection open that now belongs to the successor.
+    /// Empties the collector. A link left here would keep a connection open that now belongs to the
+    /// successor.
     fn finish(&self, mut state: MutexGuard<'_, State<S>>) -> (Vec<ExportedLink<S>>, Vec<Arc<SharedLink<S>>>) {
         let gives_up = !mem::replace(&mut state.taken, true) && state.outstanding != Some(0);
         let links = (mem::take(&mut state.exported), mem::take(&mut state.requested));

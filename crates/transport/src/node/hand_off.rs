@@ -160,7 +160,7 @@ impl Handle {
         let collector = self.export_links(Some(until)).ok_or(HandOverError::Stopping)?;
         let mut done = HandedOver::default();
         let (links, requested) = collector.wait(until);
-        // That reload may also have changed the links' keys.
+        // A reload may also have changed the links' keys.
         predecessor.set_endpoint(&settings.get_or_init(|| self.shared.settings()).endpoint);
         let was_exported = |id| links.iter().any(|link| link.shared.id() == id);
         let is_late = |link: &SharedLink<_>| {

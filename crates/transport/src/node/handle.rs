@@ -1,4 +1,5 @@
-//! Sending and management from any thread: [`Handle`], [`LinkSender`], [`To`], and the futures that wait for a link.
+//! Sending and management from any thread: [`Handle`], [`LinkSender`], [`To`], and the futures that wait for
+//! a link.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -81,9 +82,9 @@ impl<S: Socket> Handle<S> {
 
     /// Queues a frame. This is the usual way to send.
     ///
-    /// The shard that owns the link is woken if necessary, and writes all queued frames together when it is next
-    /// polled. An earlier [`Handle::send`] on that link writes them too. For many small frames this is much
-    /// faster than one system call each.
+    /// The shard that owns the link is woken if necessary, and writes all queued frames together when it is
+    /// next polled. An earlier [`Handle::send`] on that link writes them too. For many small frames this is
+    /// much faster than one system call each.
     ///
     /// `to` is a [`ReplicaId`], a replica and a lane, or [`To::back`] for a reply.
     ///
@@ -124,7 +125,8 @@ impl<S: Socket> Handle<S> {
 
     /// Checks whether [`Handle::queue`] would accept a frame with a body of `body_len` bytes.
     ///
-    /// This lets the caller avoid building a large body for nothing. Nothing is reserved, so `queue` may still fail.
+    /// This lets the caller avoid building a large body for nothing. Nothing is reserved, so `queue` may
+    /// still fail.
     ///
     /// # Errors
     ///
@@ -204,8 +206,9 @@ impl<S: Socket> Handle<S> {
 
     /// Returns a future that resolves to a sender once a link to `peer` on `lane` is up.
     ///
-    /// A replica that has never been in the configuration is waited for, because a reload may add it. One that
-    /// was removed can be waited for again after the [`Event::Reloaded`](super::Event::Reloaded) that restores it.
+    /// A replica that has never been in the configuration is waited for, because a reload may add it. One
+    /// that was removed can be waited for again after the [`Event::Reloaded`](super::Event::Reloaded) that
+    /// restores it.
     ///
     /// # Errors
     ///
@@ -288,8 +291,8 @@ impl<S: Socket> Handle<S> {
     /// to every reloaded file with [`Config::with_nodes`].
     ///
     /// Links whose key is no longer accepted close with `key_retired` and reconnect, spread over
-    /// [`RETIRE_SPREAD`](crate::mesh::RETIRE_SPREAD). Other links stay up. New frame and queue limits apply to
-    /// new links only. Host names are resolved in the background. [`Event::Reloaded`] reports when the
+    /// [`RETIRE_SPREAD`](crate::mesh::RETIRE_SPREAD). Other links stay up. New frame and queue limits apply
+    /// to new links only. Host names are resolved in the background. [`Event::Reloaded`] reports when the
     /// configuration is in force.
     ///
     /// # Errors
@@ -316,8 +319,8 @@ impl<S: Socket> Handle<S> {
 
     /// Starts a graceful shutdown.
     ///
-    /// Each link writes its queued frames and a goodbye, and keeps delivering until the peer's goodbye arrives
-    /// ([C-3](crate::protocol#c-3)). New connections are told to come back later. Every shard emits
+    /// Each link writes its queued frames and a goodbye, and keeps delivering until the peer's goodbye
+    /// arrives ([C-3](crate::protocol#c-3)). New connections are told to come back later. Every shard emits
     /// [`Event::Stopped`](super::Event::Stopped) within [`Handle::leave_max`].
     pub fn shutdown(&self) {
         self.shared.begin_shutdown();
@@ -336,7 +339,8 @@ impl<S: Socket> Handle<S> {
         self.shared.is_stopped()
     }
 
-    /// Returns the first [`Shard`](super::Shard) that was dropped before it had stopped, for example by a panic.
+    /// Returns the first [`Shard`](super::Shard) that was dropped before it had stopped, for example by a
+    /// panic.
     ///
     /// A node that loses a shard shuts down. It admits no more links, and the other shards emit
     /// [`Event::Stopped`](super::Event::Stopped).
@@ -356,7 +360,8 @@ impl<S: Socket> Handle<S> {
         link.filter(|link| to.reply_to.is_none_or(|id| link.is_or_succeeds(id)))
     }
 
-    /// Finds the link for `to` and calls [`submit`]. If that link has just been replaced, retries on the new one.
+    /// Finds the link for `to` and calls [`submit`]. If that link has just been replaced, retries on the new
+    /// one.
     #[inline]
     fn submit_to<T>(
         &self,
@@ -502,8 +507,8 @@ pub struct To {
 impl To {
     /// Addresses a reply, given the `link`, `peer` and `lane` of an [`Event::Frame`](super::Event::Frame).
     ///
-    /// If a newer link to the same peer process has replaced `link`, the reply uses that one. It is never sent
-    /// to a peer that has restarted.
+    /// If a newer link to the same peer process has replaced `link`, the reply uses that one. It is never
+    /// sent to a peer that has restarted.
     pub fn back(link: LinkId, peer: ReplicaId, lane: u16) -> Self {
         Self { peer, lane: Some(lane), reply_to: Some(link) }
     }
@@ -528,7 +533,8 @@ impl From<(ReplicaId, u16)> for To {
     }
 }
 
-/// A sender for one link, for use on any thread. It skips the route lookup, which helps with many small frames.
+/// A sender for one link, for use on any thread. It skips the route lookup, which helps with many small
+/// frames.
 ///
 /// Once the link is down, every send fails. Get a new sender for the next link from [`Handle::sender`].
 ///
@@ -652,9 +658,9 @@ impl<S: Socket> LinkSender<S> {
 
     /// Returns a future that resolves once the link's queue is empty.
     ///
-    /// Await it after [backpressure](SendCause::is_backpressure), in a loop, because other senders may fill the
-    /// queue again first. It does not resolve while they keep the queue from emptying, so either all heavy
-    /// senders on a link should wait or one task should do the sending.
+    /// Await it after [backpressure](SendCause::is_backpressure), in a loop, because other senders may fill
+    /// the queue again first. It does not resolve while they keep the queue from emptying, so either all
+    /// heavy senders on a link should wait or one task should do the sending.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! Compares what a node needs with the process's limits on file descriptors and threads.
 //!
-//! Usage is read from `/proc` and `/sys/fs/cgroup`. Whatever cannot be read there counts as unused or unlimited.
+//! Usage is read from `/proc` and `/sys/fs/cgroup`. Whatever cannot be read there counts as unused or
+//! unlimited.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +15,8 @@ const SPARE_DESCRIPTORS: u64 = 16;
 
 /// The most threads that resolve names at once.
 ///
-/// This applies even without a visible limit, because a container cannot see the limits of its parent cgroups.
+/// This applies even without a visible limit, because a container cannot see the limits of its parent
+/// cgroups.
 pub(super) const LOOKUP_THREADS_MAX: u64 = 16;
 
 /// Threads that lookups leave free for the embedder, beyond those of the shards.

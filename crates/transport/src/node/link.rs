@@ -122,7 +122,8 @@ impl<S: Socket> SharedLink<S> {
         self.peer().authentication != Authentication::Disabled
     }
 
-    /// Returns whether the peer can only ever have this one lane: it speaks version 1 (H-13) or has no key (H-12).
+    /// Returns whether the peer can only ever have this one lane: it speaks version 1 (H-13) or has no key
+    /// (H-12).
     pub(super) fn is_single_lane(&self) -> bool {
         self.peer().version == Version::V1 || !self.is_authenticated()
     }
@@ -152,7 +153,8 @@ impl<S: Socket> SharedLink<S> {
 
     /// Sends a ping. Returns whether one was sent. Its pong will show that the peer was alive at `now` (C-1).
     pub(super) fn ping(&self, now: Instant) -> bool {
-        // Holding the lock keeps the counters in order, and keeps control from seeing the pong before the ping.
+        // Holding the lock keeps the counters in order, and keeps control from seeing the pong before the
+        // ping.
         let mut pings = self.pings.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(counter) = self.outbound.ping() else { return false };
         if pings.len() == PINGS_UNDER_WAY_MAX {
@@ -372,8 +374,8 @@ pub(super) struct ReadState(Phase);
 enum Phase {
     /// Frames go to the embedder.
     Delivering,
-    /// An older link of the same peer and lane delivers first (C-3). Control frames are handled, up to the first
-    /// frame for the embedder.
+    /// An older link of the same peer and lane delivers first (C-3). Control frames are handled, up to the
+    /// first frame for the embedder.
     Held {
         /// Whether decoding has stopped at such a frame.
         stalled: bool,
@@ -382,11 +384,11 @@ enum Phase {
     },
     /// The link is down, or is a probe. Control frames are handled and other frames are dropped.
     Draining,
-    /// The peer has sent its goodbye, so further bytes are discarded. The link ends when the stream has reached
-    /// `eof` and our own goodbye is written.
+    /// The peer has sent its goodbye, so further bytes are discarded. The link ends when the stream has
+    /// reached `eof` and our own goodbye is written.
     PeerLeft { reason: GoodbyeReason, eof: bool },
-    /// The peer is at fault. Its bytes are read and discarded until the stream ends, because unread bytes would
-    /// reset the connection and destroy our goodbye (C-3).
+    /// The peer is at fault. Its bytes are read and discarded until the stream ends, because unread bytes
+    /// would reset the connection and destroy our goodbye (C-3).
     Faulted,
     /// The link is going to another process. Nothing more is read.
     Exporting,

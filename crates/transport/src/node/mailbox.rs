@@ -245,7 +245,8 @@ impl<S> Mailboxes<S> {
 }
 
 impl<S> Mailbox<S> {
-    /// Queues `message`, runs `while_locked` and wakes the shard. Returns the message if the mailbox is closed.
+    /// Queues `message`, runs `while_locked` and wakes the shard. Returns the message if the mailbox is
+    /// closed.
     fn push(&self, message: Message<S>, while_locked: impl FnOnce()) -> Result<(), Message<S>> {
         let mut queue = self.lock();
         // A shard checks its mailbox before it waits, so a flush from its own thread needs no system call.

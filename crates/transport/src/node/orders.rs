@@ -2,7 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex as StdMutex};
+use std::sync::{Arc, Mutex as StdMutex}; // For state that loom need not explore.
 use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 

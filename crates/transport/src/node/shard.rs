@@ -35,7 +35,8 @@ use crate::memory::{BLOCK_SIZE, ReceiveMemory};
 use crate::mesh::{DownReason, LinkId, Loss};
 use crate::{Flushed, Found, InboundError, Received, SendCause, SendError, Sent, TakeOutboundError};
 
-/// The most receives handled between two calls of [`Shard::poll`], so that timers and commands are not starved.
+/// The most receives handled between two calls of [`Shard::poll`], so that timers and commands are not
+/// starved.
 const RECEIVES_PER_POLL: u32 = 64;
 
 /// The most other completions handled before a wait, and again after it.
@@ -47,14 +48,14 @@ const COMPLETIONS_PER_POLL: u32 = 256;
 /// One thread's share of a [`Node`](super::Node). It owns some of the links and yields their events.
 ///
 /// Shard 0 also accepts connections and dials peers. A shard starts no thread and only makes progress inside
-/// [`Shard::poll`] and [`Events::next`], so every shard of a node must be polled. After the first poll it must
-/// stay on the same thread, because an `io_uring` belongs to one thread.
+/// [`Shard::poll`] and [`Events::next`], so every shard of a node must be polled. After the first poll it
+/// must stay on the same thread, because an `io_uring` belongs to one thread.
 ///
 /// # Using another event loop
 ///
-/// Wait until the shard's file descriptor is readable, for at most [`Shard::timeout`]. Then poll with a timeout
-/// of zero. Edge-triggered notification works, because that poll handles everything that was ready before it.
-/// The wait may fail with `EINTR`, like any other.
+/// Wait until the shard's file descriptor is readable, for at most [`Shard::timeout`]. Then poll with a
+/// timeout of zero. Edge-triggered notification works, because that poll handles everything that was ready
+/// before it. The wait may fail with `EINTR`, like any other.
 ///
 /// # Examples
 ///
@@ -158,7 +159,8 @@ impl<D: Driver> Shard<D> {
 
     /// Waits until something happens or `timeout` passes, and returns the events.
     ///
-    /// A `timeout` of `None` waits indefinitely. The call does not wait while earlier events remain to be taken.
+    /// A `timeout` of `None` waits indefinitely. The call does not wait while earlier events remain to be
+    /// taken.
     ///
     /// # Errors
     ///
@@ -185,7 +187,8 @@ impl<D: Driver> Shard<D> {
     /// Returns how long an outer event loop may wait on the file descriptor before it must poll the shard.
     ///
     /// Zero means that there is work now, and `None` means no limit. After this call, frames queued by the
-    /// shard's own thread also make the descriptor readable, so other tasks of that thread may send meanwhile.
+    /// shard's own thread also make the descriptor readable, so other tasks of that thread may send
+    /// meanwhile.
     pub fn timeout(&self) -> Option<Duration> {
         self.shared.mailboxes.will_wait(self.index);
         if self.driver.is_busy() { Some(Duration::ZERO) } else { self.time_until_work(self.driver.now()) }
@@ -207,7 +210,8 @@ impl<D: Driver> Shard<D> {
         self.handle.queue(to, header, body)
     }
 
-    /// Sends a frame at once like [`Handle::send`], on [this shard's lane](Shard::lane) unless `to` names one.
+    /// Sends a frame at once like [`Handle::send`], on [this shard's lane](Shard::lane) unless `to` names
+    /// one.
     ///
     /// # Errors
     ///
@@ -239,8 +243,8 @@ impl<D: Driver> Shard<D> {
 
     /// Wakes `task` once, when this shard gets work before its next poll, or now if it already has some.
     ///
-    /// This is for async runtimes: other tasks of the same thread can then queue frames without a system call.
-    /// An event loop that only waits on the file descriptor does not need it.
+    /// This is for async runtimes: other tasks of the same thread can then queue frames without a system
+    /// call. An event loop that only waits on the file descriptor does not need it.
     pub fn wake_when_told(&self, task: &task::Waker) {
         self.shared.mailboxes.wake_on_message(self.index, task);
     }
@@ -707,7 +711,8 @@ impl<D: Driver> Shard<D> {
         self.flush(id);
     }
 
-    /// Removes a link from this shard. It stays registered with the driver until it is dropped or deregistered.
+    /// Removes a link from this shard. It stays registered with the driver until it is dropped or
+    /// deregistered.
     fn remove(&mut self, id: LinkId) -> Option<OwnedLink<D::Socket>> {
         let (index, link) = self.links.remove(id)?;
         self.readable.retain(|&other| other != index);
@@ -885,8 +890,8 @@ impl<D: Driver> Shard<D> {
 }
 
 impl<D: Driver> Drop for Shard<D> {
-    /// Ends the shard's links. Unless the shard has [stopped](Shard::is_stopped), this also shuts the node down:
-    /// see [`Handle::lost_shard`].
+    /// Ends the shard's links. Unless the shard has [stopped](Shard::is_stopped), this also shuts the node
+    /// down: see [`Handle::lost_shard`].
     fn drop(&mut self) {
         if let Some(control) = &mut self.control {
             control.abort();

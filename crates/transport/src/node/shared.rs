@@ -42,7 +42,8 @@ pub(super) struct Shared<S> {
     pub(super) counters: Arc<Counters>,
     /// Whether a shutdown, a hand-off or a lost shard has begun to end the node.
     stopping: AtomicBool,
-    /// Whether the embedder asked for a shutdown. It may then drop shards early without an error being logged.
+    /// Whether the embedder asked for a shutdown. It may then drop shards early without an error being
+    /// logged.
     shutdown_requested: AtomicBool,
     stopped: AtomicBool,
     /// The first shard that was dropped before it had stopped.

@@ -83,7 +83,7 @@ pub enum WaitError {
     #[error(transparent)]
     Gone(#[from] SendCause),
     /// The link can never exist: the peer is this replica, or the lane is not configured.
-    #[error("no such link: the peer is this replica, or the lane is not below cluster.link.lanes")]
+    #[error("no such link: the peer must be another replica, on a lane below cluster.link.lanes")]
     NoSuchLink,
     /// A reload has removed the replica.
     #[error("the replica was removed from the configuration")]

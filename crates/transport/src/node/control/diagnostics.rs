@@ -133,8 +133,7 @@ impl Diagnostics {
     /// Reports a link that has come up on `shard`.
     pub(super) fn link_up(&mut self, peer: &Peer, address: SocketAddr, shard: usize, now: Instant) {
         self.outages.link_up(peer.into(), now);
-        let authentication =
-            peer.authentication.key_id().map_or("none".to_owned(), |key| format!("key {key}"));
+
         tracing::info!(
             replica = %self.replica,
             peer = %peer.replica,
@@ -142,7 +141,7 @@ impl Diagnostics {
             lane = peer.lane,
             version = %peer.version,
             flags = %peer.flags,
-            %authentication,
+            authentication = %peer.authentication.key_id().map_or("none".to_owned(), |key| format!("key {key}")),
             shard,
             "link up"
         );
@@ -301,7 +300,8 @@ impl Diagnostics {
         self.unreachable(target, address, cause, failure.to_string(), refusal, now);
     }
 
-    /// Reports an acceptor that rejected our Finish after the link seemed up (H-9). It counts as a failed dial.
+    /// Reports an acceptor that rejected our Finish after the link seemed up (H-9). It counts as a failed
+    /// dial.
     pub(super) fn rejected_late(
         &mut self,
         target: PeerLane,

@@ -359,7 +359,8 @@ impl<S: Socket> Handshakes<S> {
         );
     }
 
-    /// Closes the selected connections and frees their gate slots. Returns the targets of the dials among them.
+    /// Closes the selected connections and frees their gate slots. Returns the targets of the dials among
+    /// them.
     fn cancel(&mut self, should_cancel: impl Fn(&Stage<S>) -> bool) -> Vec<PeerLane> {
         let selected = self.in_flight.iter().filter(|(_, (_, handshake))| should_cancel(&handshake.stage));
         let mut tokens: Vec<Token> = selected.map(|(&token, _)| token).collect();

@@ -97,7 +97,8 @@ pub(super) enum LinkCommand<S> {
     Deliver(Arc<SharedLink<S>>),
     /// Have the link's owner emit its final event.
     EmitDown(Arc<SharedLink<S>>, Ending),
-    /// Count the rest of the link's traffic. If the close was `graceful`, warn about frames that were not sent.
+    /// Count the rest of the link's traffic. If the close was `graceful`, warn about frames that were not
+    /// sent.
     Finish { link: Arc<SharedLink<S>>, tally: Tally, graceful: bool },
 }
 

@@ -40,7 +40,8 @@ struct LookupQueue {
     threads: u64,
 }
 
-/// Turns a blocking lookup function into a [`Resolver`] with up to `threads_max` threads, which exit when idle.
+/// Turns a blocking lookup function into a [`Resolver`] with up to `threads_max` threads, which exit when
+/// idle.
 pub(in crate::node) fn threaded_resolver(
     threads_max: u64,
     look_up: impl Fn(&Address) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
@@ -255,7 +256,8 @@ impl Entry {
         changed
     }
 
-    /// Moves `address` to the front. Each dead address ahead of it would use up part of the handshake timeout.
+    /// Moves `address` to the front. Each dead address ahead of it would use up part of the handshake
+    /// timeout.
     fn prefer(&mut self, address: SocketAddr) {
         self.preferred = Some(address);
         if let Some(index) = self.addresses.iter().position(|&other| other == address) {

@@ -1,26 +1,26 @@
-//! Whole nodes on loopback: what an embedder and an operator see.
+//! Tests of complete nodes on loopback, through the API and events that an embedder sees.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-mod busy;
-mod dialing;
-mod embedding;
-mod first;
+mod busy_embedder;
+mod cluster;
+mod diagnostics;
+mod dialer;
+mod event_loop;
+mod fd_exhaustion;
 mod gate;
+mod graceful_close;
 mod hand_off;
-mod leaving;
-mod life;
+mod key_migration;
+mod link_moves;
+mod liveness;
 mod mesh;
-mod migrating;
-mod moving;
 mod placement;
 mod pollers;
 mod release;
 mod reload;
-mod sending;
+mod send_queue;
 mod setup_warnings;
-mod short_of_files;
 mod soak;
 mod source;
-mod telling;
 mod version_one;
-mod waiting;
+mod waiters;

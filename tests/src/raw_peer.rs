@@ -2,7 +2,7 @@
 //!
 //! It shares no code with the library: frames are plain arrays, and MACs come from [`Forge`].
 
-use std::io::{self, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -245,9 +245,12 @@ impl RawLink {
         socket2::SockRef::from(&self.0).set_linger(Some(Duration::ZERO)).unwrap();
     }
 
-    /// Waits for one byte. Returns true if none arrives, because of a close, a reset or the read timeout.
+    /// Waits for one byte. Returns true if the peer closes or resets the connection instead.
     pub fn is_over(&mut self) -> bool {
-        matches!(self.0.read(&mut [0]), Ok(0) | Err(_))
+        match self.0.read(&mut [0]) {
+            Ok(len) => len == 0,
+            Err(error) => !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
+        }
     }
 
     /// Sends `bytes` one at a time, up to `pause` apart, until the peer closes. Returns the number of bytes

@@ -335,14 +335,6 @@ fn finish(hello: Frame, challenge: Frame) -> Frame {
     Frame { command: Command::Finish, nonce: None, share: None, flags: challenge.flags, ..hello }
 }
 
-use super::checks::{BAD_FINISH, DUPLICATE, reject_of_acceptor, reject_of_dialer};
-use super::{
-    Accepting, Dialing, FIRST_ACCEPTOR, NEXT_ATTEMPT, Outcome, Scenario, State, claims, finish, origin,
-};
-use crate::formulas::Weakness;
-use crate::frame::{Command, EPHEMERAL, Frame, SEALED};
-use crate::term::{ATTACKER, Knowledge, Origin, Term};
-
 /// A transition. The number is the index of the dialer or acceptor in the scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_enums, reason = "a closed set of transitions")]

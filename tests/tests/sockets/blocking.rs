@@ -401,7 +401,10 @@ fn cloned_link_shares_the_socket_and_is_close_on_exec() {
         assert_eq!((&theirs).write(b"x").unwrap(), 1, "the clone keeps the connection up");
         clone.shutdown();
         clone.shutdown(); // idempotent
-        assert!((&theirs).write(b"x").is_ok() || (&theirs).write(b"x").is_err());
+        assert!(
+            matches!(std::io::Read::read(&mut &theirs, &mut [0]), Ok(0) | Err(_)),
+            "the peer sees the close"
+        );
     });
 }
 

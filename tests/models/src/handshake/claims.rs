@@ -2,7 +2,7 @@
 
 use stateright::Property;
 
-use super::{Accepting, FIRST_ACCEPTOR, NEXT_ATTEMPT, Outcome, Scenario, State};
+use super::{Accepting, Dialing, FIRST_ACCEPTOR, NEXT_ATTEMPT, Outcome, Scenario, State};
 use crate::frame::Frame;
 
 /// Every accepted link matches exactly one session of the dialer that it names, with identical frames.

@@ -1,4 +1,5 @@
-//! Someone who can reach every port, has heard every handshake, and does not hold the key. Perhaps he holds another one.
+//! An attacker that can reach every port and replay captured handshakes, but lacks the current key. It may
+//! hold a retired key or another pair's key.
 
 use std::io::IoSlice;
 
@@ -11,10 +12,10 @@ use replink_tests::raw_peer::{Frame, RawPeer, at, command, put};
 /// The attacker's machines.
 const HOSTS: [u8; 3] = [100, 101, 150];
 
-/// Connections that it holds at once.
+/// The most connections that the attacker dials and keeps open.
 const OPEN_MAX: usize = 60;
 
-/// All that the attacker has under way.
+/// The attacker's open connections.
 #[derive(Debug, Default)]
 pub(super) struct Attacker {
     open: Vec<Attempt>,
@@ -25,19 +26,19 @@ struct Attempt {
     end: EndId,
     payload: Vec<u8>,
     sent: usize,
-    /// A Hello whose Challenge is answered with a Finish, without the key.
+    /// The Hello that was sent, kept to answer the Challenge with a Finish under the wrong key.
     hello: Option<(RawPeer<'static>, Box<Frame>)>,
-    /// Answers the Hello that comes, in the place of a replica.
+    /// When impersonating a replica: the peer and key with which to answer an incoming Hello.
     answers: Option<(RawPeer<'static>, Stolen)>,
     heard: Vec<u8>,
     echoes: bool,
-    /// Ends its direction when all is said, and goes on listening.
+    /// Whether to send a FIN after the payload and keep reading.
     ends_early: bool,
     until: u64,
 }
 
 impl Attempt {
-    /// Says `payload`, and goes on until then.
+    /// Creates an attempt that sends `payload` and closes at `until`.
     fn new(end: EndId, payload: Vec<u8>, until: u64, state: &mut State, random: &mut Random) -> Self {
         let (echoes, ends_early) = (random.once_in(8), random.once_in(8));
         if echoes {
@@ -57,18 +58,18 @@ impl Attempt {
     }
 }
 
-/// What the attacker has besides what he has heard.
+/// What the attacker has in addition to captured traffic.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Means {
     pub(super) stolen: Option<Stolen>,
-    /// Whether somebody may let him speak version 1.
+    /// Whether some replica may accept protocol version 1.
     pub(super) version_1: bool,
 }
 
 const GUESS: &[u8] = b"what an attacker takes for the secret";
 
 impl Attacker {
-    /// Goes on with all that is under way, and begins something new.
+    /// Advances the open attacks and may start new ones. `vacant` lists the hosts whose replica is down.
     pub(super) fn act(&mut self, network: &Network, random: &mut Random, vacant: &[HostId], means: Means) {
         for host in vacant {
             self.pose_as(network, random, *host, means.stolen);
@@ -124,7 +125,7 @@ impl Attacker {
                 }
             } else if attempt.ends_early {
                 attempt.ends_early = false;
-                state.trace.count("attack: says that it has said all, and stays");
+                state.trace.count("attack: half-close");
                 state.finish(attempt.end);
             }
         }
@@ -164,7 +165,7 @@ impl Attacker {
             2 => ("attack: half a Hello", peer.hello()[..random.between(1, 255)].to_vec()),
             3 | 4 => {
                 let mut frame = peer.hello();
-                // The key that is meant is no secret: then it is the Finish that is judged.
+                // Key IDs are public. Using a captured one gets the attempt as far as the Finish check.
                 let heard = state.overheard.get(random.below(state.overheard.len().max(1)));
                 let key_id = heard.and_then(|[hello, _]| hello.get(at::KEY_ID..at::EPHEMERAL));
                 if let Some(key_id) = key_id.filter(|_| peer.version != 1) {
@@ -181,11 +182,11 @@ impl Attacker {
             }
             7 if !state.overheard.is_empty() => {
                 let which = random.below(state.overheard.len());
-                ("attack: what a dialer said", state.overheard[which][0].clone())
+                ("attack: replays a dialer", state.overheard[which][0].clone())
             }
             _ if !state.overheard.is_empty() => {
                 let which = random.below(state.overheard.len());
-                ("attack: what an acceptor said", state.overheard[which][1].clone())
+                ("attack: replays an acceptor", state.overheard[which][1].clone())
             }
             _ => ("attack: silence", Vec::new()),
         };
@@ -195,7 +196,7 @@ impl Attacker {
         self.open.push(Attempt { hello, ..Attempt::new(end, payload, until, &mut state, random) });
     }
 
-    /// Answers at the address of a replica that is down.
+    /// Listens and answers at the address of a replica that is down.
     fn pose_as(&mut self, network: &Network, random: &mut Random, host: HostId, stolen: Option<Stolen>) {
         let mut state = network.lock();
         if !state.is_listening(host) {
@@ -222,7 +223,7 @@ impl Attacker {
     }
 }
 
-/// What a replica would answer that has this key, whichever one it is asked for.
+/// Builds the Challenge of a replica with `peer`'s key, echoing whichever key ID the Hello names.
 fn answer(peer: &RawPeer<'_>, hello: &Frame) -> Frame {
     let mut challenge = peer.challenge(hello);
     for field in [at::KEY_ID..at::EPHEMERAL, at::LANE..at::LANE + 2] {

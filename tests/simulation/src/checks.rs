@@ -10,11 +10,11 @@ use super::network::{EndId, HostId, SECOND};
 use super::plan::{Proof, REPLICAS};
 use super::rules::{Broken, broken};
 
-/// A busy embedder may keep a node from leaving for this long, besides [`LEAVE_MAX`].
+/// Extra time beyond [`LEAVE_MAX`] by which a busy embedder may delay a shutdown.
 const LEAVE_SLACK: u64 = 8 * SECOND;
 
 impl Cluster {
-    /// Whatever must hold of each process that has looked at everything.
+    /// Checks the invariants of each process that has no pending work.
     pub(super) fn check_idle(&mut self, now: u64) -> Result<(), Broken> {
         for Replica { process, settings, .. } in &self.replicas {
             let Some(process) = process else { continue };
@@ -32,13 +32,13 @@ impl Cluster {
             }
             let leave = u64::try_from(LEAVE_MAX.as_nanos()).unwrap() + LEAVE_SLACK;
             if process.stopping.is_some_and(|since| now > since + leave) {
-                return Err(broken!(Ends, "{:?} does not come to its end", process.host));
+                return Err(broken!(Ends, "{:?} did not stop in time", process.host));
             }
         }
         Ok(())
     }
 
-    /// Whether every pair has every lane, at both ends.
+    /// Whether every pair of replicas has a link on every lane, at both ends.
     pub(super) fn is_connected(&mut self) -> bool {
         let live: Vec<_> = self
             .members()
@@ -57,20 +57,20 @@ impl Cluster {
                         .any(|&(other, at, _, its)| (other.0, at, its.peer()) == (here, lane, end))
                 })
         };
-        // One that someone has changed ends yet.
+        // A link that was tampered with is about to fail, so it does not count.
         let state = self.network.lock();
         let is_whole = |&(_, _, _, end): &(_, _, _, EndId)| !state.path.is_changed(end.connection);
         live.iter().enumerate().all(both) && live.iter().flatten().all(is_whole)
     }
 
-    /// Whether all that was accepted has arrived.
+    /// Whether every frame accepted on a live link has been delivered.
     pub(super) fn is_drained(&mut self) -> bool {
         let processes = self.replicas.iter().flat_map(|replica| &replica.process);
         let mut links = processes.flat_map(|process| self.ledger.live(process.id));
         links.all(|(_, _, _, end)| self.ledger.under_way_from(end) == 0)
     }
 
-    /// No link is left that was made with a key of the past, or without one.
+    /// Checks that no link uses a retired key or is unauthenticated.
     pub(super) fn check_keys(&self) -> Result<(), Broken> {
         let in_pairs = self.plan.proof == Proof::Pairs;
         for process in self.replicas.iter().flat_map(|replica| &replica.process) {

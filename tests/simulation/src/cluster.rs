@@ -1,4 +1,6 @@
-//! A whole cluster, its network and its clock, one step after the other.
+//! The scheduler: runs a whole cluster step by step, injects faults and checks the cluster-wide rules.
+//!
+//! [`Cluster::run`] lists the phases of a run. The other methods are grouped in sections by topic.
 
 use replink_frame::ReplicaId;
 use replink_transport::mesh::{DownReason, LEAVE_MAX};
@@ -17,10 +19,10 @@ use super::rules::{Broken, broken};
 use super::traffic::Traffic;
 use replink_tests::random::Random;
 
-/// Polls in one instant: more are a loop without end.
+/// More polls than this at one instant count as a livelock.
 const POLLS_MAX: u32 = 20_000;
 
-/// A whole cluster.
+/// The replicas, the attacker and the fault schedule of one run.
 #[derive(Debug)]
 pub(super) struct Cluster {
     pub(super) network: Network,
@@ -32,7 +34,7 @@ pub(super) struct Cluster {
     pub(super) calm_delay: (u64, u64),
     pub(super) rotation: Option<Rotation>,
     pub(super) migration: Option<Migration>,
-    /// The secret that is in use, or about to be.
+    /// The number of the current secret, or of the new one during a rotation.
     pub(super) key: u32,
     attacker: Attacker,
     traffic: Traffic,
@@ -40,17 +42,18 @@ pub(super) struct Cluster {
     next_send: u64,
     pub(super) next_attack: u64,
     next_fault: u64,
-    /// From here on no link may end.
+    /// While set, any link that goes down fails the run.
     calm: bool,
 }
 
-/// Where a second process of a replica is: behind the members in [`Cluster::replicas`], and on a machine of its own.
+/// The index in [`Cluster::replicas`], and the host, of a duplicate process of some replica.
 pub(super) const RIVAL: HostId = HostId(REPLICAS);
 
-/// Where a process is that has handed over, until it has come to its end. It stays on its machine.
+/// The index in [`Cluster::replicas`] of a process that has handed off and not exited yet. It stays on its
+/// own host.
 pub(super) const BEFORE: HostId = HostId(REPLICAS + 1);
 
-/// One replica: its settings stay when its process does not.
+/// One replica. Its settings outlive its processes.
 #[derive(Debug)]
 pub(super) struct Replica {
     pub(super) settings: Settings,
@@ -59,7 +62,7 @@ pub(super) struct Replica {
 }
 
 impl Cluster {
-    /// All replicas, started.
+    /// Creates a cluster and starts all replicas.
     pub(super) fn new(network: &Network, seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x5eed);
         let (capacity, calm_delay) = {
@@ -98,7 +101,7 @@ impl Cluster {
         cluster
     }
 
-    /// The whole run: faults, then peace, then the end.
+    /// Runs all phases: faults, recovery, fault-free operation, and shutdown.
     pub(super) fn run(&mut self) -> Result<(), Broken> {
         let start = self.random.between(0, 1_000) as u64 * MILLISECOND;
         self.next_fault = start;
@@ -108,7 +111,7 @@ impl Cluster {
         self.next_fault = u64::MAX;
         self.make_peace()?;
         if !self.plan.heartbeats {
-            // A change on the way is noticed only when more is sent on that link.
+            // Without heartbeats, tampering is only noticed when more is sent on the link.
             self.plan.send_every = self.plan.send_every.min(300);
             self.next_send = self.now();
         }
@@ -135,7 +138,7 @@ impl Cluster {
             _ => {}
         }
         self.run_until(self.now() + 2 * SECOND, |_| false)?;
-        // What was planned has taken its time, and cost nothing.
+        // Let a planned rotation finish. No link may go down meanwhile.
         self.run_until(self.now() + 60 * SECOND, |cluster| cluster.rotation.is_none())?;
         self.next_send = u64::MAX;
         if !self.run_until(self.now() + 5 * SECOND, Self::is_drained)? {
@@ -144,11 +147,11 @@ impl Cluster {
             let now = self.now();
             let left = |end| (self.ledger.under_way_from(end), end, self.network.lock().fate(end, now));
             let left: Vec<_> = ends.map(left).filter(|&(frames, ..)| frames > 0).collect();
-            return Err(broken!(Connected, "frames do not arrive on links that are up: {left:?}"));
+            return Err(broken!(Connected, "frames were not delivered on live links: {left:?}"));
         }
-        // One may just be made anew.
+        // A link may be in the middle of a renewal.
         if !self.run_until(self.now() + 5 * SECOND, Self::is_connected)? {
-            return Err(broken!(Connected, "there are fewer links than before, and none has ended"));
+            return Err(broken!(Connected, "links are missing although none was reported down"));
         }
         self.check_keys()?;
         self.ledger.in_peace = false;
@@ -156,7 +159,7 @@ impl Cluster {
             self.live_beside_a_rival()?;
         }
         self.calm = false;
-        self.note(format_args!("the end"));
+        self.note(format_args!("shutting down"));
         self.end()
     }
 
@@ -168,7 +171,7 @@ impl Cluster {
         &mut self.replicas[usize::from(host.0)]
     }
 
-    /// The places of the replicas themselves.
+    /// Returns the regular replicas, without the duplicate and predecessor entries.
     pub(super) fn members(&self) -> &[Replica] {
         &self.replicas[..REPLICAS.into()]
     }
@@ -177,7 +180,7 @@ impl Cluster {
         self.network.lock().note(what);
     }
 
-    /// Lets things happen until `done`, at the latest until `deadline`; whether it was done.
+    /// Runs until `done` returns true or `deadline` passes. Returns whether `done` did.
     pub(super) fn run_until(
         &mut self,
         deadline: u64,
@@ -190,7 +193,7 @@ impl Cluster {
             if !due.is_empty() {
                 polls += 1;
                 if polls > POLLS_MAX {
-                    return Err(broken!(Limits, "shards have something to do without end: {due:?}"));
+                    return Err(broken!(Limits, "shards never become idle: {due:?}"));
                 }
                 let (host, index) = due[self.random.below(due.len())];
                 self.poll(host, index)?;
@@ -223,7 +226,8 @@ impl Cluster {
         }
     }
 
-    /// The shards that are due, by the place of their process, and when the next one is.
+    /// Returns the shards that are due, as (replica index, shard index), and the time at which the next one
+    /// is.
     fn due_shards(&mut self, now: u64) -> (Vec<(HostId, usize)>, Option<u64>) {
         let (mut due, mut next) = (Vec::new(), None);
         for (place, replica) in (0..).map(HostId).zip(&mut self.replicas) {
@@ -249,9 +253,9 @@ impl Cluster {
         }
         let is_over = process.is_over();
         let mut downs = seen.downs.iter().filter(|reason| **reason != DownReason::HandedOver);
-        // The second process of a replica has links until it is refused (H-9).
+        // A duplicate process has links until its peers reject it (H-9).
         if let Some(reason) = downs.next().filter(|_| self.calm && host != RIVAL) {
-            return Err(broken!(Connected, "a link of {host:?} ended where nothing was wrong: {reason}"));
+            return Err(broken!(Connected, "a link of {host:?} went down without a fault: {reason}"));
         }
         self.intrude(host);
         self.look_at_hand_over(host);
@@ -262,16 +266,13 @@ impl Cluster {
         self.look_at_end(host)
     }
 
-    /// The process at this place may be at its end.
+    /// If the process at `host` has stopped, removes it and schedules a restart.
     fn look_at_end(&mut self, host: HostId) -> Result<(), Broken> {
         let Some(process) = &self.replicas[usize::from(host.0)].process else { return Ok(()) };
         if process.is_over() {
             let live = self.ledger.live(process.id);
             if !live.is_empty() {
-                return Err(broken!(
-                    Events,
-                    "{host:?} has stopped, and never said that these are down: {live:?}"
-                ));
+                return Err(broken!(Events, "{host:?} stopped without reporting these links down: {live:?}"));
             }
             self.bury(host)?;
             if host.0 >= REPLICAS {
@@ -284,7 +285,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// When the next thing is to be done to the cluster.
+    /// Returns the time of the next scheduled action, such as a fault, send or restart.
     fn agenda(&self) -> u64 {
         let cures = self.cures.iter().map(|&(until, _)| until);
         let restarts = self.replicas.iter().filter_map(|replica| replica.restart_at);
@@ -346,8 +347,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The secret that an attacker has got hold of: one that no replica accepts any more, or that of a pair, which
-    /// proves nothing to others.
+    /// Picks a secret for the attacker: one that no replica accepts any more, or a pair's key, which is
+    /// useless against other pairs.
     fn stolen(&mut self) -> Option<Stolen> {
         let in_pairs = self.plan.proof == Proof::Pairs;
         let pair = [(0, 1), (1, 2), (2, 0)].map(|(a, b)| (HostId(a), HostId(b)))[self.random.below(3)];
@@ -360,9 +361,9 @@ impl Cluster {
             return Some(Stolen { name, secret: secret(self.key), pair: Some(pair) });
         }
         if self.network.lock().has(Defect::OldKeyStays) {
-            return None; // He would get in, and that is another rule.
+            return None; // The attacker would get in, which breaks a different rule.
         }
-        // While a key takes over, the one before it is accepted yet.
+        // During a rotation the previous key is still accepted.
         let retired = self.key.checked_sub(if self.rotation.is_some() { 2 } else { 1 })?;
         Some(Stolen { name: "attack: a retired key", secret: secret(retired), pair: None })
     }
@@ -374,13 +375,13 @@ impl Cluster {
             }
             let before = self.replica(BEFORE).process.as_ref();
             if before.is_some_and(|before| before.host == host) {
-                // Whoever starts replicas waits for the end of the one that was there: else there would be two.
+                // Like a supervisor, wait for the previous process to exit, or there would be two.
                 self.replica(host).restart_at = Some(now + 20 * MILLISECOND);
                 continue;
             }
             let id = self.new_process();
             if self.plan.has_names && now > 0 && self.random.once_in(3) {
-                self.met("a replica comes back elsewhere");
+                self.met("replica restarts at a new address");
                 self.network.lock().move_host(host);
             }
             self.network.lock().dark.retain(|&dark| dark != host);
@@ -393,7 +394,7 @@ impl Cluster {
         }
     }
 
-    /// The process at this place is at its end, or dead already.
+    /// Removes the stopped or killed process at `host` and checks that it leaked no sockets.
     pub(super) fn bury(&mut self, host: HostId) -> Result<(), Broken> {
         let Some(process) = self.replica(host).process.take() else { return Ok(()) };
         let id = process.id;
@@ -404,17 +405,17 @@ impl Cluster {
         }
         let mut state = self.network.lock();
         let left = (state.held_by(id), state.left_of(id));
-        // A look-up that hangs must not keep anything, so it is dropped behind this look at what is left.
+        // A hanging DNS query must not keep sockets alive, so queries are dropped only after the count above.
         let questions = state.forget_questions(id);
         drop(state);
         drop(questions);
         if left == (0, 0) {
             return Ok(());
         }
-        Err(broken!(Ends, "{host:?} is gone, and sockets and connections of it are not: {left:?}"))
+        Err(broken!(Ends, "{host:?} exited and leaked (sockets, connections): {left:?}"))
     }
 
-    /// Puts the settings of `host` in force.
+    /// Reloads the settings of `host`, in its duplicate process too if it has one.
     pub(super) fn reload(&mut self, host: HostId) {
         let settings = self.replica(host).settings.clone();
         let rival = self.replica(RIVAL);
@@ -441,7 +442,7 @@ impl Cluster {
         self.ledger.told.reload(process.id);
     }
 
-    /// Ends all faults, and whatever has to be gone through until the last of them has ended.
+    /// Ends all faults and waits for rotations, migrations, hand-offs and restarts to finish.
     fn make_peace(&mut self) -> Result<(), Broken> {
         self.cure_all()?;
         let settled = |cluster: &mut Self| {
@@ -456,10 +457,10 @@ impl Cluster {
         if self.run_until(self.now() + 60 * SECOND, settled)? {
             return Ok(());
         }
-        Err(broken!(Ends, "the last faults do not end"))
+        Err(broken!(Ends, "the cluster did not recover from the last faults"))
     }
 
-    /// All are shut down, in peace, with frames under way: none of them is lost (C-3).
+    /// Shuts all replicas down gracefully with frames in flight. None may be lost (C-3).
     fn end(&mut self) -> Result<(), Broken> {
         for process in self.replicas.iter_mut().flat_map(|replica| &mut replica.process) {
             for _ in 0..3 {
@@ -486,6 +487,6 @@ impl Cluster {
         if self.run_until(now + leave, gone)? {
             return Ok(());
         }
-        Err(broken!(Ends, "not all replicas come to their end"))
+        Err(broken!(Ends, "not all replicas stopped in time"))
     }
 }

@@ -1,69 +1,69 @@
-//! Faults that are put in on purpose, around the code under test and never in it: the rule that each of them breaks has
-//! to be the one that the simulation names.
+//! Deliberate defects that test the checks themselves. They are injected around the production code, never
+//! into it, and each must be reported under the rule that it breaks.
 
 use super::rules::Rule;
 
-/// One fault that somebody could have built in.
+/// A bug that the simulation can imitate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Defect {
-    /// An attacker gets the key that is in use: what keeps him out is gone.
+    /// The attacker gets the current key.
     KeyLeaks,
-    /// The embedder is lent a frame a second time.
+    /// A frame is delivered to the embedder twice.
     FrameComesTwice,
-    /// A replica that leaves takes frames, and does not send them.
+    /// A replica that is shutting down accepts frames and does not send them.
     FrameBehindGoodbye,
-    /// A shard gives a link away and does not say so.
+    /// A shard releases a link without emitting `Released`.
     ReleaseUntold,
-    /// A link that leaves is still shown beside the one that has its place.
+    /// A closing link is still listed beside its successor.
     LeavingIsShown,
-    /// Something seems to have come where nothing has: nobody is silent.
+    /// The driver reports arrivals that did not happen, so no peer appears silent.
     ArrivalsMadeUp,
-    /// A replica looks for another one where that never is.
+    /// A replica dials a peer at the wrong address.
     WrongAddress,
-    /// Nobody puts the configuration in force that drops an old key.
+    /// The configuration that drops the old key is never loaded.
     OldKeyStays,
-    /// A link is made anew as soon as it is there.
+    /// Links are renewed as soon as they come up.
     RenewedWithoutEnd,
-    /// A replica takes four times as many connections that have not proved themselves as it is told to.
+    /// A replica allows four times the configured number of pending connections.
     PendingUnbounded,
-    /// A hundred times as many frames may wait on a link as it is told.
+    /// A send queue holds a hundred times the configured number of frames.
     QueuesUnbounded,
-    /// A socket is forgotten, and never closed.
+    /// A socket is leaked.
     SocketForgotten,
-    /// A shard never gives its driver's blocks back.
+    /// Blocks are never returned to the driver.
     BlocksKept,
-    /// A record that was changed on the way is taken for a good one.
+    /// A tampered record is accepted.
     ChangeUnnoticed,
-    /// Bytes that the socket has taken are given to it again.
+    /// Bytes that the socket has accepted are sent again.
     BytesSentAgain,
-    /// A reset is told as a connection that has ended.
+    /// A reset is reported as an orderly close.
     ResetIsEnd,
-    /// A configuration with a mistake is taken.
+    /// An invalid configuration is accepted.
     MistakeTaken,
-    /// Nobody says why a peer can't be reached.
+    /// An unreachable peer is not reported.
     PeerUntold,
-    /// Nobody says that a peer which is to dial does not come.
+    /// A peer that should dial and does not is not reported.
     AbsenceUntold,
     /// Everything is logged twenty times.
     LinesRepeated,
-    /// Links that were handed over are reset.
+    /// Links are reset during a hand-off.
     HandedOverIsReset,
-    /// Nobody says that a replica is two processes.
+    /// A duplicate process is not reported.
     RivalUntold,
-    /// Two processes are one replica for all, and nobody knows of the second one.
+    /// A duplicate process runs without the ledger's knowledge, so reports of it look false.
     RivalUnknown,
-    /// Nobody says that a queue has room again.
+    /// `Drained` is not emitted.
     RoomUntold,
-    /// A link that is lost is said to have got all its frames out.
+    /// A link that goes down reports no undelivered frames.
     LossUntold,
-    /// Nobody says that a link which was left did not get all its frames out.
+    /// Frames left unsent after a graceful close are not reported.
     RestUntold,
-    /// What links have done is counted only while they are up.
+    /// The counters omit links that have ended.
     EndedUncounted,
 }
 
 impl Defect {
-    /// All of them: one for each rule at least.
+    /// Every defect. Each rule has at least one.
     pub const ALL: [Self; 27] = [
         Self::KeyLeaks,
         Self::FrameComesTwice,
@@ -94,7 +94,7 @@ impl Defect {
         Self::EndedUncounted,
     ];
 
-    /// The rule that it breaks.
+    /// Returns the rule that this defect breaks.
     pub fn breaks(self) -> Rule {
         match self {
             Self::KeyLeaks | Self::RivalUnknown => Rule::Identity,

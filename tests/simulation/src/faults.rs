@@ -8,7 +8,7 @@ use super::network::{AcceptError, HostId, LITTLE_LATE, MILLISECOND, NameServer, 
 use super::plan::REPLICAS;
 use super::rules::{Broken, broken};
 
-/// What ends a fault.
+/// The action that ends a fault.
 #[derive(Clone, Debug)]
 pub(super) enum Cure {
     Delay,
@@ -22,7 +22,7 @@ pub(super) enum Cure {
 }
 
 impl Cluster {
-    /// One thing goes wrong.
+    /// Injects one random fault.
     pub(super) fn fail(&mut self) -> Result<(), Broken> {
         let host = HostId(u8::try_from(self.random.below(REPLICAS.into())).unwrap());
         let until = self.now() + self.random.between(50, 4_000) as u64 * MILLISECOND;
@@ -75,9 +75,9 @@ impl Cluster {
 
     fn partition(&mut self, host: HostId, until: u64) {
         let (name, pairs): (_, Vec<_>) = match self.random.below(3) {
-            0 => ("one pair is apart", host_pairs(host).into_iter().take(2).collect()),
-            1 => ("one replica is apart", host_pairs(host)),
-            _ => ("one direction is gone", host_pairs(host).into_iter().take(1).collect()),
+            0 => ("partition: one pair", host_pairs(host).into_iter().take(2).collect()),
+            1 => ("partition: one replica", host_pairs(host)),
+            _ => ("partition: one direction", host_pairs(host).into_iter().take(1).collect()),
         };
         self.met(name);
         self.network.lock().weather.blocked.extend(pairs.iter().copied());
@@ -105,7 +105,7 @@ impl Cluster {
         drop(state);
         self.bury(host)?;
         if silently && self.replica(BEFORE).process.as_ref().is_some_and(|before| before.host == host) {
-            self.crash(BEFORE, true)?; // it was on the same machine
+            self.crash(BEFORE, true)?; // it ran on the same machine
         }
         if host.0 >= REPLICAS {
             return Ok(());
@@ -153,7 +153,7 @@ impl Cluster {
         let links = process.handle.stats().links;
         if !links.is_empty() {
             let link = links[self.random.below(links.len())].link;
-            // Perhaps to where it is, or to a shard that does not exist.
+            // The target may be the link's current shard, or one that does not exist.
             let to = self.random.below(process.shards.len() + 1);
             process.handle.move_link(link, to);
             self.met("link is asked to move");
@@ -218,7 +218,7 @@ impl Cluster {
         }
     }
 
-    /// The operator makes a mistake: the node says so, and the old configuration stays in force.
+    /// Reloads an invalid configuration, which the node must refuse.
     fn reload_with_a_mistake(&mut self, host: HostId) -> Result<(), Broken> {
         let which = self.random.below(3);
         let Replica { process, settings, .. } = &self.replicas[usize::from(host.0)];
@@ -231,7 +231,7 @@ impl Cluster {
             _ if is_taken => "none",
             0 => {
                 config.link.lanes += 1;
-                "reload: what takes a restart"
+                "reload: setting needs a restart"
             }
             1 => {
                 config.nodes.retain(|node| node.id.0 != host.0);
@@ -239,25 +239,25 @@ impl Cluster {
             }
             _ => {
                 config.link.send_queue_bytes = 1;
-                "reload: no room for a frame"
+                "reload: send queue too small"
             }
         };
         let answer = process.handle.reload(config);
         self.met(mistake);
         if answer.is_ok() {
-            return Err(broken!(Reloads, "{host:?} takes a configuration with a mistake, {mistake}"));
+            return Err(broken!(Reloads, "{host:?} accepted an invalid configuration, {mistake}"));
         }
         Ok(())
     }
 
-    /// Faults whose time is over end.
+    /// Ends the faults that have expired by `now`.
     pub(super) fn cure(&mut self, now: u64) -> Result<(), Broken> {
         let (over, left) = std::mem::take(&mut self.cures).into_iter().partition(|&(until, _)| until <= now);
         self.cures = left;
         let over: Vec<(u64, Cure)> = over;
         for (_, cure) in over {
             let mut state = self.network.lock();
-            state.note(format_args!("cure: {cure:?}"));
+            state.note(format_args!("recovery: {cure:?}"));
             match cure {
                 Cure::Delay => state.weather.delay = self.calm_delay,
                 Cure::Unblock(pairs) => pairs.iter().for_each(|pair| {
@@ -281,7 +281,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Nothing is wrong any more, except what the faults have left behind.
+    /// Ends every fault. Their effects may persist for a while.
     pub(super) fn cure_all(&mut self) -> Result<(), Broken> {
         self.cure(u64::MAX)?;
         let now = self.now();
@@ -298,8 +298,8 @@ impl Cluster {
     }
 }
 
-/// Of so many operations one is late, and for so many nanoseconds at most, while that is a fault.
+/// The lateness during the "operations are late" fault: one in two operations, by up to 100 ms.
 pub(super) const LATE: (usize, usize) = (2, 100_000_000);
 
-/// How long a rotation waits between its two steps: no handshake under way goes on that long.
+/// The pause after each round of a rotation. It is longer than any handshake.
 pub(super) const ROTATION_GAP: u64 = 4 * SECOND;

@@ -1,5 +1,5 @@
-//! One process of a replica takes over from another, as in an upgrade: its links go over while frames flow
-//! (`docs/hand-off.md`).
+//! The state of a hand-off, in which a new process takes over a replica's links while frames flow, as in an
+//! upgrade.
 
 use replink_handshake::Nonce;
 use replink_transport::hand_off::HandOffError;
@@ -11,33 +11,34 @@ use super::driver::{SimListener, SimSocket};
 use super::network::{HostId, MILLISECOND, ProcessId};
 use super::process::{Process, config_of, options};
 
-/// What a process has of the one that is to come.
+/// A hand-off in progress, held by the old process.
 #[derive(Debug)]
 pub(super) struct Going {
     surrender: Surrender<SimSocket>,
     listener: SimListener,
-    /// When the next process gets what there is.
+    /// When the successor receives the links collected so far.
     pub(super) at: u64,
-    /// Whether everything is there.
+    /// Whether all links have been collected.
     is_complete: bool,
-    /// After how many links the next process dies, if it does.
+    /// The number of links after which the successor dies, if it does.
     dies_after: Option<usize>,
-    /// Which link comes with the socket of another one, if one does.
+    /// The index of the link that is paired with the wrong socket, if any.
     mixed_up: Option<usize>,
 }
 
-/// For so long the links may be on their way between the two processes, when all are there.
+/// The longest delay, in milliseconds, between collecting all links and passing them on.
 const TRANSFER_MAX: usize = 20;
 
 impl Cluster {
-    /// The process at `host` begins to hand over: where nothing may go wrong to one that `lives`, and waits for all links.
+    /// Starts a hand-off at `host`. If `fault_free`, the successor survives and waits long enough for all
+    /// links.
     pub(super) fn begin_hand_over(&mut self, host: HostId, lives: bool) {
         let now = self.now();
-        // Shards that are busy may not have given all up by then.
+        // Busy shards may not have surrendered all their links by then.
         let patience = if lives { 4_000 } else { self.random.pick(&[5, 100, 4_000]) };
         let dies_after = (!lives && self.random.once_in(3)).then(|| self.random.below(5));
         let mixed_up = (!lives && self.random.once_in(4)).then(|| self.random.below(2));
-        // The next process would refuse links of a key that should be gone, and that is another rule.
+        // The successor would refuse links with a key that should be gone, which breaks a different rule.
         if self.replica(BEFORE).process.is_some() || self.network.lock().has(Defect::OldKeyStays) {
             return;
         }
@@ -51,10 +52,10 @@ impl Cluster {
         process.stopping = Some(now);
         let id = process.id;
         self.ledger.causes.handed_over.insert(id);
-        self.met("a process hands over");
+        self.met("hand-off begins");
     }
 
-    /// Whether all links are there may have changed.
+    /// Brings the transfer forward once all links have been collected.
     pub(super) fn look_at_hand_over(&mut self, host: HostId) {
         let (now, wait) = (self.now(), self.random.below(TRANSFER_MAX) as u64 * MILLISECOND);
         let Some(going) = self.replica(host).process.as_mut().and_then(|process| process.going.as_mut())
@@ -67,7 +68,8 @@ impl Cluster {
         }
     }
 
-    /// The next process gets the links and the listener, unless it dies. The one before goes on to its end.
+    /// Passes the links and the listener to the successor, unless it dies. The old process runs on until it
+    /// stops.
     pub(super) fn pass_on(&mut self, host: HostId) {
         let Some(mut old) = self.replica(host).process.take() else { return };
         let Some(Going { surrender, listener, is_complete, dies_after, mixed_up, .. }) = old.going.take()
@@ -90,14 +92,14 @@ impl Cluster {
             }
             left = left.map(|left| left - 1);
             count += 1;
-            // A ticket is for one socket and no other.
+            // A ticket is valid for only one socket.
             if mixed_up == Some(count - 1) {
                 let taken = relay.take(socket.share(id), &[], parcel);
                 assert!(
                     matches!(taken, Err(HandOffError::Refused(_))),
-                    "a link went with another socket: {taken:?}"
+                    "a link was accepted with the wrong socket: {taken:?}"
                 );
-                network.lock().trace.count("hand-over: sockets are mixed up");
+                network.lock().trace.count("hand-off: sockets are mixed up");
                 return taken;
             }
             relay.take(socket.share(id), &socket.name(), parcel)?;
@@ -110,20 +112,20 @@ impl Cluster {
         });
         let mut state = network.lock();
         state.note(format_args!(
-            "{host:?}: process {} has {given} links of {}, and not {lost:?}",
+            "{host:?}: process {} took {given} links from process {}; lost: {lost:?}",
             id.0, old.id.0
         ));
         if given > 0 && dies_after.is_none() {
-            state.trace.count("hand-over: links go on");
+            state.trace.count("hand-off: links transferred");
         }
         if lost.iter().any(|error| matches!(error, HandOffError::Refused(_))) {
-            state.trace.count("hand-over: a link is refused");
+            state.trace.count("hand-off: a link is refused");
         }
         if !is_complete {
-            state.trace.count("hand-over: not all links in time");
+            state.trace.count("hand-off: not all links in time");
         }
         if dies_after.is_some() {
-            state.trace.count("hand-over: the next process dies");
+            state.trace.count("hand-off: the successor dies");
             drop(state);
             drop((relay, listener));
             let restart = self.now() + self.random.between(0, 2_000) as u64 * MILLISECOND;
@@ -139,7 +141,7 @@ impl Cluster {
         self.replica(BEFORE).process = Some(old);
     }
 
-    /// The number of the next process.
+    /// Allocates a process ID.
     pub(super) fn new_process(&mut self) -> ProcessId {
         self.next_process += 1;
         ProcessId(self.next_process)

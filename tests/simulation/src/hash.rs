@@ -1,10 +1,10 @@
-//! A hash that is fast and the same everywhere. It finds mistakes; who wants to get past it can.
+//! A fast, portable hash for traces and frame digests. It is not cryptographic.
 
-/// The hash of what was mixed in so far.
+/// A running hash.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Hash(u64);
 
-/// Bytes that are taken in at once: in four parts, which the processor works on side by side.
+/// Bytes per step, split over four independent states that the CPU can compute in parallel.
 const STEP: usize = 32;
 
 impl Hash {
@@ -16,7 +16,7 @@ impl Hash {
         self.0 = (self.0.rotate_left(5) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    /// Takes in `bytes`, and how many they are.
+    /// Mixes in `bytes` and their length.
     pub(super) fn mix_bytes(&mut self, bytes: &[u8]) {
         let mut parts = [Self(1), Self(2), Self(3), Self(4)];
         let (steps, rest) = bytes.as_chunks::<STEP>();
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_and_its_place_count() {
+    fn every_byte_and_its_position_affect_the_hash() {
         let bytes: Vec<u8> = (0..100).collect();
         let plain = hash(&bytes);
         for place in 0..bytes.len() {

@@ -1,4 +1,4 @@
-//! What replicas prove themselves with in the course of time, and what an attacker gets hold of.
+//! The sequence of secrets that the cluster rotates through, and the secrets that the attacker steals.
 
 use std::io;
 use std::path::Path;
@@ -14,27 +14,27 @@ use zeroize::Zeroizing;
 use super::network::HostId;
 use super::plan::{REPLICAS, Settings};
 
-/// A secret that an attacker has got hold of.
+/// A secret known to the attacker.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stolen {
-    /// What it is called.
+    /// The coverage label for attacks that use it.
     pub(super) name: &'static str,
     pub(super) secret: &'static [u8],
-    /// The two replicas that know each other by it: between them it is good.
+    /// For a pairwise key, the two replicas between which it is still valid.
     pub(super) pair: Option<(HostId, HostId)>,
 }
 
 impl Stolen {
-    /// Whether it proves nothing where `one` speaks to `other`.
+    /// Whether this secret fails to authenticate a link between `one` and `other`.
     pub(super) fn is_worthless(&self, one: HostId, other: HostId) -> bool {
         self.pair.is_none_or(|(a, b)| (a, b) != (one, other) && (b, a) != (one, other))
     }
 }
 
-/// No run has time for as many rotations.
+/// More than the number of rotations that fit in any run.
 const SECRETS_MAX: u32 = 100;
 
-/// One of the secrets that the cluster has in the course of time, as whoever has stolen it knows it.
+/// Returns the bytes of shared secret `number`.
 pub(super) fn secret_bytes(number: u32) -> &'static [u8] {
     static ALL: LazyLock<Vec<String>> = LazyLock::new(|| {
         (0..SECRETS_MAX).map(|number| format!("the {number}. secret of a simulated cluster")).collect()
@@ -42,10 +42,10 @@ pub(super) fn secret_bytes(number: u32) -> &'static [u8] {
     ALL[number as usize].as_bytes()
 }
 
-/// The secret that two replicas have for themselves, where each pair has one (K-3).
+/// Returns the pairwise secret of `a` and `b` derived from secret `number` (K-3).
 pub(super) fn pair_bytes(number: u32, (a, b): (HostId, HostId)) -> &'static [u8] {
     type Pairs = [[u8; 32]; REPLICAS as usize];
-    // A pair goes by the replica that is not in it.
+    // With three replicas, each pair is indexed by the replica that it excludes.
     static ALL: LazyLock<Vec<Pairs>> = LazyLock::new(|| {
         let of = |number, without: usize| {
             let [a, b] = [1, 2].map(|step| u8::try_from((without + step) % usize::from(REPLICAS)).unwrap());
@@ -57,7 +57,7 @@ pub(super) fn pair_bytes(number: u32, (a, b): (HostId, HostId)) -> &'static [u8]
     &ALL[number as usize][usize::from(without)]
 }
 
-/// A configuration with the secrets of `settings`, for the replica at `host`.
+/// Builds `config` with the secrets that `settings` selects for the replica at `host`.
 pub(super) fn with_secrets(
     config: ConfigBuilder,
     in_pairs: bool,
@@ -72,7 +72,7 @@ pub(super) fn with_secrets(
     accepted.into_iter().fold(config, ConfigBuilder::accept_secret).build()
 }
 
-/// What the keys are called that `host` has of this number.
+/// Returns the IDs of the keys that `host` derives from secret `number`.
 pub(super) fn ids(number: u32, in_pairs: bool, host: HostId) -> Vec<KeyId> {
     let id = |secret: &Secret| Key::derive(&App::default(), secret).id();
     if !in_pairs {
@@ -89,7 +89,7 @@ fn shared(number: u32) -> Secret {
     Secret::new(secret_bytes(number).to_vec()).unwrap()
 }
 
-/// The file of one replica's pair secrets.
+/// An in-memory pairwise secrets file for one replica.
 struct PairFile<'a> {
     host: HostId,
     settings: &'a Settings,

@@ -1,4 +1,4 @@
-//! What may happen on links, whoever says so: the book that every event is checked against.
+//! The reference model of all links, against which every event is checked.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,46 +14,47 @@ use super::rules::{Broken, broken};
 use super::senders::Senders;
 use super::telling::Told;
 
-/// One link at one of its ends.
+/// Identifies a link at one of its ends.
 pub(super) type Key = (ProcessId, LinkId);
 
-/// A frame that was accepted to be sent: which one of its link it is, and the hash of all of it.
+/// Identifies a frame by its sequence number on its link and the hash of its contents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Stamp {
     pub(super) number: u64,
     pub(super) digest: u64,
 }
 
-/// Everything that was said of the links.
+/// Everything that the nodes have reported about their links.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// Whether links end only because one end or both leave: then nothing is lost (C-3).
+    /// While set, links end only by graceful close, so no frame may be lost (C-3).
     pub(super) in_peace: bool,
     links: BTreeMap<Key, Page>,
-    /// How many links came up, anywhere.
+    /// The number of links that have come up on any process.
     came_up: u64,
-    /// The ends at which they did, and the connections of which another process has one now: those count as old.
+    /// The ends on which a link came up. A second `Up` on an end is a hand-off: the connection is added to
+    /// `taken_over` and counts as old enough to renew.
     ends: BTreeSet<EndId>,
     taken_over: BTreeSet<u64>,
-    /// What was accepted at an end and has not come out at the other.
+    /// Frames accepted at each end and not yet delivered at the other.
     under_way: BTreeMap<EndId, Queue>,
-    /// Links that ended or were made anew because a key was retired, by process, peer and lane, since the last time that one
-    /// was.
+    /// Links ended or renewed because of a retired key since the last rotation began, by process, peer and
+    /// lane.
     retired: BTreeMap<(ProcessId, ReplicaId, u16), u32>,
-    /// Links that are said to have lost their place to a newer one, which is not up yet. The value is when their process had
-    /// nothing more to say, once that is so.
+    /// Lanes whose link was reported as superseded while no newer link is up. The value is the time at which
+    /// the process was first seen idle afterwards.
     displaced: BTreeMap<(ProcessId, ReplicaId, u16), Option<u64>>,
-    /// When a link was last told to be over, by process, peer and lane.
+    /// When a link last ended or was renewed, by process, peer and lane.
     pub(super) last_ends: BTreeMap<(ProcessId, ReplicaId, u16), u64>,
-    /// What was done that links leave for.
+    /// The actions that justify a goodbye.
     pub(super) causes: Causes,
-    /// What operators were told.
+    /// The reports that operators have received.
     pub(super) told: Told,
-    /// What those who send were told.
+    /// The reports that senders have received.
     pub(super) senders: Senders,
-    /// Which replicas are two processes.
+    /// The replicas that have or had a duplicate process.
     pub(super) rivals: Rivals,
-    /// What someone on the way has done.
+    /// The tampering applied so far.
     pub(super) changed: Changed,
     /// Links that were named as the successor of an authenticated link, possibly before their own `Up`.
     successors: BTreeSet<Key>,
@@ -71,23 +72,25 @@ struct Queue {
 
 #[derive(Debug)]
 struct Page {
-    /// How many came up before it: numbers are given when a handshake begins.
+    /// The number of links that came up earlier. Link IDs do not give this order: they are assigned when the
+    /// handshake starts.
     before: u64,
-    /// When it did.
+    /// When the link came up.
     since: u64,
     end: EndId,
     peer: ReplicaId,
     lane: u16,
     place: Place,
-    /// Whether it ends without a goodbye (H-13): then it may lose frames in any case.
+    /// Whether the link has no goodbye (H-13), and so may lose frames however it ends.
     is_weak: bool,
-    /// Whether a newer link of the same peer and lane has given frames: then this one gives none any more.
+    /// Whether a newer link on the same peer and lane has delivered a frame. This link must then deliver no
+    /// more.
     overtaken: bool,
-    /// Since when the node does not show it, while its embedder has it: it leaves.
+    /// Since when the link has been closing: the embedder still has it, but the node's stats omit it.
     leaves_since: Option<u64>,
 }
 
-/// Where the embedder has a link.
+/// Where a link is, according to the events that the embedder has seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Place {
     On(usize),
@@ -96,7 +99,7 @@ enum Place {
 }
 
 impl Ledger {
-    /// A link came up on `shard`. `end` is the connection that it is on.
+    /// Records that a link came up on `shard`, over the connection at `end`.
     pub(super) fn up(
         &mut self,
         key: Key,
@@ -134,34 +137,34 @@ impl Ledger {
         Ok(())
     }
 
-    /// The link has no goodbyes.
+    /// Records that a link does not support goodbyes.
     pub(super) fn weaken(&mut self, key: Key) -> Result<(), Broken> {
-        self.page(key, "a weakness")?.is_weak = true;
+        self.page(key, "a version 1 mark")?.is_weak = true;
         Ok(())
     }
 
-    /// A link's queue took a frame at `end`. The stamp's number counts from 0.
+    /// Records that the send queue at `end` accepted a frame. Frames are numbered from 0.
     pub(super) fn accepted(&mut self, end: EndId, digest: u64) {
         let queue = self.under_way.entry(end).or_default();
         queue.frames.push_back(Stamp { number: queue.accepted, digest });
         queue.accepted += 1;
     }
 
-    /// How many frames were accepted at `end`.
+    /// Returns the number of frames accepted at `end`.
     pub(super) fn accepted_at(&self, end: EndId) -> u64 {
         self.under_way.get(&end).map_or(0, |queue| queue.accepted)
     }
 
-    /// How many of them have not come out.
+    /// Returns the number of frames accepted at `end` and not yet delivered.
     pub(super) fn under_way_from(&self, end: EndId) -> usize {
         self.under_way.get(&end).map_or(0, |queue| queue.frames.len())
     }
 
-    /// A frame came out on `shard`.
+    /// Checks a frame delivered on `shard`.
     pub(super) fn frame(&mut self, key: Key, shard: usize, frame: Stamp) -> Result<(), Broken> {
         let page = self.on(key, shard, "a frame")?;
         if page.overtaken {
-            return Err(broken!(Places, "{key:?} gave frame {frame:?} behind those of a newer link"));
+            return Err(broken!(Places, "{key:?} delivered frame {frame:?} after those of a newer link"));
         }
         let (sender, peer, lane, before) = (page.end.peer(), page.peer, page.lane, page.before);
         for (_, other) in self.links.range_mut((key.0, LinkId(0))..=(key.0, LinkId(u64::MAX))) {
@@ -171,24 +174,24 @@ impl Ledger {
         let next = self.under_way.get_mut(&sender).and_then(|queue| queue.frames.pop_front());
         match next {
             Some(next) if next == frame => Ok(()),
-            Some(next) => Err(broken!(Frames, "{key:?} gave frame {frame:?} where {next:?} was next")),
-            None => Err(broken!(Frames, "{key:?} gave frame {frame:?}, which its peer did not send")),
+            Some(next) => Err(broken!(Frames, "{key:?} delivered frame {frame:?} where {next:?} was next")),
+            None => Err(broken!(Frames, "{key:?} delivered frame {frame:?}, which its peer did not send")),
         }
     }
 
-    /// A queue has room again.
+    /// Checks a `Drained` event.
     pub(super) fn drained(&mut self, key: Key, shard: usize) -> Result<(), Broken> {
         self.senders.drained(key);
-        self.on(key, shard, "room").map(|_| ())
+        self.on(key, shard, "a Drained event").map(|_| ())
     }
 
-    /// A link left `shard` for another one.
+    /// Records that `shard` released a link to shard `to`.
     pub(super) fn released(&mut self, key: Key, shard: usize, to: usize) -> Result<(), Broken> {
         self.on(key, shard, "a release")?.place = Place::Between { to };
         Ok(())
     }
 
-    /// A link came to `shard` from another one.
+    /// Records that `shard` adopted a link.
     pub(super) fn adopted(&mut self, key: Key, shard: usize) -> Result<(), Broken> {
         let page = self.page(key, "an adoption")?;
         if page.place != (Place::Between { to: shard }) {
@@ -202,9 +205,9 @@ impl Ledger {
         Ok(())
     }
 
-    /// A link is down.
+    /// Checks a `Down` event.
     pub(super) fn down(&mut self, key: Key, shard: usize, reason: &DownReason) -> Result<(), Broken> {
-        let page = self.on(key, shard, "the end")?;
+        let page = self.on(key, shard, "a Down event")?;
         page.place = Place::Down;
         let (peer, lane, sender, is_weak) = (page.peer, page.lane, page.end.peer(), page.is_weak);
         let before = page.before;
@@ -212,7 +215,7 @@ impl Ledger {
             self.senders.ended(key, sender.peer(), self.taken_over.contains(&sender.connection));
         }
         self.changed.check_down(sender, reason)?;
-        // Of links on several shards the newer one may be told of first.
+        // With several shards, the newer link's events may be seen first.
         let is_newer = |(&other_key, other): (&Key, &Page)| {
             let is_up = other_key != key && other.place != Place::Down;
             (other.peer, other.lane) == (peer, lane) && (is_up || other.before > before)
@@ -221,7 +224,7 @@ impl Ledger {
             self.displaced.insert((key.0, peer, lane), None);
         }
         if *reason != DownReason::Superseded && !self.live(key.0).iter().any(|&(other, ..)| other == peer) {
-            // Whoever was to have its other places as well is gone.
+            // The peer has no links left, so no successors are expected on its other lanes.
             self.displaced.retain(|&(owner, other, _), _| (owner, other) != (key.0, peer));
         }
         if matches!(
@@ -231,10 +234,10 @@ impl Ledger {
             self.retire(key, (peer, lane))?;
         }
         let missing = self.under_way_from(sender);
-        // What is handed over comes out of the next process.
+        // After a hand-off, the successor delivers the remaining frames.
         let in_peace = self.in_peace && !is_weak && *reason != DownReason::HandedOver;
         if missing > 0 && (in_peace || matches!(reason, DownReason::Left(_))) {
-            // A goodbye goes out behind all that was accepted.
+            // A goodbye is sent after all accepted frames.
             return Err(broken!(
                 Goodbyes,
                 "{key:?}: the peer left, and {missing} frames before that are missing"
@@ -243,21 +246,21 @@ impl Ledger {
         Ok(())
     }
 
-    /// A link is over because its key is retired, as far as is known.
+    /// Counts a link that ended because of a retired key. That may happen once per lane and rotation.
     fn retire(&mut self, key: Key, (peer, lane): (ReplicaId, u16)) -> Result<(), Broken> {
         let retired = self.retired.entry((key.0, peer, lane)).or_default();
         *retired += 1;
         if *retired > 1 {
-            return Err(broken!(Keys, "{key:?} is the second link that is over because of one retired key"));
+            return Err(broken!(Keys, "{key:?} is the second link to end because of one retired key"));
         }
         Ok(())
     }
 
-    /// A link was made anew `by` another one: nothing of it may be missing, that one may not have ended before, and there is
-    /// a reason.
+    /// Checks that a link was renewed `by` another: no frame is missing, the successor is not already down,
+    /// and the link's age or a retired key justifies the renewal.
     pub(super) fn renewed(&mut self, key: Key, by: LinkId, shard: usize, now: u64) -> Result<(), Broken> {
         if self.links.get(&(key.0, by)).is_some_and(|next| next.place == Place::Down) {
-            return Err(broken!(Places, "{key:?} was renewed by {by}, of which the end was told before"));
+            return Err(broken!(Places, "{key:?} was renewed by {by}, which was already reported down"));
         }
         if self.unauthenticated.contains(&key) {
             return Err(broken!(Identity, "{key:?} is unauthenticated, and {by} inherits its requests"));
@@ -278,31 +281,31 @@ impl Ledger {
         }
     }
 
-    /// One more key is about to be retired.
+    /// Resets the count of links ended by a retired key.
     pub(super) fn new_rotation(&mut self) {
         self.retired.clear();
     }
 
-    /// A process is no more; nobody hears of its links again.
+    /// Forgets the links of a process that has exited.
     pub(super) fn forget(&mut self, process: ProcessId) {
         self.links.retain(|&(owner, _), _| owner != process);
         self.retired.retain(|&(owner, _, _), _| owner != process);
         self.displaced.retain(|&(owner, _, _), _| owner != process);
     }
 
-    /// All links that ever were up at `process`.
+    /// Returns every link that ever came up at `process`.
     fn of(&self, process: ProcessId) -> impl Iterator<Item = (&Key, &Page)> {
         self.links.range((process, LinkId(0))..=(process, LinkId(u64::MAX)))
     }
 
-    /// The links that are up at `process`, by peer and lane.
+    /// Returns the peer, lane, ID and end of each link that is up at `process`.
     pub(super) fn live(&self, process: ProcessId) -> Vec<(ReplicaId, u16, LinkId, EndId)> {
         let of = self.of(process).filter(|(_, page)| page.place != Place::Down);
         of.map(|(&(_, link), page)| (page.peer, page.lane, link, page.end)).collect()
     }
 
-    /// All shards of `process` have said what there was to say, and the node shows `shown`. Links that leave are not
-    /// shown, and don't do so for longer than `leave_max`.
+    /// Compares the ledger with `shown`, the links in the stats of an idle `process`. The stats omit closing
+    /// links, and a link may be closing for at most `leave_max`.
     pub(super) fn settled(
         &mut self,
         process: ProcessId,
@@ -323,20 +326,17 @@ impl Ledger {
         }
         for (&(owner, peer, lane), since) in &mut self.displaced {
             if owner == process && now - *since.get_or_insert(now) > leave_max {
-                return Err(broken!(
-                    Reasons,
-                    "{process:?}: nothing came in the place of lane {lane} of {peer}"
-                ));
+                return Err(broken!(Reasons, "{process:?}: no successor came up on lane {lane} of {peer}"));
             }
         }
         for (peer, lane, link, _) in live {
-            let page = self.page((process, link), "a look")?;
+            let page = self.page((process, link), "a stats entry")?;
             if shown.contains(&(peer, lane, link)) {
                 page.leaves_since = None;
             } else if now - *page.leaves_since.get_or_insert(now) > leave_max {
                 return Err(broken!(
                     Places,
-                    "{process:?}: {link} leaves without end; the node shows {shown:?}"
+                    "{process:?}: {link} never finishes closing; the node shows {shown:?}"
                 ));
             }
         }
@@ -374,7 +374,7 @@ mod tests {
         Stamp { number, digest: 100 + number }
     }
 
-    /// A link that is up on shard 0, with three frames on their way to it.
+    /// Returns a ledger with one link on shard 0 and three frames in flight to it.
     fn ledger() -> Ledger {
         let mut ledger = Ledger::default();
         ledger.up(key(1), 0, END, PEER, 0).unwrap();
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn an_honest_life_is_no_violation() {
+    fn a_valid_event_sequence_passes() {
         let mut ledger = ledger();
         ledger.frame(key(1), 0, stamp(0)).unwrap();
         ledger.released(key(1), 0, 2).unwrap();
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_comes_where_the_link_is_not() {
+    fn events_must_come_from_the_shard_that_has_the_link() {
         assert_broken(Ledger::default().frame(key(1), 0, stamp(0)), "never came up");
         assert_broken(ledger().frame(key(1), 1, stamp(0)), "on shard 1");
         let mut moved = ledger();
@@ -429,43 +429,43 @@ mod tests {
     }
 
     #[test]
-    fn of_links_to_one_peer_and_lane_all_but_one_leave() {
+    fn all_but_one_link_on_a_lane_must_close() {
         assert_broken(ledger().up(key(1), 0, END, PEER, 0), "twice");
         let shown = |link| (PEER.0, PEER.1, LinkId(link));
         let mut two = ledger();
         two.up(key(2), 1, END, PEER, 0).unwrap();
         two.settled(NODE, &[shown(2)], 100, 9).unwrap();
         two.settled(NODE, &[shown(2)], 109, 9).unwrap();
-        assert_broken(two.settled(NODE, &[shown(2)], 110, 9), "without end");
+        assert_broken(two.settled(NODE, &[shown(2)], 110, 9), "never finishes");
         assert_broken(two.settled(NODE, &[shown(1), shown(2)], 0, 9), "two links");
         assert_broken(two.settled(NODE, &[shown(3)], 0, 9), "shows");
-        // C-3: the older one first, and then no more of it.
+        // C-3: the older link delivers first, and never after the newer one.
         two.frame(key(1), 0, stamp(0)).unwrap();
         two.frame(key(2), 1, stamp(1)).unwrap();
-        assert_broken(two.frame(key(1), 0, stamp(2)), "behind");
-        // Its handshake began first, and was over last.
+        assert_broken(two.frame(key(1), 0, stamp(2)), "after those");
+        // Link 1 started its handshake first but finished last.
         let mut late = Ledger::default();
         late.up(key(2), 0, END, PEER, 0).unwrap();
         late.up(key(1), 0, END, PEER, 0).unwrap();
         (0..3).for_each(|number| late.accepted(END.peer(), 100 + number));
         late.frame(key(2), 0, stamp(0)).unwrap();
         late.frame(key(1), 0, stamp(1)).unwrap();
-        assert_broken(late.frame(key(2), 0, stamp(2)), "behind");
+        assert_broken(late.frame(key(2), 0, stamp(2)), "after those");
     }
 
     #[test]
-    fn whoever_loses_its_place_loses_it_to_somebody() {
+    fn a_superseded_link_must_have_a_successor() {
         let superseded = DownReason::Superseded;
         let mut alone = ledger();
         alone.down(key(1), 0, &superseded).unwrap();
         alone.settled(NODE, &[], 100, 9).unwrap();
-        assert_broken(alone.settled(NODE, &[], 110, 9), "nothing came");
+        assert_broken(alone.settled(NODE, &[], 110, 9), "no successor");
         let mut late = ledger();
         late.down(key(1), 0, &superseded).unwrap();
         late.up(key(2), 0, END, PEER, 0).unwrap();
         late.settled(NODE, &[(PEER.0, PEER.1, LinkId(2))], 110, 9).unwrap();
         late.settled(NODE, &[(PEER.0, PEER.1, LinkId(2))], 210, 9).unwrap();
-        // The other process has died before it had all lanes.
+        // The peer's new process died before it had connected all lanes.
         let mut died = ledger();
         died.up(key(2), 0, END, (PEER.0, 1), 0).unwrap();
         died.down(key(1), 0, &superseded).unwrap();
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_is_made_anew_loses_nothing() {
+    fn a_renewal_must_lose_no_frames() {
         let mut ledger = ledger();
         ledger.up(key(2), 0, END, PEER, 0).unwrap();
         assert_broken(ledger.renewed(key(1), LinkId(2), 0, OLD), "3 frames");
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goodbye_is_the_last_and_a_key_retires_once() {
+    fn a_goodbye_follows_all_frames_and_a_key_retires_once() {
         let left = DownReason::Left(GoodbyeReason::SHUTDOWN);
         assert_broken(ledger().down(key(1), 0, &left), "3 frames");
         let ended = DownReason::Ended(GoodbyeReason::SHUTDOWN);
@@ -515,9 +515,9 @@ mod tests {
         }
     }
 
-    /// However often a link is made anew, it has been there for a while each time, but for one that a key takes with it.
+    /// A link must reach a minimum age before it is renewed, except once per retired key.
     #[test]
-    fn no_link_is_made_anew_without_end() {
+    fn young_links_must_not_be_renewed_repeatedly() {
         for (lasts, may_go_on) in [(OLD, true), (OLD - 1, false)] {
             let mut ledger = Ledger { in_peace: true, ..Ledger::default() };
             let end = |connection| EndId { connection, ..END };
@@ -530,7 +530,7 @@ mod tests {
             assert_eq!(renew(&mut ledger, 2).is_ok(), may_go_on);
             ledger.new_rotation();
             renew(&mut ledger, 3).unwrap();
-            // One that another process has is made anew sooner.
+            // A link that was handed off may be renewed early.
             ledger.up((ProcessId(9), LinkId(0)), 0, end(3), PEER, 0).unwrap();
             renew(&mut ledger, 4).unwrap();
             assert_eq!(renew(&mut ledger, 5).is_ok(), may_go_on);

@@ -1,8 +1,8 @@
-//! Whole clusters on a virtual network and clock: the production code, with nothing real below it.
+//! Deterministic simulation of whole clusters: the production code on a virtual network and clock.
 //!
-//! One seed is one run. It decides the shape of the cluster, the order in which shards are polled,
-//! what the network does to every byte, what fails and when, and what an attacker tries. The same
-//! seed gives the same run, to the last byte. `docs/testing.md` says what is checked.
+//! The seed decides the cluster's shape, the order in which shards are polled, every network delay, the
+//! faults and the attacks. The same seed always gives the same run. [`run`] runs one seed, and [`Rule`] lists
+//! what is checked.
 #![allow(clippy::missing_panics_doc, clippy::unwrap_used, reason = "a run that panics has failed")]
 
 mod attacker;
@@ -40,36 +40,36 @@ pub use self::rules::Rule;
 pub use self::trace::Coverage;
 use self::trace::Trace;
 
-/// A run that kept all rules.
+/// The result of a run that broke no rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// A hash of everything that happened, in order.
     pub hash: u64,
-    /// How often what the run is meant to meet was met.
+    /// How often each coverage label occurred.
     pub coverage: Coverage,
-    /// How long it took, in nanoseconds of virtual time.
+    /// The run's duration, in nanoseconds of virtual time.
     pub nanos: u64,
 }
 
 /// A run that broke a rule.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The seed that repeats it.
+    /// The seed that reproduces it.
     pub seed: u64,
-    /// Which rule; `None` where the code under test panicked.
+    /// The broken rule, or `None` if the failure names no rule, such as a panic in the production code.
     pub rule: Option<Rule>,
-    /// The same in words, and how.
+    /// The failure message.
     pub broken: String,
-    /// The end of the log.
+    /// The last lines of the log.
     pub tail: Vec<String>,
 }
 
-/// What is chosen for a run besides its seed.
+/// The options of a run, other than its seed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Choice {
     /// Prints the log as it is written.
     pub aloud: bool,
-    /// What is broken on purpose.
+    /// The deliberate defect to inject, if any.
     pub defect: Option<Defect>,
 }
 
@@ -77,12 +77,12 @@ pub struct Choice {
 ///
 /// # Errors
 ///
-/// [`Failure`], also where something panicked.
+/// Returns a [`Failure`] if a rule is broken or the run panics.
 pub fn run(seed: u64, choice: Choice) -> Result<Report, Box<Failure>> {
     let network = Network::new(seed, Trace::new(choice.aloud));
     network.lock().defect = choice.defect;
     let result = catch_unwind(AssertUnwindSafe(|| {
-        // What was torn down where a rule is broken could hide what was wrong, or break another one.
+        // Leak the cluster on failure: tearing it down could hide the cause or break another rule.
         let mut cluster = ManuallyDrop::new(Cluster::new(&network, seed));
         cluster.run()?;
         drop(ManuallyDrop::into_inner(cluster));

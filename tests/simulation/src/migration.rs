@@ -1,5 +1,5 @@
-//! Replicas get their first key (H-12), as `docs/procedures.md` has it: each restarts with the key and takes peers of both
-//! kinds, and once all have done so they take nobody without it.
+//! The state of a migration from no authentication to a first key (H-12). Each replica restarts with the key
+//! and accepts both kinds of peer. Once all have restarted, each reloads to require the key.
 
 use std::mem;
 
@@ -13,10 +13,10 @@ use super::process::Process;
 use super::rotation::two_rounds;
 use replink_tests::random::Random;
 
-/// How far the migration has come.
+/// The progress of a migration.
 #[derive(Debug)]
 pub(super) struct Migration {
-    /// Who is next, in both steps.
+    /// The order of the replicas in both rounds.
     order: Vec<HostId>,
     done: usize,
     pub(super) next_at: u64,
@@ -39,7 +39,7 @@ impl Migration {
 }
 
 impl Cluster {
-    /// The next replica takes its step.
+    /// Performs the next step of the migration.
     pub(super) fn migrate(&mut self) {
         let has_key = |process: &Process| process.stage != Stage::Open;
         let all_have = self.members().iter().all(|replica| replica.process.as_ref().is_some_and(has_key));
@@ -70,7 +70,7 @@ impl Cluster {
         }
         migration.done += 1;
         if closes {
-            self.met("a replica takes nobody without the key");
+            self.met("a replica requires the key");
             self.ledger.causes.key_dropped.insert(ReplicaId(host.0));
             self.replica(host).settings.stage = Stage::Closed;
             self.reload(host);
@@ -81,7 +81,7 @@ impl Cluster {
         }
     }
 
-    /// Whether somebody gets in without a key: an attacker would, and that is no fault.
+    /// Whether some replica may accept a peer without a key, so that an attacker could legitimately get in.
     pub(super) fn is_open(&self) -> bool {
         let mut live = self.replicas.iter().flat_map(|replica| &replica.process);
         self.migration.is_some() || live.any(|process| process.stage != Stage::Closed)

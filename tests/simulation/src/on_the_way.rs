@@ -1,4 +1,4 @@
-//! When someone on the way changes what passes on a sealed link, and what may come of it.
+//! Records the tampering applied to sealed links, and checks its consequences.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,26 +10,26 @@ use super::cluster::Cluster;
 use super::network::{CHANGES, Change, EndId};
 use super::rules::{Broken, broken};
 
-/// Directions that someone has changed: how many frames its sender had accepted until then.
+/// For each tampered direction, the number of frames accepted before the first change, and the changes.
 #[derive(Debug, Default)]
 pub(super) struct Changed {
     directions: BTreeMap<EndId, (u64, Vec<Change>)>,
-    /// Who sends on links that another process has taken over.
+    /// The sending ends of links whose receiver was handed off.
     inherited: BTreeSet<EndId>,
 }
 
 impl Cluster {
-    /// The next bytes of one sealed link are changed, or those of a new one.
+    /// Arranges to tamper with the next bytes of one link.
     pub(super) fn change_on_the_way(&mut self) {
         let change = self.random.pick(&CHANGES);
         if change == Change::Forge && self.plan.has_weak_links() {
-            return; // Version 1 can't tell who refuses (H-7).
+            return; // Version 1 cannot authenticate a reject (H-7).
         }
         let side = self.random.below(2);
         let mut state = self.network.lock();
         let mut ends: Vec<EndId> =
             state.established().into_iter().map(|connection| EndId { connection, side }).collect();
-        // A refusal is for a dialer that has just come up.
+        // A forged reject targets a dialer that is still finishing its handshake.
         if change == Change::Forge {
             for end in &mut ends {
                 end.side = 1;
@@ -40,12 +40,12 @@ impl Cluster {
         }
         if !ends.is_empty() {
             let end = ends[self.random.below(ends.len())];
-            state.note(format_args!("on the way from {end:?}: {change:?}"));
+            state.note(format_args!("tampering with {end:?}: {change:?}"));
             state.path.arm(end, change);
         }
     }
 
-    /// Takes note of what was changed since the last time.
+    /// Copies newly applied tampering from the network to the ledger.
     pub(super) fn note_changes(&mut self) {
         let mut state = self.network.lock();
         for (end, change) in state.path.take_fresh() {
@@ -58,44 +58,44 @@ impl Cluster {
 }
 
 impl Changed {
-    /// Another process has taken a link over, on which `sender` sends.
+    /// Records that the receiver of `sender`'s link was handed off.
     pub(super) fn inherit(&mut self, sender: EndId) {
         self.inherited.insert(sender);
     }
 
-    /// A frame that `sender` has accepted came out at the other end.
+    /// Checks that a delivered frame was accepted by `sender` before any tampering.
     pub(super) fn check_frame(&self, sender: EndId, number: u64) -> Result<(), Broken> {
         match self.directions.get(&sender) {
             Some((accepted, changes)) if number >= *accepted => {
-                Err(broken!(Changes, "frame {number} of {sender:?} came out, which lies behind {changes:?}"))
+                Err(broken!(Changes, "frame {number} of {sender:?} was delivered after {changes:?}"))
             }
             _ => Ok(()),
         }
     }
 
-    /// The link that `sender` sends on is down at the other end.
+    /// Checks the `reason` reported by the receiver of `sender`'s link against the tampering applied.
     pub(super) fn check_down(&self, sender: EndId, reason: &DownReason) -> Result<(), Broken> {
         let changes = self.directions.get(&sender).map_or(&[][..], |(_, changes)| changes);
-        // What it takes to recognize an acceptor's late reject does not travel: there it is a violation.
+        // A hand-off omits the state needed to verify a late reject, so the successor reports a violation.
         let is_late = sender.side == 1 && self.inherited.contains(&sender);
         let is_true = match reason {
             DownReason::Lost(Loss::Violation(
                 InboundError::Record(RecordError::Length { found: 0 }) | InboundError::HandshakeFrame { .. },
             )) if is_late => true,
-            // An honest end breaks nothing: only a record that does not verify, or what is no record. A late reject that
-            // does not verify is one of a handshake frame.
+            // Honest peers cause no violations. Tampering causes only record errors, or a handshake frame
+            // error for a late reject that fails verification.
             DownReason::Lost(Loss::Violation(
                 InboundError::Record(_) | InboundError::HandshakeFrame { .. },
             )) => !changes.is_empty(),
             DownReason::Lost(Loss::Violation(_)) => false,
-            // H-9: what is forged is told as a violation.
+            // H-9: a forged reject must be reported as a violation.
             DownReason::Rejected(_) => !changes.contains(&Change::Forge),
             _ => true,
         };
         if is_true {
             Ok(())
         } else {
-            Err(broken!(Changes, "{reason}, from {sender:?}, where {changes:?} was done"))
+            Err(broken!(Changes, "{reason} from {sender:?} does not match the tampering {changes:?}"))
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What a seed decides once: the cluster's shape, and the settings of each of its replicas.
+//! The cluster's shape and each replica's settings, as drawn from the seed, and the time bounds that follow
+//! from them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,46 +13,43 @@ use super::keys::with_secrets;
 use super::network::{HostId, MILLISECOND, SECOND, address_of, name_of};
 use replink_tests::random::Random;
 
-/// Replicas of the cluster.
+/// The number of replicas.
 pub(super) const REPLICAS: u8 = 3;
 
 /// `handshake_timeout`.
 pub(super) const HANDSHAKE_TIMEOUT: u64 = 2 * SECOND;
 /// The longest `heartbeat_timeout` of any configuration.
 const HEARTBEAT_TIMEOUT: u64 = 2_500 * MILLISECOND;
-/// Two of the longest `heartbeat_interval`: for so long a shard that was not polled is excused.
+/// Twice the longest `heartbeat_interval`: the grace period for a shard that was not polled.
 pub(super) const ALIVE_WINDOW: u64 = SECOND;
-/// For so long a link may be silent, where no embedder is busy, before it is down: the second is for
-/// a configuration that changes meanwhile.
+/// The longest that a link may be silent and stay up while no embedder is busy. The extra second allows for a
+/// reload.
 const SILENCE_MAX: u64 = HEARTBEAT_TIMEOUT + ALIVE_WINDOW + SECOND;
-/// Where there are no heartbeats: for so long a peer's machine may be silent.
+/// Without heartbeats, the longest that a peer's host may be silent while the link stays up.
 pub(super) const VANISHED_WITHIN: u64 = 30 * SECOND;
-/// For so long a link may leave (C-3), where its embedder may be busy for some seconds.
+/// The longest that a graceful close (C-3) may take, allowing several seconds for a busy embedder.
 pub(super) const LEAVE_TIME_MAX: u64 = HEARTBEAT_TIMEOUT + 8 * SECOND;
-/// `link_max_age`, where there is one.
+/// `link_max_age`, when it is set.
 const LINK_MAX_AGE: u64 = 20 * SECOND;
-/// A link is made anew for its age when it is at least as old, by what the embedder is told: up to a tenth before its time,
-/// and an embedder may have been busy when it came up.
+/// The lowest age at which the embedder may see a link renewed for age. Renewal can be up to a tenth early,
+/// and a busy embedder may have seen the link come up late.
 pub(super) const OLD: u64 = LINK_MAX_AGE / 10 * 9 - 8 * SECOND;
 /// `reconnect_min` and `reconnect_max`.
 const RECONNECT: (u64, u64) = (50 * MILLISECOND, SECOND);
 
-/// For so long after the last fault a link may still die of it: both ends have it, and the time of
-/// silence is over before the next ping, or what was under way, gets through.
+/// How long after the last fault a link may still fail because of it: the heartbeat timeout can expire before
+/// the next ping or the data in flight gets through.
 pub(super) const SETTLING: u64 = 2 * SECOND;
 
-/// After the last fault, every pair is connected on every lane within this. One after the other:
+/// The time after the last fault by which every pair must be connected on every lane. It is the sum of:
 ///
-/// - a link whose peer is gone is noticed after `heartbeat_timeout`, and two intervals if its shard was
-///   not polled; or an attempt that hangs ends
-///   after `handshake_timeout`; where both happen, it is one after the other;
-/// - the next attempt comes after `reconnect_max`;
-/// - it may be turned away, for the acceptor has not noticed yet that the dialer's process is a new
-///   one, or has no slot because of attempts that hang there: one more `handshake_timeout`, and after
-///   it `reconnect_max` and its jitter of `reconnect_min`;
-/// - a retired key may end the link once more, within `RETIRE_SPREAD`.
-///
-/// What the network needs for all that is within the last second.
+/// - `heartbeat_timeout` to notice a dead peer, plus two intervals if the shard was not polled;
+/// - `handshake_timeout` for a hanging attempt to end;
+/// - `reconnect_max` until the next attempt;
+/// - another `handshake_timeout`, `reconnect_max` and jitter of `reconnect_min`, in case that attempt is
+///   rejected because the acceptor has not noticed the dialer's restart or has no free pending slot;
+/// - `RETIRE_SPREAD`, within which a retired key may end the link once more;
+/// - one second for network delays.
 const CONNECTED_WITHIN: u64 = HEARTBEAT_TIMEOUT
     + ALIVE_WINDOW
     + 2 * HANDSHAKE_TIMEOUT
@@ -60,74 +58,75 @@ const CONNECTED_WITHIN: u64 = HEARTBEAT_TIMEOUT
     + RETIRE_SPREAD.as_secs() * SECOND
     + SECOND;
 
-/// How the replicas of a run prove themselves.
+/// How the replicas authenticate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Proof {
-    /// By a key that all have.
+    /// With one shared key.
     Shared,
-    /// By a key for each pair (K-3).
+    /// With a key for each pair (K-3).
     Pairs,
-    /// This one speaks version 1, and the others let it (H-6).
+    /// With a shared key. This host speaks version 1, and the others allow it (H-6).
     Old(HostId),
-    /// Not at all in the beginning, and then they get a key (H-12).
+    /// Without a key at first, then migrating to one (H-12).
     Migrating,
 }
 
-/// Who looks for a peer where it was learns within this where it is: an attempt there, a look-up, which comes no more than
-/// once a second, and the wait before the next attempt.
+/// The time needed to find a peer that has moved: an attempt at the old address, a DNS query (at most one per
+/// second), and the backoff before the next attempt.
 const FOUND_WITHIN: u64 = HANDSHAKE_TIMEOUT + SECOND + RECONNECT.1 + RECONNECT.0;
 
-/// The longest body where a connection holds less than 1,000 bytes.
+/// The largest body when a connection buffers less than 1,000 bytes.
 const NARROW: usize = 3_000;
 
-/// What a seed decides once.
+/// The parameters that stay fixed for a whole run.
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) proof: Proof,
     pub(super) lanes: u16,
     pub(super) shards: [usize; REPLICAS as usize],
     pub(super) body_max: usize,
-    /// The longest waits between two sends, and between two deeds of the attacker, in milliseconds.
+    /// The longest interval between sends, in milliseconds. `attack_every` is the same for the attacker's
+    /// actions.
     pub(super) send_every: usize,
     pub(super) attack_every: usize,
-    /// Whether heartbeats are on. Without them the system has to find out who has vanished.
+    /// Whether heartbeats are on. Without them, the kernel must detect vanished hosts.
     pub(super) heartbeats: bool,
-    /// For how long there are faults, in seconds: long enough for what finds out who has vanished.
+    /// The range of the fault phase's duration, in seconds. It is long enough to detect a vanished host.
     pub(super) faults_for: (usize, usize),
     /// The longest time in milliseconds between two faults.
     pub(super) fault_every: usize,
-    /// The longest time in milliseconds for which a machine is away that vanishes.
+    /// The longest time in milliseconds that a vanished host stays down.
     pub(super) vanishes_for: usize,
-    /// Whether replicas have names, and may come back elsewhere.
+    /// Whether replicas are dialed by DNS name, and so may restart at another address.
     pub(super) has_names: bool,
     forward_secrecy: bool,
     placements: [u64; REPLICAS as usize],
 }
 
-/// The settings of one replica, as its operator has them.
+/// The settings of one replica that its operator can change.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
-    /// Which secret it offers.
+    /// The number of the secret that it offers.
     pub(super) offers: u32,
-    /// Which one it also accepts.
+    /// The number of a second secret that it accepts.
     pub(super) accepts: Option<u32>,
-    /// How far it is on the way to its first key.
+    /// Its progress in the migration to a key.
     pub(super) stage: Stage,
-    /// Which replica is not on its roster.
+    /// The replica removed from its roster, if any.
     pub(super) without: Option<HostId>,
     pub(super) queue_frames: u32,
     pub(super) max_pending: u32,
     pub(super) eager: bool,
 }
 
-/// How far a replica is on the way from no authentication to a key (H-12).
+/// A replica's progress from no authentication to a key (H-12).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
-    /// Whoever can connect gets in.
+    /// Authentication is off.
     Open,
-    /// It has the key, and takes peers of both kinds.
+    /// The replica has the key, and accepts peers with or without it.
     Migrating,
-    /// Nobody gets in without the key.
+    /// The key is required.
     Closed,
 }
 
@@ -150,7 +149,7 @@ impl Plan {
             lanes: u16::try_from(random.between(1, 3)).unwrap(),
             shards: std::array::from_fn(|_| random.between(1, 3)),
             body_max,
-            // Where little is sent, shards other than the first are polled as good as never.
+            // With little traffic, shards other than the first are almost never polled.
             send_every: random.pick(&[15, 30, 300, 3_000]),
             attack_every: random.pick(&[100, 400, 3_000]),
             has_names: random.once_in(4),
@@ -166,13 +165,13 @@ impl Plan {
         }
         if !plan.heartbeats || plan.has_weak_links() {
             (plan.faults_for, plan.fault_every, plan.vanishes_for) = ((60, 120), 20_000, 100_000);
-            // As much in all as in a short run.
+            // Keep the total number of sends and attacks about the same as in a short run.
             (plan.send_every, plan.attack_every) = (10 * plan.send_every, 10 * plan.attack_every);
         }
         plan
     }
 
-    /// Whether a frame takes many round trips, and what waits behind some frames takes long.
+    /// Whether buffers are so small that a frame takes many round trips and delays the frames after it.
     pub(super) fn is_narrow(&self) -> bool {
         self.body_max == NARROW
     }
@@ -182,20 +181,20 @@ impl Plan {
         matches!(self.proof, Proof::Old(_) | Proof::Migrating)
     }
 
-    /// For how long a link of this version may be silent; `None` where its peer's machine may, and that for
-    /// [`VANISHED_WITHIN`].
+    /// Returns how long a link of this version may be silent. `None` means that it has no heartbeats, and
+    /// [`VANISHED_WITHIN`] applies to the peer's host instead.
     pub(super) fn silence_max(&self, version: Version) -> Option<u64> {
         (self.heartbeats && version == Version::V2).then_some(SILENCE_MAX)
     }
 
-    /// Within how long every pair is connected after the last fault.
+    /// Returns the time after the last fault by which every pair must be connected.
     pub(super) fn connected_within(&self) -> u64 {
         let by_system = !self.heartbeats || self.has_weak_links();
         let by_system = if by_system { VANISHED_WITHIN } else { 0 };
         CONNECTED_WITHIN + by_system + if self.has_names { FOUND_WITHIN } else { 0 }
     }
 
-    /// How the replica at `host` places its links.
+    /// Returns the policy by which the replica at `host` assigns links to shards.
     pub(super) fn placement(&self, host: HostId) -> Placement {
         let choice = self.placements[usize::from(host.0)];
         match choice % 3 {
@@ -208,7 +207,7 @@ impl Plan {
         }
     }
 
-    /// Whether links are sealed, as the configuration says it.
+    /// Returns the `sealed` setting.
     fn sealed(&self) -> Policy {
         match self.placements[0] >> 32 & 3 {
             0 => Policy::Off,
@@ -217,7 +216,7 @@ impl Plan {
         }
     }
 
-    /// The configuration that `settings` stand for at `host`.
+    /// Builds the configuration of the replica at `host` from `settings`.
     pub(super) fn config(&self, host: HostId, settings: &Settings) -> Config {
         let frame_size = u32::try_from(self.body_max + HEADER_SIZE).unwrap();
         let required = |wanted| if wanted { Policy::Required } else { Policy::Off };
@@ -260,7 +259,7 @@ impl Plan {
         .unwrap()
     }
 
-    /// Bytes that may wait on one link.
+    /// Returns the byte limit of one link's send queue.
     pub(super) fn queue_bytes(&self) -> u64 {
         3 * (self.body_max + HEADER_SIZE) as u64
     }
@@ -282,7 +281,7 @@ impl Settings {
         settings
     }
 
-    /// Other limits.
+    /// Draws new limits and timeouts.
     pub(super) fn change_limits(&mut self, random: &mut Random) {
         self.queue_frames = random.pick(&[2, 8, 64]);
         self.max_pending = random.pick(&[8, 16, 40]);

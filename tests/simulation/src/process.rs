@@ -1,4 +1,4 @@
-//! One life of a replica: its shards, and the embedder that polls them.
+//! A simulated replica process: its shards, and the embedder that polls them and checks their events.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,53 +26,53 @@ use super::plan::{LEAVE_TIME_MAX, Plan, REPLICAS, Settings, Stage, VANISHED_WITH
 use super::reasons::NOTICED;
 use super::rules::{Broken, broken};
 
-/// One life of a replica.
+/// One run of a replica, from start to exit.
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) id: ProcessId,
-    /// Which machine it is on.
+    /// The machine that it runs on.
     pub(super) host: HostId,
-    /// Which replica it says that it is.
+    /// The replica ID that it claims.
     pub(super) replica: ReplicaId,
-    /// Since when it has links.
+    /// When it started.
     since: u64,
-    /// While it gives them to the next process.
+    /// Set while it hands its links to a successor.
     pub(super) going: Option<Going>,
     pub(super) handle: Handle<SimSocket>,
     pub(super) shards: Vec<Slot>,
-    /// How far it was on the way to its first key when it started, or was told last.
+    /// Its migration stage at the start or the last reload.
     pub(super) stage: Stage,
-    /// Since when it is being shut down.
+    /// When its shutdown or hand-off began.
     pub(super) stopping: Option<u64>,
-    /// The largest limits that it ever had.
+    /// The largest value ever configured, as is `queue_frames`.
     pub(super) max_pending: u32,
     pub(super) queue_frames: u32,
     network: Network,
     lanes: u16,
-    /// Frames that the embedder has kept.
+    /// Frame bodies that the embedder retains.
     kept: Vec<Bytes>,
-    /// Its counters, when they were looked at last.
+    /// The counters at the last check.
     counters: [u64; 6],
 }
 
-/// One shard, and when its embedder gets to it.
+/// One shard and its polling schedule.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) shard: Shard<SimDriver>,
     pub(super) driver: DriverId,
-    /// When it is to be polled, whether anything happens or not.
+    /// When its timeout expires.
     pub(super) due: Option<u64>,
     /// Until when the embedder is busy with something else.
     pub(super) busy_until: u64,
-    /// Until when it takes only a few events at once.
+    /// Until when the embedder takes only a few events per poll.
     pub(super) slow_until: u64,
-    /// From when until when it last kept something waiting.
+    /// The last period during which the shard had work but the embedder was busy.
     late: Range<u64>,
-    /// Whether it has taken all there was.
+    /// Whether the embedder has taken all events.
     pub(super) emptied: bool,
 }
 
-/// What an embedder has seen that the run has to know of.
+/// The results of a poll that the scheduler needs.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     /// Links that went down.
@@ -99,7 +99,7 @@ impl Process {
         Self::on((network, plan, settings), id, host, identity, start)
     }
 
-    /// A replica whose shards are made by `start`, on drivers of their own.
+    /// Creates a process with new drivers, from which `start` builds the shards.
     pub(super) fn on(
         (network, plan, settings): (&Network, &Plan, &Settings),
         id: ProcessId,
@@ -151,7 +151,7 @@ impl Process {
         }
     }
 
-    /// When shard `index` is to be polled, `now` or later; `None` if nothing is to be done.
+    /// Returns when to poll shard `index`, `now` or later, or `None` if it has nothing to do.
     pub(super) fn due(&mut self, index: usize, network: &Network, now: u64) -> Option<u64> {
         let slot = &mut self.shards[index];
         if slot.shard.is_stopped() && slot.emptied {
@@ -165,8 +165,8 @@ impl Process {
         due.map(|due| due.max(slot.busy_until).max(now))
     }
 
-    /// The embedder has done something with a link between two polls: what its own thread tells a shard wakes nobody,
-    /// and shows in the timeout.
+    /// Rechecks the timeouts after the embedder used a link between polls. A call from a shard's own thread
+    /// does not wake it, and only shows in its timeout.
     pub(super) fn look_again(&mut self, now: u64) {
         for slot in &mut self.shards {
             if slot.shard.timeout() == Some(Duration::ZERO) {
@@ -175,7 +175,7 @@ impl Process {
         }
     }
 
-    /// Whether every shard has looked at everything.
+    /// Whether no shard has pending work or events.
     pub(super) fn is_idle(&self, network: &Network, now: u64) -> bool {
         let state = network.lock();
         self.shards
@@ -183,7 +183,7 @@ impl Process {
             .all(|slot| slot.emptied && !state.is_due(slot.driver) && slot.due.is_none_or(|due| due > now))
     }
 
-    /// Whether it is at its end.
+    /// Whether all shards have stopped and their events were taken.
     pub(super) fn is_over(&self) -> bool {
         self.shards.iter().all(|slot| slot.shard.is_stopped() && slot.emptied)
     }
@@ -217,7 +217,7 @@ impl Process {
         }
         slot.shard.check_invariants();
         let timeout = slot.shard.timeout();
-        // The last that it took may have been the last that there was.
+        // The last event taken may have been the last one available.
         slot.emptied |= timeout != Some(Duration::ZERO);
         if !slot.emptied {
             let mut state = network.lock();
@@ -228,7 +228,7 @@ impl Process {
         Ok(())
     }
 
-    /// What the node shows must be bounded, and what the embedder was told.
+    /// Checks an idle process: its stats must agree with its events and stay within the limits.
     pub(super) fn check(&self, plan: &Plan, ledger: &mut Ledger) -> Result<(), Broken> {
         let stats = self.handle.stats();
         let mut shown: Vec<_> =
@@ -240,11 +240,11 @@ impl Process {
         }
         ledger.settled(self.id, &shown, self.network.lock().now(), LEAVE_TIME_MAX)?;
         let held = self.network.lock().held_by(self.id);
-        // While it dials, there may be an attempt for each lane, and one more at another address.
+        // Dialing may hold one attempt per lane, plus one to another address.
         let dials = 2 * usize::from(self.lanes) * usize::from(REPLICAS - 1);
         let most = ledger.live(self.id).len() + self.max_pending as usize + dials;
         if held > most {
-            return Err(broken!(Limits, "{:?} holds {held} sockets where {most} have a use", self.id));
+            return Err(broken!(Limits, "{:?} holds {held} sockets, limit {most}", self.id));
         }
         let mut network = self.network.lock();
         if ledger.senders.check_losses(self.id, |end| network.written(end))? {
@@ -253,23 +253,24 @@ impl Process {
         let now = network.now();
         let busy = self.shards.iter().map(|slot| slot.busy_until.max(slot.slow_until)).max().unwrap_or(0);
         for link in &stats.links {
-            // Where sending has failed the link's end is told, once all has come.
+            // After a failed send the link reports `Down` instead of `Drained`, once all input is read.
             if link.sent.queued_bytes == 0 && link.sent.dropped_frames == 0 {
                 ledger.senders.check_room((self.id, link.link))?;
             }
             let end = network.end_of(self.id, Token(link.link.0));
             let silence_max = plan.silence_max(link.peer.version);
-            // Where there are no heartbeats it is the peer's machine that must not be silent.
+            // Without heartbeats, measure the silence of the peer's host instead.
             let heard = |end| if silence_max.is_some() { network.heard(end) } else { network.answered(end) };
-            // What a link was like with another process is not known.
+            // Silence from before a hand-off is unknown to this process.
             let heard = end.and_then(heard).unwrap_or(0).max(busy).max(self.since);
-            // C-3: what waits for the end of the link before is looked at then, and nobody knows when it has come.
+            // C-3: data held back until the previous link ends is processed then, and its arrival time is
+            // unknown.
             let turn = ledger.last_ends.get(&(self.id, link.peer.replica, link.peer.lane));
             let heard = heard.max(turn.copied().unwrap_or(0));
             if now > heard + silence_max.unwrap_or(VANISHED_WITHIN) {
                 return Err(broken!(
                     Silence,
-                    "{:?}: nothing was heard of {} since {heard} ns",
+                    "{:?}: {} has been silent since {heard} ns",
                     self.id,
                     link.link
                 ));
@@ -278,7 +279,8 @@ impl Process {
         Ok(())
     }
 
-    /// At any time, what strangers and slow peers can bring about must be bounded, and no counter may have gone back.
+    /// Checks what must hold at any time: unauthenticated clients and slow peers use bounded resources, and
+    /// no counter decreases.
     pub(super) fn check_stats(&mut self, plan: &Plan) -> Result<(), Broken> {
         let mut stats = self.handle.stats();
         if self.network.lock().has(Defect::EndedUncounted) {
@@ -290,18 +292,22 @@ impl Process {
             [received.bytes, received.frames, sent.written_bytes, sent.written_frames, links, accepted];
         let before = std::mem::replace(&mut self.counters, counters);
         if counters.iter().zip(before).any(|(&now, before)| now < before) {
-            return Err(broken!(Counters, "{:?} had {before:?}, and has {counters:?}", self.id));
+            return Err(broken!(
+                Counters,
+                "{:?} has a counter that decreased: {before:?} to {counters:?}",
+                self.id
+            ));
         }
         if stats.pending > self.max_pending {
             let (found, most) = (stats.pending, self.max_pending);
-            return Err(broken!(Limits, "{found} connections are pending, at most {most} may"));
+            return Err(broken!(Limits, "{found} connections are pending, limit {most}"));
         }
         for link in &stats.links {
-            // Control frames may wait beyond the limits, but not many.
+            // A bounded number of control frames may be queued beyond the limits.
             let frames = self.queue_frames as usize + CONTROL_FRAMES;
             let bytes = plan.queue_bytes() + (CONTROL_FRAMES * HEADER_SIZE) as u64;
             if link.sent.queued_frames > frames || link.sent.queued_bytes > bytes {
-                return Err(broken!(Limits, "too much waits: {link:?}"));
+                return Err(broken!(Limits, "send queue exceeds its limits: {link:?}"));
             }
         }
         Ok(())
@@ -311,7 +317,7 @@ impl Process {
 /// Control frames that may wait on one link besides the embedder's frames.
 const CONTROL_FRAMES: usize = 65;
 
-/// What the operator has configured, and what the node makes of it where that is broken on purpose.
+/// Builds a replica's configuration, altered by the run's deliberate defect if it has one.
 pub(super) fn config_of(network: &Network, plan: &Plan, host: HostId, settings: &Settings) -> Config {
     let mut settings = settings.clone();
     let network = network.lock();
@@ -324,18 +330,18 @@ pub(super) fn config_of(network: &Network, plan: &Plan, host: HostId, settings: 
     config
 }
 
-/// What the embedder says of a replica.
+/// Returns the node options for `replica`.
 pub(super) fn options(plan: &Plan, replica: ReplicaId) -> NodeOptions {
     NodeOptions::new(replica).placement(plan.placement(HostId(replica.0)))
 }
 
-/// Looks at the events of one shard.
+/// Checks the events of one shard.
 struct Watcher<'a> {
     network: &'a Network,
     id: ProcessId,
     index: usize,
     lanes: u16,
-    /// What was so since then may only be told by now.
+    /// Events may report conditions that held as long ago as this.
     since: u64,
 }
 
@@ -355,9 +361,9 @@ impl Watcher<'_> {
                 if frame.body().len() > 256 * 1024 {
                     self.count("frame beyond the read-ahead");
                 }
-                // Now and then a body is kept, and with it the memory that it was received into.
+                // Sometimes retain a body, which pins the memory that it was received into.
                 if stamp.digest.is_multiple_of(8) {
-                    self.count("a body is kept");
+                    self.count("frame body retained");
                     kept.push(frame.into_body());
                 } else if stamp.digest % 8 == 1 {
                     kept.clear();
@@ -380,7 +386,7 @@ impl Watcher<'_> {
                 }
                 self.check_reason(&down, ledger)?;
                 if let DownReason::Lost(_) = down.reason {
-                    self.tell(None, ledger)?; // The log has a warning.
+                    self.tell(None, ledger)?; // A lost link is logged as a warning.
                 }
                 self.count(name_of(&down.reason));
                 if !self.has(Defect::LossUntold) {
@@ -423,7 +429,7 @@ impl Watcher<'_> {
             }
             Event::Rejected(refusal) => self.check_refusal(&refusal, ledger)?,
             Event::Unreachable(unreachable) => {
-                self.count("told of an unreachable peer");
+                self.count("unreachable peer reported");
                 self.tell(Some(unreachable.peer), ledger)?;
                 self.note(format_args!(
                     "unreachable: {} {}, attempt {} -- {unreachable:?}",
@@ -438,7 +444,7 @@ impl Watcher<'_> {
                 ledger.told.reloaded(id)?;
             }
             Event::Stopped => self.note(format_args!("stopped")),
-            other => return Err(format!("an event that the simulation does not know: {other:?}")),
+            other => return Err(format!("unknown event: {other:?}")),
         }
         Ok(())
     }
@@ -481,12 +487,12 @@ impl Watcher<'_> {
         Ok(())
     }
 
-    /// Whoever has a link is who it says, and is no attacker.
+    /// Checks that the peer of a new link is the replica it claims to be, and not an attacker.
     fn check_peer(&self, up: &LinkUp) -> Result<EndId, Broken> {
         let state = self.network.lock();
         let token = Token(up.link.0);
         let end =
-            state.end_of(self.id, token).ok_or_else(|| broken!(Identity, "{up:?} is on no connection"))?;
+            state.end_of(self.id, token).ok_or_else(|| broken!(Identity, "{up:?} has no connection"))?;
         // H-12: a migrating replica admits anyone while it has no authenticated link under that id.
         if up.peer.authentication == Authentication::Disabled && state.host_of(end.peer()) == Some(INTRUDER) {
             return Ok(end);
@@ -495,13 +501,14 @@ impl Watcher<'_> {
         let identity = peer.map(|peer| state.identity(peer));
         let role = if end.side == 0 { Side::Dialer } else { Side::Acceptor };
         let incarnation = match (up.peer.version, identity) {
-            // H-12: a dialer has its link before anyone looks at it.
+            // H-12: without authentication, the dialer's link comes up before the peer accepts the
+            // connection.
             (Version::V1, None) if up.peer.authentication == Authentication::Disabled => 0,
             (_, None) => return Err(broken!(Identity, "an attacker has a link: {up:?}")),
             (Version::V1, Some(_)) => 0,
             (_, Some(identity)) => identity.incarnation,
         };
-        // Who has not accepted yet is whoever that machine is for.
+        // If the connection is not accepted yet, the peer is the replica that belongs on that host.
         let host = state.host_of(end.peer()).map(|host| ReplicaId(host.0));
         let replica = identity.map(|identity| identity.replica).or(host);
         let told = (up.peer.incarnation, Some(up.peer.replica), up.peer.side);
@@ -515,10 +522,10 @@ impl Watcher<'_> {
         self.check_accusation(warning, ledger)?;
         self.count(match warning {
             Warning::Mesh(MeshWarning::Duplicate { .. }) => "warned of two processes",
-            Warning::Mesh(MeshWarning::Cloned { .. }) => "warned of a copy",
-            Warning::Mesh(MeshWarning::Absent { .. }) => "warned of a peer that does not come",
+            Warning::Mesh(MeshWarning::Cloned { .. }) => "warned of a clone",
+            Warning::Mesh(MeshWarning::Absent { .. }) => "warned of an absent peer",
             Warning::Accept { .. } => "warned of accept",
-            Warning::Undelivered { .. } => "warned of frames that did not go out",
+            Warning::Undelivered { .. } => "warned of undelivered frames",
             _ => "warned of something else",
         });
         self.note(format_args!("warning: {} -- {warning}", warning.kind()));
@@ -535,7 +542,7 @@ impl Watcher<'_> {
         self.tell(absent, ledger)
     }
 
-    /// Who is said to be two processes is.
+    /// Checks that a replica reported as duplicated really has two processes.
     fn check_accusation(&self, warning: &Warning, ledger: &mut Ledger) -> Result<(), Broken> {
         let (peer, addresses, is_copy) = match *warning {
             Warning::Mesh(MeshWarning::Duplicate { peer, kept, refused }) => (peer, [kept, refused], false),
@@ -549,7 +556,7 @@ impl Watcher<'_> {
         ledger.rivals.accused(self.id, peer, addresses, is_copy, self.network.lock().now())
     }
 
-    /// What is told of a link's end is what ended it.
+    /// Checks that the reported reason for a link's end is its real cause.
     fn check_reason(&self, down: &LinkDown, ledger: &Ledger) -> Result<(), Broken> {
         let state = self.network.lock();
         let Some(end) = state.end_of(self.id, Token(down.link.0)) else { return Ok(()) };
@@ -562,13 +569,13 @@ impl Watcher<'_> {
             .or_else(|broken| check(state.given_to(end.peer())).map_err(|_| broken))
     }
 
-    /// The operator is told something, perhaps why there is no link with `peer`.
+    /// Counts one log line. `peer` is set if the line explains why that peer has no link.
     fn tell(&self, peer: Option<ReplicaId>, ledger: &mut Ledger) -> Result<(), Broken> {
         let now = self.now();
         if let Some(peer) = peer.filter(|_| !self.has(Defect::PeerUntold))
             && ledger.told.of_peer(self.id, peer, now)
         {
-            self.count("told again of a peer that stays away");
+            self.count("missing peer reported again");
         }
         let times = if self.has(Defect::LinesRepeated) { 20 } else { 1 };
         (0..times).try_for_each(|_| ledger.told.line(self.id, now))
@@ -592,7 +599,7 @@ impl Watcher<'_> {
     }
 }
 
-/// The stamp that the sender put on a frame, and the hash of what has come.
+/// Returns a frame's sequence number, as written by the sender, and the hash of its contents.
 pub(super) fn read_stamp(header: &GenericHeader, body: &[u8]) -> Stamp {
     let mut number = [0; 8];
     number.copy_from_slice(&header.reserved_command[..8]);

@@ -1,4 +1,4 @@
-//! Whether what is told of a link's end is what ended it, as the network and the cluster know it.
+//! Checks the reported reason for a link's end against what the network and the cluster really did.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -10,27 +10,28 @@ use super::faults::LATE;
 use super::network::{Fate, ProcessId, SECOND};
 use super::rules::{Broken, broken};
 
-/// What was done that links leave for.
+/// The operator actions that justify a goodbye.
 #[derive(Debug, Default)]
 pub(super) struct Causes {
-    /// Processes that were told to stop.
+    /// Processes that were asked to shut down.
     pub(super) stopped: BTreeSet<ProcessId>,
-    /// Processes that gave their links to the next one.
+    /// Processes that started a hand-off.
     pub(super) handed_over: BTreeSet<ProcessId>,
     /// Replicas that have dropped an old key.
     pub(super) key_dropped: BTreeSet<ReplicaId>,
-    /// Replicas that have taken another one off their roster.
+    /// Replicas that have removed a peer from their roster.
     pub(super) off_roster: BTreeSet<ReplicaId>,
 }
 
-/// The machine of a peer owes an answer for this long before it is given up: some seconds pass before it is first asked.
+/// The least time that a peer host must be unresponsive before a link times out. It includes the delay before
+/// the first probe.
 const OWED: u64 = 19 * SECOND;
 
-/// What has come is seen within this: a driver may be late to receive it, and once more to say so.
+/// The longest delay before a shard sees arrived data: both the receive and its completion may be late.
 pub(super) const NOTICED: u64 = 2 * LATE.1 as u64;
 
 impl Causes {
-    /// A link between these processes is down at the first one, and the network knows this of it.
+    /// Checks the `reason` that `this` process reported for its link to `peer` against the network's `facts`.
     pub(super) fn check(
         &self,
         this: (ProcessId, ReplicaId),
@@ -43,7 +44,7 @@ impl Causes {
             DownReason::Lost(Loss::TimedOut) => {
                 fate.failed == Some(ErrorKind::TimedOut) || fate.owes_for >= OWED
             }
-            // A shard may be late to give it to the next process.
+            // A shard may be too late to surrender the link to the successor.
             DownReason::Lost(Loss::Unserved) => fate.turned_down || self.handed_over.contains(&this.0),
             DownReason::Lost(Loss::Ended) => fate.peer_has_ended,
             DownReason::Lost(Loss::Silent(silence)) => {
@@ -53,22 +54,21 @@ impl Causes {
             DownReason::Left(said) => self.has(*said, peer),
             DownReason::Ended(said) => self.has(*said, Some(this)),
             DownReason::HandedOver => self.handed_over.contains(&this.0),
-            DownReason::Denied(_) => false, // all may send all
-            // The changes on the way are the cause of violations, and their rule; of what has taken a link's place the ledger
-            // knows.
+            DownReason::Denied(_) => false, // the simulation denies no commands
+            // `Tampering` checks violations, and `Ledger` checks superseded links.
             _ => true,
         };
         if is_true {
             Ok(())
         } else {
-            Err(broken!(Reasons, "{reason:?} is told, where {fate:?} and {self:?}"))
+            Err(broken!(Reasons, "{reason:?} was reported, but the facts are {fate:?} and {self:?}"))
         }
     }
 
-    /// Whether this process had a cause to say so.
+    /// Whether the process `who` had cause to send this goodbye.
     fn has(&self, said: GoodbyeReason, who: Option<(ProcessId, ReplicaId)>) -> bool {
         match said {
-            // A process that hands over is at its end for whoever dialed it with a key that the next one does not accept.
+            // During a hand-off, a link whose key the successor does not accept is closed with `SHUTDOWN`.
             GoodbyeReason::SHUTDOWN => who.is_some_and(|(process, replica)| {
                 let is_left_out = self.handed_over.contains(&process) && self.key_dropped.contains(&replica);
                 self.stopped.contains(&process) || is_left_out
@@ -76,7 +76,7 @@ impl Causes {
             GoodbyeReason::KEY_RETIRED => who.is_some_and(|(_, replica)| self.key_dropped.contains(&replica)),
             GoodbyeReason::OPERATOR => who.is_some_and(|(_, replica)| self.off_roster.contains(&replica)),
             GoodbyeReason::SUPERSEDED => true,
-            // Nobody is at fault here.
+            // The simulation gives no cause for any other goodbye.
             _ => false,
         }
     }
@@ -89,9 +89,9 @@ mod tests {
     use super::*;
     use crate::network::Heard;
 
-    /// A link that was silent once, and lives, is not silent.
+    /// A past silence does not justify closing a link that is active again.
     #[test]
-    fn a_silence_that_is_over_excuses_nothing() {
+    fn a_past_silence_does_not_justify_a_timeout() {
         let node = (ProcessId(1), ReplicaId(1));
         let silent = DownReason::Lost(Loss::Silent(Duration::from_millis(2_500)));
         let is_true = |heard: &Heard, now| {
@@ -102,7 +102,7 @@ mod tests {
         heard.something(SECOND);
         assert!(!is_true(&heard, 2 * SECOND) && is_true(&heard, 4 * SECOND));
         heard.something(4 * SECOND);
-        assert!(is_true(&heard, 4 * SECOND), "it may be told a little later");
+        assert!(is_true(&heard, 4 * SECOND), "the report may come slightly late");
         (9..=28).for_each(|half| heard.something(half * SECOND / 2));
         assert!(!is_true(&heard, 14 * SECOND));
     }

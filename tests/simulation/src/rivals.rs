@@ -1,4 +1,5 @@
-//! An operator's mistake: a second process of a replica runs on another machine, while the first one lives.
+//! Checks the reports about an operator mistake: a second process of a running replica, started on another
+//! machine.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,30 +13,30 @@ use super::plan::{Proof, REPLICAS};
 use super::process::Process;
 use super::rules::{Broken, broken};
 
-/// What is known of replicas that are two processes, and what operators were told.
+/// Which replicas had a duplicate process, and which processes reported it.
 #[derive(Debug, Default)]
 pub(super) struct Rivals {
-    /// Until when there were two of a replica; `u64::MAX` while there are.
+    /// When each replica's duplicate exited, or `u64::MAX` while it runs.
     until: BTreeMap<ReplicaId, u64>,
-    /// When a process last said that a replica, perhaps itself, is two.
+    /// When each process last reported a duplicate of a replica, possibly its own.
     told: BTreeMap<(ProcessId, ReplicaId), u64>,
 }
 
-/// It may be said so late that there were two: a ping may have been under way, and an embedder at work.
+/// How long after a duplicate exits it may still be reported: a ping may be in flight, and the embedder busy.
 const SAID_WITHIN: u64 = 10 * SECOND;
 
-/// A copy is told of when it takes a link back within this.
+/// A clone is reported if it takes a link back within this time.
 const THERE_AND_BACK: u64 = 60 * SECOND;
 
-/// Of what goes on operators are told once in this time.
+/// The interval at which an ongoing problem is reported again.
 const TOLD_AGAIN: u64 = 61 * SECOND;
 
-/// Where nothing is wrong, all have heard of a second process within this: for two seconds attackers may still have all
-/// places at a peer, which then asks it to come back in five.
+/// Without other faults, a duplicate is reported everywhere within this time. Attackers may hold all pending
+/// slots of a peer for two seconds, and the peer then asks the dialer to retry in five.
 const HEARD_WITHIN: u64 = 10 * SECOND;
 
 impl Rivals {
-    /// `by` says that `replica` is two processes, at these addresses.
+    /// Checks a report from `by` that `replica` has two processes, at `addresses`.
     pub(super) fn accused(
         &mut self,
         by: ProcessId,
@@ -50,7 +51,7 @@ impl Rivals {
         if !is_true || addresses.iter().filter(is_there).count() != 1 {
             return Err(broken!(
                 Identity,
-                "{by:?} says that {replica} is two processes, at {addresses:?}; there were: {:?}",
+                "{by:?} reported two processes of {replica} at {addresses:?}; actual duplicates: {:?}",
                 self.until
             ));
         }
@@ -58,7 +59,7 @@ impl Rivals {
         Ok(())
     }
 
-    /// `replica` was told itself that it is the second one.
+    /// Records that a peer rejected `process` as a duplicate of `replica`.
     pub(super) fn refused(&mut self, process: ProcessId, replica: ReplicaId, now: u64) {
         self.told.insert((process, replica), now);
     }
@@ -73,15 +74,17 @@ fn rival_address() -> IpAddr {
 }
 
 impl Cluster {
-    /// A second process of `replica` starts: one of its own, or a copy of the first with all that it was.
+    /// Starts a second process of `replica`: a new incarnation or, if `is_copy`, a clone. Returns whether it
+    /// started.
     pub(super) fn start_rival(&mut self, replica: ReplicaId, is_copy: bool) -> bool {
-        // Without a key nobody could tell it from a third one that has just got its first.
+        // During a migration, a duplicate cannot be told apart from a replica that restarted with its first
+        // key.
         if self.plan.proof == Proof::Migrating || self.replica(RIVAL).process.is_some() {
             return false;
         }
         let first = self.replicas[usize::from(replica.0)].process.as_ref().filter(|_| is_copy);
         let copied = first.map(|first| self.network.lock().identity(first.id));
-        self.met(if copied.is_some() { "a copy of a process" } else { "two processes of one replica" });
+        self.met(if copied.is_some() { "cloned process" } else { "two processes of one replica" });
         let id = self.new_process();
         let settings = self.replicas[usize::from(replica.0)].settings.clone();
         let identity = copied.unwrap_or_else(|| Identity::new(replica, id));
@@ -94,7 +97,7 @@ impl Cluster {
         true
     }
 
-    /// The second process ends: by itself, or in peace.
+    /// Kills the duplicate process or shuts it down gracefully.
     pub(super) fn end_rival(&mut self) -> Result<(), Broken> {
         if self.random.once_in(2) {
             return self.crash(RIVAL, false);
@@ -103,18 +106,18 @@ impl Cluster {
         Ok(())
     }
 
-    /// There is no second process of a replica any more.
+    /// Records that the duplicate process has exited.
     pub(super) fn rival_is_gone(&mut self) {
         let now = self.now();
         self.ledger.rivals.until.values_mut().for_each(|until| *until = now.min(*until));
     }
 
-    /// Where nothing else is wrong the first process keeps all its links, and operators hear of the second one: at each
-    /// replica that it dials, and its own.
+    /// Runs a duplicate without other faults. The original must keep its links, and the duplicate must be
+    /// reported by itself and by each replica that it dials.
     pub(super) fn live_beside_a_rival(&mut self) -> Result<(), Broken> {
-        // The highest one dials nobody (H-1), and is dialed where it is known to be.
+        // Skip the highest replica: it never dials (H-1), and peers dial its configured address.
         let replica = ReplicaId(u8::try_from(self.random.below(usize::from(REPLICAS) - 1)).unwrap());
-        // A pong that waits behind frames for longer than C-1 allows speaks for nobody: then the second process has the link.
+        // A pong queued behind frames for longer than C-1 allows would let the duplicate take the link.
         if self.plan.is_narrow() || !self.start_rival(replica, false) {
             return Ok(());
         }
@@ -124,22 +127,23 @@ impl Cluster {
             let mut processes = places.filter_map(|place| cluster.replicas[place].process.as_ref());
             processes.all(|process| cluster.ledger.rivals.has_heard(process.id, replica, now))
         };
-        // An attacker could keep it from being heard: it has no place of its own at a peer's gate.
+        // Pause the attacker, which could lock the duplicate out: it has no reserved pending slot at its
+        // peers.
         let next_attack = std::mem::replace(&mut self.next_attack, u64::MAX);
         let have_heard = self.run_until(self.now() + HEARD_WITHIN, all_have_heard)?;
         self.next_attack = next_attack;
         if !have_heard {
             let told = &self.ledger.rivals;
-            return Err(broken!(Rivals, "not all have heard that {replica} is two processes: {told:?}"));
+            return Err(broken!(Rivals, "not every process reported the duplicate of {replica}: {told:?}"));
         }
-        self.met("all hear of a second process");
+        self.met("duplicate reported everywhere");
         let wait = self.random.between(0, 2_000) as u64 * MILLISECOND;
         self.run_until(self.now() + wait, |_| false)?;
         self.end_rival()?;
         let is_as_before =
             |cluster: &mut Self| cluster.replica(RIVAL).process.is_none() && cluster.is_connected();
         if !self.run_until(self.now() + 10 * SECOND, is_as_before)? {
-            return Err(broken!(Rivals, "{replica} is not as it was before it was two processes"));
+            return Err(broken!(Rivals, "{replica} did not recover after its duplicate was stopped"));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A key takes over from another one: in two steps, on one replica after the other.
+//! The state of a key rotation, which takes two rounds with one replica at a time.
 
 use std::cmp::Reverse;
 
@@ -15,10 +15,10 @@ use replink_tests::random::Random;
 /// Longer than an acceptor waits for its dialer to renew a link with a retired key.
 const ACCEPTOR_LEAD: u64 = (2 * RETIRE_SPREAD.as_secs() + 1) * SECOND;
 
-/// How far the rotation has come.
+/// The progress of a rotation.
 #[derive(Debug)]
 pub(super) struct Rotation {
-    /// Who is next, in both steps.
+    /// The order of the replicas in both rounds.
     order: Vec<HostId>,
     done: usize,
     /// Whether acceptors drop the old key long before their dialers, so that it is the acceptor that closes each link.
@@ -27,7 +27,8 @@ pub(super) struct Rotation {
 }
 
 impl Cluster {
-    /// A new key is offered with the old one accepted, then the old one is dropped.
+    /// Starts a rotation unless one, or a migration, is running. The first round offers the new key and still
+    /// accepts the old one, and the second drops the old one.
     pub(super) fn begin_rotation(&mut self) {
         if self.rotation.is_none() && self.migration.is_none() {
             self.start_rotation(false);
@@ -46,7 +47,7 @@ impl Cluster {
         self.rotation = Some(Rotation { order, done: 0, acceptors_first, next_at: self.now() });
     }
 
-    /// The next replica takes its step.
+    /// Performs the next step of the rotation.
     pub(super) fn rotate(&mut self) {
         let key = self.key;
         let Some(rotation) = &mut self.rotation else { return };
@@ -79,7 +80,7 @@ impl Cluster {
     }
 }
 
-/// All replicas twice, in any order each time.
+/// Returns every replica twice, in a random order each time.
 pub(super) fn two_rounds(random: &mut Random) -> Vec<HostId> {
     let mut order = Vec::new();
     for _ in 0..2 {

@@ -1,37 +1,56 @@
-//! What must hold in every run, by the numbers of `docs/testing.md`.
+//! The rules that every run must keep. Failure messages cite them by number.
 
 use std::fmt;
 
-/// What a run is checked for.
+/// A property that every run is checked for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[allow(missing_docs, reason = "the page of each number says what it is")]
 pub enum Rule {
+    /// A link's peer is the replica and incarnation that it claims to be, and reports of duplicates are true.
     Identity = 1,
+    /// The frames delivered on a link are a prefix of those sent, unchanged.
     Frames = 2,
+    /// A graceful close or a renewal loses no frame.
     Goodbyes = 3,
+    /// A link's events come in a valid order, on the shard that has the link.
     Events = 4,
+    /// Each peer and lane has at most one current link, and an older link delivers before a newer one.
     Places = 5,
+    /// A silent link goes down in time.
     Silence = 6,
+    /// The cluster reconnects in time after the last fault, and then stays connected.
     Connected = 7,
+    /// No link keeps a retired key, and links are not renewed without cause.
     Keys = 8,
+    /// Pending connections, sockets, queues, polls and log lines are bounded.
     Limits = 9,
+    /// A process stops in time and leaks no sockets.
     Ends = 10,
+    /// Shards follow the `Driver` contract.
     Seam = 11,
+    /// No frame is delivered after tampering, and only tampering causes violations.
     Changes = 12,
+    /// Records are well formed, and no nonce is used twice.
     Numbers = 13,
+    /// The reported reason for a link's end is its real cause.
     Reasons = 14,
+    /// An invalid configuration is refused and never takes effect.
     Reloads = 15,
+    /// A peer without a link is reported in time, and again while that lasts.
     Told = 16,
+    /// A duplicate process is reported and does not disturb the original.
     Rivals = 17,
+    /// A sender that met backpressure gets `Drained`.
     Room = 18,
+    /// Frames that were never sent are reported as undelivered.
     Losses = 19,
+    /// Counters never decrease.
     Counters = 20,
 }
 
-/// Which rule was broken, and with what. A panic says it the same way.
+/// A failure message that starts with the broken rule. Assertion messages use the same format.
 pub(super) type Broken = String;
 
-/// What to say where a rule was broken: `broken!(Frames, "{key:?} gave {frame:?}")`.
+/// Formats a failure message: `broken!(Frames, "{key:?} delivered {frame:?}")`.
 macro_rules! broken {
     ($rule:ident, $($what:tt)+) => {
         format!("{}: {}", $crate::rules::Rule::$rule, format_args!($($what)+))
@@ -40,13 +59,13 @@ macro_rules! broken {
 
 pub(super) use broken;
 
-/// For assertions.
+/// Shorthand for use in assertion messages.
 pub(super) const SEAM: Rule = Rule::Seam;
-/// For assertions.
+/// Shorthand for use in assertion messages.
 pub(super) const NUMBERS: Rule = Rule::Numbers;
 
 impl Rule {
-    /// All of them.
+    /// Every rule, in numeric order.
     pub const ALL: [Self; 20] = [
         Self::Identity,
         Self::Frames,
@@ -70,7 +89,7 @@ impl Rule {
         Self::Counters,
     ];
 
-    /// Which rule it is that `broken` names. Panics of the code under test name none.
+    /// Returns the rule that a failure message starts with. Panics in the production code name none.
     pub(super) fn named_in(broken: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|rule| broken.starts_with(&format!("{rule}: ")))
     }

@@ -1,4 +1,5 @@
-//! What whoever sends is promised: that he hears when a full queue has room again, and how many of his frames never went out.
+//! Checks the promises made to senders: `Drained` follows backpressure, and frames that were never sent are
+//! reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,59 +7,60 @@ use super::ledger::Key;
 use super::network::{EndId, ProcessId};
 use super::rules::{Broken, broken};
 
-/// What the embedders have sent, and were told of it.
+/// The frames that embedders have sent, and the reports that they received about them.
 #[derive(Debug, Default)]
 pub(super) struct Senders {
-    /// Links whose queue was full, and was not said to be empty since.
+    /// Links that met backpressure and have not reported `Drained` since.
     waiting: BTreeSet<Key>,
-    /// For each frame that was accepted at an end, the bytes of all up to it and with it.
+    /// For each end, the cumulative byte count after each accepted frame.
     accepted: BTreeMap<EndId, Vec<u64>>,
-    /// Links that are over for their embedder, until their connection is closed; and whether they were taken over.
+    /// Links reported as ended whose losses are not checked yet, with their end and whether they were handed
+    /// off.
     ended: BTreeMap<Key, (EndId, bool)>,
-    /// How many frames of a link were said not to go out.
+    /// The number of frames reported as undelivered on each link.
     undelivered: BTreeMap<Key, u64>,
 }
 
 impl Senders {
-    /// A queue took a frame of `size` bytes at `end`.
+    /// Records that the queue at `end` accepted a frame of `size` bytes.
     pub(super) fn accepted(&mut self, end: EndId, size: u32) {
         let accepted = self.accepted.entry(end).or_default();
         accepted.push(accepted.last().unwrap_or(&0) + u64::from(size));
     }
 
-    /// The queue of a link was full.
+    /// Records that the queue of `link` was full.
     pub(super) fn refused(&mut self, link: Key) {
         self.waiting.insert(link);
     }
 
-    /// It is said to be empty again.
+    /// Records a `Drained` event.
     pub(super) fn drained(&mut self, link: Key) {
         self.waiting.remove(&link);
     }
 
-    /// The queue of `link` is empty, and its process has said all that there was to say.
+    /// Checks that `link`, whose queue is empty and whose process is idle, owes no `Drained` event.
     pub(super) fn check_room(&self, link: Key) -> Result<(), Broken> {
         if self.waiting.contains(&link) {
-            return Err(broken!(Room, "the queue of {link:?} was full, and nobody is told that it is empty"));
+            return Err(broken!(Room, "the queue of {link:?} was full, but emptied without a Drained event"));
         }
         Ok(())
     }
 
-    /// The embedder was told that the link at `end` is over, and no other process goes on with it.
+    /// Records that the link at `end` has ended, other than by a hand-off.
     pub(super) fn ended(&mut self, link: Key, end: EndId, was_taken_over: bool) {
         self.ended.insert(link, (end, was_taken_over));
     }
 
-    /// So many frames of a link are said not to go out.
+    /// Records a report of undelivered frames.
     pub(super) fn undelivered(&mut self, link: Key, frames: u64) {
         *self.undelivered.entry(link).or_default() += frames;
     }
 
-    /// `process` has said all that there was to say. `written` is how many bytes the socket of an end has taken, once that is
-    /// closed. Returns whether frames were lost.
+    /// Checks the loss reports of an idle `process`, and returns whether frames were lost. `written` returns
+    /// the bytes accepted by an end's socket, once it is closed.
     ///
-    /// Handshake, control frames and the overhead of records are among these bytes: so the frames behind them are the least that
-    /// can't have gone out.
+    /// That count includes the handshake, control frames and record overhead, so the frames beyond it are a
+    /// lower bound on those lost.
     pub(super) fn check_losses(
         &mut self,
         process: ProcessId,
@@ -73,11 +75,11 @@ impl Senders {
             let accepted = self.accepted.remove(&end).unwrap_or_default();
             let lost = accepted.iter().filter(|&&bytes| bytes > written).count() as u64;
             let told = self.undelivered.remove(&link).unwrap_or(0);
-            // What the process before had sealed counts as one.
+            // The data sealed by the previous process counts as one frame.
             if told < if was_taken_over { lost.min(1) } else { lost } {
                 return Err(broken!(
                     Losses,
-                    "{lost} frames of {link:?} never went out, and {told} are told of"
+                    "{lost} frames of {link:?} were never sent, but only {told} were reported"
                 ));
             }
             has_lost |= lost > 0;
@@ -96,7 +98,7 @@ mod tests {
     const END: EndId = EndId { connection: 1, side: 0 };
 
     #[test]
-    fn who_waits_is_owed_a_word() {
+    fn backpressure_must_be_followed_by_drained() {
         let mut senders = Senders::default();
         senders.check_room(LINK).unwrap();
         senders.refused(LINK);
@@ -106,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_socket_took_is_told_of() {
+    fn unwritten_frames_must_be_reported() {
         let check = |told, written| {
             let mut senders = Senders::default();
             (0..3).for_each(|_| senders.accepted(END, 300));
@@ -114,7 +116,7 @@ mod tests {
             senders.undelivered(LINK, told);
             senders.check_losses(LINK.0, |_| written).ok()
         };
-        assert_eq!(check(0, None), Some(false), "they may go out yet");
+        assert_eq!(check(0, None), Some(false), "the socket is still open");
         assert_eq!(check(0, Some(900)), Some(false));
         assert_eq!(check(0, Some(899)), None);
         assert_eq!((check(1, Some(300)), check(2, Some(300))), (None, Some(true)));

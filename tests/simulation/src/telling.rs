@@ -1,4 +1,4 @@
-//! What operators are told: of every peer that stays away, and of the rest no more than somebody can read.
+//! Checks the reports to operators: every missing peer is reported, and the log volume stays bounded.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,34 +7,34 @@ use replink_frame::ReplicaId;
 use super::network::{ProcessId, SECOND};
 use super::rules::{Broken, broken};
 
-/// What each process has told its operator.
+/// The reports that each process has emitted.
 #[derive(Debug, Default)]
 pub(super) struct Told {
-    /// When it said something within the last minute.
+    /// The times of the log lines in the last minute.
     lines: BTreeMap<ProcessId, VecDeque<u64>>,
-    /// When it last said why it has no link with a peer.
+    /// When each process last reported why it has no link to a peer.
     of_peers: BTreeMap<(ProcessId, ReplicaId), u64>,
-    /// Since when it has had none.
+    /// Since when each process has had no link to a peer.
     missing: BTreeMap<(ProcessId, ReplicaId), u64>,
-    /// Configurations that it took, and has not called in force yet.
+    /// The number of accepted reloads whose `Reloaded` event is outstanding.
     reloads: BTreeMap<ProcessId, u32>,
 }
 
-/// What was said counts for as long: then it is said again.
+/// How long a report stays valid before it must be repeated.
 const MINUTE: u64 = 60 * SECOND;
 
-/// A peer that stays away is told of within this: an attempt that hangs, the wait before it, and an embedder that is busy.
+/// The deadline for reporting a missing peer. It covers a hanging attempt, its backoff and a busy embedder.
 const TOLD_WITHIN: u64 = 8 * SECOND;
 
-/// Whoever is dialed can't know why nobody comes, and waits this long before it says so.
+/// How long an acceptor waits before it reports a peer that has not dialed. It cannot know the cause.
 const ABSENCE: u64 = 30 * SECOND;
 
-/// Lines of one minute. It may have two windows of the node's own limits in it: of each 20 for strangers, 20 for each
-/// replica's address, and each cause once that a peer has.
+/// The most log lines per minute. A minute can overlap two of the node's rate-limit windows. Each allows 20
+/// lines for unknown sources, 20 per replica address, and one per cause and peer.
 const LINES_MAX: usize = 250;
 
 impl Told {
-    /// The operator is told something that somebody else can bring about.
+    /// Counts a log line that a remote party can trigger.
     pub(super) fn line(&mut self, process: ProcessId, now: u64) -> Result<(), Broken> {
         let lines = self.lines.entry(process).or_default();
         while lines.front().is_some_and(|&at| at + MINUTE <= now) {
@@ -42,24 +42,25 @@ impl Told {
         }
         lines.push_back(now);
         if lines.len() > LINES_MAX {
-            return Err(broken!(Limits, "{process:?} said {} lines within a minute", lines.len()));
+            return Err(broken!(Limits, "{process:?} logged {} lines within a minute", lines.len()));
         }
         Ok(())
     }
 
-    /// It was said why there is no link with `peer`. Returns whether that was said before, while there was none.
+    /// Records a report of why `peer` has no link. Returns whether it repeats a report from the same outage.
     pub(super) fn of_peer(&mut self, process: ProcessId, peer: ReplicaId, now: u64) -> bool {
         let before = self.of_peers.insert((process, peer), now);
         let since = self.missing.get(&(process, peer));
         since.zip(before).is_some_and(|(since, before)| before > *since && now >= before + MINUTE)
     }
 
-    /// `process` has a link with `peer`: whatever was before, nobody has to be told of.
+    /// Records that `process` has a link to `peer`, which ends any outage.
     pub(super) fn linked(&mut self, process: ProcessId, peer: ReplicaId) {
         self.missing.remove(&(process, peer));
     }
 
-    /// Whether `process`, which is `replica`, has a link with `peer`. If not, its operator has to know.
+    /// Checks that `process`, which runs `replica`, either has a link to `peer` or has reported its absence
+    /// in time.
     pub(super) fn look(
         &mut self,
         (process, replica): (ProcessId, ReplicaId),
@@ -78,26 +79,23 @@ impl Told {
         if now > since + within && told.is_none_or(|told| now > told + MINUTE + TOLD_WITHIN) {
             return Err(broken!(
                 Told,
-                "{process:?} has had no link with {peer} since {since} ns, and said so last at {told:?}"
+                "{process:?} has had no link with {peer} since {since} ns, and last reported it at {told:?}"
             ));
         }
         Ok(())
     }
 
-    /// `process` has taken a configuration.
+    /// Records that `process` accepted a reload.
     pub(super) fn reload(&mut self, process: ProcessId) {
         *self.reloads.entry(process).or_default() += 1;
     }
 
-    /// `process` says that one is in force.
+    /// Checks that a `Reloaded` event matches an accepted reload.
     pub(super) fn reloaded(&mut self, process: ProcessId) -> Result<(), Broken> {
         match self.reloads.get_mut(&process) {
             Some(left @ 1..) => *left -= 1,
             _ => {
-                return Err(broken!(
-                    Reloads,
-                    "{process:?} says that a configuration is in force that it refused"
-                ));
+                return Err(broken!(Reloads, "{process:?} reported a reload that it had refused"));
             }
         }
         Ok(())
@@ -113,7 +111,7 @@ mod tests {
     const PEER: ReplicaId = ReplicaId(2);
 
     #[test]
-    fn who_stays_away_is_told_of_again_and_again() {
+    fn a_missing_peer_must_be_reported_repeatedly() {
         let mut told = Told::default();
         told.look(DIALER, PEER, false, 0).unwrap();
         told.look(DIALER, PEER, false, TOLD_WITHIN).unwrap();
@@ -123,12 +121,12 @@ mod tests {
         assert!(told.look(DIALER, PEER, false, MINUTE + 2 * TOLD_WITHIN + 1).is_err());
         told.look(DIALER, PEER, true, 2 * MINUTE).unwrap();
         told.look(DIALER, PEER, false, 3 * MINUTE).unwrap();
-        told.linked(NODE, PEER); // between two looks
+        told.linked(NODE, PEER); // between two checks
         told.look(DIALER, PEER, false, 5 * MINUTE).unwrap();
     }
 
     #[test]
-    fn who_is_to_dial_and_does_not_come_is_told_of_later() {
+    fn an_acceptor_may_report_a_missing_dialer_later() {
         let (mut told, acceptor) = (Told::default(), (NODE, ReplicaId(3)));
         told.look(acceptor, PEER, false, 0).unwrap();
         told.look(acceptor, PEER, false, ABSENCE + TOLD_WITHIN).unwrap();
@@ -136,14 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn a_minute_has_so_many_lines() {
+    fn log_lines_per_minute_are_bounded() {
         let mut told = Told::default();
         (0..2 * LINES_MAX as u64).for_each(|at| told.line(NODE, at * MINUTE / LINES_MAX as u64).unwrap());
         assert!(told.line(NODE, 2 * MINUTE - 1).is_err());
     }
 
     #[test]
-    fn what_was_refused_is_never_in_force() {
+    fn reloaded_requires_an_accepted_reload() {
         let mut told = Told::default();
         assert!(told.reloaded(NODE).is_err());
         told.reload(NODE);

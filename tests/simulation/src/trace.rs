@@ -1,14 +1,14 @@
-//! What happened in one run: its last lines for whoever reads a failure, and a hash of all of it.
+//! The log of one run: its last lines for failure reports, a hash of all of it, and coverage counts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 use super::hash::Hash;
 
-/// Lines that a failure shows.
+/// The number of lines that a failure shows.
 const TAIL: usize = 250;
 
-/// What the runs met, by name.
+/// How often each labelled situation occurred.
 pub type Coverage = BTreeMap<&'static str, u64>;
 
 /// The log of one run.
@@ -21,18 +21,18 @@ pub(super) struct Trace {
 }
 
 impl Trace {
-    /// A log that is also printed as it is written, if `aloud`.
+    /// Creates a log. If `verbose`, lines are also printed as they are added.
     pub(super) fn new(aloud: bool) -> Self {
         Self { aloud, ..Self::default() }
     }
 
-    /// Takes a number into the hash: for what happens too often for a line.
+    /// Mixes a number into the hash, for events too frequent to log.
     pub(super) fn mix(&mut self, value: u64) {
         self.hash.mix(value);
     }
 
     /// Adds a line. Text after ` -- ` is left out of the hash, so rewording a message does not change it.
-    #[expect(clippy::print_stderr, reason = "a replay is watched")]
+    #[expect(clippy::print_stderr, reason = "a replay prints its log")]
     pub(super) fn note(&mut self, nanos: u64, what: fmt::Arguments<'_>) {
         let line = format!("{:>10}us {what}", nanos / 1_000);
         let hashed = line.split_once(" -- ").map_or(&*line, |(facts, _prose)| facts);
@@ -46,7 +46,7 @@ impl Trace {
         self.tail.push_back(line);
     }
 
-    /// Counts something that a run is meant to meet.
+    /// Counts one occurrence of a coverage label.
     pub(super) fn count(&mut self, what: &'static str) {
         *self.coverage.entry(what).or_default() += 1;
     }
@@ -61,7 +61,7 @@ impl Trace {
         self.tail.iter().cloned().collect()
     }
 
-    /// What was met so far.
+    /// Returns the coverage counts so far.
     pub(super) fn coverage(&self) -> &Coverage {
         &self.coverage
     }

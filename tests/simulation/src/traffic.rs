@@ -1,4 +1,4 @@
-//! What the embedders send.
+//! Generates the frames that the embedders send.
 
 use bytes::Bytes;
 use replink_frame::{Command, GenericHeader, ReplicaId};
@@ -14,7 +14,8 @@ use super::process::{Process, read_stamp};
 use super::rules::{Broken, broken};
 use replink_tests::random::Random;
 
-/// Bodies are parts of these bytes: to make new ones would take most of a run's time.
+/// The frame generator. Bodies are slices of one random pool, because generating each would dominate the run
+/// time.
 #[derive(Debug)]
 pub(super) struct Traffic {
     pool: Bytes,
@@ -25,7 +26,7 @@ impl Traffic {
         Self { pool: random.bytes(2 * plan.body_max).into() }
     }
 
-    /// A few frames on one of the links of `process`.
+    /// Sends one frame or a burst on a random link of `process`.
     pub(super) fn send(
         &self,
         process: &Process,
@@ -51,9 +52,9 @@ impl Traffic {
             let end = network
                 .lock()
                 .end_of(process.id, Token(link.0))
-                .ok_or_else(|| broken!(Places, "{link} is a route to no connection"))?;
+                .ok_or_else(|| broken!(Places, "{link} has no connection"))?;
             let (header, body) = self.frame(random, plan, ledger.accepted_at(end));
-            // By way of a shard where that has the same lane.
+            // Send through the shard if its lane matches, and otherwise through the handle.
             let sent = if shard.lane() == lane {
                 shard.send(ReplicaId(to), &header, body.clone())
             } else {
@@ -72,7 +73,7 @@ impl Traffic {
                             ledger.senders.refused((process.id, link));
                         }
                         SendCause::Leaving | SendCause::Closed | SendCause::Failed(_) => {
-                            state.trace.count("sent on a link at its end");
+                            state.trace.count("send on a closing link");
                         }
                         cause => return Err(broken!(Places, "not sent on {link}, which is up: {cause}")),
                     }

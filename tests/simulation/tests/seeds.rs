@@ -1,5 +1,5 @@
-//! Whole clusters on a virtual network and clock, seed after seed. `docs/testing.md` says what is
-//! checked and how a failure is repeated.
+//! Runs the cluster simulation over many seeds. `Rule` lists what is checked, and a failure prints the
+//! command that replays it.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeSet;
@@ -21,29 +21,20 @@ const HASHES: &str = "REPLINK_HASHES";
 /// Seeds of a plain test run.
 const COUNT: u64 = 2_000;
 
-/// Within so many seeds whatever is broken on purpose has to be found.
+/// Each deliberate defect must be detected within this many seeds.
 const DEFECT_SEEDS: u64 = 1_000;
 
-/// Failures after which the rest is left.
+/// The number of failures after which the remaining seeds are skipped.
 const FAILURES_MAX: usize = 5;
 
-/// What the plain run must have met: a fault that does not happen proves nothing.
+/// Coverage labels that must occur in a full run. A fault that never happens tests nothing.
 const TO_MEET: &[&str] = &[
-    "a name is found",
-    "a body is kept",
-    "a copy of a process",
-    "a name also leads nowhere",
-    "a name is not found",
-    "a process hands over",
-    "a replica comes back elsewhere",
     "a replica gets its first key",
-    "a replica takes nobody without the key",
-    "a window that is shut",
+    "a replica requires the key",
     "accept fails",
     "accept: aborted",
     "accept: out of files",
     "accepted and not taken",
-    "all hear of a second process",
     "attack: a Hello and garbage",
     "attack: a Hello with another key",
     "attack: a Hello without a key during a graceful close",
@@ -55,24 +46,29 @@ const TO_MEET: &[&str] = &[
     "attack: echoes",
     "attack: garbage",
     "attack: half a Hello",
+    "attack: half-close",
     "attack: poses as a replica",
-    "attack: says that it has said all, and stays",
+    "attack: replays a dialer",
+    "attack: replays an acceptor",
     "attack: silence",
-    "attack: what a dialer said",
-    "attack: what an acceptor said",
     "backlog is full",
     "backpressure",
-    "batch taken in part",
-    "block given back",
+    "batch partly sent",
     "block provided",
+    "block recycled",
+    "cloned process",
     "completion comes late",
     "completion out of order",
+    "connect is never answered",
     "connect: no port is free",
     "connect: out of files",
-    "connect is never answered",
     "connection refused",
     "connects fail",
+    "deferred receive",
     "delays",
+    "dns: answer includes a dead address",
+    "dns: answer",
+    "dns: not found",
     "down: closed",
     "down: ended",
     "down: handed over",
@@ -85,17 +81,20 @@ const TO_MEET: &[&str] = &[
     "down: timed out",
     "down: violation",
     "drained",
-    "dropped with operations under way",
+    "dropped with operations in flight",
+    "duplicate reported everywhere",
     "embedder is busy",
     "embedder is slow",
     "events left untaken",
     "frame beyond the read-ahead",
+    "frame body retained",
     "frames never went out",
-    "hand-over: a link is refused",
-    "hand-over: links go on",
-    "hand-over: not all links in time",
-    "hand-over: sockets are mixed up",
-    "hand-over: the next process dies",
+    "hand-off begins",
+    "hand-off: a link is refused",
+    "hand-off: links transferred",
+    "hand-off: not all links in time",
+    "hand-off: sockets are mixed up",
+    "hand-off: the successor dies",
     "keepalive: no answer",
     "limits change",
     "link is asked to move",
@@ -103,52 +102,53 @@ const TO_MEET: &[&str] = &[
     "link of version 1",
     "link without authentication",
     "machine vanishes",
+    "missing peer reported again",
     "new key offered",
     "old key dropped",
-    "one direction is gone",
-    "one pair is apart",
-    "one replica is apart",
-    "operation carried out late",
+    "operation executed late",
     "operations are late",
+    "partition: one direction",
+    "partition: one pair",
+    "partition: one replica",
     "path: a bit is flipped",
     "path: a few bytes at a time",
-    "path: a forged refusal",
+    "path: a forged reject",
     "path: bytes are dropped",
     "path: bytes are repeated",
     "path: bytes of another link",
     "process dies",
-    "received less than there was room for",
-    "received when asked",
+    "receive did not fill its buffer",
+    "receive window closed",
     "registration fails",
     "registrations fail",
     "rejected",
-    "released with bytes that had come",
-    "released with operations under way",
-    "reload: no room for a frame",
-    "reload: what takes a restart",
+    "released with operations in flight",
+    "released with received bytes",
+    "reload: send queue too small",
+    "reload: setting needs a restart",
     "reload: without this replica",
-    "renewed",
     "renewed despite an intruder",
+    "renewed",
+    "replica restarts at a new address",
     "reset",
     "roster changes",
     "rotation begins",
     "sealed link moved",
-    "sent on a link at its end",
+    "send on a closing link",
     "short read",
     "short write",
     "shut down",
+    "spurious wake-up",
     "the intruder is refused",
     "the name server fails",
     "the name server hangs",
-    "told again of a peer that stays away",
-    "told of an unreachable peer",
     "two processes of one replica",
-    "warned of a copy",
-    "warned of a peer that does not come",
+    "unreachable peer reported",
+    "warned of a clone",
     "warned of accept",
-    "warned of frames that did not go out",
+    "warned of an absent peer",
     "warned of two processes",
-    "woken for nothing",
+    "warned of undelivered frames",
     "write is interrupted",
     "write would block",
 ];
@@ -173,7 +173,7 @@ fn the_same_seed_gives_the_same_run() {
     }
 }
 
-/// What is broken on purpose, around the code under test, is found out, and found out as what it is.
+/// Each deliberate defect is detected, and is reported under the rule that it breaks.
 #[test]
 fn every_defect_is_found_by_its_rule() {
     let defects = Mutex::new(Defect::ALL.into_iter());
@@ -194,14 +194,14 @@ fn every_defect_is_found_by_its_rule() {
     let wrong: Vec<_> = wrong
         .map(|(defect, failure)| (defect, failure.as_ref().map(|failure| (failure.seed, &failure.broken))))
         .collect();
-    assert!(wrong.is_empty(), "not found by the rule that they break: {wrong:#?}");
+    assert!(wrong.is_empty(), "defects not detected by their rule: {wrong:#?}");
     let broken: BTreeSet<Rule> = found.iter().map(|(defect, _)| defect.breaks()).collect();
-    assert!(broken.into_iter().eq(Rule::ALL), "a rule that nothing breaks says nothing");
+    assert!(broken.into_iter().eq(Rule::ALL), "every rule needs a defect that breaks it");
 }
 
-/// Does nothing unless it is asked to.
+/// Replays the seed in `REPLINK_SEED` with its full log. Does nothing if that is unset.
 #[test]
-#[expect(clippy::print_stderr, reason = "this is for whoever repeats a failure")]
+#[expect(clippy::print_stderr, reason = "a replay prints its report")]
 fn replay() {
     let Ok(seed) = std::env::var(SEED) else { return };
     match run(seed.parse().unwrap(), Choice { aloud: true, defect: None }) {

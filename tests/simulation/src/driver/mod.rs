@@ -1,4 +1,4 @@
-//! The production code's view of the virtual network: one driver for each shard.
+//! The `Driver` implementation that connects a production shard to the simulated network.
 
 mod socket;
 #[cfg(test)]
@@ -20,10 +20,10 @@ use super::defects::Defect;
 use super::network::{DriverId, Found, HostId, Network, ProcessId, State, address_of, host_at};
 use replink_tests::random::Random;
 
-/// Moves the bytes of one shard over the virtual network. Never waits: the scheduler polls a shard
-/// when there is something for it.
+/// Performs one shard's I/O on the simulated network. It never blocks: the scheduler polls a shard when it
+/// has work.
 ///
-/// It panics when the shard breaks a rule of the seam.
+/// It panics if the shard breaks the `Driver` contract.
 #[derive(Debug)]
 pub(super) struct SimDriver {
     network: Network,
@@ -46,7 +46,7 @@ impl SimDriver {
         self.id
     }
 
-    /// Does `work`, once everything is unregistered that was dropped.
+    /// Unregisters dropped registrations, then runs `work` with the network locked.
     fn with<T>(&self, work: impl FnOnce(&mut State, DriverId) -> T) -> T {
         let mut state = self.network.lock();
         state.depart(self.id, self.departures.take());
@@ -54,7 +54,7 @@ impl SimDriver {
         work(&mut state, self.id)
     }
 
-    /// Makes sockets. The lock is free again: one that is dropped takes it.
+    /// Builds the sockets in a completion. The network must be unlocked, because dropping a socket locks it.
     fn with_socket(&self, completion: Completion<Found>) -> Completion<SimSocket> {
         let socket = |(end, peer)| SimSocket::new(&self.network, self.process, end, peer);
         match completion {

@@ -1,3 +1,5 @@
+//! Socket and listener handles for the simulated network.
+
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,7 +10,7 @@ use replink_transport::driver::Socket;
 use crate::defects::Defect;
 use crate::network::{EndId, HostId, Network, ProcessId};
 
-/// One end of a virtual connection, in somebody's hands.
+/// A process's handle to one end of a simulated connection.
 #[derive(Debug)]
 pub(crate) struct SimSocket {
     network: Network,
@@ -17,7 +19,7 @@ pub(crate) struct SimSocket {
     peer: SocketAddr,
 }
 
-/// An open port.
+/// A process's handle to a listening port.
 #[derive(Debug)]
 pub(crate) struct SimListener {
     network: Network,
@@ -26,7 +28,7 @@ pub(crate) struct SimListener {
 }
 
 impl SimSocket {
-    /// The network has counted it already.
+    /// Wraps an end that the network has already counted as held by `process`.
     pub(super) fn new(network: &Network, process: ProcessId, end: EndId, peer: SocketAddr) -> Self {
         Self { network: network.clone(), process, end, peer }
     }
@@ -35,13 +37,13 @@ impl SimSocket {
         self.end
     }
 
-    /// The same for another process, as a descriptor that goes over a Unix socket.
+    /// Duplicates the socket for another process, like passing a descriptor over a Unix socket.
     pub(crate) fn share(&self, process: ProcessId) -> Self {
         self.network.lock().share(self.end, process);
         Self { network: self.network.clone(), process, ..*self }
     }
 
-    /// Names it and no other, as the kernel's cookie does.
+    /// Returns a unique identifier, like the kernel's socket cookie.
     pub(crate) fn name(&self) -> Vec<u8> {
         format!("{:?}", self.end).into_bytes()
     }
@@ -53,13 +55,13 @@ impl SimListener {
         Self { network: network.clone(), host, number }
     }
 
-    /// The one that is open at `host`, for another process as well.
+    /// Duplicates the listener at `host` for another process.
     pub(crate) fn share(network: &Network, host: HostId) -> Option<Self> {
         let number = network.lock().share_listener(host)?;
         Some(Self { network: network.clone(), host, number })
     }
 
-    /// Which one it is, where.
+    /// Returns the listener's host and number.
     pub(super) fn place(&self) -> (HostId, u64) {
         (self.host, self.number)
     }

@@ -1,10 +1,9 @@
-//! What a machine knows of the one at the other end, as the kernel has it: which bytes it has acknowledged, and
-//! whether it answers when it is asked. It is asked while something is not acknowledged, and, with TCP's keepalive,
-//! now and then while nothing is.
+//! State for TCP acknowledgements and probes. A host probes its peer while data is unacknowledged and, with
+//! TCP keepalive, periodically while the connection is idle.
 //!
-//! A pipe is the sender's buffer and the receiver's in one. Half of it is the receiver's window: what has arrived
-//! beyond that still waits in the sender's system, and nobody acknowledges it before the reader has made room. The
-//! receiver's machine answers all the same.
+//! A pipe stands for both the send buffer and the receive buffer. Half of it is the receive window. Bytes
+//! that arrived beyond the window count as still in the sender's kernel, and are not acknowledged until the
+//! reader frees space. The receiving host answers probes even then.
 
 use std::io;
 use std::time::Duration;
@@ -12,43 +11,44 @@ use std::time::Duration;
 use super::happening::{Happening, News};
 use super::{EndId, SECOND, State};
 
-/// A window that has opened by less than this, and by less than half of it, is not told of.
+/// A closed window is not reported as open until it has grown by this much, or by half its size.
 const SEGMENT: usize = 1460;
 
-/// After how long with nothing to send a machine is asked, how often then, and when it is given up.
+/// TCP keepalive: the idle time before the first probe, the probe interval, and the idle time at which it
+/// fails.
 const IDLE: u64 = 10 * SECOND;
 const ASK_EVERY: u64 = 3 * SECOND;
 const GIVE_UP: u64 = 19 * SECOND;
 
-/// How often it is asked while something is not acknowledged.
+/// The probe interval while data is unacknowledged.
 const PROBE_EVERY: u64 = SECOND;
 
-/// What of the bytes of one direction has got to the other end, as both ends know it.
+/// Byte counters for one direction of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Acknowledged {
-    /// Bytes that the sender's system has taken.
+    /// Bytes accepted by the sender's kernel.
     pub(super) sent: u64,
-    /// Bytes that the reader has taken.
+    /// Bytes consumed by the reader.
     pub(super) read: u64,
-    /// Bytes that the receiver's system has acknowledged.
+    /// Bytes for which the receiver has sent an acknowledgement.
     told: u64,
-    /// Bytes of which the sender's system knows that.
+    /// Bytes whose acknowledgement has reached the sender.
     known: u64,
 }
 
-/// What one end knows of the other machine.
+/// One end's view of whether the peer host responds.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    /// Whether account is kept.
+    /// Whether keepalive is on. Acknowledgements are only simulated when it is.
     kept: bool,
-    /// When something came from it.
+    /// When the last packet arrived from the peer host.
     last: u64,
-    /// Whether it was asked since.
+    /// Whether a probe was sent since then.
     asked: bool,
 }
 
 impl State {
-    /// From here on the system of `end` asks whether the other machine is there.
+    /// Turns on keepalive and acknowledgement tracking for `end`.
     pub(crate) fn keep_alive(&mut self, end: EndId) {
         let now = self.now;
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
@@ -57,14 +57,14 @@ impl State {
             return;
         }
         *answers = Answers { kept: true, last: now, asked: false };
-        // What was acknowledged so far was not kept account of.
+        // Acknowledgements were not tracked until now, so catch up.
         let pipe = &mut connection.pipes[end.side];
         let reached = pipe.reached();
         (pipe.acknowledged.told, pipe.acknowledged.known) = (reached, reached);
         self.schedule(now + PROBE_EVERY, Happening::Wonders { end });
     }
 
-    /// For how long nothing has come from the other machine, which owes an answer.
+    /// Returns how long the peer host has been silent, if data and a probe are both unanswered.
     pub(crate) fn unacknowledged_for(&self, end: EndId) -> Option<Duration> {
         let connection = self.connections.get(&end.connection)?;
         let (answers, account) =
@@ -73,13 +73,13 @@ impl State {
         owed.then(|| Duration::from_nanos(self.now - answers.last))
     }
 
-    /// When something last came from the other machine, where account is kept of it.
+    /// Returns when the peer host last responded, if keepalive is on.
     pub(crate) fn answered(&self, end: EndId) -> Option<u64> {
         let answers = &self.connections.get(&end.connection)?.ends[end.side].answers;
         answers.kept.then_some(answers.last)
     }
 
-    /// The other machine may have to be asked.
+    /// Sends a probe if one is due, or fails the connection if keepalive has expired.
     pub(super) fn wonder(&mut self, end: EndId) {
         let now = self.now;
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
@@ -103,7 +103,7 @@ impl State {
         self.schedule(now + PROBE_EVERY, Happening::Wonders { end });
     }
 
-    /// The machine at the other end of `from` is asked.
+    /// Answers a probe sent by `from`.
     pub(super) fn be_asked(&mut self, from: EndId) {
         let to = from.peer();
         let Some(connection) = self.connections.get(&from.connection) else { return };
@@ -111,19 +111,19 @@ impl State {
         if self.dark.contains(&end.host) {
             return;
         }
-        // What was sent last its system still has, until it is acknowledged, whoever has closed the socket.
+        // The kernel remembers a closed socket until the last data sent on it is acknowledged.
         let is_known = end.gone && !connection.pipes[to.side].in_flight.is_empty();
         if (end.gone || end.failed.is_some()) && !is_known {
             return self.send_reset(to);
         }
         if connection.pipes[from.side].arrived.len() > connection.pipes[from.side].window() {
-            self.trace.count("a window that is shut");
+            self.trace.count("receive window closed");
         }
         let at = self.after_delay();
         self.schedule(at, News::Replies { end: from });
     }
 
-    /// Something has come from the other machine.
+    /// Records that a packet from the peer host reached `end`.
     pub(super) fn hear_answer(&mut self, end: EndId) {
         let now = self.now;
         if let Some(connection) = self.connections.get_mut(&end.connection) {
@@ -132,7 +132,7 @@ impl State {
         }
     }
 
-    /// What has arrived of what `from` sent is acknowledged, as far as the window goes.
+    /// Acknowledges the data that arrived from `from`, up to the receive window.
     pub(super) fn acknowledge(&mut self, from: EndId, after_read: bool) {
         let Some(connection) = self.connections.get_mut(&from.connection) else { return };
         if !connection.ends[from.side].answers.kept {
@@ -150,7 +150,7 @@ impl State {
         self.schedule(at, News::Acknowledges { end: from, up_to: reached });
     }
 
-    /// The sender learns what has got to the other end.
+    /// Handles an acknowledgement at the sender.
     pub(super) fn hear_acknowledgement(&mut self, end: EndId, up_to: u64) {
         self.hear_answer(end);
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
@@ -160,12 +160,12 @@ impl State {
 }
 
 impl super::pipe::Pipe {
-    /// Bytes that the receiver's buffer holds.
+    /// Returns the size of the receive buffer in bytes.
     pub(super) fn window(&self) -> usize {
         (self.capacity / 2).max(1)
     }
 
-    /// Up to where bytes have got into the receiver's buffer.
+    /// Returns the stream offset up to which bytes have entered the receive buffer.
     fn reached(&self) -> u64 {
         self.acknowledged.read + self.arrived.len().min(self.window()) as u64
     }
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
     use crate::trace::Trace;
 
-    /// A connection that is made: host 0 has connected to host 1.
+    /// Returns an established connection from host 0 to host 1.
     fn connected(seed: u64) -> (Network, EndId, EndId) {
         let network = Network::new(seed, Trace::new(false));
         let mut state = network.lock();
@@ -198,7 +198,7 @@ mod tests {
         state.advance_to(until);
     }
 
-    /// Sends so many bytes, or as many as there is room for.
+    /// Sends up to `len` bytes and returns how many fit.
     fn send(state: &mut State, end: EndId, mut len: usize) -> usize {
         let mut sent = 0;
         while len > 0 {
@@ -221,12 +221,12 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_is_there_answers_whoever_reads() {
+    fn a_live_host_answers_probes_even_if_nothing_is_read() {
         for seed in 0..20 {
             let (network, dialed, _accepted) = connected(seed);
             let mut state = network.lock();
             run_for(&mut state, 100 * SECOND);
-            // Some of it is in the sender's buffer, and the window stays shut.
+            // Part of the data stays in the send buffer, and the window stays closed.
             assert_eq!(send(&mut state, dialed, 15_000), 15_000);
             for _ in 0..1000 {
                 run_for(&mut state, SECOND / 10);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_vanishes_owes_an_answer_or_is_given_up() {
+    fn a_vanished_host_leaves_data_unacknowledged_or_fails_keepalive() {
         for seed in 0..20 {
             let (network, dialed, _) = connected(seed);
             let mut state = network.lock();
@@ -247,7 +247,7 @@ mod tests {
             run_for(&mut state, 20 * SECOND);
             let silent = state.unacknowledged_for(dialed).unwrap();
             assert!(silent >= Duration::from_secs(20), "{silent:?}");
-            assert_eq!(failure(&state, dialed), None, "the system has more patience");
+            assert_eq!(failure(&state, dialed), None, "the kernel keeps retransmitting");
 
             let (network, dialed, _) = connected(seed);
             let mut state = network.lock();
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_knows_nothing_of_it_any_more_resets_it() {
+    fn a_rebooted_host_resets_the_connection() {
         for seed in 0..20 {
             let (network, dialed, _) = connected(seed);
             let mut state = network.lock();

@@ -9,18 +9,18 @@ use super::happening::News;
 use super::pipe::Pipe;
 use super::{EndId, HostId, Listener, ProcessId, RESEND, State, host_at};
 
-/// Connections that wait at one listener.
+/// The most connections in one listener's backlog.
 const BACKLOG_MAX: usize = 16;
 
-/// How often one that knocks at a full or dark door tries again, on average.
+/// The average number of SYNs sent to a full backlog or an unreachable host.
 const KNOCKS: usize = 3;
 
-/// Why a connection is not accepted.
+/// An injected `accept` failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum AcceptError {
     /// The process has too many open files.
     OutOfFiles,
-    /// The connection was gone before.
+    /// The connection was closed before it could be accepted.
     Aborted,
 }
 
@@ -28,7 +28,7 @@ pub(crate) enum AcceptError {
 const EMFILE: i32 = 24;
 
 impl State {
-    /// Begins to connect.
+    /// Starts a connection attempt. `process` is `None` for an attacker.
     pub(crate) fn connect(
         &mut self,
         process: Option<ProcessId>,
@@ -59,7 +59,7 @@ impl State {
         Ok(EndId { connection: id, side: 0 })
     }
 
-    /// How the attempt to connect has ended.
+    /// Returns the result of the connection attempt, or `WouldBlock` while it is in progress.
     pub(crate) fn connected(&self, end: EndId) -> io::Result<()> {
         let Some(connection) = self.connections.get(&end.connection) else {
             return Err(Self::error(io::ErrorKind::NotConnected));
@@ -112,7 +112,7 @@ impl State {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let end = &connection.ends[0];
         if end.gone {
-            // Nobody waits for it any more, and the other end is told so.
+            // The dialer has abandoned the attempt, so its host resets the connection.
             if !refused && !self.dark.contains(&end.host) {
                 self.send_reset(EndId { connection: id, side: 0 });
             }
@@ -126,7 +126,7 @@ impl State {
         self.report(EndId { connection: id, side: 0 }, refused, true);
     }
 
-    /// Opens the port of `host`. The number tells this listener from later ones.
+    /// Opens the port of `host`. Returns a number that distinguishes this listener from later ones.
     pub(crate) fn listen(&mut self, host: HostId, process: Option<ProcessId>) -> u64 {
         self.next_listener += 1;
         let number = self.next_listener;
@@ -144,7 +144,8 @@ impl State {
         number
     }
 
-    /// Takes the next connection that waits at `host`, for `process`, or for an attacker.
+    /// Accepts the next connection in the backlog of `host`, for `process` or, if that is `None`, for an
+    /// attacker.
     pub(crate) fn accept(
         &mut self,
         host: HostId,
@@ -173,38 +174,38 @@ impl State {
         Err(Self::error(io::ErrorKind::WouldBlock))
     }
 
-    /// Whether anyone listens at `host`.
+    /// Whether `host` has an open listener.
     pub(crate) fn is_listening(&self, host: HostId) -> bool {
         self.listeners.contains_key(&host)
     }
 
-    /// Makes the next attempts to accept fail.
+    /// Makes the next `times` accepts at `host` fail.
     pub(crate) fn break_accept(&mut self, host: HostId, error: AcceptError, times: usize) {
         if let Some(listener) = self.listeners.get_mut(&host) {
             listener.errors.extend(std::iter::repeat_n(error, times));
         }
     }
 
-    /// The system is well again.
+    /// Clears all injected accept failures.
     pub(crate) fn mend_accept(&mut self) {
         self.listeners.values_mut().for_each(|listener| listener.errors.clear());
     }
 
-    /// One process more has the listener at `host`; which one that is.
+    /// Adds a process to the holders of the listener at `host`, and returns the listener's number.
     pub(crate) fn share_listener(&mut self, host: HostId) -> Option<u64> {
         let listener = self.listeners.get_mut(&host).filter(|listener| listener.process.is_some())?;
         listener.holders += 1;
         Some(listener.number)
     }
 
-    /// What is accepted at `host` from here on is for `process`.
+    /// Makes `process` the owner of the listener at `host`.
     pub(crate) fn pass_listener(&mut self, host: HostId, process: ProcessId) {
         if let Some(listener) = self.listeners.get_mut(&host) {
             listener.process = Some(process);
         }
     }
 
-    /// A process closes a listener, if it is still the one of that number. The last one takes away what waits there.
+    /// Drops one reference to listener `number`, if it is still open. The last one closes the backlog.
     pub(crate) fn close_listener(&mut self, host: HostId, number: u64) {
         let Some(listener) = self.listeners.get_mut(&host).filter(|listener| listener.number == number)
         else {

@@ -1,4 +1,4 @@
-//! One virtual connection.
+//! A simulated TCP connection and its two ends.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,28 +10,29 @@ use super::fate::Heard;
 use super::pipe::Pipe;
 use super::{DriverId, HostId, ProcessId};
 
-/// Who is at one end, and what is left of it.
+/// The owner and socket state of one end of a connection.
 #[derive(Debug)]
 pub(crate) struct End {
     pub(crate) host: HostId,
-    /// `None` for an attacker, and for a connection that nobody has accepted.
+    /// `None` for an attacker, and for a connection that has not been accepted.
     pub(crate) process: Option<ProcessId>,
     pub(super) address: SocketAddr,
     pub(super) heard: Heard,
-    /// Bytes that its socket has taken.
+    /// Bytes accepted by this end's socket.
     pub(super) written: u64,
     pub(super) watched: Option<(DriverId, Token)>,
-    /// The end is in nobody's hands any more: what arrives is answered with a reset.
+    /// No process has this end open any more. Arriving data is answered with a reset.
     pub(super) gone: bool,
-    /// Processes that have a socket of it besides: one is being given it, or has given it away.
+    /// Other processes that also hold a socket for this end during a hand-off.
     pub(super) others: Vec<ProcessId>,
-    /// The last process that was given it by another one. What that has said may come when it is the other's alone again.
+    /// The last process to receive this end in a hand-off. Its goodbye may arrive after the end has reverted
+    /// to the previous owner.
     pub(super) given_to: Option<ProcessId>,
-    /// Its last socket was dropped: it is closed when no driver has it either.
+    /// The last socket was dropped. The end closes once it is not registered with a driver either.
     pub(super) dropped: bool,
-    /// Ended in both directions by this end.
+    /// This end shut down both directions.
     pub(super) shut: bool,
-    /// Why it is no more: by a reset, or because nobody answered.
+    /// The socket error after a reset or a keepalive timeout.
     pub(super) failed: Option<io::ErrorKind>,
     pub(super) answers: Answers,
 }
@@ -56,7 +57,7 @@ impl End {
     }
 }
 
-/// How far the attempt to connect has come.
+/// The state of the connection attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Progress {
     Connecting,
@@ -64,7 +65,7 @@ pub(super) enum Progress {
     Connected,
 }
 
-/// End 0 connected, end 1 accepts. Pipe `n` carries what end `n` sends.
+/// A connection. End 0 dials and end 1 accepts. Pipe `n` carries the bytes that end `n` sends.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) ends: [End; 2],

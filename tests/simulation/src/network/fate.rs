@@ -1,39 +1,39 @@
-//! What became of a connection, as whoever looks at both ends knows it.
+//! The ground truth about a connection, against which the reported reason for a link's end is checked.
 
 use std::io;
 
 use super::{EndId, State};
 
-/// What became of a connection, at one of its ends.
+/// What really happened at one end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Fate {
-    /// Why the system gave it up.
+    /// The socket error, if the kernel failed the connection.
     pub(crate) failed: Option<io::ErrorKind>,
-    /// Whether a driver of this end would not take it.
+    /// Whether a driver failed to register this end.
     pub(crate) turned_down: bool,
-    /// Whether someone has changed what passed.
+    /// Whether the stream was tampered with.
     pub(crate) changed: bool,
-    /// Whether the other end has ended its direction, and that has come here.
+    /// Whether the peer's FIN has arrived.
     pub(crate) peer_has_ended: bool,
-    /// For how long nothing came that may count as life, at the longest of what may only be told by now.
+    /// The longest recent period without a sign of liveness. See [`Liveness::silent_for`].
     pub(crate) silent_for: u64,
-    /// Bytes that this end has sent and the other one has not read: on their way, and there.
+    /// Bytes sent by this end that the peer has not read: those in flight, and those that have arrived.
     pub(crate) unread: [usize; 2],
-    /// How long ago the other machine last answered, where it was asked.
+    /// Time since the peer host last responded, or 0 if keepalive is off.
     pub(crate) owes_for: u64,
 }
 
-/// When something came to an end that may count as life.
+/// The history of arrivals that count as a sign of liveness at one end.
 #[derive(Default, Debug)]
 pub(crate) struct Heard {
-    /// The last time.
+    /// The time of the last arrival.
     pub(crate) last: u64,
-    /// How long nothing came before, and until when: each of them longer than all that came later.
+    /// Past silences as (duration, end time). Each is longer than all later ones.
     silences: Vec<(u64, u64)>,
 }
 
 impl Heard {
-    /// Something has come.
+    /// Records an arrival.
     pub(crate) fn something(&mut self, now: u64) {
         let silence = if self.last > 0 { now - self.last } else { 0 };
         self.silences.retain(|&(longer, _)| longer > silence);
@@ -41,7 +41,7 @@ impl Heard {
         self.last = now;
     }
 
-    /// The longest silence that was not over before `since`.
+    /// Returns the longest silence that lasted until `since` or later, including the current one.
     pub(crate) fn silent_for(&self, since: u64, now: u64) -> u64 {
         let longest = self.silences.iter().find(|&&(_, until)| until >= since);
         longest.map_or(0, |&(silence, _)| silence).max(now - self.last)
@@ -49,7 +49,8 @@ impl Heard {
 }
 
 impl State {
-    /// What has become of the connection at `end`, where what was so at `since` may only be told by now.
+    /// Returns the facts about `end`. Silences that ended after `since` count, because they may be reported
+    /// late.
     pub(crate) fn fate(&self, end: EndId, since: u64) -> Fate {
         let Some(connection) = self.connections.get(&end.connection) else { return Fate::default() };
         let this = &connection.ends[end.side];

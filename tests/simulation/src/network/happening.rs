@@ -1,43 +1,43 @@
-//! What comes to pass at some time.
+//! The events on the network's timeline.
 
 use super::operations::OperationId;
 use super::{DriverId, EndId, RESEND, State};
 
-/// What comes to pass at some time.
+/// An event scheduled for a point in virtual time.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Happening {
-    /// Something gets to where it is on its way to, if the weather lets it through.
+    /// A packet reaches its destination, or is retransmitted later if that direction is blocked.
     Comes(News),
-    /// This end may have to ask whether the other machine is there.
+    /// The keepalive timer of an end fires.
     Wonders { end: EndId },
-    /// An operation that has become possible is carried out.
+    /// A ready operation is executed.
     CarriesOut(OperationId),
-    /// A driver learns that an operation has ended.
+    /// An operation's completion becomes visible to its driver.
     IsTold(OperationId),
-    /// The name server has an answer.
+    /// The name server answers a query.
     IsFound { question: u64 },
-    /// The wait of a driver ends, for no reason.
+    /// A driver wakes spuriously.
     Wakes(DriverId),
 }
 
-/// What is on its way.
+/// A packet in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum News {
-    /// What `from` sent gets to the other end.
+    /// Data or a FIN sent by `from`.
     Arrives { from: EndId },
-    /// The sender learns that there is room.
+    /// Tells the sender at `end` that buffer space is available.
     HasRoom { end: EndId },
-    /// The attempt to connect gets to the listener.
+    /// A connection request.
     Knocks { connection: u64 },
-    /// The one who connects gets the answer.
+    /// The answer to a connection request.
     Answered { connection: u64, refused: bool },
-    /// The other end of `from` learns of its reset.
+    /// A reset sent by `from`.
     Resets { from: EndId },
-    /// The sender learns what has got to the other end.
+    /// Tells the sender at `end` how many bytes were received.
     Acknowledges { end: EndId, up_to: u64 },
-    /// The machine at the other end of `from` is asked whether it is there.
+    /// A probe sent by `from` to check that the peer host is alive.
     Asks { from: EndId },
-    /// The one who asked learns that it is.
+    /// The answer to a probe sent by `end`.
     Replies { end: EndId },
 }
 
@@ -69,7 +69,7 @@ impl State {
             News::Arrives { from } | News::Resets { from } | News::Asks { from } => {
                 (from.connection, from.side)
             }
-            // News of what the peer has read, and answers, come from there.
+            // These packets name their receiver, so the sender is the other end.
             News::HasRoom { end } | News::Acknowledges { end, .. } | News::Replies { end } => {
                 (end.connection, 1 - end.side)
             }

@@ -1,5 +1,7 @@
-//! A network that exists only in memory, with its clock: bytes are under way for a time that the
-//! seed says, and everything that becomes ready is told once.
+//! An in-memory network with a virtual clock. The seed decides every delay, short read and completion order.
+//!
+//! [`State`] plays the kernel of every host: TCP, the I/O operations behind each driver, and DNS. Its methods
+//! are grouped in sections by topic. The submodules hold the types that it is built from.
 
 mod acknowledging;
 mod connecting;
@@ -42,23 +44,23 @@ use super::plan::REPLICAS;
 use super::trace::Trace;
 use replink_tests::random::Random;
 
-/// Nanoseconds of virtual time.
+/// One millisecond, in nanoseconds of virtual time.
 pub(super) const MILLISECOND: u64 = 1_000_000;
-/// Nanoseconds of virtual time.
+/// One second, in nanoseconds of virtual time.
 pub(super) const SECOND: u64 = 1_000 * MILLISECOND;
 
-/// How long after bytes that did not get through they are sent again.
+/// The retransmission interval for packets that did not get through.
 const RESEND: u64 = 150 * MILLISECOND;
 
-/// A machine: one of the replicas', or an attacker's.
+/// A machine that runs a replica or an attacker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct HostId(pub(super) u8);
 
-/// One life of a replica. Never given twice.
+/// One run of a replica, from start to exit. IDs are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ProcessId(pub(super) u32);
 
-/// What peers know a process by. One that takes over from another has the same.
+/// How peers identify a process. A hand-off passes the identity on to the successor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Identity {
     pub(super) replica: ReplicaId,
@@ -66,7 +68,7 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// That of a process which is no copy of another one.
+    /// Returns a fresh identity for `process`.
     pub(super) fn new(replica: ReplicaId, process: ProcessId) -> Self {
         Self { replica, incarnation: 1_000 + u64::from(process.0) }
     }
@@ -76,7 +78,7 @@ impl Identity {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct DriverId(pub(super) usize);
 
-/// One end of a connection: 0 connected, 1 accepted.
+/// One end of a connection. Side 0 dialed and side 1 accepted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct EndId {
     pub(super) connection: u64,
@@ -90,11 +92,11 @@ impl EndId {
     }
 }
 
-/// The network, for all drivers.
+/// A shared handle to the network.
 #[derive(Clone, Debug)]
 pub(super) struct Network(Arc<Mutex<State>>);
 
-/// Everything there is.
+/// The clock and the state of all hosts.
 #[derive(Debug)]
 pub(super) struct State {
     now: u64,
@@ -108,35 +110,35 @@ pub(super) struct State {
     next_connection: u64,
     listeners: BTreeMap<HostId, Listener>,
     next_listener: u64,
-    /// Machines that answer nothing.
+    /// Hosts that are down and answer nothing.
     pub(super) dark: Vec<HostId>,
     drivers: usize,
     tables: BTreeMap<DriverId, Table>,
     registrations: u64,
     blocks: BTreeMap<ProcessId, Blocks>,
-    /// What the processes' drivers watch: a link's number is its token.
+    /// The end registered under each token. A link's ID is its token.
     tokens: BTreeMap<(ProcessId, Token), EndId>,
     capacity: usize,
-    /// What a driver would not take.
+    /// Ends that a driver failed to register.
     turned_down: BTreeSet<EndId>,
-    /// Streams in the hands of each process.
+    /// The number of sockets that each process holds.
     held: BTreeMap<ProcessId, usize>,
-    /// Whom each process is known as.
+    /// The identity of each process.
     identities: BTreeMap<ProcessId, Identity>,
     /// The first bytes of both directions of connections between replicas.
     pub(super) overheard: Vec<[Vec<u8>; 2]>,
     names: Names,
-    /// Whoever is on the way.
+    /// The on-path observer and tamperer.
     pub(super) path: Path,
-    /// What is broken on purpose.
+    /// The deliberate defect of this run, if any.
     pub(super) defect: Option<Defect>,
 }
 
-/// Where connections wait to be accepted.
+/// A listening socket and its backlog.
 #[derive(Debug)]
 struct Listener {
     number: u64,
-    /// Processes that have it open: two while one takes over from the other.
+    /// The number of processes that have it open: two during a hand-off.
     holders: usize,
     process: Option<ProcessId>,
     backlog: VecDeque<u64>,
@@ -183,12 +185,12 @@ impl Network {
     }
 }
 
-/// Where replica or attacker `host` is.
+/// Returns the initial address of `host`.
 pub(super) fn address_of(host: HostId) -> SocketAddr {
     (Ipv4Addr::new(10, 0, 0, host.0 + 1), 7400).into()
 }
 
-/// Who is at `address`.
+/// Returns the host that `address` belongs to.
 pub(super) fn host_at(address: SocketAddr) -> HostId {
     match address {
         SocketAddr::V4(address) => HostId(address.ip().octets()[3] - 1),
@@ -196,7 +198,7 @@ pub(super) fn host_at(address: SocketAddr) -> HostId {
     }
 }
 
-/// All directions between `host` and other replicas, those of one pair first.
+/// Returns both directions between `host` and each other replica, grouped by pair.
 pub(super) fn host_pairs(host: HostId) -> Vec<(HostId, HostId)> {
     let others = (1..REPLICAS).map(|step| HostId((host.0 + step) % REPLICAS));
     others.flat_map(|other| [(host, other), (other, host)]).collect()
@@ -211,7 +213,7 @@ impl State {
         self.base + Duration::from_nanos(self.now)
     }
 
-    /// Whether this is broken on purpose.
+    /// Whether this run has `defect`.
     pub(super) fn has(&self, defect: Defect) -> bool {
         self.defect == Some(defect)
     }
@@ -220,14 +222,15 @@ impl State {
         self.trace.note(self.now, what);
     }
 
-    /// When the next thing happens.
+    /// Returns the time of the next scheduled event.
     pub(super) fn next(&self) -> Option<u64> {
         self.timeline.first_key_value().map(|(&(at, _), _)| at)
     }
 
-    /// Time goes on, to no later than [`State::next`].
+    /// Advances the clock to `to` and handles the events that are due. `to` should not be after
+    /// [`State::next`].
     pub(super) fn advance(&mut self, to: u64) {
-        assert!(to >= self.now, "time goes on");
+        assert!(to >= self.now, "time must not go backwards");
         self.now = to;
         while let Some(entry) = self.timeline.first_entry().filter(|entry| entry.key().0 <= to) {
             let happening = entry.remove();
@@ -235,7 +238,7 @@ impl State {
         }
     }
 
-    /// Time goes on to `until`, and nobody looks at what happens.
+    /// Advances the clock to `until`, event by event, without polling any driver.
     #[cfg(test)]
     pub(super) fn advance_to(&mut self, until: u64) {
         while let Some(next) = self.next().filter(|&next| next <= until) {
@@ -254,7 +257,7 @@ impl State {
         }
     }
 
-    /// Whether the shard of `driver` has something to look at.
+    /// Whether the shard of `driver` needs to be polled.
     pub(super) fn is_due(&self, driver: DriverId) -> bool {
         self.tables.get(&driver).is_some_and(Table::is_due)
     }
@@ -266,49 +269,49 @@ impl State {
         }
     }
 
-    /// An end is in no driver's hands any more.
+    /// Stops reporting readiness of `end` to its driver.
     fn unwatch(&mut self, end: EndId) {
         if let Some(connection) = self.connections.get_mut(&end.connection) {
             connection.ends[end.side].watched = None;
         }
     }
 
-    /// The end that a process watched last under this token.
+    /// Returns the end that `process` last registered under `token`.
     pub(super) fn end_of(&self, process: ProcessId, token: Token) -> Option<EndId> {
         self.tokens.get(&(process, token)).copied()
     }
 
-    /// Who is at an end: the process, unless it is an attacker.
+    /// Returns the process that owns `end`, or `None` for an attacker or an unaccepted connection.
     pub(super) fn process_at(&self, end: EndId) -> Option<ProcessId> {
         self.connections.get(&end.connection)?.ends[end.side].process
     }
 
-    /// The last process that was given `end` by another one.
+    /// Returns the last process that received `end` in a hand-off.
     pub(super) fn given_to(&self, end: EndId) -> Option<ProcessId> {
         self.connections.get(&end.connection)?.ends[end.side].given_to
     }
 
-    /// Where an end is.
+    /// Returns the local address of `end`.
     fn address_at(&self, end: EndId) -> SocketAddr {
         self.connections[&end.connection].ends[end.side].address
     }
 
-    /// Which machine an end is on.
+    /// Returns the host that `end` is on.
     pub(super) fn host_of(&self, end: EndId) -> Option<HostId> {
         self.connections.get(&end.connection).map(|connection| connection.ends[end.side].host)
     }
 
-    /// `process` is known as this one.
+    /// Records the identity of `process`.
     pub(super) fn identify(&mut self, process: ProcessId, identity: Identity) {
         self.identities.insert(process, identity);
     }
 
-    /// Whom `process` is known as.
+    /// Returns the identity of `process`.
     pub(super) fn identity(&self, process: ProcessId) -> Identity {
         self.identities[&process]
     }
 
-    /// `process` gets a socket of this end as well, and goes on with the connection.
+    /// Gives `process` a duplicate socket for `end` and makes it the owner.
     pub(super) fn share(&mut self, end: EndId, process: ProcessId) {
         if let Some(connection) = self.connections.get_mut(&end.connection) {
             let this = &mut connection.ends[end.side];
@@ -318,33 +321,33 @@ impl State {
         self.take_hold(process);
     }
 
-    /// `process` has one more stream in its hands.
+    /// Counts one more socket held by `process`.
     pub(super) fn take_hold(&mut self, process: ProcessId) {
         *self.held.entry(process).or_default() += 1;
     }
 
-    /// `process` has dropped a stream.
+    /// Counts a socket dropped by `process`.
     pub(super) fn let_go(&mut self, process: ProcessId) {
         *self.held.entry(process).or_default() -= 1;
     }
 
-    /// Streams in the hands of `process`.
+    /// Returns the number of sockets that `process` holds.
     pub(super) fn held_by(&self, process: ProcessId) -> usize {
         self.held.get(&process).copied().unwrap_or(0)
     }
 
-    /// Connections of `process` whose end is still open at its side.
+    /// Returns the number of connection ends owned by `process` that are still open.
     pub(super) fn left_of(&self, process: ProcessId) -> usize {
         let ends = self.connections.values().flat_map(|connection| &connection.ends);
         ends.filter(|end| end.process == Some(process) && !end.gone).count()
     }
 
-    /// Bytes that one direction of a connection holds.
+    /// Returns the buffer size of one direction of a connection, in bytes.
     pub(super) fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Connections between two replicas that both hold, as a reset would find them.
+    /// Returns the established connections that a replica holds at both ends.
     pub(super) fn established(&self) -> Vec<u64> {
         let whole = |connection: &&Connection| {
             connection.progress == Progress::Connected

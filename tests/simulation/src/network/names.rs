@@ -1,4 +1,4 @@
-//! The name server, and where the replicas are that it is asked for.
+//! The simulated name server's state, and the current address of each host.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,20 +11,20 @@ use replink_transport::node::ResolverAnswer;
 use super::happening::Happening;
 use super::{HostId, ProcessId, State, address_of};
 
-/// What the name server does just now.
+/// The name server's current behaviour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NameServer {
     Answers,
-    /// Answers wait until this is over.
+    /// Queries stay pending until the behaviour changes.
     Hangs,
-    /// It says that there is no such name.
+    /// Queries fail with "not found".
     Fails,
 }
 
-/// What processes have asked the name server, and where machines are.
+/// Pending DNS queries and answers, and the hosts' locations.
 #[derive(Default)]
 pub(super) struct Names {
-    /// How often each machine has moved.
+    /// How many times each host has changed address.
     moves: BTreeMap<HostId, u8>,
     asked: BTreeMap<u64, Question>,
     next: u64,
@@ -37,29 +37,29 @@ struct Question {
     answer: ResolverAnswer,
 }
 
-/// An answer, and whom to give it to: not while the network is locked.
+/// A callback and its result. The callback must not run while the network is locked.
 pub(crate) type Answered = (ResolverAnswer, io::Result<Vec<SocketAddr>>);
 
-/// The name of `host`, which stands for wherever it is.
+/// Returns the DNS name of `host`.
 pub(crate) fn name_of(host: HostId) -> Address {
     format!("replica-{}.example:7400", host.0).parse().unwrap()
 }
 
-/// Nobody has ever been here.
+/// A move count that no host reaches, used to build an address that never answers.
 const NOWHERE: u8 = 99;
 
 impl State {
-    /// Where `host` is just now.
+    /// Returns the current address of `host`.
     pub(crate) fn address_now(&self, host: HostId) -> SocketAddr {
         moved(host, self.names.moves.get(&host).copied().unwrap_or(0))
     }
 
-    /// `host` is somewhere else from here on.
+    /// Gives `host` a new address.
     pub(crate) fn move_host(&mut self, host: HostId) {
         *self.names.moves.entry(host).or_default() += 1;
     }
 
-    /// `process` wants to know what `name` stands for.
+    /// Starts resolving `name` for `process`.
     pub(crate) fn look_up(&mut self, process: ProcessId, name: &Address, answer: ResolverAnswer) {
         let host = (0..=u8::MAX).map(HostId).find(|&host| name_of(host) == *name).unwrap();
         self.names.next += 1;
@@ -69,7 +69,7 @@ impl State {
         self.schedule(at, Happening::IsFound { question: number });
     }
 
-    /// The name server has an answer, unless something is wrong with it.
+    /// Answers query `number`, or retries later if the name server hangs.
     pub(super) fn find_name(&mut self, number: u64) {
         if self.weather.names == NameServer::Hangs {
             let again = self.now + super::RESEND;
@@ -77,24 +77,24 @@ impl State {
         }
         let Some(Question { host, answer, .. }) = self.names.asked.remove(&number) else { return };
         let mut found = vec![self.address_now(host)];
-        // Perhaps also where it is not.
+        // Sometimes add a dead address to the answer.
         if self.random.once_in(4) {
-            self.trace.count("a name also leads nowhere");
+            self.trace.count("dns: answer includes a dead address");
             found.insert(self.random.below(2), moved(host, NOWHERE));
         }
         let fails = self.weather.names == NameServer::Fails;
-        self.trace.count(if fails { "a name is not found" } else { "a name is found" });
+        self.trace.count(if fails { "dns: not found" } else { "dns: answer" });
         let result = if fails { Err(Self::error(io::ErrorKind::NotFound)) } else { Ok(found) };
         self.names.answered.push((answer, result));
     }
 
-    /// What the name server has said since this was asked last.
+    /// Takes the answers produced since the last call.
     pub(crate) fn take_answers(&mut self) -> Vec<Answered> {
         std::mem::take(&mut self.names.answered)
     }
 
-    /// Nobody waits for the answers to `process` any more. They hold what is not to be dropped while the network is
-    /// locked.
+    /// Cancels the queries of `process`. Returns their callbacks, which must not be dropped while the network
+    /// is locked.
     pub(crate) fn forget_questions(&mut self, process: ProcessId) -> Vec<ResolverAnswer> {
         let asked = std::mem::take(&mut self.names.asked).into_iter();
         let (its, others): (Vec<_>, Vec<_>) = asked.partition(|(_, question)| question.process == process);

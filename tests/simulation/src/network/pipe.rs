@@ -1,31 +1,31 @@
-//! One direction of a connection: what is under way, and what has arrived and waits to be read.
+//! One direction of a connection: the bytes in flight, and those that have arrived but are unread.
 
 use std::collections::VecDeque;
 
 use super::acknowledging::Acknowledged;
 
-/// What is on its way.
+/// A segment in flight.
 #[derive(Debug)]
 pub(super) enum Item {
     Bytes(Vec<u8>),
-    /// The end of the direction.
+    /// The end of the stream.
     Fin,
 }
 
 #[derive(Debug)]
 pub(super) struct Pipe {
-    /// Arrival times never go down: bytes do not overtake each other.
+    /// Segments with their arrival times, which never decrease, so bytes stay in order.
     pub(super) in_flight: VecDeque<(u64, Item)>,
     pub(super) flying: usize,
     pub(super) arrived: VecDeque<u8>,
     pub(super) capacity: usize,
-    /// Whether nothing more is sent.
+    /// Whether the sender has closed this direction.
     pub(super) ended: bool,
-    /// Whether the reader gets to the end behind what has arrived.
+    /// Whether the FIN has arrived. The reader sees it after the bytes in `arrived`.
     pub(super) end_arrived: bool,
-    /// Whether the sender has met a full pipe, and wants to know when there is room.
+    /// Whether the sender found the pipe full and is waiting for a window update.
     pub(super) wants_room: bool,
-    /// What was sent first, as an eavesdropper keeps it.
+    /// The start of the stream, as captured by an eavesdropper.
     pub(super) overheard: Vec<u8>,
     pub(super) acknowledged: Acknowledged,
 }
@@ -52,7 +52,7 @@ impl Pipe {
         self.capacity.saturating_sub(self.flying + self.arrived.len())
     }
 
-    /// `bytes` go on their way.
+    /// Puts `bytes` in flight.
     pub(super) fn send(&mut self, bytes: Vec<u8>, arrival: u64) {
         let kept = (OVERHEARD_MAX - self.overheard.len()).min(bytes.len());
         self.overheard.extend_from_slice(&bytes[..kept]);
@@ -61,7 +61,7 @@ impl Pipe {
         self.in_flight.push_back((self.not_before(arrival), Item::Bytes(bytes)));
     }
 
-    /// The end goes on its way.
+    /// Puts a FIN in flight.
     pub(super) fn end(&mut self, arrival: u64) {
         self.ended = true;
         self.in_flight.push_back((self.not_before(arrival), Item::Fin));
@@ -75,7 +75,7 @@ impl Pipe {
         arrival.max(self.last_arrival())
     }
 
-    /// Takes what is due at `now` out of the air. What the receiver then has is up to the caller.
+    /// Removes and returns the segments that are due at `now`. The caller delivers them.
     pub(super) fn land(&mut self, now: u64) -> Vec<Item> {
         let mut landed = Vec::new();
         while self.in_flight.front().is_some_and(|&(at, _)| at <= now) {
@@ -89,7 +89,7 @@ impl Pipe {
         landed
     }
 
-    /// Everything that the reader has not read is lost.
+    /// Discards everything that has not been read.
     pub(super) fn lose(&mut self) {
         self.in_flight.clear();
         self.flying = 0;

@@ -10,12 +10,9 @@ use crate::defects::Defect;
 use crate::rules::SEAM;
 
 impl State {
-    /// Writes what there is room for, as any thread may.
+    /// Writes directly to the socket, bypassing the driver, as any thread may do.
     pub(crate) fn write_directly(&mut self, end: EndId, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        assert!(
-            !self.is_sending(end),
-            "{SEAM}: {end:?} is written to while a send is under way, which may go on"
-        );
+        assert!(!self.is_sending(end), "{SEAM}: {end:?} is written to while a send is in flight");
         if self.random.once_in(50) {
             self.trace.count("write is interrupted");
             return Err(Self::error(io::ErrorKind::Interrupted));
@@ -23,7 +20,7 @@ impl State {
         self.write(end, slices)
     }
 
-    /// Writes what there is room for.
+    /// Writes as many bytes as fit, or sometimes fewer.
     pub(crate) fn write(&mut self, end: EndId, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let (arrival, is_unnoticed) = (self.after_delay(), self.has(Defect::ChangeUnnoticed));
         let Some(connection) = self.connections.get_mut(&end.connection) else {
@@ -54,7 +51,7 @@ impl State {
             taken = self.random.between(1, taken);
         }
         if taken < given {
-            // A short write: whoever tries on finds it full, or not.
+            // After a short write, a retry may or may not find the pipe full.
             pipe.wants_room = true;
             self.trace.count("short write");
         }
@@ -73,11 +70,11 @@ impl State {
         Ok(taken)
     }
 
-    /// What of all that has arrived the next read gives, up to `max`: perhaps not all of it.
+    /// Returns the length of the next read, up to `max`. It may be less than what has arrived.
     pub(crate) fn readable(&mut self, end: EndId, max: usize) -> io::Result<usize> {
         let Some(connection) = self.connections.get_mut(&end.connection) else { return Ok(0) };
         let (this, pipe) = (&connection.ends[end.side], &connection.pipes[1 - end.side]);
-        // What has arrived before the end of a connection comes first; a reset has left nothing.
+        // Buffered data is read before an error is reported. A reset has already discarded it.
         if let Some(kind) = this.failed.filter(|_| pipe.arrived.is_empty()) {
             return Err(Self::error(kind));
         }
@@ -98,7 +95,7 @@ impl State {
         Ok(available)
     }
 
-    /// The first `len` bytes that have arrived are taken by `take`, which says how many it took.
+    /// Passes the first `len` unread bytes to `take`, and consumes as many as it returns.
     pub(crate) fn read(&mut self, end: EndId, len: usize, take: impl FnOnce(&[u8]) -> usize) -> usize {
         let Some(connection) = self.connections.get_mut(&end.connection) else { return 0 };
         let pipe = &mut connection.pipes[1 - end.side];
@@ -115,7 +112,7 @@ impl State {
         taken
     }
 
-    /// Ends the direction to the peer.
+    /// Shuts down the sending direction.
     pub(crate) fn finish(&mut self, end: EndId) {
         let arrival = self.after_delay();
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
@@ -128,8 +125,9 @@ impl State {
         self.schedule(at, News::Arrives { from: end });
     }
 
-    /// Ends both directions. Where something waits unread that is a reset, and what is under way is lost; so it is
-    /// now and then where nothing does, for something may come yet, unless the other end has ended its direction.
+    /// Shuts down both directions. This resets the connection, losing data in flight, if there is unread
+    /// data. It sometimes does so without unread data too, because more may arrive unless the peer has sent
+    /// its FIN.
     pub(crate) fn shutdown(&mut self, end: EndId) {
         let roughly = self.random.once_in(4);
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
@@ -148,7 +146,7 @@ impl State {
         }
     }
 
-    /// The end is in nobody's hands any more.
+    /// Closes `end`.
     pub(crate) fn close(&mut self, end: EndId) {
         self.shutdown(end);
         self.unwatch(end);
@@ -162,7 +160,7 @@ impl State {
         }
     }
 
-    /// A reset goes to the other end; what was under way there is lost.
+    /// Sends a reset to the other end, which then loses the data in flight to it.
     pub(crate) fn send_reset(&mut self, from: EndId) {
         let at = self.after_delay();
         let Some(connection) = self.connections.get_mut(&from.connection) else { return };
@@ -172,14 +170,14 @@ impl State {
         self.schedule(at, News::Resets { from });
     }
 
-    /// Someone on the way resets a connection for both ends.
+    /// Resets both ends of a connection, as a middlebox might.
     pub(crate) fn cut(&mut self, connection: u64) {
         for side in 0..2 {
             self.suffer_reset(EndId { connection, side });
         }
     }
 
-    /// A reset has come.
+    /// Handles a reset that arrives at `end`.
     pub(super) fn suffer_reset(&mut self, end: EndId) {
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
         connection.pipes[1 - end.side].lose();
@@ -190,7 +188,7 @@ impl State {
         self.report(end, true, true);
     }
 
-    /// Something has come from `from`.
+    /// Delivers the segments from `from` that are due.
     pub(super) fn arrive(&mut self, from: EndId) {
         let (now, to) = (self.now, from.peer());
         let strictly = self.random.once_in(2);
@@ -199,7 +197,7 @@ impl State {
         let end = &connection.ends[to.side];
         if end.gone || end.shut || end.failed.is_some() {
             let bytes = landed.iter().any(|item| matches!(item, Item::Bytes(_)));
-            // One that was reset has told its peer, or was told by it.
+            // If this end was reset, the peer already knows.
             let knows = end.failed == Some(io::ErrorKind::ConnectionReset);
             if bytes && !knows && !self.dark.contains(&end.host) {
                 self.send_reset(to);
@@ -218,7 +216,7 @@ impl State {
                 Item::Fin => pipe.end_arrived = true,
             }
         }
-        // What is ready does not become ready; a system may say so all the same.
+        // An already readable socket produces no new edge, but a kernel may report one anyway.
         if connection.is_readable(to.side) && !(was_ready && strictly) {
             self.report(to, true, false);
         }
@@ -226,18 +224,18 @@ impl State {
         self.acknowledge(from, false);
     }
 
-    /// When something last came to `end`.
+    /// Returns when `end` last received a sign of liveness.
     pub(crate) fn heard(&self, end: EndId) -> Option<u64> {
         self.connections.get(&end.connection).map(|connection| connection.ends[end.side].heard.last)
     }
 
-    /// How many bytes were written at `end`, once it is closed.
+    /// Returns the number of bytes written at `end`, once it is closed.
     pub(crate) fn written(&self, end: EndId) -> Option<u64> {
         let end = &self.connections.get(&end.connection)?.ends[end.side];
         end.gone.then_some(end.written)
     }
 
-    /// The process is no more. What it held is reset, or falls silent.
+    /// Kills `process`. Its connections are closed or, if `silently`, just stop responding.
     pub(crate) fn kill(&mut self, process: ProcessId, silently: bool) {
         let held = |id: u64, connection: &super::Connection| {
             let sides = (0..2).filter(|&side| connection.ends[side].process == Some(process));
@@ -258,7 +256,7 @@ impl State {
         }
         let listener = self.listeners.iter_mut().find(|(_, listener)| listener.process == Some(process));
         if let Some((&host, listener)) = listener {
-            listener.holders = 1; // whoever was to have it next does not come to it
+            listener.holders = 1; // a successor will never receive it
             let number = listener.number;
             self.close_listener(host, number);
         }

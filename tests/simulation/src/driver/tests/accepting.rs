@@ -1,12 +1,14 @@
+//! Tests of accepting connections.
+
 use super::*;
 use crate::network::AcceptError;
 
-/// So many attempts to connect.
+/// Starts `count` connection attempts.
 fn knock(world: &mut World, count: u64) -> Vec<Registration> {
     (0..count).map(|number| world.drivers[NEAR].connect(Token(100 + number), far(), None).unwrap()).collect()
 }
 
-/// What was accepted for so long.
+/// Runs for `nanos` and returns the accept results.
 fn accepted(world: &mut World, nanos: u64) -> Vec<io::Result<SimSocket>> {
     let accepted = |(_, ended)| match ended {
         Completion::Accepted { token: LISTENER, result } => Some(result.map(|(socket, _)| socket)),
@@ -16,14 +18,14 @@ fn accepted(world: &mut World, nanos: u64) -> Vec<io::Result<SimSocket>> {
 }
 
 #[test]
-fn no_more_are_accepted_than_there_is_room_for() {
-    for_seeds(50, &["accept: no room, some wait"], |world| {
+fn accept_stops_at_its_limit() {
+    for_seeds(50, &["accept: limit reached with a backlog"], |world| {
         let (_listener, _listening) = world.listen(3);
         let _near = knock(world, 10);
         assert_eq!(accepted(world, SECOND).len(), 3);
         world.drivers[FAR].accept(LISTENER, 2);
         world.drivers[FAR].accept(LISTENER, 0);
-        // Perhaps some came in between.
+        // Some connections may have been accepted between the two calls.
         let between = accepted(world, SECOND).len();
         assert!(between <= 2);
         world.drivers[FAR].accept(LISTENER, 100);
@@ -34,7 +36,7 @@ fn no_more_are_accepted_than_there_is_room_for() {
 }
 
 #[test]
-fn the_address_is_that_of_the_one_who_connects() {
+fn accept_reports_the_dialers_address() {
     for_seeds(5, &[], |world| {
         let (_listener, _listening) = world.listen(1);
         let _near = knock(world, 1);
@@ -48,20 +50,20 @@ fn the_address_is_that_of_the_one_who_connects() {
 }
 
 #[test]
-fn a_full_backlog_keeps_the_others_waiting_outside() {
+fn a_full_backlog_delays_further_connections() {
     for_seeds(20, &["backlog is full"], |world| {
         let (_listener, _listening) = world.listen(0);
         let _near = knock(world, 30);
         assert_eq!(accepted(world, 10 * MILLISECOND).len(), 0);
         world.drivers[FAR].accept(LISTENER, 100);
         let came = accepted(world, 10 * SECOND).len();
-        // Some of those outside have given up.
+        // Some dialers outside the backlog have stopped retrying.
         assert!((16..=30).contains(&came), "{came}");
     });
 }
 
 #[test]
-fn failures_count_as_connections_do() {
+fn failed_accepts_count_towards_the_limit() {
     for error in [AcceptError::OutOfFiles, AcceptError::Aborted] {
         for_seeds(30, &[], |world| {
             world.network.lock().weather.lateness = (0, 1);
@@ -78,7 +80,7 @@ fn failures_count_as_connections_do() {
 }
 
 #[test]
-fn what_was_accepted_and_not_taken_is_closed_with_its_listener() {
+fn untaken_accepts_are_closed_with_their_listener() {
     for_seeds(50, &["accepted and not taken"], |world| {
         let (listener, listening) = world.listen(100);
         let near = knock(world, 4);
@@ -92,7 +94,7 @@ fn what_was_accepted_and_not_taken_is_closed_with_its_listener() {
             if let Completion::Connected { token, result: Ok(_socket) } = ended {
                 world.drivers[NEAR].receive(token, None, 1);
                 let Some((NEAR, Completion::Received { result, .. })) = world.run(SECOND).pop() else {
-                    panic!("the connection goes on");
+                    panic!("the connection is still open");
                 };
                 assert!(!matches!(result, Ok(1..)), "{result:?}");
             }
@@ -103,7 +105,7 @@ fn what_was_accepted_and_not_taken_is_closed_with_its_listener() {
 }
 
 #[test]
-fn a_listener_may_be_registered_anew() {
+fn a_listener_can_be_registered_again() {
     for_seeds(20, &[], |world| {
         let (listener, listening) = world.listen(0);
         let _near = knock(world, 3);

@@ -1,8 +1,10 @@
+//! Tests of outgoing connections.
+
 use replink_transport::driver::Socket;
 
 use super::*;
 
-/// The ends of attempts to connect.
+/// Extracts the results of connection attempts.
 fn connected(all: Vec<(usize, Ended)>) -> Vec<(Token, io::Result<SimSocket>)> {
     let connected = |(_, ended)| match ended {
         Completion::Connected { token, result } => Some((token, result)),
@@ -12,8 +14,8 @@ fn connected(all: Vec<(usize, Ended)>) -> Vec<(Token, io::Result<SimSocket>)> {
 }
 
 #[test]
-fn a_connection_is_made_and_registered_already() {
-    for_seeds(50, &["completion comes late", "operation carried out late"], |world| {
+fn a_new_connection_is_already_registered() {
+    for_seeds(50, &["completion comes late", "operation executed late"], |world| {
         let (_listener, _listening) = world.listen(1);
         let registration = world.drivers[NEAR].connect(Token(7), far(), None).unwrap();
         let ends = world.run(SECOND);
@@ -29,7 +31,7 @@ fn a_connection_is_made_and_registered_already() {
 }
 
 #[test]
-fn where_nobody_listens_it_is_refused() {
+fn connecting_without_a_listener_is_refused() {
     for_seeds(20, &["connection refused"], |world| {
         let registration = world.drivers[NEAR].connect(Token(7), far(), None).unwrap();
         let ends = connected(world.run(SECOND));
@@ -69,7 +71,7 @@ fn a_host_dials_from_its_own_address_only() {
 }
 
 #[test]
-fn an_attempt_that_is_never_answered_can_be_given_up() {
+fn an_unanswered_attempt_can_be_cancelled() {
     for_seeds(20, &["connect is never answered"], |world| {
         let (_listener, _listening) = world.listen(5);
         world.network.lock().weather.swallows = 1;
@@ -81,25 +83,25 @@ fn an_attempt_that_is_never_answered_can_be_given_up() {
 }
 
 #[test]
-fn an_attempt_that_is_given_up_makes_no_connection() {
+fn a_cancelled_attempt_leaves_no_connection() {
     for_seeds(100, &[], |world| {
         let (_listener, _listening) = world.listen(5);
         let registration = world.drivers[NEAR].connect(Token(7), far(), None).unwrap();
         let wait = world.random.below(10) as u64 * MILLISECOND / 2;
-        // What has ended is not taken; the registration is gone before.
+        // Drop the registration before any completion is taken.
         let until = world.network.lock().now() + wait;
         world.network.lock().advance_to(until);
         drop(registration);
         let accepted = world.run(SECOND);
         assert!(accepted.iter().all(|(_, ended)| matches!(ended, Completion::Accepted { .. })));
-        // Where it was accepted all the same, its end has come.
+        // If the peer accepted the connection anyway, it must see it closed.
         for (_, ended) in accepted {
             let Completion::Accepted { result, .. } = ended else { continue };
             let socket = result.unwrap().0;
             let _registration = world.drivers[FAR].register(CONNECTION, &socket).unwrap();
             world.drivers[FAR].receive(CONNECTION, None, 10);
             let Some((FAR, Completion::Received { result, .. })) = world.run(SECOND).pop() else {
-                panic!("the connection goes on");
+                panic!("the connection is still open");
             };
             assert!(!matches!(result, Ok(1..)), "{result:?}");
         }
@@ -108,7 +110,7 @@ fn an_attempt_that_is_given_up_makes_no_connection() {
 }
 
 #[test]
-fn one_that_knocks_at_a_dark_door_gets_in_when_there_is_light() {
+fn an_attempt_succeeds_once_a_partition_heals() {
     for_seeds(20, &[], |world| {
         let (_listener, _listening) = world.listen(5);
         world.network.lock().weather.blocked.insert((host_id(NEAR), host_id(FAR)));

@@ -1,4 +1,4 @@
-//! Registrations that are dropped with operations under way.
+//! Tests of dropping registrations that have operations in flight.
 
 use bytes::Bytes;
 use replink_transport::memory::SendBatch;
@@ -10,26 +10,26 @@ fn batch(len: usize) -> SendBatch {
 }
 
 #[test]
-fn nobody_gets_what_was_under_way() {
-    for_seeds(200, &["dropped with operations under way"], |world| {
+fn dropping_a_registration_discards_its_operations() {
+    for_seeds(200, &["dropped with operations in flight"], |world| {
         let [near, far] = world.connect();
         for (index, _) in [&near, &far].into_iter().enumerate() {
             let len = world.random.between(1, 400_000);
             world.drivers[index].send(CONNECTION, batch(len));
             world.receive(index, CONNECTION);
         }
-        // Things happen, and nobody looks, or some wait and take a part.
+        // Let the network progress without taking completions.
         let until = world.network.lock().now() + world.random.below(10) as u64 * MILLISECOND;
         world.network.lock().advance_to(until);
         if world.random.once_in(2) {
             world.drivers[FAR].wait(None, &mut Vec::new()).unwrap();
         }
         drop(far.registration);
-        assert!(world.drivers[FAR].is_busy(), "the next wait has something to do");
+        assert!(world.drivers[FAR].is_busy(), "the next wait must remove the registration");
         if world.random.once_in(2) {
             assert!(world.drivers[FAR].next().is_none());
         }
-        // The same name for the same socket, at once: what was under way is still none of its.
+        // Reuse the token for the same socket at once. The old operations must not complete under it.
         let again = world.drivers[FAR].register(CONNECTION, &far.socket).unwrap();
         for (index, ended) in world.run(10 * SECOND) {
             assert_eq!(index, NEAR, "{ended:?}");
@@ -45,7 +45,7 @@ fn nobody_gets_what_was_under_way() {
 }
 
 #[test]
-fn a_connection_is_closed_when_neither_its_owner_nor_a_driver_has_it() {
+fn a_connection_closes_once_socket_and_registration_are_dropped() {
     for_seeds(50, &[], |world| {
         let [near, far] = world.connect();
         world.drivers[FAR].receive(CONNECTION, None, 10);
@@ -59,7 +59,7 @@ fn a_connection_is_closed_when_neither_its_owner_nor_a_driver_has_it() {
             drop(near.registration);
         }
         let Some((FAR, Completion::Received { result, .. })) = world.run(SECOND).pop() else {
-            panic!("the other end has not heard of it");
+            panic!("the peer did not see the close");
         };
         assert!(!matches!(result, Ok(1..)), "{result:?}");
         drop(far);
@@ -69,7 +69,7 @@ fn a_connection_is_closed_when_neither_its_owner_nor_a_driver_has_it() {
 }
 
 #[test]
-fn a_driver_that_is_dropped_ends_all_that_it_has() {
+fn dropping_a_driver_ends_all_its_operations() {
     for_seeds(50, &[], |world| {
         let [near, far] = world.connect();
         let (_listener, _listening) = world.listen(3);
@@ -80,7 +80,7 @@ fn a_driver_that_is_dropped_ends_all_that_it_has() {
         world.network.lock().advance_to(until);
         let dropped = world.drivers.pop();
         drop(dropped);
-        // Registrations and sockets may live longer.
+        // Registrations and sockets may outlive the driver.
         drop(far);
         world.run(SECOND);
         drop(near);

@@ -1,5 +1,5 @@
-//! Drivers by hand: two or three of them, no node. Each test runs over many seeds, and each seed has drivers that go
-//! about their work in another way.
+//! Tests that call simulated drivers directly, without a node. Most run over many seeds, each of which gives
+//! the drivers different behaviour.
 
 mod accepting;
 mod connecting;
@@ -19,7 +19,7 @@ use crate::network::{HostId, MILLISECOND, Network, ProcessId, SECOND, address_of
 use crate::trace::{Coverage, Trace};
 use replink_tests::random::Random;
 
-/// The hosts of the drivers: who connects, and who accepts.
+/// Driver indexes: `NEAR` dials and `FAR` accepts.
 const NEAR: usize = 0;
 const FAR: usize = 1;
 
@@ -36,7 +36,7 @@ struct World {
     random: Random,
 }
 
-/// One end of a connection: where it is registered, and the socket.
+/// One end of a connection: its registration and its socket.
 struct Held {
     registration: Registration,
     socket: SimSocket,
@@ -57,7 +57,7 @@ impl World {
         (listener, registration)
     }
 
-    /// A connection, registered at both ends.
+    /// Establishes a connection that is registered at both ends.
     fn connect(&mut self) -> [Held; 2] {
         let _listening = self.listen(1);
         let near = self.drivers[NEAR].connect(CONNECTION, far(), None).unwrap();
@@ -74,7 +74,7 @@ impl World {
         [Held { registration: near, socket: connected }, Held { registration: far, socket: accepted }]
     }
 
-    /// Lets things happen for so long, and returns what has ended where.
+    /// Runs for `nanos` and returns the completions with their driver indexes.
     fn run(&mut self, nanos: u64) -> Vec<(usize, Ended)> {
         let mut all = Vec::new();
         self.run_with(nanos, |world, index, ended| {
@@ -84,7 +84,7 @@ impl World {
         all
     }
 
-    /// Lets things happen for so long, and does something with all that has ended.
+    /// Runs for `nanos` and passes each completion to `then`.
     fn run_with(&mut self, nanos: u64, mut then: impl FnMut(&mut Self, usize, Ended)) {
         let until = self.network.lock().now() + nanos;
         loop {
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// Each driver that has something to do waits and is asked for what has ended; whether any had.
+    /// Polls each driver that has work, and returns whether any had.
     fn turn(&mut self, then: &mut impl FnMut(&mut Self, usize, Ended)) -> bool {
         let mut any = false;
         for index in 0..self.drivers.len() {
@@ -119,7 +119,7 @@ impl World {
         any
     }
 
-    /// Begins to receive, in one of the ways that there are.
+    /// Starts a receive with a random limit and kind of memory.
     fn receive(&mut self, index: usize, token: Token) {
         let at_most = self.random.pick(&[1, 100, 5_000, 1_000_000]);
         let memory = match self.random.below(3) {
@@ -131,7 +131,7 @@ impl World {
     }
 }
 
-/// The bytes that a receive has brought. A block goes back.
+/// Returns the received bytes and recycles the block, if there is one.
 fn take(driver: &mut SimDriver, memory: ReceiveMemory, received: usize) -> Vec<u8> {
     let bytes = memory.received(received).collect::<Vec<_>>().concat();
     assert_eq!(bytes.len(), received);
@@ -153,7 +153,7 @@ fn far() -> SocketAddr {
     address_of(host_id(FAR))
 }
 
-/// Runs `test` with many seeds. All that is in `to_meet` has to have happened in one of them.
+/// Runs `test` with `count` seeds. Every coverage label in `to_meet` must occur in at least one run.
 fn for_seeds(count: u64, to_meet: &[&str], mut test: impl FnMut(&mut World)) {
     let mut met = Coverage::new();
     for seed in 0..count {
@@ -172,7 +172,7 @@ fn for_seeds(count: u64, to_meet: &[&str], mut test: impl FnMut(&mut World)) {
 struct SeedOnPanic(u64);
 
 impl Drop for SeedOnPanic {
-    #[expect(clippy::print_stderr, reason = "this is for whoever reads the failure")]
+    #[expect(clippy::print_stderr, reason = "prints the seed of a failing test")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("the seed was {}", self.0);

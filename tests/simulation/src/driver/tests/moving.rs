@@ -1,20 +1,20 @@
-//! Registrations that are released, and go on elsewhere.
+//! Tests of releasing a connection from one driver and registering it with another.
 
 use bytes::Bytes;
 use replink_transport::memory::SendBatch;
 
 use super::*;
 
-/// A third driver: another shard of the far process. And a fourth, of the near one.
+/// Added to `NEAR` or `FAR` to get the index of that process's second driver.
 const OTHER: usize = 2;
 
 struct Moving {
     all: Bytes,
     sent: usize,
     received: Vec<u8>,
-    /// Which driver has which end.
+    /// The driver that currently has each end.
     at: [usize; 2],
-    /// Whether a send is under way.
+    /// Whether a send is in flight.
     sends: bool,
 }
 
@@ -46,7 +46,7 @@ impl Moving {
         }
     }
 
-    /// The end of one side goes from its driver to the other one of its process.
+    /// Moves one end to the other driver of its process.
     fn move_end(&mut self, world: &mut World, side: usize, held: Held) -> Held {
         let from = self.at[side];
         let to = if from == side { side + OTHER } else { side };
@@ -77,7 +77,7 @@ impl Moving {
 
 #[test]
 fn a_connection_that_moves_loses_nothing_and_repeats_nothing() {
-    let to_meet = ["released with operations under way", "released with bytes that had come"];
+    let to_meet = ["released with operations in flight", "released with received bytes"];
     for_seeds(150, &to_meet, |world| {
         let [near, far] = world.connect();
         for host in [NEAR, FAR] {
@@ -92,7 +92,7 @@ fn a_connection_that_moves_loses_nothing_and_repeats_nothing() {
         for _ in 0..100 {
             let nanos = world.random.below(8) as u64 * MILLISECOND / 2;
             if world.random.once_in(3) {
-                // Things happen, and nobody looks.
+                // Let the network progress without taking completions.
                 let until = world.network.lock().now() + nanos;
                 world.network.lock().advance_to(until);
             } else {
@@ -103,12 +103,12 @@ fn a_connection_that_moves_loses_nothing_and_repeats_nothing() {
             ends[side] = Some(moving.move_end(world, side, held));
         }
         world.run_with(1_000 * SECOND, |world, index, ended| moving.ended(world, index, ended));
-        assert!(moving.received == moving.all, "other bytes, or {} only", moving.received.len());
+        assert!(moving.received == moving.all, "wrong or missing bytes: received {}", moving.received.len());
     });
 }
 
 #[test]
-fn a_release_without_anything_under_way_gives_nothing() {
+fn releasing_an_idle_connection_returns_nothing() {
     for_seeds(5, &[], |world| {
         let [near, far] = world.connect();
         let released = world.drivers[NEAR].release(near.registration);
@@ -119,7 +119,7 @@ fn a_release_without_anything_under_way_gives_nothing() {
 }
 
 #[test]
-fn an_attempt_or_a_listener_that_is_released_is_given_up() {
+fn releasing_an_attempt_or_a_listener_cancels_it() {
     for_seeds(20, &[], |world| {
         let (_listener, listening) = world.listen(5);
         let connecting = world.drivers[NEAR].connect(Token(7), far(), None).unwrap();

@@ -1,4 +1,4 @@
-//! A shard that breaks a rule of the seam ends the run.
+//! Tests that the simulated driver panics when a shard breaks the `Driver` contract.
 
 use bytes::Bytes;
 use replink_transport::GatherWrite;
@@ -11,8 +11,8 @@ fn batch() -> SendBatch {
 }
 
 #[test]
-#[should_panic(expected = "a second receive is begun on Token(1)")]
-fn one_receive_at_once() {
+#[should_panic(expected = "a second receive was started on Token(1)")]
+fn a_second_receive_panics() {
     let mut world = World::new(1);
     let _ends = world.connect();
     world.drivers[NEAR].receive(CONNECTION, None, 1);
@@ -20,8 +20,8 @@ fn one_receive_at_once() {
 }
 
 #[test]
-#[should_panic(expected = "a second send is begun on Token(1)")]
-fn one_send_at_once_until_it_is_taken() {
+#[should_panic(expected = "a second send was started on Token(1)")]
+fn a_second_send_panics_until_the_first_is_taken() {
     let mut world = World::new(1);
     let _ends = world.connect();
     world.drivers[NEAR].send(CONNECTION, batch());
@@ -31,13 +31,13 @@ fn one_send_at_once_until_it_is_taken() {
 
 #[test]
 #[should_panic(expected = "an operation on Token(9), which is not registered")]
-fn no_operation_on_what_is_not_registered() {
+fn an_operation_on_an_unregistered_token_panics() {
     World::new(1).drivers[NEAR].receive(Token(9), None, 1);
 }
 
 #[test]
 #[should_panic(expected = "an operation on Token(1), which is not registered")]
-fn no_operation_on_what_was_dropped() {
+fn an_operation_on_a_dropped_registration_panics() {
     let mut world = World::new(1);
     let [near, _far] = world.connect();
     drop(near.registration);
@@ -45,32 +45,32 @@ fn no_operation_on_what_was_dropped() {
 }
 
 #[test]
-#[should_panic(expected = "a receive on Token(7), which is no connection")]
-fn no_receive_before_the_connection_is_made() {
+#[should_panic(expected = "a receive on Token(7), which is not a connection")]
+fn a_receive_while_connecting_panics() {
     let mut world = World::new(1);
     let _registration = world.drivers[NEAR].connect(Token(7), far(), None).unwrap();
     world.drivers[NEAR].receive(Token(7), None, 1);
 }
 
 #[test]
-#[should_panic(expected = "a receive of nothing")]
-fn no_receive_of_nothing() {
+#[should_panic(expected = "a receive of zero bytes")]
+fn a_receive_of_zero_bytes_panics() {
     let mut world = World::new(1);
     let _ends = world.connect();
     world.drivers[NEAR].receive(CONNECTION, None, 0);
 }
 
 #[test]
-#[should_panic(expected = "a receive into no room")]
-fn no_receive_into_no_room() {
+#[should_panic(expected = "a receive into an empty buffer")]
+fn a_receive_into_an_empty_buffer_panics() {
     let mut world = World::new(1);
     let _ends = world.connect();
     world.drivers[NEAR].receive(CONNECTION, Some(ReceiveMemory::with_len(0)), 1);
 }
 
 #[test]
-#[should_panic(expected = "a send of nothing")]
-fn no_send_of_nothing() {
+#[should_panic(expected = "an empty send")]
+fn an_empty_send_panics() {
     let mut world = World::new(1);
     let _ends = world.connect();
     world.drivers[NEAR].send(CONNECTION, SendBatch::default());
@@ -78,7 +78,7 @@ fn no_send_of_nothing() {
 
 #[test]
 #[should_panic(expected = "Token(1) is registered twice")]
-fn no_token_twice() {
+fn registering_a_token_twice_panics() {
     let mut world = World::new(1);
     let [near, _far] = world.connect();
     let _again = world.drivers[NEAR].register(CONNECTION, &near.socket);
@@ -86,15 +86,15 @@ fn no_token_twice() {
 
 #[test]
 #[should_panic(expected = "is registered twice, the first time as")]
-fn no_connection_twice() {
+fn registering_a_connection_twice_panics() {
     let mut world = World::new(1);
     let [near, _far] = world.connect();
     let _again = world.drivers[NEAR].register(Token(8), &near.socket);
 }
 
 #[test]
-#[should_panic(expected = "is written to while a send is under way")]
-fn nobody_writes_between_the_bytes_of_a_batch() {
+#[should_panic(expected = "is written to while a send is in flight")]
+fn a_direct_write_during_a_send_panics() {
     let mut world = World::new(1);
     let [near, _far] = world.connect();
     world.drivers[NEAR].send(CONNECTION, batch());
@@ -102,8 +102,8 @@ fn nobody_writes_between_the_bytes_of_a_batch() {
 }
 
 #[test]
-#[should_panic(expected = "blocks are not given back")]
-fn blocks_are_given_back() {
+#[should_panic(expected = "blocks are not recycled")]
+fn leaking_blocks_panics() {
     let mut world = World::new(1);
     let [near, _far] = world.connect();
     let mut kept = Vec::new();
@@ -119,7 +119,7 @@ fn blocks_are_given_back() {
 
 #[test]
 #[should_panic(expected = "is not registered")]
-fn nothing_is_released_twice() {
+fn releasing_twice_panics() {
     let mut world = World::new(1);
     let [near, _far] = world.connect();
     let departures = std::sync::Arc::default();

@@ -1,3 +1,5 @@
+//! Tests of sending and receiving.
+
 use bytes::Bytes;
 use replink_transport::GatherWrite;
 use replink_transport::driver::Socket;
@@ -9,10 +11,10 @@ use super::*;
 /// Sends from the near end, receives at the far one, and compares.
 struct Transfer {
     all: Bytes,
-    /// How much has been given to a driver or written directly.
+    /// Bytes that the socket has accepted so far.
     sent: usize,
     received: Vec<u8>,
-    /// How either direction has ended.
+    /// The result that ended the transfer at the receiver. `near_end` is the sender's error.
     far_end: Option<io::Result<usize>>,
     near_end: Option<io::Error>,
 }
@@ -24,7 +26,7 @@ impl Transfer {
         Self { all, sent: 0, received: Vec::new(), far_end: None, near_end: None }
     }
 
-    /// Sends what comes next, by an operation or directly; behind the last byte comes the end.
+    /// Sends the next bytes through the driver or directly, and a FIN after the last one.
     fn send(&mut self, world: &mut World, socket: &SimSocket) {
         while self.sent < self.all.len() {
             let longest = world.random.pick(&[100, 5_000, 200_000]);
@@ -88,17 +90,17 @@ impl Transfer {
 }
 
 #[test]
-fn all_bytes_arrive_in_order_and_the_end_behind_them() {
+fn all_bytes_arrive_in_order_before_the_end_of_stream() {
     let to_meet = [
-        "batch taken in part",
+        "batch partly sent",
         "block provided",
         "completion comes late",
-        "operation carried out late",
-        "received when asked",
-        "received less than there was room for",
+        "operation executed late",
+        "deferred receive",
+        "receive did not fill its buffer",
         "short read",
         "short write",
-        "woken for nothing",
+        "spurious wake-up",
         "write is interrupted",
         "write would block",
     ];
@@ -107,7 +109,11 @@ fn all_bytes_arrive_in_order_and_the_end_behind_them() {
         let mut transfer = Transfer::new(&mut world.random);
         transfer.begin(world, &near.socket);
         transfer.run(world, &near.socket, 100 * SECOND);
-        assert!(transfer.received == transfer.all, "other bytes, or {} only", transfer.received.len());
+        assert!(
+            transfer.received == transfer.all,
+            "wrong or missing bytes: received {}",
+            transfer.received.len()
+        );
         assert!(matches!(transfer.far_end, Some(Ok(0))), "{:?}", transfer.far_end);
         assert!(transfer.near_end.is_none());
     });
@@ -121,7 +127,7 @@ fn connections_are_not_mixed_up() {
         let (mut all, mut received) = (Vec::new(), vec![Vec::new(); COUNT]);
         for number in 0..COUNT {
             let [near, far] = world.connect();
-            // Out of the way of the next one.
+            // Free `CONNECTION` for the next connection.
             let token = Token(100 + number as u64);
             for (index, held) in [near, far].into_iter().enumerate() {
                 world.drivers[index].release(held.registration);
@@ -149,12 +155,12 @@ fn connections_are_not_mixed_up() {
             }
             other => panic!("{other:?}"),
         });
-        assert!(received == all, "bytes of others");
+        assert!(received == all, "bytes were mixed up between connections");
     });
 }
 
 #[test]
-fn spikes_and_partitions_change_nothing_but_the_time() {
+fn delay_spikes_and_partitions_lose_no_data() {
     for_seeds(50, &[], |world| {
         let [near, _far] = world.connect();
         let mut transfer = Transfer::new(&mut world.random);
@@ -182,7 +188,7 @@ fn spikes_and_partitions_change_nothing_but_the_time() {
 }
 
 #[test]
-fn a_reset_ends_what_is_under_way_at_both_ends() {
+fn a_reset_fails_operations_at_both_ends() {
     for_seeds(100, &[], |world| {
         let [near, far] = world.connect();
         let mut transfer =
@@ -204,7 +210,7 @@ fn a_reset_ends_what_is_under_way_at_both_ends() {
 }
 
 #[test]
-fn a_shutdown_ends_what_is_under_way_here_and_there() {
+fn a_shutdown_ends_operations_at_both_ends() {
     for_seeds(50, &[], |world| {
         let [near, far] = world.connect();
         for (index, _) in [&near, &far].into_iter().enumerate() {
@@ -221,14 +227,14 @@ fn a_shutdown_ends_what_is_under_way_here_and_there() {
         assert!(matches!(ends[NEAR], Some(Ok(0))) && !matches!(ends[FAR], None | Some(Ok(1..))), "{ends:?}");
         world.drivers[NEAR].send(CONNECTION, Bytes::from_static(b"too late").into());
         let Some((NEAR, Completion::Sent { batch, result, .. })) = world.run(SECOND).pop() else {
-            panic!("the send goes on");
+            panic!("the send did not complete");
         };
         assert!(batch.len() == 8 && result.is_err());
     });
 }
 
 #[test]
-fn what_has_come_and_was_not_taken_shows_that_the_peer_is_alive() {
+fn wait_reports_arrivals_until_they_are_taken() {
     for_seeds(50, &[], |world| {
         let [near, _far] = world.connect();
         world.drivers[FAR].receive(CONNECTION, None, 10);
@@ -253,7 +259,7 @@ fn what_has_come_and_was_not_taken_shows_that_the_peer_is_alive() {
         assert_eq!(take(&mut world.drivers[FAR], memory, result.unwrap()).first(), Some(&b'h'));
         arrived.clear();
         world.drivers[FAR].wait(None, &mut arrived).unwrap();
-        assert!(arrived.is_empty(), "it was taken");
+        assert!(arrived.is_empty(), "the arrival was already taken");
         drop(near);
     });
 }
@@ -275,7 +281,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
-fn a_waker_ends_a_wait_and_a_driver_says_when_it_is_busy() {
+fn a_waker_makes_a_driver_due_but_not_busy() {
     for_seeds(20, &[], |world| {
         let id = world.drivers[NEAR].id();
         world.run(SECOND);

@@ -5,7 +5,7 @@ use replink_transport::memory::SendBatch;
 use crate::hash::Hash;
 use crate::rules::SEAM;
 
-/// Receives and sends of one driver: each comes back once, or is dropped with what it was on.
+/// Counts one driver's receives and sends. Each must complete, be released or be dropped exactly once.
 #[derive(Debug, Default)]
 pub(super) struct Account {
     pub(super) begun: u64,
@@ -19,19 +19,19 @@ impl Account {
         let left = self.begun - self.taken - self.released - self.dropped;
         assert!(
             left == under_way as u64,
-            "{SEAM}: memory is lost or was given back twice: {self:?}, {under_way} under way"
+            "{SEAM}: memory was lost or returned twice: {self:?}, {under_way} in flight"
         );
     }
 }
 
-/// Batches up to this long are looked at as a whole; of a longer one, the beginning and the end of each piece. To look
-/// at all of it would take most of a run's time.
+/// Batches up to this length are hashed in full. For longer ones only both ends of each piece are hashed,
+/// because hashing everything would dominate the run time.
 const WHOLE: usize = 16 * 1024;
 
-/// Bytes at either end of a piece of a longer batch.
+/// Bytes hashed at each end of a piece of a long batch.
 const ENDS: usize = 256;
 
-/// A hash of what a batch says, to see whether it stays as it is.
+/// Hashes a batch, to check that it does not change while it is being sent.
 pub(super) fn hash(batch: &SendBatch) -> u64 {
     let len = batch.len();
     let mut hash = Hash::default();

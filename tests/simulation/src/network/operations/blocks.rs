@@ -6,25 +6,26 @@ use replink_transport::memory::{Block, ReceiveMemory};
 use crate::network::{DriverId, ProcessId, State};
 use crate::rules::SEAM;
 
-/// Blocks that the shards of one process may keep besides one for each socket that they ever had: a link that ends
-/// takes its block with it, and one that needs more than a block at times has let go what it had.
+/// Blocks that a process may keep, in addition to one per socket that it ever had. A link that ends takes its
+/// block with it, and a link that needs a larger buffer may discard its block.
 const KEPT_MAX: u64 = 16;
 
-/// Bytes that are overwritten of each block that comes back.
+/// Bytes overwritten in each recycled block.
 const FILLED: usize = 4096;
 
-/// Blocks of one process.
+/// Counts the blocks that one process takes from its drivers and returns. Blocks are counted rather than
+/// tracked, because only their addresses identify them and the seed does not control those.
 #[derive(Clone, Copy, Default, Debug)]
 pub(in crate::network) struct Blocks {
     given: u64,
-    /// Also those that a shard has made itself: they are as good.
+    /// Includes blocks that a shard allocated itself.
     back: u64,
-    /// Sockets that its shards ever had.
+    /// The number of sockets that the process ever had.
     sockets: u64,
 }
 
 impl State {
-    /// A shard of `process` gets memory that is the driver's.
+    /// Counts a driver's block lent to a shard of `process`, and checks that blocks are not leaking.
     pub(super) fn give_block(&mut self, process: ProcessId, memory: &ReceiveMemory) {
         if memory.room() == 0 {
             return;
@@ -34,14 +35,14 @@ impl State {
         blocks.given += 1;
         assert!(
             blocks.given <= blocks.back + blocks.sockets + KEPT_MAX,
-            "{SEAM}: blocks are not given back: {blocks:?}"
+            "{SEAM}: blocks are not recycled: {blocks:?}"
         );
     }
 
-    /// A block comes back.
+    /// Takes back a block from a shard.
     pub(crate) fn recycle(&mut self, driver: DriverId, mut block: Block) {
-        self.trace.count("block given back");
-        // Whoever still reads from it is found out. To fill all of it each time would take much of a run's time.
+        self.trace.count("block recycled");
+        // Poison the block to expose reads after recycling. Filling all of it every time would be too slow.
         let len = if self.random.once_in(32) { block.len() } else { FILLED };
         block[..len].fill(0xa5);
         let table = self.table(driver);
@@ -50,7 +51,8 @@ impl State {
         self.blocks.entry(process).or_default().back += 1;
     }
 
-    /// Memory that nobody gets back; a block that a shard had lent is the driver's again.
+    /// Returns the block of a dropped receive to the pool. It counts as recycled if the shard had supplied
+    /// it.
     pub(super) fn keep_block(&mut self, driver: DriverId, memory: ReceiveMemory, provided: bool) {
         let Some(block) = memory.into_block() else { return };
         let table = self.table(driver);
@@ -59,7 +61,7 @@ impl State {
         self.blocks.entry(process).or_default().back += u64::from(!provided);
     }
 
-    /// `process` has one more socket in its hands, and may keep one more block.
+    /// Counts a new socket of `process`, which allows it to keep one more block.
     pub(super) fn count_socket(&mut self, process: ProcessId) {
         self.blocks.entry(process).or_default().sockets += 1;
         self.take_hold(process);

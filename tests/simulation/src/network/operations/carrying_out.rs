@@ -13,14 +13,14 @@ use crate::network::{DriverId, EndId, State};
 use crate::rules::SEAM;
 
 impl State {
-    /// From here on at most `at_most` connections are accepted.
+    /// Accepts up to `at_most` connections from now on.
     pub(crate) fn begin_accept(&mut self, driver: DriverId, token: Token, at_most: usize) {
         let What::Listener(listening) = &mut self.table(driver).find(token).what else {
-            panic!("{SEAM}: accept on {token:?}, which is no listener");
+            panic!("{SEAM}: accept on {token:?}, which is not a listener");
         };
         let goes_on = listening.accepted < listening.wanted;
         (listening.wanted, listening.accepted) = (at_most, 0);
-        // One that is under way only learns of its new bound.
+        // An accept that is already in flight only takes the new limit.
         if at_most > 0 && !goes_on {
             self.begin(driver, token, Kind::Accept);
         }
@@ -33,16 +33,16 @@ impl State {
         memory: Option<ReceiveMemory>,
         at_most: usize,
     ) {
-        assert!(at_most > 0, "{SEAM}: a receive of nothing on {token:?}");
+        assert!(at_most > 0, "{SEAM}: a receive of zero bytes on {token:?}");
         assert!(
             memory.as_ref().is_none_or(|memory| memory.room() > 0),
-            "{SEAM}: a receive into no room on {token:?}"
+            "{SEAM}: a receive into an empty buffer on {token:?}"
         );
         let table = self.table(driver);
         let What::Connection { receive, .. } = &mut table.find(token).what else {
-            panic!("{SEAM}: a receive on {token:?}, which is no connection");
+            panic!("{SEAM}: a receive on {token:?}, which is not a connection");
         };
-        assert!(receive.is_none(), "{SEAM}: a second receive is begun on {token:?}");
+        assert!(receive.is_none(), "{SEAM}: a second receive was started on {token:?}");
         let provided = memory.is_none();
         *receive = Some(Receive { memory, provided, at_most, result: None });
         table.account.begun += 1;
@@ -50,12 +50,12 @@ impl State {
     }
 
     pub(crate) fn begin_send(&mut self, driver: DriverId, token: Token, batch: SendBatch) {
-        assert!(batch.iter().next().is_some() && !batch.is_empty(), "{SEAM}: a send of nothing on {token:?}");
+        assert!(batch.iter().next().is_some() && !batch.is_empty(), "{SEAM}: an empty send on {token:?}");
         let table = self.table(driver);
         let What::Connection { send, .. } = &mut table.find(token).what else {
-            panic!("{SEAM}: a send on {token:?}, which is no connection");
+            panic!("{SEAM}: a send on {token:?}, which is not a connection");
         };
-        assert!(send.is_none(), "{SEAM}: a second send is begun on {token:?}");
+        assert!(send.is_none(), "{SEAM}: a second send was started on {token:?}");
         let hash = hash(&batch);
         *send = Some(Send { batch, hash, result: None });
         table.account.begun += 1;
@@ -66,7 +66,7 @@ impl State {
         let times = self.table(driver).habits.tries_at_once;
         let Some(operation) = self.waiting(driver, token, kind) else { return };
         if self.is_left_until_asked(operation) {
-            // Perhaps nothing is there; that shows when somebody asks.
+            // The receive is attempted in `next_received`.
         } else if happens(&mut self.random, times) {
             self.carry_out(operation);
         } else {
@@ -74,7 +74,7 @@ impl State {
         }
     }
 
-    /// Whether a send is under way for this end.
+    /// Whether a send is in flight on `end`.
     pub(in crate::network) fn is_sending(&self, end: EndId) -> bool {
         let watched = self.connections.get(&end.connection).and_then(|found| found.ends[end.side].watched);
         let on = watched.and_then(|(driver, token)| self.tables.get(&driver)?.registered.get(&token));
@@ -87,7 +87,7 @@ impl State {
         registered.waits_for(kind).then_some(OperationId { driver, token, registration, kind })
     }
 
-    /// What `token` names has become ready for something.
+    /// Handles readiness of the socket registered as `token`.
     pub(in crate::network) fn becomes_ready(
         &mut self,
         driver: DriverId,
@@ -124,7 +124,7 @@ impl State {
         if !happens(&mut self.random, times) {
             self.table(operation.driver).to_try.insert(operation);
         } else if happens(&mut self.random, self.weather.lateness.0) {
-            self.trace.count("operation carried out late");
+            self.trace.count("operation executed late");
             let at = self.after_lateness();
             self.schedule(at, Happening::CarriesOut(operation));
         } else {
@@ -132,7 +132,7 @@ impl State {
         }
     }
 
-    /// Whether a receive waits until somebody asks for what has come.
+    /// Randomly defers a long receive until the shard calls `next_received`. Returns whether it did.
     fn is_left_until_asked(&mut self, operation: OperationId) -> bool {
         let table = self.table(operation.driver);
         let times = if table.is_long(operation) { table.habits.receives_when_asked } else { 0 };
@@ -147,7 +147,7 @@ impl State {
         self.now + 1 + self.random.below(self.weather.lateness.1) as u64
     }
 
-    /// Carries an operation out if it is still to be and that is possible.
+    /// Executes `operation` if it is still pending and would not block.
     pub(in crate::network) fn carry_out(&mut self, operation: OperationId) {
         if self.waiting(operation.driver, operation.token, operation.kind) != Some(operation) {
             return;
@@ -181,14 +181,14 @@ impl State {
             listening.accepted += 1;
             assert!(
                 listening.accepted <= listening.wanted,
-                "{SEAM}: more was accepted than there is room for"
+                "{SEAM}: accepted more connections than requested"
             );
             self.has_ended(operation);
         }
         if room > most {
             self.becomes_possible(operation);
         } else if self.listeners.get(&host).is_some_and(|listener| !listener.backlog.is_empty()) {
-            self.trace.count("accept: no room, some wait");
+            self.trace.count("accept: limit reached with a backlog");
         }
     }
 
@@ -244,7 +244,7 @@ impl State {
             len
         });
         if len < room {
-            self.trace.count("received less than there was room for");
+            self.trace.count("receive did not fill its buffer");
         }
         Some(Ok(len))
     }
@@ -269,7 +269,7 @@ impl State {
         match self.write(end, &slices) {
             Ok(taken) => {
                 if taken < send.batch.len() {
-                    self.trace.count("batch taken in part");
+                    self.trace.count("batch partly sent");
                 }
                 let again = taken > 1 && self.path.has_records(end) && self.has(Defect::BytesSentAgain);
                 Some(Ok(taken - usize::from(again)))
@@ -280,5 +280,5 @@ impl State {
     }
 }
 
-/// Connections that are accepted at once, before others have their turn.
+/// The most connections accepted in one step, so that other operations can interleave.
 const ACCEPTS_AT_ONCE: usize = 8;

@@ -13,11 +13,11 @@ use crate::network::happening::Happening;
 use crate::network::{DriverId, EndId, State};
 use crate::rules::SEAM;
 
-/// A socket before it is made: which end it is, and where its peer is.
+/// The parts from which the driver builds a socket: its end and its peer's address.
 pub(crate) type Found = (EndId, SocketAddr);
 
 impl State {
-    /// An operation was carried out. Its driver is told, now or later.
+    /// Queues the completion of an executed operation, now or after a delay.
     pub(super) fn has_ended(&mut self, operation: OperationId) {
         if happens(&mut self.random, self.weather.lateness.0) {
             self.trace.count("completion comes late");
@@ -39,7 +39,7 @@ impl State {
         }
     }
 
-    /// One wait of a driver, which takes no time: it adds to `arrived` where something has come.
+    /// Runs one `Driver::wait`, which takes no virtual time. Adds the tokens that received data to `arrived`.
     pub(crate) fn wait(&mut self, driver: DriverId, arrived: &mut Vec<Token>) {
         let table = self.table(driver);
         table.woken = false;
@@ -49,7 +49,7 @@ impl State {
             self.carry_out(to_try.swap_remove(which));
         }
         if happens(&mut self.random, WAKES_FOR_NOTHING) {
-            self.trace.count("woken for nothing");
+            self.trace.count("spurious wake-up");
             let at = self.after_lateness();
             self.schedule(at, Happening::Wakes(driver));
         }
@@ -66,7 +66,7 @@ impl State {
         self.trace.mix(ended);
     }
 
-    /// Connections on which something lies that came before their receive was begun, and that nobody has asked for yet.
+    /// Returns the readable connections that have a deferred receive.
     fn left_behind(&self, driver: DriverId) -> Vec<Token> {
         let Some(table) = self.tables.get(&driver) else { return Vec::new() };
         let has_something = |operation: &&OperationId| {
@@ -77,12 +77,12 @@ impl State {
         table.to_receive.iter().filter(has_something).map(|operation| operation.token).collect()
     }
 
-    /// The next that has ended, in any order, but for what has come by a long receive.
+    /// Returns any one completion other than a long receive.
     pub(crate) fn next_completion(&mut self, driver: DriverId) -> Option<Completion<Found>> {
         self.next_ended(driver, false)
     }
 
-    /// The next that has come by a long receive.
+    /// Returns the next completed long receive, executing deferred receives as needed.
     pub(crate) fn next_received(&mut self, driver: DriverId) -> Option<Completion<Found>> {
         loop {
             if let Some(completion) = self.next_ended(driver, true) {
@@ -92,7 +92,7 @@ impl State {
             if waiting.is_empty() {
                 return None;
             }
-            self.trace.count("received when asked");
+            self.trace.count("deferred receive");
             let which = self.random.below(waiting.len());
             self.carry_out(waiting[which]);
         }
@@ -121,10 +121,10 @@ impl State {
         let (driver, token) = (operation.driver, operation.token);
         let table = self.table(driver);
         let process = table.process;
-        let on = table.on(operation).expect("what is told of is registered");
+        let on = table.on(operation).expect("a completed operation is still registered");
         match (operation.kind, on) {
             (Kind::Accept, What::Listener(listening)) => {
-                let result = listening.results.pop_front().expect("one for each that is told of");
+                let result = listening.results.pop_front().expect("each accept completion has a result");
                 let result = result.map(|(end, peer)| ((end, peer), peer));
                 if result.is_ok() {
                     self.count_socket(process);
@@ -132,15 +132,15 @@ impl State {
                 Completion::Accepted { token, result }
             }
             (Kind::Connect, What::Connecting { end, result, told }) => {
-                let (end, result) = (*end, result.take().expect("a result that was not taken"));
+                let (end, result) = (*end, result.take().expect("a completed connect has a result"));
                 *told = true;
                 Completion::Connected { token, result: self.make_connection(operation, end, result) }
             }
             (Kind::Receive, What::Connection { receive, .. }) => {
-                let receive = receive.take().expect("a receive that was not taken");
+                let receive = receive.take().expect("a receive completes once");
                 table.account.taken += 1;
                 table.arrived.remove(&token);
-                let result = receive.result.expect("a receive that has ended");
+                let result = receive.result.expect("a completed receive has a result");
                 let memory = match receive.memory {
                     Some(memory) => memory,
                     None => self.memory_for_nothing(driver),
@@ -151,14 +151,14 @@ impl State {
                 Completion::Received { token, memory, result }
             }
             (Kind::Send, What::Connection { send, .. }) => {
-                let send = send.take().expect("a send that was not taken");
+                let send = send.take().expect("a send completes once");
                 table.account.taken += 1;
                 assert!(
                     hash(&send.batch) == send.hash,
-                    "{SEAM}: the batch of {token:?} was changed under way"
+                    "{SEAM}: the batch of {token:?} changed while in flight"
                 );
-                let result = send.result.expect("a send that has ended");
-                assert!(!matches!(result, Ok(0)), "{SEAM}: a send of nothing has ended");
+                let result = send.result.expect("a completed send has a result");
+                assert!(!matches!(result, Ok(0)), "{SEAM}: a send completed with zero bytes");
                 Completion::Sent { token, batch: send.batch, result }
             }
             (kind, what) => panic!("{SEAM}: {kind:?} on {what:?}"),
@@ -180,7 +180,7 @@ impl State {
         Ok((end, self.address_at(end.peer())))
     }
 
-    /// What comes with the end of a stream, where nothing was received: a driver may have a block for it or not.
+    /// Returns the memory for a receive that got no data. A driver may or may not supply a block.
     fn memory_for_nothing(&mut self, driver: DriverId) -> ReceiveMemory {
         if self.random.once_in(2) {
             return ReceiveMemory::with_len(0);
@@ -189,5 +189,5 @@ impl State {
     }
 }
 
-/// One in so many waits is followed by one that ends for no reason.
+/// One in this many waits is followed by a spurious wake-up.
 const WAKES_FOR_NOTHING: usize = 40;

@@ -1,7 +1,8 @@
-//! The operations of drivers, as the system below has them: begun, carried out once that is possible, and told of
-//! when they have ended. Late and in any order, where the seed says so.
+//! The kernel's record of each driver's I/O operations.
 //!
-//! What a shard may not do is found here: every rule that it breaks ends the run.
+//! An operation is started, executed once it would not block, and then reported as a completion. The seed may
+//! delay and reorder the last two steps. A shard that breaks the `Driver` contract causes a panic, which
+//! fails the run.
 
 mod account;
 mod blocks;
@@ -25,34 +26,34 @@ use super::{DriverId, EndId, HostId, ProcessId};
 use crate::rules::SEAM;
 use replink_tests::random::Random;
 
-/// What one driver has registered, and what is under way for it.
+/// One driver's registrations and operations in flight.
 #[derive(Debug)]
 pub(crate) struct Table {
     process: ProcessId,
     habits: Habits,
     registered: BTreeMap<Token, Registered>,
-    /// What the next wait begins with.
+    /// Operations that the next wait attempts.
     to_try: BTreeSet<OperationId>,
-    /// Long receives that have become possible, and are carried out when somebody asks for what they bring.
+    /// Long receives that are deferred until the shard calls `next_received`.
     to_receive: BTreeSet<OperationId>,
-    /// What has ended and was not taken.
+    /// Completions that the shard has not taken yet.
     ended: Vec<OperationId>,
-    /// Where something has come since the last wait.
+    /// Tokens that received data since the last wait.
     arrived: BTreeSet<Token>,
     woken: bool,
-    /// What was dropped and is still registered.
+    /// Dropped registrations that have not been removed yet.
     departed: Vec<Token>,
-    /// Blocks that nobody has.
+    /// Free blocks.
     blocks: Vec<Block>,
     account: Account,
 }
 
-/// One operation.
+/// Identifies an operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct OperationId {
     driver: DriverId,
     token: Token,
-    /// Which of those that had this token.
+    /// Distinguishes registrations that reuse a token.
     registration: u64,
     kind: Kind,
 }
@@ -65,19 +66,20 @@ enum Kind {
     Send,
 }
 
-/// How one driver goes about its work, where each way is as good as the other. 0 is never, and `n` once in `n` times.
+/// One driver's choices among the behaviours that the contract allows. For the numeric fields, 0 means never
+/// and `n` means once in `n` times.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Habits {
-    /// Tries an operation as it is begun, as one does that asks the system. Else the next wait does.
+    /// Attempts an operation as soon as it starts, like a readiness-based driver, rather than in the next
+    /// wait.
     pub(crate) tries_at_once: usize,
-    /// Operations that have become possible are carried out by the system, whatever the shard does. Else the next
-    /// wait does.
+    /// Executes a ready operation in the background, rather than in the next wait.
     pub(crate) carried_out_alone: usize,
-    /// Receives only when somebody asks for it, where that is not for a handshake.
+    /// Defers a long receive until `next_received`. Handshake receives are short and never deferred.
     pub(crate) receives_when_asked: usize,
-    /// Says that there is nothing more although there is.
+    /// Returns no completion although one is available.
     pub(crate) pauses: usize,
-    /// Sees what comes where nothing is being received.
+    /// Reports arrivals on connections that have no receive in flight.
     pub(crate) sees_unread: bool,
 }
 
@@ -95,7 +97,7 @@ impl Habits {
 
 #[derive(Debug)]
 struct Registered {
-    /// Never given twice.
+    /// Unique across all registrations.
     number: u64,
     what: What,
 }
@@ -103,7 +105,7 @@ struct Registered {
 #[derive(Debug)]
 enum What {
     Listener(Listening),
-    /// Until the shard has taken the result. An attempt that has failed stays here.
+    /// A connection attempt, until the shard takes a successful result. A failed attempt stays in this state.
     Connecting {
         end: EndId,
         result: Option<io::Result<()>>,
@@ -120,27 +122,27 @@ enum What {
 struct Listening {
     host: HostId,
     number: u64,
-    /// How many the shard has asked for, and how many of them have come.
+    /// The number of connections requested by the shard. `accepted` counts those delivered so far.
     wanted: usize,
     accepted: usize,
     results: VecDeque<io::Result<(EndId, SocketAddr)>>,
 }
 
-/// A receive that is under way, or has ended and was not taken.
+/// A receive that is in flight, or complete but not yet taken.
 #[derive(Debug)]
 struct Receive {
     memory: Option<ReceiveMemory>,
-    /// Whether the memory is a block of the driver's.
+    /// Whether the driver supplies the memory.
     provided: bool,
     at_most: usize,
     result: Option<io::Result<usize>>,
 }
 
-/// A send that is under way, or has ended and was not taken.
+/// A send that is in flight, or complete but not yet taken.
 #[derive(Debug)]
 struct Send {
     batch: SendBatch,
-    /// Of the batch, as it was given.
+    /// The hash of the batch when the send started.
     hash: u64,
     result: Option<io::Result<usize>>,
 }
@@ -166,7 +168,7 @@ impl Table {
         self.woken = true;
     }
 
-    /// Whether there is something that a wait would not wait for.
+    /// Whether the driver has pending work.
     pub(super) fn is_busy(&self) -> bool {
         !(self.to_try.is_empty()
             && self.to_receive.is_empty()
@@ -174,24 +176,24 @@ impl Table {
             && self.departed.is_empty())
     }
 
-    /// Whether a wait would end at once.
+    /// Whether a wait would return immediately.
     pub(super) fn is_due(&self) -> bool {
         self.woken || self.is_busy()
     }
 
-    /// What the shard calls `token`.
+    /// Returns the registration for `token`, and panics if there is none.
     fn find(&mut self, token: Token) -> &mut Registered {
         let found = self.registered.get_mut(&token);
         found.unwrap_or_else(|| panic!("{SEAM}: an operation on {token:?}, which is not registered"))
     }
 
-    /// What an operation is on, if it is still registered.
+    /// Returns the target of `operation`, if it is still registered.
     fn on(&mut self, operation: OperationId) -> Option<&mut What> {
         let registered = self.registered.get_mut(&operation.token)?;
         (registered.number == operation.registration).then_some(&mut registered.what)
     }
 
-    /// Whether it is a receive of so many bytes that it has a turn of its own.
+    /// Whether `operation` is a long receive, which completes through `next_received`.
     fn is_long(&mut self, operation: OperationId) -> bool {
         match self.on(operation) {
             Some(What::Connection { receive: Some(receive), .. }) if operation.kind == Kind::Receive => {
@@ -201,7 +203,7 @@ impl Table {
         }
     }
 
-    /// Receives and sends that are under way, or have ended and were not taken.
+    /// Counts the receives and sends that are in flight, or complete but not yet taken.
     fn under_way(&self) -> usize {
         let of = |registered: &Registered| match &registered.what {
             What::Connection { receive, send, .. } => {
@@ -214,7 +216,7 @@ impl Table {
 }
 
 impl Registered {
-    /// The operation of a kind that is under way and has not ended.
+    /// Whether an operation of this kind has started and not finished.
     fn waits_for(&self, kind: Kind) -> bool {
         match (&self.what, kind) {
             (What::Listener(listening), Kind::Accept) => listening.accepted < listening.wanted,
@@ -230,7 +232,7 @@ impl Registered {
     }
 }
 
-/// Whether something happens this time that happens once in `times`, or never.
+/// Returns true once in `times` calls on average, or never if `times` is 0.
 fn happens(random: &mut Random, times: usize) -> bool {
     times > 0 && random.once_in(times)
 }

@@ -11,7 +11,7 @@ use crate::network::{DriverId, EndId, HostId, ProcessId, State};
 use crate::rules::SEAM;
 
 impl State {
-    /// A new driver of a shard of `process`.
+    /// Adds a driver for a shard of `process`.
     pub(crate) fn add_driver(&mut self, process: ProcessId) -> DriverId {
         let habits = Habits::draw(&mut self.random);
         self.note(format_args!("a driver of process {}: {habits:?}", process.0));
@@ -21,7 +21,7 @@ impl State {
         driver
     }
 
-    /// Everything that a driver has is dropped.
+    /// Removes a driver and all its registrations.
     pub(crate) fn remove_driver(&mut self, driver: DriverId) {
         let tokens: Vec<Token> = self.table(driver).registered.keys().copied().collect();
         for token in tokens {
@@ -43,14 +43,14 @@ impl State {
         self.enter(driver, token, What::Listener(listening));
         let listener = self.listeners.get_mut(&host).filter(|listener| listener.number == number);
         if let Some(listener) = listener {
-            // The process before this one may not have got to give it up.
+            // During a hand-off the previous process may still have the listener registered.
             let before = listener.watched.replace((driver, token));
             let before = before.and_then(|(driver, _)| self.tables.get(&driver)).map(|table| table.process);
             assert!(before != Some(process), "{SEAM}: a listener is registered twice");
         }
     }
 
-    /// Begins to connect. A host has one address, so it can be bound to no other.
+    /// Starts connecting. A host has one address, so binding to any other `source` fails.
     pub(crate) fn register_connect(
         &mut self,
         driver: DriverId,
@@ -101,7 +101,7 @@ impl State {
         assert!(watched.is_none(), "{SEAM}: {end:?} is registered twice, the first time as {watched:?}");
     }
 
-    /// These were dropped.
+    /// Queues dropped registrations for removal.
     pub(crate) fn depart(&mut self, driver: DriverId, tokens: Vec<Token>) {
         self.table(driver).departed.extend(tokens);
     }
@@ -116,7 +116,7 @@ impl State {
         self.table(driver).is_busy()
     }
 
-    /// What was registered as `token` is not any more: nobody gets what is under way for it.
+    /// Removes the registration for `token` and discards its operations.
     pub(crate) fn unregister(&mut self, driver: DriverId, token: Token) {
         let Some(what) = self.leave(driver, token) else { return };
         match what {
@@ -129,7 +129,7 @@ impl State {
             What::Connecting { end, .. } => self.close(end),
             What::Connection { end, receive, send } => {
                 if receive.is_some() || send.is_some() {
-                    self.trace.count("dropped with operations under way");
+                    self.trace.count("dropped with operations in flight");
                 }
                 let table = self.table(driver);
                 table.account.dropped += u64::from(receive.is_some()) + u64::from(send.is_some());
@@ -141,7 +141,7 @@ impl State {
         }
     }
 
-    /// Strikes `token` off all lists.
+    /// Removes `token` from the driver's table and returns what was registered.
     pub(super) fn leave(&mut self, driver: DriverId, token: Token) -> Option<What> {
         let table = self.table(driver);
         let registered = table.registered.remove(&token)?;
@@ -166,14 +166,14 @@ impl State {
         Some(registered.what)
     }
 
-    /// A socket of `process` was dropped. The system closes the last one when no driver has it either.
+    /// Handles `process` dropping a socket. The end closes once it has neither a socket nor a registration.
     pub(crate) fn drop_socket(&mut self, end: EndId, process: ProcessId) {
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
         let this = &mut connection.ends[end.side];
         if this.process != Some(process) && !this.others.is_empty() {
             return this.others.retain(|&other| other != process);
         }
-        // Whoever refuses a link leaves it to the one that had it before.
+        // If the successor refuses a link, ownership reverts to the previous process.
         if let Some(other) = this.others.pop() {
             this.process = Some(other);
             return;
@@ -192,9 +192,9 @@ impl State {
     }
 
     pub(super) fn table(&mut self, driver: DriverId) -> &mut Table {
-        self.tables.get_mut(&driver).expect("a driver that is there")
+        self.tables.get_mut(&driver).expect("the driver exists")
     }
 }
 
-/// What `epoll_ctl` says when too much is watched; an error of the system's.
+/// The error that `epoll_ctl` returns when too many descriptors are registered.
 const ENOSPC: i32 = 28;

@@ -8,12 +8,12 @@ use crate::network::{DriverId, EndId, State};
 use crate::rules::SEAM;
 
 impl State {
-    /// Ends what is under way for `token`, and unregisters it.
+    /// Cancels the operations on `token`, unregisters it, and returns their memory and progress.
     pub(crate) fn release(&mut self, driver: DriverId, token: Token) -> Released {
         self.table(driver).find(token);
         let is_connection = matches!(self.table(driver).find(token).what, What::Connection { .. });
         if !is_connection {
-            // Nothing is there yet that could go elsewhere.
+            // A listener or a connection attempt has nothing to pass on.
             self.unregister(driver, token);
             return Released::default();
         }
@@ -21,7 +21,7 @@ impl State {
             return Released::default();
         };
         if receive.is_some() || send.is_some() {
-            self.trace.count("released with operations under way");
+            self.trace.count("released with operations in flight");
         }
         self.table(driver).account.released += u64::from(receive.is_some()) + u64::from(send.is_some());
         let received = receive.map(|receive| self.end_receive(driver, end, receive));
@@ -34,14 +34,14 @@ impl State {
                 receive.memory.iter().for_each(|memory| self.give_block(process, memory));
             }
             if len > 0 {
-                self.trace.count("released with bytes that had come");
+                self.trace.count("released with received bytes");
             }
             receive.memory.map(|memory| (memory, len))
         });
         Released { received, sent }
     }
 
-    /// A receive that is to end may still get something.
+    /// Cancels a receive, which may still complete first.
     fn end_receive(&mut self, driver: DriverId, end: EndId, mut receive: Receive) -> Receive {
         if receive.result.is_none() && self.random.once_in(2) {
             receive.result = self.try_receive(driver, end, &mut receive);
@@ -49,12 +49,12 @@ impl State {
         receive
     }
 
-    /// A send that is to end may still get something out.
+    /// Cancels a send, which may still write some bytes first.
     fn end_send(&mut self, token: Token, end: EndId, mut send: Send) -> SentSoFar {
         if send.result.is_none() && self.random.once_in(2) {
             send.result = self.try_send(end, &send);
         }
-        assert!(hash(&send.batch) == send.hash, "{SEAM}: the batch of {token:?} was changed under way");
+        assert!(hash(&send.batch) == send.hash, "{SEAM}: the batch of {token:?} changed while in flight");
         (send.batch, send.result.unwrap_or(Ok(0)))
     }
 }

@@ -1,35 +1,35 @@
-//! What someone on the way does to the bytes of a sealed link. He has no key.
+//! The ways in which an on-path attacker without the key tampers with a sealed link.
 
 use super::records::Position;
 use replink_tests::random::Random;
 use replink_tests::raw_peer::at as field;
 
-/// One thing that someone does.
+/// One kind of tampering.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
-    /// One bit is another.
+    /// Flips one bit.
     Flip,
-    /// A few bytes do not arrive.
+    /// Removes some bytes.
     Drop,
-    /// Some arrive twice.
+    /// Delivers some bytes twice.
     Repeat,
-    /// Bytes of another link, or of the other direction.
+    /// Inserts bytes from another link or from the other direction.
     Splice,
-    /// The beginning of a record, then a byte or two at a time.
+    /// Lets through only the start of a record, then one or two bytes per write.
     Drip,
-    /// A refusal in clear in the place of the acceptor's first record.
+    /// Inserts a forged plaintext reject before the acceptor's first record.
     Forge,
 }
 
-/// All of them.
+/// Every kind of tampering.
 pub(crate) const CHANGES: [Change; 6] =
     [Change::Flip, Change::Drop, Change::Repeat, Change::Splice, Change::Drip, Change::Forge];
 
-/// Where bytes pass, and what there is to put there.
+/// The stream position of a write, and the bytes available for insertion.
 pub(super) struct Place<'a> {
-    /// Where they begin.
+    /// The position at which the write starts.
     pub(super) before: Position,
-    /// Whether they are the first behind the handshake.
+    /// Whether this is the first write after the handshake.
     pub(super) is_first: bool,
     pub(super) overheard: Option<&'a [u8]>,
     pub(super) forged: Option<Vec<u8>>,
@@ -43,16 +43,17 @@ impl Change {
             Self::Repeat => "path: bytes are repeated",
             Self::Splice => "path: bytes of another link",
             Self::Drip => "path: a few bytes at a time",
-            Self::Forge => "path: a forged refusal",
+            Self::Forge => "path: a forged reject",
         }
     }
 
-    /// What the next bytes suffer.
+    /// Returns the tampering to apply to the next write as well, if any.
     pub(super) fn goes_on(self) -> Option<Self> {
         (self == Self::Drip).then_some(self)
     }
 
-    /// What is let through instead of `bytes`, which are not empty; `None` where it can't be done here.
+    /// Returns the bytes to deliver instead of the non-empty `bytes`, or `None` if this kind does not apply
+    /// here.
     pub(super) fn apply(self, bytes: &[u8], place: &Place<'_>, random: &mut Random) -> Option<Vec<u8>> {
         let at = random.below(bytes.len());
         let up_to = |most: usize, random: &mut Random| (at + random.between(1, most)).min(bytes.len());
@@ -66,7 +67,7 @@ impl Change {
                 changed.drain(at..end);
             }
             Self::Repeat => {
-                // A whole record where one begins, or whatever it is.
+                // Repeat from a record boundary or from an arbitrary offset.
                 let from = if random.once_in(2) { place.before.next_record(bytes).min(at) } else { at };
                 let end = up_to(600, random);
                 let again = bytes[from..end].to_vec();
@@ -89,7 +90,7 @@ impl Change {
     }
 }
 
-/// A refusal like the one that the acceptor of this challenge would send, but for its MAC.
+/// Builds the reject that the sender of `challenge` would send, but with a random MAC.
 pub(super) fn forge(challenge: &[u8], random: &mut Random) -> Option<Vec<u8>> {
     let mut reject = challenge.first_chunk::<256>()?.to_vec();
     let mac: [u8; 32] = random.array();

@@ -1,5 +1,5 @@
-//! Whoever is on the way between two replicas: an observer, who sees the records of every sealed link and to whom no
-//! number may seem to be used twice, and someone who changes what passes.
+//! The network path between replicas. It watches the records of every sealed link for signs of nonce reuse,
+//! and tampers with them on request.
 
 mod change;
 mod records;
@@ -14,45 +14,45 @@ use crate::rules::NUMBERS;
 use replink_tests::random::Random;
 use replink_tests::raw_peer::at;
 
-/// Bytes in clear that the dialer and the acceptor of a link send first.
+/// The plaintext handshake bytes sent by the dialer and by the acceptor.
 const CLEAR: [usize; 2] = [512, 256];
 
-/// Of what a socket did not take the observer keeps so many bytes, to see that they come again.
+/// How many of the bytes that a socket did not accept are kept, to check that the retry is identical.
 const UNTAKEN_MAX: usize = 64;
 
-/// Bytes of other links that can be put into one.
+/// The most captured chunks kept for splicing into other links.
 const OVERHEARD_MAX: usize = 16;
 
-/// What passes between replicas.
+/// Observes and tampers with the traffic between replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Path {
     directions: BTreeMap<EndId, Direction>,
-    /// Head and tag of every record that was sent.
+    /// The length prefix and tag of every record sent.
     seen: BTreeSet<[u8; 20]>,
     overheard: Vec<(EndId, Vec<u8>)>,
-    /// Directions that were changed since somebody asked.
+    /// Tampering applied since the last `take_fresh`.
     fresh: Vec<(EndId, Change)>,
 }
 
-/// What goes from one end to the other.
+/// The state of one direction of a connection.
 #[derive(Debug, Default)]
 struct Direction {
     clear: Vec<u8>,
     records: Records,
     untaken: Vec<u8>,
-    /// Bytes that were sent, and up to where there are whole records that have not arrived.
+    /// Bytes sent. `ends` holds the end offsets of the complete records that have not arrived yet.
     observed: u64,
     ends: VecDeque<u64>,
     armed: Option<Change>,
-    /// Bytes that were let through, and those that have arrived.
+    /// Bytes forwarded after tampering. `landed` counts those that have arrived.
     passed: u64,
     landed: u64,
-    /// How many bytes were let through before the first change.
+    /// The offset of the first write that was tampered with.
     changed_at: Option<u64>,
 }
 
 impl Path {
-    /// A socket at `end` was given `slices`, and has taken the first `taken` bytes of them.
+    /// Observes a write of `slices` at `end`, of which the socket accepted the first `taken` bytes.
     pub(super) fn observe(&mut self, end: EndId, slices: &[IoSlice<'_>], taken: usize) {
         let is_sealed = self.is_sealed(end.connection);
         let direction = self.directions.entry(end).or_default();
@@ -77,7 +77,7 @@ impl Path {
         }
     }
 
-    /// What becomes of `bytes`, which were taken at `end` and observed.
+    /// Returns the bytes to deliver for an observed write at `end`, after any tampering.
     pub(super) fn pass(&mut self, end: EndId, bytes: Vec<u8>, random: &mut Random) -> Vec<u8> {
         let overheard = self.overheard.iter().find(|(other, _)| *other != end).map(|(_, bytes)| &bytes[..]);
         let challenge = self.directions.get(&EndId { side: 1, ..end }).map_or(&[][..], |other| &other.clear);
@@ -116,8 +116,8 @@ impl Path {
         passed
     }
 
-    /// So many bytes from `from` have arrived. Whether they may count as life (C-1): of a sealed link only whole records
-    /// do, and what was changed never verifies.
+    /// Records that `len` bytes from `from` arrived, and returns whether they count as liveness (C-1). On a
+    /// sealed link only complete records count, and tampered ones never verify.
     pub(super) fn arrived(&mut self, from: EndId, len: usize) -> bool {
         let is_sealed = self.is_sealed(from.connection);
         let Some(direction) = self.directions.get_mut(&from) else { return true };
@@ -130,7 +130,7 @@ impl Path {
         is_whole(direction.changed_at.unwrap_or(u64::MAX))
     }
 
-    /// Whether both ends of a connection have agreed to seal, and the dialer has said so.
+    /// Whether the dialer has sent its Hello and the acceptor's Challenge selected sealing.
     fn is_sealed(&self, connection: u64) -> bool {
         let [dialer, acceptor] = [0, 1].map(|side| self.directions.get(&EndId { connection, side }));
         let (Some(dialer), Some(acceptor)) = (dialer, acceptor) else { return false };
@@ -139,44 +139,44 @@ impl Path {
         dialer.clear.len() >= 256 && challenge[at::STATUS] == 0 && selected & 8 != 0
     }
 
-    /// Whether records pass in this direction: what passes there next can be changed.
+    /// Whether `end` has finished the handshake of a sealed link, so that its next bytes are records.
     pub(crate) fn has_records(&self, end: EndId) -> bool {
         let direction = self.directions.get(&end).filter(|_| self.is_sealed(end.connection));
         direction.is_some_and(|direction| direction.clear.len() == CLEAR[end.side])
     }
 
-    /// What comes next from `end` is changed so.
+    /// Applies `change` to the next suitable write from `end`.
     pub(crate) fn arm(&mut self, end: EndId, change: Change) {
         self.directions.entry(end).or_default().armed = Some(change);
     }
 
-    /// Nothing more is changed.
+    /// Cancels all pending tampering.
     pub(crate) fn disarm(&mut self) {
         self.directions.values_mut().for_each(|direction| direction.armed = None);
     }
 
-    /// Whether anything of a connection was changed.
+    /// Whether either direction of `connection` was tampered with.
     pub(crate) fn is_changed(&self, connection: u64) -> bool {
         let directions = [0, 1].map(|side| self.directions.get(&EndId { connection, side }));
         directions.into_iter().flatten().any(|direction| direction.changed_at.is_some())
     }
 
-    /// Which directions were changed since this was asked last.
+    /// Takes the list of tampering applied since the last call.
     pub(crate) fn take_fresh(&mut self) -> Vec<(EndId, Change)> {
         std::mem::take(&mut self.fresh)
     }
 }
 
 impl Direction {
-    /// What was sealed and not taken is given again as it was (S-4): other bytes in the same place would be another
-    /// record with the same number.
+    /// Checks that sealed bytes which the socket did not accept are retried unchanged (S-4). Different bytes
+    /// would be a second record under the same nonce.
     fn compare_untaken(&mut self, end: EndId, slices: &[IoSlice<'_>], taken: usize) {
         let known = self.untaken.len();
         let mut given = slices.iter().flat_map(|slice| slice.iter().copied());
         let again = given.by_ref().take(known);
         assert!(
             again.eq(self.untaken.iter().copied()),
-            "{NUMBERS}: {end:?} seals anew what was not sent (S-4)"
+            "{NUMBERS}: {end:?} resealed bytes that were not sent (S-4)"
         );
         let mut skipped = taken;
         self.untaken.clear();

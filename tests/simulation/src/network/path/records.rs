@@ -1,4 +1,4 @@
-//! Records as they pass, by their lengths alone (section 5).
+//! Finds record boundaries in a sealed stream from the length prefixes alone (protocol section 5).
 
 use crate::rules::NUMBERS;
 
@@ -6,31 +6,31 @@ const HEAD_LEN: usize = 4;
 const TAG_LEN: usize = 16;
 const CIPHERTEXT_MAX: usize = 65_536;
 
-/// Where in its records a direction is.
+/// Tracks the current record of one direction.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Records {
-    /// The head under way, and the tag behind it.
+    /// The length prefix of the current record, followed by its tag.
     head_and_tag: [u8; HEAD_LEN + TAG_LEN],
-    /// Bytes of this record that have passed.
+    /// Bytes of the current record seen so far.
     at: usize,
     count: u64,
-    /// Whether a refusal is in the place of the first record (H-9).
+    /// Whether a reject was sent instead of the first record (H-9).
     is_refused: bool,
-    /// Where the last write began.
+    /// The position at which the last write started.
     before: Position,
 }
 
-/// A place within a record.
+/// A position within a record.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Position {
     at: usize,
-    /// Bytes of the record, once its head is known.
+    /// The record's total length, valid once its prefix is complete.
     len: usize,
 }
 
 impl Records {
-    /// Goes on with `bytes`; `record` is told head and tag of each record that ends in them, and how many of them lie
-    /// behind it.
+    /// Consumes `bytes`. For each record that ends in them, calls `record` with its prefix and tag and the
+    /// number of bytes that follow it.
     pub(super) fn pass(&mut self, bytes: &[u8], mut record: impl FnMut([u8; HEAD_LEN + TAG_LEN], usize)) {
         self.before = Position { at: self.at, len: self.len() };
         let mut rest = bytes;
@@ -45,7 +45,7 @@ impl Records {
                 self.is_refused = self.count == 0 && len == 0;
                 assert!(
                     self.is_refused || (1..=CIPHERTEXT_MAX).contains(&len),
-                    "{NUMBERS}: no record has {len} bytes: {self:?} (S-3)"
+                    "{NUMBERS}: invalid record length {len}: {self:?} (S-3)"
                 );
             }
             if self.at > HEAD_LEN && self.at == self.len() {
@@ -56,12 +56,12 @@ impl Records {
         }
     }
 
-    /// Where the bytes that passed last began.
+    /// Returns the position at which the last write started.
     pub(super) fn before(&self) -> Position {
         self.before
     }
 
-    /// Keeps what of `part` is head or tag.
+    /// Stores the bytes of `part` that belong to the prefix or the tag.
     fn keep(&mut self, part: &[u8]) {
         if self.at < HEAD_LEN {
             self.head_and_tag[self.at..][..part.len()].copy_from_slice(part);
@@ -87,16 +87,16 @@ impl Records {
 }
 
 impl Position {
-    /// Whether no byte of a record has passed.
+    /// Whether this is a record boundary.
     pub(super) fn is_between(self) -> bool {
         self.at == 0
     }
 
-    /// Where the next record begins in `bytes`, which go on from here.
+    /// Returns the offset of the next record in `bytes`, which start at this position.
     pub(super) fn next_record(self, bytes: &[u8]) -> usize {
         match self.at {
             0 => 0,
-            at if at < HEAD_LEN => bytes.len(), // nobody can know
+            at if at < HEAD_LEN => bytes.len(), // the length is not known yet
             at => (self.len - at).min(bytes.len()),
         }
     }

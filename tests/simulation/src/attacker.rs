@@ -60,7 +60,7 @@ impl Attempt {
 
 /// What the attacker has in addition to captured traffic.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Means {
+pub(super) struct Capabilities {
     pub(super) stolen: Option<Stolen>,
     /// Whether some replica may accept protocol version 1.
     pub(super) version_1: bool,
@@ -70,9 +70,15 @@ const GUESS: &[u8] = b"what an attacker takes for the secret";
 
 impl Attacker {
     /// Advances the open attacks and may start new ones. `vacant` lists the hosts whose replica is down.
-    pub(super) fn act(&mut self, network: &Network, random: &mut Random, vacant: &[HostId], means: Means) {
+    pub(super) fn act(
+        &mut self,
+        network: &Network,
+        random: &mut Random,
+        vacant: &[HostId],
+        capabilities: Capabilities,
+    ) {
         for host in vacant {
-            self.pose_as(network, random, *host, means.stolen);
+            self.pose_as(network, random, *host, capabilities.stolen);
         }
         let fresh = match random.below(12) {
             0 => 20,
@@ -84,7 +90,7 @@ impl Attacker {
         }
         for _ in 0..fresh {
             if self.open.len() < OPEN_MAX {
-                self.begin(network, random, means);
+                self.begin(network, random, capabilities);
             }
         }
         let mut state = network.lock();
@@ -111,7 +117,7 @@ impl Attacker {
                 attempt.hello = None;
             }
             if let (Some((peer, stolen)), Some(hello)) = (&attempt.answers, attempt.heard.first_chunk()) {
-                if stolen.is_worthless(HostId(peer.replica), HostId(hello[at::REPLICA])) {
+                if stolen.is_invalid_between(HostId(peer.replica), HostId(hello[at::REPLICA])) {
                     state.trace.count("attack: answers with a stolen key");
                     attempt.payload.extend_from_slice(&answer(peer, hello));
                 }
@@ -130,25 +136,25 @@ impl Attacker {
             }
         }
         self.open.retain(|attempt| {
-            let goes_on = attempt.until > now;
-            if !goes_on {
+            let continues = attempt.until > now;
+            if !continues {
                 state.close(attempt.end);
             }
-            goes_on
+            continues
         });
     }
 
-    fn begin(&mut self, network: &Network, random: &mut Random, means: Means) {
+    fn begin(&mut self, network: &Network, random: &mut Random, capabilities: Capabilities) {
         let target = HostId(u8::try_from(random.below(REPLICAS.into())).unwrap());
         let mut state = network.lock();
         let address = state.address_now(target);
         let Ok(end) = state.connect(None, HostId(random.pick(&HOSTS)), address) else { return };
         let claimed = u8::try_from(random.below(REPLICAS.into())).unwrap();
-        let is_worthless = |stolen: &Stolen| stolen.is_worthless(HostId(claimed), target);
-        let stolen = means.stolen.filter(|stolen| random.once_in(3) && is_worthless(stolen));
+        let is_invalid_between = |stolen: &Stolen| stolen.is_invalid_between(HostId(claimed), target);
+        let stolen = capabilities.stolen.filter(|stolen| random.once_in(3) && is_invalid_between(stolen));
         let mut peer = RawPeer::new(claimed, stolen.map_or(GUESS, |stolen| stolen.secret));
         peer.nonce = random.array();
-        if means.version_1 && random.once_in(2) {
+        if capabilities.version_1 && random.once_in(2) {
             peer.version = 1;
         }
         let mut hello = None;
@@ -166,7 +172,7 @@ impl Attacker {
             3 | 4 => {
                 let mut frame = peer.hello();
                 // Key IDs are public. Using a captured one gets the attempt as far as the Finish check.
-                let heard = state.overheard.get(random.below(state.overheard.len().max(1)));
+                let heard = state.captured.get(random.below(state.captured.len().max(1)));
                 let key_id = heard.and_then(|[hello, _]| hello.get(at::KEY_ID..at::EPHEMERAL));
                 if let Some(key_id) = key_id.filter(|_| peer.version != 1) {
                     put(&mut frame, at::KEY_ID, key_id);
@@ -180,13 +186,13 @@ impl Attacker {
                 frames.extend_from_slice(&random.bytes(256));
                 ("attack: a Hello and garbage", frames)
             }
-            7 if !state.overheard.is_empty() => {
-                let which = random.below(state.overheard.len());
-                ("attack: replays a dialer", state.overheard[which][0].clone())
+            7 if !state.captured.is_empty() => {
+                let which = random.below(state.captured.len());
+                ("attack: replays a dialer", state.captured[which][0].clone())
             }
-            _ if !state.overheard.is_empty() => {
-                let which = random.below(state.overheard.len());
-                ("attack: replays an acceptor", state.overheard[which][1].clone())
+            _ if !state.captured.is_empty() => {
+                let which = random.below(state.captured.len());
+                ("attack: replays an acceptor", state.captured[which][1].clone())
             }
             _ => ("attack: silence", Vec::new()),
         };
@@ -211,9 +217,9 @@ impl Attacker {
                 0 => Vec::new(),
                 1 => random.bytes(700),
                 2 => peer.reject(u8::try_from(random.below(12)).unwrap()).to_vec(),
-                _ => match random.below(state.overheard.len() + 1) {
+                _ => match random.below(state.captured.len() + 1) {
                     0 => peer.challenge(&peer.hello()).to_vec(),
-                    which => state.overheard[which - 1][1].clone(),
+                    which => state.captured[which - 1][1].clone(),
                 },
             };
             state.trace.count("attack: poses as a replica");

@@ -7,7 +7,7 @@ use replink_transport::mesh::LEAVE_MAX;
 use super::cluster::{Cluster, Replica};
 use super::keys;
 use super::network::{EndId, HostId, SECOND};
-use super::plan::{Proof, REPLICAS};
+use super::plan::{AuthMode, REPLICAS};
 use super::rules::{Broken, broken};
 
 /// Extra time beyond [`LEAVE_MAX`] by which a busy embedder may delay a shutdown.
@@ -26,13 +26,18 @@ impl Cluster {
                     for peer in (0..REPLICAS).filter(|&peer| peer != process.replica.0) {
                         let is_linked = live.iter().any(|&(linked, ..)| linked.0 == peer);
                         let is_wanted = settings.without != Some(HostId(peer));
-                        self.ledger.told.look(this, ReplicaId(peer), is_linked || !is_wanted, now)?;
+                        self.ledger.reports.check_peer(
+                            this,
+                            ReplicaId(peer),
+                            is_linked || !is_wanted,
+                            now,
+                        )?;
                     }
                 }
             }
             let leave = u64::try_from(LEAVE_MAX.as_nanos()).unwrap() + LEAVE_SLACK;
             if process.stopping.is_some_and(|since| now > since + leave) {
-                return Err(broken!(Ends, "{:?} did not stop in time", process.host));
+                return Err(broken!(Termination, "{:?} did not stop in time", process.host));
             }
         }
         Ok(())
@@ -67,12 +72,12 @@ impl Cluster {
     pub(super) fn is_drained(&mut self) -> bool {
         let processes = self.replicas.iter().flat_map(|replica| &replica.process);
         let mut links = processes.flat_map(|process| self.ledger.live(process.id));
-        links.all(|(_, _, _, end)| self.ledger.under_way_from(end) == 0)
+        links.all(|(_, _, _, end)| self.ledger.in_flight_from(end) == 0)
     }
 
     /// Checks that no link uses a retired key or is unauthenticated.
     pub(super) fn check_keys(&self) -> Result<(), Broken> {
-        let in_pairs = self.plan.proof == Proof::Pairs;
+        let in_pairs = self.plan.auth == AuthMode::Pairs;
         for process in self.replicas.iter().flat_map(|replica| &replica.process) {
             for number in 0..self.key {
                 let old = keys::ids(number, in_pairs, HostId(process.replica.0));

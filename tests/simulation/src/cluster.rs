@@ -5,14 +5,14 @@
 use replink_frame::ReplicaId;
 use replink_transport::mesh::{DownReason, LEAVE_MAX};
 
-use super::attacker::{Attacker, Means};
+use super::attacker::{Attacker, Capabilities};
 use super::defects::Defect;
-use super::faults::Cure;
+use super::faults::Recovery;
 use super::keys::{self, Stolen};
 use super::ledger::Ledger;
 use super::migration::Migration;
 use super::network::{HostId, Identity, MILLISECOND, Network, SECOND};
-use super::plan::{Plan, Proof, REPLICAS, SETTLING, Settings};
+use super::plan::{AuthMode, Plan, REPLICAS, SETTLING, Settings};
 use super::process::{Process, Seen, config_of};
 use super::rotation::Rotation;
 use super::rules::{Broken, broken};
@@ -30,7 +30,7 @@ pub(super) struct Cluster {
     pub(super) random: Random,
     pub(super) ledger: Ledger,
     pub(super) replicas: Vec<Replica>,
-    pub(super) cures: Vec<(u64, Cure)>,
+    pub(super) recoveries: Vec<(u64, Recovery)>,
     pub(super) calm_delay: (u64, u64),
     pub(super) rotation: Option<Rotation>,
     pub(super) migration: Option<Migration>,
@@ -47,11 +47,11 @@ pub(super) struct Cluster {
 }
 
 /// The index in [`Cluster::replicas`], and the host, of a duplicate process of some replica.
-pub(super) const RIVAL: HostId = HostId(REPLICAS);
+pub(super) const DUPLICATE: HostId = HostId(REPLICAS);
 
 /// The index in [`Cluster::replicas`] of a process that has handed off and not exited yet. It stays on its
 /// own host.
-pub(super) const BEFORE: HostId = HostId(REPLICAS + 1);
+pub(super) const PREDECESSOR: HostId = HostId(REPLICAS + 1);
 
 /// One replica. Its settings outlive its processes.
 #[derive(Debug)]
@@ -67,13 +67,13 @@ impl Cluster {
         let mut random = Random::new(seed ^ 0x5eed);
         let (capacity, calm_delay) = {
             let state = network.lock();
-            (state.capacity(), state.weather.delay)
+            (state.capacity(), state.conditions.delay)
         };
         let plan = Plan::new(&mut random, capacity);
         let settings = Settings::new(&mut random, &plan);
-        let migration = (plan.proof == Proof::Migrating).then(|| Migration::new(&mut random));
-        let replica = |place| {
-            let restart_at = (place < REPLICAS).then_some(0);
+        let migration = (plan.auth == AuthMode::Migrating).then(|| Migration::new(&mut random));
+        let replica = |slot| {
+            let restart_at = (slot < REPLICAS).then_some(0);
             Replica { settings: settings.clone(), process: None, restart_at }
         };
         let mut cluster = Self {
@@ -82,8 +82,8 @@ impl Cluster {
             plan,
             random,
             ledger: Ledger::default(),
-            replicas: (0..=BEFORE.0).map(replica).collect(),
-            cures: Vec::new(),
+            replicas: (0..=PREDECESSOR.0).map(replica).collect(),
+            recoveries: Vec::new(),
             calm_delay,
             rotation: None,
             migration,
@@ -106,10 +106,10 @@ impl Cluster {
         let start = self.random.between(0, 1_000) as u64 * MILLISECOND;
         self.next_fault = start;
         let (least, most) = self.plan.faults_for;
-        let peace = start + self.random.between(least, most) as u64 * SECOND;
-        self.run_until(peace, |_| false)?;
+        let faults_end = start + self.random.between(least, most) as u64 * SECOND;
+        self.run_until(faults_end, |_| false)?;
         self.next_fault = u64::MAX;
-        self.make_peace()?;
+        self.end_faults()?;
         if !self.plan.heartbeats {
             // Without heartbeats, tampering is only noticed when more is sent on the link.
             self.plan.send_every = self.plan.send_every.min(300);
@@ -129,10 +129,10 @@ impl Cluster {
         }
         self.note(format_args!("all are connected"));
         self.calm = true;
-        self.ledger.in_peace = true;
+        self.ledger.lossless = true;
         let host = HostId(u8::try_from(self.random.below(REPLICAS.into())).unwrap());
         match self.random.below(12) {
-            0..3 => self.begin_hand_over(host, true),
+            0..3 => self.begin_hand_off(host, true),
             3 if !self.plan.has_weak_links() => self.begin_rotation(),
             4 => (0..3).for_each(|_| self.move_link(host)),
             _ => {}
@@ -145,7 +145,7 @@ impl Cluster {
             let live = self.replicas.iter().flat_map(|replica| &replica.process);
             let ends = live.flat_map(|process| self.ledger.live(process.id)).map(|(_, _, _, end)| end);
             let now = self.now();
-            let left = |end| (self.ledger.under_way_from(end), end, self.network.lock().fate(end, now));
+            let left = |end| (self.ledger.in_flight_from(end), end, self.network.lock().facts(end, now));
             let left: Vec<_> = ends.map(left).filter(|&(frames, ..)| frames > 0).collect();
             return Err(broken!(Connected, "frames were not delivered on live links: {left:?}"));
         }
@@ -154,9 +154,9 @@ impl Cluster {
             return Err(broken!(Connected, "links are missing although none was reported down"));
         }
         self.check_keys()?;
-        self.ledger.in_peace = false;
+        self.ledger.lossless = false;
         if self.plan.heartbeats && !self.plan.has_weak_links() && self.random.once_in(4) {
-            self.live_beside_a_rival()?;
+            self.run_with_duplicate()?;
         }
         self.calm = false;
         self.note(format_args!("shutting down"));
@@ -209,8 +209,8 @@ impl Cluster {
             if now >= deadline {
                 return Ok(false);
             }
-            let agenda = self.agenda();
-            let next = [next, self.network.lock().next(), Some(agenda), Some(deadline)];
+            let next_action_at = self.next_action_at();
+            let next = [next, self.network.lock().next(), Some(next_action_at), Some(deadline)];
             let next = next.into_iter().flatten().min().unwrap_or(deadline).max(now);
             let answers = {
                 let mut state = self.network.lock();
@@ -220,7 +220,7 @@ impl Cluster {
             for (answer, found) in answers {
                 answer(found);
             }
-            if agenda <= next {
+            if next_action_at <= next {
                 self.act(next)?;
             }
         }
@@ -230,11 +230,11 @@ impl Cluster {
     /// is.
     fn due_shards(&mut self, now: u64) -> (Vec<(HostId, usize)>, Option<u64>) {
         let (mut due, mut next) = (Vec::new(), None);
-        for (place, replica) in (0..).map(HostId).zip(&mut self.replicas) {
+        for (slot, replica) in (0..).map(HostId).zip(&mut self.replicas) {
             let Some(process) = &mut replica.process else { continue };
             for index in 0..process.shards.len() {
                 match process.due(index, &self.network, now) {
-                    Some(at) if at <= now => due.push((place, index)),
+                    Some(at) if at <= now => due.push((slot, index)),
                     Some(at) => next = Some(next.map_or(at, |next: u64| next.min(at))),
                     None => {}
                 }
@@ -254,27 +254,27 @@ impl Cluster {
         let is_over = process.is_over();
         let mut downs = seen.downs.iter().filter(|reason| **reason != DownReason::HandedOver);
         // A duplicate process has links until its peers reject it (H-9).
-        if let Some(reason) = downs.next().filter(|_| self.calm && host != RIVAL) {
+        if let Some(reason) = downs.next().filter(|_| self.calm && host != DUPLICATE) {
             return Err(broken!(Connected, "a link of {host:?} went down without a fault: {reason}"));
         }
         self.intrude(host);
-        self.look_at_hand_over(host);
+        self.poll_hand_off(host);
         if is_over {
-            self.pass_on(host);
-            self.look_at_end(BEFORE)?;
+            self.finish_hand_off(host);
+            self.reap_if_stopped(PREDECESSOR)?;
         }
-        self.look_at_end(host)
+        self.reap_if_stopped(host)
     }
 
     /// If the process at `host` has stopped, removes it and schedules a restart.
-    fn look_at_end(&mut self, host: HostId) -> Result<(), Broken> {
+    fn reap_if_stopped(&mut self, host: HostId) -> Result<(), Broken> {
         let Some(process) = &self.replicas[usize::from(host.0)].process else { return Ok(()) };
         if process.is_over() {
             let live = self.ledger.live(process.id);
             if !live.is_empty() {
                 return Err(broken!(Events, "{host:?} stopped without reporting these links down: {live:?}"));
             }
-            self.bury(host)?;
+            self.reap(host)?;
             if host.0 >= REPLICAS {
                 return Ok(());
             }
@@ -286,17 +286,17 @@ impl Cluster {
     }
 
     /// Returns the time of the next scheduled action, such as a fault, send or restart.
-    fn agenda(&self) -> u64 {
-        let cures = self.cures.iter().map(|&(until, _)| until);
+    fn next_action_at(&self) -> u64 {
+        let recoveries = self.recoveries.iter().map(|&(until, _)| until);
         let restarts = self.replicas.iter().filter_map(|replica| replica.restart_at);
         let processes = self.replicas.iter().filter_map(|replica| replica.process.as_ref());
-        let going = processes.filter_map(|process| process.going.as_ref()).map(|going| going.at);
+        let hand_off = processes.filter_map(|process| process.hand_off.as_ref()).map(|hand_off| hand_off.at);
         let rotation = self.rotation.as_ref().map(|rotation| rotation.next_at);
         let migration = self.migration.as_ref().map(|migration| migration.next_at);
         let rest = [self.next_send, self.next_attack, self.next_fault];
-        cures
+        recoveries
             .chain(restarts)
-            .chain(going)
+            .chain(hand_off)
             .chain(rotation)
             .chain(migration)
             .chain(rest)
@@ -305,12 +305,12 @@ impl Cluster {
     }
 
     fn act(&mut self, now: u64) -> Result<(), Broken> {
-        self.cure(now)?;
+        self.recover(now)?;
         self.restart(now);
         for host in (0..REPLICAS).map(HostId) {
-            let going = self.replica(host).process.as_ref().and_then(|process| process.going.as_ref());
-            if going.is_some_and(|going| going.at <= now) {
-                self.pass_on(host);
+            let hand_off = self.replica(host).process.as_ref().and_then(|process| process.hand_off.as_ref());
+            if hand_off.is_some_and(|hand_off| hand_off.at <= now) {
+                self.finish_hand_off(host);
             }
         }
         if self.rotation.as_ref().is_some_and(|rotation| rotation.next_at <= now) {
@@ -325,7 +325,7 @@ impl Cluster {
             if let Some(process) = &mut self.replicas[from].process {
                 let (network, plan) = (&self.network, &self.plan);
                 self.traffic.send(process, network, plan, &mut self.random, &mut self.ledger)?;
-                process.look_again(now);
+                process.recheck_timeouts(now);
             }
         }
         if self.next_attack <= now {
@@ -335,14 +335,16 @@ impl Cluster {
                 .filter(|&host| self.replicas[usize::from(host.0)].process.is_none())
                 .collect();
             if !self.is_open() {
-                let means =
-                    Means { stolen: self.stolen(), version_1: matches!(self.plan.proof, Proof::Old(_)) };
-                self.attacker.act(&self.network, &mut self.random, &vacant, means);
+                let capabilities = Capabilities {
+                    stolen: self.stolen(),
+                    version_1: matches!(self.plan.auth, AuthMode::Old(_)),
+                };
+                self.attacker.act(&self.network, &mut self.random, &vacant, capabilities);
             }
         }
         if self.next_fault <= now {
             self.next_fault = now + self.random.between(10, self.plan.fault_every) as u64 * MILLISECOND;
-            self.fail()?;
+            self.inject_fault()?;
         }
         Ok(())
     }
@@ -350,7 +352,7 @@ impl Cluster {
     /// Picks a secret for the attacker: one that no replica accepts any more, or a pair's key, which is
     /// useless against other pairs.
     fn stolen(&mut self) -> Option<Stolen> {
-        let in_pairs = self.plan.proof == Proof::Pairs;
+        let in_pairs = self.plan.auth == AuthMode::Pairs;
         let pair = [(0, 1), (1, 2), (2, 0)].map(|(a, b)| (HostId(a), HostId(b)))[self.random.below(3)];
         let secret = |key| if in_pairs { keys::pair_bytes(key, pair) } else { keys::secret_bytes(key) };
         if self.network.lock().has(Defect::KeyLeaks) {
@@ -373,7 +375,7 @@ impl Cluster {
             if self.replica(host).restart_at.is_none_or(|at| at > now) {
                 continue;
             }
-            let before = self.replica(BEFORE).process.as_ref();
+            let before = self.replica(PREDECESSOR).process.as_ref();
             if before.is_some_and(|before| before.host == host) {
                 // Like a supervisor, wait for the previous process to exit, or there would be two.
                 self.replica(host).restart_at = Some(now + 20 * MILLISECOND);
@@ -381,10 +383,10 @@ impl Cluster {
             }
             let id = self.new_process();
             if self.plan.has_names && now > 0 && self.random.once_in(3) {
-                self.met("replica restarts at a new address");
+                self.record_fault("replica restarts at a new address");
                 self.network.lock().move_host(host);
             }
-            self.network.lock().dark.retain(|&dark| dark != host);
+            self.network.lock().down_hosts.retain(|&down_hosts| down_hosts != host);
             self.note(format_args!("{host:?} starts as process {}", id.0));
             let settings = &self.replicas[usize::from(host.0)].settings;
             let identity = Identity::new(ReplicaId(host.0), id);
@@ -395,38 +397,38 @@ impl Cluster {
     }
 
     /// Removes the stopped or killed process at `host` and checks that it leaked no sockets.
-    pub(super) fn bury(&mut self, host: HostId) -> Result<(), Broken> {
+    pub(super) fn reap(&mut self, host: HostId) -> Result<(), Broken> {
         let Some(process) = self.replica(host).process.take() else { return Ok(()) };
         let id = process.id;
         drop(process);
         self.ledger.forget(id);
-        if host == RIVAL {
-            self.rival_is_gone();
+        if host == DUPLICATE {
+            self.duplicate_exited();
         }
         let mut state = self.network.lock();
-        let left = (state.held_by(id), state.left_of(id));
+        let left = (state.held_by(id), state.open_ends_of(id));
         // A hanging DNS query must not keep sockets alive, so queries are dropped only after the count above.
-        let questions = state.forget_questions(id);
+        let questions = state.cancel_queries(id);
         drop(state);
         drop(questions);
         if left == (0, 0) {
             return Ok(());
         }
-        Err(broken!(Ends, "{host:?} exited and leaked (sockets, connections): {left:?}"))
+        Err(broken!(Termination, "{host:?} exited and leaked (sockets, connections): {left:?}"))
     }
 
     /// Reloads the settings of `host`, in its duplicate process too if it has one.
     pub(super) fn reload(&mut self, host: HostId) {
         let settings = self.replica(host).settings.clone();
-        let rival = self.replica(RIVAL);
-        if rival.process.as_ref().is_some_and(|rival| rival.replica.0 == host.0) {
-            rival.settings = settings;
-            self.put_in_force(RIVAL);
+        let duplicate = self.replica(DUPLICATE);
+        if duplicate.process.as_ref().is_some_and(|duplicate| duplicate.replica.0 == host.0) {
+            duplicate.settings = settings;
+            self.apply_settings(DUPLICATE);
         }
-        self.put_in_force(host);
+        self.apply_settings(host);
     }
 
-    fn put_in_force(&mut self, host: HostId) {
+    fn apply_settings(&mut self, host: HostId) {
         let replica = &mut self.replicas[usize::from(host.0)];
         let Some(process) = &mut replica.process else { return };
         process.max_pending = process.max_pending.max(replica.settings.max_pending);
@@ -439,16 +441,16 @@ impl Cluster {
             .handle
             .reload(config_of(&self.network, &self.plan, HostId(process.replica.0), &replica.settings))
             .unwrap();
-        self.ledger.told.reload(process.id);
+        self.ledger.reports.reload(process.id);
     }
 
     /// Ends all faults and waits for rotations, migrations, hand-offs and restarts to finish.
-    fn make_peace(&mut self) -> Result<(), Broken> {
-        self.cure_all()?;
+    fn end_faults(&mut self) -> Result<(), Broken> {
+        self.recover_all()?;
         let settled = |cluster: &mut Self| {
             cluster.rotation.is_none()
                 && cluster.migration.is_none()
-                && cluster.replicas[usize::from(REPLICAS)..].iter().all(|place| place.process.is_none())
+                && cluster.replicas[usize::from(REPLICAS)..].iter().all(|slot| slot.process.is_none())
                 && cluster
                     .members()
                     .iter()
@@ -457,7 +459,7 @@ impl Cluster {
         if self.run_until(self.now() + 60 * SECOND, settled)? {
             return Ok(());
         }
-        Err(broken!(Ends, "the cluster did not recover from the last faults"))
+        Err(broken!(Termination, "the cluster did not recover from the last faults"))
     }
 
     /// Shuts all replicas down gracefully with frames in flight. None may be lost (C-3).
@@ -468,7 +470,7 @@ impl Cluster {
                 self.traffic.send(process, network, plan, &mut self.random, &mut self.ledger)?;
             }
         }
-        self.ledger.in_peace = true;
+        self.ledger.lossless = true;
         let now = self.now();
         for host in (0..REPLICAS).map(HostId) {
             if let Some(process) = &mut self.replicas[usize::from(host.0)].process {
@@ -487,6 +489,6 @@ impl Cluster {
         if self.run_until(now + leave, gone)? {
             return Ok(());
         }
-        Err(broken!(Ends, "not all replicas stopped in time"))
+        Err(broken!(Termination, "not all replicas stopped in time"))
     }
 }

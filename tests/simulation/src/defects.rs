@@ -9,21 +9,21 @@ pub enum Defect {
     /// The attacker gets the current key.
     KeyLeaks,
     /// A frame is delivered to the embedder twice.
-    FrameComesTwice,
+    FrameDeliveredTwice,
     /// A replica that is shutting down accepts frames and does not send them.
-    FrameBehindGoodbye,
+    FrameAfterGoodbye,
     /// A shard releases a link without emitting `Released`.
-    ReleaseUntold,
+    ReleaseUnreported,
     /// A closing link is still listed beside its successor.
-    LeavingIsShown,
+    ClosingLinkListed,
     /// The driver reports arrivals that did not happen, so no peer appears silent.
-    ArrivalsMadeUp,
+    PhantomArrivals,
     /// A replica dials a peer at the wrong address.
     WrongAddress,
     /// The configuration that drops the old key is never loaded.
     OldKeyStays,
     /// Links are renewed as soon as they come up.
-    RenewedWithoutEnd,
+    EndlessRenewal,
     /// A replica allows four times the configured number of pending connections.
     PendingUnbounded,
     /// A send queue holds a hundred times the configured number of frames.
@@ -39,25 +39,25 @@ pub enum Defect {
     /// A reset is reported as an orderly close.
     ResetIsEnd,
     /// An invalid configuration is accepted.
-    MistakeTaken,
+    InvalidConfigAccepted,
     /// An unreachable peer is not reported.
-    PeerUntold,
+    UnreachableUnreported,
     /// A peer that should dial and does not is not reported.
-    AbsenceUntold,
+    AbsenceUnreported,
     /// Everything is logged twenty times.
     LinesRepeated,
     /// Links are reset during a hand-off.
     HandedOverIsReset,
     /// A duplicate process is not reported.
-    RivalUntold,
+    DuplicateUnreported,
     /// A duplicate process runs without the ledger's knowledge, so reports of it look false.
-    RivalUnknown,
+    DuplicateUnknown,
     /// `Drained` is not emitted.
-    RoomUntold,
+    DrainedUnreported,
     /// A link that goes down reports no undelivered frames.
-    LossUntold,
+    LossUnreported,
     /// Frames left unsent after a graceful close are not reported.
-    RestUntold,
+    UnsentUnreported,
     /// The counters omit links that have ended.
     EndedUncounted,
 }
@@ -66,14 +66,14 @@ impl Defect {
     /// Every defect. Each rule has at least one.
     pub const ALL: [Self; 27] = [
         Self::KeyLeaks,
-        Self::FrameComesTwice,
-        Self::FrameBehindGoodbye,
-        Self::ReleaseUntold,
-        Self::LeavingIsShown,
-        Self::ArrivalsMadeUp,
+        Self::FrameDeliveredTwice,
+        Self::FrameAfterGoodbye,
+        Self::ReleaseUnreported,
+        Self::ClosingLinkListed,
+        Self::PhantomArrivals,
         Self::WrongAddress,
         Self::OldKeyStays,
-        Self::RenewedWithoutEnd,
+        Self::EndlessRenewal,
         Self::PendingUnbounded,
         Self::QueuesUnbounded,
         Self::SocketForgotten,
@@ -81,41 +81,41 @@ impl Defect {
         Self::ChangeUnnoticed,
         Self::BytesSentAgain,
         Self::ResetIsEnd,
-        Self::MistakeTaken,
-        Self::PeerUntold,
-        Self::AbsenceUntold,
+        Self::InvalidConfigAccepted,
+        Self::UnreachableUnreported,
+        Self::AbsenceUnreported,
         Self::LinesRepeated,
         Self::HandedOverIsReset,
-        Self::RivalUntold,
-        Self::RivalUnknown,
-        Self::RoomUntold,
-        Self::LossUntold,
-        Self::RestUntold,
+        Self::DuplicateUnreported,
+        Self::DuplicateUnknown,
+        Self::DrainedUnreported,
+        Self::LossUnreported,
+        Self::UnsentUnreported,
         Self::EndedUncounted,
     ];
 
     /// Returns the rule that this defect breaks.
     pub fn breaks(self) -> Rule {
         match self {
-            Self::KeyLeaks | Self::RivalUnknown => Rule::Identity,
-            Self::FrameComesTwice => Rule::Frames,
-            Self::FrameBehindGoodbye => Rule::Goodbyes,
-            Self::ReleaseUntold => Rule::Events,
-            Self::LeavingIsShown => Rule::Places,
-            Self::ArrivalsMadeUp => Rule::Silence,
+            Self::KeyLeaks | Self::DuplicateUnknown => Rule::Identity,
+            Self::FrameDeliveredTwice => Rule::Frames,
+            Self::FrameAfterGoodbye => Rule::Goodbyes,
+            Self::ReleaseUnreported => Rule::Events,
+            Self::ClosingLinkListed => Rule::Lanes,
+            Self::PhantomArrivals => Rule::Silence,
             Self::WrongAddress | Self::HandedOverIsReset => Rule::Connected,
-            Self::OldKeyStays | Self::RenewedWithoutEnd => Rule::Keys,
+            Self::OldKeyStays | Self::EndlessRenewal => Rule::Keys,
             Self::PendingUnbounded | Self::QueuesUnbounded | Self::LinesRepeated => Rule::Limits,
-            Self::SocketForgotten => Rule::Ends,
-            Self::BlocksKept => Rule::Seam,
-            Self::ChangeUnnoticed => Rule::Changes,
-            Self::BytesSentAgain => Rule::Numbers,
+            Self::SocketForgotten => Rule::Termination,
+            Self::BlocksKept => Rule::Contract,
+            Self::ChangeUnnoticed => Rule::Tampering,
+            Self::BytesSentAgain => Rule::Nonces,
             Self::ResetIsEnd => Rule::Reasons,
-            Self::MistakeTaken => Rule::Reloads,
-            Self::PeerUntold | Self::AbsenceUntold => Rule::Told,
-            Self::RivalUntold => Rule::Rivals,
-            Self::RoomUntold => Rule::Room,
-            Self::LossUntold | Self::RestUntold => Rule::Losses,
+            Self::InvalidConfigAccepted => Rule::Reloads,
+            Self::UnreachableUnreported | Self::AbsenceUnreported => Rule::Reports,
+            Self::DuplicateUnreported => Rule::Duplicates,
+            Self::DrainedUnreported => Rule::Drained,
+            Self::LossUnreported | Self::UnsentUnreported => Rule::Losses,
             Self::EndedUncounted => Rule::Counters,
         }
     }

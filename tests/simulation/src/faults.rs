@@ -2,15 +2,15 @@
 
 use replink_frame::ReplicaId;
 
-use super::cluster::{BEFORE, Cluster, Replica};
+use super::cluster::{Cluster, PREDECESSOR, Replica};
 use super::defects::Defect;
-use super::network::{AcceptError, HostId, LITTLE_LATE, MILLISECOND, NameServer, SECOND, host_pairs};
+use super::network::{AcceptError, HostId, MILLISECOND, NORMAL_LATENESS, NameServer, SECOND, host_pairs};
 use super::plan::REPLICAS;
 use super::rules::{Broken, broken};
 
 /// The action that ends a fault.
 #[derive(Clone, Debug)]
-pub(super) enum Cure {
+pub(super) enum Recovery {
     Delay,
     Unblock(Vec<(HostId, HostId)>),
     Connects,
@@ -18,12 +18,12 @@ pub(super) enum Cure {
     Registrations,
     Names,
     Roster(HostId),
-    Rival,
+    Duplicate,
 }
 
 impl Cluster {
     /// Injects one random fault.
-    pub(super) fn fail(&mut self) -> Result<(), Broken> {
+    pub(super) fn inject_fault(&mut self) -> Result<(), Broken> {
         let host = HostId(u8::try_from(self.random.below(REPLICAS.into())).unwrap());
         let until = self.now() + self.random.between(50, 4_000) as u64 * MILLISECOND;
         match self.random.below(30) {
@@ -43,14 +43,14 @@ impl Cluster {
             18 => self.break_connects(until),
             19 => self.delay_operations(until),
             20 => self.break_registrations(until),
-            21..=23 => self.change_on_the_way(),
+            21..=23 => self.tamper(),
             24 => self.reload_with_a_mistake(host)?,
             25 => self.break_names(until),
-            26 | 27 => self.begin_hand_over(host, false),
+            26 | 27 => self.begin_hand_off(host, false),
             28 => {
                 let is_copy = self.random.once_in(2);
-                if self.start_rival(ReplicaId(host.0), is_copy) {
-                    self.cures.push((until, Cure::Rival));
+                if self.start_duplicate(ReplicaId(host.0), is_copy) {
+                    self.recoveries.push((until, Recovery::Duplicate));
                 }
             }
             _ => {
@@ -61,16 +61,16 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn met(&mut self, what: &'static str) {
+    pub(super) fn record_fault(&mut self, what: &'static str) {
         let mut state = self.network.lock();
         state.trace.count(what);
         state.note(format_args!("fault: {what}"));
     }
 
     fn spike(&mut self, until: u64) {
-        self.met("delays");
-        self.network.lock().weather.delay = (10 * MILLISECOND, 400 * MILLISECOND);
-        self.cures.push((until, Cure::Delay));
+        self.record_fault("delays");
+        self.network.lock().conditions.delay = (10 * MILLISECOND, 400 * MILLISECOND);
+        self.recoveries.push((until, Recovery::Delay));
     }
 
     fn partition(&mut self, host: HostId, until: u64) {
@@ -79,15 +79,15 @@ impl Cluster {
             1 => ("partition: one replica", host_pairs(host)),
             _ => ("partition: one direction", host_pairs(host).into_iter().take(1).collect()),
         };
-        self.met(name);
-        self.network.lock().weather.blocked.extend(pairs.iter().copied());
-        self.cures.push((until, Cure::Unblock(pairs)));
+        self.record_fault(name);
+        self.network.lock().conditions.blocked.extend(pairs.iter().copied());
+        self.recoveries.push((until, Recovery::Unblock(pairs)));
     }
 
     fn cut(&mut self) {
         let established = self.network.lock().established();
         if !established.is_empty() {
-            self.met("reset");
+            self.record_fault("reset");
             let which = established[self.random.below(established.len())];
             self.network.lock().cut(which);
         }
@@ -96,16 +96,16 @@ impl Cluster {
     pub(super) fn crash(&mut self, host: HostId, silently: bool) -> Result<(), Broken> {
         let Some(process) = &self.replica(host).process else { return Ok(()) };
         let id = process.id;
-        self.met(if silently { "machine vanishes" } else { "process dies" });
+        self.record_fault(if silently { "machine vanishes" } else { "process dies" });
         let mut state = self.network.lock();
-        if silently && host != BEFORE {
-            state.dark.push(host);
+        if silently && host != PREDECESSOR {
+            state.down_hosts.push(host);
         }
         state.kill(id, silently);
         drop(state);
-        self.bury(host)?;
-        if silently && self.replica(BEFORE).process.as_ref().is_some_and(|before| before.host == host) {
-            self.crash(BEFORE, true)?; // it ran on the same machine
+        self.reap(host)?;
+        if silently && self.replica(PREDECESSOR).process.as_ref().is_some_and(|before| before.host == host) {
+            self.crash(PREDECESSOR, true)?; // it ran on the same machine
         }
         if host.0 >= REPLICAS {
             return Ok(());
@@ -125,23 +125,23 @@ impl Cluster {
             process.handle.shutdown();
             let id = process.id;
             self.ledger.causes.stopped.insert(id);
-            self.met("shut down");
+            self.record_fault("shut down");
         }
     }
 
     fn drop_from_roster(&mut self, host: HostId, until: u64) {
         let other = HostId((host.0 + 1) % REPLICAS);
         if self.replica(host).settings.without.is_none() {
-            self.met("roster changes");
+            self.record_fault("roster changes");
             self.ledger.causes.off_roster.insert(ReplicaId(host.0));
             self.replica(host).settings.without = Some(other);
             self.reload(host);
-            self.cures.push((until, Cure::Roster(host)));
+            self.recoveries.push((until, Recovery::Roster(host)));
         }
     }
 
     fn change_limits(&mut self, host: HostId) {
-        self.met("limits change");
+        self.record_fault("limits change");
         let mut settings = self.replica(host).settings.clone();
         settings.change_limits(&mut self.random);
         self.replica(host).settings = settings;
@@ -156,7 +156,7 @@ impl Cluster {
             // The target may be the link's current shard, or one that does not exist.
             let to = self.random.below(process.shards.len() + 1);
             process.handle.move_link(link, to);
-            self.met("link is asked to move");
+            self.record_fault("link is asked to move");
         }
     }
 
@@ -166,7 +166,7 @@ impl Cluster {
         if let Some(process) = &mut self.replica(host).process {
             let shards = process.shards.len();
             process.shards[which % shards].busy_until = until;
-            self.met("embedder is busy");
+            self.record_fault("embedder is busy");
         }
     }
 
@@ -175,35 +175,35 @@ impl Cluster {
         if let Some(process) = &mut self.replica(host).process {
             let shards = process.shards.len();
             process.shards[which % shards].slow_until = until;
-            self.met("embedder is slow");
+            self.record_fault("embedder is slow");
         }
     }
 
     fn break_accept(&mut self, host: HostId) {
-        self.met("accept fails");
+        self.record_fault("accept fails");
         let times = self.random.between(1, 7);
         let error = self.random.pick(&[AcceptError::OutOfFiles, AcceptError::Aborted]);
         self.network.lock().break_accept(host, error, times);
     }
 
     fn break_connects(&mut self, until: u64) {
-        self.met("connects fail");
+        self.record_fault("connects fail");
         let mut state = self.network.lock();
-        (state.weather.refuses, state.weather.swallows) = (3, 3);
+        (state.conditions.connect_errors, state.conditions.connect_drops) = (3, 3);
         drop(state);
-        self.cures.push((until, Cure::Connects));
+        self.recoveries.push((until, Recovery::Connects));
     }
 
     fn delay_operations(&mut self, until: u64) {
-        self.met("operations are late");
-        self.network.lock().weather.lateness = LATE;
-        self.cures.push((until, Cure::Operations));
+        self.record_fault("operations are late");
+        self.network.lock().conditions.lateness = FAULT_LATENESS;
+        self.recoveries.push((until, Recovery::Operations));
     }
 
     fn break_registrations(&mut self, until: u64) {
-        self.met("registrations fail");
-        self.network.lock().weather.turns_down = 4;
-        self.cures.push((until, Cure::Registrations));
+        self.record_fault("registrations fail");
+        self.network.lock().conditions.register_errors = 4;
+        self.recoveries.push((until, Recovery::Registrations));
     }
 
     fn break_names(&mut self, until: u64) {
@@ -212,9 +212,9 @@ impl Cluster {
                 (NameServer::Hangs, "the name server hangs"),
                 (NameServer::Fails, "the name server fails"),
             ]);
-            self.met(what);
-            self.network.lock().weather.names = names;
-            self.cures.push((until, Cure::Names));
+            self.record_fault(what);
+            self.network.lock().conditions.names = names;
+            self.recoveries.push((until, Recovery::Names));
         }
     }
 
@@ -226,7 +226,7 @@ impl Cluster {
             return Ok(());
         };
         let mut config = self.plan.config(host, settings);
-        let is_taken = self.network.lock().has(Defect::MistakeTaken);
+        let is_taken = self.network.lock().has(Defect::InvalidConfigAccepted);
         let mistake = match which {
             _ if is_taken => "none",
             0 => {
@@ -243,7 +243,7 @@ impl Cluster {
             }
         };
         let answer = process.handle.reload(config);
-        self.met(mistake);
+        self.record_fault(mistake);
         if answer.is_ok() {
             return Err(broken!(Reloads, "{host:?} accepted an invalid configuration, {mistake}"));
         }
@@ -251,30 +251,33 @@ impl Cluster {
     }
 
     /// Ends the faults that have expired by `now`.
-    pub(super) fn cure(&mut self, now: u64) -> Result<(), Broken> {
-        let (over, left) = std::mem::take(&mut self.cures).into_iter().partition(|&(until, _)| until <= now);
-        self.cures = left;
-        let over: Vec<(u64, Cure)> = over;
-        for (_, cure) in over {
+    pub(super) fn recover(&mut self, now: u64) -> Result<(), Broken> {
+        let (over, left) =
+            std::mem::take(&mut self.recoveries).into_iter().partition(|&(until, _)| until <= now);
+        self.recoveries = left;
+        let over: Vec<(u64, Recovery)> = over;
+        for (_, recover) in over {
             let mut state = self.network.lock();
-            state.note(format_args!("recovery: {cure:?}"));
-            match cure {
-                Cure::Delay => state.weather.delay = self.calm_delay,
-                Cure::Unblock(pairs) => pairs.iter().for_each(|pair| {
-                    state.weather.blocked.remove(pair);
+            state.note(format_args!("recovery: {recover:?}"));
+            match recover {
+                Recovery::Delay => state.conditions.delay = self.calm_delay,
+                Recovery::Unblock(pairs) => pairs.iter().for_each(|pair| {
+                    state.conditions.blocked.remove(pair);
                 }),
-                Cure::Connects => (state.weather.refuses, state.weather.swallows) = (0, 0),
-                Cure::Operations => state.weather.lateness = LITTLE_LATE,
-                Cure::Registrations => state.weather.turns_down = 0,
-                Cure::Names => state.weather.names = NameServer::Answers,
-                Cure::Roster(host) => {
+                Recovery::Connects => {
+                    (state.conditions.connect_errors, state.conditions.connect_drops) = (0, 0)
+                }
+                Recovery::Operations => state.conditions.lateness = NORMAL_LATENESS,
+                Recovery::Registrations => state.conditions.register_errors = 0,
+                Recovery::Names => state.conditions.names = NameServer::Answers,
+                Recovery::Roster(host) => {
                     drop(state);
                     self.replica(host).settings.without = None;
                     self.reload(host);
                 }
-                Cure::Rival => {
+                Recovery::Duplicate => {
                     drop(state);
-                    self.end_rival()?;
+                    self.end_duplicate()?;
                 }
             }
         }
@@ -282,11 +285,11 @@ impl Cluster {
     }
 
     /// Ends every fault. Their effects may persist for a while.
-    pub(super) fn cure_all(&mut self) -> Result<(), Broken> {
-        self.cure(u64::MAX)?;
+    pub(super) fn recover_all(&mut self) -> Result<(), Broken> {
+        self.recover(u64::MAX)?;
         let now = self.now();
         let mut state = self.network.lock();
-        state.mend_accept();
+        state.clear_accept_errors();
         state.path.disarm();
         drop(state);
         for replica in &mut self.replicas {
@@ -299,7 +302,7 @@ impl Cluster {
 }
 
 /// The lateness during the "operations are late" fault: one in two operations, by up to 100 ms.
-pub(super) const LATE: (usize, usize) = (2, 100_000_000);
+pub(super) const FAULT_LATENESS: (usize, usize) = (2, 100_000_000);
 
 /// The pause after each round of a rotation. It is longer than any handshake.
 pub(super) const ROTATION_GAP: u64 = 4 * SECOND;

@@ -50,14 +50,14 @@ mod tests {
     fn every_byte_and_its_position_affect_the_hash() {
         let bytes: Vec<u8> = (0..100).collect();
         let plain = hash(&bytes);
-        for place in 0..bytes.len() {
+        for index in 0..bytes.len() {
             let mut changed = bytes.clone();
-            changed[place] ^= 1;
-            assert_ne!(hash(&changed), plain, "byte {place}");
+            changed[index] ^= 1;
+            assert_ne!(hash(&changed), plain, "byte {index}");
             let mut swapped = bytes.clone();
-            swapped.swap(place, (place + 8) % 100);
-            assert_ne!(hash(&swapped), plain, "bytes {place} and 8 further");
-            assert_ne!(hash(&bytes[..place]), plain, "the first {place}");
+            swapped.swap(index, (index + 8) % 100);
+            assert_ne!(hash(&swapped), plain, "bytes {index} and 8 further");
+            assert_ne!(hash(&bytes[..index]), plain, "the first {index}");
         }
         assert_ne!(hash(&[0; 8]), hash(&[0; 9]));
     }

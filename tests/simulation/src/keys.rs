@@ -26,7 +26,7 @@ pub(super) struct Stolen {
 
 impl Stolen {
     /// Whether this secret fails to authenticate a link between `one` and `other`.
-    pub(super) fn is_worthless(&self, one: HostId, other: HostId) -> bool {
+    pub(super) fn is_invalid_between(&self, one: HostId, other: HostId) -> bool {
         self.pair.is_none_or(|(a, b)| (a, b) != (one, other) && (b, a) != (one, other))
     }
 }

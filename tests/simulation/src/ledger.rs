@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use replink_frame::{GoodbyeReason, ReplicaId};
 use replink_transport::mesh::{DownReason, LinkId};
 
+use super::duplicates::Duplicates;
 use super::network::{EndId, ProcessId};
-use super::on_the_way::Changed;
-use super::plan::OLD;
+use super::plan::RENEWAL_AGE_MIN;
 use super::reasons::Causes;
-use super::rivals::Rivals;
+use super::reports::Reports;
 use super::rules::{Broken, broken};
 use super::senders::Senders;
-use super::telling::Told;
+use super::tampering::Tampering;
 
 /// Identifies a link at one of its ends.
 pub(super) type Key = (ProcessId, LinkId);
@@ -28,8 +28,8 @@ pub(super) struct Stamp {
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// While set, links end only by graceful close, so no frame may be lost (C-3).
-    pub(super) in_peace: bool,
-    links: BTreeMap<Key, Page>,
+    pub(super) lossless: bool,
+    links: BTreeMap<Key, LinkRecord>,
     /// The number of links that have come up on any process.
     came_up: u64,
     /// The ends on which a link came up. A second `Up` on an end is a hand-off: the connection is added to
@@ -37,7 +37,7 @@ pub(super) struct Ledger {
     ends: BTreeSet<EndId>,
     taken_over: BTreeSet<u64>,
     /// Frames accepted at each end and not yet delivered at the other.
-    under_way: BTreeMap<EndId, Queue>,
+    in_flight: BTreeMap<EndId, Queue>,
     /// Links ended or renewed because of a retired key since the last rotation began, by process, peer and
     /// lane.
     retired: BTreeMap<(ProcessId, ReplicaId, u16), u32>,
@@ -49,13 +49,13 @@ pub(super) struct Ledger {
     /// The actions that justify a goodbye.
     pub(super) causes: Causes,
     /// The reports that operators have received.
-    pub(super) told: Told,
+    pub(super) reports: Reports,
     /// The reports that senders have received.
     pub(super) senders: Senders,
     /// The replicas that have or had a duplicate process.
-    pub(super) rivals: Rivals,
+    pub(super) duplicates: Duplicates,
     /// The tampering applied so far.
-    pub(super) changed: Changed,
+    pub(super) changed: Tampering,
     /// Links that were named as the successor of an authenticated link, possibly before their own `Up`.
     successors: BTreeSet<Key>,
     /// Links that came up without authentication (H-12).
@@ -71,7 +71,7 @@ struct Queue {
 }
 
 #[derive(Debug)]
-struct Page {
+struct LinkRecord {
     /// The number of links that came up earlier. Link IDs do not give this order: they are assigned when the
     /// handshake starts.
     before: u64,
@@ -80,7 +80,7 @@ struct Page {
     end: EndId,
     peer: ReplicaId,
     lane: u16,
-    place: Place,
+    place: Location,
     /// Whether the link has no goodbye (H-13), and so may lose frames however it ends.
     is_weak: bool,
     /// Whether a newer link on the same peer and lane has delivered a frame. This link must then deliver no
@@ -92,7 +92,7 @@ struct Page {
 
 /// Where a link is, according to the events that the embedder has seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Place {
+enum Location {
     On(usize),
     Between { to: usize },
     Down,
@@ -108,7 +108,7 @@ impl Ledger {
         (peer, lane): (ReplicaId, u16),
         since: u64,
     ) -> Result<(), Broken> {
-        let place = Place::On(shard);
+        let place = Location::On(shard);
         let before = self.came_up;
         self.came_up += 1;
         if !self.ends.insert(end) {
@@ -116,8 +116,8 @@ impl Ledger {
         }
         self.displaced.remove(&(key.0, peer, lane));
         let (is_weak, overtaken, leaves_since) = (false, false, None);
-        let page = Page { before, since, end, peer, lane, place, is_weak, overtaken, leaves_since };
-        if self.links.insert(key, page).is_some() {
+        let record = LinkRecord { before, since, end, peer, lane, place, is_weak, overtaken, leaves_since };
+        if self.links.insert(key, record).is_some() {
             return Err(broken!(Events, "{key:?} came up twice"));
         }
         Ok(())
@@ -138,40 +138,40 @@ impl Ledger {
     }
 
     /// Records that a link does not support goodbyes.
-    pub(super) fn weaken(&mut self, key: Key) -> Result<(), Broken> {
-        self.page(key, "a version 1 mark")?.is_weak = true;
+    pub(super) fn mark_without_goodbye(&mut self, key: Key) -> Result<(), Broken> {
+        self.record(key, "a version 1 mark")?.is_weak = true;
         Ok(())
     }
 
     /// Records that the send queue at `end` accepted a frame. Frames are numbered from 0.
     pub(super) fn accepted(&mut self, end: EndId, digest: u64) {
-        let queue = self.under_way.entry(end).or_default();
+        let queue = self.in_flight.entry(end).or_default();
         queue.frames.push_back(Stamp { number: queue.accepted, digest });
         queue.accepted += 1;
     }
 
     /// Returns the number of frames accepted at `end`.
     pub(super) fn accepted_at(&self, end: EndId) -> u64 {
-        self.under_way.get(&end).map_or(0, |queue| queue.accepted)
+        self.in_flight.get(&end).map_or(0, |queue| queue.accepted)
     }
 
     /// Returns the number of frames accepted at `end` and not yet delivered.
-    pub(super) fn under_way_from(&self, end: EndId) -> usize {
-        self.under_way.get(&end).map_or(0, |queue| queue.frames.len())
+    pub(super) fn in_flight_from(&self, end: EndId) -> usize {
+        self.in_flight.get(&end).map_or(0, |queue| queue.frames.len())
     }
 
     /// Checks a frame delivered on `shard`.
     pub(super) fn frame(&mut self, key: Key, shard: usize, frame: Stamp) -> Result<(), Broken> {
-        let page = self.on(key, shard, "a frame")?;
-        if page.overtaken {
-            return Err(broken!(Places, "{key:?} delivered frame {frame:?} after those of a newer link"));
+        let record = self.on(key, shard, "a frame")?;
+        if record.overtaken {
+            return Err(broken!(Lanes, "{key:?} delivered frame {frame:?} after those of a newer link"));
         }
-        let (sender, peer, lane, before) = (page.end.peer(), page.peer, page.lane, page.before);
+        let (sender, peer, lane, before) = (record.end.peer(), record.peer, record.lane, record.before);
         for (_, other) in self.links.range_mut((key.0, LinkId(0))..=(key.0, LinkId(u64::MAX))) {
             other.overtaken |= (other.peer, other.lane) == (peer, lane) && other.before < before; // C-3
         }
         self.changed.check_frame(sender, frame.number)?;
-        let next = self.under_way.get_mut(&sender).and_then(|queue| queue.frames.pop_front());
+        let next = self.in_flight.get_mut(&sender).and_then(|queue| queue.frames.pop_front());
         match next {
             Some(next) if next == frame => Ok(()),
             Some(next) => Err(broken!(Frames, "{key:?} delivered frame {frame:?} where {next:?} was next")),
@@ -187,37 +187,37 @@ impl Ledger {
 
     /// Records that `shard` released a link to shard `to`.
     pub(super) fn released(&mut self, key: Key, shard: usize, to: usize) -> Result<(), Broken> {
-        self.on(key, shard, "a release")?.place = Place::Between { to };
+        self.on(key, shard, "a release")?.place = Location::Between { to };
         Ok(())
     }
 
     /// Records that `shard` adopted a link.
     pub(super) fn adopted(&mut self, key: Key, shard: usize) -> Result<(), Broken> {
-        let page = self.page(key, "an adoption")?;
-        if page.place != (Place::Between { to: shard }) {
+        let record = self.record(key, "an adoption")?;
+        if record.place != (Location::Between { to: shard }) {
             return Err(broken!(
                 Events,
                 "{key:?} was adopted by shard {shard} where it was {:?}",
-                page.place
+                record.place
             ));
         }
-        page.place = Place::On(shard);
+        record.place = Location::On(shard);
         Ok(())
     }
 
     /// Checks a `Down` event.
     pub(super) fn down(&mut self, key: Key, shard: usize, reason: &DownReason) -> Result<(), Broken> {
-        let page = self.on(key, shard, "a Down event")?;
-        page.place = Place::Down;
-        let (peer, lane, sender, is_weak) = (page.peer, page.lane, page.end.peer(), page.is_weak);
-        let before = page.before;
+        let record = self.on(key, shard, "a Down event")?;
+        record.place = Location::Down;
+        let (peer, lane, sender, is_weak) = (record.peer, record.lane, record.end.peer(), record.is_weak);
+        let before = record.before;
         if *reason != DownReason::HandedOver {
             self.senders.ended(key, sender.peer(), self.taken_over.contains(&sender.connection));
         }
         self.changed.check_down(sender, reason)?;
         // With several shards, the newer link's events may be seen first.
-        let is_newer = |(&other_key, other): (&Key, &Page)| {
-            let is_up = other_key != key && other.place != Place::Down;
+        let is_newer = |(&other_key, other): (&Key, &LinkRecord)| {
+            let is_up = other_key != key && other.place != Location::Down;
             (other.peer, other.lane) == (peer, lane) && (is_up || other.before > before)
         };
         if *reason == DownReason::Superseded && !self.of(key.0).any(is_newer) {
@@ -233,10 +233,10 @@ impl Ledger {
         ) {
             self.retire(key, (peer, lane))?;
         }
-        let missing = self.under_way_from(sender);
+        let missing = self.in_flight_from(sender);
         // After a hand-off, the successor delivers the remaining frames.
-        let in_peace = self.in_peace && !is_weak && *reason != DownReason::HandedOver;
-        if missing > 0 && (in_peace || matches!(reason, DownReason::Left(_))) {
+        let lossless = self.lossless && !is_weak && *reason != DownReason::HandedOver;
+        if missing > 0 && (lossless || matches!(reason, DownReason::Left(_))) {
             // A goodbye is sent after all accepted frames.
             return Err(broken!(
                 Goodbyes,
@@ -259,23 +259,23 @@ impl Ledger {
     /// Checks that a link was renewed `by` another: no frame is missing, the successor is not already down,
     /// and the link's age or a retired key justifies the renewal.
     pub(super) fn renewed(&mut self, key: Key, by: LinkId, shard: usize, now: u64) -> Result<(), Broken> {
-        if self.links.get(&(key.0, by)).is_some_and(|next| next.place == Place::Down) {
-            return Err(broken!(Places, "{key:?} was renewed by {by}, which was already reported down"));
+        if self.links.get(&(key.0, by)).is_some_and(|next| next.place == Location::Down) {
+            return Err(broken!(Lanes, "{key:?} was renewed by {by}, which was already reported down"));
         }
         if self.unauthenticated.contains(&key) {
             return Err(broken!(Identity, "{key:?} is unauthenticated, and {by} inherits its requests"));
         }
         self.successors.insert((key.0, by));
         self.check_succession((key.0, by))?;
-        let page = self.on(key, shard, "a renewal")?;
-        page.place = Place::Down;
-        let (sender, place, age) = (page.end.peer(), (page.peer, page.lane), now - page.since);
+        let record = self.on(key, shard, "a renewal")?;
+        record.place = Location::Down;
+        let (sender, place, age) = (record.end.peer(), (record.peer, record.lane), now - record.since);
         self.senders.ended(key, sender.peer(), self.taken_over.contains(&sender.connection));
-        let counts_as_old = age >= OLD || self.taken_over.contains(&sender.connection);
-        if self.in_peace && !counts_as_old {
+        let counts_as_old = age >= RENEWAL_AGE_MIN || self.taken_over.contains(&sender.connection);
+        if self.lossless && !counts_as_old {
             self.retire(key, place)?;
         }
-        match self.under_way_from(sender) {
+        match self.in_flight_from(sender) {
             0 => Ok(()),
             missing => Err(broken!(Goodbyes, "{key:?} was renewed, and {missing} frames of it are missing")),
         }
@@ -294,14 +294,14 @@ impl Ledger {
     }
 
     /// Returns every link that ever came up at `process`.
-    fn of(&self, process: ProcessId) -> impl Iterator<Item = (&Key, &Page)> {
+    fn of(&self, process: ProcessId) -> impl Iterator<Item = (&Key, &LinkRecord)> {
         self.links.range((process, LinkId(0))..=(process, LinkId(u64::MAX)))
     }
 
     /// Returns the peer, lane, ID and end of each link that is up at `process`.
     pub(super) fn live(&self, process: ProcessId) -> Vec<(ReplicaId, u16, LinkId, EndId)> {
-        let of = self.of(process).filter(|(_, page)| page.place != Place::Down);
-        of.map(|(&(_, link), page)| (page.peer, page.lane, link, page.end)).collect()
+        let of = self.of(process).filter(|(_, record)| record.place != Location::Down);
+        of.map(|(&(_, link), record)| (record.peer, record.lane, link, record.end)).collect()
     }
 
     /// Compares the ledger with `shown`, the links in the stats of an idle `process`. The stats omit closing
@@ -319,10 +319,10 @@ impl Ledger {
         };
         let twice = shown.windows(2).find(|pair| (pair[0].0, pair[0].1) == (pair[1].0, pair[1].1));
         if let Some(pair) = twice {
-            return Err(broken!(Places, "{process:?} has two links to one peer and lane: {pair:?}"));
+            return Err(broken!(Lanes, "{process:?} has two links to one peer and lane: {pair:?}"));
         }
         if !shown.iter().all(has) {
-            return Err(broken!(Places, "{process:?}: the embedder has {live:?}, the node shows {shown:?}"));
+            return Err(broken!(Lanes, "{process:?}: the embedder has {live:?}, the node shows {shown:?}"));
         }
         for (&(owner, peer, lane), since) in &mut self.displaced {
             if owner == process && now - *since.get_or_insert(now) > leave_max {
@@ -330,12 +330,12 @@ impl Ledger {
             }
         }
         for (peer, lane, link, _) in live {
-            let page = self.page((process, link), "a stats entry")?;
+            let record = self.record((process, link), "a stats entry")?;
             if shown.contains(&(peer, lane, link)) {
-                page.leaves_since = None;
-            } else if now - *page.leaves_since.get_or_insert(now) > leave_max {
+                record.leaves_since = None;
+            } else if now - *record.leaves_since.get_or_insert(now) > leave_max {
                 return Err(broken!(
-                    Places,
+                    Lanes,
                     "{process:?}: {link} never finishes closing; the node shows {shown:?}"
                 ));
             }
@@ -343,16 +343,16 @@ impl Ledger {
         Ok(())
     }
 
-    fn page(&mut self, key: Key, what: &str) -> Result<&mut Page, Broken> {
+    fn record(&mut self, key: Key, what: &str) -> Result<&mut LinkRecord, Broken> {
         self.links.get_mut(&key).ok_or_else(|| broken!(Events, "{what} of {key:?}, which never came up"))
     }
 
-    fn on(&mut self, key: Key, shard: usize, what: &str) -> Result<&mut Page, Broken> {
-        let page = self.page(key, what)?;
-        if page.place == Place::On(shard) {
-            return Ok(page);
+    fn on(&mut self, key: Key, shard: usize, what: &str) -> Result<&mut LinkRecord, Broken> {
+        let record = self.record(key, what)?;
+        if record.place == Location::On(shard) {
+            return Ok(record);
         }
-        Err(broken!(Events, "{what} of {key:?} on shard {shard} where it was {:?}", page.place))
+        Err(broken!(Events, "{what} of {key:?} on shard {shard} where it was {:?}", record.place))
     }
 }
 
@@ -478,7 +478,7 @@ mod tests {
     fn a_renewal_must_lose_no_frames() {
         let mut ledger = ledger();
         ledger.up(key(2), 0, END, PEER, 0).unwrap();
-        assert_broken(ledger.renewed(key(1), LinkId(2), 0, OLD), "3 frames");
+        assert_broken(ledger.renewed(key(1), LinkId(2), 0, RENEWAL_AGE_MIN), "3 frames");
     }
 
     #[test]
@@ -491,13 +491,13 @@ mod tests {
         let mut up_first = with_one_link();
         up_first.up(key(2), 0, END, PEER, 0).unwrap();
         up_first.mark_unauthenticated(key(2)).unwrap();
-        assert_broken(up_first.renewed(key(1), LinkId(2), 0, OLD), "succeeds");
+        assert_broken(up_first.renewed(key(1), LinkId(2), 0, RENEWAL_AGE_MIN), "succeeds");
         let mut renewal_first = with_one_link();
-        renewal_first.renewed(key(1), LinkId(2), 0, OLD).unwrap();
+        renewal_first.renewed(key(1), LinkId(2), 0, RENEWAL_AGE_MIN).unwrap();
         assert_broken(renewal_first.mark_unauthenticated(key(2)), "succeeds");
         let mut predecessor = with_one_link();
         predecessor.mark_unauthenticated(key(1)).unwrap();
-        assert_broken(predecessor.renewed(key(1), LinkId(2), 0, OLD), "inherits");
+        assert_broken(predecessor.renewed(key(1), LinkId(2), 0, RENEWAL_AGE_MIN), "inherits");
     }
 
     #[test]
@@ -505,7 +505,7 @@ mod tests {
         let left = DownReason::Left(GoodbyeReason::SHUTDOWN);
         assert_broken(ledger().down(key(1), 0, &left), "3 frames");
         let ended = DownReason::Ended(GoodbyeReason::SHUTDOWN);
-        assert_broken(Ledger { in_peace: true, ..ledger() }.down(key(1), 0, &ended), "3 frames");
+        assert_broken(Ledger { lossless: true, ..ledger() }.down(key(1), 0, &ended), "3 frames");
         let mut retired = Ledger::default();
         let reason = DownReason::Ended(GoodbyeReason::KEY_RETIRED);
         for link in [1, 2] {
@@ -518,8 +518,8 @@ mod tests {
     /// A link must reach a minimum age before it is renewed, except once per retired key.
     #[test]
     fn young_links_must_not_be_renewed_repeatedly() {
-        for (lasts, may_go_on) in [(OLD, true), (OLD - 1, false)] {
-            let mut ledger = Ledger { in_peace: true, ..Ledger::default() };
+        for (lasts, may_go_on) in [(RENEWAL_AGE_MIN, true), (RENEWAL_AGE_MIN - 1, false)] {
+            let mut ledger = Ledger { lossless: true, ..Ledger::default() };
             let end = |connection| EndId { connection, ..END };
             ledger.up(key(0), 0, end(0), PEER, 0).unwrap();
             let renew = |ledger: &mut Ledger, link| {

@@ -10,23 +10,23 @@ mod checks;
 mod cluster;
 mod defects;
 mod driver;
+mod duplicates;
 mod faults;
-mod hand_over;
+mod hand_off;
 mod hash;
 mod intruder;
 mod keys;
 mod ledger;
 mod migration;
 mod network;
-mod on_the_way;
 mod plan;
 mod process;
 mod reasons;
-mod rivals;
+mod reports;
 mod rotation;
 mod rules;
 mod senders;
-mod telling;
+mod tampering;
 mod trace;
 mod traffic;
 
@@ -66,9 +66,9 @@ pub struct Failure {
 
 /// The options of a run, other than its seed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Choice {
+pub struct RunOptions {
     /// Prints the log as it is written.
-    pub aloud: bool,
+    pub verbose: bool,
     /// The deliberate defect to inject, if any.
     pub defect: Option<Defect>,
 }
@@ -78,9 +78,9 @@ pub struct Choice {
 /// # Errors
 ///
 /// Returns a [`Failure`] if a rule is broken or the run panics.
-pub fn run(seed: u64, choice: Choice) -> Result<Report, Box<Failure>> {
-    let network = Network::new(seed, Trace::new(choice.aloud));
-    network.lock().defect = choice.defect;
+pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
+    let network = Network::new(seed, Trace::new(options.verbose));
+    network.lock().defect = options.defect;
     let result = catch_unwind(AssertUnwindSafe(|| {
         // Leak the cluster on failure: tearing it down could hide the cause or break another rule.
         let mut cluster = ManuallyDrop::new(Cluster::new(&network, seed));

@@ -70,12 +70,12 @@ impl Cluster {
         }
         migration.done += 1;
         if closes {
-            self.met("a replica requires the key");
+            self.record_fault("a replica requires the key");
             self.ledger.causes.key_dropped.insert(ReplicaId(host.0));
             self.replica(host).settings.stage = Stage::Closed;
             self.reload(host);
         } else {
-            self.met("a replica gets its first key");
+            self.record_fault("a replica gets its first key");
             self.replica(host).settings.stage = Stage::Migrating;
             self.shut_down(host);
         }

@@ -33,7 +33,7 @@ pub(super) const LEAVE_TIME_MAX: u64 = HEARTBEAT_TIMEOUT + 8 * SECOND;
 const LINK_MAX_AGE: u64 = 20 * SECOND;
 /// The lowest age at which the embedder may see a link renewed for age. Renewal can be up to a tenth early,
 /// and a busy embedder may have seen the link come up late.
-pub(super) const OLD: u64 = LINK_MAX_AGE / 10 * 9 - 8 * SECOND;
+pub(super) const RENEWAL_AGE_MIN: u64 = LINK_MAX_AGE / 10 * 9 - 8 * SECOND;
 /// `reconnect_min` and `reconnect_max`.
 const RECONNECT: (u64, u64) = (50 * MILLISECOND, SECOND);
 
@@ -60,7 +60,7 @@ const CONNECTED_WITHIN: u64 = HEARTBEAT_TIMEOUT
 
 /// How the replicas authenticate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Proof {
+pub(super) enum AuthMode {
     /// With one shared key.
     Shared,
     /// With a key for each pair (K-3).
@@ -81,7 +81,7 @@ const NARROW: usize = 3_000;
 /// The parameters that stay fixed for a whole run.
 #[derive(Debug)]
 pub(super) struct Plan {
-    pub(super) proof: Proof,
+    pub(super) auth: AuthMode,
     pub(super) lanes: u16,
     pub(super) shards: [usize; REPLICAS as usize],
     pub(super) body_max: usize,
@@ -116,7 +116,7 @@ pub(super) struct Settings {
     pub(super) without: Option<HostId>,
     pub(super) queue_frames: u32,
     pub(super) max_pending: u32,
-    pub(super) eager: bool,
+    pub(super) short_timeouts: bool,
 }
 
 /// A replica's progress from no authentication to a key (H-12).
@@ -138,14 +138,14 @@ impl Plan {
             10_000..50_000 => 100_000,
             _ => 320_000,
         };
-        let proof = match random.below(12) {
-            0 | 1 => Proof::Pairs,
-            2 => Proof::Old(HostId(u8::try_from(random.below(2)).unwrap())),
-            3 => Proof::Migrating,
-            _ => Proof::Shared,
+        let auth = match random.below(12) {
+            0 | 1 => AuthMode::Pairs,
+            2 => AuthMode::Old(HostId(u8::try_from(random.below(2)).unwrap())),
+            3 => AuthMode::Migrating,
+            _ => AuthMode::Shared,
         };
         let mut plan = Self {
-            proof,
+            auth,
             lanes: u16::try_from(random.between(1, 3)).unwrap(),
             shards: std::array::from_fn(|_| random.between(1, 3)),
             body_max,
@@ -178,7 +178,7 @@ impl Plan {
 
     /// Whether there are links without heartbeats and goodbyes (H-13).
     pub(super) fn has_weak_links(&self) -> bool {
-        matches!(self.proof, Proof::Old(_) | Proof::Migrating)
+        matches!(self.auth, AuthMode::Old(_) | AuthMode::Migrating)
     }
 
     /// Returns how long a link of this version may be silent. `None` means that it has no heartbeats, and
@@ -201,8 +201,8 @@ impl Plan {
             0 => Placement::Balanced,
             1 => Placement::ByPeer,
             _ => Placement::Function(Arc::new(move |peer| {
-                let place = choice >> (u32::from(peer.replica.0) + 3 * u32::from(peer.lane % 8)) & 7;
-                usize::try_from(place).unwrap_or(0)
+                let shard = choice >> (u32::from(peer.replica.0) + 3 * u32::from(peer.lane % 8)) & 7;
+                usize::try_from(shard).unwrap_or(0)
             })),
         }
     }
@@ -220,7 +220,7 @@ impl Plan {
     pub(super) fn config(&self, host: HostId, settings: &Settings) -> Config {
         let frame_size = u32::try_from(self.body_max + HEADER_SIZE).unwrap();
         let required = |wanted| if wanted { Policy::Required } else { Policy::Off };
-        let (interval, timeout) = if settings.eager { (300, 1_500) } else { (500, 2_500) };
+        let (interval, timeout) = if settings.short_timeouts { (300, 1_500) } else { (500, 2_500) };
         let interval = if self.heartbeats { interval } else { 0 };
         let mut config = Config::builder("orders")
             .handshake_timeout(Duration::from_nanos(HANDSHAKE_TIMEOUT))
@@ -234,7 +234,7 @@ impl Plan {
             .send_queue_frames(settings.queue_frames)
             .heartbeat_interval(Duration::from_millis(interval))
             .heartbeat_timeout(Duration::from_millis(timeout))
-            .link_max_age(Duration::from_nanos(if settings.eager { LINK_MAX_AGE } else { 0 }))
+            .link_max_age(Duration::from_nanos(if settings.short_timeouts { LINK_MAX_AGE } else { 0 }))
             .reconnect_min(Duration::from_nanos(RECONNECT.0))
             .reconnect_max(Duration::from_nanos(RECONNECT.1));
         for member in (0..REPLICAS).map(HostId).filter(|&member| settings.without != Some(member)) {
@@ -245,7 +245,7 @@ impl Plan {
                 config.node(id, address_of(member))
             };
         }
-        if let Proof::Old(old) = self.proof {
+        if let AuthMode::Old(old) = self.auth {
             let speaks = if old == host { Version::V1 } else { Version::V2 };
             config = config.min_version(Version::V1).version(speaks);
         }
@@ -253,7 +253,7 @@ impl Plan {
             Stage::Open => config.enabled(false).build(),
             stage => {
                 let config = config.migrating(stage == Stage::Migrating);
-                with_secrets(config, self.proof == Proof::Pairs, host, settings)
+                with_secrets(config, self.auth == AuthMode::Pairs, host, settings)
             }
         }
         .unwrap()
@@ -267,7 +267,7 @@ impl Plan {
 
 impl Settings {
     pub(super) fn new(random: &mut Random, plan: &Plan) -> Self {
-        let stage = if plan.proof == Proof::Migrating { Stage::Open } else { Stage::Closed };
+        let stage = if plan.auth == AuthMode::Migrating { Stage::Open } else { Stage::Closed };
         let mut settings = Self {
             offers: 0,
             accepts: None,
@@ -275,7 +275,7 @@ impl Settings {
             without: None,
             queue_frames: 0,
             max_pending: 0,
-            eager: false,
+            short_timeouts: false,
         };
         settings.change_limits(random);
         settings
@@ -285,6 +285,6 @@ impl Settings {
     pub(super) fn change_limits(&mut self, random: &mut Random) {
         self.queue_frames = random.pick(&[2, 8, 64]);
         self.max_pending = random.pick(&[8, 16, 40]);
-        self.eager = random.once_in(2);
+        self.short_timeouts = random.once_in(2);
     }
 }

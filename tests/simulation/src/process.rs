@@ -17,13 +17,13 @@ use replink_transport::node::{
 
 use super::defects::Defect;
 use super::driver::{SimDriver, SimListener, SimSocket};
-use super::hand_over::Going;
+use super::hand_off::PendingHandOff;
 use super::hash::Hash;
 use super::intruder::{INTRUDER, is_intruder};
 use super::ledger::{Ledger, Stamp};
 use super::network::{DriverId, EndId, HostId, Identity, Network, ProcessId};
 use super::plan::{LEAVE_TIME_MAX, Plan, REPLICAS, Settings, Stage, VANISHED_WITHIN};
-use super::reasons::NOTICED;
+use super::reasons::NOTICE_DELAY_MAX;
 use super::rules::{Broken, broken};
 
 /// One run of a replica, from start to exit.
@@ -37,9 +37,9 @@ pub(super) struct Process {
     /// When it started.
     since: u64,
     /// Set while it hands its links to a successor.
-    pub(super) going: Option<Going>,
+    pub(super) hand_off: Option<PendingHandOff>,
     pub(super) handle: Handle<SimSocket>,
-    pub(super) shards: Vec<Slot>,
+    pub(super) shards: Vec<ShardSlot>,
     /// Its migration stage at the start or the last reload.
     pub(super) stage: Stage,
     /// When its shutdown or hand-off began.
@@ -57,7 +57,7 @@ pub(super) struct Process {
 
 /// One shard and its polling schedule.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct ShardSlot {
     pub(super) shard: Shard<SimDriver>,
     pub(super) driver: DriverId,
     /// When its timeout expires.
@@ -119,7 +119,7 @@ impl Process {
         });
         let shards = start(resolver, drivers);
         let handle = shards[0].handle();
-        let slot = |(shard, driver)| Slot {
+        let slot = |(shard, driver)| ShardSlot {
             shard,
             driver,
             due: Some(0),
@@ -137,7 +137,7 @@ impl Process {
             host,
             replica,
             since,
-            going: None,
+            hand_off: None,
             handle,
             shards,
             stage,
@@ -159,15 +159,15 @@ impl Process {
         }
         let due = if network.lock().is_due(slot.driver) { Some(now) } else { slot.due };
         if slot.busy_until > now && due.is_some_and(|due| due <= now) {
-            let goes_on = slot.late.end + NOTICED >= now;
-            slot.late = if goes_on { slot.late.start } else { now }..slot.busy_until;
+            let continues = slot.late.end + NOTICE_DELAY_MAX >= now;
+            slot.late = if continues { slot.late.start } else { now }..slot.busy_until;
         }
         due.map(|due| due.max(slot.busy_until).max(now))
     }
 
     /// Rechecks the timeouts after the embedder used a link between polls. A call from a shard's own thread
     /// does not wake it, and only shows in its timeout.
-    pub(super) fn look_again(&mut self, now: u64) {
+    pub(super) fn recheck_timeouts(&mut self, now: u64) {
         for slot in &mut self.shards {
             if slot.shard.timeout() == Some(Duration::ZERO) {
                 slot.due = Some(now);
@@ -202,10 +202,11 @@ impl Process {
             let slow = self.shards[index].slow_until > state.now();
             (state.now(), if slow { state.random.below(3) } else { usize::MAX })
         };
-        let late = self.shards.iter().map(|slot| &slot.late).filter(|late| late.end + NOTICED >= now);
-        let since = late.map(|late| late.start).min().unwrap_or(now).saturating_sub(NOTICED);
+        let late =
+            self.shards.iter().map(|slot| &slot.late).filter(|late| late.end + NOTICE_DELAY_MAX >= now);
+        let since = late.map(|late| late.start).min().unwrap_or(now).saturating_sub(NOTICE_DELAY_MAX);
         let (id, lanes, slot) = (self.id, self.lanes, &mut self.shards[index]);
-        let watcher = Watcher { network, id, index, lanes, since };
+        let checker = EventChecker { network, id, index, lanes, since };
         let mut events = slot.shard.poll(Some(Duration::ZERO)).map_err(|error| error.to_string())?;
         slot.emptied = false;
         for _ in 0..wanted {
@@ -213,7 +214,7 @@ impl Process {
                 slot.emptied = true;
                 break;
             };
-            watcher.check(event, ledger, seen, &mut self.kept)?;
+            checker.check(event, ledger, seen, &mut self.kept)?;
         }
         slot.shard.check_invariants();
         let timeout = slot.shard.timeout();
@@ -233,7 +234,7 @@ impl Process {
         let stats = self.handle.stats();
         let mut shown: Vec<_> =
             stats.links.iter().map(|link| (link.peer.replica, link.peer.lane, link.link)).collect();
-        if self.network.lock().has(Defect::LeavingIsShown) {
+        if self.network.lock().has(Defect::ClosingLinkListed) {
             shown =
                 ledger.live(self.id).into_iter().map(|(peer, lane, link, _)| (peer, lane, link)).collect();
             shown.sort_unstable();
@@ -255,12 +256,13 @@ impl Process {
         for link in &stats.links {
             // After a failed send the link reports `Down` instead of `Drained`, once all input is read.
             if link.sent.queued_bytes == 0 && link.sent.dropped_frames == 0 {
-                ledger.senders.check_room((self.id, link.link))?;
+                ledger.senders.check_drained((self.id, link.link))?;
             }
             let end = network.end_of(self.id, Token(link.link.0));
             let silence_max = plan.silence_max(link.peer.version);
             // Without heartbeats, measure the silence of the peer's host instead.
-            let heard = |end| if silence_max.is_some() { network.heard(end) } else { network.answered(end) };
+            let heard =
+                |end| if silence_max.is_some() { network.last_liveness(end) } else { network.answered(end) };
             // Silence from before a hand-off is unknown to this process.
             let heard = end.and_then(heard).unwrap_or(0).max(busy).max(self.since);
             // C-3: data held back until the previous link ends is processed then, and its arrival time is
@@ -324,7 +326,7 @@ pub(super) fn config_of(network: &Network, plan: &Plan, host: HostId, settings: 
     settings.max_pending *= if network.has(Defect::PendingUnbounded) { 4 } else { 1 };
     settings.queue_frames *= if network.has(Defect::QueuesUnbounded) { 100 } else { 1 };
     let mut config = plan.config(host, &settings);
-    if network.has(Defect::RenewedWithoutEnd) {
+    if network.has(Defect::EndlessRenewal) {
         config.link.link_max_age = Duration::from_millis(1);
     }
     config
@@ -336,7 +338,7 @@ pub(super) fn options(plan: &Plan, replica: ReplicaId) -> NodeOptions {
 }
 
 /// Checks the events of one shard.
-struct Watcher<'a> {
+struct EventChecker<'a> {
     network: &'a Network,
     id: ProcessId,
     index: usize,
@@ -345,7 +347,7 @@ struct Watcher<'a> {
     since: u64,
 }
 
-impl Watcher<'_> {
+impl EventChecker<'_> {
     fn check(
         &self,
         event: Event<'_>,
@@ -369,7 +371,7 @@ impl Watcher<'_> {
                     kept.clear();
                 }
                 ledger.frame((id, link), shard, stamp)?;
-                if stamp.digest.is_multiple_of(16) && self.has(Defect::FrameComesTwice) {
+                if stamp.digest.is_multiple_of(16) && self.has(Defect::FrameDeliveredTwice) {
                     ledger.frame((id, link), shard, stamp)?;
                 }
             }
@@ -386,10 +388,10 @@ impl Watcher<'_> {
                 }
                 self.check_reason(&down, ledger)?;
                 if let DownReason::Lost(_) = down.reason {
-                    self.tell(None, ledger)?; // A lost link is logged as a warning.
+                    self.count_log_line(None, ledger)?; // A lost link is logged as a warning.
                 }
                 self.count(name_of(&down.reason));
-                if !self.has(Defect::LossUntold) {
+                if !self.has(Defect::LossUnreported) {
                     ledger.senders.undelivered((id, down.link), down.undelivered);
                 }
                 ledger.down((id, down.link), shard, &down.reason)?;
@@ -407,13 +409,13 @@ impl Watcher<'_> {
             }
             Event::Drained { link, .. } => {
                 self.count("drained");
-                if !self.has(Defect::RoomUntold) {
+                if !self.has(Defect::DrainedUnreported) {
                     ledger.drained((id, link), shard)?;
                 }
             }
             Event::Released { link, to, .. } => {
                 self.note(format_args!("{link} released to shard {to}"));
-                if !self.has(Defect::ReleaseUntold) {
+                if !self.has(Defect::ReleaseUnreported) {
                     ledger.released((id, link), shard, to)?;
                 }
             }
@@ -430,7 +432,7 @@ impl Watcher<'_> {
             Event::Rejected(refusal) => self.check_refusal(&refusal, ledger)?,
             Event::Unreachable(unreachable) => {
                 self.count("unreachable peer reported");
-                self.tell(Some(unreachable.peer), ledger)?;
+                self.count_log_line(Some(unreachable.peer), ledger)?;
                 self.note(format_args!(
                     "unreachable: {} {}, attempt {} -- {unreachable:?}",
                     unreachable.peer,
@@ -441,7 +443,7 @@ impl Watcher<'_> {
             Event::Warning(warning) => self.check_warning(&warning, ledger)?,
             Event::Reloaded(_) => {
                 self.note(format_args!("reloaded"));
-                ledger.told.reloaded(id)?;
+                ledger.reports.reloaded(id)?;
             }
             Event::Stopped => self.note(format_args!("stopped")),
             other => return Err(format!("unknown event: {other:?}")),
@@ -454,14 +456,14 @@ impl Watcher<'_> {
         let end = self.check_peer(up)?;
         self.note(format_args!("{} up: {} lane {}", up.link, up.peer.replica, up.peer.lane));
         ledger.up((id, up.link), shard, end, (up.peer.replica, up.peer.lane), self.now())?;
-        ledger.told.linked(id, up.peer.replica);
+        ledger.reports.linked(id, up.peer.replica);
         if up.peer.authentication == Authentication::Disabled {
             ledger.mark_unauthenticated((id, up.link))?;
         }
         if up.peer.version == Version::V1 {
-            let is_proved = up.peer.authentication != Authentication::Disabled;
-            self.count(if is_proved { "link of version 1" } else { "link without authentication" });
-            ledger.weaken((id, up.link))?;
+            let is_authenticated = up.peer.authentication != Authentication::Disabled;
+            self.count(if is_authenticated { "link of version 1" } else { "link without authentication" });
+            ledger.mark_without_goodbye((id, up.link))?;
         }
         Ok(())
     }
@@ -474,9 +476,9 @@ impl Watcher<'_> {
         }
         if refusal.status == Status::DUPLICATE_REPLICA && refusal.by == RejectedBy::Peer {
             let state = self.network.lock();
-            ledger.rivals.refused(id, state.identity(id).replica, state.now());
+            ledger.duplicates.refused(id, state.identity(id).replica, state.now());
         }
-        self.tell(refusal.peer.filter(|_| refusal.by == RejectedBy::Peer), ledger)?;
+        self.count_log_line(refusal.peer.filter(|_| refusal.by == RejectedBy::Peer), ledger)?;
         self.note(format_args!(
             "rejected, by {}: {} at {} -- {}",
             refusal.by.as_str(),
@@ -511,15 +513,15 @@ impl Watcher<'_> {
         // If the connection is not accepted yet, the peer is the replica that belongs on that host.
         let host = state.host_of(end.peer()).map(|host| ReplicaId(host.0));
         let replica = identity.map(|identity| identity.replica).or(host);
-        let told = (up.peer.incarnation, Some(up.peer.replica), up.peer.side);
-        if told != (incarnation, replica, role) || up.peer.lane >= self.lanes {
+        let reported = (up.peer.incarnation, Some(up.peer.replica), up.peer.side);
+        if reported != (incarnation, replica, role) || up.peer.lane >= self.lanes {
             return Err(broken!(Identity, "{up:?} is wrong about its peer, {peer:?}, which is {identity:?}"));
         }
         Ok(end)
     }
 
     fn check_warning(&self, warning: &Warning, ledger: &mut Ledger) -> Result<(), Broken> {
-        self.check_accusation(warning, ledger)?;
+        self.check_duplicate_warning(warning, ledger)?;
         self.count(match warning {
             Warning::Mesh(MeshWarning::Duplicate { .. }) => "warned of two processes",
             Warning::Mesh(MeshWarning::Cloned { .. }) => "warned of a clone",
@@ -531,54 +533,55 @@ impl Watcher<'_> {
         self.note(format_args!("warning: {} -- {warning}", warning.kind()));
         let mut absent = None;
         match *warning {
-            Warning::Mesh(MeshWarning::Absent { peer }) if !self.has(Defect::AbsenceUntold) => {
+            Warning::Mesh(MeshWarning::Absent { peer }) if !self.has(Defect::AbsenceUnreported) => {
                 absent = Some(peer);
             }
-            Warning::Undelivered { link, frames, .. } if !self.has(Defect::RestUntold) => {
+            Warning::Undelivered { link, frames, .. } if !self.has(Defect::UnsentUnreported) => {
                 ledger.senders.undelivered((self.id, link), frames);
             }
             _ => {}
         }
-        self.tell(absent, ledger)
+        self.count_log_line(absent, ledger)
     }
 
     /// Checks that a replica reported as duplicated really has two processes.
-    fn check_accusation(&self, warning: &Warning, ledger: &mut Ledger) -> Result<(), Broken> {
+    fn check_duplicate_warning(&self, warning: &Warning, ledger: &mut Ledger) -> Result<(), Broken> {
         let (peer, addresses, is_copy) = match *warning {
             Warning::Mesh(MeshWarning::Duplicate { peer, kept, refused }) => (peer, [kept, refused], false),
             Warning::Mesh(MeshWarning::Cloned { peer, addresses }) => (peer, addresses, true),
             _ => return Ok(()),
         };
         // The intruder really is a second process under that id.
-        if self.has(Defect::RivalUntold) || addresses.iter().any(|address| is_intruder(address.ip())) {
+        if self.has(Defect::DuplicateUnreported) || addresses.iter().any(|address| is_intruder(address.ip()))
+        {
             return Ok(());
         }
-        ledger.rivals.accused(self.id, peer, addresses, is_copy, self.network.lock().now())
+        ledger.duplicates.check_report(self.id, peer, addresses, is_copy, self.network.lock().now())
     }
 
     /// Checks that the reported reason for a link's end is its real cause.
     fn check_reason(&self, down: &LinkDown, ledger: &Ledger) -> Result<(), Broken> {
         let state = self.network.lock();
         let Some(end) = state.end_of(self.id, Token(down.link.0)) else { return Ok(()) };
-        let (this, fate) = ((self.id, state.identity(self.id).replica), state.fate(end, self.since));
+        let (this, facts) = ((self.id, state.identity(self.id).replica), state.facts(end, self.since));
         let check = |peer: Option<ProcessId>| {
             let peer = peer.map(|peer| (peer, state.identity(peer).replica));
-            ledger.causes.check(this, peer, &down.reason, &fate)
+            ledger.causes.check(this, peer, &down.reason, &facts)
         };
         check(state.process_at(end.peer()))
             .or_else(|broken| check(state.given_to(end.peer())).map_err(|_| broken))
     }
 
     /// Counts one log line. `peer` is set if the line explains why that peer has no link.
-    fn tell(&self, peer: Option<ReplicaId>, ledger: &mut Ledger) -> Result<(), Broken> {
+    fn count_log_line(&self, peer: Option<ReplicaId>, ledger: &mut Ledger) -> Result<(), Broken> {
         let now = self.now();
-        if let Some(peer) = peer.filter(|_| !self.has(Defect::PeerUntold))
-            && ledger.told.of_peer(self.id, peer, now)
+        if let Some(peer) = peer.filter(|_| !self.has(Defect::UnreachableUnreported))
+            && ledger.reports.of_peer(self.id, peer, now)
         {
             self.count("missing peer reported again");
         }
         let times = if self.has(Defect::LinesRepeated) { 20 } else { 1 };
-        (0..times).try_for_each(|_| ledger.told.line(self.id, now))
+        (0..times).try_for_each(|_| ledger.reports.line(self.id, now))
     }
 
     fn note(&self, what: std::fmt::Arguments<'_>) {

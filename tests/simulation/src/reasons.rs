@@ -6,8 +6,8 @@ use std::io::ErrorKind;
 use replink_frame::{GoodbyeReason, ReplicaId};
 use replink_transport::mesh::{DownReason, Loss};
 
-use super::faults::LATE;
-use super::network::{Fate, ProcessId, SECOND};
+use super::faults::FAULT_LATENESS;
+use super::network::{EndFacts, ProcessId, SECOND};
 use super::rules::{Broken, broken};
 
 /// The operator actions that justify a goodbye.
@@ -25,10 +25,10 @@ pub(super) struct Causes {
 
 /// The least time that a peer host must be unresponsive before a link times out. It includes the delay before
 /// the first probe.
-const OWED: u64 = 19 * SECOND;
+const UNRESPONSIVE_MIN: u64 = 19 * SECOND;
 
 /// The longest delay before a shard sees arrived data: both the receive and its completion may be late.
-pub(super) const NOTICED: u64 = 2 * LATE.1 as u64;
+pub(super) const NOTICE_DELAY_MAX: u64 = 2 * FAULT_LATENESS.1 as u64;
 
 impl Causes {
     /// Checks the `reason` that `this` process reported for its link to `peer` against the network's `facts`.
@@ -37,37 +37,39 @@ impl Causes {
         this: (ProcessId, ReplicaId),
         peer: Option<(ProcessId, ReplicaId)>,
         reason: &DownReason,
-        fate: &Fate,
+        facts: &EndFacts,
     ) -> Result<(), Broken> {
-        let is_true = match reason {
-            DownReason::Lost(Loss::Reset) => fate.failed == Some(ErrorKind::ConnectionReset),
+        let is_valid = match reason {
+            DownReason::Lost(Loss::Reset) => facts.failed == Some(ErrorKind::ConnectionReset),
             DownReason::Lost(Loss::TimedOut) => {
-                fate.failed == Some(ErrorKind::TimedOut) || fate.owes_for >= OWED
+                facts.failed == Some(ErrorKind::TimedOut) || facts.unresponsive_for >= UNRESPONSIVE_MIN
             }
             // A shard may be too late to surrender the link to the successor.
-            DownReason::Lost(Loss::Unserved) => fate.turned_down || self.handed_over.contains(&this.0),
-            DownReason::Lost(Loss::Ended) => fate.peer_has_ended,
-            DownReason::Lost(Loss::Silent(silence)) => {
-                fate.silent_for + NOTICED >= u64::try_from(silence.as_nanos()).unwrap_or(u64::MAX)
+            DownReason::Lost(Loss::Unserved) => {
+                facts.registration_failed || self.handed_over.contains(&this.0)
             }
-            DownReason::Left(GoodbyeReason::PROTOCOL_VIOLATION) => fate.changed,
-            DownReason::Left(said) => self.has(*said, peer),
-            DownReason::Ended(said) => self.has(*said, Some(this)),
+            DownReason::Lost(Loss::Ended) => facts.peer_has_ended,
+            DownReason::Lost(Loss::Silent(silence)) => {
+                facts.silent_for + NOTICE_DELAY_MAX >= u64::try_from(silence.as_nanos()).unwrap_or(u64::MAX)
+            }
+            DownReason::Left(GoodbyeReason::PROTOCOL_VIOLATION) => facts.changed,
+            DownReason::Left(goodbye) => self.has(*goodbye, peer),
+            DownReason::Ended(goodbye) => self.has(*goodbye, Some(this)),
             DownReason::HandedOver => self.handed_over.contains(&this.0),
             DownReason::Denied(_) => false, // the simulation denies no commands
             // `Tampering` checks violations, and `Ledger` checks superseded links.
             _ => true,
         };
-        if is_true {
+        if is_valid {
             Ok(())
         } else {
-            Err(broken!(Reasons, "{reason:?} was reported, but the facts are {fate:?} and {self:?}"))
+            Err(broken!(Reasons, "{reason:?} was reported, but the facts are {facts:?} and {self:?}"))
         }
     }
 
     /// Whether the process `who` had cause to send this goodbye.
-    fn has(&self, said: GoodbyeReason, who: Option<(ProcessId, ReplicaId)>) -> bool {
-        match said {
+    fn has(&self, goodbye: GoodbyeReason, who: Option<(ProcessId, ReplicaId)>) -> bool {
+        match goodbye {
             // During a hand-off, a link whose key the successor does not accept is closed with `SHUTDOWN`.
             GoodbyeReason::SHUTDOWN => who.is_some_and(|(process, replica)| {
                 let is_left_out = self.handed_over.contains(&process) && self.key_dropped.contains(&replica);
@@ -87,23 +89,24 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::network::Heard;
+    use crate::network::Liveness;
 
     /// A past silence does not justify closing a link that is active again.
     #[test]
     fn a_past_silence_does_not_justify_a_timeout() {
         let node = (ProcessId(1), ReplicaId(1));
         let silent = DownReason::Lost(Loss::Silent(Duration::from_millis(2_500)));
-        let is_true = |heard: &Heard, now| {
-            let fate = Fate { silent_for: heard.silent_for(now - NOTICED, now), ..Fate::default() };
-            Causes::default().check(node, None, &silent, &fate).is_ok()
+        let is_valid = |heard: &Liveness, now| {
+            let facts =
+                EndFacts { silent_for: heard.silent_for(now - NOTICE_DELAY_MAX, now), ..EndFacts::default() };
+            Causes::default().check(node, None, &silent, &facts).is_ok()
         };
-        let mut heard = Heard::default();
-        heard.something(SECOND);
-        assert!(!is_true(&heard, 2 * SECOND) && is_true(&heard, 4 * SECOND));
-        heard.something(4 * SECOND);
-        assert!(is_true(&heard, 4 * SECOND), "the report may come slightly late");
-        (9..=28).for_each(|half| heard.something(half * SECOND / 2));
-        assert!(!is_true(&heard, 14 * SECOND));
+        let mut heard = Liveness::default();
+        heard.record(SECOND);
+        assert!(!is_valid(&heard, 2 * SECOND) && is_valid(&heard, 4 * SECOND));
+        heard.record(4 * SECOND);
+        assert!(is_valid(&heard, 4 * SECOND), "the report may come slightly late");
+        (9..=28).for_each(|half| heard.record(half * SECOND / 2));
+        assert!(!is_valid(&heard, 14 * SECOND));
     }
 }

@@ -14,7 +14,7 @@ pub enum Rule {
     /// A link's events come in a valid order, on the shard that has the link.
     Events = 4,
     /// Each peer and lane has at most one current link, and an older link delivers before a newer one.
-    Places = 5,
+    Lanes = 5,
     /// A silent link goes down in time.
     Silence = 6,
     /// The cluster reconnects in time after the last fault, and then stays connected.
@@ -24,23 +24,23 @@ pub enum Rule {
     /// Pending connections, sockets, queues, polls and log lines are bounded.
     Limits = 9,
     /// A process stops in time and leaks no sockets.
-    Ends = 10,
+    Termination = 10,
     /// Shards follow the `Driver` contract.
-    Seam = 11,
+    Contract = 11,
     /// No frame is delivered after tampering, and only tampering causes violations.
-    Changes = 12,
+    Tampering = 12,
     /// Records are well formed, and no nonce is used twice.
-    Numbers = 13,
+    Nonces = 13,
     /// The reported reason for a link's end is its real cause.
     Reasons = 14,
     /// An invalid configuration is refused and never takes effect.
     Reloads = 15,
     /// A peer without a link is reported in time, and again while that lasts.
-    Told = 16,
+    Reports = 16,
     /// A duplicate process is reported and does not disturb the original.
-    Rivals = 17,
+    Duplicates = 17,
     /// A sender that met backpressure gets `Drained`.
-    Room = 18,
+    Drained = 18,
     /// Frames that were never sent are reported as undelivered.
     Losses = 19,
     /// Counters never decrease.
@@ -60,9 +60,9 @@ macro_rules! broken {
 pub(super) use broken;
 
 /// Shorthand for use in assertion messages.
-pub(super) const SEAM: Rule = Rule::Seam;
+pub(super) const CONTRACT: Rule = Rule::Contract;
 /// Shorthand for use in assertion messages.
-pub(super) const NUMBERS: Rule = Rule::Numbers;
+pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
@@ -71,20 +71,20 @@ impl Rule {
         Self::Frames,
         Self::Goodbyes,
         Self::Events,
-        Self::Places,
+        Self::Lanes,
         Self::Silence,
         Self::Connected,
         Self::Keys,
         Self::Limits,
-        Self::Ends,
-        Self::Seam,
-        Self::Changes,
-        Self::Numbers,
+        Self::Termination,
+        Self::Contract,
+        Self::Tampering,
+        Self::Nonces,
         Self::Reasons,
         Self::Reloads,
-        Self::Told,
-        Self::Rivals,
-        Self::Room,
+        Self::Reports,
+        Self::Duplicates,
+        Self::Drained,
         Self::Losses,
         Self::Counters,
     ];

@@ -39,9 +39,12 @@ impl Senders {
     }
 
     /// Checks that `link`, whose queue is empty and whose process is idle, owes no `Drained` event.
-    pub(super) fn check_room(&self, link: Key) -> Result<(), Broken> {
+    pub(super) fn check_drained(&self, link: Key) -> Result<(), Broken> {
         if self.waiting.contains(&link) {
-            return Err(broken!(Room, "the queue of {link:?} was full, but emptied without a Drained event"));
+            return Err(broken!(
+                Drained,
+                "the queue of {link:?} was full, but emptied without a Drained event"
+            ));
         }
         Ok(())
     }
@@ -74,12 +77,12 @@ impl Senders {
             self.ended.remove(&link);
             let accepted = self.accepted.remove(&end).unwrap_or_default();
             let lost = accepted.iter().filter(|&&bytes| bytes > written).count() as u64;
-            let told = self.undelivered.remove(&link).unwrap_or(0);
+            let reported = self.undelivered.remove(&link).unwrap_or(0);
             // The data sealed by the previous process counts as one frame.
-            if told < if was_taken_over { lost.min(1) } else { lost } {
+            if reported < if was_taken_over { lost.min(1) } else { lost } {
                 return Err(broken!(
                     Losses,
-                    "{lost} frames of {link:?} were never sent, but only {told} were reported"
+                    "{lost} frames of {link:?} were never sent, but only {reported} were reported"
                 ));
             }
             has_lost |= lost > 0;
@@ -100,20 +103,20 @@ mod tests {
     #[test]
     fn backpressure_must_be_followed_by_drained() {
         let mut senders = Senders::default();
-        senders.check_room(LINK).unwrap();
+        senders.check_drained(LINK).unwrap();
         senders.refused(LINK);
-        assert!(senders.check_room(LINK).is_err());
+        assert!(senders.check_drained(LINK).is_err());
         senders.drained(LINK);
-        senders.check_room(LINK).unwrap();
+        senders.check_drained(LINK).unwrap();
     }
 
     #[test]
     fn unwritten_frames_must_be_reported() {
-        let check = |told, written| {
+        let check = |reported, written| {
             let mut senders = Senders::default();
             (0..3).for_each(|_| senders.accepted(END, 300));
             senders.ended(LINK, END, false);
-            senders.undelivered(LINK, told);
+            senders.undelivered(LINK, reported);
             senders.check_losses(LINK.0, |_| written).ok()
         };
         assert_eq!(check(0, None), Some(false), "the socket is still open");

@@ -17,13 +17,13 @@ pub(super) struct Trace {
     hash: Hash,
     tail: VecDeque<String>,
     coverage: Coverage,
-    aloud: bool,
+    verbose: bool,
 }
 
 impl Trace {
     /// Creates a log. If `verbose`, lines are also printed as they are added.
-    pub(super) fn new(aloud: bool) -> Self {
-        Self { aloud, ..Self::default() }
+    pub(super) fn new(verbose: bool) -> Self {
+        Self { verbose, ..Self::default() }
     }
 
     /// Mixes a number into the hash, for events too frequent to log.
@@ -37,7 +37,7 @@ impl Trace {
         let line = format!("{:>10}us {what}", nanos / 1_000);
         let hashed = line.split_once(" -- ").map_or(&*line, |(facts, _prose)| facts);
         self.hash.mix_bytes(hashed.as_bytes());
-        if self.aloud {
+        if self.verbose {
             eprintln!("{line}");
         }
         if self.tail.len() == TAIL {

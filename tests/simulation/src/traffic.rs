@@ -42,8 +42,8 @@ impl Traffic {
         let times = if random.once_in(6) { 30 } else { 1 };
         for _ in 0..times {
             let Some(link) = process.handle.link(ReplicaId(to), lane) else {
-                let leaves = process.stopping.is_some() && process.going.is_none();
-                if leaves && network.lock().has(Defect::FrameBehindGoodbye) {
+                let leaves = process.stopping.is_some() && process.hand_off.is_none();
+                if leaves && network.lock().has(Defect::FrameAfterGoodbye) {
                     let live = ledger.live(process.id).into_iter();
                     live.for_each(|(_, _, _, end)| ledger.accepted(end, 0));
                 }
@@ -52,7 +52,7 @@ impl Traffic {
             let end = network
                 .lock()
                 .end_of(process.id, Token(link.0))
-                .ok_or_else(|| broken!(Places, "{link} has no connection"))?;
+                .ok_or_else(|| broken!(Lanes, "{link} has no connection"))?;
             let (header, body) = self.frame(random, plan, ledger.accepted_at(end));
             // Send through the shard if its lane matches, and otherwise through the handle.
             let sent = if shard.lane() == lane {
@@ -75,7 +75,7 @@ impl Traffic {
                         SendCause::Leaving | SendCause::Closed | SendCause::Failed(_) => {
                             state.trace.count("send on a closing link");
                         }
-                        cause => return Err(broken!(Places, "not sent on {link}, which is up: {cause}")),
+                        cause => return Err(broken!(Lanes, "not sent on {link}, which is up: {cause}")),
                     }
                     return Ok(());
                 }

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use replink_simulation::{Choice, Coverage, Defect, Failure, Rule, run};
+use replink_simulation::{Coverage, Defect, Failure, Rule, RunOptions, run};
 
 /// Set to a seed to repeat its run and see all of its log.
 const SEED: &str = "REPLINK_SEED";
@@ -166,8 +166,10 @@ fn every_seed_keeps_all_rules() {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in [3, 1_000, u64::MAX] {
-        let first = run(seed, Choice::default()).unwrap_or_else(|failure| panic!("{}", describe(&failure)));
-        let second = run(seed, Choice::default()).unwrap_or_else(|failure| panic!("{}", describe(&failure)));
+        let first =
+            run(seed, RunOptions::default()).unwrap_or_else(|failure| panic!("{}", describe(&failure)));
+        let second =
+            run(seed, RunOptions::default()).unwrap_or_else(|failure| panic!("{}", describe(&failure)));
         assert_eq!(first, second, "seed {seed}");
         assert!(first.nanos > 0 && first.hash != 0);
     }
@@ -181,8 +183,9 @@ fn every_defect_is_found_by_its_rule() {
     let one = || {
         loop {
             let Some(defect) = defects.lock().unwrap().next() else { break };
-            let failure = (0..DEFECT_SEEDS)
-                .find_map(|seed| run(seed, Choice { defect: Some(defect), ..Choice::default() }).err());
+            let failure = (0..DEFECT_SEEDS).find_map(|seed| {
+                run(seed, RunOptions { defect: Some(defect), ..RunOptions::default() }).err()
+            });
             found.lock().unwrap().push((defect, failure));
         }
     };
@@ -204,7 +207,7 @@ fn every_defect_is_found_by_its_rule() {
 #[expect(clippy::print_stderr, reason = "a replay prints its report")]
 fn replay() {
     let Ok(seed) = std::env::var(SEED) else { return };
-    match run(seed.parse().unwrap(), Choice { aloud: true, defect: None }) {
+    match run(seed.parse().unwrap(), RunOptions { verbose: true, defect: None }) {
         Ok(report) => eprintln!("{report:#?}"),
         Err(failure) => panic!("{}", failure.broken),
     }
@@ -220,7 +223,7 @@ fn run_all(from: u64, to: u64) -> Coverage {
             if seed >= to {
                 break;
             }
-            match run(seed, Choice::default()) {
+            match run(seed, RunOptions::default()) {
                 Ok(report) => {
                     if std::env::var_os(HASHES).is_some() {
                         eprintln!("seed {seed} hash {:016x}", report.hash);

@@ -17,7 +17,7 @@ use replink_transport::memory::{Block, ReceiveMemory, SendBatch};
 pub(super) use self::socket::{SimListener, SimSocket};
 
 use super::defects::Defect;
-use super::network::{DriverId, Found, HostId, Network, ProcessId, State, address_of, host_at};
+use super::network::{DriverId, HostId, Network, ProcessId, SocketParts, State, address_of, host_at};
 use replink_tests::random::Random;
 
 /// Performs one shard's I/O on the simulated network. It never blocks: the scheduler polls a shard when it
@@ -55,7 +55,7 @@ impl SimDriver {
     }
 
     /// Builds the sockets in a completion. The network must be unlocked, because dropping a socket locks it.
-    fn with_socket(&self, completion: Completion<Found>) -> Completion<SimSocket> {
+    fn with_socket(&self, completion: Completion<SocketParts>) -> Completion<SimSocket> {
         let socket = |(end, peer)| SimSocket::new(&self.network, self.process, end, peer);
         match completion {
             Completion::Accepted { token, result } => Completion::Accepted {
@@ -98,7 +98,7 @@ impl Driver for SimDriver {
     }
 
     fn listen(&mut self, token: Token, listener: &SimListener) -> io::Result<Registration> {
-        self.with(|state, id| state.register_listener(id, token, listener.place()));
+        self.with(|state, id| state.register_listener(id, token, listener.id()));
         Ok(Registration::new(token, &self.departures))
     }
 

@@ -62,7 +62,7 @@ impl SimListener {
     }
 
     /// Returns the listener's host and number.
-    pub(super) fn place(&self) -> (HostId, u64) {
+    pub(super) fn id(&self) -> (HostId, u64) {
         (self.host, self.number)
     }
 }
@@ -102,7 +102,7 @@ impl Drop for SimSocket {
             return;
         }
         state.drop_socket(self.end, self.process);
-        state.let_go(self.process);
+        state.remove_held(self.process);
     }
 }
 

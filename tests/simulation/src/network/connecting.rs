@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use super::connection::{Connection, End, Progress};
-use super::happening::News;
+use super::event::Packet;
 use super::pipe::Pipe;
 use super::{EndId, HostId, Listener, ProcessId, RESEND, State, host_at};
 
@@ -13,7 +13,7 @@ use super::{EndId, HostId, Listener, ProcessId, RESEND, State, host_at};
 const BACKLOG_MAX: usize = 16;
 
 /// The average number of SYNs sent to a full backlog or an unreachable host.
-const KNOCKS: usize = 3;
+const SYN_TRIES: usize = 3;
 
 /// An injected `accept` failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +35,10 @@ impl State {
         from: HostId,
         to: SocketAddr,
     ) -> io::Result<EndId> {
-        if process.is_some() && self.weather.refuses > 0 && self.random.once_in(self.weather.refuses) {
+        if process.is_some()
+            && self.conditions.connect_errors > 0
+            && self.random.once_in(self.conditions.connect_errors)
+        {
             if self.random.once_in(2) {
                 self.trace.count("connect: out of files");
                 return Err(io::Error::from_raw_os_error(EMFILE));
@@ -50,11 +53,14 @@ impl State {
         let ends = [End::new(from, process, own), End::new(host_at(to), None, to)];
         let pipes = [Pipe::new(self.capacity), Pipe::new(self.capacity)];
         self.connections.insert(id, Connection { ends, pipes, progress: Progress::Connecting });
-        if process.is_some() && self.weather.swallows > 0 && self.random.once_in(self.weather.swallows) {
+        if process.is_some()
+            && self.conditions.connect_drops > 0
+            && self.random.once_in(self.conditions.connect_drops)
+        {
             self.trace.count("connect is never answered");
         } else {
             let at = self.after_delay();
-            self.schedule(at, News::Knocks { connection: id });
+            self.schedule(at, Packet::Syn { connection: id });
         }
         Ok(EndId { connection: id, side: 0 })
     }
@@ -74,46 +80,46 @@ impl State {
         }
     }
 
-    pub(super) fn knock(&mut self, id: u64) {
+    pub(super) fn handle_syn(&mut self, id: u64) {
         let Some(connection) = self.connections.get(&id) else { return };
         if connection.ends[0].gone {
             return;
         }
         let host = connection.ends[1].host;
         let is_there = connection.ends[1].address == self.address_now(host);
-        if self.dark.contains(&host) || !is_there {
-            return self.knock_again(id);
+        if self.down_hosts.contains(&host) || !is_there {
+            return self.retry_syn(id);
         }
         let at = self.after_delay();
         let Some(listener) = self.listeners.get_mut(&host) else {
-            return self.schedule(at, News::Answered { connection: id, refused: true });
+            return self.schedule(at, Packet::SynReply { connection: id, refused: true });
         };
         if listener.backlog.len() >= BACKLOG_MAX {
             self.trace.count("backlog is full");
-            return self.knock_again(id);
+            return self.retry_syn(id);
         }
         let was_empty = listener.backlog.is_empty();
         listener.backlog.push_back(id);
-        let watched = listener.watched;
-        if let Some((driver, token)) = watched.filter(|_| was_empty || self.random.once_in(2)) {
+        let registered_as = listener.registered_as;
+        if let Some((driver, token)) = registered_as.filter(|_| was_empty || self.random.once_in(2)) {
             self.becomes_ready(driver, token, true, false);
         }
-        self.schedule(at, News::Answered { connection: id, refused: false });
+        self.schedule(at, Packet::SynReply { connection: id, refused: false });
     }
 
-    fn knock_again(&mut self, id: u64) {
-        if !self.random.once_in(KNOCKS) {
+    fn retry_syn(&mut self, id: u64) {
+        if !self.random.once_in(SYN_TRIES) {
             let again = self.now + RESEND;
-            self.schedule(again, News::Knocks { connection: id });
+            self.schedule(again, Packet::Syn { connection: id });
         }
     }
 
-    pub(super) fn answer(&mut self, id: u64, refused: bool) {
+    pub(super) fn handle_syn_reply(&mut self, id: u64, refused: bool) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let end = &connection.ends[0];
         if end.gone {
             // The dialer has abandoned the attempt, so its host resets the connection.
-            if !refused && !self.dark.contains(&end.host) {
+            if !refused && !self.down_hosts.contains(&end.host) {
                 self.send_reset(EndId { connection: id, side: 0 });
             }
             return;
@@ -136,7 +142,7 @@ impl State {
             process,
             backlog: VecDeque::new(),
             errors: VecDeque::new(),
-            watched: None,
+            registered_as: None,
         };
         if let Some(before) = self.listeners.insert(host, listener) {
             self.drop_backlog(before);
@@ -187,7 +193,7 @@ impl State {
     }
 
     /// Clears all injected accept failures.
-    pub(crate) fn mend_accept(&mut self) {
+    pub(crate) fn clear_accept_errors(&mut self) {
         self.listeners.values_mut().for_each(|listener| listener.errors.clear());
     }
 

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use replink_transport::driver::Token;
 
-use super::acknowledging::Answers;
-use super::fate::Heard;
+use super::facts::Liveness;
+use super::keepalive::Keepalive;
 use super::pipe::Pipe;
 use super::{DriverId, HostId, ProcessId};
 
@@ -17,10 +17,10 @@ pub(crate) struct End {
     /// `None` for an attacker, and for a connection that has not been accepted.
     pub(crate) process: Option<ProcessId>,
     pub(super) address: SocketAddr,
-    pub(super) heard: Heard,
+    pub(super) liveness: Liveness,
     /// Bytes accepted by this end's socket.
     pub(super) written: u64,
-    pub(super) watched: Option<(DriverId, Token)>,
+    pub(super) registered_as: Option<(DriverId, Token)>,
     /// No process has this end open any more. Arriving data is answered with a reset.
     pub(super) gone: bool,
     /// Other processes that also hold a socket for this end during a hand-off.
@@ -34,7 +34,7 @@ pub(crate) struct End {
     pub(super) shut: bool,
     /// The socket error after a reset or a keepalive timeout.
     pub(super) failed: Option<io::ErrorKind>,
-    pub(super) answers: Answers,
+    pub(super) keepalive: Keepalive,
 }
 
 impl End {
@@ -43,16 +43,16 @@ impl End {
             host,
             process,
             address,
-            heard: Heard::default(),
+            liveness: Liveness::default(),
             written: 0,
-            watched: None,
+            registered_as: None,
             gone: false,
             others: Vec::new(),
             given_to: None,
             dropped: false,
             shut: false,
             failed: None,
-            answers: Answers::default(),
+            keepalive: Keepalive::default(),
         }
     }
 }

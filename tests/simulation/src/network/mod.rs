@@ -3,17 +3,17 @@
 //! [`State`] plays the kernel of every host: TCP, the I/O operations behind each driver, and DNS. Its methods
 //! are grouped in sections by topic. The submodules hold the types that it is built from.
 
-mod acknowledging;
+mod conditions;
 mod connecting;
 mod connection;
-mod fate;
-mod happening;
+mod event;
+mod facts;
+mod keepalive;
 mod names;
 mod operations;
 mod path;
 mod pipe;
 mod streams;
-mod weather;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -25,20 +25,20 @@ use replink_frame::ReplicaId;
 use replink_transport::driver::Token;
 
 pub(super) use self::connecting::AcceptError;
-pub(super) use self::fate::Fate;
+pub(super) use self::facts::EndFacts;
 #[cfg(test)]
-pub(super) use self::fate::Heard;
+pub(super) use self::facts::Liveness;
 pub(super) use self::names::{NameServer, name_of};
 
+use self::conditions::Conditions;
+pub(super) use self::conditions::NORMAL_LATENESS;
 use self::connection::{Connection, Progress};
-use self::happening::Happening;
+use self::event::NetEvent;
 use self::names::Names;
-pub(super) use self::operations::Found;
-use self::operations::{Blocks, Table};
+pub(super) use self::operations::SocketParts;
+use self::operations::{Blocks, DriverTable};
 use self::path::Path;
 pub(super) use self::path::{CHANGES, Change};
-pub(super) use self::weather::LITTLE_LATE;
-use self::weather::Weather;
 use super::defects::Defect;
 use super::plan::REPLICAS;
 use super::trace::Trace;
@@ -102,31 +102,31 @@ pub(super) struct State {
     now: u64,
     base: Instant,
     pub(super) random: Random,
-    pub(super) weather: Weather,
+    pub(super) conditions: Conditions,
     pub(super) trace: Trace,
-    timeline: BTreeMap<(u64, u64), Happening>,
-    happenings: u64,
+    timeline: BTreeMap<(u64, u64), NetEvent>,
+    events_scheduled: u64,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
     listeners: BTreeMap<HostId, Listener>,
     next_listener: u64,
     /// Hosts that are down and answer nothing.
-    pub(super) dark: Vec<HostId>,
+    pub(super) down_hosts: Vec<HostId>,
     drivers: usize,
-    tables: BTreeMap<DriverId, Table>,
+    tables: BTreeMap<DriverId, DriverTable>,
     registrations: u64,
     blocks: BTreeMap<ProcessId, Blocks>,
     /// The end registered under each token. A link's ID is its token.
     tokens: BTreeMap<(ProcessId, Token), EndId>,
     capacity: usize,
     /// Ends that a driver failed to register.
-    turned_down: BTreeSet<EndId>,
+    registration_failed: BTreeSet<EndId>,
     /// The number of sockets that each process holds.
     held: BTreeMap<ProcessId, usize>,
     /// The identity of each process.
     identities: BTreeMap<ProcessId, Identity>,
     /// The first bytes of both directions of connections between replicas.
-    pub(super) overheard: Vec<[Vec<u8>; 2]>,
+    pub(super) captured: Vec<[Vec<u8>; 2]>,
     names: Names,
     /// The on-path observer and tamperer.
     pub(super) path: Path,
@@ -143,37 +143,37 @@ struct Listener {
     process: Option<ProcessId>,
     backlog: VecDeque<u64>,
     errors: VecDeque<AcceptError>,
-    watched: Option<(DriverId, Token)>,
+    registered_as: Option<(DriverId, Token)>,
 }
 
 impl Network {
     pub(super) fn new(seed: u64, trace: Trace) -> Self {
         let mut random = Random::new(seed);
-        let weather = Weather::fair(&mut random);
+        let conditions = Conditions::healthy(&mut random);
         let capacity = random.pick(&[300, 2_000, 16_000, 64_000, 200_000]);
         Self(Arc::new(Mutex::new(State {
             now: 0,
             base: Instant::now(),
             random,
-            weather,
+            conditions,
             trace,
             timeline: BTreeMap::new(),
-            happenings: 0,
+            events_scheduled: 0,
             connections: BTreeMap::new(),
             next_connection: 1,
             listeners: BTreeMap::new(),
             next_listener: 0,
-            dark: Vec::new(),
+            down_hosts: Vec::new(),
             drivers: 0,
             tables: BTreeMap::new(),
             registrations: 0,
             blocks: BTreeMap::new(),
             tokens: BTreeMap::new(),
             capacity,
-            turned_down: BTreeSet::new(),
+            registration_failed: BTreeSet::new(),
             held: BTreeMap::new(),
             identities: BTreeMap::new(),
-            overheard: Vec::new(),
+            captured: Vec::new(),
             names: Names::default(),
             path: Path::default(),
             defect: None,
@@ -233,8 +233,8 @@ impl State {
         assert!(to >= self.now, "time must not go backwards");
         self.now = to;
         while let Some(entry) = self.timeline.first_entry().filter(|entry| entry.key().0 <= to) {
-            let happening = entry.remove();
-            self.happen(happening);
+            let event = entry.remove();
+            self.handle_event(event);
         }
     }
 
@@ -248,7 +248,7 @@ impl State {
     }
 
     fn after_delay(&mut self) -> u64 {
-        self.now + self.weather.draw_delay(&mut self.random)
+        self.now + self.conditions.draw_delay(&mut self.random)
     }
 
     pub(super) fn wake(&mut self, driver: DriverId) {
@@ -259,20 +259,20 @@ impl State {
 
     /// Whether the shard of `driver` needs to be polled.
     pub(super) fn is_due(&self, driver: DriverId) -> bool {
-        self.tables.get(&driver).is_some_and(Table::is_due)
+        self.tables.get(&driver).is_some_and(DriverTable::is_due)
     }
 
     fn report(&mut self, end: EndId, readable: bool, writable: bool) {
         let Some(connection) = self.connections.get(&end.connection) else { return };
-        if let Some((driver, token)) = connection.ends[end.side].watched {
+        if let Some((driver, token)) = connection.ends[end.side].registered_as {
             self.becomes_ready(driver, token, readable, writable);
         }
     }
 
     /// Stops reporting readiness of `end` to its driver.
-    fn unwatch(&mut self, end: EndId) {
+    fn clear_registration(&mut self, end: EndId) {
         if let Some(connection) = self.connections.get_mut(&end.connection) {
-            connection.ends[end.side].watched = None;
+            connection.ends[end.side].registered_as = None;
         }
     }
 
@@ -318,16 +318,16 @@ impl State {
             this.others.extend(this.process.replace(process));
             this.given_to = Some(process);
         }
-        self.take_hold(process);
+        self.add_held(process);
     }
 
     /// Counts one more socket held by `process`.
-    pub(super) fn take_hold(&mut self, process: ProcessId) {
+    pub(super) fn add_held(&mut self, process: ProcessId) {
         *self.held.entry(process).or_default() += 1;
     }
 
     /// Counts a socket dropped by `process`.
-    pub(super) fn let_go(&mut self, process: ProcessId) {
+    pub(super) fn remove_held(&mut self, process: ProcessId) {
         *self.held.entry(process).or_default() -= 1;
     }
 
@@ -337,7 +337,7 @@ impl State {
     }
 
     /// Returns the number of connection ends owned by `process` that are still open.
-    pub(super) fn left_of(&self, process: ProcessId) -> usize {
+    pub(super) fn open_ends_of(&self, process: ProcessId) -> usize {
         let ends = self.connections.values().flat_map(|connection| &connection.ends);
         ends.filter(|end| end.process == Some(process) && !end.gone).count()
     }

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use replink_transport::config::Address;
 use replink_transport::node::ResolverAnswer;
 
-use super::happening::Happening;
+use super::event::NetEvent;
 use super::{HostId, ProcessId, State, address_of};
 
 /// The name server's current behaviour.
@@ -26,12 +26,12 @@ pub(crate) enum NameServer {
 pub(super) struct Names {
     /// How many times each host has changed address.
     moves: BTreeMap<HostId, u8>,
-    asked: BTreeMap<u64, Question>,
+    pending: BTreeMap<u64, Query>,
     next: u64,
     answered: Vec<Answered>,
 }
 
-struct Question {
+struct Query {
     process: ProcessId,
     host: HostId,
     answer: ResolverAnswer,
@@ -46,7 +46,7 @@ pub(crate) fn name_of(host: HostId) -> Address {
 }
 
 /// A move count that no host reaches, used to build an address that never answers.
-const NOWHERE: u8 = 99;
+const UNUSED_LOCATION: u8 = 99;
 
 impl State {
     /// Returns the current address of `host`.
@@ -64,25 +64,25 @@ impl State {
         let host = (0..=u8::MAX).map(HostId).find(|&host| name_of(host) == *name).unwrap();
         self.names.next += 1;
         let number = self.names.next;
-        self.names.asked.insert(number, Question { process, host, answer });
+        self.names.pending.insert(number, Query { process, host, answer });
         let at = self.after_delay();
-        self.schedule(at, Happening::IsFound { question: number });
+        self.schedule(at, NetEvent::DnsAnswer { query: number });
     }
 
     /// Answers query `number`, or retries later if the name server hangs.
-    pub(super) fn find_name(&mut self, number: u64) {
-        if self.weather.names == NameServer::Hangs {
+    pub(super) fn answer_query(&mut self, number: u64) {
+        if self.conditions.names == NameServer::Hangs {
             let again = self.now + super::RESEND;
-            return self.schedule(again, Happening::IsFound { question: number });
+            return self.schedule(again, NetEvent::DnsAnswer { query: number });
         }
-        let Some(Question { host, answer, .. }) = self.names.asked.remove(&number) else { return };
+        let Some(Query { host, answer, .. }) = self.names.pending.remove(&number) else { return };
         let mut found = vec![self.address_now(host)];
         // Sometimes add a dead address to the answer.
         if self.random.once_in(4) {
             self.trace.count("dns: answer includes a dead address");
-            found.insert(self.random.below(2), moved(host, NOWHERE));
+            found.insert(self.random.below(2), moved(host, UNUSED_LOCATION));
         }
-        let fails = self.weather.names == NameServer::Fails;
+        let fails = self.conditions.names == NameServer::Fails;
         self.trace.count(if fails { "dns: not found" } else { "dns: answer" });
         let result = if fails { Err(Self::error(io::ErrorKind::NotFound)) } else { Ok(found) };
         self.names.answered.push((answer, result));
@@ -95,11 +95,11 @@ impl State {
 
     /// Cancels the queries of `process`. Returns their callbacks, which must not be dropped while the network
     /// is locked.
-    pub(crate) fn forget_questions(&mut self, process: ProcessId) -> Vec<ResolverAnswer> {
-        let asked = std::mem::take(&mut self.names.asked).into_iter();
-        let (its, others): (Vec<_>, Vec<_>) = asked.partition(|(_, question)| question.process == process);
-        self.names.asked = others.into_iter().collect();
-        its.into_iter().map(|(_, question)| question.answer).collect()
+    pub(crate) fn cancel_queries(&mut self, process: ProcessId) -> Vec<ResolverAnswer> {
+        let pending = std::mem::take(&mut self.names.pending).into_iter();
+        let (cancelled, others): (Vec<_>, Vec<_>) = pending.partition(|(_, query)| query.process == process);
+        self.names.pending = others.into_iter().collect();
+        cancelled.into_iter().map(|(_, query)| query.answer).collect()
     }
 }
 

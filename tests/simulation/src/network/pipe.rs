@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::acknowledging::Acknowledged;
+use super::keepalive::Acknowledged;
 
 /// A segment in flight.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub(super) enum Item {
 pub(super) struct Pipe {
     /// Segments with their arrival times, which never decrease, so bytes stay in order.
     pub(super) in_flight: VecDeque<(u64, Item)>,
-    pub(super) flying: usize,
+    pub(super) bytes_in_flight: usize,
     pub(super) arrived: VecDeque<u8>,
     pub(super) capacity: usize,
     /// Whether the sender has closed this direction.
@@ -24,39 +24,39 @@ pub(super) struct Pipe {
     /// Whether the FIN has arrived. The reader sees it after the bytes in `arrived`.
     pub(super) end_arrived: bool,
     /// Whether the sender found the pipe full and is waiting for a window update.
-    pub(super) wants_room: bool,
+    pub(super) wants_space: bool,
     /// The start of the stream, as captured by an eavesdropper.
-    pub(super) overheard: Vec<u8>,
+    pub(super) captured: Vec<u8>,
     pub(super) acknowledged: Acknowledged,
 }
 
 /// Bytes of each direction that an eavesdropper keeps: the handshake and the first frames.
-const OVERHEARD_MAX: usize = 2048;
+const CAPTURED_MAX: usize = 2048;
 
 impl Pipe {
     pub(super) fn new(capacity: usize) -> Self {
         Self {
             in_flight: VecDeque::new(),
-            flying: 0,
+            bytes_in_flight: 0,
             arrived: VecDeque::new(),
             capacity,
             ended: false,
             end_arrived: false,
-            wants_room: false,
-            overheard: Vec::new(),
+            wants_space: false,
+            captured: Vec::new(),
             acknowledged: Acknowledged::default(),
         }
     }
 
-    pub(super) fn room(&self) -> usize {
-        self.capacity.saturating_sub(self.flying + self.arrived.len())
+    pub(super) fn free_space(&self) -> usize {
+        self.capacity.saturating_sub(self.bytes_in_flight + self.arrived.len())
     }
 
     /// Puts `bytes` in flight.
     pub(super) fn send(&mut self, bytes: Vec<u8>, arrival: u64) {
-        let kept = (OVERHEARD_MAX - self.overheard.len()).min(bytes.len());
-        self.overheard.extend_from_slice(&bytes[..kept]);
-        self.flying += bytes.len();
+        let kept = (CAPTURED_MAX - self.captured.len()).min(bytes.len());
+        self.captured.extend_from_slice(&bytes[..kept]);
+        self.bytes_in_flight += bytes.len();
         self.acknowledged.sent += bytes.len() as u64;
         self.in_flight.push_back((self.not_before(arrival), Item::Bytes(bytes)));
     }
@@ -81,7 +81,7 @@ impl Pipe {
         while self.in_flight.front().is_some_and(|&(at, _)| at <= now) {
             if let Some((_, item)) = self.in_flight.pop_front() {
                 if let Item::Bytes(bytes) = &item {
-                    self.flying -= bytes.len();
+                    self.bytes_in_flight -= bytes.len();
                 }
                 landed.push(item);
             }
@@ -92,7 +92,7 @@ impl Pipe {
     /// Discards everything that has not been read.
     pub(super) fn lose(&mut self) {
         self.in_flight.clear();
-        self.flying = 0;
+        self.bytes_in_flight = 0;
         self.arrived.clear();
     }
 }

@@ -3,16 +3,16 @@
 use std::io::{self, IoSlice};
 
 use super::connection::Progress;
-use super::happening::News;
+use super::event::Packet;
 use super::pipe::Item;
 use super::{EndId, ProcessId, State};
 use crate::defects::Defect;
-use crate::rules::SEAM;
+use crate::rules::CONTRACT;
 
 impl State {
     /// Writes directly to the socket, bypassing the driver, as any thread may do.
     pub(crate) fn write_directly(&mut self, end: EndId, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        assert!(!self.is_sending(end), "{SEAM}: {end:?} is written to while a send is in flight");
+        assert!(!self.is_sending(end), "{CONTRACT}: {end:?} is written to while a send is in flight");
         if self.random.once_in(50) {
             self.trace.count("write is interrupted");
             return Err(Self::error(io::ErrorKind::Interrupted));
@@ -38,9 +38,9 @@ impl State {
         }
         let is_replica = this.process.is_some();
         let given: usize = slices.iter().map(|slice| slice.len()).sum();
-        let mut taken = given.min(pipe.room());
+        let mut taken = given.min(pipe.free_space());
         if taken == 0 {
-            pipe.wants_room = true;
+            pipe.wants_space = true;
             if is_replica {
                 self.path.observe(end, slices, 0);
             }
@@ -52,7 +52,7 @@ impl State {
         }
         if taken < given {
             // After a short write, a retry may or may not find the pipe full.
-            pipe.wants_room = true;
+            pipe.wants_space = true;
             self.trace.count("short write");
         }
         let mut bytes = first_bytes(slices, taken);
@@ -66,7 +66,7 @@ impl State {
         let at = pipe.last_arrival();
         connection.ends[end.side].written += taken as u64;
         self.trace.mix(taken as u64);
-        self.schedule(at, News::Arrives { from: end });
+        self.schedule(at, Packet::Data { from: end });
         Ok(taken)
     }
 
@@ -103,10 +103,10 @@ impl State {
         pipe.arrived.drain(..taken);
         pipe.acknowledged.read += taken as u64;
         self.trace.mix(taken as u64);
-        if pipe.wants_room && taken > 0 {
-            pipe.wants_room = false;
+        if pipe.wants_space && taken > 0 {
+            pipe.wants_space = false;
             let at = self.after_delay();
-            self.schedule(at, News::HasRoom { end: end.peer() });
+            self.schedule(at, Packet::WindowUpdate { end: end.peer() });
         }
         self.acknowledge(end.peer(), true);
         taken
@@ -122,24 +122,24 @@ impl State {
         }
         pipe.end(arrival);
         let at = pipe.last_arrival();
-        self.schedule(at, News::Arrives { from: end });
+        self.schedule(at, Packet::Data { from: end });
     }
 
     /// Shuts down both directions. This resets the connection, losing data in flight, if there is unread
     /// data. It sometimes does so without unread data too, because more may arrive unless the peer has sent
     /// its FIN.
     pub(crate) fn shutdown(&mut self, end: EndId) {
-        let roughly = self.random.once_in(4);
+        let abortive = self.random.once_in(4);
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
         let unread = !connection.pipes[1 - end.side].arrived.is_empty();
-        let roughly = roughly && !connection.pipes[1 - end.side].end_arrived;
+        let abortive = abortive && !connection.pipes[1 - end.side].end_arrived;
         let this = &mut connection.ends[end.side];
         if this.shut || this.gone {
             return;
         }
         this.shut = true;
         self.report(end, true, true);
-        if unread || roughly {
+        if unread || abortive {
             self.send_reset(end);
         } else {
             self.finish(end);
@@ -149,13 +149,13 @@ impl State {
     /// Closes `end`.
     pub(crate) fn close(&mut self, end: EndId) {
         self.shutdown(end);
-        self.unwatch(end);
+        self.clear_registration(end);
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
         connection.ends[end.side].gone = true;
         if connection.ends.iter().all(|end| end.gone) && connection.ends[1].process.is_some() {
             let between_replicas = connection.ends.iter().all(|end| end.process.is_some());
-            if between_replicas && self.overheard.len() < 40 {
-                self.overheard.push([0, 1].map(|side| connection.pipes[side].overheard.clone()));
+            if between_replicas && self.captured.len() < 40 {
+                self.captured.push([0, 1].map(|side| connection.pipes[side].captured.clone()));
             }
         }
     }
@@ -167,18 +167,18 @@ impl State {
         let pipe = &mut connection.pipes[from.side];
         pipe.ended = true;
         pipe.in_flight.retain(|(_, item)| matches!(item, Item::Bytes(_)));
-        self.schedule(at, News::Resets { from });
+        self.schedule(at, Packet::Reset { from });
     }
 
     /// Resets both ends of a connection, as a middlebox might.
     pub(crate) fn cut(&mut self, connection: u64) {
         for side in 0..2 {
-            self.suffer_reset(EndId { connection, side });
+            self.handle_reset(EndId { connection, side });
         }
     }
 
     /// Handles a reset that arrives at `end`.
-    pub(super) fn suffer_reset(&mut self, end: EndId) {
+    pub(super) fn handle_reset(&mut self, end: EndId) {
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
         connection.pipes[1 - end.side].lose();
         if connection.ends[end.side].failed.is_some() {
@@ -189,9 +189,9 @@ impl State {
     }
 
     /// Delivers the segments from `from` that are due.
-    pub(super) fn arrive(&mut self, from: EndId) {
+    pub(super) fn handle_data(&mut self, from: EndId) {
         let (now, to) = (self.now, from.peer());
-        let strictly = self.random.once_in(2);
+        let edge_only = self.random.once_in(2);
         let Some(connection) = self.connections.get_mut(&from.connection) else { return };
         let landed = connection.pipes[from.side].land(now);
         let end = &connection.ends[to.side];
@@ -199,14 +199,14 @@ impl State {
             let bytes = landed.iter().any(|item| matches!(item, Item::Bytes(_)));
             // If this end was reset, the peer already knows.
             let knows = end.failed == Some(io::ErrorKind::ConnectionReset);
-            if bytes && !knows && !self.dark.contains(&end.host) {
+            if bytes && !knows && !self.down_hosts.contains(&end.host) {
                 self.send_reset(to);
             }
             return;
         }
         let lens = landed.iter().map(|item| if let Item::Bytes(bytes) = item { bytes.len() } else { 0 });
         if self.path.arrived(from, lens.sum()) {
-            connection.ends[to.side].heard.something(now);
+            connection.ends[to.side].liveness.record(now);
         }
         let pipe = &mut connection.pipes[from.side];
         let was_ready = pipe.end_arrived || !pipe.arrived.is_empty();
@@ -217,16 +217,16 @@ impl State {
             }
         }
         // An already readable socket produces no new edge, but a kernel may report one anyway.
-        if connection.is_readable(to.side) && !(was_ready && strictly) {
+        if connection.is_readable(to.side) && !(was_ready && edge_only) {
             self.report(to, true, false);
         }
-        self.hear_answer(to);
+        self.record_response(to);
         self.acknowledge(from, false);
     }
 
     /// Returns when `end` last received a sign of liveness.
-    pub(crate) fn heard(&self, end: EndId) -> Option<u64> {
-        self.connections.get(&end.connection).map(|connection| connection.ends[end.side].heard.last)
+    pub(crate) fn last_liveness(&self, end: EndId) -> Option<u64> {
+        self.connections.get(&end.connection).map(|connection| connection.ends[end.side].liveness.last)
     }
 
     /// Returns the number of bytes written at `end`, once it is closed.
@@ -249,7 +249,7 @@ impl State {
                     connection.pipes[end.side].in_flight.clear();
                     connection.ends[end.side].gone = true;
                 }
-                self.unwatch(end);
+                self.clear_registration(end);
             } else {
                 self.close(end);
             }

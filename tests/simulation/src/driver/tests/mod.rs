@@ -1,12 +1,12 @@
 //! Tests that call simulated drivers directly, without a node. Most run over many seeds, each of which gives
 //! the drivers different behaviour.
 
-mod accepting;
-mod connecting;
-mod dropping;
-mod moving;
-mod rules;
-mod transferring;
+mod accept;
+mod cancellation;
+mod connect;
+mod contract;
+mod release;
+mod transfer;
 
 use std::io;
 use std::net::SocketAddr;

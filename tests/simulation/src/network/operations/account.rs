@@ -3,23 +3,23 @@
 use replink_transport::memory::SendBatch;
 
 use crate::hash::Hash;
-use crate::rules::SEAM;
+use crate::rules::CONTRACT;
 
 /// Counts one driver's receives and sends. Each must complete, be released or be dropped exactly once.
 #[derive(Debug, Default)]
-pub(super) struct Account {
+pub(super) struct OperationCounts {
     pub(super) begun: u64,
     pub(super) taken: u64,
     pub(super) released: u64,
     pub(super) dropped: u64,
 }
 
-impl Account {
-    pub(super) fn check(&self, under_way: usize) {
+impl OperationCounts {
+    pub(super) fn check(&self, in_flight: usize) {
         let left = self.begun - self.taken - self.released - self.dropped;
         assert!(
-            left == under_way as u64,
-            "{SEAM}: memory was lost or returned twice: {self:?}, {under_way} in flight"
+            left == in_flight as u64,
+            "{CONTRACT}: memory was lost or returned twice: {self:?}, {in_flight} in flight"
         );
     }
 }

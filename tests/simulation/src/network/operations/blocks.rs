@@ -4,7 +4,7 @@
 use replink_transport::memory::{Block, ReceiveMemory};
 
 use crate::network::{DriverId, ProcessId, State};
-use crate::rules::SEAM;
+use crate::rules::CONTRACT;
 
 /// Blocks that a process may keep, in addition to one per socket that it ever had. A link that ends takes its
 /// block with it, and a link that needs a larger buffer may discard its block.
@@ -35,7 +35,7 @@ impl State {
         blocks.given += 1;
         assert!(
             blocks.given <= blocks.back + blocks.sockets + KEPT_MAX,
-            "{SEAM}: blocks are not recycled: {blocks:?}"
+            "{CONTRACT}: blocks are not recycled: {blocks:?}"
         );
     }
 
@@ -64,6 +64,6 @@ impl State {
     /// Counts a new socket of `process`, which allows it to keep one more block.
     pub(super) fn count_socket(&mut self, process: ProcessId) {
         self.blocks.entry(process).or_default().sockets += 1;
-        self.take_hold(process);
+        self.add_held(process);
     }
 }

@@ -6,22 +6,22 @@ use replink_transport::driver::Token;
 use replink_transport::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
 
 use super::account::hash;
-use super::{Kind, OperationId, Receive, Send, What, happens};
+use super::{Kind, OperationId, Receive, Resource, Send, happens};
 use crate::defects::Defect;
-use crate::network::happening::Happening;
+use crate::network::event::NetEvent;
 use crate::network::{DriverId, EndId, State};
-use crate::rules::SEAM;
+use crate::rules::CONTRACT;
 
 impl State {
     /// Accepts up to `at_most` connections from now on.
     pub(crate) fn begin_accept(&mut self, driver: DriverId, token: Token, at_most: usize) {
-        let What::Listener(listening) = &mut self.table(driver).find(token).what else {
-            panic!("{SEAM}: accept on {token:?}, which is not a listener");
+        let Resource::Listener(listening) = &mut self.table(driver).find(token).resource else {
+            panic!("{CONTRACT}: accept on {token:?}, which is not a listener");
         };
-        let goes_on = listening.accepted < listening.wanted;
+        let continues = listening.accepted < listening.wanted;
         (listening.wanted, listening.accepted) = (at_most, 0);
         // An accept that is already in flight only takes the new limit.
-        if at_most > 0 && !goes_on {
+        if at_most > 0 && !continues {
             self.begin(driver, token, Kind::Accept);
         }
     }
@@ -33,16 +33,16 @@ impl State {
         memory: Option<ReceiveMemory>,
         at_most: usize,
     ) {
-        assert!(at_most > 0, "{SEAM}: a receive of zero bytes on {token:?}");
+        assert!(at_most > 0, "{CONTRACT}: a receive of zero bytes on {token:?}");
         assert!(
             memory.as_ref().is_none_or(|memory| memory.room() > 0),
-            "{SEAM}: a receive into an empty buffer on {token:?}"
+            "{CONTRACT}: a receive into an empty buffer on {token:?}"
         );
         let table = self.table(driver);
-        let What::Connection { receive, .. } = &mut table.find(token).what else {
-            panic!("{SEAM}: a receive on {token:?}, which is not a connection");
+        let Resource::Connection { receive, .. } = &mut table.find(token).resource else {
+            panic!("{CONTRACT}: a receive on {token:?}, which is not a connection");
         };
-        assert!(receive.is_none(), "{SEAM}: a second receive was started on {token:?}");
+        assert!(receive.is_none(), "{CONTRACT}: a second receive was started on {token:?}");
         let provided = memory.is_none();
         *receive = Some(Receive { memory, provided, at_most, result: None });
         table.account.begun += 1;
@@ -50,12 +50,12 @@ impl State {
     }
 
     pub(crate) fn begin_send(&mut self, driver: DriverId, token: Token, batch: SendBatch) {
-        assert!(batch.iter().next().is_some() && !batch.is_empty(), "{SEAM}: an empty send on {token:?}");
+        assert!(batch.iter().next().is_some() && !batch.is_empty(), "{CONTRACT}: an empty send on {token:?}");
         let table = self.table(driver);
-        let What::Connection { send, .. } = &mut table.find(token).what else {
-            panic!("{SEAM}: a send on {token:?}, which is not a connection");
+        let Resource::Connection { send, .. } = &mut table.find(token).resource else {
+            panic!("{CONTRACT}: a send on {token:?}, which is not a connection");
         };
-        assert!(send.is_none(), "{SEAM}: a second send was started on {token:?}");
+        assert!(send.is_none(), "{CONTRACT}: a second send was started on {token:?}");
         let hash = hash(&batch);
         *send = Some(Send { batch, hash, result: None });
         table.account.begun += 1;
@@ -63,12 +63,12 @@ impl State {
     }
 
     fn begin(&mut self, driver: DriverId, token: Token, kind: Kind) {
-        let times = self.table(driver).habits.tries_at_once;
+        let times = self.table(driver).profile.tries_at_once;
         let Some(operation) = self.waiting(driver, token, kind) else { return };
-        if self.is_left_until_asked(operation) {
+        if self.defer_receive(operation) {
             // The receive is attempted in `next_received`.
         } else if happens(&mut self.random, times) {
-            self.carry_out(operation);
+            self.execute(operation);
         } else {
             self.table(driver).to_try.insert(operation);
         }
@@ -76,15 +76,16 @@ impl State {
 
     /// Whether a send is in flight on `end`.
     pub(in crate::network) fn is_sending(&self, end: EndId) -> bool {
-        let watched = self.connections.get(&end.connection).and_then(|found| found.ends[end.side].watched);
-        let on = watched.and_then(|(driver, token)| self.tables.get(&driver)?.registered.get(&token));
-        on.is_some_and(|on| matches!(&on.what, What::Connection { send: Some(_), .. }))
+        let registered_as =
+            self.connections.get(&end.connection).and_then(|found| found.ends[end.side].registered_as);
+        let on = registered_as.and_then(|(driver, token)| self.tables.get(&driver)?.registered.get(&token));
+        on.is_some_and(|on| matches!(&on.resource, Resource::Connection { send: Some(_), .. }))
     }
 
     fn waiting(&mut self, driver: DriverId, token: Token, kind: Kind) -> Option<OperationId> {
         let registered = self.tables.get(&driver)?.registered.get(&token)?;
         let registration = registered.number;
-        registered.waits_for(kind).then_some(OperationId { driver, token, registration, kind })
+        registered.is_pending(kind).then_some(OperationId { driver, token, registration, kind })
     }
 
     /// Handles readiness of the socket registered as `token`.
@@ -96,10 +97,10 @@ impl State {
         writable: bool,
     ) {
         let table = self.table(driver);
-        let on = table.registered.get(&token).map(|registered| &registered.what);
-        if let Some(What::Connection { receive, .. }) = on
+        let on = table.registered.get(&token).map(|registered| &registered.resource);
+        if let Some(Resource::Connection { receive, .. }) = on
             && readable
-            && (receive.is_some() || table.habits.sees_unread)
+            && (receive.is_some() || table.profile.sees_unread)
         {
             table.arrived.insert(token);
         }
@@ -111,31 +112,31 @@ impl State {
         ];
         for (kind, _) in kinds.into_iter().filter(|&(_, ready)| ready) {
             if let Some(operation) = self.waiting(driver, token, kind) {
-                self.becomes_possible(operation);
+                self.operation_ready(operation);
             }
         }
     }
 
-    fn becomes_possible(&mut self, operation: OperationId) {
-        let times = self.table(operation.driver).habits.carried_out_alone;
-        if self.is_left_until_asked(operation) {
+    fn operation_ready(&mut self, operation: OperationId) {
+        let times = self.table(operation.driver).profile.executes_in_background;
+        if self.defer_receive(operation) {
             return;
         }
         if !happens(&mut self.random, times) {
             self.table(operation.driver).to_try.insert(operation);
-        } else if happens(&mut self.random, self.weather.lateness.0) {
+        } else if happens(&mut self.random, self.conditions.lateness.0) {
             self.trace.count("operation executed late");
             let at = self.after_lateness();
-            self.schedule(at, Happening::CarriesOut(operation));
+            self.schedule(at, NetEvent::Execute(operation));
         } else {
-            self.carry_out(operation);
+            self.execute(operation);
         }
     }
 
     /// Randomly defers a long receive until the shard calls `next_received`. Returns whether it did.
-    fn is_left_until_asked(&mut self, operation: OperationId) -> bool {
+    fn defer_receive(&mut self, operation: OperationId) -> bool {
         let table = self.table(operation.driver);
-        let times = if table.is_long(operation) { table.habits.receives_when_asked } else { 0 };
+        let times = if table.is_long(operation) { table.profile.defers_receives } else { 0 };
         let is_left = happens(&mut self.random, times);
         if is_left {
             self.table(operation.driver).to_receive.insert(operation);
@@ -144,11 +145,11 @@ impl State {
     }
 
     pub(super) fn after_lateness(&mut self) -> u64 {
-        self.now + 1 + self.random.below(self.weather.lateness.1) as u64
+        self.now + 1 + self.random.below(self.conditions.lateness.1) as u64
     }
 
     /// Executes `operation` if it is still pending and would not block.
-    pub(in crate::network) fn carry_out(&mut self, operation: OperationId) {
+    pub(in crate::network) fn execute(&mut self, operation: OperationId) {
         if self.waiting(operation.driver, operation.token, operation.kind) != Some(operation) {
             return;
         }
@@ -156,15 +157,17 @@ impl State {
         table.to_try.remove(&operation);
         table.to_receive.remove(&operation);
         match operation.kind {
-            Kind::Accept => self.carry_out_accept(operation),
-            Kind::Connect => self.carry_out_connect(operation),
-            Kind::Receive => self.carry_out_receive(operation),
-            Kind::Send => self.carry_out_send(operation),
+            Kind::Accept => self.execute_accept(operation),
+            Kind::Connect => self.execute_connect(operation),
+            Kind::Receive => self.execute_receive(operation),
+            Kind::Send => self.execute_send(operation),
         }
     }
 
-    fn carry_out_accept(&mut self, operation: OperationId) {
-        let Some(What::Listener(listening)) = self.table(operation.driver).on(operation) else { return };
+    fn execute_accept(&mut self, operation: OperationId) {
+        let Some(Resource::Listener(listening)) = self.table(operation.driver).resource(operation) else {
+            return;
+        };
         let (host, number, room) = (listening.host, listening.number, listening.wanted - listening.accepted);
         if self.listeners.get(&host).is_none_or(|listener| listener.number != number) {
             return;
@@ -176,48 +179,51 @@ impl State {
             if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
                 return;
             }
-            let Some(What::Listener(listening)) = self.table(operation.driver).on(operation) else { return };
+            let Some(Resource::Listener(listening)) = self.table(operation.driver).resource(operation) else {
+                return;
+            };
             listening.results.push_back(result);
             listening.accepted += 1;
             assert!(
                 listening.accepted <= listening.wanted,
-                "{SEAM}: accepted more connections than requested"
+                "{CONTRACT}: accepted more connections than requested"
             );
-            self.has_ended(operation);
+            self.complete(operation);
         }
         if room > most {
-            self.becomes_possible(operation);
+            self.operation_ready(operation);
         } else if self.listeners.get(&host).is_some_and(|listener| !listener.backlog.is_empty()) {
             self.trace.count("accept: limit reached with a backlog");
         }
     }
 
-    fn carry_out_connect(&mut self, operation: OperationId) {
-        let Some(&mut What::Connecting { end, .. }) = self.table(operation.driver).on(operation) else {
+    fn execute_connect(&mut self, operation: OperationId) {
+        let Some(&mut Resource::Connecting { end, .. }) = self.table(operation.driver).resource(operation)
+        else {
             return;
         };
         let outcome = self.connected(end);
         if outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             return;
         }
-        if let Some(What::Connecting { result, .. }) = self.table(operation.driver).on(operation) {
+        if let Some(Resource::Connecting { result, .. }) = self.table(operation.driver).resource(operation) {
             *result = Some(outcome);
         }
-        self.has_ended(operation);
+        self.complete(operation);
     }
 
-    fn carry_out_receive(&mut self, operation: OperationId) {
+    fn execute_receive(&mut self, operation: OperationId) {
         let table = self.table(operation.driver);
-        let Some(What::Connection { end, receive, .. }) = table.on(operation) else { return };
+        let Some(Resource::Connection { end, receive, .. }) = table.resource(operation) else { return };
         let (end, Some(mut receive)) = (*end, receive.take()) else { return };
         receive.result = self.try_receive(operation.driver, end, &mut receive);
-        let has_ended = receive.result.is_some();
+        let is_done = receive.result.is_some();
         let back = Some(receive);
-        if let Some(What::Connection { receive, .. }) = self.table(operation.driver).on(operation) {
+        if let Some(Resource::Connection { receive, .. }) = self.table(operation.driver).resource(operation) {
             *receive = back;
         }
-        if has_ended {
-            self.has_ended(operation);
+        if is_done {
+            self.complete(operation);
         }
     }
 
@@ -249,18 +255,18 @@ impl State {
         Some(Ok(len))
     }
 
-    fn carry_out_send(&mut self, operation: OperationId) {
+    fn execute_send(&mut self, operation: OperationId) {
         let table = self.table(operation.driver);
-        let Some(What::Connection { end, send, .. }) = table.on(operation) else { return };
+        let Some(Resource::Connection { end, send, .. }) = table.resource(operation) else { return };
         let (end, Some(mut send)) = (*end, send.take()) else { return };
         send.result = self.try_send(end, &send);
-        let has_ended = send.result.is_some();
+        let is_done = send.result.is_some();
         let back = Some(send);
-        if let Some(What::Connection { send, .. }) = self.table(operation.driver).on(operation) {
+        if let Some(Resource::Connection { send, .. }) = self.table(operation.driver).resource(operation) {
             *send = back;
         }
-        if has_ended {
-            self.has_ended(operation);
+        if is_done {
+            self.complete(operation);
         }
     }
 

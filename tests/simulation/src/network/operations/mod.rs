@@ -19,18 +19,18 @@ use replink_transport::driver::{SHORT_RECEIVE_MAX, Token};
 use replink_transport::memory::{Block, ReceiveMemory, SendBatch};
 
 pub(in crate::network) use self::blocks::Blocks;
-pub(crate) use self::ending::Found;
+pub(crate) use self::ending::SocketParts;
 
-use self::account::Account;
+use self::account::OperationCounts;
 use super::{DriverId, EndId, HostId, ProcessId};
-use crate::rules::SEAM;
+use crate::rules::CONTRACT;
 use replink_tests::random::Random;
 
 /// One driver's registrations and operations in flight.
 #[derive(Debug)]
-pub(crate) struct Table {
+pub(crate) struct DriverTable {
     process: ProcessId,
-    habits: Habits,
+    profile: DriverProfile,
     registered: BTreeMap<Token, Registered>,
     /// Operations that the next wait attempts.
     to_try: BTreeSet<OperationId>,
@@ -45,7 +45,7 @@ pub(crate) struct Table {
     departed: Vec<Token>,
     /// Free blocks.
     blocks: Vec<Block>,
-    account: Account,
+    account: OperationCounts,
 }
 
 /// Identifies an operation.
@@ -69,26 +69,26 @@ enum Kind {
 /// One driver's choices among the behaviours that the contract allows. For the numeric fields, 0 means never
 /// and `n` means once in `n` times.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Habits {
+pub(crate) struct DriverProfile {
     /// Attempts an operation as soon as it starts, like a readiness-based driver, rather than in the next
     /// wait.
     pub(crate) tries_at_once: usize,
     /// Executes a ready operation in the background, rather than in the next wait.
-    pub(crate) carried_out_alone: usize,
+    pub(crate) executes_in_background: usize,
     /// Defers a long receive until `next_received`. Handshake receives are short and never deferred.
-    pub(crate) receives_when_asked: usize,
+    pub(crate) defers_receives: usize,
     /// Returns no completion although one is available.
     pub(crate) pauses: usize,
     /// Reports arrivals on connections that have no receive in flight.
     pub(crate) sees_unread: bool,
 }
 
-impl Habits {
+impl DriverProfile {
     pub(crate) fn draw(random: &mut Random) -> Self {
         Self {
             tries_at_once: random.pick(&[0, 1, 2]),
-            carried_out_alone: random.pick(&[0, 1, 2]),
-            receives_when_asked: random.pick(&[0, 1, 2]),
+            executes_in_background: random.pick(&[0, 1, 2]),
+            defers_receives: random.pick(&[0, 1, 2]),
             pauses: random.pick(&[0, 4, 20]),
             sees_unread: random.once_in(2),
         }
@@ -99,17 +99,17 @@ impl Habits {
 struct Registered {
     /// Unique across all registrations.
     number: u64,
-    what: What,
+    resource: Resource,
 }
 
 #[derive(Debug)]
-enum What {
+enum Resource {
     Listener(Listening),
     /// A connection attempt, until the shard takes a successful result. A failed attempt stays in this state.
     Connecting {
         end: EndId,
         result: Option<io::Result<()>>,
-        told: bool,
+        taken: bool,
     },
     Connection {
         end: EndId,
@@ -147,11 +147,11 @@ struct Send {
     result: Option<io::Result<usize>>,
 }
 
-impl Table {
-    fn new(process: ProcessId, habits: Habits) -> Self {
+impl DriverTable {
+    fn new(process: ProcessId, profile: DriverProfile) -> Self {
         Self {
             process,
-            habits,
+            profile,
             registered: BTreeMap::new(),
             to_try: BTreeSet::new(),
             to_receive: BTreeSet::new(),
@@ -160,7 +160,7 @@ impl Table {
             woken: false,
             departed: Vec::new(),
             blocks: Vec::new(),
-            account: Account::default(),
+            account: OperationCounts::default(),
         }
     }
 
@@ -184,19 +184,19 @@ impl Table {
     /// Returns the registration for `token`, and panics if there is none.
     fn find(&mut self, token: Token) -> &mut Registered {
         let found = self.registered.get_mut(&token);
-        found.unwrap_or_else(|| panic!("{SEAM}: an operation on {token:?}, which is not registered"))
+        found.unwrap_or_else(|| panic!("{CONTRACT}: an operation on {token:?}, which is not registered"))
     }
 
     /// Returns the target of `operation`, if it is still registered.
-    fn on(&mut self, operation: OperationId) -> Option<&mut What> {
+    fn resource(&mut self, operation: OperationId) -> Option<&mut Resource> {
         let registered = self.registered.get_mut(&operation.token)?;
-        (registered.number == operation.registration).then_some(&mut registered.what)
+        (registered.number == operation.registration).then_some(&mut registered.resource)
     }
 
     /// Whether `operation` is a long receive, which completes through `next_received`.
     fn is_long(&mut self, operation: OperationId) -> bool {
-        match self.on(operation) {
-            Some(What::Connection { receive: Some(receive), .. }) if operation.kind == Kind::Receive => {
+        match self.resource(operation) {
+            Some(Resource::Connection { receive: Some(receive), .. }) if operation.kind == Kind::Receive => {
                 receive.at_most > SHORT_RECEIVE_MAX
             }
             _ => false,
@@ -204,12 +204,12 @@ impl Table {
     }
 
     /// Counts the receives and sends that are in flight, or complete but not yet taken.
-    fn under_way(&self) -> usize {
-        let of = |registered: &Registered| match &registered.what {
-            What::Connection { receive, send, .. } => {
+    fn in_flight(&self) -> usize {
+        let of = |registered: &Registered| match &registered.resource {
+            Resource::Connection { receive, send, .. } => {
                 usize::from(receive.is_some()) + usize::from(send.is_some())
             }
-            What::Listener(_) | What::Connecting { .. } => 0,
+            Resource::Listener(_) | Resource::Connecting { .. } => 0,
         };
         self.registered.values().map(of).sum()
     }
@@ -217,14 +217,14 @@ impl Table {
 
 impl Registered {
     /// Whether an operation of this kind has started and not finished.
-    fn waits_for(&self, kind: Kind) -> bool {
-        match (&self.what, kind) {
-            (What::Listener(listening), Kind::Accept) => listening.accepted < listening.wanted,
-            (What::Connecting { result, told, .. }, Kind::Connect) => result.is_none() && !told,
-            (What::Connection { receive, .. }, Kind::Receive) => {
+    fn is_pending(&self, kind: Kind) -> bool {
+        match (&self.resource, kind) {
+            (Resource::Listener(listening), Kind::Accept) => listening.accepted < listening.wanted,
+            (Resource::Connecting { result, taken, .. }, Kind::Connect) => result.is_none() && !taken,
+            (Resource::Connection { receive, .. }, Kind::Receive) => {
                 receive.as_ref().is_some_and(|receive| receive.result.is_none())
             }
-            (What::Connection { send, .. }, Kind::Send) => {
+            (Resource::Connection { send, .. }, Kind::Send) => {
                 send.as_ref().is_some_and(|send| send.result.is_none())
             }
             _ => false,

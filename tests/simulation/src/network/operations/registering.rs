@@ -6,18 +6,18 @@ use std::net::{IpAddr, SocketAddr};
 
 use replink_transport::driver::Token;
 
-use super::{Habits, Listening, Receive, Registered, Table, What};
+use super::{DriverProfile, DriverTable, Listening, Receive, Registered, Resource};
 use crate::network::{DriverId, EndId, HostId, ProcessId, State};
-use crate::rules::SEAM;
+use crate::rules::CONTRACT;
 
 impl State {
     /// Adds a driver for a shard of `process`.
     pub(crate) fn add_driver(&mut self, process: ProcessId) -> DriverId {
-        let habits = Habits::draw(&mut self.random);
-        self.note(format_args!("a driver of process {}: {habits:?}", process.0));
+        let profile = DriverProfile::draw(&mut self.random);
+        self.note(format_args!("a driver of process {}: {profile:?}", process.0));
         self.drivers += 1;
         let driver = DriverId(self.drivers);
-        self.tables.insert(driver, Table::new(process, habits));
+        self.tables.insert(driver, DriverTable::new(process, profile));
         driver
     }
 
@@ -40,13 +40,13 @@ impl State {
     ) {
         let process = self.table(driver).process;
         let listening = Listening { host, number, wanted: 0, accepted: 0, results: VecDeque::new() };
-        self.enter(driver, token, What::Listener(listening));
+        self.add_registration(driver, token, Resource::Listener(listening));
         let listener = self.listeners.get_mut(&host).filter(|listener| listener.number == number);
         if let Some(listener) = listener {
             // During a hand-off the previous process may still have the listener registered.
-            let before = listener.watched.replace((driver, token));
+            let before = listener.registered_as.replace((driver, token));
             let before = before.and_then(|(driver, _)| self.tables.get(&driver)).map(|table| table.process);
-            assert!(before != Some(process), "{SEAM}: a listener is registered twice");
+            assert!(before != Some(process), "{CONTRACT}: a listener is registered twice");
         }
     }
 
@@ -63,8 +63,8 @@ impl State {
         }
         let process = self.table(driver).process;
         let end = self.connect(Some(process), from, to)?;
-        self.enter(driver, token, What::Connecting { end, result: None, told: false });
-        self.watch_end(driver, token, end);
+        self.add_registration(driver, token, Resource::Connecting { end, result: None, taken: false });
+        self.set_registration(driver, token, end);
         Ok(())
     }
 
@@ -74,31 +74,34 @@ impl State {
         token: Token,
         end: EndId,
     ) -> io::Result<()> {
-        if super::happens(&mut self.random, self.weather.turns_down) {
+        if super::happens(&mut self.random, self.conditions.register_errors) {
             self.trace.count("registration fails");
-            self.turned_down.insert(end);
+            self.registration_failed.insert(end);
             let process = self.table(driver).process;
             self.tokens.insert((process, token), end);
             return Err(io::Error::from_raw_os_error(ENOSPC));
         }
-        self.enter(driver, token, What::Connection { end, receive: None, send: None });
-        self.watch_end(driver, token, end);
+        self.add_registration(driver, token, Resource::Connection { end, receive: None, send: None });
+        self.set_registration(driver, token, end);
         Ok(())
     }
 
-    fn enter(&mut self, driver: DriverId, token: Token, what: What) {
+    fn add_registration(&mut self, driver: DriverId, token: Token, resource: Resource) {
         self.registrations += 1;
         let number = self.registrations;
-        let before = self.table(driver).registered.insert(token, Registered { number, what });
-        assert!(before.is_none(), "{SEAM}: {token:?} is registered twice");
+        let before = self.table(driver).registered.insert(token, Registered { number, resource });
+        assert!(before.is_none(), "{CONTRACT}: {token:?} is registered twice");
     }
 
-    fn watch_end(&mut self, driver: DriverId, token: Token, end: EndId) {
+    fn set_registration(&mut self, driver: DriverId, token: Token, end: EndId) {
         let process = self.table(driver).process;
         self.tokens.insert((process, token), end);
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
-        let watched = connection.ends[end.side].watched.replace((driver, token));
-        assert!(watched.is_none(), "{SEAM}: {end:?} is registered twice, the first time as {watched:?}");
+        let registered_as = connection.ends[end.side].registered_as.replace((driver, token));
+        assert!(
+            registered_as.is_none(),
+            "{CONTRACT}: {end:?} is registered twice, the first time as {registered_as:?}"
+        );
     }
 
     /// Queues dropped registrations for removal.
@@ -118,16 +121,16 @@ impl State {
 
     /// Removes the registration for `token` and discards its operations.
     pub(crate) fn unregister(&mut self, driver: DriverId, token: Token) {
-        let Some(what) = self.leave(driver, token) else { return };
-        match what {
-            What::Listener(listening) => {
+        let Some(resource) = self.remove_registration(driver, token) else { return };
+        match resource {
+            Resource::Listener(listening) => {
                 for (end, _) in listening.results.into_iter().flatten() {
                     self.trace.count("accepted and not taken");
                     self.close(end);
                 }
             }
-            What::Connecting { end, .. } => self.close(end),
-            What::Connection { end, receive, send } => {
+            Resource::Connecting { end, .. } => self.close(end),
+            Resource::Connection { end, receive, send } => {
                 if receive.is_some() || send.is_some() {
                     self.trace.count("dropped with operations in flight");
                 }
@@ -142,28 +145,28 @@ impl State {
     }
 
     /// Removes `token` from the driver's table and returns what was registered.
-    pub(super) fn leave(&mut self, driver: DriverId, token: Token) -> Option<What> {
+    pub(super) fn remove_registration(&mut self, driver: DriverId, token: Token) -> Option<Resource> {
         let table = self.table(driver);
         let registered = table.registered.remove(&token)?;
         table.to_try.retain(|operation| operation.token != token);
         table.to_receive.retain(|operation| operation.token != token);
         table.ended.retain(|operation| operation.token != token);
         table.arrived.remove(&token);
-        match &registered.what {
-            What::Listener(listening) => {
-                let watched = Some((driver, token));
+        match &registered.resource {
+            Resource::Listener(listening) => {
+                let registered_as = Some((driver, token));
                 let listener = self.listeners.get_mut(&listening.host);
-                if let Some(listener) = listener.filter(|listener| listener.watched == watched) {
-                    listener.watched = None;
+                if let Some(listener) = listener.filter(|listener| listener.registered_as == registered_as) {
+                    listener.registered_as = None;
                 }
             }
-            What::Connecting { end, .. } | What::Connection { end, .. } => {
+            Resource::Connecting { end, .. } | Resource::Connection { end, .. } => {
                 if let Some(connection) = self.connections.get_mut(&end.connection) {
-                    connection.ends[end.side].watched = None;
+                    connection.ends[end.side].registered_as = None;
                 }
             }
         }
-        Some(registered.what)
+        Some(registered.resource)
     }
 
     /// Handles `process` dropping a socket. The end closes once it has neither a socket nor a registration.
@@ -179,7 +182,7 @@ impl State {
             return;
         }
         this.dropped = true;
-        if this.watched.is_none() {
+        if this.registered_as.is_none() {
             self.close(end);
         }
     }
@@ -191,7 +194,7 @@ impl State {
         }
     }
 
-    pub(super) fn table(&mut self, driver: DriverId) -> &mut Table {
+    pub(super) fn table(&mut self, driver: DriverId) -> &mut DriverTable {
         self.tables.get_mut(&driver).expect("the driver exists")
     }
 }

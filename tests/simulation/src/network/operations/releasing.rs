@@ -3,29 +3,30 @@
 use replink_transport::driver::{Released, Token};
 
 use super::account::hash;
-use super::{Receive, Send, What};
+use super::{Receive, Resource, Send};
 use crate::network::{DriverId, EndId, State};
-use crate::rules::SEAM;
+use crate::rules::CONTRACT;
 
 impl State {
     /// Cancels the operations on `token`, unregisters it, and returns their memory and progress.
     pub(crate) fn release(&mut self, driver: DriverId, token: Token) -> Released {
         self.table(driver).find(token);
-        let is_connection = matches!(self.table(driver).find(token).what, What::Connection { .. });
+        let is_connection = matches!(self.table(driver).find(token).resource, Resource::Connection { .. });
         if !is_connection {
             // A listener or a connection attempt has nothing to pass on.
             self.unregister(driver, token);
             return Released::default();
         }
-        let Some(What::Connection { end, receive, send }) = self.leave(driver, token) else {
+        let Some(Resource::Connection { end, receive, send }) = self.remove_registration(driver, token)
+        else {
             return Released::default();
         };
         if receive.is_some() || send.is_some() {
             self.trace.count("released with operations in flight");
         }
         self.table(driver).account.released += u64::from(receive.is_some()) + u64::from(send.is_some());
-        let received = receive.map(|receive| self.end_receive(driver, end, receive));
-        let sent = send.map(|send| self.end_send(token, end, send));
+        let received = receive.map(|receive| self.cancel_receive(driver, end, receive));
+        let sent = send.map(|send| self.cancel_send(token, end, send));
         self.close_if_dropped(end);
         let received = received.and_then(|receive| {
             let len = receive.result.and_then(Result::ok).unwrap_or(0);
@@ -42,7 +43,7 @@ impl State {
     }
 
     /// Cancels a receive, which may still complete first.
-    fn end_receive(&mut self, driver: DriverId, end: EndId, mut receive: Receive) -> Receive {
+    fn cancel_receive(&mut self, driver: DriverId, end: EndId, mut receive: Receive) -> Receive {
         if receive.result.is_none() && self.random.once_in(2) {
             receive.result = self.try_receive(driver, end, &mut receive);
         }
@@ -50,11 +51,11 @@ impl State {
     }
 
     /// Cancels a send, which may still write some bytes first.
-    fn end_send(&mut self, token: Token, end: EndId, mut send: Send) -> SentSoFar {
+    fn cancel_send(&mut self, token: Token, end: EndId, mut send: Send) -> SentSoFar {
         if send.result.is_none() && self.random.once_in(2) {
             send.result = self.try_send(end, &send);
         }
-        assert!(hash(&send.batch) == send.hash, "{SEAM}: the batch of {token:?} changed while in flight");
+        assert!(hash(&send.batch) == send.hash, "{CONTRACT}: the batch of {token:?} changed while in flight");
         (send.batch, send.result.unwrap_or(Ok(0)))
     }
 }

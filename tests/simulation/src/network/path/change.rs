@@ -26,12 +26,12 @@ pub(crate) const CHANGES: [Change; 6] =
     [Change::Flip, Change::Drop, Change::Repeat, Change::Splice, Change::Drip, Change::Forge];
 
 /// The stream position of a write, and the bytes available for insertion.
-pub(super) struct Place<'a> {
+pub(super) struct WriteContext<'a> {
     /// The position at which the write starts.
     pub(super) before: Position,
     /// Whether this is the first write after the handshake.
     pub(super) is_first: bool,
-    pub(super) overheard: Option<&'a [u8]>,
+    pub(super) captured: Option<&'a [u8]>,
     pub(super) forged: Option<Vec<u8>>,
 }
 
@@ -48,13 +48,18 @@ impl Change {
     }
 
     /// Returns the tampering to apply to the next write as well, if any.
-    pub(super) fn goes_on(self) -> Option<Self> {
+    pub(super) fn continues(self) -> Option<Self> {
         (self == Self::Drip).then_some(self)
     }
 
     /// Returns the bytes to deliver instead of the non-empty `bytes`, or `None` if this kind does not apply
     /// here.
-    pub(super) fn apply(self, bytes: &[u8], place: &Place<'_>, random: &mut Random) -> Option<Vec<u8>> {
+    pub(super) fn apply(
+        self,
+        bytes: &[u8],
+        context: &WriteContext<'_>,
+        random: &mut Random,
+    ) -> Option<Vec<u8>> {
         let at = random.below(bytes.len());
         let up_to = |most: usize, random: &mut Random| (at + random.between(1, most)).min(bytes.len());
         let mut changed = bytes.to_vec();
@@ -68,22 +73,22 @@ impl Change {
             }
             Self::Repeat => {
                 // Repeat from a record boundary or from an arbitrary offset.
-                let from = if random.once_in(2) { place.before.next_record(bytes).min(at) } else { at };
+                let from = if random.once_in(2) { context.before.next_record(bytes).min(at) } else { at };
                 let end = up_to(600, random);
                 let again = bytes[from..end].to_vec();
                 changed.splice(end..end, again);
             }
             Self::Splice => {
-                let from = place.before.next_record(bytes);
+                let from = context.before.next_record(bytes);
                 let end = if random.once_in(2) { from } else { (from + 40).min(bytes.len()) };
-                changed.splice(from..end, place.overheard?.iter().copied());
+                changed.splice(from..end, context.captured?.iter().copied());
             }
             Self::Drip => {
-                let len = if place.before.is_between() { 5 } else { random.between(1, 2) };
+                let len = if context.before.is_between() { 5 } else { random.between(1, 2) };
                 changed.truncate(len);
             }
             Self::Forge => {
-                changed.splice(..0, place.forged.clone().filter(|_| place.is_first)?);
+                changed.splice(..0, context.forged.clone().filter(|_| context.is_first)?);
             }
         }
         (changed != bytes).then_some(changed)

@@ -10,7 +10,7 @@ use std::io::IoSlice;
 pub(crate) use self::change::{CHANGES, Change};
 use self::records::Records;
 use super::EndId;
-use crate::rules::NUMBERS;
+use crate::rules::NONCES;
 use replink_tests::random::Random;
 use replink_tests::raw_peer::at;
 
@@ -21,7 +21,7 @@ const CLEAR: [usize; 2] = [512, 256];
 const UNTAKEN_MAX: usize = 64;
 
 /// The most captured chunks kept for splicing into other links.
-const OVERHEARD_MAX: usize = 16;
+const CAPTURED_MAX: usize = 16;
 
 /// Observes and tampers with the traffic between replicas.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(crate) struct Path {
     directions: BTreeMap<EndId, Direction>,
     /// The length prefix and tag of every record sent.
     seen: BTreeSet<[u8; 20]>,
-    overheard: Vec<(EndId, Vec<u8>)>,
+    captured: Vec<(EndId, Vec<u8>)>,
     /// Tampering applied since the last `take_fresh`.
     fresh: Vec<(EndId, Change)>,
 }
@@ -65,10 +65,10 @@ impl Path {
             direction.observed += bytes.len() as u64;
             bytes = &bytes[in_clear..];
             if is_sealed {
-                direction.records.pass(bytes, |head_and_tag, behind| {
-                    direction.ends.push_back(direction.observed - behind as u64);
+                direction.records.pass(bytes, |head_and_tag, remaining| {
+                    direction.ends.push_back(direction.observed - remaining as u64);
                     let is_new = self.seen.insert(head_and_tag);
-                    assert!(is_new, "{NUMBERS}: {end:?} sent a record that was sent before (S-4)");
+                    assert!(is_new, "{NONCES}: {end:?} sent a record that was sent before (S-4)");
                 });
             }
         }
@@ -79,22 +79,22 @@ impl Path {
 
     /// Returns the bytes to deliver for an observed write at `end`, after any tampering.
     pub(super) fn pass(&mut self, end: EndId, bytes: Vec<u8>, random: &mut Random) -> Vec<u8> {
-        let overheard = self.overheard.iter().find(|(other, _)| *other != end).map(|(_, bytes)| &bytes[..]);
+        let captured = self.captured.iter().find(|(other, _)| *other != end).map(|(_, bytes)| &bytes[..]);
         let challenge = self.directions.get(&EndId { side: 1, ..end }).map_or(&[][..], |other| &other.clear);
         let forged = (end.side == 1).then(|| change::forge(challenge, random)).flatten();
         let Some(direction) = self.directions.get_mut(&end) else { return bytes };
         let (len, started) = (bytes.len() as u64, direction.passed >= CLEAR[end.side] as u64);
         let passed = match direction.armed.filter(|_| started) {
             Some(change) => {
-                let place = change::Place {
+                let context = change::WriteContext {
                     before: direction.records.before(),
                     is_first: direction.passed == CLEAR[end.side] as u64,
-                    overheard,
+                    captured,
                     forged,
                 };
-                match change.apply(&bytes, &place, random) {
+                match change.apply(&bytes, &context, random) {
                     Some(changed) => {
-                        direction.armed = change.goes_on();
+                        direction.armed = change.continues();
                         if direction.changed_at.is_none() {
                             direction.changed_at = Some(direction.passed);
                         }
@@ -109,9 +109,9 @@ impl Path {
         direction.passed += passed.len() as u64;
         let is_sealed = self.is_sealed(end.connection);
         if is_sealed && started && len > 40 && random.once_in(8) {
-            self.overheard.retain(|(other, _)| *other != end);
-            self.overheard.insert(0, (end, passed[..passed.len().min(400)].to_vec()));
-            self.overheard.truncate(OVERHEARD_MAX);
+            self.captured.retain(|(other, _)| *other != end);
+            self.captured.insert(0, (end, passed[..passed.len().min(400)].to_vec()));
+            self.captured.truncate(CAPTURED_MAX);
         }
         passed
     }
@@ -176,7 +176,7 @@ impl Direction {
         let again = given.by_ref().take(known);
         assert!(
             again.eq(self.untaken.iter().copied()),
-            "{NUMBERS}: {end:?} resealed bytes that were not sent (S-4)"
+            "{NONCES}: {end:?} resealed bytes that were not sent (S-4)"
         );
         let mut skipped = taken;
         self.untaken.clear();

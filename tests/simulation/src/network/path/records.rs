@@ -1,6 +1,6 @@
 //! Finds record boundaries in a sealed stream from the length prefixes alone (protocol section 5).
 
-use crate::rules::NUMBERS;
+use crate::rules::NONCES;
 
 const HEAD_LEN: usize = 4;
 const TAG_LEN: usize = 16;
@@ -15,7 +15,7 @@ pub(super) struct Records {
     at: usize,
     count: u64,
     /// Whether a reject was sent instead of the first record (H-9).
-    is_refused: bool,
+    is_reject: bool,
     /// The position at which the last write started.
     before: Position,
 }
@@ -34,18 +34,18 @@ impl Records {
     pub(super) fn pass(&mut self, bytes: &[u8], mut record: impl FnMut([u8; HEAD_LEN + TAG_LEN], usize)) {
         self.before = Position { at: self.at, len: self.len() };
         let mut rest = bytes;
-        while !rest.is_empty() && !self.is_refused {
+        while !rest.is_empty() && !self.is_reject {
             let wanted = if self.at < HEAD_LEN { HEAD_LEN - self.at } else { self.len() - self.at };
-            let (part, behind) = rest.split_at(rest.len().min(wanted));
-            rest = behind;
+            let (part, remaining) = rest.split_at(rest.len().min(wanted));
+            rest = remaining;
             self.keep(part);
             self.at += part.len();
             if self.at == HEAD_LEN {
                 let len = self.ciphertext_len();
-                self.is_refused = self.count == 0 && len == 0;
+                self.is_reject = self.count == 0 && len == 0;
                 assert!(
-                    self.is_refused || (1..=CIPHERTEXT_MAX).contains(&len),
-                    "{NUMBERS}: invalid record length {len}: {self:?} (S-3)"
+                    self.is_reject || (1..=CIPHERTEXT_MAX).contains(&len),
+                    "{NONCES}: invalid record length {len}: {self:?} (S-3)"
                 );
             }
             if self.at > HEAD_LEN && self.at == self.len() {
@@ -71,8 +71,8 @@ impl Records {
         let skipped = tag_from.saturating_sub(self.at).min(part.len());
         let tag = &part[skipped..];
         if !tag.is_empty() {
-            let place = HEAD_LEN + (self.at + skipped) - tag_from;
-            self.head_and_tag[place..][..tag.len()].copy_from_slice(tag);
+            let offset = HEAD_LEN + (self.at + skipped) - tag_from;
+            self.head_and_tag[offset..][..tag.len()].copy_from_slice(tag);
         }
     }
 

@@ -8,7 +8,7 @@
 use std::io;
 use std::time::Duration;
 
-use super::happening::{Happening, News};
+use super::event::{NetEvent, Packet};
 use super::{EndId, SECOND, State};
 
 /// A closed window is not reported as open until it has grown by this much, or by half its size.
@@ -16,12 +16,12 @@ const SEGMENT: usize = 1460;
 
 /// TCP keepalive: the idle time before the first probe, the probe interval, and the idle time at which it
 /// fails.
-const IDLE: u64 = 10 * SECOND;
-const ASK_EVERY: u64 = 3 * SECOND;
-const GIVE_UP: u64 = 19 * SECOND;
+const KEEPALIVE_IDLE: u64 = 10 * SECOND;
+const KEEPALIVE_INTERVAL: u64 = 3 * SECOND;
+const KEEPALIVE_TIMEOUT: u64 = 19 * SECOND;
 
 /// The probe interval while data is unacknowledged.
-const PROBE_EVERY: u64 = SECOND;
+const PROBE_INTERVAL: u64 = SECOND;
 
 /// Byte counters for one direction of a connection.
 #[derive(Debug, Default)]
@@ -31,20 +31,20 @@ pub(super) struct Acknowledged {
     /// Bytes consumed by the reader.
     pub(super) read: u64,
     /// Bytes for which the receiver has sent an acknowledgement.
-    told: u64,
+    acked: u64,
     /// Bytes whose acknowledgement has reached the sender.
-    known: u64,
+    ack_received: u64,
 }
 
 /// One end's view of whether the peer host responds.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct Keepalive {
     /// Whether keepalive is on. Acknowledgements are only simulated when it is.
-    kept: bool,
+    enabled: bool,
     /// When the last packet arrived from the peer host.
     last: u64,
     /// Whether a probe was sent since then.
-    asked: bool,
+    probed: bool,
 }
 
 impl State {
@@ -52,63 +52,66 @@ impl State {
     pub(crate) fn keep_alive(&mut self, end: EndId) {
         let now = self.now;
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
-        let answers = &mut connection.ends[end.side].answers;
-        if answers.kept {
+        let keepalive = &mut connection.ends[end.side].keepalive;
+        if keepalive.enabled {
             return;
         }
-        *answers = Answers { kept: true, last: now, asked: false };
+        *keepalive = Keepalive { enabled: true, last: now, probed: false };
         // Acknowledgements were not tracked until now, so catch up.
         let pipe = &mut connection.pipes[end.side];
         let reached = pipe.reached();
-        (pipe.acknowledged.told, pipe.acknowledged.known) = (reached, reached);
-        self.schedule(now + PROBE_EVERY, Happening::Wonders { end });
+        (pipe.acknowledged.acked, pipe.acknowledged.ack_received) = (reached, reached);
+        self.schedule(now + PROBE_INTERVAL, NetEvent::ProbeTimer { end });
     }
 
     /// Returns how long the peer host has been silent, if data and a probe are both unanswered.
     pub(crate) fn unacknowledged_for(&self, end: EndId) -> Option<Duration> {
         let connection = self.connections.get(&end.connection)?;
-        let (answers, account) =
-            (&connection.ends[end.side].answers, &connection.pipes[end.side].acknowledged);
-        let owed = answers.kept && answers.asked && account.known < account.sent;
-        owed.then(|| Duration::from_nanos(self.now - answers.last))
+        let (keepalive, counters) =
+            (&connection.ends[end.side].keepalive, &connection.pipes[end.side].acknowledged);
+        let owed = keepalive.enabled && keepalive.probed && counters.ack_received < counters.sent;
+        owed.then(|| Duration::from_nanos(self.now - keepalive.last))
     }
 
     /// Returns when the peer host last responded, if keepalive is on.
     pub(crate) fn answered(&self, end: EndId) -> Option<u64> {
-        let answers = &self.connections.get(&end.connection)?.ends[end.side].answers;
-        answers.kept.then_some(answers.last)
+        let keepalive = &self.connections.get(&end.connection)?.ends[end.side].keepalive;
+        keepalive.enabled.then_some(keepalive.last)
     }
 
     /// Sends a probe if one is due, or fails the connection if keepalive has expired.
-    pub(super) fn wonder(&mut self, end: EndId) {
+    pub(super) fn handle_probe_timer(&mut self, end: EndId) {
         let now = self.now;
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
-        let (this, account) = (&mut connection.ends[end.side], &connection.pipes[end.side].acknowledged);
+        let (this, counters) = (&mut connection.ends[end.side], &connection.pipes[end.side].acknowledged);
         if this.gone || this.shut || this.failed.is_some() {
             return;
         }
-        let (waits, idle) = (account.known < account.sent, now - this.answers.last);
-        let asks =
-            if waits { idle >= PROBE_EVERY } else { idle >= IDLE && (idle - IDLE) % ASK_EVERY < SECOND };
-        if !waits && idle >= GIVE_UP {
+        let (has_unacked, idle) = (counters.ack_received < counters.sent, now - this.keepalive.last);
+        let should_probe = if has_unacked {
+            idle >= PROBE_INTERVAL
+        } else {
+            idle >= KEEPALIVE_IDLE && (idle - KEEPALIVE_IDLE) % KEEPALIVE_INTERVAL < SECOND
+        };
+        if !has_unacked && idle >= KEEPALIVE_TIMEOUT {
             this.failed = Some(io::ErrorKind::TimedOut);
             self.trace.count("keepalive: no answer");
             return self.report(end, true, true);
         }
-        if asks {
-            this.answers.asked = true;
+        if should_probe {
+            this.keepalive.probed = true;
             let at = self.after_delay();
-            self.schedule(at, News::Asks { from: end });
+            self.schedule(at, Packet::Probe { from: end });
         }
-        self.schedule(now + PROBE_EVERY, Happening::Wonders { end });
+        self.schedule(now + PROBE_INTERVAL, NetEvent::ProbeTimer { end });
     }
 
     /// Answers a probe sent by `from`.
-    pub(super) fn be_asked(&mut self, from: EndId) {
+    pub(super) fn handle_probe(&mut self, from: EndId) {
         let to = from.peer();
         let Some(connection) = self.connections.get(&from.connection) else { return };
         let end = &connection.ends[to.side];
-        if self.dark.contains(&end.host) {
+        if self.down_hosts.contains(&end.host) {
             return;
         }
         // The kernel remembers a closed socket until the last data sent on it is acknowledged.
@@ -120,42 +123,42 @@ impl State {
             self.trace.count("receive window closed");
         }
         let at = self.after_delay();
-        self.schedule(at, News::Replies { end: from });
+        self.schedule(at, Packet::ProbeReply { end: from });
     }
 
     /// Records that a packet from the peer host reached `end`.
-    pub(super) fn hear_answer(&mut self, end: EndId) {
+    pub(super) fn record_response(&mut self, end: EndId) {
         let now = self.now;
         if let Some(connection) = self.connections.get_mut(&end.connection) {
-            let answers = &mut connection.ends[end.side].answers;
-            (answers.last, answers.asked) = (now, false);
+            let keepalive = &mut connection.ends[end.side].keepalive;
+            (keepalive.last, keepalive.probed) = (now, false);
         }
     }
 
     /// Acknowledges the data that arrived from `from`, up to the receive window.
     pub(super) fn acknowledge(&mut self, from: EndId, after_read: bool) {
         let Some(connection) = self.connections.get_mut(&from.connection) else { return };
-        if !connection.ends[from.side].answers.kept {
+        if !connection.ends[from.side].keepalive.enabled {
             return;
         }
         let pipe = &mut connection.pipes[from.side];
         let (reached, least) = (pipe.reached(), SEGMENT.min(pipe.window() / 2) as u64);
-        let more = reached.saturating_sub(pipe.acknowledged.told);
+        let more = reached.saturating_sub(pipe.acknowledged.acked);
         let is_shut = pipe.arrived.len() > pipe.window();
         if more == 0 || (after_read && is_shut && more < least) {
             return;
         }
-        pipe.acknowledged.told = reached;
+        pipe.acknowledged.acked = reached;
         let at = self.after_delay();
-        self.schedule(at, News::Acknowledges { end: from, up_to: reached });
+        self.schedule(at, Packet::Ack { end: from, up_to: reached });
     }
 
     /// Handles an acknowledgement at the sender.
-    pub(super) fn hear_acknowledgement(&mut self, end: EndId, up_to: u64) {
-        self.hear_answer(end);
+    pub(super) fn handle_ack(&mut self, end: EndId, up_to: u64) {
+        self.record_response(end);
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
-        let account = &mut connection.pipes[end.side].acknowledged;
-        account.known = account.known.max(up_to);
+        let counters = &mut connection.pipes[end.side].acknowledged;
+        counters.ack_received = counters.ack_received.max(up_to);
     }
 }
 
@@ -216,7 +219,7 @@ mod tests {
     }
 
     fn vanish(state: &mut State) {
-        state.dark.push(HostId(1));
+        state.down_hosts.push(HostId(1));
         state.kill(ProcessId(2), true);
     }
 
@@ -265,7 +268,7 @@ mod tests {
             let (network, dialed, _) = connected(seed);
             let mut state = network.lock();
             vanish(&mut state);
-            state.dark.clear();
+            state.down_hosts.clear();
             run_for(&mut state, 12 * SECOND);
             assert_eq!(failure(&state, dialed), Some(io::ErrorKind::ConnectionReset));
         }

@@ -12,7 +12,7 @@ use super::rules::{Broken, broken};
 
 /// For each tampered direction, the number of frames accepted before the first change, and the changes.
 #[derive(Debug, Default)]
-pub(super) struct Changed {
+pub(super) struct Tampering {
     directions: BTreeMap<EndId, (u64, Vec<Change>)>,
     /// The sending ends of links whose receiver was handed off.
     inherited: BTreeSet<EndId>,
@@ -20,7 +20,7 @@ pub(super) struct Changed {
 
 impl Cluster {
     /// Arranges to tamper with the next bytes of one link.
-    pub(super) fn change_on_the_way(&mut self) {
+    pub(super) fn tamper(&mut self) {
         let change = self.random.pick(&CHANGES);
         if change == Change::Forge && self.plan.has_weak_links() {
             return; // Version 1 cannot authenticate a reject (H-7).
@@ -57,7 +57,7 @@ impl Cluster {
     }
 }
 
-impl Changed {
+impl Tampering {
     /// Records that the receiver of `sender`'s link was handed off.
     pub(super) fn inherit(&mut self, sender: EndId) {
         self.inherited.insert(sender);
@@ -67,7 +67,7 @@ impl Changed {
     pub(super) fn check_frame(&self, sender: EndId, number: u64) -> Result<(), Broken> {
         match self.directions.get(&sender) {
             Some((accepted, changes)) if number >= *accepted => {
-                Err(broken!(Changes, "frame {number} of {sender:?} was delivered after {changes:?}"))
+                Err(broken!(Tampering, "frame {number} of {sender:?} was delivered after {changes:?}"))
             }
             _ => Ok(()),
         }
@@ -78,7 +78,7 @@ impl Changed {
         let changes = self.directions.get(&sender).map_or(&[][..], |(_, changes)| changes);
         // A hand-off omits the state needed to verify a late reject, so the successor reports a violation.
         let is_late = sender.side == 1 && self.inherited.contains(&sender);
-        let is_true = match reason {
+        let is_valid = match reason {
             DownReason::Lost(Loss::Violation(
                 InboundError::Record(RecordError::Length { found: 0 }) | InboundError::HandshakeFrame { .. },
             )) if is_late => true,
@@ -92,10 +92,10 @@ impl Changed {
             DownReason::Rejected(_) => !changes.contains(&Change::Forge),
             _ => true,
         };
-        if is_true {
+        if is_valid {
             Ok(())
         } else {
-            Err(broken!(Changes, "{reason} from {sender:?} does not match the tampering {changes:?}"))
+            Err(broken!(Tampering, "{reason} from {sender:?} does not match the tampering {changes:?}"))
         }
     }
 }

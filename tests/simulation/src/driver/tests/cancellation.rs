@@ -98,7 +98,7 @@ fn registrations_that_outlive_a_crash_do_no_harm() {
         let silently = world.random.once_in(2);
         let mut state = world.network.lock();
         if silently {
-            state.dark.push(host_id(FAR));
+            state.down_hosts.push(host_id(FAR));
         }
         state.kill(process_of(FAR), silently);
         drop(state);

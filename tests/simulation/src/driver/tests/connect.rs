@@ -48,14 +48,14 @@ fn connecting_without_a_listener_is_refused() {
 #[test]
 fn an_attempt_may_fail_at_once() {
     for_seeds(5, &["connect: no port is free", "connect: out of files"], |world| {
-        world.network.lock().weather.refuses = 1;
+        world.network.lock().conditions.connect_errors = 1;
         let failed = world.drivers[NEAR].connect(Token(7), far(), None);
         let error = failed.err().unwrap();
         assert!(
             error.kind() == io::ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(24),
             "{error}"
         );
-        world.network.lock().weather.refuses = 0;
+        world.network.lock().conditions.connect_errors = 0;
         let _registration = world.drivers[NEAR].connect(Token(7), far(), None).unwrap();
     });
 }
@@ -74,7 +74,7 @@ fn a_host_dials_from_its_own_address_only() {
 fn an_unanswered_attempt_can_be_cancelled() {
     for_seeds(20, &["connect is never answered"], |world| {
         let (_listener, _listening) = world.listen(5);
-        world.network.lock().weather.swallows = 1;
+        world.network.lock().conditions.connect_drops = 1;
         let registration = world.drivers[NEAR].connect(Token(7), far(), None).unwrap();
         assert!(world.run(100 * SECOND).is_empty());
         drop(registration);
@@ -113,10 +113,10 @@ fn a_cancelled_attempt_leaves_no_connection() {
 fn an_attempt_succeeds_once_a_partition_heals() {
     for_seeds(20, &[], |world| {
         let (_listener, _listening) = world.listen(5);
-        world.network.lock().weather.blocked.insert((host_id(NEAR), host_id(FAR)));
+        world.network.lock().conditions.blocked.insert((host_id(NEAR), host_id(FAR)));
         let _registration = world.drivers[NEAR].connect(Token(7), far(), None).unwrap();
         assert!(world.run(5 * SECOND).is_empty());
-        world.network.lock().weather.blocked.clear();
+        world.network.lock().conditions.blocked.clear();
         assert!(connected(world.run(SECOND)).pop().unwrap().1.is_ok());
     });
 }
@@ -126,9 +126,9 @@ fn a_registration_may_fail() {
     for_seeds(5, &["registration fails"], |world| {
         let [near, far] = world.connect();
         drop(far.registration);
-        world.network.lock().weather.turns_down = 1;
+        world.network.lock().conditions.register_errors = 1;
         assert!(world.drivers[FAR].register(CONNECTION, &far.socket).is_err());
-        world.network.lock().weather.turns_down = 0;
+        world.network.lock().conditions.register_errors = 0;
         let _registration = world.drivers[FAR].register(CONNECTION, &far.socket).unwrap();
         drop(near);
     });

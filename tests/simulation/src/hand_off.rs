@@ -5,7 +5,7 @@ use replink_handshake::Nonce;
 use replink_transport::hand_off::HandOffError;
 use replink_transport::node::{Relay, Surrender};
 
-use super::cluster::{BEFORE, Cluster};
+use super::cluster::{Cluster, PREDECESSOR};
 use super::defects::Defect;
 use super::driver::{SimListener, SimSocket};
 use super::network::{HostId, MILLISECOND, ProcessId};
@@ -13,7 +13,7 @@ use super::process::{Process, config_of, options};
 
 /// A hand-off in progress, held by the old process.
 #[derive(Debug)]
-pub(super) struct Going {
+pub(super) struct PendingHandOff {
     surrender: Surrender<SimSocket>,
     listener: SimListener,
     /// When the successor receives the links collected so far.
@@ -32,14 +32,14 @@ const TRANSFER_MAX: usize = 20;
 impl Cluster {
     /// Starts a hand-off at `host`. If `fault_free`, the successor survives and waits long enough for all
     /// links.
-    pub(super) fn begin_hand_over(&mut self, host: HostId, lives: bool) {
+    pub(super) fn begin_hand_off(&mut self, host: HostId, fault_free: bool) {
         let now = self.now();
         // Busy shards may not have surrendered all their links by then.
-        let patience = if lives { 4_000 } else { self.random.pick(&[5, 100, 4_000]) };
-        let dies_after = (!lives && self.random.once_in(3)).then(|| self.random.below(5));
-        let mixed_up = (!lives && self.random.once_in(4)).then(|| self.random.below(2));
+        let timeout_ms = if fault_free { 4_000 } else { self.random.pick(&[5, 100, 4_000]) };
+        let dies_after = (!fault_free && self.random.once_in(3)).then(|| self.random.below(5));
+        let mixed_up = (!fault_free && self.random.once_in(4)).then(|| self.random.below(2));
         // The successor would refuse links with a key that should be gone, which breaks a different rule.
-        if self.replica(BEFORE).process.is_some() || self.network.lock().has(Defect::OldKeyStays) {
+        if self.replica(PREDECESSOR).process.is_some() || self.network.lock().has(Defect::OldKeyStays) {
             return;
         }
         let network = self.network.clone();
@@ -47,32 +47,35 @@ impl Cluster {
         let Some(process) = process.filter(|process| process.stopping.is_none()) else { return };
         let Some(listener) = SimListener::share(&network, host) else { return };
         let Some(surrender) = process.handle.surrender() else { return };
-        let at = now + patience * MILLISECOND;
-        process.going = Some(Going { surrender, listener, at, is_complete: false, dies_after, mixed_up });
+        let at = now + timeout_ms * MILLISECOND;
+        process.hand_off =
+            Some(PendingHandOff { surrender, listener, at, is_complete: false, dies_after, mixed_up });
         process.stopping = Some(now);
         let id = process.id;
         self.ledger.causes.handed_over.insert(id);
-        self.met("hand-off begins");
+        self.record_fault("hand-off begins");
     }
 
     /// Brings the transfer forward once all links have been collected.
-    pub(super) fn look_at_hand_over(&mut self, host: HostId) {
+    pub(super) fn poll_hand_off(&mut self, host: HostId) {
         let (now, wait) = (self.now(), self.random.below(TRANSFER_MAX) as u64 * MILLISECOND);
-        let Some(going) = self.replica(host).process.as_mut().and_then(|process| process.going.as_mut())
+        let Some(hand_off) =
+            self.replica(host).process.as_mut().and_then(|process| process.hand_off.as_mut())
         else {
             return;
         };
-        if !going.is_complete && going.surrender.is_complete() {
-            going.is_complete = true;
-            going.at = going.at.min(now + wait);
+        if !hand_off.is_complete && hand_off.surrender.is_complete() {
+            hand_off.is_complete = true;
+            hand_off.at = hand_off.at.min(now + wait);
         }
     }
 
     /// Passes the links and the listener to the successor, unless it dies. The old process runs on until it
     /// stops.
-    pub(super) fn pass_on(&mut self, host: HostId) {
+    pub(super) fn finish_hand_off(&mut self, host: HostId) {
         let Some(mut old) = self.replica(host).process.take() else { return };
-        let Some(Going { surrender, listener, is_complete, dies_after, mixed_up, .. }) = old.going.take()
+        let Some(PendingHandOff { surrender, listener, is_complete, dies_after, mixed_up, .. }) =
+            old.hand_off.take()
         else {
             self.replica(host).process = Some(old);
             return;
@@ -138,7 +141,7 @@ impl Cluster {
             });
             self.replica(host).process = Some(next);
         }
-        self.replica(BEFORE).process = Some(old);
+        self.replica(PREDECESSOR).process = Some(old);
     }
 
     /// Allocates a process ID.

@@ -9,7 +9,7 @@ use super::rules::{Broken, broken};
 
 /// The reports that each process has emitted.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct Reports {
     /// The times of the log lines in the last minute.
     lines: BTreeMap<ProcessId, VecDeque<u64>>,
     /// When each process last reported why it has no link to a peer.
@@ -24,7 +24,7 @@ pub(super) struct Told {
 const MINUTE: u64 = 60 * SECOND;
 
 /// The deadline for reporting a missing peer. It covers a hanging attempt, its backoff and a busy embedder.
-const TOLD_WITHIN: u64 = 8 * SECOND;
+const REPORTED_WITHIN: u64 = 8 * SECOND;
 
 /// How long an acceptor waits before it reports a peer that has not dialed. It cannot know the cause.
 const ABSENCE: u64 = 30 * SECOND;
@@ -33,7 +33,7 @@ const ABSENCE: u64 = 30 * SECOND;
 /// lines for unknown sources, 20 per replica address, and one per cause and peer.
 const LINES_MAX: usize = 250;
 
-impl Told {
+impl Reports {
     /// Counts a log line that a remote party can trigger.
     pub(super) fn line(&mut self, process: ProcessId, now: u64) -> Result<(), Broken> {
         let lines = self.lines.entry(process).or_default();
@@ -61,7 +61,7 @@ impl Told {
 
     /// Checks that `process`, which runs `replica`, either has a link to `peer` or has reported its absence
     /// in time.
-    pub(super) fn look(
+    pub(super) fn check_peer(
         &mut self,
         (process, replica): (ProcessId, ReplicaId),
         peer: ReplicaId,
@@ -74,12 +74,12 @@ impl Told {
             return Ok(());
         }
         let since = *self.missing.entry(key).or_insert(now);
-        let told = self.of_peers.get(&key).copied();
-        let within = TOLD_WITHIN + if replica < peer { 0 } else { ABSENCE }; // H-1
-        if now > since + within && told.is_none_or(|told| now > told + MINUTE + TOLD_WITHIN) {
+        let last = self.of_peers.get(&key).copied();
+        let within = REPORTED_WITHIN + if replica < peer { 0 } else { ABSENCE }; // H-1
+        if now > since + within && last.is_none_or(|last| now > last + MINUTE + REPORTED_WITHIN) {
             return Err(broken!(
-                Told,
-                "{process:?} has had no link with {peer} since {since} ns, and last reported it at {told:?}"
+                Reports,
+                "{process:?} has had no link with {peer} since {since} ns, and last reported it at {last:?}"
             ));
         }
         Ok(())
@@ -112,40 +112,40 @@ mod tests {
 
     #[test]
     fn a_missing_peer_must_be_reported_repeatedly() {
-        let mut told = Told::default();
-        told.look(DIALER, PEER, false, 0).unwrap();
-        told.look(DIALER, PEER, false, TOLD_WITHIN).unwrap();
-        assert!(told.look(DIALER, PEER, false, TOLD_WITHIN + 1).is_err());
-        assert!(!told.of_peer(NODE, PEER, TOLD_WITHIN));
-        told.look(DIALER, PEER, false, MINUTE).unwrap();
-        assert!(told.look(DIALER, PEER, false, MINUTE + 2 * TOLD_WITHIN + 1).is_err());
-        told.look(DIALER, PEER, true, 2 * MINUTE).unwrap();
-        told.look(DIALER, PEER, false, 3 * MINUTE).unwrap();
-        told.linked(NODE, PEER); // between two checks
-        told.look(DIALER, PEER, false, 5 * MINUTE).unwrap();
+        let mut reports = Reports::default();
+        reports.check_peer(DIALER, PEER, false, 0).unwrap();
+        reports.check_peer(DIALER, PEER, false, REPORTED_WITHIN).unwrap();
+        assert!(reports.check_peer(DIALER, PEER, false, REPORTED_WITHIN + 1).is_err());
+        assert!(!reports.of_peer(NODE, PEER, REPORTED_WITHIN));
+        reports.check_peer(DIALER, PEER, false, MINUTE).unwrap();
+        assert!(reports.check_peer(DIALER, PEER, false, MINUTE + 2 * REPORTED_WITHIN + 1).is_err());
+        reports.check_peer(DIALER, PEER, true, 2 * MINUTE).unwrap();
+        reports.check_peer(DIALER, PEER, false, 3 * MINUTE).unwrap();
+        reports.linked(NODE, PEER); // between two checks
+        reports.check_peer(DIALER, PEER, false, 5 * MINUTE).unwrap();
     }
 
     #[test]
     fn an_acceptor_may_report_a_missing_dialer_later() {
-        let (mut told, acceptor) = (Told::default(), (NODE, ReplicaId(3)));
-        told.look(acceptor, PEER, false, 0).unwrap();
-        told.look(acceptor, PEER, false, ABSENCE + TOLD_WITHIN).unwrap();
-        assert!(told.look(acceptor, PEER, false, ABSENCE + TOLD_WITHIN + 1).is_err());
+        let (mut reports, acceptor) = (Reports::default(), (NODE, ReplicaId(3)));
+        reports.check_peer(acceptor, PEER, false, 0).unwrap();
+        reports.check_peer(acceptor, PEER, false, ABSENCE + REPORTED_WITHIN).unwrap();
+        assert!(reports.check_peer(acceptor, PEER, false, ABSENCE + REPORTED_WITHIN + 1).is_err());
     }
 
     #[test]
     fn log_lines_per_minute_are_bounded() {
-        let mut told = Told::default();
-        (0..2 * LINES_MAX as u64).for_each(|at| told.line(NODE, at * MINUTE / LINES_MAX as u64).unwrap());
-        assert!(told.line(NODE, 2 * MINUTE - 1).is_err());
+        let mut reports = Reports::default();
+        (0..2 * LINES_MAX as u64).for_each(|at| reports.line(NODE, at * MINUTE / LINES_MAX as u64).unwrap());
+        assert!(reports.line(NODE, 2 * MINUTE - 1).is_err());
     }
 
     #[test]
     fn reloaded_requires_an_accepted_reload() {
-        let mut told = Told::default();
-        assert!(told.reloaded(NODE).is_err());
-        told.reload(NODE);
-        told.reloaded(NODE).unwrap();
-        assert!(told.reloaded(NODE).is_err());
+        let mut reports = Reports::default();
+        assert!(reports.reloaded(NODE).is_err());
+        reports.reload(NODE);
+        reports.reloaded(NODE).unwrap();
+        assert!(reports.reloaded(NODE).is_err());
     }
 }

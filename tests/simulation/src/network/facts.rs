@@ -6,11 +6,11 @@ use super::{EndId, State};
 
 /// What really happened at one end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Fate {
+pub(crate) struct EndFacts {
     /// The socket error, if the kernel failed the connection.
     pub(crate) failed: Option<io::ErrorKind>,
     /// Whether a driver failed to register this end.
-    pub(crate) turned_down: bool,
+    pub(crate) registration_failed: bool,
     /// Whether the stream was tampered with.
     pub(crate) changed: bool,
     /// Whether the peer's FIN has arrived.
@@ -20,21 +20,21 @@ pub(crate) struct Fate {
     /// Bytes sent by this end that the peer has not read: those in flight, and those that have arrived.
     pub(crate) unread: [usize; 2],
     /// Time since the peer host last responded, or 0 if keepalive is off.
-    pub(crate) owes_for: u64,
+    pub(crate) unresponsive_for: u64,
 }
 
 /// The history of arrivals that count as a sign of liveness at one end.
 #[derive(Default, Debug)]
-pub(crate) struct Heard {
+pub(crate) struct Liveness {
     /// The time of the last arrival.
     pub(crate) last: u64,
     /// Past silences as (duration, end time). Each is longer than all later ones.
     silences: Vec<(u64, u64)>,
 }
 
-impl Heard {
+impl Liveness {
     /// Records an arrival.
-    pub(crate) fn something(&mut self, now: u64) {
+    pub(crate) fn record(&mut self, now: u64) {
         let silence = if self.last > 0 { now - self.last } else { 0 };
         self.silences.retain(|&(longer, _)| longer > silence);
         self.silences.push((silence, now));
@@ -51,17 +51,17 @@ impl Heard {
 impl State {
     /// Returns the facts about `end`. Silences that ended after `since` count, because they may be reported
     /// late.
-    pub(crate) fn fate(&self, end: EndId, since: u64) -> Fate {
-        let Some(connection) = self.connections.get(&end.connection) else { return Fate::default() };
+    pub(crate) fn facts(&self, end: EndId, since: u64) -> EndFacts {
+        let Some(connection) = self.connections.get(&end.connection) else { return EndFacts::default() };
         let this = &connection.ends[end.side];
-        Fate {
+        EndFacts {
             failed: this.failed,
-            turned_down: self.turned_down.contains(&end),
+            registration_failed: self.registration_failed.contains(&end),
             changed: self.path.is_changed(end.connection),
             peer_has_ended: connection.pipes[1 - end.side].end_arrived,
-            silent_for: this.heard.silent_for(since, self.now),
-            unread: [connection.pipes[end.side].flying, connection.pipes[end.side].arrived.len()],
-            owes_for: self.answered(end).map_or(0, |answered| self.now - answered),
+            silent_for: this.liveness.silent_for(since, self.now),
+            unread: [connection.pipes[end.side].bytes_in_flight, connection.pipes[end.side].arrived.len()],
+            unresponsive_for: self.answered(end).map_or(0, |answered| self.now - answered),
         }
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::network::AcceptError;
 
 /// Starts `count` connection attempts.
-fn knock(world: &mut World, count: u64) -> Vec<Registration> {
+fn dial(world: &mut World, count: u64) -> Vec<Registration> {
     (0..count).map(|number| world.drivers[NEAR].connect(Token(100 + number), far(), None).unwrap()).collect()
 }
 
@@ -21,7 +21,7 @@ fn accepted(world: &mut World, nanos: u64) -> Vec<io::Result<SimSocket>> {
 fn accept_stops_at_its_limit() {
     for_seeds(50, &["accept: limit reached with a backlog"], |world| {
         let (_listener, _listening) = world.listen(3);
-        let _near = knock(world, 10);
+        let _near = dial(world, 10);
         assert_eq!(accepted(world, SECOND).len(), 3);
         world.drivers[FAR].accept(LISTENER, 2);
         world.drivers[FAR].accept(LISTENER, 0);
@@ -39,7 +39,7 @@ fn accept_stops_at_its_limit() {
 fn accept_reports_the_dialers_address() {
     for_seeds(5, &[], |world| {
         let (_listener, _listening) = world.listen(1);
-        let _near = knock(world, 1);
+        let _near = dial(world, 1);
         let ends = world.run(SECOND);
         let address = ends.iter().find_map(|(_, ended)| match ended {
             Completion::Accepted { result: Ok((_, address)), .. } => Some(*address),
@@ -53,7 +53,7 @@ fn accept_reports_the_dialers_address() {
 fn a_full_backlog_delays_further_connections() {
     for_seeds(20, &["backlog is full"], |world| {
         let (_listener, _listening) = world.listen(0);
-        let _near = knock(world, 30);
+        let _near = dial(world, 30);
         assert_eq!(accepted(world, 10 * MILLISECOND).len(), 0);
         world.drivers[FAR].accept(LISTENER, 100);
         let came = accepted(world, 10 * SECOND).len();
@@ -66,10 +66,10 @@ fn a_full_backlog_delays_further_connections() {
 fn failed_accepts_count_towards_the_limit() {
     for error in [AcceptError::OutOfFiles, AcceptError::Aborted] {
         for_seeds(30, &[], |world| {
-            world.network.lock().weather.lateness = (0, 1);
+            world.network.lock().conditions.lateness = (0, 1);
             let (_listener, _listening) = world.listen(3);
             world.network.lock().break_accept(host_id(FAR), error, 2);
-            let _near = knock(world, 5);
+            let _near = dial(world, 5);
             let first = accepted(world, SECOND);
             assert_eq!(first.iter().map(Result::is_ok).collect::<Vec<_>>(), [false, false, true]);
             world.drivers[FAR].accept(LISTENER, 10);
@@ -83,7 +83,7 @@ fn failed_accepts_count_towards_the_limit() {
 fn untaken_accepts_are_closed_with_their_listener() {
     for_seeds(50, &["accepted and not taken"], |world| {
         let (listener, listening) = world.listen(100);
-        let near = knock(world, 4);
+        let near = dial(world, 4);
         let until = world.network.lock().now() + 50 * MILLISECOND;
         world.network.lock().advance_to(until);
         world.drivers[FAR].wait(None, &mut Vec::new()).unwrap();
@@ -108,7 +108,7 @@ fn untaken_accepts_are_closed_with_their_listener() {
 fn a_listener_can_be_registered_again() {
     for_seeds(20, &[], |world| {
         let (listener, listening) = world.listen(0);
-        let _near = knock(world, 3);
+        let _near = dial(world, 3);
         assert_eq!(accepted(world, SECOND).len(), 0);
         drop(listening);
         let _again = world.drivers[FAR].listen(Token(9), &listener).unwrap();

@@ -167,18 +167,18 @@ fn delay_spikes_and_partitions_lose_no_data() {
         transfer.begin(world, &near.socket);
         for _ in 0..20 {
             let (calm, pair) =
-                (world.network.lock().weather.delay, (world.random.below(2), world.random.below(2)));
+                (world.network.lock().conditions.delay, (world.random.below(2), world.random.below(2)));
             match world.random.below(3) {
-                0 => world.network.lock().weather.delay = (10 * MILLISECOND, 400 * MILLISECOND),
+                0 => world.network.lock().conditions.delay = (10 * MILLISECOND, 400 * MILLISECOND),
                 _ => {
-                    world.network.lock().weather.blocked.insert((host_id(pair.0), host_id(pair.1)));
+                    world.network.lock().conditions.blocked.insert((host_id(pair.0), host_id(pair.1)));
                 }
             }
             let nanos = world.random.below(500) as u64 * MILLISECOND;
             transfer.run(world, &near.socket, nanos);
             let mut state = world.network.lock();
-            state.weather.delay = calm;
-            state.weather.blocked.clear();
+            state.conditions.delay = calm;
+            state.conditions.blocked.clear();
             drop(state);
             transfer.run(world, &near.socket, 2 * MILLISECOND);
         }

@@ -6,38 +6,38 @@ use super::{HostId, MILLISECOND, NameServer};
 use replink_tests::random::Random;
 
 /// The value of [`Conditions::lateness`] when no fault is active.
-pub(crate) const LITTLE_LATE: (usize, usize) = (8, 3_000_000);
+pub(crate) const NORMAL_LATENESS: (usize, usize) = (8, 3_000_000);
 
 /// The current network conditions. Faults change these fields.
 #[derive(Debug)]
-pub(crate) struct Weather {
+pub(crate) struct Conditions {
     /// The minimum and maximum one-way delay, in nanoseconds.
     pub(crate) delay: (u64, u64),
     /// Directions in which nothing gets through.
     pub(crate) blocked: BTreeSet<(HostId, HostId)>,
     /// One in this many connection attempts fails immediately; 0 for none.
-    pub(crate) refuses: usize,
+    pub(crate) connect_errors: usize,
     /// One in this many connection attempts is never answered; 0 for none.
-    pub(crate) swallows: usize,
+    pub(crate) connect_drops: usize,
     /// `(n, max)`: one in `n` operations (0 for none) is late by up to `max` nanoseconds.
     pub(crate) lateness: (usize, usize),
     /// One in this many connection registrations fails; 0 for none.
-    pub(crate) turns_down: usize,
+    pub(crate) register_errors: usize,
     pub(crate) names: NameServer,
 }
 
-impl Weather {
+impl Conditions {
     /// Returns fault-free conditions with a random delay range.
-    pub(crate) fn fair(random: &mut Random) -> Self {
+    pub(crate) fn healthy(random: &mut Random) -> Self {
         let least = random.pick(&[MILLISECOND / 20, MILLISECOND / 2, 2 * MILLISECOND]);
         let most = least * random.pick(&[1, 2, 10]);
         Self {
             delay: (least, most),
             blocked: BTreeSet::new(),
-            refuses: 0,
-            swallows: 0,
-            lateness: LITTLE_LATE,
-            turns_down: 0,
+            connect_errors: 0,
+            connect_drops: 0,
+            lateness: NORMAL_LATENESS,
+            register_errors: 0,
             names: NameServer::Answers,
         }
     }

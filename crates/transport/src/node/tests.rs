@@ -338,7 +338,7 @@ fn reconnects_start_at_the_last_working_address() {
             }
         });
         while ups < 3 {
-            assert!(Instant::now() < deadline, "{ups} links, {wasted_dials} wasted_dials");
+            assert!(Instant::now() < deadline, "{ups} links, {wasted_dials} wasted dials");
             wasted_dials += usize::from(empty.accept().is_ok());
             let mut events = shards[0].poll(Some(Duration::from_millis(1))).unwrap();
             while let Some(event) = events.next() {

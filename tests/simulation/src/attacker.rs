@@ -147,7 +147,7 @@ impl Attacker {
     fn begin(&mut self, network: &Network, random: &mut Random, capabilities: Capabilities) {
         let target = HostId(u8::try_from(random.below(REPLICAS.into())).unwrap());
         let mut state = network.lock();
-        let address = state.address_now(target);
+        let address = state.names.address_now(target);
         let Ok(end) = state.connect(None, HostId(random.pick(&HOSTS)), address) else { return };
         let claimed = u8::try_from(random.below(REPLICAS.into())).unwrap();
         let is_invalid_between = |stolen: &Stolen| stolen.is_invalid_between(HostId(claimed), target);

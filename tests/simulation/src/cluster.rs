@@ -2,45 +2,60 @@
 //!
 //! [`Cluster::run`] lists the phases of a run. The other methods are grouped in sections by topic.
 
+use std::mem;
+
 use replink_frame::ReplicaId;
+use replink_handshake::{Authentication, Nonce};
+use replink_tests::random::Random;
+use replink_transport::hand_off::HandOffError;
 use replink_transport::mesh::{DownReason, LEAVE_MAX};
+use replink_transport::node::Relay;
 
 use super::attacker::{Attacker, Capabilities};
 use super::defects::Defect;
-use super::faults::Recovery;
+use super::driver::{SimListener, SimSocket};
+use super::duplicates::REPORTED_WITHIN;
+use super::faults::{FAULT_LATENESS, Recovery};
+use super::hand_off::{PendingHandOff, TRANSFER_MAX};
+use super::intruder::Intruder;
 use super::keys::{self, Stolen};
 use super::ledger::Ledger;
 use super::migration::Migration;
-use super::network::{HostId, Identity, MILLISECOND, Network, SECOND};
-use super::plan::{AuthMode, Plan, REPLICAS, SETTLING, Settings};
-use super::process::{Process, Seen, config_of};
+use super::network::{
+    AcceptError, CHANGES, Change, EndId, HostId, Identity, MILLISECOND, NORMAL_LATENESS, NameServer, Network,
+    ProcessId, SECOND, host_pairs,
+};
+use super::plan::{AuthMode, Plan, REPLICAS, SETTLING, Settings, Stage};
+use super::process::{Process, Seen, config_of, options};
 use super::rotation::Rotation;
 use super::rules::{Broken, broken};
 use super::traffic::Traffic;
-use replink_tests::random::Random;
 
 /// More polls than this at one instant count as a livelock.
 const POLLS_MAX: u32 = 20_000;
 
+/// Extra time beyond [`LEAVE_MAX`] by which a busy embedder may delay a shutdown.
+const LEAVE_SLACK: u64 = 8 * SECOND;
+
 /// The replicas, the attacker and the fault schedule of one run.
 #[derive(Debug)]
 pub(super) struct Cluster {
-    pub(super) network: Network,
-    pub(super) plan: Plan,
-    pub(super) random: Random,
-    pub(super) ledger: Ledger,
-    pub(super) replicas: Vec<Replica>,
-    pub(super) recoveries: Vec<(u64, Recovery)>,
-    pub(super) calm_delay: (u64, u64),
-    pub(super) rotation: Option<Rotation>,
-    pub(super) migration: Option<Migration>,
+    network: Network,
+    plan: Plan,
+    random: Random,
+    ledger: Ledger,
+    replicas: Vec<Replica>,
+    recoveries: Vec<(u64, Recovery)>,
+    calm_delay: (u64, u64),
+    rotation: Option<Rotation>,
+    migration: Option<Migration>,
     /// The number of the current secret, or of the new one during a rotation.
-    pub(super) key: u32,
+    key: u32,
     attacker: Attacker,
     traffic: Traffic,
-    pub(super) next_process: u32,
+    next_process: u32,
     next_send: u64,
-    pub(super) next_attack: u64,
+    next_attack: u64,
     next_fault: u64,
     /// While set, any link that goes down fails the run.
     calm: bool,
@@ -51,14 +66,14 @@ pub(super) const DUPLICATE: HostId = HostId(REPLICAS);
 
 /// The index in [`Cluster::replicas`] of a process that has handed off and not exited yet. It stays on its
 /// own host.
-pub(super) const PREDECESSOR: HostId = HostId(REPLICAS + 1);
+const PREDECESSOR: HostId = HostId(REPLICAS + 1);
 
 /// One replica. Its settings outlive its processes.
 #[derive(Debug)]
-pub(super) struct Replica {
-    pub(super) settings: Settings,
-    pub(super) process: Option<Process>,
-    pub(super) restart_at: Option<u64>,
+struct Replica {
+    settings: Settings,
+    process: Option<Process>,
+    restart_at: Option<u64>,
 }
 
 impl Cluster {
@@ -163,16 +178,16 @@ impl Cluster {
         self.end()
     }
 
-    pub(super) fn now(&self) -> u64 {
+    fn now(&self) -> u64 {
         self.network.lock().now()
     }
 
-    pub(super) fn replica(&mut self, host: HostId) -> &mut Replica {
+    fn replica(&mut self, host: HostId) -> &mut Replica {
         &mut self.replicas[usize::from(host.0)]
     }
 
     /// Returns the regular replicas, without the duplicate and predecessor entries.
-    pub(super) fn members(&self) -> &[Replica] {
+    fn members(&self) -> &[Replica] {
         &self.replicas[..REPLICAS.into()]
     }
 
@@ -181,11 +196,7 @@ impl Cluster {
     }
 
     /// Runs until `done` returns true or `deadline` passes. Returns whether `done` did.
-    pub(super) fn run_until(
-        &mut self,
-        deadline: u64,
-        mut done: impl FnMut(&mut Self) -> bool,
-    ) -> Result<bool, Broken> {
+    fn run_until(&mut self, deadline: u64, mut done: impl FnMut(&mut Self) -> bool) -> Result<bool, Broken> {
         let mut polls = 0;
         loop {
             let now = self.now();
@@ -215,7 +226,7 @@ impl Cluster {
             let answers = {
                 let mut state = self.network.lock();
                 state.advance(next);
-                state.take_answers()
+                state.names.take_answers()
             };
             for (answer, found) in answers {
                 answer(found);
@@ -384,7 +395,7 @@ impl Cluster {
             let id = self.new_process();
             if self.plan.has_names && now > 0 && self.random.once_in(3) {
                 self.record_fault("replica restarts at a new address");
-                self.network.lock().move_host(host);
+                self.network.lock().names.move_host(host);
             }
             self.network.lock().down_hosts.retain(|&down_hosts| down_hosts != host);
             self.note(format_args!("{host:?} starts as process {}", id.0));
@@ -397,18 +408,19 @@ impl Cluster {
     }
 
     /// Removes the stopped or killed process at `host` and checks that it leaked no sockets.
-    pub(super) fn reap(&mut self, host: HostId) -> Result<(), Broken> {
+    fn reap(&mut self, host: HostId) -> Result<(), Broken> {
         let Some(process) = self.replica(host).process.take() else { return Ok(()) };
         let id = process.id;
         drop(process);
         self.ledger.forget(id);
         if host == DUPLICATE {
-            self.duplicate_exited();
+            let now = self.now();
+            self.ledger.duplicates.exited(now);
         }
         let mut state = self.network.lock();
         let left = (state.held_by(id), state.open_ends_of(id));
         // A hanging DNS query must not keep sockets alive, so queries are dropped only after the count above.
-        let questions = state.cancel_queries(id);
+        let questions = state.names.cancel_queries(id);
         drop(state);
         drop(questions);
         if left == (0, 0) {
@@ -418,7 +430,7 @@ impl Cluster {
     }
 
     /// Reloads the settings of `host`, in its duplicate process too if it has one.
-    pub(super) fn reload(&mut self, host: HostId) {
+    fn reload(&mut self, host: HostId) {
         let settings = self.replica(host).settings.clone();
         let duplicate = self.replica(DUPLICATE);
         if duplicate.process.as_ref().is_some_and(|duplicate| duplicate.replica.0 == host.0) {
@@ -490,5 +502,701 @@ impl Cluster {
             return Ok(());
         }
         Err(broken!(Termination, "not all replicas stopped in time"))
+    }
+
+    // ---- Invariant checks ----
+
+    /// Checks the invariants of each process that has no pending work.
+    fn check_idle(&mut self, now: u64) -> Result<(), Broken> {
+        for Replica { process, settings, .. } in &self.replicas {
+            let Some(process) = process else { continue };
+            if process.is_idle(&self.network, now) {
+                process.check(&self.plan, &mut self.ledger)?;
+                if process.stopping.is_none() {
+                    let live = self.ledger.live(process.id);
+                    let this = (process.id, process.replica);
+                    for peer in (0..REPLICAS).filter(|&peer| peer != process.replica.0) {
+                        let is_linked = live.iter().any(|&(linked, ..)| linked.0 == peer);
+                        let is_wanted = settings.without != Some(HostId(peer));
+                        self.ledger.reports.check_peer(
+                            this,
+                            ReplicaId(peer),
+                            is_linked || !is_wanted,
+                            now,
+                        )?;
+                    }
+                }
+            }
+            let leave = u64::try_from(LEAVE_MAX.as_nanos()).unwrap() + LEAVE_SLACK;
+            if process.stopping.is_some_and(|since| now > since + leave) {
+                return Err(broken!(Termination, "{:?} did not stop in time", process.host));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether every pair of replicas has a link on every lane, at both ends.
+    fn is_connected(&mut self) -> bool {
+        let live: Vec<_> = self
+            .members()
+            .iter()
+            .map(|replica| {
+                replica.process.as_ref().map_or(Vec::new(), |process| self.ledger.live(process.id))
+            })
+            .collect();
+        let each = usize::from(self.plan.lanes) * usize::from(REPLICAS - 1);
+        let both = |(index, links): (usize, &Vec<_>)| {
+            let here = u8::try_from(index).unwrap();
+            links.len() == each
+                && links.iter().all(|&(peer, lane, _, end): &(ReplicaId, _, _, _)| {
+                    live[usize::from(peer.0)]
+                        .iter()
+                        .any(|&(other, at, _, its)| (other.0, at, its.peer()) == (here, lane, end))
+                })
+        };
+        // A link that was tampered with is about to fail, so it does not count.
+        let state = self.network.lock();
+        let is_whole = |&(_, _, _, end): &(_, _, _, EndId)| !state.path.is_changed(end.connection);
+        live.iter().enumerate().all(both) && live.iter().flatten().all(is_whole)
+    }
+
+    /// Whether every frame accepted on a live link has been delivered.
+    fn is_drained(&mut self) -> bool {
+        let processes = self.replicas.iter().flat_map(|replica| &replica.process);
+        let mut links = processes.flat_map(|process| self.ledger.live(process.id));
+        links.all(|(_, _, _, end)| self.ledger.in_flight_from(end) == 0)
+    }
+
+    /// Checks that no link uses a retired key or is unauthenticated.
+    fn check_keys(&self) -> Result<(), Broken> {
+        let in_pairs = self.plan.auth == AuthMode::Pairs;
+        for process in self.replicas.iter().flat_map(|replica| &replica.process) {
+            for number in 0..self.key {
+                let old = keys::ids(number, in_pairs, HostId(process.replica.0));
+                let links: usize = old.into_iter().map(|old| process.handle.key_in_use(old)).sum();
+                if links > 0 {
+                    return Err(broken!(Keys, "{links} links of {:?} use key {number}", process.host));
+                }
+            }
+            let stats = process.handle.stats();
+            if stats.links.iter().any(|link| link.peer.authentication == Authentication::Disabled) {
+                return Err(broken!(Keys, "{:?} has links without a key: {stats:?}", process.host));
+            }
+        }
+        Ok(())
+    }
+
+    // ---- Faults ----
+
+    /// Injects one random fault.
+    fn inject_fault(&mut self) -> Result<(), Broken> {
+        let host = HostId(u8::try_from(self.random.below(REPLICAS.into())).unwrap());
+        let until = self.now() + self.random.between(50, 4_000) as u64 * MILLISECOND;
+        match self.random.below(30) {
+            0 | 1 => self.spike(until),
+            2..=4 => self.partition(host, until),
+            5 | 6 => self.cut(),
+            7 => self.crash(host, false)?,
+            8 => self.crash(host, true)?,
+            9 => self.shut_down(host),
+            10 => self.begin_rotation(),
+            11 => self.drop_from_roster(host, until),
+            12 => self.change_limits(host),
+            13 | 14 => self.move_link(host),
+            15 => self.keep_busy(host),
+            16 => self.slow_down(host, until),
+            17 => self.break_accept(host),
+            18 => self.break_connects(until),
+            19 => self.delay_operations(until),
+            20 => self.break_registrations(until),
+            21..=23 => self.tamper(),
+            24 => self.reload_with_a_mistake(host)?,
+            25 => self.break_names(until),
+            26 | 27 => self.begin_hand_off(host, false),
+            28 => {
+                let is_copy = self.random.once_in(2);
+                if self.start_duplicate(ReplicaId(host.0), is_copy) {
+                    self.recoveries.push((until, Recovery::Duplicate));
+                }
+            }
+            _ => {
+                self.move_link(host);
+                self.keep_busy(host);
+            }
+        }
+        Ok(())
+    }
+
+    fn record_fault(&mut self, what: &'static str) {
+        let mut state = self.network.lock();
+        state.trace.count(what);
+        state.note(format_args!("fault: {what}"));
+    }
+
+    fn spike(&mut self, until: u64) {
+        self.record_fault("delays");
+        self.network.lock().conditions.delay = (10 * MILLISECOND, 400 * MILLISECOND);
+        self.recoveries.push((until, Recovery::Delay));
+    }
+
+    fn partition(&mut self, host: HostId, until: u64) {
+        let (name, pairs): (_, Vec<_>) = match self.random.below(3) {
+            0 => ("partition: one pair", host_pairs(host).into_iter().take(2).collect()),
+            1 => ("partition: one replica", host_pairs(host)),
+            _ => ("partition: one direction", host_pairs(host).into_iter().take(1).collect()),
+        };
+        self.record_fault(name);
+        self.network.lock().conditions.blocked.extend(pairs.iter().copied());
+        self.recoveries.push((until, Recovery::Unblock(pairs)));
+    }
+
+    fn cut(&mut self) {
+        let established = self.network.lock().established();
+        if !established.is_empty() {
+            self.record_fault("reset");
+            let which = established[self.random.below(established.len())];
+            self.network.lock().cut(which);
+        }
+    }
+
+    fn crash(&mut self, host: HostId, silently: bool) -> Result<(), Broken> {
+        let Some(process) = &self.replica(host).process else { return Ok(()) };
+        let id = process.id;
+        self.record_fault(if silently { "machine vanishes" } else { "process dies" });
+        let mut state = self.network.lock();
+        if silently && host != PREDECESSOR {
+            state.down_hosts.push(host);
+        }
+        state.kill(id, silently);
+        drop(state);
+        self.reap(host)?;
+        if silently && self.replica(PREDECESSOR).process.as_ref().is_some_and(|before| before.host == host) {
+            self.crash(PREDECESSOR, true)?; // it ran on the same machine
+        }
+        if host.0 >= REPLICAS {
+            return Ok(());
+        }
+        let away = if silently { self.plan.vanishes_for } else { 3_000 };
+        let restart = self.now() + self.random.between(0, away) as u64 * MILLISECOND;
+        self.replica(host).restart_at = Some(restart);
+        Ok(())
+    }
+
+    fn shut_down(&mut self, host: HostId) {
+        let now = self.now();
+        if let Some(process) =
+            self.replica(host).process.as_mut().filter(|process| process.stopping.is_none())
+        {
+            process.stopping = Some(now);
+            process.handle.shutdown();
+            let id = process.id;
+            self.ledger.causes.stopped.insert(id);
+            self.record_fault("shut down");
+        }
+    }
+
+    fn drop_from_roster(&mut self, host: HostId, until: u64) {
+        let other = HostId((host.0 + 1) % REPLICAS);
+        if self.replica(host).settings.without.is_none() {
+            self.record_fault("roster changes");
+            self.ledger.causes.off_roster.insert(ReplicaId(host.0));
+            self.replica(host).settings.without = Some(other);
+            self.reload(host);
+            self.recoveries.push((until, Recovery::Roster(host)));
+        }
+    }
+
+    fn change_limits(&mut self, host: HostId) {
+        self.record_fault("limits change");
+        let mut settings = self.replica(host).settings.clone();
+        settings.change_limits(&mut self.random);
+        self.replica(host).settings = settings;
+        self.reload(host);
+    }
+
+    fn move_link(&mut self, host: HostId) {
+        let Some(process) = &self.replicas[usize::from(host.0)].process else { return };
+        let links = process.handle.stats().links;
+        if !links.is_empty() {
+            let link = links[self.random.below(links.len())].link;
+            // The target may be the link's current shard, or one that does not exist.
+            let to = self.random.below(process.shards.len() + 1);
+            process.handle.move_link(link, to);
+            self.record_fault("link is asked to move");
+        }
+    }
+
+    fn keep_busy(&mut self, host: HostId) {
+        let until = self.now() + self.random.pick(&[20, 200, 1_000, 3_000]) * MILLISECOND;
+        let which = self.random.below(3);
+        if let Some(process) = &mut self.replica(host).process {
+            let shards = process.shards.len();
+            process.shards[which % shards].busy_until = until;
+            self.record_fault("embedder is busy");
+        }
+    }
+
+    fn slow_down(&mut self, host: HostId, until: u64) {
+        let which = self.random.below(3);
+        if let Some(process) = &mut self.replica(host).process {
+            let shards = process.shards.len();
+            process.shards[which % shards].slow_until = until;
+            self.record_fault("embedder is slow");
+        }
+    }
+
+    fn break_accept(&mut self, host: HostId) {
+        self.record_fault("accept fails");
+        let times = self.random.between(1, 7);
+        let error = self.random.pick(&[AcceptError::OutOfFiles, AcceptError::Aborted]);
+        self.network.lock().break_accept(host, error, times);
+    }
+
+    fn break_connects(&mut self, until: u64) {
+        self.record_fault("connects fail");
+        let mut state = self.network.lock();
+        (state.conditions.connect_errors, state.conditions.connect_drops) = (3, 3);
+        drop(state);
+        self.recoveries.push((until, Recovery::Connects));
+    }
+
+    fn delay_operations(&mut self, until: u64) {
+        self.record_fault("operations are late");
+        self.network.lock().conditions.lateness = FAULT_LATENESS;
+        self.recoveries.push((until, Recovery::Operations));
+    }
+
+    fn break_registrations(&mut self, until: u64) {
+        self.record_fault("registrations fail");
+        self.network.lock().conditions.register_errors = 4;
+        self.recoveries.push((until, Recovery::Registrations));
+    }
+
+    fn break_names(&mut self, until: u64) {
+        if self.plan.has_names {
+            let (names, what) = self.random.pick(&[
+                (NameServer::Hangs, "the name server hangs"),
+                (NameServer::Fails, "the name server fails"),
+            ]);
+            self.record_fault(what);
+            self.network.lock().conditions.names = names;
+            self.recoveries.push((until, Recovery::Names));
+        }
+    }
+
+    /// Reloads an invalid configuration, which the node must refuse.
+    fn reload_with_a_mistake(&mut self, host: HostId) -> Result<(), Broken> {
+        let which = self.random.below(3);
+        let Replica { process, settings, .. } = &self.replicas[usize::from(host.0)];
+        let Some(process) = process.as_ref().filter(|process| process.stopping.is_none()) else {
+            return Ok(());
+        };
+        let mut config = self.plan.config(host, settings);
+        let is_taken = self.network.lock().has(Defect::InvalidConfigAccepted);
+        let mistake = match which {
+            _ if is_taken => "none",
+            0 => {
+                config.link.lanes += 1;
+                "reload: setting needs a restart"
+            }
+            1 => {
+                config.nodes.retain(|node| node.id.0 != host.0);
+                "reload: without this replica"
+            }
+            _ => {
+                config.link.send_queue_bytes = 1;
+                "reload: send queue too small"
+            }
+        };
+        let answer = process.handle.reload(config);
+        self.record_fault(mistake);
+        if answer.is_ok() {
+            return Err(broken!(Reloads, "{host:?} accepted an invalid configuration, {mistake}"));
+        }
+        Ok(())
+    }
+
+    /// Ends the faults that have expired by `now`.
+    fn recover(&mut self, now: u64) -> Result<(), Broken> {
+        let (over, left) = mem::take(&mut self.recoveries).into_iter().partition(|&(until, _)| until <= now);
+        self.recoveries = left;
+        let over: Vec<(u64, Recovery)> = over;
+        for (_, recover) in over {
+            let mut state = self.network.lock();
+            state.note(format_args!("recovery: {recover:?}"));
+            match recover {
+                Recovery::Delay => state.conditions.delay = self.calm_delay,
+                Recovery::Unblock(pairs) => pairs.iter().for_each(|pair| {
+                    state.conditions.blocked.remove(pair);
+                }),
+                Recovery::Connects => {
+                    (state.conditions.connect_errors, state.conditions.connect_drops) = (0, 0);
+                }
+                Recovery::Operations => state.conditions.lateness = NORMAL_LATENESS,
+                Recovery::Registrations => state.conditions.register_errors = 0,
+                Recovery::Names => state.conditions.names = NameServer::Answers,
+                Recovery::Roster(host) => {
+                    drop(state);
+                    self.replica(host).settings.without = None;
+                    self.reload(host);
+                }
+                Recovery::Duplicate => {
+                    drop(state);
+                    self.end_duplicate()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends every fault. Their effects may persist for a while.
+    fn recover_all(&mut self) -> Result<(), Broken> {
+        self.recover(u64::MAX)?;
+        let now = self.now();
+        let mut state = self.network.lock();
+        state.clear_accept_errors();
+        state.path.disarm();
+        drop(state);
+        for replica in &mut self.replicas {
+            replica.restart_at = replica.restart_at.map(|_| now);
+            let slots = replica.process.iter_mut().flat_map(|process| &mut process.shards);
+            slots.for_each(|slot| (slot.busy_until, slot.slow_until) = (now, now));
+        }
+        Ok(())
+    }
+
+    // ---- Tampering and intrusion ----
+
+    /// Arranges to tamper with the next bytes of one link.
+    fn tamper(&mut self) {
+        let change = self.random.pick(&CHANGES);
+        if change == Change::Forge && self.plan.has_weak_links() {
+            return; // Version 1 cannot authenticate a reject (H-7).
+        }
+        let side = self.random.below(2);
+        let mut state = self.network.lock();
+        let mut ends: Vec<EndId> =
+            state.established().into_iter().map(|connection| EndId { connection, side }).collect();
+        // A forged reject targets a dialer that is still finishing its handshake.
+        if change == Change::Forge {
+            for end in &mut ends {
+                end.side = 1;
+            }
+            ends.retain(|&end| !state.path.has_records(end.peer()));
+        } else {
+            ends.retain(|&end| state.path.has_records(end));
+        }
+        if !ends.is_empty() {
+            let end = ends[self.random.below(ends.len())];
+            state.note(format_args!("tampering with {end:?}: {change:?}"));
+            state.path.arm(end, change);
+        }
+    }
+
+    /// Copies newly applied tampering from the network to the ledger.
+    fn note_changes(&mut self) {
+        let mut state = self.network.lock();
+        for (end, change) in state.path.take_fresh() {
+            state.trace.count(change.name());
+            let accepted = self.ledger.accepted_at(end);
+            self.ledger.changed.record(end, accepted, change);
+        }
+    }
+
+    /// Lets the intruder, if there is one, react to the state of `host`, which has just been polled.
+    fn intrude(&mut self, host: HostId) {
+        let Some(intruder) = self.migration.as_mut().and_then(|migration| migration.intruder.as_mut()) else {
+            return;
+        };
+        // H-1: replica 0 accepts no links.
+        let process = self.replicas[usize::from(host.0)].process.as_ref();
+        let Some(process) = process.filter(|_| (1..REPLICAS).contains(&host.0)) else { return };
+        intruder.react(host, process, &self.network, &mut self.ledger);
+    }
+
+    // ---- Key rotation and migration ----
+
+    /// Starts a rotation unless one, or a migration, is running. The first round offers the new key and still
+    /// accepts the old one, and the second drops the old one.
+    fn begin_rotation(&mut self) {
+        if self.rotation.is_none() && self.migration.is_none() {
+            self.start_rotation(false);
+        }
+    }
+
+    /// Starts a rotation. See [`Rotation::new`].
+    fn start_rotation(&mut self, acceptors_first: bool) {
+        let now = self.now();
+        self.ledger.new_rotation();
+        self.key += 1;
+        self.network.lock().trace.count("rotation begins");
+        self.rotation = Some(Rotation::new(&mut self.random, acceptors_first, now));
+    }
+
+    /// Performs the next step of the rotation.
+    fn rotate(&mut self) {
+        let (key, now) = (self.key, self.now());
+        let Some(rotation) = &mut self.rotation else { return };
+        let Some((host, drops_old)) = rotation.step(&mut self.random, now) else {
+            self.rotation = None;
+            return;
+        };
+        let mut state = self.network.lock();
+        let step = if drops_old { "drops the old key" } else { "offers the new key" };
+        state.note(format_args!("rotation: {host:?} {step}"));
+        state.trace.count(if drops_old { "old key dropped" } else { "new key offered" });
+        drop(state);
+        let settings = &mut self.replica(host).settings;
+        settings.accepts = if drops_old { None } else { Some(settings.offers) };
+        settings.offers = key;
+        if drops_old {
+            self.ledger.causes.key_dropped.insert(ReplicaId(host.0));
+        }
+        if !(drops_old && self.network.lock().has(Defect::OldKeyStays)) {
+            self.reload(host);
+        }
+    }
+
+    /// Performs the next step of the migration.
+    fn migrate(&mut self) {
+        let has_key = |process: &Process| process.stage != Stage::Open;
+        let all_have = self.members().iter().all(|replica| replica.process.as_ref().is_some_and(has_key));
+        let wait = self.random.between(0, 3_000) as u64 * MILLISECOND;
+        let now = self.now();
+        let Some(migration) = &mut self.migration else { return };
+        migration.next_at = now + wait;
+        let Some(&host) = migration.order.get(migration.done) else {
+            self.migration = None;
+            return;
+        };
+        let closes = migration.done >= usize::from(REPLICAS);
+        if closes && !all_have {
+            return;
+        }
+        // Half of the migrations pause here for a key rotation, whose graceful closes an intruder tries to exploit.
+        if closes && mem::take(&mut migration.rotation_pending) {
+            migration.intruder = Some(Intruder::default());
+            return self.start_rotation(true);
+        }
+        if self.rotation.is_some() {
+            return;
+        }
+        if let Some(mut intruder) = migration.intruder.take() {
+            intruder.close_until(u64::MAX, &mut self.network.lock());
+            self.ledger.new_rotation(); // the next step retires links too
+            return;
+        }
+        migration.done += 1;
+        if closes {
+            self.record_fault("a replica requires the key");
+            self.ledger.causes.key_dropped.insert(ReplicaId(host.0));
+            self.replica(host).settings.stage = Stage::Closed;
+            self.reload(host);
+        } else {
+            self.record_fault("a replica gets its first key");
+            self.replica(host).settings.stage = Stage::Migrating;
+            self.shut_down(host);
+        }
+    }
+
+    /// Whether some replica may accept a peer without a key, so that an attacker could legitimately get in.
+    fn is_open(&self) -> bool {
+        let mut live = self.replicas.iter().flat_map(|replica| &replica.process);
+        self.migration.is_some() || live.any(|process| process.stage != Stage::Closed)
+    }
+
+    // ---- Hand-off ----
+
+    /// Starts a hand-off at `host`. If `fault_free`, the successor survives and waits long enough for all
+    /// links.
+    fn begin_hand_off(&mut self, host: HostId, fault_free: bool) {
+        let now = self.now();
+        // Busy shards may not have surrendered all their links by then.
+        let timeout_ms = if fault_free { 4_000 } else { self.random.pick(&[5, 100, 4_000]) };
+        let dies_after = (!fault_free && self.random.once_in(3)).then(|| self.random.below(5));
+        let mixed_up = (!fault_free && self.random.once_in(4)).then(|| self.random.below(2));
+        // The successor would refuse links with a key that should be gone, which breaks a different rule.
+        if self.replica(PREDECESSOR).process.is_some() || self.network.lock().has(Defect::OldKeyStays) {
+            return;
+        }
+        let network = self.network.clone();
+        let process = self.replica(host).process.as_mut();
+        let Some(process) = process.filter(|process| process.stopping.is_none()) else { return };
+        let Some(listener) = SimListener::share(&network, host) else { return };
+        let Some(surrender) = process.handle.surrender() else { return };
+        let at = now + timeout_ms * MILLISECOND;
+        process.hand_off =
+            Some(PendingHandOff { surrender, listener, at, is_complete: false, dies_after, mixed_up });
+        process.stopping = Some(now);
+        let id = process.id;
+        self.ledger.causes.handed_over.insert(id);
+        self.record_fault("hand-off begins");
+    }
+
+    /// Brings the transfer forward once all links have been collected.
+    fn poll_hand_off(&mut self, host: HostId) {
+        let (now, wait) = (self.now(), self.random.below(TRANSFER_MAX) as u64 * MILLISECOND);
+        let Some(hand_off) =
+            self.replica(host).process.as_mut().and_then(|process| process.hand_off.as_mut())
+        else {
+            return;
+        };
+        if !hand_off.is_complete && hand_off.surrender.is_complete() {
+            hand_off.is_complete = true;
+            hand_off.at = hand_off.at.min(now + wait);
+        }
+    }
+
+    /// Passes the links and the listener to the successor, unless it dies. The old process runs on until it
+    /// stops.
+    fn finish_hand_off(&mut self, host: HostId) {
+        let Some(mut old) = self.replica(host).process.take() else { return };
+        let Some(PendingHandOff { surrender, listener, is_complete, dies_after, mixed_up, .. }) =
+            old.hand_off.take()
+        else {
+            self.replica(host).process = Some(old);
+            return;
+        };
+        let id = self.new_process();
+        let nonce = Nonce::new(self.random.array()).unwrap();
+        let Self { network, plan, replicas, ledger, .. } = self;
+        let settings = &replicas[usize::from(host.0)].settings;
+        let identity = network.lock().identity(old.id);
+        network.lock().identify(id, identity);
+        let config = config_of(network, plan, HostId(old.replica.0), settings);
+        let mut relay = Relay::new(config, options(plan, old.replica), identity.incarnation, nonce).unwrap();
+        let (nonce, mut left, mut count) = (*relay.nonce(), dies_after, 0);
+        let (given, lost) = surrender.give(&nonce, SimSocket::name, |socket, parcel| {
+            if left == Some(0) {
+                return Err(HandOffError::Closed);
+            }
+            left = left.map(|left| left - 1);
+            count += 1;
+            // A ticket is valid for only one socket.
+            if mixed_up == Some(count - 1) {
+                let taken = relay.take(socket.share(id), &[], parcel);
+                assert!(
+                    matches!(taken, Err(HandOffError::Refused(_))),
+                    "a link was accepted with the wrong socket: {taken:?}"
+                );
+                network.lock().trace.count("hand-off: sockets are mixed up");
+                return taken;
+            }
+            relay.take(socket.share(id), &socket.name(), parcel)?;
+            ledger.changed.inherit(socket.end().peer());
+            let mut state = network.lock();
+            if state.has(Defect::HandedOverIsReset) {
+                state.cut(socket.end().connection);
+            }
+            Ok(())
+        });
+        let mut state = network.lock();
+        state.note(format_args!(
+            "{host:?}: process {} took {given} links from process {}; lost: {lost:?}",
+            id.0, old.id.0
+        ));
+        if given > 0 && dies_after.is_none() {
+            state.trace.count("hand-off: links transferred");
+        }
+        if lost.iter().any(|error| matches!(error, HandOffError::Refused(_))) {
+            state.trace.count("hand-off: a link is refused");
+        }
+        if !is_complete {
+            state.trace.count("hand-off: not all links in time");
+        }
+        if dies_after.is_some() {
+            state.trace.count("hand-off: the successor dies");
+            drop(state);
+            drop((relay, listener));
+            let restart = self.now() + self.random.between(0, 2_000) as u64 * MILLISECOND;
+            self.replica(host).restart_at = Some(restart);
+        } else {
+            state.pass_listener(host, id);
+            drop(state);
+            let next = Process::on((network, plan, settings), id, host, identity, |resolver, drivers| {
+                relay.into_shards(resolver, listener, drivers).unwrap()
+            });
+            self.replica(host).process = Some(next);
+        }
+        self.replica(PREDECESSOR).process = Some(old);
+    }
+
+    /// Allocates a process ID.
+    fn new_process(&mut self) -> ProcessId {
+        self.next_process += 1;
+        ProcessId(self.next_process)
+    }
+
+    // ---- Duplicate processes ----
+
+    /// Starts a second process of `replica`: a new incarnation or, if `is_copy`, a clone. Returns whether it
+    /// started.
+    fn start_duplicate(&mut self, replica: ReplicaId, is_copy: bool) -> bool {
+        // During a migration, a duplicate cannot be told apart from a replica that restarted with its first
+        // key.
+        if self.plan.auth == AuthMode::Migrating || self.replica(DUPLICATE).process.is_some() {
+            return false;
+        }
+        let first = self.replicas[usize::from(replica.0)].process.as_ref().filter(|_| is_copy);
+        let copied = first.map(|first| self.network.lock().identity(first.id));
+        self.record_fault(if copied.is_some() { "cloned process" } else { "two processes of one replica" });
+        let id = self.new_process();
+        let settings = self.replicas[usize::from(replica.0)].settings.clone();
+        let identity = copied.unwrap_or_else(|| Identity::new(replica, id));
+        let process = Process::start(&self.network, &self.plan, &settings, id, DUPLICATE, identity);
+        let slot = self.replica(DUPLICATE);
+        (slot.process, slot.settings) = (Some(process), settings);
+        if !self.network.lock().has(Defect::DuplicateUnknown) {
+            self.ledger.duplicates.started(replica);
+        }
+        true
+    }
+
+    /// Kills the duplicate process or shuts it down gracefully.
+    fn end_duplicate(&mut self) -> Result<(), Broken> {
+        if self.random.once_in(2) {
+            return self.crash(DUPLICATE, false);
+        }
+        self.shut_down(DUPLICATE);
+        Ok(())
+    }
+
+    /// Runs a duplicate without other faults. The original must keep its links, and the duplicate must be
+    /// reported by itself and by each replica that it dials.
+    fn run_with_duplicate(&mut self) -> Result<(), Broken> {
+        // Skip the highest replica: it never dials (H-1), and peers dial its configured address.
+        let replica = ReplicaId(u8::try_from(self.random.below(usize::from(REPLICAS) - 1)).unwrap());
+        // A pong queued behind frames for longer than C-1 allows would let the duplicate take the link.
+        if self.plan.is_narrow() || !self.start_duplicate(replica, false) {
+            return Ok(());
+        }
+        let all_reported = |cluster: &mut Self| {
+            let now = cluster.now();
+            let slots = (replica.0 + 1..=DUPLICATE.0).map(usize::from);
+            let mut processes = slots.filter_map(|slot| cluster.replicas[slot].process.as_ref());
+            processes.all(|process| cluster.ledger.duplicates.has_reported(process.id, replica, now))
+        };
+        // Pause the attacker, which could lock the duplicate out: it has no reserved pending slot at its
+        // peers.
+        let next_attack = mem::replace(&mut self.next_attack, u64::MAX);
+        let were_reported = self.run_until(self.now() + REPORTED_WITHIN, all_reported)?;
+        self.next_attack = next_attack;
+        if !were_reported {
+            let reported = &self.ledger.duplicates;
+            return Err(broken!(
+                Duplicates,
+                "not every process reported the duplicate of {replica}: {reported:?}"
+            ));
+        }
+        self.record_fault("duplicate reported everywhere");
+        let wait = self.random.between(0, 2_000) as u64 * MILLISECOND;
+        self.run_until(self.now() + wait, |_| false)?;
+        self.end_duplicate()?;
+        let is_as_before =
+            |cluster: &mut Self| cluster.replica(DUPLICATE).process.is_none() && cluster.is_connected();
+        if !self.run_until(self.now() + 10 * SECOND, is_as_before)? {
+            return Err(broken!(Duplicates, "{replica} did not recover after its duplicate was stopped"));
+        }
+        Ok(())
     }
 }

@@ -11,9 +11,10 @@ use std::net::IpAddr;
 use replink_frame::ReplicaId;
 use replink_tests::raw_peer::RawPeer;
 
-use super::cluster::Cluster;
-use super::network::{EndId, HostId, SECOND, State, address_of};
-use super::plan::{HANDSHAKE_TIMEOUT, REPLICAS};
+use super::ledger::Ledger;
+use super::network::{EndId, HostId, Network, SECOND, State, address_of};
+use super::plan::HANDSHAKE_TIMEOUT;
+use super::process::Process;
 
 /// The intruder's machine.
 pub(super) const INTRUDER: HostId = HostId(102);
@@ -50,7 +51,7 @@ impl Intruder {
 
     /// Opens a connection to `target` unless one is ready.
     fn prepare(&mut self, target: HostId, state: &mut State) {
-        let (now, address) = (state.now(), state.address_now(target));
+        let (now, address) = (state.now(), state.names.address_now(target));
         self.close_until(now, state);
         if !self.ready.contains_key(&target)
             && let Ok(end) = state.connect(None, INTRUDER, address)
@@ -75,29 +76,18 @@ impl Intruder {
         }
         true
     }
-}
 
-impl Cluster {
-    /// Lets the intruder, if there is one, react to the state of `host`, which has just been polled.
-    pub(super) fn intrude(&mut self, host: HostId) {
-        let Some(intruder) = self.migration.as_mut().and_then(|migration| migration.intruder.as_mut()) else {
-            return;
-        };
-        // H-1: replica 0 accepts no links.
-        let process = self.replicas[usize::from(host.0)].process.as_ref();
-        let Some(process) = process.filter(|_| (1..REPLICAS).contains(&host.0)) else { return };
+    /// Sends a Hello for each link that `process`, the replica at `host`, has started to close.
+    pub(super) fn react(&mut self, host: HostId, process: &Process, network: &Network, ledger: &mut Ledger) {
         let up = process.handle.stats().links;
-        let mut state = self.network.lock();
-        intruder.prepare(host, &mut state);
-        for (peer, _, link, _) in self.ledger.live(process.id) {
+        let mut state = network.lock();
+        self.prepare(host, &mut state);
+        for (peer, _, link, _) in ledger.live(process.id) {
             // The embedder still has the link, but the node shows none to that peer.
             let is_closing = peer.0 < host.0 && !up.iter().any(|up| up.peer.replica == peer);
             let key = (process.id, link);
-            if is_closing
-                && !self.ledger.intruded_on.contains(&key)
-                && intruder.send_hello(host, peer, &mut state)
-            {
-                self.ledger.intruded_on.insert(key);
+            if is_closing && !ledger.intruded_on.contains(&key) && self.send_hello(host, peer, &mut state) {
+                ledger.intruded_on.insert(key);
                 state.trace.count("attack: a Hello without a key during a graceful close");
                 state.note(format_args!("the intruder claims to be {peer} at {host:?}"));
             }

@@ -6,7 +6,6 @@
 #![allow(clippy::missing_panics_doc, clippy::unwrap_used, reason = "a run that panics has failed")]
 
 mod attacker;
-mod checks;
 mod cluster;
 mod defects;
 mod driver;

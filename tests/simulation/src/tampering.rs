@@ -6,8 +6,7 @@ use replink_transport::InboundError;
 use replink_transport::handshake::RecordError;
 use replink_transport::mesh::{DownReason, Loss};
 
-use super::cluster::Cluster;
-use super::network::{CHANGES, Change, EndId};
+use super::network::{Change, EndId};
 use super::rules::{Broken, broken};
 
 /// For each tampered direction, the number of frames accepted before the first change, and the changes.
@@ -16,45 +15,6 @@ pub(super) struct Tampering {
     directions: BTreeMap<EndId, (u64, Vec<Change>)>,
     /// The sending ends of links whose receiver was handed off.
     inherited: BTreeSet<EndId>,
-}
-
-impl Cluster {
-    /// Arranges to tamper with the next bytes of one link.
-    pub(super) fn tamper(&mut self) {
-        let change = self.random.pick(&CHANGES);
-        if change == Change::Forge && self.plan.has_weak_links() {
-            return; // Version 1 cannot authenticate a reject (H-7).
-        }
-        let side = self.random.below(2);
-        let mut state = self.network.lock();
-        let mut ends: Vec<EndId> =
-            state.established().into_iter().map(|connection| EndId { connection, side }).collect();
-        // A forged reject targets a dialer that is still finishing its handshake.
-        if change == Change::Forge {
-            for end in &mut ends {
-                end.side = 1;
-            }
-            ends.retain(|&end| !state.path.has_records(end.peer()));
-        } else {
-            ends.retain(|&end| state.path.has_records(end));
-        }
-        if !ends.is_empty() {
-            let end = ends[self.random.below(ends.len())];
-            state.note(format_args!("tampering with {end:?}: {change:?}"));
-            state.path.arm(end, change);
-        }
-    }
-
-    /// Copies newly applied tampering from the network to the ledger.
-    pub(super) fn note_changes(&mut self) {
-        let mut state = self.network.lock();
-        for (end, change) in state.path.take_fresh() {
-            state.trace.count(change.name());
-            let accepted = self.ledger.accepted_at(end);
-            let (_, changes) = self.ledger.changed.directions.entry(end).or_insert((accepted, Vec::new()));
-            changes.push(change);
-        }
-    }
 }
 
 impl Tampering {
@@ -97,5 +57,11 @@ impl Tampering {
         } else {
             Err(broken!(Tampering, "{reason} from {sender:?} does not match the tampering {changes:?}"))
         }
+    }
+
+    /// Records a change to the bytes from `sender`, which had accepted `accepted` frames by then.
+    pub(super) fn record(&mut self, sender: EndId, accepted: u64, change: Change) {
+        let (_, changes) = self.directions.entry(sender).or_insert((accepted, Vec::new()));
+        changes.push(change);
     }
 }

@@ -1,7 +1,7 @@
 //! The events on the network's timeline.
 
 use super::operations::OperationId;
-use super::{DriverId, EndId, RESEND, State};
+use super::{DriverId, EndId};
 
 /// An event scheduled for a point in virtual time.
 #[derive(Clone, Copy, Debug)]
@@ -44,53 +44,5 @@ pub(super) enum Packet {
 impl From<Packet> for NetEvent {
     fn from(packet: Packet) -> Self {
         Self::Packet(packet)
-    }
-}
-
-impl State {
-    pub(super) fn schedule(&mut self, at: u64, event: impl Into<NetEvent>) {
-        self.events_scheduled += 1;
-        self.timeline.insert((at, self.events_scheduled), event.into());
-    }
-
-    pub(super) fn handle_event(&mut self, event: NetEvent) {
-        match event {
-            NetEvent::Packet(packet) => self.deliver(packet),
-            NetEvent::ProbeTimer { end } => self.handle_probe_timer(end),
-            NetEvent::Execute(operation) => self.execute(operation),
-            NetEvent::Complete(operation) => self.push_completion(operation),
-            NetEvent::DnsAnswer { query } => self.answer_query(query),
-            NetEvent::SpuriousWake(driver) => self.wake(driver),
-        }
-    }
-
-    fn deliver(&mut self, packet: Packet) {
-        let (connection, sender) = match packet {
-            Packet::Data { from } | Packet::Reset { from } | Packet::Probe { from } => {
-                (from.connection, from.side)
-            }
-            // These packets name their receiver, so the sender is the other end.
-            Packet::WindowUpdate { end } | Packet::Ack { end, .. } | Packet::ProbeReply { end } => {
-                (end.connection, 1 - end.side)
-            }
-            Packet::Syn { connection } => (connection, 0),
-            Packet::SynReply { connection, .. } => (connection, 1),
-        };
-        let Some(known) = self.connections.get(&connection) else { return };
-        let (from, to) = (known.ends[sender].host, known.ends[1 - sender].host);
-        if !self.conditions.passes(from, to) {
-            let again = self.now + RESEND;
-            return self.schedule(again, packet);
-        }
-        match packet {
-            Packet::Data { from } => self.handle_data(from),
-            Packet::WindowUpdate { end } => self.report(end, false, true),
-            Packet::Syn { connection } => self.handle_syn(connection),
-            Packet::SynReply { connection, refused } => self.handle_syn_reply(connection, refused),
-            Packet::Reset { from } => self.handle_reset(from.peer()),
-            Packet::Ack { end, up_to } => self.handle_ack(end, up_to),
-            Packet::Probe { from } => self.handle_probe(from),
-            Packet::ProbeReply { end } => self.record_response(end),
-        }
     }
 }

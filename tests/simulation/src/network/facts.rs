@@ -2,8 +2,6 @@
 
 use std::io;
 
-use super::{EndId, State};
-
 /// What really happened at one end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct EndFacts {
@@ -45,23 +43,5 @@ impl Liveness {
     pub(crate) fn silent_for(&self, since: u64, now: u64) -> u64 {
         let longest = self.silences.iter().find(|&&(_, until)| until >= since);
         longest.map_or(0, |&(silence, _)| silence).max(now - self.last)
-    }
-}
-
-impl State {
-    /// Returns the facts about `end`. Silences that ended after `since` count, because they may be reported
-    /// late.
-    pub(crate) fn facts(&self, end: EndId, since: u64) -> EndFacts {
-        let Some(connection) = self.connections.get(&end.connection) else { return EndFacts::default() };
-        let this = &connection.ends[end.side];
-        EndFacts {
-            failed: this.failed,
-            registration_failed: self.registration_failed.contains(&end),
-            changed: self.path.is_changed(end.connection),
-            peer_has_ended: connection.pipes[1 - end.side].end_arrived,
-            silent_for: this.liveness.silent_for(since, self.now),
-            unread: [connection.pipes[end.side].bytes_in_flight, connection.pipes[end.side].arrived.len()],
-            unresponsive_for: self.answered(end).map_or(0, |answered| self.now - answered),
-        }
     }
 }

@@ -5,23 +5,19 @@
 //! that arrived beyond the window count as still in the sender's kernel, and are not acknowledged until the
 //! reader frees space. The receiving host answers probes even then.
 
-use std::io;
-use std::time::Duration;
-
-use super::event::{NetEvent, Packet};
-use super::{EndId, SECOND, State};
+use super::SECOND;
 
 /// A closed window is not reported as open until it has grown by this much, or by half its size.
-const SEGMENT: usize = 1460;
+pub(super) const SEGMENT: usize = 1460;
 
 /// TCP keepalive: the idle time before the first probe, the probe interval, and the idle time at which it
 /// fails.
-const KEEPALIVE_IDLE: u64 = 10 * SECOND;
-const KEEPALIVE_INTERVAL: u64 = 3 * SECOND;
-const KEEPALIVE_TIMEOUT: u64 = 19 * SECOND;
+pub(super) const KEEPALIVE_IDLE: u64 = 10 * SECOND;
+pub(super) const KEEPALIVE_INTERVAL: u64 = 3 * SECOND;
+pub(super) const KEEPALIVE_TIMEOUT: u64 = 19 * SECOND;
 
 /// The probe interval while data is unacknowledged.
-const PROBE_INTERVAL: u64 = SECOND;
+pub(super) const PROBE_INTERVAL: u64 = SECOND;
 
 /// Byte counters for one direction of a connection.
 #[derive(Debug, Default)]
@@ -31,154 +27,28 @@ pub(super) struct Acknowledged {
     /// Bytes consumed by the reader.
     pub(super) read: u64,
     /// Bytes for which the receiver has sent an acknowledgement.
-    acked: u64,
+    pub(super) acked: u64,
     /// Bytes whose acknowledgement has reached the sender.
-    ack_received: u64,
+    pub(super) ack_received: u64,
 }
 
 /// One end's view of whether the peer host responds.
 #[derive(Debug, Default)]
 pub(super) struct Keepalive {
     /// Whether keepalive is on. Acknowledgements are only simulated when it is.
-    enabled: bool,
+    pub(super) enabled: bool,
     /// When the last packet arrived from the peer host.
-    last: u64,
+    pub(super) last: u64,
     /// Whether a probe was sent since then.
-    probed: bool,
-}
-
-impl State {
-    /// Turns on keepalive and acknowledgement tracking for `end`.
-    pub(crate) fn keep_alive(&mut self, end: EndId) {
-        let now = self.now;
-        let Some(connection) = self.connections.get_mut(&end.connection) else { return };
-        let keepalive = &mut connection.ends[end.side].keepalive;
-        if keepalive.enabled {
-            return;
-        }
-        *keepalive = Keepalive { enabled: true, last: now, probed: false };
-        // Acknowledgements were not tracked until now, so catch up.
-        let pipe = &mut connection.pipes[end.side];
-        let reached = pipe.reached();
-        (pipe.acknowledged.acked, pipe.acknowledged.ack_received) = (reached, reached);
-        self.schedule(now + PROBE_INTERVAL, NetEvent::ProbeTimer { end });
-    }
-
-    /// Returns how long the peer host has been silent, if data and a probe are both unanswered.
-    pub(crate) fn unacknowledged_for(&self, end: EndId) -> Option<Duration> {
-        let connection = self.connections.get(&end.connection)?;
-        let (keepalive, counters) =
-            (&connection.ends[end.side].keepalive, &connection.pipes[end.side].acknowledged);
-        let owed = keepalive.enabled && keepalive.probed && counters.ack_received < counters.sent;
-        owed.then(|| Duration::from_nanos(self.now - keepalive.last))
-    }
-
-    /// Returns when the peer host last responded, if keepalive is on.
-    pub(crate) fn answered(&self, end: EndId) -> Option<u64> {
-        let keepalive = &self.connections.get(&end.connection)?.ends[end.side].keepalive;
-        keepalive.enabled.then_some(keepalive.last)
-    }
-
-    /// Sends a probe if one is due, or fails the connection if keepalive has expired.
-    pub(super) fn handle_probe_timer(&mut self, end: EndId) {
-        let now = self.now;
-        let Some(connection) = self.connections.get_mut(&end.connection) else { return };
-        let (this, counters) = (&mut connection.ends[end.side], &connection.pipes[end.side].acknowledged);
-        if this.gone || this.shut || this.failed.is_some() {
-            return;
-        }
-        let (has_unacked, idle) = (counters.ack_received < counters.sent, now - this.keepalive.last);
-        let should_probe = if has_unacked {
-            idle >= PROBE_INTERVAL
-        } else {
-            idle >= KEEPALIVE_IDLE && (idle - KEEPALIVE_IDLE) % KEEPALIVE_INTERVAL < SECOND
-        };
-        if !has_unacked && idle >= KEEPALIVE_TIMEOUT {
-            this.failed = Some(io::ErrorKind::TimedOut);
-            self.trace.count("keepalive: no answer");
-            return self.report(end, true, true);
-        }
-        if should_probe {
-            this.keepalive.probed = true;
-            let at = self.after_delay();
-            self.schedule(at, Packet::Probe { from: end });
-        }
-        self.schedule(now + PROBE_INTERVAL, NetEvent::ProbeTimer { end });
-    }
-
-    /// Answers a probe sent by `from`.
-    pub(super) fn handle_probe(&mut self, from: EndId) {
-        let to = from.peer();
-        let Some(connection) = self.connections.get(&from.connection) else { return };
-        let end = &connection.ends[to.side];
-        if self.down_hosts.contains(&end.host) {
-            return;
-        }
-        // The kernel remembers a closed socket until the last data sent on it is acknowledged.
-        let is_known = end.gone && !connection.pipes[to.side].in_flight.is_empty();
-        if (end.gone || end.failed.is_some()) && !is_known {
-            return self.send_reset(to);
-        }
-        if connection.pipes[from.side].arrived.len() > connection.pipes[from.side].window() {
-            self.trace.count("receive window closed");
-        }
-        let at = self.after_delay();
-        self.schedule(at, Packet::ProbeReply { end: from });
-    }
-
-    /// Records that a packet from the peer host reached `end`.
-    pub(super) fn record_response(&mut self, end: EndId) {
-        let now = self.now;
-        if let Some(connection) = self.connections.get_mut(&end.connection) {
-            let keepalive = &mut connection.ends[end.side].keepalive;
-            (keepalive.last, keepalive.probed) = (now, false);
-        }
-    }
-
-    /// Acknowledges the data that arrived from `from`, up to the receive window.
-    pub(super) fn acknowledge(&mut self, from: EndId, after_read: bool) {
-        let Some(connection) = self.connections.get_mut(&from.connection) else { return };
-        if !connection.ends[from.side].keepalive.enabled {
-            return;
-        }
-        let pipe = &mut connection.pipes[from.side];
-        let (reached, least) = (pipe.reached(), SEGMENT.min(pipe.window() / 2) as u64);
-        let more = reached.saturating_sub(pipe.acknowledged.acked);
-        let is_shut = pipe.arrived.len() > pipe.window();
-        if more == 0 || (after_read && is_shut && more < least) {
-            return;
-        }
-        pipe.acknowledged.acked = reached;
-        let at = self.after_delay();
-        self.schedule(at, Packet::Ack { end: from, up_to: reached });
-    }
-
-    /// Handles an acknowledgement at the sender.
-    pub(super) fn handle_ack(&mut self, end: EndId, up_to: u64) {
-        self.record_response(end);
-        let Some(connection) = self.connections.get_mut(&end.connection) else { return };
-        let counters = &mut connection.pipes[end.side].acknowledged;
-        counters.ack_received = counters.ack_received.max(up_to);
-    }
-}
-
-impl super::pipe::Pipe {
-    /// Returns the size of the receive buffer in bytes.
-    pub(super) fn window(&self) -> usize {
-        (self.capacity / 2).max(1)
-    }
-
-    /// Returns the stream offset up to which bytes have entered the receive buffer.
-    fn reached(&self) -> u64 {
-        self.acknowledged.read + self.arrived.len().min(self.window()) as u64
-    }
+    pub(super) probed: bool,
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::IoSlice;
+    use std::io::{self, IoSlice};
+    use std::time::Duration;
 
-    use super::super::{HostId, Network, ProcessId, address_of};
+    use super::super::{EndId, HostId, Network, ProcessId, State, address_of};
     use super::*;
     use crate::trace::Trace;
 

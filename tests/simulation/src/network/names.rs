@@ -5,11 +5,12 @@ use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use replink_tests::random::Random;
 use replink_transport::config::Address;
 use replink_transport::node::ResolverAnswer;
 
-use super::event::NetEvent;
-use super::{HostId, ProcessId, State, address_of};
+use super::{HostId, ProcessId, address_of};
+use crate::trace::Trace;
 
 /// The name server's current behaviour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,7 +24,7 @@ pub(crate) enum NameServer {
 
 /// Pending DNS queries and answers, and the hosts' locations.
 #[derive(Default)]
-pub(super) struct Names {
+pub(crate) struct Names {
     /// How many times each host has changed address.
     moves: BTreeMap<HostId, u8>,
     pending: BTreeMap<u64, Query>,
@@ -48,58 +49,51 @@ pub(crate) fn name_of(host: HostId) -> Address {
 /// A move count that no host reaches, used to build an address that never answers.
 const UNUSED_LOCATION: u8 = 99;
 
-impl State {
+impl Names {
     /// Returns the current address of `host`.
     pub(crate) fn address_now(&self, host: HostId) -> SocketAddr {
-        moved(host, self.names.moves.get(&host).copied().unwrap_or(0))
+        moved(host, self.moves.get(&host).copied().unwrap_or(0))
     }
 
     /// Gives `host` a new address.
     pub(crate) fn move_host(&mut self, host: HostId) {
-        *self.names.moves.entry(host).or_default() += 1;
-    }
-
-    /// Starts resolving `name` for `process`.
-    pub(crate) fn look_up(&mut self, process: ProcessId, name: &Address, answer: ResolverAnswer) {
-        let host = (0..=u8::MAX).map(HostId).find(|&host| name_of(host) == *name).unwrap();
-        self.names.next += 1;
-        let number = self.names.next;
-        self.names.pending.insert(number, Query { process, host, answer });
-        let at = self.after_delay();
-        self.schedule(at, NetEvent::DnsAnswer { query: number });
-    }
-
-    /// Answers query `number`, or retries later if the name server hangs.
-    pub(super) fn answer_query(&mut self, number: u64) {
-        if self.conditions.names == NameServer::Hangs {
-            let again = self.now + super::RESEND;
-            return self.schedule(again, NetEvent::DnsAnswer { query: number });
-        }
-        let Some(Query { host, answer, .. }) = self.names.pending.remove(&number) else { return };
-        let mut found = vec![self.address_now(host)];
-        // Sometimes add a dead address to the answer.
-        if self.random.once_in(4) {
-            self.trace.count("dns: answer includes a dead address");
-            found.insert(self.random.below(2), moved(host, UNUSED_LOCATION));
-        }
-        let fails = self.conditions.names == NameServer::Fails;
-        self.trace.count(if fails { "dns: not found" } else { "dns: answer" });
-        let result = if fails { Err(Self::error(io::ErrorKind::NotFound)) } else { Ok(found) };
-        self.names.answered.push((answer, result));
+        *self.moves.entry(host).or_default() += 1;
     }
 
     /// Takes the answers produced since the last call.
     pub(crate) fn take_answers(&mut self) -> Vec<Answered> {
-        std::mem::take(&mut self.names.answered)
+        std::mem::take(&mut self.answered)
     }
 
     /// Cancels the queries of `process`. Returns their callbacks, which must not be dropped while the network
     /// is locked.
     pub(crate) fn cancel_queries(&mut self, process: ProcessId) -> Vec<ResolverAnswer> {
-        let pending = std::mem::take(&mut self.names.pending).into_iter();
+        let pending = std::mem::take(&mut self.pending).into_iter();
         let (cancelled, others): (Vec<_>, Vec<_>) = pending.partition(|(_, query)| query.process == process);
-        self.names.pending = others.into_iter().collect();
+        self.pending = others.into_iter().collect();
         cancelled.into_iter().map(|(_, query)| query.answer).collect()
+    }
+
+    /// Records a query by `process` and returns its number.
+    pub(super) fn add_query(&mut self, process: ProcessId, name: &Address, answer: ResolverAnswer) -> u64 {
+        let host = (0..=u8::MAX).map(HostId).find(|&host| name_of(host) == *name).unwrap();
+        self.next += 1;
+        self.pending.insert(self.next, Query { process, host, answer });
+        self.next
+    }
+
+    /// Produces the answer to query `number`, unless it was cancelled.
+    pub(super) fn answer(&mut self, number: u64, fails: bool, random: &mut Random, trace: &mut Trace) {
+        let Some(Query { host, answer, .. }) = self.pending.remove(&number) else { return };
+        let mut found = vec![self.address_now(host)];
+        // Sometimes add a dead address to the answer.
+        if random.once_in(4) {
+            trace.count("dns: answer includes a dead address");
+            found.insert(random.below(2), moved(host, UNUSED_LOCATION));
+        }
+        trace.count(if fails { "dns: not found" } else { "dns: answer" });
+        let result = if fails { Err(io::ErrorKind::NotFound.into()) } else { Ok(found) };
+        self.answered.push((answer, result));
     }
 }
 

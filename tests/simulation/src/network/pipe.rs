@@ -95,4 +95,14 @@ impl Pipe {
         self.bytes_in_flight = 0;
         self.arrived.clear();
     }
+
+    /// Returns the size of the receive buffer in bytes.
+    pub(super) fn window(&self) -> usize {
+        (self.capacity / 2).max(1)
+    }
+
+    /// Returns the stream offset up to which bytes have entered the receive buffer.
+    pub(super) fn reached(&self) -> u64 {
+        self.acknowledged.read + self.arrived.len().min(self.window()) as u64
+    }
 }

@@ -4,62 +4,58 @@
 //! delay and reorder the last two steps. A shard that breaks the `Driver` contract causes a panic, which
 //! fails the run.
 
-mod account;
-mod blocks;
-mod carrying_out;
-mod ending;
-mod registering;
-mod releasing;
-
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 
+use replink_tests::random::Random;
 use replink_transport::driver::{SHORT_RECEIVE_MAX, Token};
 use replink_transport::memory::{Block, ReceiveMemory, SendBatch};
 
-pub(in crate::network) use self::blocks::Blocks;
-pub(crate) use self::ending::SocketParts;
-
-use self::account::OperationCounts;
+use super::accounting::OperationCounts;
 use super::{DriverId, EndId, HostId, ProcessId};
 use crate::rules::CONTRACT;
-use replink_tests::random::Random;
+
+/// The parts from which the driver builds a socket: its end and its peer's address.
+pub(crate) type SocketParts = (EndId, SocketAddr);
+
+/// The batch of a cancelled send, and how many of its bytes were written.
+pub(super) type SentSoFar = (SendBatch, io::Result<usize>);
 
 /// One driver's registrations and operations in flight.
 #[derive(Debug)]
-pub(crate) struct DriverTable {
-    process: ProcessId,
-    profile: DriverProfile,
-    registered: BTreeMap<Token, Registered>,
+pub(super) struct DriverTable {
+    pub(super) process: ProcessId,
+    pub(super) profile: DriverProfile,
+    pub(super) registered: BTreeMap<Token, Registered>,
     /// Operations that the next wait attempts.
-    to_try: BTreeSet<OperationId>,
+    pub(super) to_try: BTreeSet<OperationId>,
     /// Long receives that are deferred until the shard calls `next_received`.
-    to_receive: BTreeSet<OperationId>,
+    pub(super) to_receive: BTreeSet<OperationId>,
     /// Completions that the shard has not taken yet.
-    ended: Vec<OperationId>,
+    pub(super) ended: Vec<OperationId>,
     /// Tokens that received data since the last wait.
-    arrived: BTreeSet<Token>,
-    woken: bool,
+    pub(super) arrived: BTreeSet<Token>,
+    pub(super) woken: bool,
     /// Dropped registrations that have not been removed yet.
-    departed: Vec<Token>,
+    pub(super) departed: Vec<Token>,
     /// Free blocks.
-    blocks: Vec<Block>,
-    account: OperationCounts,
+    pub(super) blocks: Vec<Block>,
+    pub(super) account: OperationCounts,
 }
 
 /// Identifies an operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct OperationId {
-    driver: DriverId,
-    token: Token,
+pub(super) struct OperationId {
+    pub(super) driver: DriverId,
+    pub(super) token: Token,
     /// Distinguishes registrations that reuse a token.
-    registration: u64,
-    kind: Kind,
+    pub(super) registration: u64,
+    pub(super) kind: Kind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Kind {
+pub(super) enum Kind {
     Accept,
     Connect,
     Receive,
@@ -69,22 +65,22 @@ enum Kind {
 /// One driver's choices among the behaviours that the contract allows. For the numeric fields, 0 means never
 /// and `n` means once in `n` times.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct DriverProfile {
+pub(super) struct DriverProfile {
     /// Attempts an operation as soon as it starts, like a readiness-based driver, rather than in the next
     /// wait.
-    pub(crate) tries_at_once: usize,
+    pub(super) tries_at_once: usize,
     /// Executes a ready operation in the background, rather than in the next wait.
-    pub(crate) executes_in_background: usize,
+    pub(super) executes_in_background: usize,
     /// Defers a long receive until `next_received`. Handshake receives are short and never deferred.
-    pub(crate) defers_receives: usize,
+    pub(super) defers_receives: usize,
     /// Returns no completion although one is available.
-    pub(crate) pauses: usize,
+    pub(super) pauses: usize,
     /// Reports arrivals on connections that have no receive in flight.
-    pub(crate) sees_unread: bool,
+    pub(super) sees_unread: bool,
 }
 
 impl DriverProfile {
-    pub(crate) fn draw(random: &mut Random) -> Self {
+    pub(super) fn draw(random: &mut Random) -> Self {
         Self {
             tries_at_once: random.pick(&[0, 1, 2]),
             executes_in_background: random.pick(&[0, 1, 2]),
@@ -96,14 +92,14 @@ impl DriverProfile {
 }
 
 #[derive(Debug)]
-struct Registered {
+pub(super) struct Registered {
     /// Unique across all registrations.
-    number: u64,
-    resource: Resource,
+    pub(super) number: u64,
+    pub(super) resource: Resource,
 }
 
 #[derive(Debug)]
-enum Resource {
+pub(super) enum Resource {
     Listener(Listening),
     /// A connection attempt, until the shard takes a successful result. A failed attempt stays in this state.
     Connecting {
@@ -119,36 +115,36 @@ enum Resource {
 }
 
 #[derive(Debug)]
-struct Listening {
-    host: HostId,
-    number: u64,
+pub(super) struct Listening {
+    pub(super) host: HostId,
+    pub(super) number: u64,
     /// The number of connections requested by the shard. `accepted` counts those delivered so far.
-    wanted: usize,
-    accepted: usize,
-    results: VecDeque<io::Result<(EndId, SocketAddr)>>,
+    pub(super) wanted: usize,
+    pub(super) accepted: usize,
+    pub(super) results: VecDeque<io::Result<(EndId, SocketAddr)>>,
 }
 
 /// A receive that is in flight, or complete but not yet taken.
 #[derive(Debug)]
-struct Receive {
-    memory: Option<ReceiveMemory>,
+pub(super) struct Receive {
+    pub(super) memory: Option<ReceiveMemory>,
     /// Whether the driver supplies the memory.
-    provided: bool,
-    at_most: usize,
-    result: Option<io::Result<usize>>,
+    pub(super) provided: bool,
+    pub(super) at_most: usize,
+    pub(super) result: Option<io::Result<usize>>,
 }
 
 /// A send that is in flight, or complete but not yet taken.
 #[derive(Debug)]
-struct Send {
-    batch: SendBatch,
+pub(super) struct Send {
+    pub(super) batch: SendBatch,
     /// The hash of the batch when the send started.
-    hash: u64,
-    result: Option<io::Result<usize>>,
+    pub(super) hash: u64,
+    pub(super) result: Option<io::Result<usize>>,
 }
 
 impl DriverTable {
-    fn new(process: ProcessId, profile: DriverProfile) -> Self {
+    pub(super) fn new(process: ProcessId, profile: DriverProfile) -> Self {
         Self {
             process,
             profile,
@@ -182,19 +178,19 @@ impl DriverTable {
     }
 
     /// Returns the registration for `token`, and panics if there is none.
-    fn find(&mut self, token: Token) -> &mut Registered {
+    pub(super) fn find(&mut self, token: Token) -> &mut Registered {
         let found = self.registered.get_mut(&token);
         found.unwrap_or_else(|| panic!("{CONTRACT}: an operation on {token:?}, which is not registered"))
     }
 
     /// Returns the target of `operation`, if it is still registered.
-    fn resource(&mut self, operation: OperationId) -> Option<&mut Resource> {
+    pub(super) fn resource(&mut self, operation: OperationId) -> Option<&mut Resource> {
         let registered = self.registered.get_mut(&operation.token)?;
         (registered.number == operation.registration).then_some(&mut registered.resource)
     }
 
     /// Whether `operation` is a long receive, which completes through `next_received`.
-    fn is_long(&mut self, operation: OperationId) -> bool {
+    pub(super) fn is_long(&mut self, operation: OperationId) -> bool {
         match self.resource(operation) {
             Some(Resource::Connection { receive: Some(receive), .. }) if operation.kind == Kind::Receive => {
                 receive.at_most > SHORT_RECEIVE_MAX
@@ -204,7 +200,7 @@ impl DriverTable {
     }
 
     /// Counts the receives and sends that are in flight, or complete but not yet taken.
-    fn in_flight(&self) -> usize {
+    pub(super) fn in_flight(&self) -> usize {
         let of = |registered: &Registered| match &registered.resource {
             Resource::Connection { receive, send, .. } => {
                 usize::from(receive.is_some()) + usize::from(send.is_some())
@@ -217,7 +213,7 @@ impl DriverTable {
 
 impl Registered {
     /// Whether an operation of this kind has started and not finished.
-    fn is_pending(&self, kind: Kind) -> bool {
+    pub(super) fn is_pending(&self, kind: Kind) -> bool {
         match (&self.resource, kind) {
             (Resource::Listener(listening), Kind::Accept) => listening.accepted < listening.wanted,
             (Resource::Connecting { result, taken, .. }, Kind::Connect) => result.is_none() && !taken,
@@ -233,6 +229,6 @@ impl Registered {
 }
 
 /// Returns true once in `times` calls on average, or never if `times` is 0.
-fn happens(random: &mut Random, times: usize) -> bool {
+pub(super) fn happens(random: &mut Random, times: usize) -> bool {
     times > 0 && random.once_in(times)
 }

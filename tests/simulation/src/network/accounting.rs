@@ -1,4 +1,4 @@
-//! What drivers and shards owe each other.
+//! Accounting for the memory that shards and drivers lend each other, to detect leaks and changes in flight.
 
 use replink_transport::memory::SendBatch;
 
@@ -44,4 +44,22 @@ pub(super) fn hash(batch: &SendBatch) -> u64 {
         }
     }
     hash.value()
+}
+
+/// Blocks that a process may keep, in addition to one per socket that it ever had. A link that ends takes its
+/// block with it, and a link that needs a larger buffer may discard its block.
+pub(super) const KEPT_MAX: u64 = 16;
+
+/// Bytes overwritten in each recycled block.
+pub(super) const FILLED: usize = 4096;
+
+/// Counts the blocks that one process takes from its drivers and returns. Blocks are counted rather than
+/// tracked, because only their addresses identify them and the seed does not control those.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Blocks {
+    pub(super) given: u64,
+    /// Includes blocks that a shard allocated itself.
+    pub(super) back: u64,
+    /// The number of sockets that the process ever had.
+    pub(super) sockets: u64,
 }

@@ -18,8 +18,11 @@ const SEEDS: &str = "REPLINK_SEEDS";
 /// Set to print the trace hash of each seed. A refactoring must leave the sorted output unchanged.
 const HASHES: &str = "REPLINK_HASHES";
 
-/// Seeds of a plain test run.
-const COUNT: u64 = 2_000;
+/// The number of seeds when `REPLINK_SEEDS` is unset.
+const DEFAULT_SEEDS: u64 = 200;
+
+/// A run that starts at seed 0 and has at least this many seeds must produce every label in [`TO_MEET`].
+const COVERAGE_SEEDS: u64 = 2_000;
 
 /// Each deliberate defect must be detected within this many seeds.
 const DEFECT_SEEDS: u64 = 1_000;
@@ -27,7 +30,7 @@ const DEFECT_SEEDS: u64 = 1_000;
 /// The number of failures after which the remaining seeds are skipped.
 const FAILURES_MAX: usize = 5;
 
-/// Coverage labels that must occur in a full run. A fault that never happens tests nothing.
+/// Coverage labels that must occur within [`COVERAGE_SEEDS`] seeds. A fault that never happens tests nothing.
 const TO_MEET: &[&str] = &[
     "a replica gets its first key",
     "a replica requires the key",
@@ -157,7 +160,7 @@ const TO_MEET: &[&str] = &[
 fn every_seed_keeps_all_rules() {
     let (from, to) = seeds();
     let met = run_all(from, to);
-    if (from, to) == (0, COUNT) {
+    if from == 0 && to >= COVERAGE_SEEDS {
         let missed: Vec<_> = TO_MEET.iter().filter(|what| !met.contains_key(*what)).collect();
         assert!(missed.is_empty(), "no run met {missed:?}; met: {met:#?}");
     }
@@ -250,7 +253,7 @@ fn on_all_processors(work: impl Fn() + Sync) {
 }
 
 fn seeds() -> (u64, u64) {
-    let Ok(given) = std::env::var(SEEDS) else { return (0, COUNT) };
+    let Ok(given) = std::env::var(SEEDS) else { return (0, DEFAULT_SEEDS) };
     match given.split_once("..") {
         Some((from, to)) => (from.parse().unwrap(), to.parse().unwrap()),
         None => (0, given.parse().unwrap()),

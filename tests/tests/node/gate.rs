@@ -73,7 +73,7 @@ fn replica_connects_while_unknown_sources_fill_the_shared_slots() {
         poll_until(&mut node, "all shared slots are taken", |node| node[0].handle().stats().pending == 6);
         assert!(is_over(&mut node, &mut ground.raw(2, 6)), "exceeds the shared slots");
         let text = &node[0].refusals().last().unwrap().explanation;
-        assert!(text.contains("max_pending less 2"), "{text}");
+        assert!(text.contains("max_pending minus 2"), "{text}");
         assert_serves(&ground, &mut node);
         assert_eq!(node[0].handle().stats().pending, 6, "the silent clients are still pending");
 

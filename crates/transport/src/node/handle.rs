@@ -357,7 +357,7 @@ impl<S: Socket> Handle<S> {
             // H-13, H-12: such a peer has only lane 0, whatever this handle's default lane is.
             None => routes.find(to.target(0)).filter(|link| link.is_single_lane()),
         });
-        link.filter(|link| to.reply_to.is_none_or(|id| link.is_or_succeeds(id)))
+        link.filter(|link| to.reply_link.is_none_or(|id| link.is_or_succeeds(id)))
     }
 
     /// Finds the link for `to` and calls [`submit`]. If that link has just been replaced, retries on the new
@@ -501,7 +501,7 @@ pub struct To {
     /// `None` for the sender's default lane.
     lane: Option<u16>,
     /// If set, only this link or one that has inherited from it may carry the frame.
-    reply_to: Option<LinkId>,
+    reply_link: Option<LinkId>,
 }
 
 impl To {
@@ -510,7 +510,7 @@ impl To {
     /// If a newer link to the same peer process has replaced `link`, the reply uses that one. It is never
     /// sent to a peer that has restarted.
     pub fn back(link: LinkId, peer: ReplicaId, lane: u16) -> Self {
-        Self { peer, lane: Some(lane), reply_to: Some(link) }
+        Self { peer, lane: Some(lane), reply_link: Some(link) }
     }
 
     #[inline]
@@ -522,14 +522,14 @@ impl To {
 impl From<ReplicaId> for To {
     /// Addresses a replica on the sender's [default lane](super::Shard::lane).
     fn from(peer: ReplicaId) -> Self {
-        Self { peer, lane: None, reply_to: None }
+        Self { peer, lane: None, reply_link: None }
     }
 }
 
 impl From<(ReplicaId, u16)> for To {
     /// Addresses a replica on the given lane.
     fn from((peer, lane): (ReplicaId, u16)) -> Self {
-        Self { peer, lane: Some(lane), reply_to: None }
+        Self { peer, lane: Some(lane), reply_link: None }
     }
 }
 

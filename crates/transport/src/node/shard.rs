@@ -341,14 +341,14 @@ impl<D: Driver> Shard<D> {
         let id = LinkId(completion.token().0);
         match (self.links.index_of(id), completion) {
             (Some(index), Completion::Received { memory, result, .. }) => {
-                self.handle_received(index, memory, &result)
+                self.handle_received(index, memory, &result);
             }
             (Some(index), Completion::Sent { batch, result, .. }) => {
                 self.links[index].shared.outbound.take_back(batch, result);
                 self.flush(id);
             }
             (_, completion) => {
-                self.with_control(|control, driver| control.handle_completion(completion, driver))
+                self.with_control(|control, driver| control.handle_completion(completion, driver));
             }
         }
     }
@@ -377,7 +377,7 @@ impl<D: Driver> Shard<D> {
         match message {
             Message::Shard(command) => self.handle_command(command),
             Message::Control(command) => {
-                self.with_control(|control, driver| control.handle_command(command, driver))
+                self.with_control(|control, driver| control.handle_command(command, driver));
             }
         }
     }

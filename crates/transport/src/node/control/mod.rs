@@ -352,7 +352,7 @@ impl<D: Driver> Control<D> {
         match outcome {
             Outcome::Dialed(link, connection) => self.establish(link, connection, driver),
             Outcome::DialFailed { target, address, failure } => {
-                self.dial_failed(target, address, &failure, driver)
+                self.dial_failed(target, address, &failure, driver);
             }
             Outcome::Verified(candidate) => match self.judge(candidate.peer(), &candidate.connection, now) {
                 Verdict::Refuse { status, retry_after_ms } => {
@@ -549,7 +549,7 @@ impl<D: Driver> Control<D> {
         // A displaced link moves into the totals at the same moment, or the counters would dip.
         match routes.find(link.peer().into()).and_then(|displaced| self.links.entry_mut(displaced.id())) {
             Some(displaced) => {
-                self.shared.retire(&displaced.link, &mut displaced.tally, || routes.insert(link))
+                self.shared.retire(&displaced.link, &mut displaced.tally, || routes.insert(link));
             }
             None => routes.insert(link),
         }

@@ -360,7 +360,7 @@ fn the_write_half_stays_open_until_the_goodbye_is_written() {
     assert!(!shard.links.get_mut(link.id()).unwrap().write_closed, "the goodbye could never be written");
 }
 
-/// Makes a write on `link` fail_write without the shard noticing.
+/// Makes a write on `link` fail without the shard noticing.
 fn fail_write(link: &SharedLink<FullSocket>) {
     link.outbound.queue(&prepare(), "").expect("the queue has capacity");
     let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };

@@ -41,7 +41,7 @@ pub enum SecretRemark {
         file: PathBuf,
         /// The permission bits of the file.
         mode: u32,
-        /// Whether the file is on a read-only mount, where `chmod` fails.
+        /// Whether the file is on a read-only mount, so that its mode must be changed at the mount's source.
         read_only_mount: bool,
     },
     /// A file that holds a secret belongs neither to this process's user nor to root.
@@ -460,8 +460,8 @@ impl fmt::Display for SecretRemark {
                 write!(f, "{file} holds a secret and is {access} (mode {mode:04o}); ")?;
                 if *read_only_mount {
                     f.write_str(
-                        "the mount is read-only, so set mode 0400 or 0440 where the mount is defined \
-                         (defaultMode in Kubernetes, mode in Docker Swarm)",
+                        "the mount is read-only, so run chmod g-w,o= on the source file, or set mode 0400 or \
+                         0440 where the mount is defined (defaultMode in Kubernetes, mode in Docker Swarm)",
                     )
                 } else {
                     write!(f, "run chmod g-w,o= {file}")

@@ -63,7 +63,7 @@ pub enum SecretFileError {
     /// The file is larger than [`SECRET_FILE_BYTES_MAX`].
     #[error("has more than {SECRET_FILE_BYTES_MAX} bytes")]
     TooLong,
-    /// All users can read or write the file, and it is not on a read-only mount.
+    /// All users can write the file, or they can read it and it is not on a read-only mount.
     #[error("is accessible to all users (mode {mode:04o})")]
     OpenToAll {
         /// The permission bits of the file.
@@ -288,10 +288,13 @@ impl Access {
         self.mode & (Self::OTHERS_READ | Self::OTHERS_WRITE) != 0
     }
 
-    /// Refuses a key file that all users can access, unless a read-only mount prevents the operator from
-    /// changing its mode.
+    /// Refuses a key file that all users can access. A world-readable file on a read-only mount is exempt,
+    /// because the operator may be unable to change its mode.
+    ///
+    /// A world-writable file is never exempt. The mount may be read-only for this process alone, as under
+    /// systemd's `ProtectSystem=`, while other users can still replace the key.
     fn check_key_file(self) -> Result<(), SecretFileError> {
-        if self.is_world_accessible() && !self.read_only_mount {
+        if self.is_world_writable() || (self.is_world_accessible() && !self.read_only_mount) {
             return Err(SecretFileError::OpenToAll { mode: self.mode });
         }
         Ok(())
@@ -414,7 +417,19 @@ mod tests {
             assert!(read_only.check_key_file().is_ok());
             let warning = read_only.remarks(Path::new("key"))[0].to_string();
             assert!(warning.contains(&format!("(mode {mode:04o}); the mount is read-only")), "{warning}");
-            assert!(!warning.contains("chmod"), "{warning}");
+            assert!(warning.contains("chmod g-w,o= on the source file"), "{warning}");
+            assert!(warning.contains("defaultMode"), "{warning}");
+        }
+    }
+
+    #[test]
+    fn a_world_writable_key_is_refused_on_any_mount() {
+        for mode in [0o602, 0o622, 0o646, 0o666, 0o777] {
+            for read_only_mount in [false, true] {
+                let access = Access { mode, foreign_owner: None, read_only_mount };
+                let result = access.check_key_file();
+                assert!(matches!(result, Err(SecretFileError::OpenToAll { .. })), "{access:?}");
+            }
         }
     }
 

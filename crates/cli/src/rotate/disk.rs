@@ -9,6 +9,9 @@ use std::path::Path;
 use replink_transport::config::{CONFIG_FILE_BYTES_MAX, open_file};
 use zeroize::Zeroizing;
 
+/// The widest mode that a hint suggests for a key: the owner reads and writes, and the group reads.
+const KEY_MODE_MAX: u32 = 0o640;
+
 /// Reads a configuration file, which must be a regular file within the size limit.
 pub(super) fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     // Reserve enough up front: a reallocation would leave a copy of an inline secret behind.
@@ -71,8 +74,10 @@ pub(super) fn replace(path: &Path, before: &str, after: &str) -> io::Result<()> 
     File::open(directory)?.sync_all()
 }
 
-/// Checks that every user who can read `old` can also read `new`. Otherwise a replica that runs as a
-/// different user than this command could neither reload nor restart.
+/// Checks that the owner, group and ACL that give access to `old` also give access to `new`. Otherwise a
+/// replica that runs as a different user than this command could neither reload nor restart.
+///
+/// The commands in the error never grant more than [`KEY_MODE_MAX`], however open `old` is.
 pub(super) fn check_readers(old: &Path, new: &Path) -> Result<(), String> {
     let metadata = |path: &Path| fs::metadata(path).map_err(|error| format!("{}: {error}", path.display()));
     let (before, after) = (metadata(old)?, metadata(new)?);
@@ -84,16 +89,22 @@ pub(super) fn check_readers(old: &Path, new: &Path) -> Result<(), String> {
         return Ok(());
     }
     let (old, new) = (old.display(), new.display());
-    // With an ACL, the group bits of the mode are its mask. `chmod --reference` would grant them to the
-    // group.
-    let copy_mode = if had_acl {
-        format!("getfacl {old} | setfacl --set-file=- {new}")
+    // With an ACL, the group bits of the mode are its mask. `chmod` alone would grant them to the group.
+    let set_mode = if had_acl {
+        // One `setfacl` call applies both changes at once, so the key is never open in between.
+        let mask = if group_reads(&before) { 'r' } else { '-' };
+        format!("getfacl {old} | setfacl --set-file=- -m mask::{mask},other::- {new}")
     } else {
-        format!("chmod --reference={old} {new}")
+        format!("chmod {:o} {new}", before.mode() & KEY_MODE_MAX)
+    };
+    let other_user = if before.mode() & 0o004 == 0 {
+        ""
+    } else {
+        "; a key must not be world-readable, so also check that the replica runs as that owner or in that group"
     };
     Err(format!(
-        "{new} is not readable by every user who can read {old}; give it the same owner and permissions: \
-         chown --reference={old} {new} && {copy_mode}"
+        "{new} is not readable by the owner, group or ACL entries that can read {old}; run: \
+         chown --reference={old} {new} && {set_mode}{other_user}"
     ))
 }
 
@@ -115,6 +126,22 @@ mod tests {
         file.as_file().set_len(1 << 32).unwrap();
         assert!(read_text(file.path()).unwrap_err().to_string().contains("more than"));
         assert!(read_text(Path::new("/dev/zero")).is_err());
+    }
+
+    #[test]
+    fn suggested_mode_never_opens_the_new_key() {
+        for mode in [0o640, 0o644, 0o660, 0o666, 0o755, 0o444] {
+            let [old, new] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+            fs::set_permissions(&old, Permissions::from_mode(mode)).unwrap();
+            let problem = check_readers(old.path(), new.path()).unwrap_err();
+            let expected = if mode == 0o444 { 0o440 } else { 0o640 };
+            assert!(
+                problem.contains(&format!("&& chmod {expected:o} {}", new.path().display())),
+                "{problem}"
+            );
+            fs::set_permissions(&new, Permissions::from_mode(expected)).unwrap();
+            assert_eq!(check_readers(old.path(), new.path()), Ok(()));
+        }
     }
 
     #[test]

@@ -63,7 +63,7 @@ fn value(file: &File, name: &[u8]) -> Result<Vec<u8>, Errno> {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::os::unix::fs::MetadataExt;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
     use rustix::fs::setxattr;
 
@@ -123,6 +123,10 @@ mod tests {
         if set(old.path(), ACL, &acl()) {
             let problem = check_readers(old.path(), new.path()).unwrap_err();
             assert!(problem.contains("setfacl") && !problem.contains("chmod"), "{problem}");
+            // The old file's mask and its rights for other users are not copied.
+            fs::set_permissions(&old, PermissionsExt::from_mode(0o666)).unwrap();
+            let problem = check_readers(old.path(), new.path()).unwrap_err();
+            assert!(problem.contains("setfacl --set-file=- -m mask::r,other::- "), "{problem}");
             set(new.path(), ACL, &acl());
             assert_eq!(check_readers(old.path(), new.path()), Ok(()));
         }

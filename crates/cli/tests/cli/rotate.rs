@@ -358,7 +358,7 @@ fn invalid_rotation_is_reported_and_changes_nothing() {
     for (auth, key, problem) in [
         (old, "missing.key", "missing.key"),
         (old, "short.key", "a secret of 5 bytes"),
-        ("shared_secret_file = \"group.key\"", "new.key", "chmod --reference="),
+        ("shared_secret_file = \"group.key\"", "new.key", "&& chmod 640 "),
         ("enabled = false", "new.key", "no secret to rotate"),
         ("", "new.key", "has no secret"),
         ("nonsense = 1", "new.key", "nonsense"),
@@ -373,8 +373,10 @@ fn invalid_rotation_is_reported_and_changes_nothing() {
     }
     // With an inline secret, the configuration file's mode determines who can read the key.
     let config = cluster.write_config_of(0, &inline, "");
-    fs::set_permissions(&config, Permissions::from_mode(0o640)).unwrap();
-    assert_code(&rotate(&config, "new.key"), 1, "chmod --reference=");
+    for mode in [0o640, 0o644] {
+        fs::set_permissions(&config, Permissions::from_mode(mode)).unwrap();
+        assert_code(&rotate(&config, "new.key"), 1, "&& chmod 640 ");
+    }
 }
 
 /// Returns a rotation of the one-replica cluster in `config` to `key`.

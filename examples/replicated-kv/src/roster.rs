@@ -8,24 +8,18 @@
 //! `search`).
 
 use std::collections::{BTreeMap, HashSet};
-use std::fmt::Write as _;
 use std::future::pending;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use openraft::BasicNode;
-use replink_transport::config::{
-    Address, CONFIG_FILE_BYTES_MAX, Config, ConfigErrors, DriverChoice, NodeConfig, SecretSource, Sources,
-    SystemSources, open_file,
-};
+use replink_transport::config::{Address, Config, DriverChoice, NodeConfig, SystemSources};
 use replink_transport::frame::ReplicaId;
 use replink_transport::mesh::Role;
 use replink_transport::node::{Handle, ReloadError};
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
-use zeroize::Zeroizing;
 
 use crate::address::canonical_address;
 use crate::search::{ExtraPeers, LEADERLESS_TIMEOUT, Search};
@@ -185,7 +179,13 @@ pub(crate) fn check(path: &Path) -> Result<String, RosterError> {
 /// Loads the file, using `nodes` as its roster if it has none, and checks the settings that the store depends
 /// on.
 fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
-    let config = Config::load(path).or_else(|errors| read_with_roster(path, nodes, &errors))?;
+    let config = Config::load_with_default_nodes(path, &SystemSources, nodes).map_err(|errors| {
+        if nodes.is_empty() && errors.iter().all(|error| error.key == "cluster.nodes") {
+            RosterError::NoSeed { file: path.display().to_string() }
+        } else {
+            RosterError::Config(errors.to_string())
+        }
+    })?;
     if config.link.max_frame_size < FRAME_SIZE_MIN {
         return Err(RosterError::SmallFrames { file: path.display().to_string() });
     }
@@ -193,47 +193,6 @@ fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
         return Err(RosterError::Driver { file: path.display().to_string() });
     }
     Ok(config)
-}
-
-/// Loads a file that failed with `errors` again, with `nodes` appended, if only its roster was missing.
-fn read_with_roster(path: &Path, nodes: &[NodeConfig], errors: &ConfigErrors) -> Result<Config, RosterError> {
-    let file = || path.display().to_string();
-    let lacks_roster = errors.iter().all(|error| error.key == "cluster.nodes");
-    if !lacks_roster {
-        return Err(RosterError::Config(errors.to_string()));
-    }
-    if nodes.is_empty() {
-        return Err(RosterError::NoSeed { file: file() });
-    }
-    let mut roster = String::new();
-    for NodeConfig { id, address, .. } in nodes {
-        // An address contains no characters that need escaping in a TOML string.
-        let _ = write!(roster, "\n[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\n");
-    }
-    let text = read_with_spare_capacity(path, roster.len());
-    let mut text = text.map_err(|error| RosterError::Config(format!("{}: {error}", file())))?;
-    text.push_str(&roster);
-    let mut config = Config::parse(&text, path, &SystemSources)
-        .map_err(|errors| RosterError::Config(errors.to_string()))?;
-    // `Config::parse` sees only text, so add the warnings that `Config::load` gives about a secret in the file.
-    if matches!(config.auth.secret_source, Some(SecretSource::Inline)) {
-        config.auth.secret_remarks.extend(SystemSources.file_permissions(path));
-    }
-    Ok(config)
-}
-
-/// Reads a file into a string with `spare` bytes of extra capacity. The file may hold a secret, and a
-/// reallocation would leave an unwiped copy of it in memory.
-fn read_with_spare_capacity(path: &Path, spare: usize) -> io::Result<Zeroizing<String>> {
-    let file = open_file(path)?;
-    let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-    // `Config::load` has checked the size, but the file may have been replaced since.
-    if length > CONFIG_FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("the file is larger than {CONFIG_FILE_BYTES_MAX} bytes")));
-    }
-    let mut text = Zeroizing::new(String::with_capacity(length + spare + 1));
-    file.take(length as u64).read_to_string(&mut text)?;
-    Ok(text)
 }
 
 /// Reloads the node's roster whenever the Raft membership changes, and rereads the file on each message from
@@ -479,6 +438,28 @@ mod tests {
             let warnings = &config.auth.secret_remarks;
             let warns = warnings.iter().any(|warning| warning.to_string().contains(&format!("{mode:04o}")));
             assert_eq!(warns, is_warned_about, "{warnings:?}");
+        }
+    }
+
+    #[test]
+    fn file_without_a_roster_gets_the_same_permission_warnings() {
+        let accepted = format!("accept_secrets = [\"{}\"]\n", "k".repeat(32));
+        for (auth, file_mode, directory_mode, expected) in [
+            (accepted.as_str(), 0o644, 0o700, "readable by all users"),
+            (&accepted, 0o666, 0o700, "readable and writable by all users"),
+            (&accepted, 0o600, 0o777, "cluster.toml; run chmod o-w"),
+            ("", 0o666, 0o700, "could disable authentication"),
+        ] {
+            let (directory, path) = file("");
+            std::fs::set_permissions(&path, PermissionsExt::from_mode(file_mode)).unwrap();
+            std::fs::set_permissions(&directory, PermissionsExt::from_mode(directory_mode)).unwrap();
+            let [with_roster, without] = [NODES, ""].map(|nodes| {
+                std::fs::write(&path, text("", &format!("{auth}{nodes}"))).unwrap();
+                let (config, _) = Roster::new(path.clone(), ReplicaId(1)).load(&members(&[0, 1])).unwrap();
+                config.auth.secret_remarks
+            });
+            assert!(without.iter().any(|warning| warning.to_string().contains(expected)), "{without:?}");
+            assert_eq!(without, with_roster);
         }
     }
 

@@ -135,19 +135,35 @@ impl Config {
     ///
     /// Returns all errors found; see [`ConfigErrors`].
     pub fn load_with(path: impl AsRef<Path>, sources: &dyn Sources) -> Result<Self, ConfigErrors> {
+        Self::load_with_default_nodes(path, sources, &[])
+    }
+
+    /// Like [`Self::load_with`], but uses `nodes` as the roster if the file has no `cluster.nodes`. This is for
+    /// embedders that keep the membership in their own log.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors found; see [`ConfigErrors`]. If `nodes` is empty, the file must have a roster.
+    pub fn load_with_default_nodes(
+        path: impl AsRef<Path>,
+        sources: &dyn Sources,
+        nodes: &[NodeConfig],
+    ) -> Result<Self, ConfigErrors> {
         let path = path.as_ref();
         let (text, access) = sources::read_config_file(path)?;
-        parse_with(sources::as_text(path, &text)?, path, |root| read(root, path, sources, Some(access)))
+        parse_with(sources::as_text(path, &text)?, path, |root| {
+            read(root, path, sources, Some(access), nodes)
+        })
     }
 
     /// Parses `text` as the content of the file at `path`. All access to files and to the environment goes
-    /// through `sources`.
+    /// through `sources`. Unlike [`Self::load`], this does not check the permissions of `path` itself.
     ///
     /// # Errors
     ///
     /// Returns all errors found; see [`ConfigErrors`].
     pub fn parse(text: &str, path: &Path, sources: &dyn Sources) -> Result<Self, ConfigErrors> {
-        parse_with(text, path, |root| read(root, path, sources, None))
+        parse_with(text, path, |root| read(root, path, sources, None, &[]))
     }
 
     /// Returns the roster entry of replica `id`.
@@ -359,8 +375,14 @@ fn parse_with<T>(
 }
 
 /// Reads the whole configuration. `access` is the file's mode and owner, or `None` if the caller supplied the
-/// text.
-fn read(root: &Table<'_>, path: &Path, sources: &dyn Sources, access: Option<Access>) -> Option<Config> {
+/// text. `default_nodes`, unless empty, stands in for a missing roster.
+fn read(
+    root: &Table<'_>,
+    path: &Path,
+    sources: &dyn Sources,
+    access: Option<Access>,
+    default_nodes: &[NodeConfig],
+) -> Option<Config> {
     let cluster = read_cluster(root)?;
     let id = |entry: reader::Entry<'_>| entry.integer(&integer_hint(0, u8::MAX));
     let drafts = ConfigDraft {
@@ -376,7 +398,11 @@ fn read(root: &Table<'_>, path: &Path, sources: &dyn Sources, access: Option<Acc
             .and_then(|entry| entry.parse_string(units::RELEASES_HINT, units::releases)),
         auth: auth::read(&cluster.table("auth", &keys::AUTH), &ConfigFile { path, access }, sources),
         link: link::read(&cluster.table("link", &keys::LINK)),
-        nodes: nodes::read(&cluster),
+        nodes: if default_nodes.is_empty() || cluster.entry("nodes").is_some() {
+            nodes::read(&cluster)
+        } else {
+            default_nodes.iter().map(NodeDraft::from).collect()
+        },
     };
     drafts.resolve(Some(path), sources, &root.reporter())
 }

@@ -5,7 +5,8 @@
 //!
 //! The command keeps no state of its own. It reads the progress from the files and from the replicas'
 //! metrics, so it resumes a rotation that was interrupted or begun by hand. If a replica refuses a step, the
-//! command restores that replica's file.
+//! command restores that replica's file. If it cannot tell which file that is, it restores all files that it
+//! could not match to a replica.
 
 mod config_file;
 mod credentials;
@@ -79,9 +80,9 @@ struct Rotation {
 struct Member {
     id: ReplicaId,
     url: MetricsUrl,
-    /// The index of its configuration in `Rotation::files`, or `None` if this run does not have its file.
+    /// The index of its configuration in `Rotation::files`, or `None` if no file could be matched to it.
     file: Option<usize>,
-    /// Set from the edit of its file until its metrics show the new stage.
+    /// Set from the edit of a file that it may read until its metrics show the new stage.
     pending: Option<PendingReload>,
 }
 
@@ -226,12 +227,7 @@ impl Rotation {
             Stage::New => "step 2 of 2: accept no other key",
             Stage::Old | Stage::Both => "step 1 of 2: offer the new key, and still accept the old one",
         });
-        // Files that no replica claims may be copies for other machines.
-        for file in 0..self.files.len() {
-            if self.members.iter().all(|member| member.file != Some(file)) {
-                self.edit(file, stage)?;
-            }
-        }
+        self.edit_unmatched_files(stage)?;
         // Step 1 leaves existing links alone, so all replicas can take it at once. Step 2 and restarts
         // replace links, so each replica must have its links back before the next one starts, on any machine.
         let replaces_links = stage == Stage::New || self.files.iter().any(|file| file.is_credential);
@@ -244,6 +240,38 @@ impl Rotation {
             }
         }
         self.wait_for_all(stage, Until::Loaded)
+    }
+
+    /// Returns the files that could not be matched to a replica. They may be copies for other machines, or
+    /// belong to a replica whose process this command cannot see.
+    fn unmatched_files(&self) -> Vec<usize> {
+        let is_unmatched = |&file: &usize| self.members.iter().all(|member| member.file != Some(file));
+        (0..self.files.len()).filter(is_unmatched).collect()
+    }
+
+    /// Returns the files that `member` may be reading: its own, or else all unmatched ones.
+    fn possible_files(&self, member: &Member) -> Vec<usize> {
+        member.file.map_or_else(|| self.unmatched_files(), |file| vec![file])
+    }
+
+    /// Edits the unmatched files, and watches every replica without a file for a refusal.
+    fn edit_unmatched_files(&mut self, stage: Stage) -> Result<(), Blocker> {
+        let files = self.unmatched_files();
+        if files.is_empty() {
+            return Ok(());
+        }
+        // Scrape before the edit: a replica that watches its file could refuse it immediately.
+        let mut behind = Vec::new();
+        for (index, member) in self.members.iter().enumerate().filter(|(_, member)| member.file.is_none()) {
+            let replica = Replica::scrape(&member.url)?;
+            if replica.config_blocker(stage, self.new).is_some() {
+                behind.push((index, replica.failed_reloads()));
+            }
+        }
+        for (member, failed_before) in behind {
+            self.members[member].pending = Some(PendingReload { stage, failed_before, is_signalled: false });
+        }
+        files.into_iter().try_for_each(|file| self.edit(file, stage))
     }
 
     fn edit(&mut self, file: usize, stage: Stage) -> Result<(), Blocker> {
@@ -289,7 +317,7 @@ impl Rotation {
         (0..self.members.len()).try_for_each(|member| self.wait_for(member, stage, until, self.wait))
     }
 
-    /// Polls a replica until the condition holds. Fails after `timeout`, or at once if the replica refuses
+    /// Polls a replica until the condition holds. Fails after `timeout`, or at once if any replica refuses
     /// its file.
     fn wait_for(
         &mut self,
@@ -300,6 +328,12 @@ impl Rotation {
     ) -> Result<(), Blocker> {
         let (started, mut printed) = (Instant::now(), None);
         while let Some(blocker) = self.poll(member, stage, until)? {
+            // The operator may reload the replicas in any order.
+            for other in 0..self.members.len() {
+                if other != member && self.members[other].pending.is_some() {
+                    self.poll(other, stage, Until::Loaded)?;
+                }
+            }
             if started.elapsed() >= timeout {
                 return Err(blocker);
             }
@@ -316,27 +350,27 @@ impl Rotation {
     /// Scrapes a replica once. Returns a blocker that waiting may resolve, or an error if it refused its
     /// file.
     fn poll(&mut self, member: usize, stage: Stage, until: Until) -> Result<Option<Blocker>, Blocker> {
-        let member = &mut self.members[member];
-        let replica = match Replica::scrape(&member.url) {
+        let replica = match Replica::scrape(&self.members[member].url) {
             Ok(replica) => replica,
             Err(blocker) => return Ok(Some(blocker)),
         };
         let Some(blocker) = replica.config_blocker(stage, self.new) else {
-            member.pending = None;
+            self.members[member].pending = None;
             return Ok(replica.link_blocker(stage, self.new).filter(|_| until == Until::Linked));
         };
-        match (member.pending, member.file) {
-            (Some(pending), Some(file)) if replica.failed_reloads() > pending.failed_before => {
-                let (id, path) = (member.id, self.files[file].path.display());
-                let problem = format!("replica {id} refused {path} and keeps its previous configuration");
-                Err(Blocker::new(problem, "The replica's log has the reason. Fix that."))
-            }
-            _ => Ok(Some(blocker)),
+        let member = &self.members[member];
+        if member.pending.is_none_or(|pending| replica.failed_reloads() <= pending.failed_before) {
+            return Ok(Some(blocker));
         }
+        let refused = member
+            .file
+            .map_or_else(|| "a reload".to_owned(), |file| self.files[file].path.display().to_string());
+        let problem = format!("replica {} refused {refused} and keeps its previous configuration", member.id);
+        Err(Blocker::new(problem, "The replica's log has the reason. Fix that."))
     }
 
-    /// Undoes the last step in the file of each replica that failed to load it, so that the replica can still
-    /// be restarted. Returns one message per file.
+    /// Undoes the last step in the possible files of each replica that failed to load it, so that the replica
+    /// can still be restarted. Returns one message per file.
     ///
     /// A replica has failed if it refused the file, ignored SIGHUP, or is no longer reachable. The file of a
     /// replica that is only waiting for the operator stays as it is.
@@ -348,7 +382,7 @@ impl Rotation {
                 && (pending.is_signalled || replica.failed_reloads() > pending.failed_before)
         };
         let refused: BTreeSet<_> =
-            self.members.iter().filter(has_failed).filter_map(|member| member.file).collect();
+            self.members.iter().filter(has_failed).flat_map(|member| self.possible_files(member)).collect();
         refused.into_iter().map(|file| self.restore(file)).collect()
     }
 

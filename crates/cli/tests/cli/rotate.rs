@@ -442,6 +442,32 @@ fn file_is_restored_when_a_manual_reload_or_restart_fails() {
     }
 }
 
+/// The file names no replica and the metrics name no process, so `rotate` cannot match the two. Replica 0 is
+/// never reloaded, which must not delay the reaction to replica 1.
+#[test]
+fn unmatched_file_is_restored_only_if_a_replica_refuses_it() {
+    for (failed_after_edit, wait, expected) in [(3, "300", "replica 1 refused"), (2, "0.3", "does not offer")]
+    {
+        let cluster = Cluster::of(free_addresses(2));
+        cluster.write_secret("new.key", OTHER_SECRET);
+        cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
+        let (config, metrics) = (cluster.config(), free_addresses(2));
+        let before = fs::read_to_string(&config).unwrap();
+        serve_page(metrics[0], || "replink_build_info{replica=\"0\"} 1\n".to_owned());
+        let watched = config.clone();
+        serve_page(metrics[1], move || {
+            let is_edited = fs::read_to_string(&watched).unwrap_or_default().contains("new.key");
+            let failed = if is_edited { failed_after_edit } else { 2 };
+            format!(
+                "replink_build_info{{replica=\"1\"}} 1\nreplink_reloads_total{{result=\"failed\"}} {failed}\n"
+            )
+        });
+        let mut command = rotation(&config, &cluster.path("new.key"), &metrics[0].to_string());
+        assert_code(&finish(command.arg(metrics[1].to_string()).args(["--wait", wait])), 4, expected);
+        assert_eq!(fs::read_to_string(&config).unwrap() == before, failed_after_edit > 2, "{expected}");
+    }
+}
+
 #[test]
 fn replicas_that_share_a_restored_file_return_to_it() {
     let cluster = Cluster::of(free_addresses(2));

@@ -87,7 +87,7 @@ enum SendState {
     Finished {
         until: Instant,
     },
-    /// Writing has failed. The peer's frames are still delivered until `until`.
+    /// Writing has failed. The stream is still read until `until`, and every frame that was read is delivered.
     Failed {
         kind: io::ErrorKind,
         until: Instant,
@@ -509,7 +509,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
     ///
     /// # Errors
     ///
-    /// Returns a [`LinkEnd`] when there are no more frames. Later calls return [`LinkEnd::Over`].
+    /// Returns a [`LinkEnd`] when there are no more frames. Later calls return [`LinkEnd::Over`]. After a write
+    /// error, the link reads for at most [`LINGER_TIME_MAX`] more, and delivers all frames that it has read
+    /// before it ends.
     pub async fn receive(&mut self) -> Result<Admitted<'_>, LinkEnd> {
         poll_fn(|context| self.poll_frame(context)).await?;
         match self.inbound.take() {
@@ -566,13 +568,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Result<(), LinkEnd>> {
         let mut reads = 0;
         loop {
-            match self.receive_state {
+            let is_late = match self.receive_state {
                 ReceiveState::Open => {
-                    if let Some(until) = self.send_state.deadline()
-                        && self.is_past_deadline(until)
-                    {
-                        return self.end(self.timeout_reason());
-                    }
+                    self.send_state.deadline().is_some_and(|until| self.is_past_deadline(until))
                 }
                 ReceiveState::Left { reason, until, .. } => {
                     ready!(self.poll_goodbye_sent(until, context));
@@ -584,6 +582,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
                     return self.end(error.into());
                 }
                 ReceiveState::Ended => return Poll::Ready(Err(LinkEnd::Over)),
+            };
+            // After a write error the deadline only stops reading. Buffered frames, which may end with the
+            // peer's goodbye, are still delivered.
+            if is_late && !matches!(self.send_state, SendState::Failed { .. }) {
+                return self.end(self.timeout_reason());
             }
             match self.inbound.find() {
                 Ok(Some(Found::Frame(_))) => {
@@ -595,6 +598,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
                     return Poll::Ready(Ok(()));
                 }
                 Ok(Some(Found::Control)) => self.handle_control(),
+                Ok(None) if is_late => return self.end(self.timeout_reason()),
                 Ok(None) if reads == READS_BEFORE_YIELD => {
                     context.waker().wake_by_ref();
                     let end = ready!(self.poll_idle(context));
@@ -619,7 +623,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
         }
     }
 
-    /// Returns whether a closing link, whose deadline is `until`, must stop delivering frames (C-3).
+    /// Returns whether a closing link, whose deadline is `until`, must stop receiving (C-3).
     ///
     /// A caller that only starts to receive after the deadline gets [`LINGER_TIME_MAX`] to take what has
     /// already arrived, which may include the peer's goodbye.

@@ -12,10 +12,11 @@ use replink_tests::links::{ACCEPTOR, AUTH};
 use replink_tokio::{FramedLink, LinkEnd, SendFailure, accept, connect};
 use replink_transport::exchange::{AcceptFailure, LINGER_TIME_MAX, StreamError};
 use replink_transport::frame::{GoodbyeReason, ReplicaId};
+use replink_transport::memory::BLOCK_SIZE;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::{SILENT, endpoint, frame, linked, run, run_paused};
+use crate::support::{SILENT, arrived, endpoint, frame, linked, run, run_paused};
 
 /// The `heartbeat_timeout` in [`SETTINGS`], which also bounds a graceful close.
 const TIMEOUT: Duration = Duration::from_millis(200);
@@ -180,8 +181,40 @@ fn failed_write_ends_the_link_while_the_peer_keeps_sending() {
         near.stream().faults().broken_writes = true;
         let (header, body) = frame(0, 10);
         assert!(near.send(&header, body).await.is_err());
-        let end = consume_slowly(&mut near, LINGER_TIME_MAX).await;
+        // Reading stops at the deadline. The frames in the receive buffer then take a millisecond each.
+        let buffered = Duration::from_millis(BLOCK_SIZE as u64 / 1000);
+        let end = consume_slowly(&mut near, LINGER_TIME_MAX + buffered).await;
         assert!(matches!(&end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::BrokenPipe), "{end:?}");
+    });
+}
+
+#[test]
+fn buffered_frames_are_delivered_long_after_a_failed_write() {
+    run_paused(|| async {
+        for sends_goodbye in [false, true] {
+            let (mut near, mut far) = faulty_link(1 << 20).await;
+            for view in 0..5 {
+                let (header, body) = frame(view, 10);
+                far.queue(&header, body).unwrap();
+            }
+            if sends_goodbye {
+                far.leave(GoodbyeReason::OPERATOR);
+            }
+            far.flush().await.unwrap();
+            near.stream().faults().broken_writes = true;
+            let (header, body) = frame(0, 10);
+            assert!(near.send(&header, body).await.is_err());
+            // The first read buffers everything.
+            for view in 0..5 {
+                assert_eq!(near.receive().await.unwrap().into_owned(), arrived(view, 10));
+                sleep(2 * LINGER_TIME_MAX).await;
+            }
+            match near.receive().await.map(drop).unwrap_err() {
+                LinkEnd::Left(GoodbyeReason::OPERATOR) if sends_goodbye => {}
+                LinkEnd::Io(error) if !sends_goodbye => assert_eq!(error.kind(), io::ErrorKind::BrokenPipe),
+                end => panic!("unexpected end: {end:?}"),
+            }
+        }
     });
 }
 

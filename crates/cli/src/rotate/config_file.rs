@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replink_transport::config::{Config, SecretSource};
+use replink_transport::config::{Config, SecretRemark, SecretSource};
 use replink_transport::frame::KeyId;
 use zeroize::Zeroizing;
 
@@ -34,6 +34,8 @@ pub(super) struct ConfigFile {
     key_name: String,
     /// The ID of the new key.
     pub(super) new: KeyId,
+    /// The warnings about the new key and its file.
+    pub(super) key_warnings: Vec<SecretRemark>,
     /// Whether the keys are systemd credentials. Those are fixed at startup, so the replica needs a restart.
     pub(super) is_credential: bool,
     credentials: Credentials<'static>,
@@ -75,17 +77,34 @@ impl ConfigFile {
         }
         let key_name = credential.or_else(|| key_name(&key_file, path));
         let key_name = key_name.ok_or_else(|| problem(&key_file, "the path is not valid UTF-8"))?;
-        // Try step 1 in memory. That validates the new key and yields its ID.
-        let next = edit::offer(&text, &key_name).map_err(|error| problem(path, error))?;
-        let next = Config::parse(&next, path, &credentials).map_err(|errors| {
-            let context = format!("with {key_name} as cluster.auth.shared_secret_file:");
-            Text::line(context).then(&describe(&errors))
-        })?;
+        // Try both steps in memory. That validates the new key and yields its ID.
+        let parse = |text: &str| {
+            Config::parse(text, path, &credentials).map_err(|errors| {
+                let context = format!("with {key_name} as cluster.auth.shared_secret_file:");
+                Text::line(context).then(&describe(&errors))
+            })
+        };
+        let both = edit::offer(&text, &key_name).map_err(|error| problem(path, error))?;
+        parse(&both)?;
+        let rotated = parse(&edit::accept_no_other(&both, &[]).map_err(|error| problem(path, error))?)?;
+        // `rotated` has no other key, so all its warnings are about the new one.
+        for warning in &rotated.auth.secret_remarks {
+            if let SecretRemark::Placeholder { kind, .. } = warning {
+                return Err(problem(
+                    new_key,
+                    format_args!(
+                        "its content looks like {kind}, which others could see or guess; create the new key \
+                         with replink keygen"
+                    ),
+                ));
+            }
+        }
         Ok(Self {
             path: path.to_owned(),
             key_file,
             key_name,
-            new: offered(&next).ok_or_else(|| problem(path, "the new key can't be read"))?,
+            new: offered(&rotated).ok_or_else(|| problem(path, "the new key can't be read"))?,
+            key_warnings: rotated.auth.secret_remarks,
             is_credential,
             credentials,
             empty_lists: edit::empty_lists(&text),

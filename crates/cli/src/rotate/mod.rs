@@ -139,6 +139,11 @@ impl Rotation {
     }
 
     fn run(&mut self, urls: &[MetricsUrl]) -> Result<(), Blocker> {
+        let warnings: BTreeSet<_> =
+            self.files.iter().flat_map(|file| &file.key_warnings).map(ToString::to_string).collect();
+        for warning in warnings {
+            self.print(format!("warning: {warning}"));
+        }
         let mut was_done = self.files.iter().all(|file| file.stage() == Stage::New);
         for url in urls {
             let replica = Replica::scrape(url)?;

@@ -21,6 +21,7 @@ use replink_transport::config::Config;
 use replink_transport::frame::KeyId;
 
 const OLD: &str = "shared_secret_file = \"cluster.key\" # the key\naccept_secret_files = []";
+const PLACEHOLDER: &[u8] = b"${REPLINK_CLUSTER_AUTH_SHARED_SECRET}";
 const GONE: &str = "If a replica is gone for good, remove it from cluster.nodes";
 const LINK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"";
 
@@ -347,6 +348,7 @@ fn invalid_rotation_is_reported_and_changes_nothing() {
     let cluster = Cluster::new("", "");
     cluster.write_secret("new.key", OTHER_SECRET);
     cluster.write_secret("short.key", b"short");
+    cluster.write_secret("variable.key", PLACEHOLDER);
     cluster.write_secret("group.key", SECRET);
     fs::set_permissions(cluster.path("group.key"), Permissions::from_mode(0o640)).unwrap();
     let inline = format!("shared_secret = \"{}\"", std::str::from_utf8(SECRET).unwrap());
@@ -358,6 +360,7 @@ fn invalid_rotation_is_reported_and_changes_nothing() {
     for (auth, key, problem) in [
         (old, "missing.key", "missing.key"),
         (old, "short.key", "a secret of 5 bytes"),
+        (old, "variable.key", "variable.key: its content looks like an unexpanded variable"),
         ("shared_secret_file = \"group.key\"", "new.key", "&& chmod 640 "),
         ("enabled = false", "new.key", "no secret to rotate"),
         ("", "new.key", "has no secret"),
@@ -384,6 +387,22 @@ fn rotation(config: &Path, key: &Path, metrics: &str) -> Command {
     let mut command = replink();
     command.arg("rotate").arg("--config").arg(config).arg("--new-key").arg(key).args(["--metrics", metrics]);
     command
+}
+
+/// The old key is a placeholder, which must not prevent its replacement.
+#[test]
+fn warnings_about_the_new_key_are_printed_before_step_1() {
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_secret("cluster.key", PLACEHOLDER);
+    cluster.write_secret("new.key", &[OTHER_SECRET, b" "].concat());
+    cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
+    let (config, metrics) = (cluster.config(), free_addresses(1)[0].to_string());
+    let _serve = Running::serve(&config, 0, &["--metrics", &metrics]);
+    let rotated = finish(&mut rotation(&config, &cluster.path("new.key"), &metrics));
+    assert_code(&rotated, 0, "done");
+    let (before_step_1, _) = rotated.stdout.split_once("step 1 of 2").unwrap();
+    assert!(before_step_1.contains("new.key ends with a space"), "{before_step_1}");
+    assert_eq!(rotated.stdout.matches("warning: ").count(), 1, "{}", rotated.stdout);
 }
 
 #[test]

@@ -42,6 +42,7 @@ use replink_transport::config::SECRET_VARIABLE;
 use arguments::{Arguments, Command, LogFormat};
 use exit::fail;
 use log::LevelFilter;
+use output::Text;
 
 /// How long a finished command waits for its log to be written.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,7 +53,7 @@ fn main() -> ExitCode {
     if let Err(error) = signals::emulate_default_actions() {
         return fail(format_args!("can't listen for signals: {error}"));
     }
-    let arguments = match Arguments::try_parse() {
+    let arguments = match Arguments::try_parse().map_err(escape_arguments) {
         Ok(arguments) => arguments,
         Err(error) => {
             let printed = error.print();
@@ -88,6 +89,20 @@ fn main() -> ExitCode {
         output.flush(flush_timeout);
     }
     code
+}
+
+/// Returns `error` with the control characters escaped in any argument that it quotes.
+///
+/// clap mixes the arguments with newlines and colours of its own, so its output cannot be escaped afterwards.
+/// This parses escaped arguments instead, and falls back to a message that quotes none.
+fn escape_arguments(error: clap::Error) -> clap::Error {
+    let arguments: Vec<_> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
+    if !arguments.iter().any(|text| text.contains(output::is_control)) {
+        return error;
+    }
+    let escaped = arguments.iter().map(|text| Text::line(text).to_string());
+    let same = Arguments::try_parse_from(escaped).err().filter(|escaped| escaped.kind() == error.kind());
+    same.unwrap_or_else(|| clap::Error::new(error.kind()))
 }
 
 fn run(command: Command) -> ExitCode {

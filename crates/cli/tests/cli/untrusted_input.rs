@@ -67,6 +67,17 @@ fn control_characters_in_a_path_are_escaped_by_every_command() {
 }
 
 #[test]
+fn control_characters_in_a_usage_error_are_escaped() {
+    let flag = format!("--{HOSTILE}");
+    for arguments in [&[HOSTILE][..], &["check", &flag], &["probe", "--peer", HOSTILE]] {
+        let ended = finish(replink().args(arguments));
+        assert_eq!(ended.status.code(), Some(1), "{arguments:?}");
+        assert!(ended.stderr.contains(r"\u000d\u000aforged"), "{:?}", ended.stderr);
+        assert_harmless(&ended);
+    }
+}
+
+#[test]
 fn rotate_neither_prints_nor_ignores_a_link_with_a_hostile_label() {
     let cluster = Cluster::of(free_addresses(1));
     cluster.write_secret("new.key", OTHER_SECRET);

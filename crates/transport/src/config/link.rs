@@ -127,10 +127,10 @@ impl DriverChoice {
     }
 
     fn from_keyword(keyword: &str) -> Option<Self> {
-        let keyword = keyword.replace('-', "_");
+        let keyword = if keyword.eq_ignore_ascii_case("io-uring") { "io_uring" } else { keyword };
         [Self::Auto, Self::IoUring, Self::Poll]
             .into_iter()
-            .find(|driver| driver.as_str().eq_ignore_ascii_case(&keyword))
+            .find(|driver| driver.as_str().eq_ignore_ascii_case(keyword))
     }
 }
 

@@ -345,9 +345,9 @@ impl<'a> Entry<'a> {
     /// types.
     pub(super) fn describe(&self) -> Option<String> {
         match self.value.get_ref() {
-            DeValue::String(text) => Some(describe_value(text, &quoted(text))),
-            DeValue::Integer(number) => Some(describe_value(number.as_str(), number)),
-            DeValue::Float(number) => Some(describe_value(number.as_str(), number)),
+            DeValue::String(text) => Some(describe_value(text, || quoted(text))),
+            DeValue::Integer(number) => Some(describe_value(number.as_str(), || number.to_string())),
+            DeValue::Float(number) => Some(describe_value(number.as_str(), || number.to_string())),
             _ => None,
         }
     }
@@ -387,14 +387,16 @@ pub(super) fn key_text(key: &str) -> String {
     }
 }
 
-/// Formats the problem `is <shown>` for the value `text`, hiding the value if it may be a secret.
-pub(super) fn describe_value(text: &str, shown: &dyn fmt::Display) -> String {
+/// Formats the problem `is <value>`, hiding the value if it may be a secret.
+///
+/// `show` is called only for a value that is shown, because its copy of `text` is never wiped.
+pub(super) fn describe_value(text: &str, show: impl FnOnce() -> String) -> String {
     if text.is_empty() {
         "is an empty string".to_owned()
     } else if may_be_secret(text) {
         format!("is not valid ({} bytes, not shown because it may be a secret)", text.len())
     } else {
-        format!("is {shown}")
+        format!("is {}", show())
     }
 }
 
@@ -442,7 +444,7 @@ impl<'a> Reporter<'a> {
     pub(super) fn invalid_string(&self, key: &str, text: &str, hint: impl Into<String>) {
         let path = self.path(key);
         let problem = self.entry(&path).and_then(|entry| entry.describe());
-        self.report(&path, problem.unwrap_or_else(|| describe_value(text, &quoted(text))), hint.into());
+        self.report(&path, problem.unwrap_or_else(|| describe_value(text, || quoted(text))), hint.into());
     }
 
     /// Reports that `key` has an invalid number. `number` is shown if the file does not set the key.

@@ -30,6 +30,9 @@ pub fn size_text(bytes: u64) -> String {
 /// The most terms in a compound value such as `1h 30m`.
 const TERMS_MAX: usize = 8;
 
+/// The length of the longest unit name. Longer text may be a misplaced secret, so it is refused before it is copied.
+const UNIT_LEN_MAX: usize = "microseconds".len();
+
 /// The reason why a duration or a size did not parse.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum UnitError {
@@ -162,6 +165,9 @@ fn terms(text: &str) -> Result<Vec<(String, &str)>, UnitError> {
             _ => {}
         }
         let (unit, tail) = split(tail, char::is_alphabetic);
+        if unit.len() > UNIT_LEN_MAX {
+            return Err(UnitError::Invalid);
+        }
         // The added zero completes a number such as `.5`.
         terms.push((format!("0{}", number.replace('_', "")), unit));
         rest = tail;

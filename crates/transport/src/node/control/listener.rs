@@ -107,6 +107,8 @@ impl AcceptBackoff {
 /// local, such as running out of descriptors or memory.
 fn is_connection_error(error: &io::Error) -> bool {
     match error.raw_os_error() {
+        #[cfg(target_os = "linux")]
+        Some(libc::ENONET) => true,
         Some(code) => matches!(
             code,
             libc::ECONNABORTED
@@ -119,7 +121,6 @@ fn is_connection_error(error: &io::Error) -> bool {
                 | libc::ENETUNREACH
                 | libc::EHOSTDOWN
                 | libc::EHOSTUNREACH
-                | libc::ENONET
                 | libc::ETIMEDOUT
         ),
         None => matches!(

@@ -18,7 +18,7 @@ import scenarios
 from serve import Serve
 
 
-SECONDS_MAX = 50  # for the whole run; raising lets the scenarios stop the servers that they started
+SECONDS_MAX = 50  # for each scenario; raising lets the scenarios stop the servers that they started
 
 
 def too_long(*_):
@@ -39,6 +39,7 @@ def main():
     if options.replink:
         for scenario in scenarios.ALL:
             if not options.scenario or scenario.__name__ in options.scenario:
+                signal.alarm(SECONDS_MAX)
                 start = time.monotonic()
                 print(scenario.__name__, end=" ", flush=True)
                 scenario(partial(Serve, options.replink, options.loopback))

@@ -1,6 +1,6 @@
 //! Writes to stdout and stderr.
 //!
-//! One-shot commands use [`print`], which blocks until the text is written. A replica must never block on its
+//! One-shot commands use [`print()`], which blocks until the text is written. A replica must never block on its
 //! output, so it uses an [`Output`]. Both accept only [`Text`], in which control characters are escaped.
 
 mod queue;

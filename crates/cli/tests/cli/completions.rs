@@ -29,7 +29,9 @@ fn completions_are_valid_in_each_shell() {
         }
         assert!(!completions.stdout.contains("demo-replica"), "{shell} completes a hidden subcommand");
         let script = folder.path().join(shell);
-        fs::write(&script, completions.stdout).unwrap();
+        // Elvish defines its `edit:` namespace only in an interactive session.
+        let prelude = if shell == "elvish" { "var edit: = (ns [&])\n" } else { "" };
+        fs::write(&script, format!("{prelude}{}", completions.stdout)).unwrap();
         if check.is_empty() {
             continue;
         }

@@ -64,17 +64,9 @@ fn link(mailboxes: &SharedMailboxes) -> Box<OwnedLink<CountingSocket>> {
         inbound: crate::Inbound::new(receiving, limits.frame_size),
         outbound: crate::Outbound::new(sending, limits),
     };
-    let place = LinkOwner::new(LinkId(1), 0);
+    let owner = LinkOwner::new(LinkId(1), 0);
     let address = open.socket.peer_address();
-    Box::new(OwnedLink::new(
-        open,
-        address,
-        place,
-        Activity::new(0),
-        Arc::clone(mailboxes),
-        None,
-        Instant::now(),
-    ))
+    Box::new(OwnedLink::new(open, address, owner, Activity::new(0), Arc::clone(mailboxes), Instant::now()))
 }
 
 /// Queues `frames` frames and returns how many were accepted.
@@ -117,7 +109,7 @@ impl ModelShard {
                         flush(link);
                     }
                 }
-                Some(ShardCommand::Export { link, pending }) => self.export(link, owed),
+                Some(ShardCommand::Export { link, pending }) => self.export(link, pending),
                 Some(_) => unreachable!("the models send no other command"),
             }
         }

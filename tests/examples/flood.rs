@@ -24,7 +24,7 @@ use replink_tests::nodes::prepare;
 use replink_tests::process;
 use replink_tests::random::Random;
 use replink_tests::raw_peer::RawPeer;
-use replink_tests::running::Running;
+use replink_tests::shard_threads::ShardThreads;
 use replink_transport::config::Config;
 use replink_transport::node::{Event, Node, NodeOptions};
 use replink_transport::{Link, blocking};
@@ -67,7 +67,7 @@ fn node() {
     let node = Node::with_listener(config(port), NodeOptions::new(ReplicaId(2)), listener).unwrap();
     let shards = node.into_shards(1).unwrap();
     let handle = shards[0].handle();
-    let _running = Running::start(shards, |_, event| {
+    let _running = ShardThreads::start(shards, |_, event| {
         if let Event::Frame { frame, .. } = event {
             std::hint::black_box(frame.body());
         }

@@ -6,7 +6,7 @@ use std::{env, fs, thread};
 
 use socket2::{Domain, Socket, Type};
 
-use crate::skipped::{pass_on, skipped};
+use crate::skip::{pass_on, skipped};
 
 /// Holds the test's name in a child process that runs only that test.
 const VARIABLE: &str = "REPLINK_TEST_ALONE";

@@ -4,7 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::skipped::skipped;
+use crate::skip::skipped;
 
 /// The language of a test program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

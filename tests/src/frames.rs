@@ -78,7 +78,7 @@ pub fn late_reject(version: Version, status: Status) -> (Receiving, [u8; 256]) {
 }
 
 /// Send queue limits that are too large for a test to reach.
-pub const ROOMY: OutboundLimits =
+pub const LARGE_LIMITS: OutboundLimits =
     OutboundLimits { frame_size: 8 << 20, queue_frames: 1 << 20, queue_bytes: 1 << 40 };
 
 /// Builds a valid application frame with a random body, and random values in every field that the embedder

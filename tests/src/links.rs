@@ -22,7 +22,7 @@ use replink_transport::{Endpoint, GatherWrite, Inbound, Link, Outbound, OwnedFra
 use zeroize::Zeroizing;
 
 use crate::frames::plain;
-use crate::watchdog::{TEST_TIME_MAX, soon};
+use crate::watchdog::{TEST_TIME_MAX, test_deadline};
 
 /// The roster of the test cluster `orders`: the honest dialer, a second dialer, the acceptor, and a replica
 /// with a higher id. Replica 2 is deliberately absent.
@@ -89,10 +89,10 @@ pub fn shake_hands(
     thread::scope(|scope| {
         let accepting = scope.spawn(|| {
             let link = Link::new(theirs).unwrap();
-            blocking::accept(link, acceptor, Availability::Open, soon())
+            blocking::accept(link, acceptor, Availability::Open, test_deadline())
         });
         let target = DialTarget::new(acceptor.local().replica);
-        let dialed = blocking::dial(Link::new(ours).unwrap(), dialer, target, soon());
+        let dialed = blocking::dial(Link::new(ours).unwrap(), dialer, target, test_deadline());
         (dialed, accepting.join().unwrap())
     })
 }
@@ -242,7 +242,7 @@ impl Server {
     /// Asserts that the server still works: `honest` connects, has a frame echoed and closes gracefully.
     pub fn serves(&self, honest: &Endpoint) {
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let link = blocking::connect(honest, target, &[self.address], soon()).unwrap();
+        let link = blocking::connect(honest, target, &[self.address], test_deadline()).unwrap();
         let (mut sender, mut receiver) = blocking::open(link, honest.outbound_limits()).unwrap();
         let (header, body) = plain(1000, 5);
         sender.send(&header, body.clone()).unwrap();

@@ -20,19 +20,19 @@ use replink_transport::{Endpoint, Link, OwnedFrame};
 use crate::drivers;
 use crate::links::{AUTH, NoSources};
 use crate::raw_peer::RawLink;
-use crate::watchdog::{TEST_TIME_MAX, soon};
+use crate::watchdog::{TEST_TIME_MAX, test_deadline};
 
 /// The timeout of each poll of a shard.
 const POLL: Duration = Duration::from_millis(1);
 
 /// `[cluster.link]` settings for fast reconnects.
-pub const QUICK: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"\n";
+pub const FAST_RECONNECT: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"\n";
 
 /// The network of a test cluster: one bound loopback listener per replica, and configurations that use them.
 ///
 /// The listeners outlive the nodes, so a replica can restart without losing its port.
 #[derive(Debug)]
-pub struct Ground {
+pub struct ClusterFixture {
     addresses: Vec<SocketAddr>,
     listeners: Vec<Option<TcpListener>>,
     extra: String,
@@ -66,7 +66,7 @@ pub enum Seen {
     Stopped,
 }
 
-impl Ground {
+impl ClusterFixture {
     /// Binds a port for each replica. `extra` is appended to every `[[cluster.nodes]]` table.
     pub fn new(replicas: u8, extra: &str) -> Self {
         let listeners: Vec<_> =
@@ -125,7 +125,7 @@ impl Ground {
         from: u8,
     ) -> Result<(blocking::Sender, blocking::Receiver), DialFailure> {
         let link = Link::new(connect_from(from, self.address(replica))).unwrap();
-        let dialed = blocking::dial(link, endpoint, DialTarget::new(ReplicaId(replica)), soon())?;
+        let dialed = blocking::dial(link, endpoint, DialTarget::new(ReplicaId(replica)), test_deadline())?;
         Ok(blocking::open(dialed, endpoint.outbound_limits()).unwrap())
     }
 
@@ -154,16 +154,22 @@ pub struct Replica {
 impl Replica {
     /// Starts the replica that `options` names, on its own port. It runs only while it is polled, and
     /// otherwise appears dead to its peers.
-    pub fn start(ground: &Ground, config: Config, options: NodeOptions, shards: usize) -> Self {
+    pub fn start(fixture: &ClusterFixture, config: Config, options: NodeOptions, shards: usize) -> Self {
         let port = options.replica.0;
-        Self::start_at(ground, port, config, options, shards)
+        Self::start_at(fixture, port, config, options, shards)
     }
 
     /// Like [`Self::start`], but listens on the port of replica `port`.
-    pub fn start_at(ground: &Ground, port: u8, config: Config, options: NodeOptions, shards: usize) -> Self {
+    pub fn start_at(
+        fixture: &ClusterFixture,
+        port: u8,
+        config: Config,
+        options: NodeOptions,
+        shards: usize,
+    ) -> Self {
         let id = options.replica;
         let options = options.busy_max(Duration::ZERO);
-        let node = Node::with_listener(config, options, ground.listener(port)).unwrap();
+        let node = Node::with_listener(config, options, fixture.listener(port)).unwrap();
         Self::of(id, drivers::shards(node, shards))
     }
 
@@ -256,41 +262,41 @@ impl Replica {
     }
 }
 
-/// Starts all replicas of `ground`, each with the same configuration.
-pub fn start_all(ground: &Ground, auth: &str, link: &str, shards: usize) -> Vec<Replica> {
+/// Starts all replicas of `fixture`, each with the same configuration.
+pub fn start_all(fixture: &ClusterFixture, auth: &str, link: &str, shards: usize) -> Vec<Replica> {
     let start = |id| {
         let options = NodeOptions::new(ReplicaId(id)).release(7);
-        Replica::start(ground, ground.config(auth, link), options, shards)
+        Replica::start(fixture, fixture.config(auth, link), options, shards)
     };
-    (0..ground.replicas()).map(start).collect()
+    (0..fixture.replicas()).map(start).collect()
 }
 
 /// Starts three replicas with `shards` shards each, and waits until all links are up.
-pub fn connected(shards: usize, link: &str) -> (Ground, Vec<Replica>) {
-    let ground = Ground::new(3, "");
-    let mut replicas = start_all(&ground, AUTH, &format!("{QUICK}{link}"), shards);
-    let lanes = ground.config(AUTH, link).link.lanes;
+pub fn connected(shards: usize, link: &str) -> (ClusterFixture, Vec<Replica>) {
+    let fixture = ClusterFixture::new(3, "");
+    let mut replicas = start_all(&fixture, AUTH, &format!("{FAST_RECONNECT}{link}"), shards);
+    let lanes = fixture.config(AUTH, link).link.lanes;
     poll_until(&mut replicas, "all are connected", |replicas| {
         replicas.iter().all(|replica| replica.ups().count() == 2 * usize::from(lanes))
     });
-    (ground, replicas)
+    (fixture, replicas)
 }
 
 /// Sets up the replacement of a replica. Returns replicas 0 and 1, which are linked, followed by a second
 /// instance of replica 1 at another address. The returned configuration has that other address.
-pub fn replaced() -> (Ground, Vec<Replica>, Config) {
-    let ground = Ground::new(3, "");
-    let config = ground.roster(AUTH, QUICK, |id| (id < 2).then_some(""));
+pub fn replaced() -> (ClusterFixture, Vec<Replica>, Config) {
+    let fixture = ClusterFixture::new(3, "");
+    let config = fixture.roster(AUTH, FAST_RECONNECT, |id| (id < 2).then_some(""));
     let mut moved = config.clone();
-    moved.nodes[1].address = Address::Ip(ground.address(2));
+    moved.nodes[1].address = Address::Ip(fixture.address(2));
     let start = |id, config: &Config, port| {
-        Replica::start_at(&ground, port, config.clone(), NodeOptions::new(ReplicaId(id)), 1)
+        Replica::start_at(&fixture, port, config.clone(), NodeOptions::new(ReplicaId(id)), 1)
     };
     let mut replicas = vec![start(0, &config, 0), start(1, &config, 1), start(1, &moved, 2)];
     poll_until(&mut replicas, "replicas 0 and 1 are linked", |all| {
         all[0].links() == 1 && all[1].links() == 1
     });
-    (ground, replicas, moved)
+    (fixture, replicas, moved)
 }
 
 /// Polls all replicas until `done` returns true. `what` describes the condition.

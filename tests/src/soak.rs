@@ -10,10 +10,10 @@ use replink_transport::{Endpoint, Link, blocking};
 
 use crate::fixtures::SECRET;
 use crate::links::{AUTH, receive};
-use crate::nodes::{Ground, Replica, poll_until, poll_while};
+use crate::nodes::{ClusterFixture, Replica, poll_until, poll_while};
 use crate::process;
 use crate::raw_peer::{RawLink, RawPeer};
-use crate::watchdog::soon;
+use crate::watchdog::test_deadline;
 
 /// `[cluster.link]` settings that redial almost at once.
 const LINK: &str = "reconnect_min = \"1ms\"\nreconnect_max = \"1ms\"\n";
@@ -24,7 +24,7 @@ const BATCH: u64 = 100;
 /// An accepting node and a dialing node, whose peer keeps connecting and disconnecting.
 #[derive(Debug)]
 pub struct Soak {
-    ground: Ground,
+    fixture: ClusterFixture,
     acceptor: [Replica; 1],
     dialer: [Replica; 1],
     peers: [Endpoint; 2],
@@ -46,12 +46,12 @@ impl Soak {
     pub fn new() -> Self {
         // The test plays replica 1. Node 0 dials it, and it dials node 2. Nodes 0 and 2 do not know each
         // other.
-        let ground = Ground::new(3, "");
-        let without = |id: u8| ground.roster(AUTH, LINK, move |other| (other != id).then_some(""));
-        let start = |id: u8, config| Replica::start(&ground, config, NodeOptions::new(ReplicaId(id)), 1);
+        let fixture = ClusterFixture::new(3, "");
+        let without = |id: u8| fixture.roster(AUTH, LINK, move |other| (other != id).then_some(""));
+        let start = |id: u8, config| Replica::start(&fixture, config, NodeOptions::new(ReplicaId(id)), 1);
         let (acceptor, dialer) = ([start(2, without(0))], [start(0, without(2))]);
-        let peers = [1, 2].map(|incarnation| ground.endpoint(1, incarnation));
-        Self { ground, acceptor, dialer, peers, cycles: 0, links: 0 }
+        let peers = [1, 2].map(|incarnation| fixture.endpoint(1, incarnation));
+        Self { fixture, acceptor, dialer, peers, cycles: 0, links: 0 }
     }
 
     /// Runs `cycles` cycles, rounded up to a whole batch. In each role, half are links and half are failed
@@ -60,16 +60,16 @@ impl Soak {
         let end = self.cycles + cycles;
         while self.cycles < end {
             let links = AtomicU64::new(0);
-            let (ground, cycles) = (&self.ground, self.cycles..self.cycles + BATCH);
+            let (fixture, cycles) = (&self.fixture, self.cycles..self.cycles + BATCH);
             let [dialing, accepting] = &self.peers;
             poll_while(&mut self.acceptor, || {
                 for cycle in cycles.clone().step_by(2) {
-                    dial_acceptor(ground, dialing, cycle / 2, &links);
+                    dial_acceptor(fixture, dialing, cycle / 2, &links);
                 }
             });
             poll_while(&mut self.dialer, || {
                 for cycle in cycles.skip(1).step_by(2) {
-                    accept_dialer(ground, accepting, cycle / 2, &links);
+                    accept_dialer(fixture, accepting, cycle / 2, &links);
                 }
             });
             self.links += links.into_inner();
@@ -93,7 +93,7 @@ impl Soak {
         // stable.
         let mut attempts = Vec::new();
         poll_until(&mut self.dialer, "the dialer has no link", |node| node[0].links() == 0);
-        let listener = self.ground.listener(1);
+        let listener = self.fixture.listener(1);
         attempts.push(poll_while(&mut self.dialer, || listener.accept().unwrap()));
         drop(listener);
         let files = process::open_files()?;
@@ -113,11 +113,11 @@ impl Default for Soak {
 }
 
 /// Connects to the accepting node. Depending on `cycle`, establishes a link or fails the handshake.
-fn dial_acceptor(ground: &Ground, peer: &Endpoint, cycle: u64, links: &AtomicU64) {
+fn dial_acceptor(fixture: &ClusterFixture, peer: &Endpoint, cycle: u64, links: &AtomicU64) {
     let hello = RawPeer::new(1, SECRET).hello();
     match cycle % 6 {
         0 | 2 | 4 => {
-            let (sender, mut receiver) = ground.dial(peer, 2, 1).unwrap();
+            let (sender, mut receiver) = fixture.dial(peer, 2, 1).unwrap();
             if cycle % 6 == 2 {
                 drop(sender);
                 receiver.link().shutdown();
@@ -127,14 +127,14 @@ fn dial_acceptor(ground: &Ground, peer: &Endpoint, cycle: u64, links: &AtomicU64
             while receive(&mut receiver).is_ok() {}
             links.fetch_add(1, Ordering::Relaxed);
         }
-        1 => drop(ground.raw(2, 1)),
+        1 => drop(fixture.raw(2, 1)),
         3 => {
-            let mut link = ground.raw(2, 2);
+            let mut link = fixture.raw(2, 2);
             link.send(&[0xa5; 600]);
             let _ = link.try_read();
         }
         _ => {
-            let mut link = ground.raw(2, 3);
+            let mut link = fixture.raw(2, 3);
             link.send(&hello[..100]);
             link.reset();
         }
@@ -143,12 +143,12 @@ fn dial_acceptor(ground: &Ground, peer: &Endpoint, cycle: u64, links: &AtomicU64
 
 /// Accepts a connection from the dialing node. Depending on `cycle`, establishes a link or fails the
 /// handshake.
-fn accept_dialer(ground: &Ground, peer: &Endpoint, cycle: u64, links: &AtomicU64) {
-    let (stream, _) = ground.listener(1).accept().unwrap();
+fn accept_dialer(fixture: &ClusterFixture, peer: &Endpoint, cycle: u64, links: &AtomicU64) {
+    let (stream, _) = fixture.listener(1).accept().unwrap();
     match cycle % 4 {
         0 | 2 => {
             let link = Link::new(stream).unwrap();
-            let link = blocking::accept(link, peer, Availability::Open, soon()).unwrap();
+            let link = blocking::accept(link, peer, Availability::Open, test_deadline()).unwrap();
             let (sender, mut receiver) = blocking::open(link, peer.outbound_limits()).unwrap();
             sender.goodbye(GoodbyeReason::OPERATOR).unwrap();
             while receive(&mut receiver).is_ok() {}

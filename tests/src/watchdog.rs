@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 pub const TEST_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Returns a generous deadline for an operation that is expected to succeed.
-pub fn soon() -> Instant {
+pub fn test_deadline() -> Instant {
     Instant::now() + TEST_TIME_MAX / 2
 }
 
@@ -18,7 +18,7 @@ pub fn soon() -> Instant {
 /// # Panics
 ///
 /// If `test` panics or times out.
-pub fn watched<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'static) -> T {
+pub fn with_watchdog<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'static) -> T {
     let (done, wait) = channel();
     let name = thread::current().name().unwrap_or("test").to_owned();
     let spawned = thread::Builder::new().name(name).spawn(move || {

@@ -13,9 +13,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
-use replink_tests::frames::{EVERY_KIND, Ends, LINK_KINDS, LinkKind, ROOMY, plain, wire};
+use replink_tests::frames::{EVERY_KIND, Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, plain, wire};
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, poll_until, poll_while, prepare, start_all};
+use replink_tests::nodes::{
+    ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while, prepare, start_all,
+};
 use replink_tests::watchdog::TEST_TIME_MAX;
 use replink_transport::memory::BLOCK_SIZE;
 use replink_transport::node::{Event, NodeOptions, Placement};
@@ -136,7 +138,8 @@ fn control_frames_allocate_nothing() {
 fn a_small_body_taken_out_is_one_allocation_of_its_size() {
     for kind in EVERY_KIND {
         let (sending, receiving) = Ends::new(kind).direction(true);
-        let (mut inbound, mut outbound) = (Inbound::new(receiving, 1 << 20), Outbound::new(sending, ROOMY));
+        let (mut inbound, mut outbound) =
+            (Inbound::new(receiving, 1 << 20), Outbound::new(sending, LARGE_LIMITS));
         let lens = [64, 15_000, 0];
         for len in lens {
             let (header, body) = plain(len, 1);
@@ -189,7 +192,8 @@ fn a_body_that_is_kept_holds_no_more_than_twice_its_size() {
 fn a_quiet_link_holds_no_memory() {
     for kind in EVERY_KIND {
         let (sending, receiving) = Ends::new(kind).direction(true);
-        let (mut inbound, mut outbound) = (Inbound::new(receiving, 2 << 20), Outbound::new(sending, ROOMY));
+        let (mut inbound, mut outbound) =
+            (Inbound::new(receiving, 2 << 20), Outbound::new(sending, LARGE_LIMITS));
         let before = HELD.get();
         let lens = [100, 60_000, 1 << 20, 700];
         for (len, times) in lens.into_iter().map(|len| (len, 1)).chain([(0, 5000), (20_000, 60)]) {
@@ -216,8 +220,9 @@ fn a_quiet_link_holds_no_memory() {
 #[test]
 fn a_node_whose_links_are_quiet_holds_little_memory() {
     const LARGE: usize = 1 << 20;
-    let ground = Ground::new(2, "");
-    let mut replicas = start_all(&ground, AUTH, &format!("{QUICK}heartbeat_interval = \"20ms\"\n"), 1);
+    let fixture = ClusterFixture::new(2, "");
+    let mut replicas =
+        start_all(&fixture, AUTH, &format!("{FAST_RECONNECT}heartbeat_interval = \"20ms\"\n"), 1);
     poll_until(&mut replicas, "the link is up", |all| all.iter().all(|one| one.ups().count() == 1));
     let before = HELD.get();
     for (from, replica) in replicas.iter().enumerate() {
@@ -240,12 +245,12 @@ fn a_node_whose_links_are_quiet_holds_little_memory() {
 /// Sending a pong needs a buffer too. No later frame may follow, so the buffer must still be released.
 #[test]
 fn answering_pings_retains_no_memory() {
-    let ground = Ground::new(2, "");
-    let silent = format!("{QUICK}heartbeat_interval = \"20s\"\nheartbeat_timeout = \"60s\"\n");
+    let fixture = ClusterFixture::new(2, "");
+    let silent = format!("{FAST_RECONNECT}heartbeat_interval = \"20s\"\nheartbeat_timeout = \"60s\"\n");
     let options = NodeOptions::new(ReplicaId(1));
-    let mut replicas = [Replica::start(&ground, ground.config(AUTH, &silent), options, 1)];
-    let endpoint = ground.endpoint(0, 9);
-    let (mut sender, _receiver) = poll_while(&mut replicas, || ground.dial(&endpoint, 1, 5).unwrap());
+    let mut replicas = [Replica::start(&fixture, fixture.config(AUTH, &silent), options, 1)];
+    let endpoint = fixture.endpoint(0, 9);
+    let (mut sender, _receiver) = poll_while(&mut replicas, || fixture.dial(&endpoint, 1, 5).unwrap());
     poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() == 1);
     let (before, mut held) = (HELD.get(), Vec::new());
     for _ in 0..3 {
@@ -265,11 +270,11 @@ fn answering_pings_retains_no_memory() {
 #[test]
 fn messages_for_a_busy_shard_do_not_accumulate() {
     const PONGS: u64 = 50_000;
-    let ground = Ground::new(2, "");
+    let fixture = ClusterFixture::new(2, "");
     let options = NodeOptions::new(ReplicaId(1)).placement(Placement::Function(Arc::new(|_| 1)));
-    let mut replicas = [Replica::start(&ground, ground.config(AUTH, QUICK), options, 2)];
-    let endpoint = ground.endpoint(0, 9);
-    let (mut sender, _receiver) = poll_while(&mut replicas, || ground.dial(&endpoint, 1, 5).unwrap());
+    let mut replicas = [Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 2)];
+    let endpoint = fixture.endpoint(0, 9);
+    let (mut sender, _receiver) = poll_while(&mut replicas, || fixture.dial(&endpoint, 1, 5).unwrap());
     poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() == 1);
     let handle = replicas[0].handle();
     let (before, deadline) = (HELD.get(), Instant::now() + TEST_TIME_MAX);
@@ -286,13 +291,13 @@ fn messages_for_a_busy_shard_do_not_accumulate() {
 /// The receive block of a closed link is reused by the next link.
 #[test]
 fn new_links_reuse_the_memory_of_closed_links() {
-    let ground = Ground::new(2, "");
-    let (config, options) = (ground.config(AUTH, QUICK), NodeOptions::new(ReplicaId(1)));
-    let mut replicas = vec![Replica::start(&ground, config, options, 1)];
+    let fixture = ClusterFixture::new(2, "");
+    let (config, options) = (fixture.config(AUTH, FAST_RECONNECT), NodeOptions::new(ReplicaId(1)));
+    let mut replicas = vec![Replica::start(&fixture, config, options, 1)];
     let mut connect_and_close = |times: Range<usize>| {
         for before in times {
             thread::scope(|scope| {
-                let dialing = scope.spawn(|| ground.dial(&ground.endpoint(0, 9), 1, 5));
+                let dialing = scope.spawn(|| fixture.dial(&fixture.endpoint(0, 9), 1, 5));
                 poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() > before);
                 drop(dialing.join().unwrap().unwrap());
                 poll_until(&mut replicas, "the link is down", |all| all[0].downs().count() > before);
@@ -379,7 +384,7 @@ fn nothing_is_allocated_for_a_frame_before_its_header_was_checked() {
 #[test]
 fn small_frames_are_sent_without_allocating() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, ROOMY);
+    let mut outbound = Outbound::new(sending, LARGE_LIMITS);
     let (header, body) = plain(700, 1);
     let mut round = |frames: usize, step: usize| {
         for _ in 0..frames {
@@ -403,7 +408,7 @@ fn small_frames_are_sent_without_allocating() {
 #[test]
 fn large_bodies_are_sent_without_copying() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, ROOMY);
+    let mut outbound = Outbound::new(sending, LARGE_LIMITS);
     let (header, body) = plain(1 << 20, 1);
     let mut round = || {
         outbound.push(&header, Bytes::clone(&body)).unwrap();
@@ -426,11 +431,11 @@ fn large_bodies_are_sent_without_copying() {
 #[test]
 fn nodes_that_send_and_receive_allocate_nothing() {
     for (shards, body_len) in [(1, 0), (1, 700), (2, 700), (1, 60_000), (1, 255 * 1024), (1, 1_000_000)] {
-        let ground = Ground::new(2, "");
+        let fixture = ClusterFixture::new(2, "");
         // Make heartbeats rare, so that only data frames are counted.
         let heartbeats = "heartbeat_interval = \"60s\"\nheartbeat_timeout = \"120s\"";
-        let link = format!("{QUICK}{heartbeats}\n");
-        let mut replicas = start_all(&ground, AUTH, &link, shards);
+        let link = format!("{FAST_RECONNECT}{heartbeats}\n");
+        let mut replicas = start_all(&fixture, AUTH, &link, shards);
         poll_until(&mut replicas, "the link is up", |all| all.iter().all(|one| one.ups().count() == 1));
         let handles: Vec<_> = replicas.iter().map(replink_tests::nodes::Replica::handle).collect();
         let (header, body) = (prepare(1, body_len), Bytes::from(vec![1; body_len]));

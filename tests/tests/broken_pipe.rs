@@ -9,7 +9,7 @@ use std::io;
 
 use replink_tests::frames::plain;
 use replink_tests::links::{ACCEPTOR, AUTH, endpoint, open_link};
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::blocking::SendFailure;
 
 unsafe extern "C" {
@@ -23,7 +23,7 @@ const DEFAULT_ACTION: usize = 0;
 fn writing_to_a_closed_peer_fails_without_sigpipe() {
     // SAFETY: this is the C library's `signal`, and the default action installs no handler.
     unsafe { signal(SIGPIPE, DEFAULT_ACTION) };
-    watched(|| {
+    with_watchdog(|| {
         let [(mut sender, _receiver), theirs] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         drop(theirs);
         let (header, body) = plain(1000, 1);

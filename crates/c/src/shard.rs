@@ -221,7 +221,7 @@ pub unsafe extern "C" fn replink_shard_free(shard: *mut ReplinkShard) -> Replink
 mod tests {
     use std::ptr::null_mut;
 
-    use replink_tests::watchdog::watched;
+    use replink_tests::watchdog::with_watchdog;
     use replink_transport::config::Config;
     use replink_transport::frame::ReplicaId;
     use replink_transport::handshake::Secret;
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn panic_in_one_shard_is_caught_and_kills_the_node() {
-        watched(|| {
+        with_watchdog(|| {
             let shards = shards(2);
             assert_eq!([poll(&shards[0]), poll(&shards[1])], [ReplinkStatus::Ok; 2]);
             // SAFETY: the shard is valid.
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn panic_in_one_shard_wakes_the_others() {
-        watched(|| {
+        with_watchdog(|| {
             let shards = shards(2);
             std::thread::scope(|scope| {
                 // SAFETY: the shard and the callback are valid.
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn poisoned_lock_marks_the_shard_dead() {
-        watched(|| {
+        with_watchdog(|| {
             let shards = shards(1);
             let poison = || {
                 let _locked = shards[0].shard.lock().unwrap();
@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn descriptor_is_created_only_on_request() {
-        watched(|| {
+        with_watchdog(|| {
             let shards = shards(1);
             assert_eq!(poll(&shards[0]), ReplinkStatus::Ok);
             assert_eq!(shards[0].fd.get(), None);
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn shard_refuses_other_threads_and_reentrant_calls() {
-        watched(|| {
+        with_watchdog(|| {
             let shards = shards(1);
             assert_eq!(poll(&shards[0]), ReplinkStatus::Ok);
             let elsewhere = std::thread::scope(|scope| scope.spawn(|| poll(&shards[0])).join().unwrap());

@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 use channel_binding::link::{self, Link};
 use channel_binding::tls::{self, Identity};
 use channel_binding::{Failure, TlsStream};
-use replink_tests::watchdog::{soon, watched};
+use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::exchange::{AcceptFailure, DialFailure, StreamError};
 use replink_transport::frame::{ReplicaId, Status};
 use replink_transport::handshake::{ChannelBinding, DialError};
@@ -30,7 +30,7 @@ fn listen() -> (TcpListener, SocketAddr) {
 fn acceptor(identity: &Identity, bound: bool) -> (SocketAddr, JoinHandle<Outcome>) {
     let ((listener, address), server) = (listen(), identity.server());
     let accepting = thread::spawn(move || {
-        let stream = TlsStream::accept(listener.accept().unwrap().0, server, soon())?;
+        let stream = TlsStream::accept(listener.accept().unwrap().0, server, test_deadline())?;
         let binding = if bound { stream.binding()? } else { ChannelBinding::None };
         link::accept(stream, &link::replica(2, SECRET)?, binding)
     });
@@ -39,7 +39,7 @@ fn acceptor(identity: &Identity, bound: bool) -> (SocketAddr, JoinHandle<Outcome
 
 /// Dials as replica 0. With `bound`, it uses the channel binding.
 fn dial(address: SocketAddr, client: &Arc<ClientConfig>, bound: bool) -> Outcome {
-    let stream = TlsStream::connect(TcpStream::connect(address)?, Arc::clone(client), soon())?;
+    let stream = TlsStream::connect(TcpStream::connect(address)?, Arc::clone(client), test_deadline())?;
     let binding = if bound { stream.binding()? } else { ChannelBinding::None };
     link::dial(stream, &link::replica(0, SECRET)?, ReplicaId(2), binding)
 }
@@ -49,8 +49,8 @@ fn dial(address: SocketAddr, client: &Arc<ClientConfig>, bound: bool) -> Outcome
 fn relay(identity: &Identity, to: SocketAddr, client: Arc<ClientConfig>) -> (SocketAddr, JoinHandle<usize>) {
     let ((listener, address), server) = (listen(), identity.server());
     let relaying = thread::spawn(move || {
-        let dialer = TlsStream::accept(listener.accept().unwrap().0, server, soon()).unwrap();
-        let acceptor = TlsStream::connect(TcpStream::connect(to).unwrap(), client, soon()).unwrap();
+        let dialer = TlsStream::accept(listener.accept().unwrap().0, server, test_deadline()).unwrap();
+        let acceptor = TlsStream::connect(TcpStream::connect(to).unwrap(), client, test_deadline()).unwrap();
         assert_ne!(dialer.binding().unwrap(), acceptor.binding().unwrap(), "the sessions share a binding");
         let (mut from, mut to, mut passed) = (dialer, acceptor, 0);
         let mut frame = [0; 256];
@@ -91,7 +91,7 @@ fn assert_dialer_refuses(dialed: Outcome, accepted: Outcome) {
 
 #[test]
 fn direct_session_links_and_both_ends_export_the_same_key() {
-    watched(|| {
+    with_watchdog(|| {
         let identity = Identity::generate().unwrap();
         let (address, accepting) = acceptor(&identity, true);
         let dialed = dial(address, &tls::client(&[&identity]).unwrap(), true);
@@ -101,7 +101,7 @@ fn direct_session_links_and_both_ends_export_the_same_key() {
 
 #[test]
 fn relay_that_terminates_tls_is_detected() {
-    watched(|| {
+    with_watchdog(|| {
         let (identity, relay_identity) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let (address, accepting) = acceptor(&identity, true);
         let (address, relaying) = relay(&relay_identity, address, tls::client(&[&identity]).unwrap());
@@ -115,7 +115,7 @@ fn relay_that_terminates_tls_is_detected() {
 /// The control for the test above: it is the binding that detects the relay.
 #[test]
 fn relay_goes_undetected_without_a_binding() {
-    watched(|| {
+    with_watchdog(|| {
         let (identity, relay_identity) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let (address, accepting) = acceptor(&identity, false);
         let (address, relaying) = relay(&relay_identity, address, tls::client(&[&identity]).unwrap());
@@ -131,7 +131,7 @@ fn relay_goes_undetected_without_a_binding() {
 #[test]
 fn binding_on_one_side_only_is_refused() {
     for dialer_is_bound in [true, false] {
-        watched(move || {
+        with_watchdog(move || {
             let identity = Identity::generate().unwrap();
             let (address, accepting) = acceptor(&identity, !dialer_is_bound);
             let dialed = dial(address, &tls::client(&[&identity]).unwrap(), dialer_is_bound);
@@ -143,7 +143,7 @@ fn binding_on_one_side_only_is_refused() {
 /// TLS itself stops a relay whose certificate the dialer does not trust.
 #[test]
 fn untrusted_certificate_fails_the_tls_handshake() {
-    watched(|| {
+    with_watchdog(|| {
         let (identity, relay_identity) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let (address, accepting) = acceptor(&identity, true);
         assert!(dial(address, &tls::client(&[&relay_identity]).unwrap(), true).is_err());

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use embedders::answer;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::process::Started;
-use replink_tests::running::{Running, wait_until};
+use replink_tests::shard_threads::{ShardThreads, wait_until};
 use replink_transport::config::Config;
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Event, Handle, Node, NodeOptions, To};
@@ -96,15 +96,15 @@ fn run(
     config: &Path,
     replica: usize,
     listener: impl Fn(&Handle, &Event<'_>) + Clone + Send + 'static,
-) -> Running {
+) -> ShardThreads {
     let options = NodeOptions::new(ReplicaId(replica.try_into().unwrap()));
     let shards = Node::bind(Config::load(config).unwrap(), options).unwrap().into_shards(1).unwrap();
     let handle = shards[0].handle();
-    Running::start(shards, move |_, event| listener(&handle, event))
+    ShardThreads::start(shards, move |_, event| listener(&handle, event))
 }
 
 /// Runs a replica that never answers, and signals when it receives a frame.
-fn run_silent(config: &Path, replica: usize) -> (Running, Receiver<()>) {
+fn run_silent(config: &Path, replica: usize) -> (ShardThreads, Receiver<()>) {
     let (taken, one) = channel();
     let running = run(config, replica, move |_, event| {
         if matches!(event, Event::Frame { .. }) {

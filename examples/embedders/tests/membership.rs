@@ -37,7 +37,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use replink_tests::free_addresses::free_addresses;
-    use replink_tests::watchdog::watched;
+    use replink_tests::watchdog::with_watchdog;
     use replink_transport::frame::ReplicaId;
     use replink_transport::mesh::Role;
     use replink_transport::node::{Event, Node, NodeOptions, Shard};
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn log_changes_and_file_changes_do_not_undo_each_other() {
-        watched(|| {
+        with_watchdog(|| {
             let folder = tempfile::tempdir().unwrap();
             let (file, key) = (folder.path().join("cluster.toml"), folder.path().join("key"));
             let address = free_addresses(1)[0];

@@ -11,8 +11,8 @@ use std::process::{ChildStdout, Command as Program, Stdio};
 
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::process::Started;
-use replink_tests::running::Running;
-use replink_tests::watchdog::watched;
+use replink_tests::shard_threads::ShardThreads;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::Config;
 use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::node::{Event, Node, NodeOptions};
@@ -55,7 +55,7 @@ fn documented_programs_link_with_a_peer() {
         let program = Program::new(path).current_dir(folder.path()).stdout(Stdio::piped()).spawn();
         let mut program = Started(program.unwrap());
         let lines = BufReader::new(program.0.stdout.take().unwrap()).lines();
-        watched(move || {
+        with_watchdog(move || {
             let mut output = Vec::new();
             for line in lines {
                 output.push(line.unwrap());
@@ -70,7 +70,7 @@ fn documented_programs_link_with_a_peer() {
 
 /// Writes a configuration to `folder` and starts replica 1, which sends a frame on each new link and answers
 /// each Prepare.
-fn start_peer(folder: &Path) -> Running {
+fn start_peer(folder: &Path) -> ShardThreads {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = [free_addresses(1)[0], listener.local_addr().unwrap()];
     let mut text =
@@ -86,7 +86,7 @@ fn start_peer(folder: &Path) -> Running {
     let shards = node.unwrap().into_shards(1).unwrap();
     let handle = shards[0].handle();
     let answer = GenericHeader::new(handle.cluster(), Command::PREPARE_OK, 2);
-    Running::start(shards, move |_, event| {
+    ShardThreads::start(shards, move |_, event| {
         let to = match event {
             Event::Up(up) => up.peer.replica,
             Event::Frame { peer, frame, .. } if frame.header().command == Command::PREPARE => *peer,
@@ -140,7 +140,7 @@ impl TutorialReplica {
 
 #[test]
 fn the_tutorial_works_as_described() {
-    watched(|| {
+    with_watchdog(|| {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path();
         let [keygen, commands]: [String; 2] = tutorial_blocks("sh").try_into().unwrap();

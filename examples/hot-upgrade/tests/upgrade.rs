@@ -15,7 +15,7 @@ use bytes::Bytes;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::nodes::prepare;
 use replink_tests::packages::root;
-use replink_tests::watchdog::{soon, watched};
+use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::config::Config;
 use replink_transport::frame::{Command, ReplicaId};
 use replink_transport::hand_off::Successor;
@@ -80,7 +80,7 @@ fn configure(folder: &Path, other: SocketAddr) {
 
 #[test]
 fn a_replica_that_was_killed_starts_again() {
-    watched(|| {
+    with_watchdog(|| {
         let folder = tempfile::tempdir().unwrap();
         configure(folder.path(), free_addresses(1)[0]);
         for _ in 0..2 {
@@ -92,7 +92,7 @@ fn a_replica_that_was_killed_starts_again() {
 /// A successor with a different key cannot take the links, and the operator must be told.
 #[test]
 fn lost_links_are_reported() {
-    watched(|| {
+    with_watchdog(|| {
         let folder = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         configure(folder.path(), listener.local_addr().unwrap());
@@ -126,19 +126,19 @@ fn lost_links_are_reported() {
 /// The predecessor has given up its node, so it must exit with an error for its supervisor to restart it.
 #[test]
 fn the_predecessor_exits_if_its_successor_dies_during_the_hand_off() {
-    watched(|| {
+    with_watchdog(|| {
         let folder = tempfile::tempdir().unwrap();
         configure(folder.path(), free_addresses(1)[0]);
         let mut running = Replica::start(folder.path(), false);
         running.wait_until_running();
         let mut stream = UnixStream::connect(folder.path().join("upgrade.sock")).unwrap();
         // Accept the node message and the listener message (docs/internals/hand-off.md), then disconnect.
-        Successor::begin(&stream, soon()).unwrap();
+        Successor::begin(&stream, test_deadline()).unwrap();
         stream.write_all(&[0; 8]).unwrap();
         stream.read_exact(&mut [0; 16]).unwrap();
         stream.write_all(&[0; 8]).unwrap();
         drop(stream);
-        let deadline = soon();
+        let deadline = test_deadline();
         while running.is_running() {
             assert!(Instant::now() < deadline, "the process keeps running without a node");
             thread::sleep(Duration::from_millis(10));
@@ -150,7 +150,7 @@ fn the_predecessor_exits_if_its_successor_dies_during_the_hand_off() {
 /// Under load, the peer sees a single link, and each Prepare is acknowledged once and in order.
 #[test]
 fn the_peer_does_not_notice_three_upgrades() {
-    watched(|| {
+    with_watchdog(|| {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

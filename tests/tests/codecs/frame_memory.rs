@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_tests::fixtures::local;
-use replink_tests::frames::{EVERY_KIND, Ends, LinkKind, ROOMY};
+use replink_tests::frames::{EVERY_KIND, Ends, LARGE_LIMITS, LinkKind};
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, poll_until, prepare};
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until, prepare};
 use replink_tests::random::for_each_seed;
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::memory::{FrameBuffer, FrameMemory};
 use replink_transport::node::NodeOptions;
 use replink_transport::{Inbound, Outbound, Received, SendCause};
@@ -66,8 +66,9 @@ fn frames_land_in_the_embedders_buffers_for_any_chunk_size() {
         for_each_seed(30, |random| {
             let pool = Arc::new(Pool::default());
             let (sending, receiving) = Ends::new(kind).direction(true);
-            let mut outbound = Outbound::new(sending, ROOMY);
-            let mut inbound = Inbound::new(receiving, ROOMY.frame_size).with_memory(Arc::clone(&pool) as _);
+            let mut outbound = Outbound::new(sending, LARGE_LIMITS);
+            let mut inbound =
+                Inbound::new(receiving, LARGE_LIMITS.frame_size).with_memory(Arc::clone(&pool) as _);
             let mut sent = Vec::new();
             for _ in 0..40 {
                 let len = random.pick(&[0, 1, 700, 20_000, 200_000]);
@@ -113,8 +114,8 @@ fn a_large_frame_is_not_copied() {
     pool.free.lock().unwrap().push(FrameBuffer::new(1 << 20, ALIGNMENT));
     let address = pool.free.lock().unwrap()[0].bytes().as_ptr();
     let (sending, receiving) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, ROOMY);
-    let mut inbound = Inbound::new(receiving, ROOMY.frame_size).with_memory(Arc::clone(&pool) as _);
+    let mut outbound = Outbound::new(sending, LARGE_LIMITS);
+    let mut inbound = Inbound::new(receiving, LARGE_LIMITS.frame_size).with_memory(Arc::clone(&pool) as _);
     outbound.push(&header(500_000), vec![5; 500_000]).unwrap();
     let bytes = written(&mut outbound);
     assert_eq!(inbound.push(&bytes[..300]), 300);
@@ -146,8 +147,8 @@ fn check_buffer_returns(len: usize, times: usize) {
     let pool = Arc::new(Pool::default());
     pool.free.lock().unwrap().push(FrameBuffer::new(len, ALIGNMENT));
     let (sending, receiving) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, ROOMY);
-    let mut inbound = Inbound::new(receiving, ROOMY.frame_size).with_memory(Arc::clone(&pool) as _);
+    let mut outbound = Outbound::new(sending, LARGE_LIMITS);
+    let mut inbound = Inbound::new(receiving, LARGE_LIMITS.frame_size).with_memory(Arc::clone(&pool) as _);
     outbound.push(&header(20_000), vec![5; 20_000]).unwrap();
     let bytes = written(&mut outbound);
     assert_eq!(inbound.push(&bytes[..300]), 300);
@@ -163,7 +164,7 @@ fn check_buffer_returns(len: usize, times: usize) {
 fn into_buffer_works_without_frame_memory() {
     let (sending, receiving) = Ends::new(LinkKind::Sealed).direction(true);
     let (mut outbound, mut inbound) =
-        (Outbound::new(sending, ROOMY), Inbound::new(receiving, ROOMY.frame_size));
+        (Outbound::new(sending, LARGE_LIMITS), Inbound::new(receiving, LARGE_LIMITS.frame_size));
     for len in [10, 300_000] {
         outbound.push(&header(len), vec![3; len]).unwrap();
         let bytes = written(&mut outbound);
@@ -187,7 +188,7 @@ fn fragments_arrive_as_one_body() {
         for_each_seed(20, |random| {
             let (sending, receiving) = Ends::new(kind).direction(true);
             let (mut outbound, mut inbound) =
-                (Outbound::new(sending, ROOMY), Inbound::new(receiving, ROOMY.frame_size));
+                (Outbound::new(sending, LARGE_LIMITS), Inbound::new(receiving, LARGE_LIMITS.frame_size));
             let pieces: Vec<Bytes> = (0..random.between(0, 12))
                 .map(|_| random.pick(&[0, 1, 1000, 1025, 50_000]))
                 .map(|len| Bytes::from(vec![u8::try_from(len % 251).unwrap(); len]))
@@ -215,7 +216,7 @@ fn fragments_arrive_as_one_body() {
 #[test]
 fn large_fragments_are_sent_without_copying() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, ROOMY);
+    let mut outbound = Outbound::new(sending, LARGE_LIMITS);
     let pieces = [Bytes::from(vec![1; 10]), Bytes::from(vec![2; 5000]), Bytes::from(vec![3; 6000])];
     outbound.push_fragments(&header(11_010), &pieces).unwrap();
     let mut slices = [IoSlice::new(&[]); 8];
@@ -228,11 +229,12 @@ fn large_fragments_are_sent_without_copying() {
 /// Covers `FrameMemory` and fragments end to end, with two nodes.
 #[test]
 fn a_node_receives_into_the_embedders_memory() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let pool = Arc::new(Pool::default());
         let options = NodeOptions::new(ReplicaId(1)).memory(Arc::clone(&pool) as _);
-        let start = |options: NodeOptions| Replica::start(&ground, ground.config(AUTH, QUICK), options, 1);
+        let start =
+            |options: NodeOptions| Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 1);
         let mut nodes = [start(NodeOptions::new(ReplicaId(0))), start(options)];
         poll_until(&mut nodes, "the link is up", |nodes| nodes.iter().all(|node| node.links() == 1));
         let sender = nodes[0].handle().sender(ReplicaId(1), 0).unwrap();

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use replink_frame::{Command, FrameError, GenericHeader, ReplicaId, Status, Version};
 use replink_handshake::{ControlError, ControlMessage, SendingControl};
 use replink_tests::fixtures::local;
-use replink_tests::frames::{Ends, LINK_KINDS, LinkKind, ROOMY, body_len, frame, late_reject, plain, wire};
+use replink_tests::frames::{
+    Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, body_len, frame, late_reject, plain, wire,
+};
 use replink_tests::random::{Random, for_each_seed};
 use replink_transport::memory::{BLOCK_SIZE, Block, ReceiveMemory};
 use replink_transport::{Found, Inbound, InboundError, Outbound, Received};
@@ -398,7 +400,8 @@ fn non_embedder_commands_are_refused() {
 fn the_transports_reserved_bytes_are_carried_on_version_1() {
     for kind in [LinkKind::V1, LinkKind::Disabled] {
         let (sending, receiving) = Ends::new(kind).direction(true);
-        let (mut outbound, mut inbound) = (Outbound::new(sending, ROOMY), Inbound::new(receiving, LIMIT));
+        let (mut outbound, mut inbound) =
+            (Outbound::new(sending, LARGE_LIMITS), Inbound::new(receiving, LIMIT));
         let (mut header, body) = plain(10, 1);
         header.reserved_frame = [7; 66];
         outbound.push(&header, body.clone()).unwrap();
@@ -578,7 +581,7 @@ fn found_frame_is_available_again_after_lent_memory_returns() {
     links.push((LinkKind::Sealed, Vec::new()));
     for (kind, bytes) in &mut links {
         let (sending, receiving) = Ends::new(*kind).direction(true);
-        let mut outbound = Outbound::new(sending, ROOMY);
+        let mut outbound = Outbound::new(sending, LARGE_LIMITS);
         let mut inbound = Inbound::new(receiving, LIMIT);
         let control = usize::from(outbound.ping().is_some());
         for len in [10, 20_000, 0] {
@@ -713,7 +716,7 @@ fn buffered_bytes_are_bounded() {
 /// C-1: on an unsealed link any received byte counts for liveness, but an empty read does not.
 #[test]
 fn only_a_nonempty_read_counts_for_liveness() {
-    let mut inbound = Inbound::new(Ends::new(LinkKind::V2).direction(true).1, ROOMY.frame_size);
+    let mut inbound = Inbound::new(Ends::new(LinkKind::V2).direction(true).1, LARGE_LIMITS.frame_size);
     inbound.push(&[]);
     let memory = inbound.lend();
     inbound.take_back(memory, 0);

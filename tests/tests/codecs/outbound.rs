@@ -7,7 +7,7 @@ use std::io::IoSlice;
 use bytes::Bytes;
 use replink_frame::{Command, CommandClass, FrameError, GenericHeader, GoodbyeReason};
 use replink_handshake::ControlMessage;
-use replink_tests::frames::{Ends, LINK_KINDS, LinkKind, ROOMY, body_len, frame, plain, wire};
+use replink_tests::frames::{Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, body_len, frame, plain, wire};
 use replink_tests::random::{Random, for_each_seed};
 use replink_transport::{Inbound, Outbound, OutboundLimits, Received, SendCause};
 
@@ -152,8 +152,8 @@ fn frames_queued_during_a_send_keep_their_order() {
     for_each_seed(50, |random| {
         let kind = random.pick(&LINK_KINDS);
         let (sending, receiving) = Ends::new(kind).direction(random.once_in(2));
-        let mut outbound = Outbound::new(sending, ROOMY);
-        let mut inbound = Inbound::new(receiving, ROOMY.frame_size);
+        let mut outbound = Outbound::new(sending, LARGE_LIMITS);
+        let mut inbound = Inbound::new(receiving, LARGE_LIMITS.frame_size);
         let (mut sent, mut stream) = (Vec::new(), Vec::new());
         let mut queue = |outbound: &mut Outbound, random: &mut Random| {
             let len = body_len(random).min(100_000);
@@ -203,8 +203,8 @@ fn frames_round_trip_through_both_codecs() {
     for_each_seed(20, |random| {
         let kind = random.pick(&LINK_KINDS);
         let (sending, receiving) = Ends::new(kind).direction(random.once_in(2));
-        let mut outbound = Outbound::new(sending, ROOMY);
-        let mut inbound = Inbound::new(receiving, ROOMY.frame_size);
+        let mut outbound = Outbound::new(sending, LARGE_LIMITS);
+        let mut inbound = Inbound::new(receiving, LARGE_LIMITS.frame_size);
         let mut sent = VecDeque::new();
         let mut control = VecDeque::new();
         for _ in 0..25 {
@@ -256,7 +256,7 @@ fn take_all(
 #[test]
 fn queue_is_limited_by_frame_count() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, OutboundLimits { queue_frames: 3, ..ROOMY });
+    let mut outbound = Outbound::new(sending, OutboundLimits { queue_frames: 3, ..LARGE_LIMITS });
     let (header, body) = plain(10, 1);
     for _ in 0..3 {
         outbound.push(&header, body.clone()).unwrap();
@@ -275,7 +275,7 @@ fn queue_is_limited_by_frame_count() {
 #[test]
 fn queue_is_limited_by_bytes_but_always_accepts_one_frame() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, OutboundLimits { queue_bytes: 1000, ..ROOMY });
+    let mut outbound = Outbound::new(sending, OutboundLimits { queue_bytes: 1000, ..LARGE_LIMITS });
     let (large, large_body) = plain(5000, 1);
     outbound.push(&large, large_body.clone()).unwrap();
     assert!(outbound.push(&plain(0, 0).0, Bytes::new()).is_err());
@@ -308,7 +308,7 @@ fn queued_length_does_not_overflow_usize() {
 fn invalid_frames_are_refused_and_returned() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
     let limit = 1000;
-    let mut outbound = Outbound::new(sending, OutboundLimits { frame_size: limit, ..ROOMY });
+    let mut outbound = Outbound::new(sending, OutboundLimits { frame_size: limit, ..LARGE_LIMITS });
     let mut refuse = |header: GenericHeader, body: Bytes, expected: SendCause| {
         let refused = outbound.push(&header, body.clone()).unwrap_err();
         assert_eq!(refused.cause(), expected);
@@ -346,7 +346,8 @@ fn invalid_frames_are_refused_and_returned() {
 #[test]
 fn control_frames_exceed_the_queue_limits_by_a_bounded_amount() {
     let (sending, receiving) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, OutboundLimits { queue_frames: 2, queue_bytes: 600, ..ROOMY });
+    let mut outbound =
+        Outbound::new(sending, OutboundLimits { queue_frames: 2, queue_bytes: 600, ..LARGE_LIMITS });
     let (header, body) = plain(10, 1);
     outbound.push(&header, body.clone()).unwrap();
     outbound.push(&header, body.clone()).unwrap();
@@ -381,7 +382,7 @@ fn version_1_has_no_control_frames() {
     // H-13
     for kind in [LinkKind::V1, LinkKind::Disabled] {
         let (sending, _) = Ends::new(kind).direction(true);
-        let mut outbound = Outbound::new(sending, ROOMY);
+        let mut outbound = Outbound::new(sending, LARGE_LIMITS);
         assert_eq!(outbound.ping(), None);
         outbound.pong(1);
         outbound.goodbye(GoodbyeReason::SHUTDOWN);
@@ -393,7 +394,7 @@ fn version_1_has_no_control_frames() {
 #[should_panic(expected = "sent more bytes than the batch holds")]
 fn advancing_past_the_queued_bytes_panics() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, ROOMY);
+    let mut outbound = Outbound::new(sending, LARGE_LIMITS);
     outbound.push(&plain(0, 0).0, Bytes::new()).unwrap();
     outbound.advance(257);
 }
@@ -402,7 +403,7 @@ fn advancing_past_the_queued_bytes_panics() {
 #[should_panic(expected = "sent more bytes than the batch holds")]
 fn advancing_past_the_end_of_a_batch_panics() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, ROOMY);
+    let mut outbound = Outbound::new(sending, LARGE_LIMITS);
     outbound.push(&plain(0, 0).0, Bytes::new()).unwrap();
     let mut batch = outbound.lend().unwrap();
     batch.advance(100);
@@ -413,7 +414,7 @@ fn advancing_past_the_end_of_a_batch_panics() {
 #[test]
 fn full_chunk_is_sent_after_a_returned_batch() {
     let (sending, _) = Ends::new(LinkKind::V2).direction(true);
-    let mut outbound = Outbound::new(sending, ROOMY);
+    let mut outbound = Outbound::new(sending, LARGE_LIMITS);
     let mut expected = Vec::new();
     let mut push = |outbound: &mut Outbound, len| {
         let frame = plain(len, 3);

@@ -10,7 +10,7 @@ use replink_handshake::{
     RecordSealer,
 };
 use replink_tests::fixtures::Sides;
-use replink_tests::frames::{Ends, LinkKind, ROOMY, body_len, frame, plain, wire};
+use replink_tests::frames::{Ends, LARGE_LIMITS, LinkKind, body_len, frame, plain, wire};
 use replink_tests::random::{Random, for_each_seed};
 use replink_transport::memory::BLOCK_SIZE;
 use replink_transport::{Inbound, InboundError, Outbound, OwnedFrame, Received};
@@ -19,7 +19,7 @@ const LIMIT: u32 = 64 << 20;
 
 fn pair(from_dialer: bool) -> (Outbound, Inbound) {
     let (sending, receiving) = Ends::new(LinkKind::Sealed).direction(from_dialer);
-    (Outbound::new(sending, ROOMY), Inbound::new(receiving, LIMIT))
+    (Outbound::new(sending, LARGE_LIMITS), Inbound::new(receiving, LIMIT))
 }
 
 /// Returns a raw sealer, which can seal arbitrary bytes, and the codec that receives its records.
@@ -394,7 +394,7 @@ fn codec_panics_if_flags_and_opener_disagree() {
     let [mut sealed, mut plain] =
         [LinkKind::Sealed, LinkKind::V2].map(|kind| Ends::new(kind).direction(true).1);
     std::mem::swap(sealed.control_mut(), plain.control_mut());
-    let _codec = Inbound::new(plain, ROOMY.frame_size);
+    let _codec = Inbound::new(plain, LARGE_LIMITS.frame_size);
 }
 
 /// S-2 also covers control frames: none is delivered before its record's tag has been verified.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use replink_frame::{Command, GenericHeader, GoodbyeReason};
 use replink_handshake::{ControlMessage, Receiving};
 use replink_tests::fixtures::local;
-use replink_tests::frames::{Ends, LINK_KINDS, LinkKind, ROOMY, plain, wire};
+use replink_tests::frames::{Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, plain, wire};
 use replink_tests::random::{Random, for_each_seed};
 use replink_transport::codec::{NextWrite, OwnerRequest};
 use replink_transport::memory::SendBatch;
@@ -134,7 +134,7 @@ fn many_threads_send_on_a_socket_with_short_writes() {
     for_each_seed(20, |random| {
         let (writable, is_writable) = mpsc::channel();
         let socket = Mutex::new((Random::new(random.number()), Vec::new()));
-        let limits = OutboundLimits { queue_frames: 50, ..ROOMY };
+        let limits = OutboundLimits { queue_frames: 50, ..LARGE_LIMITS };
         let (outbound, inbound, requests) =
             share(LinkKind::V2, limits, FlakySocket { state: socket, writable });
         let frames = u32::try_from(random.between(50, 150)).unwrap();
@@ -206,7 +206,7 @@ impl GatherWrite for PausedSocket {
 #[test]
 fn senders_do_not_wait_for_a_write_in_progress() {
     let (socket, has_begun, release) = PausedSocket::new();
-    let (outbound, _, requests) = share(LinkKind::V2, ROOMY, socket);
+    let (outbound, _, requests) = share(LinkKind::V2, LARGE_LIMITS, socket);
     thread::scope(|scope| {
         let (header, body) = plain(5, 1);
         let outbound = &outbound;
@@ -243,7 +243,7 @@ fn broadcast_body_is_sent_without_copying() {
     let (header, body) = plain(100_000, 1);
     for _ in 0..3 {
         let (socket, ..) = PausedSocket::new();
-        let (outbound, ..) = share(LinkKind::V2, ROOMY, socket);
+        let (outbound, ..) = share(LinkKind::V2, LARGE_LIMITS, socket);
         assert_eq!(outbound.send(&header, body.clone()).unwrap(), Sent::Written);
         let slices = outbound.writer().slices.lock().unwrap();
         assert_eq!(slices[0][1], (body.as_ptr() as usize, body.len()));
@@ -265,7 +265,7 @@ fn scripted(
     kind: LinkKind,
     answers: Vec<io::Result<usize>>,
 ) -> (SharedOutbound<ScriptedSocket>, Receiver<OwnerRequest>) {
-    let (outbound, _, requests) = share(kind, ROOMY, ScriptedSocket(Mutex::new(answers)));
+    let (outbound, _, requests) = share(kind, LARGE_LIMITS, ScriptedSocket(Mutex::new(answers)));
     (outbound, requests)
 }
 
@@ -298,7 +298,7 @@ fn each_thread_makes_a_bounded_number_of_writes() {
 fn queued_frames_go_out_together_and_in_order() {
     let frames: Vec<_> = (0..100).map(|sequence| numbered(0, sequence, 5)).collect();
     let (socket, bytes) = RecordingSocket::new();
-    let (outbound, inbound, requests) = share(LinkKind::V2, ROOMY, socket);
+    let (outbound, inbound, requests) = share(LinkKind::V2, LARGE_LIMITS, socket);
     let (first, rest) = frames.split_first().unwrap();
     outbound.queue(&first.0, first.1.clone()).unwrap();
     outbound.queue_all(rest.iter().map(|(header, body)| (header, body.clone()))).unwrap();
@@ -316,7 +316,7 @@ fn queued_frames_go_out_together_and_in_order() {
 #[test]
 fn the_owner_is_asked_to_write_what_is_queued() {
     let (socket, _) = RecordingSocket::new();
-    let (outbound, _, requests) = share(LinkKind::V2, ROOMY, socket);
+    let (outbound, _, requests) = share(LinkKind::V2, LARGE_LIMITS, socket);
     let (header, body) = plain(5, 1);
     let methods: [&dyn Fn(); 3] = [
         &|| outbound.queue(&header, body.clone()).unwrap(),
@@ -344,9 +344,9 @@ fn a_writer_may_be_borrowed_or_shared() {
     let (socket, bytes) = RecordingSocket::new();
     let socket = Arc::new(socket);
     let frame = plain(5, 1);
-    let (shared, ..) = share(LinkKind::V2, ROOMY, Arc::clone(&socket));
+    let (shared, ..) = share(LinkKind::V2, LARGE_LIMITS, Arc::clone(&socket));
     assert_eq!(shared.send(&frame.0, frame.1.clone()).unwrap(), Sent::Written);
-    let (borrowed, ..) = share(LinkKind::V2, ROOMY, &*socket);
+    let (borrowed, ..) = share(LinkKind::V2, LARGE_LIMITS, &*socket);
     assert_eq!(borrowed.send(&frame.0, frame.1.clone()).unwrap(), Sent::Written);
     assert!(*bytes.lock().unwrap() == [wire(&frame), wire(&frame)].concat());
 }
@@ -354,7 +354,7 @@ fn a_writer_may_be_borrowed_or_shared() {
 #[test]
 fn a_ping_is_answered() {
     let (socket, bytes) = RecordingSocket::new();
-    let (outbound, inbound, _) = share(LinkKind::V2, ROOMY, socket);
+    let (outbound, inbound, _) = share(LinkKind::V2, LARGE_LIMITS, socket);
     outbound.pong(7);
     let mut checker = Checker::new(inbound, 0);
     checker.take(&bytes.lock().unwrap());
@@ -366,7 +366,7 @@ fn a_ping_is_answered() {
 #[test]
 fn queue_all_stops_at_the_first_frame_that_does_not_fit() {
     for capacity in [1, 31, 32, 33, 64, 70] {
-        let limits = OutboundLimits { queue_frames: capacity, ..ROOMY };
+        let limits = OutboundLimits { queue_frames: capacity, ..LARGE_LIMITS };
         let (socket, _) = RecordingSocket::new();
         let (outbound, _inbound, _asked) = share(LinkKind::V2, limits, socket);
         let mut frames = (0..100).map(|sequence| numbered(0, sequence, 5));
@@ -386,7 +386,7 @@ fn queue_all_stops_at_the_first_frame_that_does_not_fit() {
 #[test]
 fn a_link_that_was_handed_off_takes_no_more_frames() {
     let (socket, _) = RecordingSocket::new();
-    let (outbound, _inbound, _asked) = share(LinkKind::V2, ROOMY, socket);
+    let (outbound, _inbound, _asked) = share(LinkKind::V2, LARGE_LIMITS, socket);
     let _taken = outbound.take_for_hand_off().unwrap();
     let frame = || numbered(0, 1, 5);
     let refused = [
@@ -515,7 +515,7 @@ fn many_threads_to_a_slow_reader_over_tcp() {
     socket2::SockRef::from(&stream).set_send_buffer_size(16 * 1024).unwrap();
     stream.set_nonblocking(true).unwrap();
     let link = Link::new(stream).unwrap();
-    let limits = OutboundLimits { queue_frames: 64, queue_bytes: 256 * 1024, ..ROOMY };
+    let limits = OutboundLimits { queue_frames: 64, queue_bytes: 256 * 1024, ..LARGE_LIMITS };
     let (outbound, inbound, requests) = share(LinkKind::V2, limits, link);
     let (refused, was_refused) = mpsc::channel();
     let most = thread::scope(|scope| {
@@ -599,14 +599,14 @@ fn dequeued_but_unwritten_frames_survive_a_hand_off() {
     for kind in [LinkKind::V2, LinkKind::Sealed] {
         let (sending, receiving) = Ends::new(kind).direction(true);
         let (mut inbound, writer) = (
-            Inbound::new(receiving, ROOMY.frame_size),
+            Inbound::new(receiving, LARGE_LIMITS.frame_size),
             RefillingSocket {
                 shared: std::sync::OnceLock::new(),
                 writes: Mutex::default(),
                 bytes: Mutex::default(),
             },
         );
-        let shared = Arc::new(SharedOutbound::new(Outbound::new(sending, ROOMY), writer, |_| {}));
+        let shared = Arc::new(SharedOutbound::new(Outbound::new(sending, LARGE_LIMITS), writer, |_| {}));
         shared.writer().shared.set(Arc::downgrade(&shared)).unwrap();
         let (header, body) = plain(10, 1);
         assert_eq!(shared.send(&header, body).unwrap(), Sent::Written);
@@ -629,6 +629,6 @@ fn dequeued_but_unwritten_frames_survive_a_hand_off() {
 #[should_panic(expected = "no batch is lent out")]
 fn returning_a_batch_that_was_not_lent_panics() {
     let writer = FlakySocket { state: Mutex::new((Random::new(1), Vec::new())), writable: mpsc::channel().0 };
-    let (shared, _, _) = share(LinkKind::V2, ROOMY, writer);
+    let (shared, _, _) = share(LinkKind::V2, LARGE_LIMITS, writer);
     shared.take_back(SendBatch::default(), Ok(0));
 }

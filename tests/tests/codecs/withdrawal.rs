@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use replink_frame::{Command, GenericHeader};
 use replink_tests::fixtures::local;
-use replink_tests::frames::{EVERY_KIND, Ends, LinkKind, ROOMY};
+use replink_tests::frames::{EVERY_KIND, Ends, LARGE_LIMITS, LinkKind};
 use replink_tests::random::{Random, for_each_seed};
 use replink_transport::codec::NextWrite;
 use replink_transport::{
@@ -125,7 +125,7 @@ fn only_withdrawn_frames_are_missing() {
     let mut withdrawn_in_all = 0;
     for kind in EVERY_KIND {
         for_each_seed(60, |random| {
-            let mut link = TestLink::new(kind, OutboundLimits { queue_frames: 40, ..ROOMY });
+            let mut link = TestLink::new(kind, OutboundLimits { queue_frames: 40, ..LARGE_LIMITS });
             for _ in 0..400 {
                 match random.below(5) {
                     0..=1 => _ = link.queue(random.pick(&[0, 5, 300, 1024, 1025, 20_000, 70_000])),
@@ -155,7 +155,7 @@ fn only_withdrawn_frames_are_missing() {
 #[test]
 fn withdrawing_frees_queue_capacity() {
     for kind in EVERY_KIND {
-        let mut link = TestLink::new(kind, OutboundLimits { queue_frames: 3, ..ROOMY });
+        let mut link = TestLink::new(kind, OutboundLimits { queue_frames: 3, ..LARGE_LIMITS });
         assert!((0..3).all(|_| link.queue(2000)));
         assert!(!link.queue(2000), "the queue is full");
         assert!(link.withdraw(1));
@@ -173,7 +173,8 @@ fn withdrawing_frees_queue_capacity() {
 /// After a reconnect, the new link reuses the frame numbers of the old one.
 #[test]
 fn a_frame_of_another_link_is_not_withdrawn() {
-    let (mut one, mut other) = (TestLink::new(LinkKind::V2, ROOMY), TestLink::new(LinkKind::V2, ROOMY));
+    let (mut one, mut other) =
+        (TestLink::new(LinkKind::V2, LARGE_LIMITS), TestLink::new(LinkKind::V2, LARGE_LIMITS));
     assert!(one.queue(4) && other.queue(4));
     assert!(!other.outbound.withdraw(one.queued[0].1));
     assert_eq!(other.outbound.stats().queued_frames, 1);
@@ -184,7 +185,7 @@ fn a_frame_of_another_link_is_not_withdrawn() {
 /// bounded.
 #[test]
 fn slots_of_withdrawn_frames_are_bounded() {
-    let mut link = TestLink::new(LinkKind::V2, ROOMY);
+    let mut link = TestLink::new(LinkKind::V2, LARGE_LIMITS);
     assert!(link.queue(2000));
     while link.queue(4) {
         assert!(link.withdraw(link.queued.len() - 1));
@@ -199,7 +200,7 @@ fn slots_of_withdrawn_frames_are_bounded() {
 /// Frames left over from a blocked write stay ahead of newer frames, and can still be withdrawn.
 #[test]
 fn frames_left_by_a_blocked_write_can_be_withdrawn() {
-    let mut link = TestLink::new(LinkKind::V2, ROOMY);
+    let mut link = TestLink::new(LinkKind::V2, LARGE_LIMITS);
     assert!(link.queue(2000) && link.withdraw(0), "the only queued frame can be withdrawn");
     assert!((0..3).all(|_| link.queue(2000)));
     link.outbound.writer().take_more(100);
@@ -213,7 +214,7 @@ fn frames_left_by_a_blocked_write_can_be_withdrawn() {
 
 #[test]
 fn frames_of_a_closed_link_cannot_be_withdrawn() {
-    let mut link = TestLink::new(LinkKind::V2, ROOMY);
+    let mut link = TestLink::new(LinkKind::V2, LARGE_LIMITS);
     assert!(link.queue(10));
     link.outbound.close();
     assert!(!link.withdraw(0));

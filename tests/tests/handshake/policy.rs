@@ -5,9 +5,9 @@ use replink_frame::{Flags, ReplicaId, Status, Version};
 use replink_handshake::{DialError, FlagPolicy};
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::{ACCEPTOR, AUTH, config_with, endpoint_with, shake_hands};
-use replink_tests::nodes::{Ground, QUICK, Replica, poll_until};
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until};
 use replink_tests::raw_peer::{RawPeer, at, put};
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::Policy::{self, Off, Optional, Required};
 use replink_transport::exchange::{AcceptFailure, DialFailure};
 use replink_transport::mesh::MeshWarning;
@@ -52,7 +52,7 @@ fn link_settings(policies: [usize; 2]) -> String {
 
 #[test]
 fn every_policy_combination_gives_the_expected_outcome() {
-    watched(|| {
+    with_watchdog(|| {
         for (dialer, acceptor) in combinations().flat_map(|one| combinations().map(move |other| (one, other)))
         {
             let what = format!("dialer {dialer:?}, acceptor {acceptor:?}");
@@ -102,7 +102,7 @@ fn every_policy_combination_gives_the_expected_outcome() {
 /// link.
 #[test]
 fn links_without_flags_are_refused_if_a_flag_is_required() {
-    watched(|| {
+    with_watchdog(|| {
         let version_1 = format!("{AUTH}\nversion = 1\nmin_version = 1");
         for auth in [&version_1[..], "enabled = false"] {
             for policies in combinations().filter(|policies| !policies.contains(&2)) {
@@ -137,19 +137,19 @@ fn links_without_flags_are_refused_if_a_flag_is_required() {
 }
 
 /// Starts replica 0 (the dialer) and replica 1, each with its own link settings.
-fn start_pair(dialer: &str, acceptor: &str) -> (Ground, [Replica; 2]) {
-    let ground = Ground::new(2, "");
+fn start_pair(dialer: &str, acceptor: &str) -> (ClusterFixture, [Replica; 2]) {
+    let fixture = ClusterFixture::new(2, "");
     let start = |id, link: &str| {
-        let config = ground.config(AUTH, &format!("{QUICK}{link}"));
-        Replica::start(&ground, config, NodeOptions::new(ReplicaId(id)), 1)
+        let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}{link}"));
+        Replica::start(&fixture, config, NodeOptions::new(ReplicaId(id)), 1)
     };
     let replicas = [start(0, dialer), start(1, acceptor)];
-    (ground, replicas)
+    (fixture, replicas)
 }
 
 #[test]
 fn both_nodes_report_a_policy_mismatch() {
-    watched(|| {
+    with_watchdog(|| {
         for (setting, flag) in SETTINGS {
             let others = if flag == Flags::SEALED { "" } else { "sealed = \"off\"\n" };
             let [required, off] =
@@ -160,7 +160,7 @@ fn both_nodes_report_a_policy_mismatch() {
                 (&off, &required, [RejectedBy::Peer, RejectedBy::Us]),
                 (&required, &off, [RejectedBy::Us, RejectedBy::Peer]),
             ] {
-                let (_ground, mut replicas) = start_pair(dialer, acceptor);
+                let (_fixture, mut replicas) = start_pair(dialer, acceptor);
                 poll_until(&mut replicas, "both nodes report a refusal", |replicas| {
                     replicas.iter().all(|replica| replica.refusals().count() > 0)
                 });
@@ -190,12 +190,12 @@ fn both_nodes_report_a_policy_mismatch() {
 /// The node that offered the missing flag warns once per peer, but counts every weaker link.
 #[test]
 fn node_warns_once_about_links_that_lack_an_optional_flag() {
-    watched(|| {
+    with_watchdog(|| {
         for (setting, flag) in SETTINGS {
             let lanes = "lanes = 2\n";
             let (optional, off) = (lanes.to_owned(), format!("{lanes}{setting} = \"off\"\n"));
             for (files, offering) in [([&optional, &off], 0), ([&off, &optional], 1)] {
-                let (_ground, mut replicas) = start_pair(files[0], files[1]);
+                let (_fixture, mut replicas) = start_pair(files[0], files[1]);
                 let up = |replicas: &mut [Replica]| replicas.iter().all(|replica| replica.ups().count() == 2);
                 poll_until(&mut replicas, "all links are up", up);
                 poll_until(&mut replicas, "the node warns", |replicas| {
@@ -221,8 +221,8 @@ fn node_warns_once_about_links_that_lack_an_optional_flag() {
 /// A minimal configuration enables both protections.
 #[test]
 fn links_are_sealed_and_forward_secret_by_default() {
-    watched(|| {
-        let (_ground, mut replicas) = start_pair("", "");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = start_pair("", "");
         poll_until(&mut replicas, "the link is up", |replicas| {
             replicas.iter().all(|replica| replica.ups().count() == 1)
         });
@@ -238,12 +238,12 @@ fn links_are_sealed_and_forward_secret_by_default() {
 /// of its flags, the acceptor warns that this is the likely cause.
 #[test]
 fn silent_close_after_a_declined_flag_causes_a_warning() {
-    watched(|| {
+    with_watchdog(|| {
         for (setting, flag) in SETTINGS {
-            let ground = Ground::new(2, "");
-            let config = ground.config(AUTH, &format!("{QUICK}{setting} = \"off\"\n"));
-            let mut replicas = [Replica::start(&ground, config, NodeOptions::new(ReplicaId(1)), 1)];
-            let mut older = ground.raw(1, 1);
+            let fixture = ClusterFixture::new(2, "");
+            let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}{setting} = \"off\"\n"));
+            let mut replicas = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 1)];
+            let mut older = fixture.raw(1, 1);
             let mut hello = RawPeer::new(0, SECRET).hello();
             put(&mut hello, at::FLAGS, &flag.0.to_le_bytes());
             older.send(&hello);
@@ -262,11 +262,11 @@ fn silent_close_after_a_declined_flag_causes_a_warning() {
 /// If no flag was declined, a peer that disconnects after the challenge is only counted.
 #[test]
 fn silent_close_without_a_declined_flag_causes_no_warning() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let config = ground.config(AUTH, QUICK);
-        let mut replicas = [Replica::start(&ground, config, NodeOptions::new(ReplicaId(1)), 1)];
-        let mut client = ground.raw(1, 1);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let config = fixture.config(AUTH, FAST_RECONNECT);
+        let mut replicas = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 1)];
+        let mut client = fixture.raw(1, 1);
         client.send(&RawPeer::new(0, SECRET).hello());
         drop(client);
         poll_until(&mut replicas, "the broken handshake is counted", |replicas| {

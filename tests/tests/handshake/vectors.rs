@@ -11,7 +11,7 @@ use replink_handshake::{
     Fresh, Key, KeyRing, Local, Nonce, RECORD_OVERHEAD, RecordOpener, RecordSealer, Secret, cluster_id,
 };
 use replink_tests::fixtures::supports;
-use replink_tests::frames::ROOMY;
+use replink_tests::frames::LARGE_LIMITS;
 use replink_tests::vectors::{self, VectorV1, VectorV2, unhex};
 use replink_transport::{Inbound, Received};
 
@@ -353,7 +353,7 @@ fn dialer_records_decode_as_frames() {
         let accepted =
             Case::from(&vector).check(&vector.hello, &vector.challenge, &vector.finish).into_iter().nth(1);
         let receiving = accepted.unwrap().into_parts().1.split().0;
-        let mut inbound = Inbound::new(receiving, ROOMY.frame_size);
+        let mut inbound = Inbound::new(receiving, LARGE_LIMITS.frame_size);
         let (mut wire, mut stream, mut opened) = (Vec::new(), Vec::new(), Vec::new());
         // Stop at the record that holds a single byte, which is not the start of a frame.
         for record in vector.records.iter().take_while(|record| record.plaintext.len() > 1) {

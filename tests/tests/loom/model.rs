@@ -11,7 +11,7 @@ use loom::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use loom::thread;
 use replink_frame::{Command, GenericHeader};
 use replink_tests::fixtures::local;
-use replink_tests::frames::{Ends, LinkKind, ROOMY};
+use replink_tests::frames::{Ends, LARGE_LIMITS, LinkKind};
 use replink_transport::codec::{NextWrite, OwnerRequest};
 use replink_transport::memory::{SLICES_MAX, SendBatch};
 use replink_transport::{
@@ -80,7 +80,7 @@ impl Model {
             without_room,
         };
         let asking = Arc::clone(&asked);
-        let outbound = SharedOutbound::new(Outbound::new(sending, ROOMY), wire, move |request| {
+        let outbound = SharedOutbound::new(Outbound::new(sending, LARGE_LIMITS), wire, move |request| {
             let mut asked = asking.lock().unwrap();
             match request {
                 OwnerRequest::Flush => asked.flush = true,
@@ -88,7 +88,7 @@ impl Model {
                 OwnerRequest::Close => asked.closes += 1,
             }
         });
-        let inbound = StdMutex::new(Inbound::new(receiving, ROOMY.frame_size));
+        let inbound = StdMutex::new(Inbound::new(receiving, LARGE_LIMITS.frame_size));
         Arc::new(Self { outbound, inbound, asked })
     }
 

@@ -15,7 +15,7 @@ use replink_frame::{Flags, ReplicaId};
 use replink_handshake::{Availability, DialTarget};
 use replink_tests::frames::plain;
 use replink_tests::links::{Got, listen, read_from, receive, write_to};
-use replink_tests::watchdog::soon;
+use replink_tests::watchdog::test_deadline;
 use replink_transport::blocking::{self, Receiver, Sender};
 use replink_transport::config::Config;
 use replink_transport::hand_off::{Predecessor, Successor, Taken};
@@ -69,10 +69,11 @@ impl World {
         let (dialed, accepted) = thread::scope(|scope| {
             let accepting = scope.spawn(|| {
                 let link = Link::new(accepted).unwrap();
-                blocking::accept(link, &acceptor, Availability::Open, soon()).unwrap()
+                blocking::accept(link, &acceptor, Availability::Open, test_deadline()).unwrap()
             });
             let link = Link::new(connected).unwrap();
-            let dialed = blocking::dial(link, &dialer, DialTarget::new(ReplicaId(1)), soon()).unwrap();
+            let dialed =
+                blocking::dial(link, &dialer, DialTarget::new(ReplicaId(1)), test_deadline()).unwrap();
             (dialed, accepting.join().unwrap())
         });
         let limits = dialer.outbound_limits();
@@ -131,11 +132,11 @@ impl World {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let taken = thread::scope(|scope| {
             let giving = scope.spawn(|| {
-                let mut predecessor = Predecessor::begin(&ours, &dialer, soon()).unwrap();
+                let mut predecessor = Predecessor::begin(&ours, &dialer, test_deadline()).unwrap();
                 predecessor.link(parts.0, parts.1, parts.2).unwrap();
                 predecessor.finish().unwrap();
             });
-            let mut successor = Successor::begin(&theirs, soon()).unwrap();
+            let mut successor = Successor::begin(&theirs, test_deadline()).unwrap();
             let taken = successor.next(&dialer).unwrap().unwrap();
             assert!(successor.next(&dialer).unwrap().is_none());
             giving.join().unwrap();

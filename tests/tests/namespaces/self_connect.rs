@@ -11,8 +11,8 @@ use replink_frame::ReplicaId;
 use replink_handshake::DialTarget;
 use replink_tests::alone::{dial_only_from, in_own_network, is_free};
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, Replica, Seen, poll_until};
-use replink_tests::watchdog::{soon, watched};
+use replink_tests::nodes::{ClusterFixture, Replica, Seen, poll_until};
+use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking;
 use replink_transport::config::DriverChoice;
 use replink_transport::driver::{Driver, SystemDriver, Token};
@@ -22,13 +22,13 @@ use socket2::SockRef;
 
 #[test]
 fn self_connection_is_reported_as_refused() {
-    in_own_network(|| watched(dial_own_port));
+    in_own_network(|| with_watchdog(dial_own_port));
 }
 
 fn dial_own_port() {
-    let mut ground = Ground::new(2, "");
-    let address = ground.address(1);
-    ground.close(1);
+    let mut fixture = ClusterFixture::new(2, "");
+    let address = fixture.address(1);
+    fixture.close(1);
     dial_only_from(address);
     // Confirm that a plain `connect` does connect to itself here.
     let itself = TcpStream::connect(address).unwrap();
@@ -37,13 +37,13 @@ fn dial_own_port() {
     drop(itself);
 
     let target = DialTarget::new(ReplicaId(1));
-    let failed = blocking::connect(&ground.endpoint(0, 1), target, &[address], soon()).unwrap_err();
+    let failed = blocking::connect(&fixture.endpoint(0, 1), target, &[address], test_deadline()).unwrap_err();
     assert_eq!(failed.reason(), UnreachableReason::Refused, "{failed}");
 
     for driver in ["auto", "poll"] {
         let link = format!("driver = \"{driver}\"\nreconnect_min = \"1ms\"\nreconnect_max = \"2ms\"\n");
         let options = NodeOptions::new(ReplicaId(0));
-        let mut node = [Replica::start(&ground, ground.config(AUTH, &link), options, 1)];
+        let mut node = [Replica::start(&fixture, fixture.config(AUTH, &link), options, 1)];
         let failures = |one: &Replica| one.handle().stats().dial_failures;
         poll_until(&mut node, "20 dials have failed", |node| {
             failures(&node[0]).iter().map(|(.., count)| count).sum::<u64>() >= 20

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use replink_frame::ReplicaId;
 use replink_tests::alone::in_own_network;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, Replica, poll_until, prepare, start_all};
-use replink_tests::skipped::skipped;
+use replink_tests::nodes::{ClusterFixture, Replica, poll_until, prepare, start_all};
+use replink_tests::skip::skipped;
 
 /// The number of frames sent in each direction.
 const FRAMES: u32 = 4;
@@ -22,9 +22,9 @@ fn large_frames_in_both_directions_do_not_time_out_the_link() {
 }
 
 fn exchange() {
-    let ground = Ground::new(2, "");
+    let fixture = ClusterFixture::new(2, "");
     let link = "heartbeat_interval = \"200ms\"\nheartbeat_timeout = \"800ms\"\n";
-    let mut nodes = start_all(&ground, AUTH, link, 1);
+    let mut nodes = start_all(&fixture, AUTH, link, 1);
     poll_until(&mut nodes, "both nodes are connected", |all| all.iter().all(|one| one.links() == 1));
     // At this rate, one frame in each direction takes two seconds. Lower the MTU first, because `tbf` drops
     // packets larger than its burst size.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_tests::alone::in_own_network;
 use replink_tests::links::{ACCEPTOR, AUTH, endpoint, shake_hands};
-use replink_tests::nodes::{Ground, poll_until, prepare, start_all};
+use replink_tests::nodes::{ClusterFixture, poll_until, prepare, start_all};
 use replink_transport::blocking::{self, LinkEnd, Receiver};
 use replink_transport::mesh::{DownReason, Loss};
 
@@ -37,8 +37,8 @@ fn vanish() {
     let mut nodes: Vec<_> = [format!("{AUTH}\nversion = 1\nmin_version = 1"), AUTH.to_owned()]
         .iter()
         .map(|auth| {
-            let ground = Ground::new(2, "");
-            let mut nodes = start_all(&ground, auth, "heartbeat_interval = \"0s\"\n", 1);
+            let fixture = ClusterFixture::new(2, "");
+            let mut nodes = start_all(&fixture, auth, "heartbeat_interval = \"0s\"\n", 1);
             poll_until(&mut nodes, "both nodes are connected", |all| all.iter().all(|one| one.links() == 1));
             nodes
         })

@@ -12,8 +12,10 @@ use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, Seen, connected, poll_until, poll_while, prepare};
-use replink_tests::watchdog::watched;
+use replink_tests::nodes::{
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, poll_while, prepare,
+};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{Event, Node, NodeOptions, Placement};
 
@@ -22,10 +24,10 @@ const HEARTBEATS: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"8
 /// Runs an embedder that blocks for two seconds on each frame, until it has received two. Returns the reasons
 /// of the link-down events seen by its peer and by the embedder.
 fn work_on_a_frame(busy_max: Duration) -> [Vec<DownReason>; 2] {
-    let ground = Ground::new(2, "");
-    let link = format!("{QUICK}{HEARTBEATS}lanes = 4\n");
+    let fixture = ClusterFixture::new(2, "");
+    let link = format!("{FAST_RECONNECT}{HEARTBEATS}lanes = 4\n");
     let options = NodeOptions::new(ReplicaId(1)).busy_max(busy_max);
-    let node = Node::with_listener(ground.config(AUTH, &link), options, ground.listener(1)).unwrap();
+    let node = Node::with_listener(fixture.config(AUTH, &link), options, fixture.listener(1)).unwrap();
     let mut shards = drivers::shards(node, 1);
     let embedder_thread = thread::spawn(move || {
         let (mut frames, mut downs) = (0, Vec::new());
@@ -44,7 +46,7 @@ fn work_on_a_frame(busy_max: Duration) -> [Vec<DownReason>; 2] {
         }
         downs
     });
-    let mut peer = [Replica::start(&ground, ground.config(AUTH, &link), NodeOptions::new(ReplicaId(0)), 1)];
+    let mut peer = [Replica::start(&fixture, fixture.config(AUTH, &link), NodeOptions::new(ReplicaId(0)), 1)];
     poll_until(&mut peer, "all lanes are up", |peer| peer[0].links() == 4);
     let began = Instant::now();
     let mut last = None;
@@ -65,7 +67,7 @@ fn work_on_a_frame(busy_max: Duration) -> [Vec<DownReason>; 2] {
 
 #[test]
 fn stall_within_busy_max_keeps_the_links() {
-    watched(|| {
+    with_watchdog(|| {
         let silent = |reason: &DownReason| matches!(reason, DownReason::Lost(Loss::Silent(_)));
         // On a loaded machine a keepalive can really be late, so allow up to four attempts.
         let mut seen = Vec::new();
@@ -78,7 +80,7 @@ fn stall_within_busy_max_keeps_the_links() {
 
 #[test]
 fn stall_beyond_busy_max_loses_the_link() {
-    watched(|| {
+    with_watchdog(|| {
         let [downs, _] = work_on_a_frame(Duration::from_millis(200));
         assert!(matches!(downs[..], [DownReason::Lost(Loss::Silent(_)), ..]), "{downs:?}");
     });
@@ -88,12 +90,12 @@ fn stall_beyond_busy_max_loses_the_link() {
 /// stall, during which the peer may have sent data.
 #[test]
 fn reported_silence_excludes_time_without_polling() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let options = NodeOptions::new(ReplicaId(1)).placement(Placement::Function(Arc::new(|_| 1)));
-        let mut node = [Replica::start(&ground, ground.config(AUTH, HEARTBEATS), options, 2)];
+        let mut node = [Replica::start(&fixture, fixture.config(AUTH, HEARTBEATS), options, 2)];
         let began = Instant::now();
-        let _silent = poll_while(&mut node, || ground.dial(&ground.endpoint(0, 6), 1, 1).unwrap());
+        let _silent = poll_while(&mut node, || fixture.dial(&fixture.endpoint(0, 6), 1, 1).unwrap());
         poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
         // Shard 0 does not time out a link until the owning shard has polled it.
         let up = Instant::now();
@@ -118,17 +120,17 @@ fn reported_silence_excludes_time_without_polling() {
 /// has answered every ping meanwhile (C-1), so it keeps its link.
 #[test]
 fn responsive_peer_is_not_replaced_while_the_embedder_stalls() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         // Each handshake step waits for a whole stall, so the newcomer needs a long timeout to finish.
         let auth = format!("{AUTH}\nhandshake_timeout = \"30s\"");
-        let config = || ground.config(&auth, "heartbeat_interval = \"500ms\"\n");
+        let config = || fixture.config(&auth, "heartbeat_interval = \"500ms\"\n");
         let elsewhere = Placement::Function(Arc::new(|_| 1));
         let options = NodeOptions::new(ReplicaId(1)).placement(elsewhere);
-        let node = Node::with_listener(config(), options, ground.listener(1)).unwrap();
+        let node = Node::with_listener(config(), options, fixture.listener(1)).unwrap();
         let [mut first, mut second] = <[_; 2]>::try_from(drivers::shards(node, 2)).unwrap();
-        let mut peer = Replica::start(&ground, config(), NodeOptions::new(ReplicaId(0)), 1);
-        let another = ground.endpoint(0, 6);
+        let mut peer = Replica::start(&fixture, config(), NodeOptions::new(ReplicaId(0)), 1);
+        let another = fixture.endpoint(0, 6);
         let (done, handle) = (AtomicBool::new(false), first.handle());
         thread::scope(|scope| {
             scope.spawn(|| {
@@ -150,7 +152,7 @@ fn responsive_peer_is_not_replaced_while_the_embedder_stalls() {
                 work(Duration::from_millis(1));
             }
             work(Duration::from_millis(1500));
-            let dialing = scope.spawn(|| ground.dial(&another, 1, 1));
+            let dialing = scope.spawn(|| fixture.dial(&another, 1, 1));
             while !work(Duration::from_millis(1500)) && handle.stats().links[0].peer.incarnation != 6 {}
             done.store(true, Ordering::Relaxed);
             drop(dialing.join().unwrap());
@@ -163,9 +165,9 @@ fn responsive_peer_is_not_replaced_while_the_embedder_stalls() {
 /// shard.
 #[test]
 fn dropped_shard_stops_its_node() {
-    watched(|| {
+    with_watchdog(|| {
         for gone in [0, 1] {
-            let (mut ground, mut nodes) = connected(2, "");
+            let (mut fixture, mut nodes) = connected(2, "");
             let handle = nodes[0].handle();
             assert_eq!(handle.lost_shard(), None);
             let shard = nodes[0].shards.remove(gone);
@@ -183,8 +185,8 @@ fn dropped_shard_stops_its_node() {
             assert!(handle.send(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap_err().is_gone());
             // The test holds a duplicate of the listener. Once that is closed too, the port must refuse
             // connections.
-            let address = ground.address(0);
-            ground.close(0);
+            let address = fixture.address(0);
+            fixture.close(0);
             poll_until(&mut nodes, "the port refuses connections", |_| TcpStream::connect(address).is_err());
         }
     });
@@ -192,8 +194,8 @@ fn dropped_shard_stops_its_node() {
 
 #[test]
 fn shutdown_does_not_report_a_lost_shard() {
-    watched(|| {
-        let (_ground, mut nodes) = connected(2, "");
+    with_watchdog(|| {
+        let (_fixture, mut nodes) = connected(2, "");
         let handle = nodes[0].handle();
         handle.shutdown();
         poll_until(&mut nodes, "the node has stopped", |nodes| {

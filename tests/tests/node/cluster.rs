@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_tests::nodes::{Seen, connected, poll_until, prepare};
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::node::Event;
 
 #[test]
 fn three_replicas_connect_and_exchange_frames() {
-    watched(|| {
-        let (_ground, mut replicas) = connected(2, "");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = connected(2, "");
         for from in 0..3u8 {
             for to in (0..3u8).filter(|&to| to != from) {
                 let handle = replicas[usize::from(from)].handle();
@@ -34,8 +34,8 @@ fn three_replicas_connect_and_exchange_frames() {
 
 #[test]
 fn link_moves_only_after_the_embedder_consumes_its_events() {
-    watched(|| {
-        let (_ground, mut replicas) = connected(2, "");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = connected(2, "");
         let handle = replicas[0].handle();
         let link = handle.stats().links[0];
         let (from, to) = (link.shard, 1 - link.shard);

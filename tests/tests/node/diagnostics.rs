@@ -6,10 +6,10 @@ use bytes::Bytes;
 use replink_frame::{ReplicaId, Status};
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, Replica, Seen, poll_until, poll_while, prepare};
+use replink_tests::nodes::{ClusterFixture, Replica, Seen, poll_until, poll_while, prepare};
 use replink_tests::raw_peer::{RawLink, RawPeer};
 use replink_tests::warnings::Warnings;
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::Config;
 use replink_transport::exchange::UnreachableReason;
 use replink_transport::mesh::{DownReason, Loss};
@@ -18,13 +18,13 @@ use replink_transport::node::{NodeOptions, NodeStats, RejectedBy, Unreachable};
 use super::mesh::{acceptor, dialed_by_hand};
 
 /// Starts replica 0 of two, which dials replica 1.
-fn dialer(ground: &Ground) -> [Replica; 1] {
-    let config = ground.config(AUTH, "reconnect_min = \"1ms\"\nreconnect_max = \"2ms\"\n");
-    [Replica::start(ground, config, NodeOptions::new(ReplicaId(0)), 1)]
+fn dialer(fixture: &ClusterFixture) -> [Replica; 1] {
+    let config = fixture.config(AUTH, "reconnect_min = \"1ms\"\nreconnect_max = \"2ms\"\n");
+    [Replica::start(fixture, config, NodeOptions::new(ReplicaId(0)), 1)]
 }
 
-fn with_another_key(ground: &Ground) -> Config {
-    ground.config(&format!("shared_secret = \"{}\"", std::str::from_utf8(OTHER_SECRET).unwrap()), "")
+fn with_another_key(fixture: &ClusterFixture) -> Config {
+    fixture.config(&format!("shared_secret = \"{}\"", std::str::from_utf8(OTHER_SECRET).unwrap()), "")
 }
 
 fn unreachable(replica: &Replica) -> Vec<&Unreachable> {
@@ -41,11 +41,11 @@ fn failures(stats: &NodeStats, reason: UnreachableReason) -> u64 {
 
 #[test]
 fn unreachable_peer_is_reported_once_and_counted_each_time() {
-    watched(|| {
-        let mut ground = Ground::new(2, "");
-        let address = ground.address(1);
-        ground.close(1);
-        let mut node = dialer(&ground);
+    with_watchdog(|| {
+        let mut fixture = ClusterFixture::new(2, "");
+        let address = fixture.address(1);
+        fixture.close(1);
+        let mut node = dialer(&fixture);
         let refused = UnreachableReason::Refused;
         poll_until(&mut node, "20 dials have failed", |node| {
             failures(&node[0].handle().stats(), refused) >= 20
@@ -64,12 +64,12 @@ fn unreachable_peer_is_reported_once_and_counted_each_time() {
 /// Replica 2 answers at the address of replica 1. The event must name replica 1, the peer that was dialed.
 #[test]
 fn reject_event_names_the_peer_that_was_dialed() {
-    watched(|| {
-        let ground = Ground::new(3, "");
-        let config = ground.roster(AUTH, "", |id| (id < 2).then_some(""));
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
+        let config = fixture.roster(AUTH, "", |id| (id < 2).then_some(""));
         let mut nodes = [
-            Replica::start(&ground, config, NodeOptions::new(ReplicaId(0)), 1),
-            Replica::start_at(&ground, 1, with_another_key(&ground), NodeOptions::new(ReplicaId(2)), 1),
+            Replica::start(&fixture, config, NodeOptions::new(ReplicaId(0)), 1),
+            Replica::start_at(&fixture, 1, with_another_key(&fixture), NodeOptions::new(ReplicaId(2)), 1),
         ];
         poll_until(&mut nodes, "the dialer is rejected", |nodes| nodes[0].refusals().count() > 0);
         let refusal = nodes[0].refusals().next().unwrap();
@@ -80,10 +80,10 @@ fn reject_event_names_the_peer_that_was_dialed() {
 
 #[test]
 fn repeated_reject_is_reported_once_per_status() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let mut node = dialer(&ground);
-        let one = Replica::start(&ground, with_another_key(&ground), NodeOptions::new(ReplicaId(1)), 1);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut node = dialer(&fixture);
+        let one = Replica::start(&fixture, with_another_key(&fixture), NodeOptions::new(ReplicaId(1)), 1);
         let mut both = [node.into_iter().next().unwrap(), one];
         let rejected = UnreachableReason::Rejected;
         poll_until(&mut both, "10 dials have failed", |both| {
@@ -103,12 +103,12 @@ fn repeated_reject_is_reported_once_per_status() {
 /// Such connections come from port scans and from the health checks of load balancers.
 #[test]
 fn empty_connections_are_counted_but_not_reported() {
-    watched(|| {
-        let (ground, mut node) = acceptor("");
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("");
         let logged = Warnings::of(|| {
             poll_while(&mut node, || {
                 for count in 0..50_u8 {
-                    let link = ground.raw(1, 1 + count % 5);
+                    let link = fixture.raw(1, 1 + count % 5);
                     if count % 2 == 0 {
                         link.reset();
                     }
@@ -124,11 +124,11 @@ fn empty_connections_are_counted_but_not_reported() {
 /// sources are rate-limited.
 #[test]
 fn a_flood_hides_no_attempt_from_a_replicas_address() {
-    watched(|| {
-        let (ground, mut node) = acceptor("");
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("");
         let hello = RawPeer::new(0, OTHER_SECRET).hello();
         let mut attempt = |from: u8| {
-            let mut link = ground.raw(1, from);
+            let mut link = fixture.raw(1, from);
             link.send(&hello);
             link.stop_sending();
             poll_while(&mut node, || while link.try_read().is_ok() {});
@@ -139,7 +139,7 @@ fn a_flood_hides_no_attempt_from_a_replicas_address() {
             }
             attempt(1);
         }
-        let replicas = node[0].refusals().filter(|refusal| refusal.address.ip() == ground.address(0).ip());
+        let replicas = node[0].refusals().filter(|refusal| refusal.address.ip() == fixture.address(0).ip());
         assert_eq!(replicas.count(), 5);
         let others = node[0].refusals().count() - 5;
         assert!((1..=20).contains(&others), "{others}");
@@ -165,9 +165,9 @@ fn lost_link_reports_its_reason_and_undelivered_frames() {
     };
     let lose: [(&str, Lose); 2] = [("reset", reset), ("ended", end)];
     for (name, lose) in lose {
-        watched(move || {
-            let (ground, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
-            let (link, _) = dialed_by_hand(&ground, &mut node);
+        with_watchdog(move || {
+            let (fixture, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
+            let (link, _) = dialed_by_hand(&fixture, &mut node);
             // The peer reads nothing, and each frame exceeds the socket buffers.
             let body = Bytes::from(vec![7; 30 << 20]);
             let handle = node[0].handle();
@@ -190,9 +190,9 @@ fn lost_link_reports_its_reason_and_undelivered_frames() {
 /// Both ends report an oversized frame with the configuration key that the operator must check.
 #[test]
 fn a_frame_that_is_too_large_names_the_setting() {
-    watched(|| {
-        let (ground, mut node) = acceptor("max_frame_size = \"1MiB\"\n");
-        let (mut link, _) = dialed_by_hand(&ground, &mut node);
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("max_frame_size = \"1MiB\"\n");
+        let (mut link, _) = dialed_by_hand(&fixture, &mut node);
         let header = prepare(1, 2 << 20);
         link.send(header.bytes());
         poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);

@@ -4,9 +4,9 @@ use replink_frame::{Command, ReplicaId, Status};
 use replink_handshake::{Availability, Side};
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, poll_until, poll_while};
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while};
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
-use replink_tests::watchdog::{TEST_TIME_MAX, soon, watched};
+use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, RejectedBy};
 use replink_transport::{InboundError, Link, blocking};
@@ -15,26 +15,26 @@ use replink_transport::{InboundError, Link, blocking};
 type Answer<'a> = Box<dyn Fn(&[u8; 256]) -> Vec<u8> + Send + Sync + 'a>;
 
 /// Starts replica 0 of two. It dials replica 1, which the test plays.
-fn start_dialer(auth: &str) -> (Ground, [Replica; 1]) {
-    let ground = Ground::new(2, "");
-    let config = ground.config(&format!("{AUTH}\n{auth}"), QUICK);
-    let replica = Replica::start(&ground, config, NodeOptions::new(ReplicaId(0)), 1);
-    (ground, [replica])
+fn start_dialer(auth: &str) -> (ClusterFixture, [Replica; 1]) {
+    let fixture = ClusterFixture::new(2, "");
+    let config = fixture.config(&format!("{AUTH}\n{auth}"), FAST_RECONNECT);
+    let replica = Replica::start(&fixture, config, NodeOptions::new(ReplicaId(0)), 1);
+    (fixture, [replica])
 }
 
-fn accept(ground: &Ground) -> RawLink {
-    let (stream, _) = ground.listener(1).accept().unwrap();
+fn accept(fixture: &ClusterFixture) -> RawLink {
+    let (stream, _) = fixture.listener(1).accept().unwrap();
     stream.set_read_timeout(Some(TEST_TIME_MAX / 2)).unwrap();
     RawLink(stream)
 }
 
 /// Asserts that the node's next dial succeeds against an honest acceptor, and then closes that link.
-fn assert_connects(ground: &Ground, node: &mut [Replica]) {
+fn assert_connects(fixture: &ClusterFixture, node: &mut [Replica]) {
     let before = node[0].ups().count();
-    let endpoint = ground.endpoint(1, 77);
+    let endpoint = fixture.endpoint(1, 77);
     let link = poll_while(node, || {
-        let link = Link::new(accept(ground).0).unwrap();
-        blocking::accept(link, &endpoint, Availability::Open, soon()).unwrap()
+        let link = Link::new(accept(fixture).0).unwrap();
+        blocking::accept(link, &endpoint, Availability::Open, test_deadline()).unwrap()
     });
     poll_until(node, "the link is up", |node| node[0].ups().count() == before + 1);
     assert_eq!(node[0].ups().last().unwrap().peer.side, Side::Dialer);
@@ -45,8 +45,8 @@ fn assert_connects(ground: &Ground, node: &mut [Replica]) {
 
 #[test]
 fn dialer_recovers_after_each_bad_acceptor() {
-    watched(|| {
-        let (ground, mut node) = start_dialer("handshake_timeout = \"1s\"");
+    with_watchdog(|| {
+        let (fixture, mut node) = start_dialer("handshake_timeout = \"1s\"");
         let honest = RawPeer::new(1, SECRET);
         let other = |offset: usize, bytes: &[u8]| {
             let bytes = bytes.to_vec();
@@ -67,41 +67,41 @@ fn dialer_recovers_after_each_bad_acceptor() {
         ];
         for (what, answer) in &attacks {
             poll_while(&mut node, || {
-                let mut link = accept(&ground);
+                let mut link = accept(&fixture);
                 let hello = link.read();
                 assert_eq!(hello[at::COMMAND], command::HELLO, "{what}");
                 link.send(&answer(&hello));
             });
             assert_eq!(node[0].links(), 0, "{what}");
-            assert_connects(&ground, &mut node);
+            assert_connects(&fixture, &mut node);
         }
         // A silent acceptor: the handshake times out, and the next attempt succeeds.
-        let mut silent = poll_while(&mut node, || accept(&ground));
+        let mut silent = poll_while(&mut node, || accept(&fixture));
         assert!(poll_while(&mut node, || {
             silent.read();
             silent.is_over()
         }));
-        assert_connects(&ground, &mut node);
+        assert_connects(&fixture, &mut node);
     });
 }
 
 #[test]
 fn reject_event_shows_whether_the_reject_was_authenticated() {
-    watched(|| {
-        let (ground, mut node) = start_dialer("");
+    with_watchdog(|| {
+        let (fixture, mut node) = start_dialer("");
         let acceptor = RawPeer::new(1, SECRET);
         poll_while(&mut node, || {
-            let mut link = accept(&ground);
+            let mut link = accept(&fixture);
             link.read();
             link.send(&acceptor.reject(Status::BUSY.0));
         });
         poll_until(&mut node, "the first reject is reported", |node| node[0].refusals().count() == 1);
-        assert_connects(&ground, &mut node);
-        let endpoint = ground.endpoint(1, 77);
+        assert_connects(&fixture, &mut node);
+        let endpoint = fixture.endpoint(1, 77);
         poll_while(&mut node, || {
-            let link = Link::new(accept(&ground).0).unwrap();
+            let link = Link::new(accept(&fixture).0).unwrap();
             let busy = Availability::Busy { retry_after_ms: 1 };
-            blocking::accept(link, &endpoint, busy, soon()).unwrap_err()
+            blocking::accept(link, &endpoint, busy, test_deadline()).unwrap_err()
         });
         poll_until(&mut node, "the second reject is reported", |node| node[0].refusals().count() == 2);
         let rejects: Vec<_> =
@@ -110,17 +110,17 @@ fn reject_event_shows_whether_the_reject_was_authenticated() {
             rejects,
             [(RejectedBy::Peer, Status::BUSY, false), (RejectedBy::Peer, Status::BUSY, true)]
         );
-        assert_connects(&ground, &mut node);
+        assert_connects(&fixture, &mut node);
     });
 }
 
 #[test]
 fn late_reject_without_a_mac_is_a_violation_and_its_status_is_ignored() {
-    watched(|| {
-        let (ground, mut node) = start_dialer("");
+    with_watchdog(|| {
+        let (fixture, mut node) = start_dialer("");
         let acceptor = RawPeer::new(1, SECRET);
         poll_while(&mut node, || {
-            let mut link = accept(&ground);
+            let mut link = accept(&fixture);
             let hello = link.read();
             link.send(&acceptor.challenge(&hello));
             link.read();
@@ -133,6 +133,6 @@ fn late_reject_without_a_mac_is_a_violation_and_its_status_is_ignored() {
         assert!(matches!(reason, DownReason::Lost(Loss::Violation(found)) if found == violation), "{reason}");
         assert!(!reason.to_string().contains("duplicate"), "{reason}");
         assert_eq!(node[0].refusals().count(), 0, "a forged late reject was reported");
-        assert_connects(&ground, &mut node);
+        assert_connects(&fixture, &mut node);
     });
 }

@@ -13,8 +13,8 @@ use replink_frame::ReplicaId;
 use replink_tests::alone::alone;
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, Seen, poll_until, prepare, start_all};
-use replink_tests::watchdog::watched;
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, prepare, start_all};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::node::{Node, NodeOptions, Shard};
 
 /// An embedder's event loop over the shards of several nodes. It waits on their descriptors and timeouts, and
@@ -60,11 +60,11 @@ impl OuterLoop {
 
 #[test]
 fn shards_run_in_an_external_event_loop() {
-    watched(|| {
-        let ground = Ground::new(3, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
         // Without heartbeats, no timer wakes an idle shard and hides a lost wake-up.
-        let link = format!("{QUICK}heartbeat_interval = \"0s\"\n");
-        let mut replicas = start_all(&ground, AUTH, &link, 2);
+        let link = format!("{FAST_RECONNECT}heartbeat_interval = \"0s\"\n");
+        let mut replicas = start_all(&fixture, AUTH, &link, 2);
         let mut outer = OuterLoop::new(&replicas);
         while !replicas.iter().all(|replica| replica.ups().count() == 2) {
             outer.run_once(&mut replicas);
@@ -106,10 +106,10 @@ fn shards_run_in_an_external_event_loop() {
 
 #[test]
 fn shard_descriptor_is_readable_only_when_there_is_work() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let link = format!("{QUICK}heartbeat_interval = \"0s\"\n");
-        let mut replicas = start_all(&ground, AUTH, &link, 1);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let link = format!("{FAST_RECONNECT}heartbeat_interval = \"0s\"\n");
+        let mut replicas = start_all(&fixture, AUTH, &link, 1);
         poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
         // Wait until both are idle, apart from the occasional check that the peer's host is alive.
         let later = Duration::from_secs(1);
@@ -123,7 +123,7 @@ fn shard_descriptor_is_readable_only_when_there_is_work() {
                     handle.send(ReplicaId(0), &prepare(1, 0), Bytes::new()).unwrap();
                 }
                 "a wake-up" => (replicas[0].shards[0].waker())(),
-                _ => replicas[0].handle().reload(ground.config(AUTH, &link)).unwrap(),
+                _ => replicas[0].handle().reload(fixture.config(AUTH, &link)).unwrap(),
             }
             // Loopback delivery is not always immediate.
             let mut poll = outer_poll(&replicas[0]);
@@ -158,9 +158,9 @@ fn readable(replica: &Replica) -> bool {
 
 #[test]
 fn a_waker_ends_a_poll_without_timeout() {
-    watched(|| {
-        let ground = Ground::new(1, "");
-        let mut replicas = start_all(&ground, AUTH, QUICK, 2);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(1, "");
+        let mut replicas = start_all(&fixture, AUTH, FAST_RECONNECT, 2);
         let mut shards = std::mem::take(&mut replicas[0].shards);
         for shard in &mut shards {
             let _ = shard.poll(Some(Duration::ZERO)).unwrap();
@@ -179,12 +179,12 @@ fn node_starts_no_thread_except_for_busy_keepalives() {
     alone(None, || {
         let threads = || fs::read_dir("/proc/self/task").map(Iterator::count);
         let Ok(before) = threads() else { return }; // no `/proc` on this system
-        let ground = Ground::new(3, "");
-        let mut replicas = start_all(&ground, AUTH, QUICK, 4);
+        let fixture = ClusterFixture::new(3, "");
+        let mut replicas = start_all(&fixture, AUTH, FAST_RECONNECT, 4);
         poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 2));
         let handle = replicas[0].handle();
         handle.send(ReplicaId(1), &prepare(1, 3), Bytes::from("abc")).unwrap();
-        handle.reload(ground.config(AUTH, QUICK)).unwrap();
+        handle.reload(fixture.config(AUTH, FAST_RECONNECT)).unwrap();
         poll_until(&mut replicas, "a frame arrives", |all| all[1].frames().count() == 1);
         assert_eq!(threads().unwrap(), before);
         handle.shutdown();
@@ -192,7 +192,8 @@ fn node_starts_no_thread_except_for_busy_keepalives() {
         assert_eq!(threads().unwrap(), before);
 
         let options = NodeOptions::new(ReplicaId(1));
-        let node = Node::with_listener(ground.config(AUTH, QUICK), options, ground.listener(1)).unwrap();
+        let node =
+            Node::with_listener(fixture.config(AUTH, FAST_RECONNECT), options, fixture.listener(1)).unwrap();
         let _shards = drivers::shards(node, 2);
         assert_eq!(threads().unwrap(), before + 1);
     });

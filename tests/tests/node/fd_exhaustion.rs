@@ -5,25 +5,25 @@ use std::fs::File;
 use replink_frame::ReplicaId;
 use replink_tests::alone::alone;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, connect_from, poll_until, poll_while};
-use replink_tests::watchdog::watched;
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, connect_from, poll_until, poll_while};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::node::{NodeOptions, Warning};
 
 #[test]
 fn a_node_without_file_descriptors_waits_and_recovers() {
     alone(Some(128), || {
-        watched(|| {
-            let ground = Ground::new(2, "");
+        with_watchdog(|| {
+            let fixture = ClusterFixture::new(2, "");
             let options = NodeOptions::new(ReplicaId(1));
-            let mut node = [Replica::start(&ground, ground.config(AUTH, QUICK), options, 1)];
-            let endpoint = ground.endpoint(0, 3);
-            let _link = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
+            let mut node = [Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 1)];
+            let endpoint = fixture.endpoint(0, 3);
+            let _link = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
             poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
             // Use up all descriptors except one for the client.
             let mut filling: Vec<File> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
             assert!(!filling.is_empty());
             filling.pop();
-            let _waiting = connect_from(2, ground.address(1));
+            let _waiting = connect_from(2, fixture.address(1));
 
             let errors = |node: &Replica| node.handle().stats().accept_errors;
             let mut polls = 0;
@@ -52,8 +52,8 @@ fn a_node_without_file_descriptors_waits_and_recovers() {
             poll_until(&mut node, "the waiting client is accepted", |node| {
                 node[0].handle().stats().pending == 1
             });
-            let endpoint = ground.endpoint(0, 3);
-            let _newer = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
+            let endpoint = fixture.endpoint(0, 3);
+            let _newer = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
             poll_until(&mut node, "a replica is served", |node| node[0].ups().count() == 2);
             assert!(errors(&node[0]) <= 7 && polls > 0);
         });

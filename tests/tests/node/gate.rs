@@ -6,26 +6,28 @@ use replink_frame::{GoodbyeReason, ReplicaId, Status};
 use replink_handshake::{DialError, DialTarget};
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, Seen, poll_until, poll_while, start_all};
+use replink_tests::nodes::{
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, poll_while, start_all,
+};
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::exchange::DialFailure;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, RejectedBy};
 
 /// Starts only replica 2 of three. The test plays the others.
-fn start_acceptor(auth: &str) -> (Ground, [Replica; 1]) {
-    let ground = Ground::new(3, "");
-    let config = ground.config(&format!("{AUTH}\n{auth}"), QUICK);
-    let replica = Replica::start(&ground, config, NodeOptions::new(ReplicaId(2)), 1);
-    (ground, [replica])
+fn start_acceptor(auth: &str) -> (ClusterFixture, [Replica; 1]) {
+    let fixture = ClusterFixture::new(3, "");
+    let config = fixture.config(&format!("{AUTH}\n{auth}"), FAST_RECONNECT);
+    let replica = Replica::start(&fixture, config, NodeOptions::new(ReplicaId(2)), 1);
+    (fixture, [replica])
 }
 
 /// Asserts that replica 0 can connect from its roster address, and then closes that link gracefully.
-fn assert_serves(ground: &Ground, node: &mut [Replica]) {
+fn assert_serves(fixture: &ClusterFixture, node: &mut [Replica]) {
     let before = node[0].ups().count();
-    let endpoint = ground.endpoint(0, 1 + before as u64);
-    let link = poll_while(node, || ground.dial(&endpoint, 2, 1).unwrap());
+    let endpoint = fixture.endpoint(0, 1 + before as u64);
+    let link = poll_while(node, || fixture.dial(&endpoint, 2, 1).unwrap());
     poll_until(node, "the link is up", |node| node[0].ups().count() == before + 1);
     link.0.goodbye(GoodbyeReason::OPERATOR).unwrap();
     poll_until(node, "the link is down", |node| {
@@ -40,9 +42,9 @@ fn is_over(node: &mut [Replica], link: &mut RawLink) -> bool {
 
 #[test]
 fn an_address_that_is_not_allowed_is_closed_unread() {
-    watched(|| {
-        let (ground, mut node) = start_acceptor("allow = [\"127.0.0.1/32\"]");
-        let mut client = ground.raw(2, 9);
+    with_watchdog(|| {
+        let (fixture, mut node) = start_acceptor("allow = [\"127.0.0.1/32\"]");
+        let mut client = fixture.raw(2, 9);
         client.send(&RawPeer::new(0, SECRET).hello());
         assert!(is_over(&mut node, &mut client), "the node sent a reply");
         let stats = node[0].handle().stats();
@@ -52,29 +54,29 @@ fn an_address_that_is_not_allowed_is_closed_unread() {
         assert_eq!((refusal.peer, refusal.status), (None, Status::NOT_ALLOWED));
         assert_eq!(refusal.address, client.0.local_addr().unwrap());
         assert!(refusal.explanation.contains("cluster.auth.allow"), "{}", refusal.explanation);
-        assert_serves(&ground, &mut node);
+        assert_serves(&fixture, &mut node);
     });
 }
 
 #[test]
 fn replica_connects_while_unknown_sources_fill_the_shared_slots() {
-    watched(|| {
+    with_watchdog(|| {
         // Of the 8 slots, 2 are reserved for the roster address 127.0.0.1 and 6 are shared. Each address may
         // use 2.
-        let (ground, mut node) = start_acceptor("max_pending = 8\nmax_pending_per_address = 2");
-        let mut silent: Vec<_> = [2, 2, 3, 3, 4].map(|from| ground.raw(2, from)).into();
+        let (fixture, mut node) = start_acceptor("max_pending = 8\nmax_pending_per_address = 2");
+        let mut silent: Vec<_> = [2, 2, 3, 3, 4].map(|from| fixture.raw(2, from)).into();
         poll_until(&mut node, "five handshakes are pending", |node| node[0].handle().stats().pending == 5);
-        assert!(is_over(&mut node, &mut ground.raw(2, 2)), "exceeds the per-address limit");
+        assert!(is_over(&mut node, &mut fixture.raw(2, 2)), "exceeds the per-address limit");
         assert_eq!(node[0].handle().stats().closed_unread, 1);
         let text = &node[0].refusals().last().unwrap().explanation;
         assert!(text.contains("max_pending_per_address"), "{text}");
 
-        silent.push(ground.raw(2, 5));
+        silent.push(fixture.raw(2, 5));
         poll_until(&mut node, "all shared slots are taken", |node| node[0].handle().stats().pending == 6);
-        assert!(is_over(&mut node, &mut ground.raw(2, 6)), "exceeds the shared slots");
+        assert!(is_over(&mut node, &mut fixture.raw(2, 6)), "exceeds the shared slots");
         let text = &node[0].refusals().last().unwrap().explanation;
         assert!(text.contains("max_pending minus 2"), "{text}");
-        assert_serves(&ground, &mut node);
+        assert_serves(&fixture, &mut node);
         assert_eq!(node[0].handle().stats().pending, 6, "the silent clients are still pending");
 
         // One of them sends a Hello. The shared slots are full, so it is rejected as busy.
@@ -86,22 +88,22 @@ fn replica_connects_while_unknown_sources_fill_the_shared_slots() {
         assert!((250..=5000).contains(&retry_after), "{retry_after}");
         drop(silent);
         poll_until(&mut node, "no handshake is pending", |node| node[0].handle().stats().pending == 0);
-        assert_serves(&ground, &mut node);
+        assert_serves(&fixture, &mut node);
     });
 }
 
 #[test]
 fn dialer_is_rejected_with_a_retry_delay_during_shutdown() {
-    watched(|| {
-        let (ground, mut node) = start_acceptor("");
-        let endpoint = ground.endpoint(0, 1);
-        let link = poll_while(&mut node, || ground.dial(&endpoint, 2, 1).unwrap());
+    with_watchdog(|| {
+        let (fixture, mut node) = start_acceptor("");
+        let endpoint = fixture.endpoint(0, 1);
+        let link = poll_while(&mut node, || fixture.dial(&endpoint, 2, 1).unwrap());
         poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
         // The node keeps draining until the peer closes this link.
         node[0].handle().shutdown();
         poll_until(&mut node, "the node is closing its link", |node| node[0].links() == 0);
-        let second = ground.endpoint(1, 1);
-        let failure = poll_while(&mut node, || ground.dial(&second, 2, 1).unwrap_err());
+        let second = fixture.endpoint(1, 1);
+        let failure = poll_while(&mut node, || fixture.dial(&second, 2, 1).unwrap_err());
         let DialFailure::Handshake(DialError::Rejected(reject)) = failure else { panic!("{failure}") };
         assert_eq!((reject.status, reject.authenticated), (Status::DRAINING, true));
         assert!((250..=5000).contains(&reject.retry_after_ms), "{reject:?}");
@@ -114,32 +116,32 @@ fn dialer_is_rejected_with_a_retry_delay_during_shutdown() {
 
 #[test]
 fn silent_partial_and_slow_handshakes_time_out() {
-    watched(|| {
-        let (ground, mut node) = start_acceptor("handshake_timeout = \"1s\"");
+    with_watchdog(|| {
+        let (fixture, mut node) = start_acceptor("handshake_timeout = \"1s\"");
         let hello = RawPeer::new(0, SECRET).hello();
-        let mut silent = ground.raw(2, 2);
-        let mut half = ground.raw(2, 3);
+        let mut silent = fixture.raw(2, 2);
+        let mut half = fixture.raw(2, 3);
         half.send(&hello[..128]);
-        let mut dripping = ground.raw(2, 4);
+        let mut dripping = fixture.raw(2, 4);
         let dripped = poll_while(&mut node, || dripping.drip(&hello, Duration::from_millis(10)));
         assert!(dripped < hello.len(), "the timeout must cover the whole handshake");
         assert!(is_over(&mut node, &mut silent) && is_over(&mut node, &mut half));
         // A client that stalls after the Challenge.
-        let mut challenged = ground.raw(2, 5);
+        let mut challenged = fixture.raw(2, 5);
         challenged.send(&hello);
         let challenge = poll_while(&mut node, || challenged.read());
         assert_eq!(challenge[at::STATUS], 0);
         assert!(is_over(&mut node, &mut challenged));
         let stats = node[0].handle().stats();
         assert_eq!((stats.broken, stats.pending, stats.accepted), (4, 0, 4));
-        assert_serves(&ground, &mut node);
+        assert_serves(&fixture, &mut node);
     });
 }
 
 #[test]
 fn node_still_serves_after_each_bad_dialer() {
-    watched(|| {
-        let (ground, mut node) = start_acceptor("");
+    with_watchdog(|| {
+        let (fixture, mut node) = start_acceptor("");
         let insider = RawPeer::new(0, SECRET);
         let changed = |offset: usize, bytes: &[u8]| {
             let mut frame = insider.hello();
@@ -161,7 +163,7 @@ fn node_still_serves_after_each_bad_dialer() {
         // a minute.
         for (from, (what, bytes, status)) in (2..).zip(attacks) {
             let before = node[0].refusals().count();
-            let mut bad = ground.raw(2, from);
+            let mut bad = fixture.raw(2, from);
             bad.send(&bytes);
             bad.stop_sending();
             assert!(
@@ -173,10 +175,10 @@ fn node_still_serves_after_each_bad_dialer() {
             );
             let statuses: Vec<_> = node[0].refusals().skip(before).map(|refusal| refusal.status).collect();
             assert_eq!(statuses, Vec::from_iter(status), "{what}");
-            assert_serves(&ground, &mut node);
+            assert_serves(&fixture, &mut node);
         }
         // A forged Finish.
-        let mut bad = ground.raw(2, 2);
+        let mut bad = fixture.raw(2, 2);
         let hello = insider.hello();
         bad.send(&hello);
         let challenge = poll_while(&mut node, || bad.read());
@@ -184,9 +186,9 @@ fn node_still_serves_after_each_bad_dialer() {
         let reject = poll_while(&mut node, || bad.read());
         assert_eq!(challenge[at::STATUS], 0);
         assert_ne!(reject[at::STATUS], 0);
-        assert_serves(&ground, &mut node);
+        assert_serves(&fixture, &mut node);
         // A valid handshake followed by an invalid frame.
-        let mut bad = ground.raw(2, 2);
+        let mut bad = fixture.raw(2, 2);
         bad.send(&hello);
         let challenge = poll_while(&mut node, || bad.read());
         bad.send(&insider.finish(&hello, &challenge));
@@ -207,27 +209,27 @@ fn node_still_serves_after_each_bad_dialer() {
         assert!(is_over(&mut node, &mut bad));
         let reason = node[0].downs().last().unwrap().reason;
         assert!(matches!(reason, DownReason::Lost(Loss::Violation(_))), "{reason}");
-        assert_serves(&ground, &mut node);
+        assert_serves(&fixture, &mut node);
     });
 }
 
 #[test]
 fn flood_leaves_no_pending_handshakes_and_is_fully_counted() {
-    watched(|| {
-        let (ground, mut node) = start_acceptor("max_pending = 32\nhandshake_timeout = \"1s\"");
+    with_watchdog(|| {
+        let (fixture, mut node) = start_acceptor("max_pending = 32\nhandshake_timeout = \"1s\"");
         let hello = RawPeer::new(0, SECRET).hello();
         let kinds: [&[u8]; 4] = [b"", &[0xa5; 600], &hello[..128], &hello];
         let flood = 400;
         poll_while(&mut node, || {
             for count in 0..flood {
-                let mut link = ground.raw(2, 2 + u8::try_from(count % 50).unwrap());
+                let mut link = fixture.raw(2, 2 + u8::try_from(count % 50).unwrap());
                 link.send(kinds[count % kinds.len()]);
                 if count % 3 == 0 {
                     link.reset();
                 }
             }
         });
-        assert_serves(&ground, &mut node);
+        assert_serves(&fixture, &mut node);
         poll_until(&mut node, "no handshake is pending", |node| {
             let stats = node[0].handle().stats();
             stats.pending == 0 && stats.accepted == flood as u64 + 1
@@ -246,27 +248,32 @@ fn flood_leaves_no_pending_handshakes_and_is_fully_counted() {
 
 #[test]
 fn dialer_refuses_a_node_with_the_wrong_id() {
-    watched(|| {
-        let (ground, mut node) = start_acceptor("");
-        let endpoint = ground.endpoint(0, 1);
+    with_watchdog(|| {
+        let (fixture, mut node) = start_acceptor("");
+        let endpoint = fixture.endpoint(0, 1);
         let failure = poll_while(&mut node, || {
-            let link = replink_transport::Link::new(ground.raw(2, 1).0).unwrap();
+            let link = replink_transport::Link::new(fixture.raw(2, 1).0).unwrap();
             let target = DialTarget::new(ReplicaId(1));
-            replink_transport::blocking::dial(link, &endpoint, target, replink_tests::watchdog::soon())
-                .unwrap_err()
+            replink_transport::blocking::dial(
+                link,
+                &endpoint,
+                target,
+                replink_tests::watchdog::test_deadline(),
+            )
+            .unwrap_err()
         });
         assert!(matches!(failure, DialFailure::Handshake(DialError::WrongPeer { .. })), "{failure:?}");
-        assert_serves(&ground, &mut node);
+        assert_serves(&fixture, &mut node);
     });
 }
 
 /// A normal start must not trip the flood limits, even with many lanes and all replicas on one address.
 #[test]
 fn all_lanes_come_up_without_a_refusal() {
-    watched(|| {
+    with_watchdog(|| {
         for lanes in [17, 64] {
-            let ground = Ground::new(3, "");
-            let mut replicas = start_all(&ground, AUTH, &format!("{QUICK}lanes = {lanes}"), 1);
+            let fixture = ClusterFixture::new(3, "");
+            let mut replicas = start_all(&fixture, AUTH, &format!("{FAST_RECONNECT}lanes = {lanes}"), 1);
             poll_until(&mut replicas, "all lanes are up", |all| {
                 all.iter().all(|one| one.links() == 2 * lanes)
             });
@@ -282,12 +289,12 @@ fn all_lanes_come_up_without_a_refusal() {
 /// Accepting in batches lets established links make progress in between, and bounds the descriptors held.
 #[test]
 fn one_poll_accepts_at_most_64_connections() {
-    watched(|| {
+    with_watchdog(|| {
         for driver in ["poll", "auto"] {
-            let ground = Ground::new(3, "");
-            let config = ground.config(AUTH, &format!("{QUICK}driver = \"{driver}\"\n"));
-            let mut node = [Replica::start(&ground, config, NodeOptions::new(ReplicaId(2)), 1)];
-            let clients: Vec<_> = (0..300).map(|_| ground.raw(2, 9)).collect();
+            let fixture = ClusterFixture::new(3, "");
+            let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}driver = \"{driver}\"\n"));
+            let mut node = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(2)), 1)];
+            let clients: Vec<_> = (0..300).map(|_| fixture.raw(2, 9)).collect();
             let (mut before, mut polls) = (0, 0);
             while before < clients.len() as u64 {
                 node[0].poll(Duration::from_millis(10));

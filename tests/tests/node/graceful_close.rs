@@ -4,8 +4,8 @@ use bytes::Bytes;
 use replink_frame::{Command, GoodbyeReason, ReplicaId, Status};
 use replink_handshake::ControlMessage;
 use replink_tests::links::{AUTH, receive, receive_control};
-use replink_tests::nodes::{Ground, QUICK, Replica, Seen, poll_until, poll_while, prepare};
-use replink_tests::watchdog::watched;
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, poll_while, prepare};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::SendCause;
 use replink_transport::blocking::LinkEnd;
 use replink_transport::mesh::{CommandPolicy, DownReason, Loss, Role};
@@ -18,9 +18,9 @@ const LARGE_BODY: usize = 500_000;
 
 #[test]
 fn closing_node_still_delivers_incoming_frames() {
-    watched(|| {
-        let (ground, mut node) = acceptor("");
-        let (mut sender, mut receiver) = dialed(&ground, &mut node, 5);
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("");
+        let (mut sender, mut receiver) = dialed(&fixture, &mut node, 5);
         node[0].handle().shutdown();
         let message = poll_while(&mut node, || receive_control(&mut receiver));
         assert_eq!(message, ControlMessage::Goodbye(GoodbyeReason::SHUTDOWN));
@@ -51,13 +51,13 @@ fn closing_node_still_delivers_incoming_frames() {
 /// never closes its first link could exhaust the descriptors.
 #[test]
 fn links_waiting_on_an_unclosed_link_are_limited() {
-    watched(|| {
-        let (ground, mut node) = acceptor("");
-        let _first = dialed(&ground, &mut node, 5);
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("");
+        let _first = dialed(&fixture, &mut node, 5);
         let mut last = None;
         for _ in 0..30 {
             // The assignment closes the previous connection.
-            last = Some(poll_while(&mut node, || ground.dial(&ground.endpoint(0, 5), 1, 1).unwrap()));
+            last = Some(poll_while(&mut node, || fixture.dial(&fixture.endpoint(0, 5), 1, 1).unwrap()));
         }
         let is_busy = |node: &Replica| node.refusals().any(|refusal| refusal.status == Status::BUSY);
         poll_until(&mut node, "the node rejects the peer as busy", |node| is_busy(&node[0]));
@@ -69,13 +69,13 @@ fn links_waiting_on_an_unclosed_link_are_limited() {
 /// Frames that a replica sent before its removal from the roster were permitted, so they are delivered.
 #[test]
 fn frames_in_flight_from_a_removed_replica_are_delivered() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let commands = CommandPolicy::default().deny(Role::Standby, Command::PREPARE);
         let options = NodeOptions::new(ReplicaId(1)).commands(commands);
-        let mut node = [Replica::start(&ground, ground.config(AUTH, QUICK), options, 1)];
-        let (mut sender, mut receiver) = dialed(&ground, &mut node, 5);
-        node[0].handle().reload(ground.roster(AUTH, QUICK, |id| (id == 1).then_some(""))).unwrap();
+        let mut node = [Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 1)];
+        let (mut sender, mut receiver) = dialed(&fixture, &mut node, 5);
+        node[0].handle().reload(fixture.roster(AUTH, FAST_RECONNECT, |id| (id == 1).then_some(""))).unwrap();
         let message = poll_while(&mut node, || receive_control(&mut receiver));
         assert_eq!(message, ControlMessage::Goodbye(GoodbyeReason::OPERATOR));
         poll_while(&mut node, || {
@@ -90,9 +90,9 @@ fn frames_in_flight_from_a_removed_replica_are_delivered() {
 
 #[test]
 fn node_flushes_its_queue_before_answering_a_goodbye() {
-    watched(|| {
-        let (ground, mut node) = acceptor("");
-        let (sender, mut receiver) = dialed(&ground, &mut node, 5);
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("");
+        let (sender, mut receiver) = dialed(&fixture, &mut node, 5);
         let body = Bytes::from(vec![7; LARGE_BODY]);
         for view in 0..20 {
             node[0].handle().send(ReplicaId(0), &prepare(view, LARGE_BODY), body.clone()).unwrap();
@@ -116,17 +116,18 @@ fn node_flushes_its_queue_before_answering_a_goodbye() {
 /// stopping node kept accepting, each redial would appear as another link that comes up and is lost.
 #[test]
 fn stopping_node_does_not_accept_unauthenticated_peers() {
-    watched(|| {
-        let mut ground = Ground::new(3, "");
+    with_watchdog(|| {
+        let mut fixture = ClusterFixture::new(3, "");
         let start = |id, auth: &str| {
-            let link = format!("{QUICK}heartbeat_interval = \"250ms\"\nheartbeat_timeout = \"1s\"\n");
-            Replica::start(&ground, ground.config(auth, &link), NodeOptions::new(ReplicaId(id)), 1)
+            let link =
+                format!("{FAST_RECONNECT}heartbeat_interval = \"250ms\"\nheartbeat_timeout = \"1s\"\n");
+            Replica::start(&fixture, fixture.config(auth, &link), NodeOptions::new(ReplicaId(id)), 1)
         };
         let mut replicas = [start(1, "enabled = false"), start(2, &format!("{AUTH}\nmigrating = true"))];
-        ground.close(2);
+        fixture.close(2);
         // This peer never answers the goodbye, which keeps the node in its shutdown phase.
-        let slow = ground.endpoint(0, 5);
-        let _slow = poll_while(&mut replicas, || ground.dial(&slow, 2, 1).unwrap());
+        let slow = fixture.endpoint(0, 5);
+        let _slow = poll_while(&mut replicas, || fixture.dial(&slow, 2, 1).unwrap());
         poll_until(&mut replicas, "all are linked", |all| all[1].links() == 2 && all[0].links() == 1);
         replicas[1].handle().shutdown();
         poll_until(&mut replicas, "the node has stopped", |all| all[1].shards[0].is_stopped());
@@ -138,9 +139,9 @@ fn stopping_node_does_not_accept_unauthenticated_peers() {
 /// The peer says goodbye and stops reading. `Down` reported no undelivered frames, so a warning must follow.
 #[test]
 fn frames_left_unsent_after_a_goodbye_cause_a_warning() {
-    watched(|| {
-        let (ground, mut node) = acceptor("");
-        let (sender, receiver) = dialed(&ground, &mut node, 5);
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("");
+        let (sender, receiver) = dialed(&fixture, &mut node, 5);
         let body = Bytes::from(vec![7; LARGE_BODY]);
         for view in 0..20 {
             node[0].handle().send(ReplicaId(0), &prepare(view, LARGE_BODY), body.clone()).unwrap();
@@ -164,11 +165,11 @@ fn frames_left_unsent_after_a_goodbye_cause_a_warning() {
 /// An oversized frame ends the link. Its sender receives the reason although it is still sending the frame.
 #[test]
 fn oversized_frame_is_answered_with_frame_too_large() {
-    watched(|| {
+    with_watchdog(|| {
         for sealed in ["required", "off"] {
             let link = format!("max_frame_size = \"64KiB\"\nsealed = \"{sealed}\"\n");
-            let (ground, mut node) = acceptor(&link);
-            let (mut sender, mut receiver) = dialed(&ground, &mut node, 5);
+            let (fixture, mut node) = acceptor(&link);
+            let (mut sender, mut receiver) = dialed(&fixture, &mut node, 5);
             let message = poll_while(&mut node, || {
                 std::thread::scope(|scope| {
                     // The send may fail, because the node closes after its goodbye.
@@ -182,7 +183,7 @@ fn oversized_frame_is_answered_with_frame_too_large() {
             assert!(matches!(reason, DownReason::Lost(Loss::Violation(_))), "{reason:?}");
             // The failed link must not block the peer's next one.
             drop((sender, receiver));
-            let _again = dialed(&ground, &mut node, 5);
+            let _again = dialed(&fixture, &mut node, 5);
         }
     });
 }

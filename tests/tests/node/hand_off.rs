@@ -16,10 +16,10 @@ use replink_tests::alone::alone;
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::{AUTH, receive, shake_hands};
 use replink_tests::nodes::{
-    Ground, QUICK, Replica, Seen, connected, poll_until, poll_while, prepare, replaced,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, poll_while, prepare, replaced,
 };
 use replink_tests::raw_peer::RawPeer;
-use replink_tests::watchdog::{soon, watched};
+use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::config::{Address, Config};
 use replink_transport::hand_off::{HandOffError, Predecessor, RefusalCode};
@@ -79,22 +79,22 @@ fn send(from: &Replica, to: u8, lane: u16, sent: &mut BTreeMap<(u8, u8, u16), u3
 
 #[test]
 fn successor_keeps_all_links_and_loses_no_frame() {
-    watched(|| {
+    with_watchdog(|| {
         let link = "lanes = 2\n";
-        let (ground, mut replicas) = connected(2, link);
+        let (fixture, mut replicas) = connected(2, link);
         let mut sent = BTreeMap::new();
         let mut got: Vec<LastViews> = (0..3).map(|_| LastViews::default()).collect();
         // Replica 0 dials both others; replica 1 is dialed by it and dials replica 2.
         for generation in 0..3 {
             let upgraded = [1u8, 0, 1][generation];
             let (ours, theirs) = UnixStream::pair().unwrap();
-            let config = ground.config(AUTH, &format!("{QUICK}{link}"));
+            let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}{link}"));
             let handle = replicas[usize::from(upgraded)].handle();
             let incarnation = incarnations(&replicas, upgraded);
-            let giving = thread::spawn(move || handle.hand_over(&ours, soon()));
+            let giving = thread::spawn(move || handle.hand_over(&ours, test_deadline()));
             let taking = thread::spawn(move || {
                 let options = NodeOptions::new(ReplicaId(upgraded)).release(8);
-                Node::take_over(config, options, &theirs, soon())
+                Node::take_over(config, options, &theirs, test_deadline())
             });
             while !(giving.is_finished() && taking.is_finished()) {
                 pump(&mut replicas, &mut sent, &mut got);
@@ -135,8 +135,8 @@ fn successor_keeps_all_links_and_loses_no_frame() {
 /// The successor's configuration has a new address for a peer that is still linked at its old address.
 #[test]
 fn successor_probes_the_new_address_of_a_linked_peer() {
-    watched(|| {
-        let (_ground, mut replicas, moved) = replaced();
+    with_watchdog(|| {
+        let (_fixture, mut replicas, moved) = replaced();
         upgrade_first(&mut replicas, moved);
         let is_duplicate =
             |warning: &Warning| matches!(warning, Warning::Mesh(MeshWarning::Duplicate { .. }));
@@ -147,17 +147,17 @@ fn successor_probes_the_new_address_of_a_linked_peer() {
 /// The successor inherits the listener, whatever address its configuration gives it.
 #[test]
 fn successor_may_be_configured_with_another_own_address() {
-    watched(|| {
-        let (ground, mut replicas) = connected(1, "");
+    with_watchdog(|| {
+        let (fixture, mut replicas) = connected(1, "");
         let moved = |port: u16| {
-            let mut config = ground.config(AUTH, QUICK);
+            let mut config = fixture.config(AUTH, FAST_RECONNECT);
             config.nodes[0].address = Address::Ip(([127, 0, 0, 1], port).into());
             config
         };
         upgrade_first(&mut replicas, moved(1));
         assert_eq!(replicas[0].handle().reload(moved(2)), Ok(()));
         // If the configured address is the one that the listener is bound to, a reload cannot change it.
-        upgrade_first(&mut replicas, ground.config(AUTH, QUICK));
+        upgrade_first(&mut replicas, fixture.config(AUTH, FAST_RECONNECT));
         assert!(matches!(replicas[0].handle().reload(moved(2)), Err(ReloadError::Fixed(_))));
     });
 }
@@ -168,8 +168,8 @@ fn upgrade_first(replicas: &mut [Replica], config: Config) {
     let (id, handle) = (replicas[0].id, replicas[0].handle());
     let links = replicas[0].links();
     let node = poll_while(replicas, || {
-        let giving = thread::spawn(move || handle.hand_over(&ours, soon()));
-        let taken = Node::take_over(config, NodeOptions::new(id), &theirs, soon());
+        let giving = thread::spawn(move || handle.hand_over(&ours, test_deadline()));
+        let taken = Node::take_over(config, NodeOptions::new(id), &theirs, test_deadline());
         assert_eq!(giving.join().unwrap().unwrap().links, links);
         taken.unwrap()
     });
@@ -180,12 +180,12 @@ fn upgrade_first(replicas: &mut [Replica], config: Config) {
 /// One shard is not polled during the hand-off. Only its link is lost.
 #[test]
 fn late_shard_loses_only_its_own_links() {
-    watched(|| {
-        let ground = Ground::new(3, "");
-        let config = || ground.config(AUTH, QUICK);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
+        let config = || fixture.config(AUTH, FAST_RECONNECT);
         let options = |id| NodeOptions::new(ReplicaId(id)).placement(Placement::ByPeer);
         let mut replicas: Vec<_> = [(0, 2), (1, 1), (2, 1)]
-            .map(|(id, shards)| Replica::start(&ground, config(), options(id), shards))
+            .map(|(id, shards)| Replica::start(&fixture, config(), options(id), shards))
             .into();
         poll_until(&mut replicas, "the nodes are linked", |replicas| {
             replicas.iter().all(|one| one.links() == 2)
@@ -227,10 +227,10 @@ fn late_shard_loses_only_its_own_links() {
 /// If shard 0 is the late one, no link is handed off, and the result still counts them all as lost.
 #[test]
 fn late_shard_0_loses_all_links_and_reports_them() {
-    watched(|| {
-        let (ground, mut replicas) = connected(1, "");
+    with_watchdog(|| {
+        let (fixture, mut replicas) = connected(1, "");
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let (handle, config) = (replicas[0].handle(), ground.config(AUTH, QUICK));
+        let (handle, config) = (replicas[0].handle(), fixture.config(AUTH, FAST_RECONNECT));
         let deadline = Instant::now() + Duration::from_secs(8);
         let giving = thread::spawn(move || handle.hand_over(&ours, deadline));
         let taking =
@@ -247,11 +247,11 @@ fn late_shard_0_loses_all_links_and_reports_them() {
 /// Otherwise the successor would receive the listener without any links.
 #[test]
 fn hand_off_is_refused_after_shutdown() {
-    watched(|| {
-        let (_ground, replicas) = connected(1, "");
+    with_watchdog(|| {
+        let (_fixture, replicas) = connected(1, "");
         let (ours, theirs) = UnixStream::pair().unwrap();
         replicas[0].handle().shutdown();
-        let handed = replicas[0].handle().hand_over(&ours, soon());
+        let handed = replicas[0].handle().hand_over(&ours, test_deadline());
         assert!(matches!(handed, Err(HandOverError::Stopping)), "{handed:?}");
         theirs.set_nonblocking(true).unwrap();
         assert!((&theirs).read(&mut [0]).is_err(), "data was sent to the successor");
@@ -261,8 +261,8 @@ fn hand_off_is_refused_after_shutdown() {
 /// A shard that is dropped during a hand-off, as by a panic, gives up no links and must not be waited for.
 #[test]
 fn dropped_shard_does_not_block_a_hand_off() {
-    watched(|| {
-        let (_ground, mut replicas) = connected(2, "lanes = 2\n");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = connected(2, "lanes = 2\n");
         let surrender = replicas[0].handle().surrender().unwrap();
         drop(replicas[0].shards.remove(1));
         poll_until(&mut replicas, "the node has stopped", |replicas| replicas[0].shards[0].is_stopped());
@@ -300,13 +300,13 @@ fn incarnations(replicas: &[Replica], replica: u8) -> Vec<u64> {
 /// can no longer answer it.
 #[test]
 fn goodbye_during_a_hand_off_is_answered_by_the_successor() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let config = || ground.config(AUTH, QUICK);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let config = || fixture.config(AUTH, FAST_RECONNECT);
         let options = || NodeOptions::new(ReplicaId(0)).placement(Placement::Function(Arc::new(|_| 1)));
         let mut replicas = vec![
-            Replica::start(&ground, config(), options(), 2),
-            Replica::start(&ground, config(), NodeOptions::new(ReplicaId(1)), 1),
+            Replica::start(&fixture, config(), options(), 2),
+            Replica::start(&fixture, config(), NodeOptions::new(ReplicaId(1)), 1),
         ];
         poll_until(&mut replicas, "the nodes are linked", |replicas| {
             replicas.iter().all(|replica| replica.links() == 1)
@@ -318,8 +318,8 @@ fn goodbye_during_a_hand_off_is_answered_by_the_successor() {
 
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (handle, next) = (old.handle(), config());
-        let giving = thread::spawn(move || handle.hand_over(&ours, soon()));
-        let taking = thread::spawn(move || Node::take_over(next, options(), &theirs, soon()));
+        let giving = thread::spawn(move || handle.hand_over(&ours, test_deadline()));
+        let taking = thread::spawn(move || Node::take_over(next, options(), &theirs, test_deadline()));
         let handle = old.handle();
         let (first, second) = old.shards.split_at_mut(1);
         let mut events = second[0].poll(Some(Duration::ZERO)).unwrap();
@@ -347,11 +347,11 @@ fn goodbye_during_a_hand_off_is_answered_by_the_successor() {
 
 #[test]
 fn node_keeps_running_if_the_successor_is_gone() {
-    watched(|| {
-        let (_ground, mut replicas) = connected(1, "");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = connected(1, "");
         let (ours, theirs) = UnixStream::pair().unwrap();
         drop(theirs);
-        replicas[0].handle().hand_over(&ours, soon()).unwrap_err();
+        replicas[0].handle().hand_over(&ours, test_deadline()).unwrap_err();
         let body = Bytes::from_static(b"still here");
         replicas[0].handle().send(ReplicaId(1), &prepare(1, body.len()), body).unwrap();
         poll_until(&mut replicas, "the frame has arrived", |replicas| replicas[1].frames().count() == 1);
@@ -361,17 +361,18 @@ fn node_keeps_running_if_the_successor_is_gone() {
 /// Otherwise the wrong process would take the listener, and this one would stop with its links lost.
 #[test]
 fn hand_off_to_another_replica_or_cluster_is_refused() {
-    watched(|| {
-        let (ground, mut replicas) = connected(1, "");
-        let config = || ground.config(AUTH, QUICK);
+    with_watchdog(|| {
+        let (fixture, mut replicas) = connected(1, "");
+        let config = || fixture.config(AUTH, FAST_RECONNECT);
         let mut other_cluster = config();
         (other_cluster.name, other_cluster.cluster) = ("payments".to_owned(), cluster_id("payments"));
         for (id, config) in [(1, config()), (0, other_cluster)] {
             let (ours, theirs) = UnixStream::pair().unwrap();
             let handle = replicas[0].handle();
             let (given, taken) = poll_while(&mut replicas, || {
-                let giving = thread::spawn(move || handle.hand_over(&ours, soon()));
-                let taken = Node::take_over(config, NodeOptions::new(ReplicaId(id)), &theirs, soon());
+                let giving = thread::spawn(move || handle.hand_over(&ours, test_deadline()));
+                let taken =
+                    Node::take_over(config, NodeOptions::new(ReplicaId(id)), &theirs, test_deadline());
                 (giving.join().unwrap(), taken)
             });
             let refused = HandOffError::Refused(RefusalCode::NODE);
@@ -386,16 +387,20 @@ fn hand_off_to_another_replica_or_cluster_is_refused() {
 #[test]
 fn successor_reports_the_open_file_limit() {
     alone(None, || {
-        let ground = Ground::new(2, "");
-        let (config, endpoint) = (ground.config(AUTH, QUICK), ground.endpoint(0, 1));
+        let fixture = ClusterFixture::new(2, "");
+        let (config, endpoint) = (fixture.config(AUTH, FAST_RECONNECT), fixture.endpoint(0, 1));
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let listener = ground.listener(0);
+        let listener = fixture.listener(0);
         let limit = Rlimit { current: Some(0), ..getrlimit(Resource::Nofile) };
         setrlimit(Resource::Nofile, limit).unwrap();
         let giving = thread::spawn(move || {
-            Predecessor::begin(&ours, &endpoint, soon()).unwrap().listener(&listener).unwrap_err().to_string()
+            Predecessor::begin(&ours, &endpoint, test_deadline())
+                .unwrap()
+                .listener(&listener)
+                .unwrap_err()
+                .to_string()
         });
-        let taken = Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, soon());
+        let taken = Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, test_deadline());
         let error = taken.unwrap_err().to_string();
         assert!(
             error.starts_with("can't take over the listener: ") && error.contains("open files"),
@@ -409,9 +414,9 @@ fn successor_reports_the_open_file_limit() {
 /// Checks the behaviour documented on [`HandOverError::BrokenOff`].
 #[test]
 fn successor_keeps_no_link_from_an_incomplete_transfer() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let (node, peer) = (ground.endpoint(0, 1), ground.endpoint(1, 1));
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let (node, peer) = (fixture.endpoint(0, 1), fixture.endpoint(1, 1));
         let (dialed, accepted) = shake_hands(&node, &peer);
         let (link, session) = dialed.unwrap().into_parts();
         let ((receiving, sending), limits) = (session.split(), node.outbound_limits());
@@ -419,11 +424,12 @@ fn successor_keeps_no_link_from_an_incomplete_transfer() {
             (Inbound::new(receiving, limits.frame_size), Outbound::new(sending, limits));
         let (_sender, mut receiver) = blocking::open(accepted.unwrap(), peer.outbound_limits()).unwrap();
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let config = ground.config(AUTH, QUICK);
-        let taking =
-            thread::spawn(move || Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, soon()));
-        let mut predecessor = Predecessor::begin(&ours, &node, soon()).unwrap();
-        predecessor.listener(&ground.listener(0)).unwrap();
+        let config = fixture.config(AUTH, FAST_RECONNECT);
+        let taking = thread::spawn(move || {
+            Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, test_deadline())
+        });
+        let mut predecessor = Predecessor::begin(&ours, &node, test_deadline()).unwrap();
+        predecessor.listener(&fixture.listener(0)).unwrap();
         predecessor.link(link, inbound, outbound).unwrap();
         ours.shutdown(Shutdown::Both).unwrap();
         let taken = taking.join().unwrap();
@@ -434,18 +440,20 @@ fn successor_keeps_no_link_from_an_incomplete_transfer() {
 
 #[test]
 fn successor_with_another_key_gets_no_link() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let mut replicas = replink_tests::nodes::start_all(&ground, AUTH, QUICK, 1);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut replicas = replink_tests::nodes::start_all(&fixture, AUTH, FAST_RECONNECT, 1);
         poll_until(&mut replicas, "the nodes are linked", |replicas| {
             replicas.iter().all(|replica| replica.links() == 1)
         });
         let (ours, theirs) = UnixStream::pair().unwrap();
         let handle = replicas[0].handle();
-        let config = ground.config("shared_secret = \"quite another secret of 32 bytes or more\"", QUICK);
-        let giving = thread::spawn(move || handle.hand_over(&ours, soon()));
-        let taking =
-            thread::spawn(move || Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, soon()));
+        let config =
+            fixture.config("shared_secret = \"quite another secret of 32 bytes or more\"", FAST_RECONNECT);
+        let giving = thread::spawn(move || handle.hand_over(&ours, test_deadline()));
+        let taking = thread::spawn(move || {
+            Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, test_deadline())
+        });
         poll_until(&mut replicas, "the transfer is over", |_| giving.is_finished() && taking.is_finished());
         let handed = giving.join().unwrap().unwrap();
         assert_eq!((handed.links, handed.lost.len()), (0, 1), "{handed:?}");
@@ -458,11 +466,11 @@ fn successor_with_another_key_gets_no_link() {
 /// that it then sends.
 #[test]
 fn handshake_that_the_peer_has_finished_is_handed_off() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let options = NodeOptions::new(ReplicaId(1));
-        let mut node = [Replica::start(&ground, ground.config(AUTH, QUICK), options, 1)];
-        let (peer, mut link, _silent) = (RawPeer::new(0, SECRET), ground.raw(1, 1), ground.raw(1, 1));
+        let mut node = [Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 1)];
+        let (peer, mut link, _silent) = (RawPeer::new(0, SECRET), fixture.raw(1, 1), fixture.raw(1, 1));
         let hello = peer.hello();
         link.send(&hello);
         let challenge = poll_while(&mut node, || link.read());

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_handshake::{App, Authentication, Secret};
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, Seen, poll_until, poll_while, prepare};
-use replink_tests::watchdog::watched;
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, poll_while, prepare};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::Config;
 use replink_transport::node::{NodeOptions, RejectedBy, Warning};
 
@@ -77,22 +77,22 @@ fn keyed(authentication: Authentication) -> bool {
     authentication != Authentication::Disabled
 }
 
-fn start(ground: &Ground, id: u8, auth: &str) -> Replica {
-    Replica::start(ground, ground.config(auth, QUICK), NodeOptions::new(ReplicaId(id)), 1)
+fn start(fixture: &ClusterFixture, id: u8, auth: &str) -> Replica {
+    Replica::start(fixture, fixture.config(auth, FAST_RECONNECT), NodeOptions::new(ReplicaId(id)), 1)
 }
 
 #[test]
 fn three_nodes_get_a_key_without_an_outage() {
-    watched(|| {
-        let ground = Ground::new(3, "");
-        let mut replicas: Vec<_> = (0..3).map(|id| start(&ground, id, "enabled = false")).collect();
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
+        let mut replicas: Vec<_> = (0..3).map(|id| start(&fixture, id, "enabled = false")).collect();
         poll_until(&mut replicas, "all are connected", |all| settled(all, |one| !keyed(one)));
         let mut work = Workload::default();
         let migrating = format!("{AUTH}\nmigrating = true");
         for id in [1, 0, 2] {
             // Changing `enabled` requires a restart.
             drop(replicas.remove(id));
-            replicas.insert(id, start(&ground, u8::try_from(id).unwrap(), &migrating));
+            replicas.insert(id, start(&fixture, u8::try_from(id).unwrap(), &migrating));
             work.processed[id] = 0;
             let before = work.least();
             poll_until(&mut replicas, "all are connected, and the workload advances", |all| {
@@ -111,7 +111,7 @@ fn three_nodes_get_a_key_without_an_outage() {
         let before: Vec<usize> = replicas.iter().map(|one| one.downs().count()).collect();
         for id in 0..3 {
             let reloads = |all: &[Replica]| all[id].count(|seen| matches!(seen, Seen::Reloaded));
-            replicas[id].handle().reload(ground.config(AUTH, QUICK)).unwrap();
+            replicas[id].handle().reload(fixture.config(AUTH, FAST_RECONNECT)).unwrap();
             poll_until(&mut replicas, "the reload is applied", |all| {
                 work.step(all);
                 reloads(all) == 1
@@ -132,7 +132,7 @@ fn three_nodes_get_a_key_without_an_outage() {
 const SHARED: &str = "a secret for tests, 32 bytes or more";
 
 /// Writes the pair secrets and the configuration of replica `id` to files, and loads them.
-fn pairwise(ground: &Ground, directory: &Path, id: u8, accepted: &str) -> Config {
+fn pairwise(fixture: &ClusterFixture, directory: &Path, id: u8, accepted: &str) -> Config {
     let root = Secret::new(b"a root that stays offline, 32 bytes and more".to_vec()).unwrap();
     let lines = (0..3).filter(|&peer| peer != id).map(|peer| {
         let secret = Secret::pair_bytes(&App::default(), &root, ReplicaId(id), ReplicaId(peer));
@@ -145,12 +145,13 @@ fn pairwise(ground: &Ground, directory: &Path, id: u8, accepted: &str) -> Config
     fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).unwrap();
     let auth = format!("pairwise = \"{}\"\n{accepted}", file.display());
     let nodes = (0..3).map(|id| {
-        let address = ground.address(id);
+        let address = fixture.address(id);
         format!("[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\n")
     });
     let nodes: String = nodes.collect();
-    let text =
-        format!("[cluster]\nname = \"orders\"\n[cluster.auth]\n{auth}\n[cluster.link]\n{QUICK}\n{nodes}");
+    let text = format!(
+        "[cluster]\nname = \"orders\"\n[cluster.auth]\n{auth}\n[cluster.link]\n{FAST_RECONNECT}\n{nodes}"
+    );
     let config = directory.join(format!("cluster-{id}.toml"));
     fs::write(&config, text).unwrap();
     fs::set_permissions(&config, PermissionsExt::from_mode(0o600)).unwrap();
@@ -159,16 +160,16 @@ fn pairwise(ground: &Ground, directory: &Path, id: u8, accepted: &str) -> Config
 
 #[test]
 fn three_nodes_go_from_a_shared_key_to_pair_secrets() {
-    watched(|| {
-        let ground = Ground::new(3, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
         let directory = tempfile::tempdir().unwrap();
-        let mut replicas: Vec<_> = (0..3).map(|id| start(&ground, id, AUTH)).collect();
+        let mut replicas: Vec<_> = (0..3).map(|id| start(&fixture, id, AUTH)).collect();
         poll_until(&mut replicas, "all are connected", |all| settled(all, keyed));
         let shared = replicas[0].ups().next().unwrap().peer.authentication;
         let mut work = Workload::default();
         for accepted in [format!("accept_secrets = [\"{SHARED}\"]"), String::new()] {
             for id in [2, 0, 1] {
-                let config = pairwise(&ground, directory.path(), id, &accepted);
+                let config = pairwise(&fixture, directory.path(), id, &accepted);
                 let replica = usize::from(id);
                 let before = replicas[replica].count(|seen| matches!(seen, Seen::Reloaded));
                 replicas[replica].handle().reload(config).unwrap();
@@ -194,12 +195,14 @@ fn three_nodes_go_from_a_shared_key_to_pair_secrets() {
 /// reported.
 #[test]
 fn unauthenticated_impostor_is_rejected_and_reported() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let mut replicas = [start(&ground, 0, AUTH), start(&ground, 1, &format!("{AUTH}\nmigrating = true"))];
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut replicas =
+            [start(&fixture, 0, AUTH), start(&fixture, 1, &format!("{AUTH}\nmigrating = true"))];
         poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
-        let keyless = ground.config("enabled = false", QUICK).endpoint(ReplicaId(0), None, 6).unwrap();
-        let dialed = poll_while(&mut replicas, || ground.dial(&keyless, 1, 1));
+        let keyless =
+            fixture.config("enabled = false", FAST_RECONNECT).endpoint(ReplicaId(0), None, 6).unwrap();
+        let dialed = poll_while(&mut replicas, || fixture.dial(&keyless, 1, 1));
         let refused =
             |seen: &Seen| matches!(seen, Seen::Rejected(refusal) if refusal.peer == Some(ReplicaId(0)));
         poll_until(&mut replicas, "the reject is reported", |all| all[1].count(refused) == 1);

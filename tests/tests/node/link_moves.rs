@@ -7,10 +7,10 @@ use std::thread;
 
 use replink_frame::ReplicaId;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, poll_until, prepare, start_all};
-use replink_tests::running::{Running, wait_until};
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, poll_until, prepare, start_all};
+use replink_tests::shard_threads::{ShardThreads, wait_until};
 use replink_tests::streams::{Sink, Source};
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::SendCause;
 use replink_transport::mesh::LinkId;
 use replink_transport::node::{Event, Handle};
@@ -83,11 +83,11 @@ fn send(handle: &Handle, to: ReplicaId, stream: u32, observer: &Observer, done: 
 
 #[test]
 fn a_thousand_moves_under_full_load_lose_nothing() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         // Without heartbeats, only frames and moves wake a shard.
-        let link = format!("{QUICK}heartbeat_interval = \"0s\"\nsend_queue_frames = 64\n");
-        let replicas = start_all(&ground, AUTH, &link, 2);
+        let link = format!("{FAST_RECONNECT}heartbeat_interval = \"0s\"\nsend_queue_frames = 64\n");
+        let replicas = start_all(&fixture, AUTH, &link, 2);
         let handles: Vec<_> = replicas.iter().map(replink_tests::nodes::Replica::handle).collect();
         let observers = [0, 1].map(|_| Arc::new(Observer::default()));
         let running: Vec<_> = replicas
@@ -95,7 +95,7 @@ fn a_thousand_moves_under_full_load_lose_nothing() {
             .zip(&observers)
             .map(|(replica, observer)| {
                 let observer = Arc::clone(observer);
-                Running::start(replica.shards, move |shard, event| observer.record(shard, event))
+                ShardThreads::start(replica.shards, move |shard, event| observer.record(shard, event))
             })
             .collect();
         wait_until("the nodes are linked", || {
@@ -118,7 +118,7 @@ fn a_thousand_moves_under_full_load_lose_nothing() {
                     handle.move_link(link.link, 1 - link.shard);
                 }
                 wait_until("both ends have moved", || {
-                    running.iter().any(Running::is_over)
+                    running.iter().any(ShardThreads::is_over)
                         || observers.iter().all(|observer| observer.adopted.load(Ordering::SeqCst) == number)
                 });
             }
@@ -156,9 +156,9 @@ fn a_thousand_moves_under_full_load_lose_nothing() {
 /// Two moves are requested before the node has carried out either.
 #[test]
 fn last_of_several_pending_moves_wins() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let mut replicas = start_all(&ground, AUTH, QUICK, 2);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut replicas = start_all(&fixture, AUTH, FAST_RECONNECT, 2);
         poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
         let handle = replicas[0].handle();
         let link = handle.stats().links[0];

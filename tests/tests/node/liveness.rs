@@ -8,9 +8,9 @@ use replink_frame::ReplicaId;
 use replink_handshake::ControlMessage;
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, Replica, poll_until, poll_while, prepare};
+use replink_tests::nodes::{ClusterFixture, Replica, poll_until, poll_while, prepare};
 use replink_tests::raw_peer::{RawPeer, at, command, put};
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::Received;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::NodeOptions;
@@ -45,9 +45,9 @@ impl Drip {
 
 #[test]
 fn unauthenticated_bytes_do_not_keep_a_sealed_link_alive() {
-    watched(|| {
-        let (ground, mut node) = acceptor(&format!("{HEARTBEATS}sealed = \"required\"\n"));
-        let (sender, _receiver) = dialed(&ground, &mut node, 5);
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor(&format!("{HEARTBEATS}sealed = \"required\"\n"));
+        let (sender, _receiver) = dialed(&fixture, &mut node, 5);
         let mut drip = Drip::new();
         poll_until(&mut node, "the link has timed out", |node| {
             drip.send_if_due(&mut sender.link().stream());
@@ -61,9 +61,9 @@ fn unauthenticated_bytes_do_not_keep_a_sealed_link_alive() {
 /// On an unsealed link any byte counts, because a large frame may take longer than the timeout.
 #[test]
 fn any_bytes_keep_an_unsealed_link_alive() {
-    watched(|| {
-        let (ground, mut node) = acceptor(&format!("{HEARTBEATS}sealed = \"off\"\n"));
-        let (sender, _receiver) = dialed(&ground, &mut node, 5);
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor(&format!("{HEARTBEATS}sealed = \"off\"\n"));
+        let (sender, _receiver) = dialed(&fixture, &mut node, 5);
         let (mut drip, began) = (Drip::new(), Instant::now());
         poll_until(&mut node, "three timeouts have passed", |_| {
             drip.send_if_due(&mut sender.link().stream());
@@ -78,13 +78,13 @@ fn any_bytes_keep_an_unsealed_link_alive() {
 /// host alone.
 #[test]
 fn a_peer_that_does_not_read_keeps_its_link() {
-    watched(|| {
+    with_watchdog(|| {
         for (auth, version) in [("", 2), ("min_version = 1\nversion = 1\n", 1)] {
-            let ground = Ground::new(2, "");
-            let config = ground.config(&format!("{AUTH}\n{auth}"), HEARTBEATS);
+            let fixture = ClusterFixture::new(2, "");
+            let config = fixture.config(&format!("{AUTH}\n{auth}"), HEARTBEATS);
             let endpoint = config.endpoint(ReplicaId(0), 7, 5).unwrap();
-            let mut node = [Replica::start(&ground, config, NodeOptions::new(ReplicaId(1)), 1)];
-            let (mut sender, _unread) = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
+            let mut node = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 1)];
+            let (mut sender, _unread) = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
             SockRef::from(sender.link()).set_recv_buffer_size(4096).unwrap();
             poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
             let (mut began, mut full) = (Instant::now(), false);
@@ -105,11 +105,11 @@ fn a_peer_that_does_not_read_keeps_its_link() {
 /// and pongs for old pings. The restarted replica must still be admitted at once.
 #[test]
 fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
-    watched(|| {
+    with_watchdog(|| {
         for sealed in ["required", "off"] {
             let link = format!("heartbeat_interval = \"50ms\"\nsealed = \"{sealed}\"\n");
-            let (ground, mut node) = acceptor(&link);
-            let (mut sender, mut receiver) = dialed(&ground, &mut node, 5);
+            let (fixture, mut node) = acceptor(&link);
+            let (mut sender, mut receiver) = dialed(&fixture, &mut node, 5);
             receiver.set_timeout(Some(Duration::from_millis(1))).unwrap();
             let (mut pings, began) = (Vec::new(), Instant::now());
             poll_until(&mut node, "the last timely pong is stale", |_| {
@@ -131,8 +131,8 @@ fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
                 (1, 0),
                 "the link stays up until it is replaced"
             );
-            let endpoint = ground.endpoint(0, 6);
-            let _restarted = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
+            let endpoint = fixture.endpoint(0, 6);
+            let _restarted = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
             poll_until(&mut node, "the link is up", |node| node[0].ups().count() == 2);
             assert_eq!(node[0].downs().next().unwrap().reason, DownReason::Superseded);
             assert_eq!(node[0].ups().last().unwrap().peer.incarnation, 6);
@@ -144,9 +144,9 @@ fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
 /// C-2: a node without heartbeats still answers pings, and sends its own while a frame is arriving.
 #[test]
 fn node_without_heartbeats_pings_while_a_frame_arrives() {
-    watched(|| {
-        let (ground, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
-        let (mut link, session) = dialed_by_hand(&ground, &mut node);
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
+        let (mut link, session) = dialed_by_hand(&fixture, &mut node);
         let peer = RawPeer::new(0, SECRET);
         link.send(&peer.control(&session, "dialer->acceptor", command::PING, 1, 0));
         let pong = poll_while(&mut node, || link.read());
@@ -171,14 +171,14 @@ fn node_without_heartbeats_pings_while_a_frame_arrives() {
 /// it. It must send pings of its own.
 #[test]
 fn link_waiting_for_its_predecessor_sends_pings() {
-    watched(|| {
-        let (ground, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("heartbeat_interval = \"0s\"\n");
         let peer = RawPeer::new(0, SECRET);
         let mut frame = peer.frame(command::PREPARE);
         put(&mut frame, at::SIZE, &100_256u32.to_le_bytes());
-        let (mut before, _) = dialed_by_hand(&ground, &mut node);
+        let (mut before, _) = dialed_by_hand(&fixture, &mut node);
         before.send(&frame); // the body never follows
-        let (mut next, _) = dialed_by_hand(&ground, &mut node);
+        let (mut next, _) = dialed_by_hand(&fixture, &mut node);
         next.send(&peer.frame(command::PREPARE));
         assert_eq!(poll_while(&mut node, || next.read())[at::COMMAND], command::PING);
         assert_eq!(node[0].frames().count(), 0);

@@ -9,9 +9,11 @@ use replink_frame::{Command, GoodbyeReason, ReplicaId, Status};
 use replink_handshake::{ControlMessage, Side};
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::{AUTH, receive, receive_control};
-use replink_tests::nodes::{Ground, QUICK, Replica, Seen, poll_until, poll_while, prepare, start_all};
+use replink_tests::nodes::{
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, poll_while, prepare, start_all,
+};
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command};
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::mesh;
 use replink_transport::mesh::{CommandPolicy, DownReason, Loss, MeshWarning};
@@ -19,30 +21,30 @@ use replink_transport::node::{NodeOptions, Warning};
 use replink_transport::{InboundError, Received, SendCause};
 
 /// Starts replica 1 of two, which accepts. The test plays replica 0.
-pub(crate) fn acceptor(link: &str) -> (Ground, [Replica; 1]) {
-    let ground = Ground::new(2, "");
-    let config = ground.config(AUTH, &format!("{QUICK}{link}"));
-    let replica = Replica::start(&ground, config, NodeOptions::new(ReplicaId(1)), 1);
-    (ground, [replica])
+pub(crate) fn acceptor(link: &str) -> (ClusterFixture, [Replica; 1]) {
+    let fixture = ClusterFixture::new(2, "");
+    let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}{link}"));
+    let replica = Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 1);
+    (fixture, [replica])
 }
 
 /// Connects as replica 0 with this `incarnation`, and waits until the node reports the link.
 pub(crate) fn dialed(
-    ground: &Ground,
+    fixture: &ClusterFixture,
     node: &mut [Replica],
     incarnation: u64,
 ) -> (blocking::Sender, blocking::Receiver) {
     let before = node[0].ups().count();
-    let endpoint = ground.endpoint(0, incarnation);
-    let link = poll_while(node, || ground.dial(&endpoint, 1, 1).unwrap());
+    let endpoint = fixture.endpoint(0, incarnation);
+    let link = poll_while(node, || fixture.dial(&endpoint, 1, 1).unwrap());
     poll_until(node, "the link is up", |node| node[0].ups().count() > before);
     link
 }
 
 /// Connects as replica 0 with hand-built frames. Returns the connection and the session key.
-pub(crate) fn dialed_by_hand(ground: &Ground, node: &mut [Replica]) -> (RawLink, [u8; 32]) {
+pub(crate) fn dialed_by_hand(fixture: &ClusterFixture, node: &mut [Replica]) -> (RawLink, [u8; 32]) {
     let peer = RawPeer::new(0, SECRET);
-    let mut link = ground.raw(1, 1);
+    let mut link = fixture.raw(1, 1);
     let hello = peer.hello();
     link.send(&hello);
     let challenge = poll_while(node, || link.read());
@@ -54,17 +56,17 @@ pub(crate) fn dialed_by_hand(ground: &Ground, node: &mut [Replica]) -> (RawLink,
 
 #[test]
 fn the_lower_id_dials_and_dials_again_after_a_kill() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let mut replicas = start_all(&ground, AUTH, QUICK, 1);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut replicas = start_all(&fixture, AUTH, FAST_RECONNECT, 1);
         poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
         for round in 1..=5 {
             let killed = replicas.pop().unwrap();
             drop(killed);
             poll_until(&mut replicas, "the loss is noticed", |all| all[0].downs().count() == round);
             assert_eq!(replicas[0].downs().last().unwrap().reason, DownReason::Lost(Loss::Ended));
-            let config = ground.config(AUTH, QUICK);
-            replicas.push(Replica::start(&ground, config, NodeOptions::new(ReplicaId(1)), 1));
+            let config = fixture.config(AUTH, FAST_RECONNECT);
+            replicas.push(Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 1));
             poll_until(&mut replicas, "the link is up again", |all| {
                 all[1].links() == 1 && all[0].links() == 1
             });
@@ -78,19 +80,19 @@ fn the_lower_id_dials_and_dials_again_after_a_kill() {
         // Now kill and restart the dialer.
         drop(replicas.remove(0));
         poll_until(&mut replicas, "the loss is noticed", |all| all[0].links() == 0);
-        let config = ground.config(AUTH, QUICK);
-        replicas.insert(0, Replica::start(&ground, config, NodeOptions::new(ReplicaId(0)), 1));
+        let config = fixture.config(AUTH, FAST_RECONNECT);
+        replicas.insert(0, Replica::start(&fixture, config, NodeOptions::new(ReplicaId(0)), 1));
         poll_until(&mut replicas, "the link is up again", |all| all.iter().all(|one| one.links() == 1));
     });
 }
 
 #[test]
 fn a_newer_link_of_the_same_process_takes_over() {
-    watched(|| {
-        let (ground, mut node) = acceptor("");
-        let (mut before, mut old) = dialed(&ground, &mut node, 5);
-        let endpoint = ground.endpoint(0, 5);
-        let (mut sender, _new) = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("");
+        let (mut before, mut old) = dialed(&fixture, &mut node, 5);
+        let endpoint = fixture.endpoint(0, 5);
+        let (mut sender, _new) = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
         sender.send(&prepare(3, 5), Bytes::from_static(b"hello")).unwrap();
         let message = poll_while(&mut node, || receive_control(&mut old));
         assert_eq!(message, ControlMessage::Goodbye(GoodbyeReason::SUPERSEDED));
@@ -122,11 +124,11 @@ fn a_newer_link_of_the_same_process_takes_over() {
 
 #[test]
 fn duplicate_replica_is_rejected_while_the_first_is_alive() {
-    watched(|| {
-        let (ground, mut node) = acceptor("");
-        let (mut sender, mut first) = dialed(&ground, &mut node, 5);
-        let endpoint = ground.endpoint(0, 6);
-        let (_, mut second) = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("");
+        let (mut sender, mut first) = dialed(&fixture, &mut node, 5);
+        let endpoint = fixture.endpoint(0, 6);
+        let (_, mut second) = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
         let end = poll_while(&mut node, || receive(&mut second).unwrap_err());
         let LinkEnd::Violation(InboundError::LateReject(reject)) = end else { panic!("{end:?}") };
         assert_eq!((reject.status, reject.authenticated), (Status::DUPLICATE_REPLICA, true));
@@ -150,16 +152,16 @@ fn duplicate_replica_is_rejected_while_the_first_is_alive() {
         drop(first);
         drop(sender);
         poll_until(&mut node, "the link is down", |node| node[0].links() == 0);
-        let _third = dialed(&ground, &mut node, 6);
+        let _third = dialed(&fixture, &mut node, 6);
         assert_eq!(node[0].ups().last().unwrap().peer.incarnation, 6);
     });
 }
 
 #[test]
 fn peer_that_stops_answering_times_out() {
-    watched(|| {
-        let (ground, mut node) = acceptor("heartbeat_interval = \"20ms\"\nheartbeat_timeout = \"1500ms\"\n");
-        let (mut link, session) = dialed_by_hand(&ground, &mut node);
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("heartbeat_interval = \"20ms\"\nheartbeat_timeout = \"1500ms\"\n");
+        let (mut link, session) = dialed_by_hand(&fixture, &mut node);
         // The link stays up while the peer answers pings.
         let peer = RawPeer::new(0, SECRET);
         for counter in 1..=20u64 {
@@ -187,15 +189,15 @@ fn peer_that_stops_answering_times_out() {
 
 #[test]
 fn down_reason_distinguishes_a_goodbye_from_a_loss() {
-    watched(|| {
-        let (ground, mut node) = acceptor("");
+    with_watchdog(|| {
+        let (fixture, mut node) = acceptor("");
         for (reason, expected) in [
             (Some(GoodbyeReason::SHUTDOWN), DownReason::Left(GoodbyeReason::SHUTDOWN)),
             (Some(GoodbyeReason::OPERATOR), DownReason::Left(GoodbyeReason::OPERATOR)),
             (None, DownReason::Lost(Loss::Ended)),
         ] {
             let before = node[0].downs().count();
-            let (sender, receiver) = dialed(&ground, &mut node, 9);
+            let (sender, receiver) = dialed(&fixture, &mut node, 9);
             match reason {
                 Some(reason) => sender.goodbye(reason).unwrap(),
                 None => drop((sender, receiver)),
@@ -204,7 +206,7 @@ fn down_reason_distinguishes_a_goodbye_from_a_loss() {
             assert_eq!(node[0].downs().last().unwrap().reason, expected);
         }
         // Close in the middle of a frame.
-        let (mut link, _) = dialed_by_hand(&ground, &mut node);
+        let (mut link, _) = dialed_by_hand(&fixture, &mut node);
         link.send(&[0; 100]);
         drop(link);
         poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 4);
@@ -214,10 +216,10 @@ fn down_reason_distinguishes_a_goodbye_from_a_loss() {
 
 #[test]
 fn two_nodes_measure_their_round_trip() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let link = format!("{QUICK}heartbeat_interval = \"10ms\"\nheartbeat_timeout = \"10s\"\n");
-        let mut replicas = start_all(&ground, AUTH, &link, 2);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let link = format!("{FAST_RECONNECT}heartbeat_interval = \"10ms\"\nheartbeat_timeout = \"10s\"\n");
+        let mut replicas = start_all(&fixture, AUTH, &link, 2);
         poll_until(&mut replicas, "both have measured", |all| {
             all.iter().all(|one| one.handle().stats().links.iter().any(|link| link.round_trip.is_some()))
         });
@@ -230,17 +232,18 @@ fn two_nodes_measure_their_round_trip() {
 
 #[test]
 fn a_standby_may_not_send_what_is_denied() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let roster =
-            || ground.roster(AUTH, QUICK, |id| Some(if id == 0 { "role = \"standby\"" } else { "" }));
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let roster = || {
+            fixture.roster(AUTH, FAST_RECONNECT, |id| Some(if id == 0 { "role = \"standby\"" } else { "" }))
+        };
         let policy = CommandPolicy::default().deny(mesh::Role::Standby, Command::PREPARE);
         let options = |id| NodeOptions::new(ReplicaId(id)).commands(policy);
-        let mut replicas = [Replica::start(&ground, roster(), options(1), 1)];
+        let mut replicas = [Replica::start(&fixture, roster(), options(1), 1)];
         // A peer that ignores the policy.
         let (mut sender, mut receiver) = {
-            let endpoint = ground.endpoint(0, 3);
-            poll_while(&mut replicas, || ground.dial(&endpoint, 1, 1).unwrap())
+            let endpoint = fixture.endpoint(0, 3);
+            poll_while(&mut replicas, || fixture.dial(&endpoint, 1, 1).unwrap())
         };
         let mut allowed = prepare(1, 0);
         allowed.command = Command::PREPARE_OK;
@@ -261,7 +264,7 @@ fn a_standby_may_not_send_what_is_denied() {
 
         // A standby node refuses to send the command, and keeps its link.
         let [one] = replicas;
-        let mut replicas = [one, Replica::start(&ground, roster(), options(0), 1)];
+        let mut replicas = [one, Replica::start(&fixture, roster(), options(0), 1)];
         poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
         let error = replicas[1].handle().send(ReplicaId(1), &prepare(7, 3), Bytes::from("abc")).unwrap_err();
         assert_eq!(error.cause(), SendCause::Denied(Command::PREPARE));

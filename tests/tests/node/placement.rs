@@ -9,17 +9,17 @@ use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, connected, poll_until, prepare};
-use replink_tests::watchdog::watched;
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, connected, poll_until, prepare};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::SendCause;
 use replink_transport::node::{Event, Node, NodeOptions, Placement, Shard};
 
 /// Starts three replicas with `placement`, and returns the peer and shard of each link of replica 2.
 fn placed(placement: &Placement, shards: usize) -> Vec<(u8, usize)> {
-    let ground = Ground::new(3, "");
+    let fixture = ClusterFixture::new(3, "");
     let start = |id| {
         let options = NodeOptions::new(ReplicaId(id)).placement(placement.clone());
-        Replica::start(&ground, ground.config(AUTH, QUICK), options, shards)
+        Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, shards)
     };
     let mut replicas: Vec<_> = (0..3).map(start).collect();
     poll_until(&mut replicas, "all are connected", |all| all.iter().all(|one| one.links() == 2));
@@ -29,7 +29,7 @@ fn placed(placement: &Placement, shards: usize) -> Vec<(u8, usize)> {
 
 #[test]
 fn links_are_assigned_to_shards_by_the_placement() {
-    watched(|| {
+    with_watchdog(|| {
         let mut shards: Vec<_> = placed(&Placement::Balanced, 2).iter().map(|link| link.1).collect();
         shards.sort_unstable();
         assert_eq!(shards, [0, 1], "expected one link per shard");
@@ -43,10 +43,11 @@ fn links_are_assigned_to_shards_by_the_placement() {
 /// Otherwise reconnects would pile the links up on a few shards.
 #[test]
 fn reconnected_link_goes_to_the_idle_shard() {
-    watched(|| {
-        let ground = Ground::new(3, "");
-        let start =
-            |id| Replica::start(&ground, ground.config(AUTH, QUICK), NodeOptions::new(ReplicaId(id)), 2);
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
+        let start = |id| {
+            Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), NodeOptions::new(ReplicaId(id)), 2)
+        };
         let mut replicas: Vec<_> = (0..3).map(start).collect();
         poll_until(&mut replicas, "all are connected", |all| all.iter().all(|one| one.links() == 2));
         let links = |replicas: &[Replica]| replicas[2].handle().stats().links;
@@ -63,8 +64,8 @@ fn reconnected_link_goes_to_the_idle_shard() {
 
 #[test]
 fn each_shard_has_a_lane_of_its_own() {
-    watched(|| {
-        let (_ground, mut replicas) = connected(2, "lanes = 3\n");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = connected(2, "lanes = 3\n");
         for replica in &replicas {
             let links = replica.handle().stats().links;
             assert_eq!(links.len(), 6);
@@ -91,8 +92,8 @@ fn each_shard_has_a_lane_of_its_own() {
 
 #[test]
 fn unread_lane_does_not_block_other_lanes() {
-    watched(|| {
-        let (_ground, mut replicas) = connected(2, "lanes = 2\nsend_queue_frames = 4\n");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = connected(2, "lanes = 2\nsend_queue_frames = 4\n");
         let body = Bytes::from(vec![7; 256 * 1024]);
         let before = replicas[1].frames().count();
         // Shard 1 of replica 1 owns lane 1 and is not polled, so that lane fills up.
@@ -128,14 +129,15 @@ fn unread_lane_does_not_block_other_lanes() {
 /// the second, so an embedder with one table for both needs their end events in order.
 #[test]
 fn end_events_of_successive_links_are_ordered_across_shards() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let next = AtomicUsize::new(1);
         let placement = Placement::Function(Arc::new(move |_| next.swap(0, Ordering::Relaxed)));
         let options = NodeOptions::new(ReplicaId(1)).placement(placement);
-        let node = Node::with_listener(ground.config(AUTH, QUICK), options, ground.listener(1)).unwrap();
+        let node =
+            Node::with_listener(fixture.config(AUTH, FAST_RECONNECT), options, fixture.listener(1)).unwrap();
         let [mut zero, mut one] = <[_; 2]>::try_from(drivers::shards(node, 2)).unwrap();
-        let (handle, endpoint) = (zero.handle(), ground.endpoint(0, 5));
+        let (handle, endpoint) = (zero.handle(), fixture.endpoint(0, 5));
         let poll_once = |shard: &mut Shard| -> [usize; 2] {
             let mut events = shard.poll(Some(Duration::from_millis(1))).unwrap();
             let (mut ups, mut ends) = (0, 0);
@@ -147,7 +149,7 @@ fn end_events_of_successive_links_are_ordered_across_shards() {
         };
         let dial = |zero: &mut Shard| {
             thread::scope(|scope| {
-                let dialing = scope.spawn(|| ground.dial(&endpoint, 1, 1).unwrap());
+                let dialing = scope.spawn(|| fixture.dial(&endpoint, 1, 1).unwrap());
                 while !dialing.is_finished() {
                     assert_eq!(poll_once(zero)[1], 0);
                 }

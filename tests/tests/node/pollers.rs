@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use replink_frame::ReplicaId;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, prepare};
-use replink_tests::watchdog::watched;
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, prepare};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::driver::poll::{Poller, Readiness, SystemPoller, Watched};
 use replink_transport::driver::{Token, Waker};
 use replink_transport::node::{Event, Node, NodeOptions, Placement};
@@ -87,15 +87,15 @@ impl Poller for StalePoller {
 /// shard busy.
 #[test]
 fn stale_readiness_does_not_count_as_liveness() {
-    watched(|| {
-        let ground = Ground::new(3, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
         let beating = "heartbeat_interval = \"100ms\"\nheartbeat_timeout = \"500ms\"\n";
-        let config = || ground.config(AUTH, &format!("{QUICK}{beating}"));
+        let config = || fixture.config(AUTH, &format!("{FAST_RECONNECT}{beating}"));
         let options = NodeOptions::new(ReplicaId(0)).busy_max(Duration::ZERO);
-        let node = Node::with_listener(config(), options, ground.listener(0)).unwrap();
+        let node = Node::with_listener(config(), options, fixture.listener(0)).unwrap();
         let mut shards =
             node.into_shards_by(vec![StalePoller(SystemPoller::new().unwrap(), HashSet::new())]).unwrap();
-        let start = |id| Replica::start(&ground, config(), NodeOptions::new(ReplicaId(id)), 1);
+        let start = |id| Replica::start(&fixture, config(), NodeOptions::new(ReplicaId(id)), 1);
         let (mut hangs, mut talks) = (start(1), start(2));
         let (mut is_up, mut is_down) = (false, false);
         while !is_down {
@@ -119,10 +119,11 @@ fn stale_readiness_does_not_count_as_liveness() {
 /// The shards of a runtime may share one poller, which refuses to register a socket twice.
 #[test]
 fn link_is_deregistered_before_it_moves_to_another_shard() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let options = NodeOptions::new(ReplicaId(0)).placement(Placement::Function(Arc::new(|_| 1)));
-        let node = Node::with_listener(ground.config(AUTH, QUICK), options, ground.listener(0)).unwrap();
+        let node =
+            Node::with_listener(fixture.config(AUTH, FAST_RECONNECT), options, fixture.listener(0)).unwrap();
         let (sockets, seen) = ([Sockets::default(), Sockets::default()], Arc::default());
         let pollers = [0, 1].map(|shard| RecordingPoller {
             system: SystemPoller::new().unwrap(),
@@ -131,7 +132,8 @@ fn link_is_deregistered_before_it_moves_to_another_shard() {
             seen: if shard == 1 { Arc::clone(&seen) } else { Arc::default() },
         });
         let mut shards = node.into_shards_by(pollers.into()).unwrap();
-        let mut peer = Replica::start(&ground, ground.config(AUTH, QUICK), NodeOptions::new(ReplicaId(1)), 1);
+        let mut peer =
+            Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), NodeOptions::new(ReplicaId(1)), 1);
         let mut is_up = false;
         while !is_up {
             for shard in &mut shards {

@@ -10,9 +10,9 @@ use replink_frame::{Flags, GoodbyeReason, ReplicaId};
 use replink_handshake::{Authentication, ControlMessage};
 use replink_tests::links::{AUTH, receive, receive_control};
 use replink_tests::nodes::{
-    Ground, QUICK, Replica, Seen, connected, poll_until, poll_while, prepare, replaced,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, poll_while, prepare, replaced,
 };
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::SendCause;
 use replink_transport::config::Address;
 use replink_transport::mesh::{DownReason, LEAVE_MAX, MeshWarning};
@@ -22,14 +22,14 @@ const BOTH: &str = "shared_secret = \"the new secret, which is long enough\"\n\
                     accept_secrets = [\"a secret for tests, 32 bytes or more\"]";
 const NEW: &str = "shared_secret = \"the new secret, which is long enough\"";
 
-fn reload(ground: &Ground, replicas: &mut [Replica], auth: &str) {
-    reload_with(ground, replicas, (auth, QUICK));
+fn reload(fixture: &ClusterFixture, replicas: &mut [Replica], auth: &str) {
+    reload_with(fixture, replicas, (auth, FAST_RECONNECT));
 }
 
-fn reload_with(ground: &Ground, replicas: &mut [Replica], (auth, link): (&str, &str)) {
+fn reload_with(fixture: &ClusterFixture, replicas: &mut [Replica], (auth, link): (&str, &str)) {
     for at in 0..replicas.len() {
         let before = replicas[at].count(|seen| matches!(seen, Seen::Reloaded));
-        replicas[at].handle().reload(ground.config(auth, link)).unwrap();
+        replicas[at].handle().reload(fixture.config(auth, link)).unwrap();
         poll_until(replicas, "the reload is applied", |all| {
             all[at].count(|seen| matches!(seen, Seen::Reloaded)) > before
         });
@@ -38,8 +38,8 @@ fn reload_with(ground: &Ground, replicas: &mut [Replica], (auth, link): (&str, &
 
 #[test]
 fn two_step_key_rotation_loses_no_accepted_frame() {
-    watched(|| {
-        let (ground, mut replicas) = connected(2, "");
+    with_watchdog(|| {
+        let (fixture, mut replicas) = connected(2, "");
         let authentication = replicas[0].ups().next().unwrap().peer.authentication;
         let Authentication::PreSharedKey(old_key) = authentication else { panic!("{authentication:?}") };
         // Every replica sends to every other throughout the rotation.
@@ -60,7 +60,7 @@ fn two_step_key_rotation_loses_no_accepted_frame() {
             }
         };
         flow(&mut replicas);
-        reload(&ground, &mut replicas, BOTH);
+        reload(&fixture, &mut replicas, BOTH);
         flow(&mut replicas);
         for replica in &replicas {
             assert_eq!(replica.downs().count(), 0, "the old key is still accepted");
@@ -71,7 +71,7 @@ fn two_step_key_rotation_loses_no_accepted_frame() {
                 [(true, 0), (false, 2)]
             );
         }
-        reload(&ground, &mut replicas, NEW);
+        reload(&fixture, &mut replicas, NEW);
         poll_until(&mut replicas, "all links have the new key", |replicas| {
             flow(replicas);
             replicas.iter().all(|one| one.handle().key_in_use(old_key) == 0 && one.links() == 2)
@@ -99,8 +99,8 @@ fn two_step_key_rotation_loses_no_accepted_frame() {
             }
         }
         // A replica that has only the old key is rejected.
-        let outdated = ground.endpoint(0, 3);
-        let failed = poll_while(&mut replicas[1..], || ground.dial(&outdated, 1, 1).unwrap_err());
+        let outdated = fixture.endpoint(0, 3);
+        let failed = poll_while(&mut replicas[1..], || fixture.dial(&outdated, 1, 1).unwrap_err());
         assert!(failed.to_string().contains("unknown_key"), "{failed}");
     });
 }
@@ -109,17 +109,19 @@ fn two_step_key_rotation_loses_no_accepted_frame() {
 #[test]
 fn a_rotation_loses_nothing_of_a_long_queue() {
     const LARGE: u32 = 80;
-    watched(|| {
+    with_watchdog(|| {
         const LEAVE_MAX: Duration = Duration::from_secs(1);
-        let link = format!("{QUICK}heartbeat_interval = \"200ms\"\nheartbeat_timeout = \"{LEAVE_MAX:?}\"\n");
-        let (ground, mut replicas) = connected(1, "");
-        reload_with(&ground, &mut replicas, (BOTH, &link));
+        let link = format!(
+            "{FAST_RECONNECT}heartbeat_interval = \"200ms\"\nheartbeat_timeout = \"{LEAVE_MAX:?}\"\n"
+        );
+        let (fixture, mut replicas) = connected(1, "");
+        reload_with(&fixture, &mut replicas, (BOTH, &link));
         let body = Bytes::from(vec![7; 1 << 20]);
         for view in 0..LARGE {
             replicas[0].handle().send(ReplicaId(1), &prepare(view, body.len()), body.clone()).unwrap();
         }
         for replica in &replicas {
-            replica.handle().reload(ground.config(NEW, &link)).unwrap();
+            replica.handle().reload(fixture.config(NEW, &link)).unwrap();
         }
         // The kernel decides how much each poll reads, and gives slow readers small windows. So bound this
         // phase by time.
@@ -155,10 +157,10 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
 fn successive_renewals_are_reported_in_order() {
     const LARGE: u32 = 110;
     const LAST: &str = "shared_secret = \"one more secret, which is long enough\"";
-    watched(|| {
-        let link = format!("{QUICK}heartbeat_timeout = \"20s\"\n");
-        let (ground, mut replicas) = connected(1, "");
-        reload_with(&ground, &mut replicas, (BOTH, &link));
+    with_watchdog(|| {
+        let link = format!("{FAST_RECONNECT}heartbeat_timeout = \"20s\"\n");
+        let (fixture, mut replicas) = connected(1, "");
+        reload_with(&fixture, &mut replicas, (BOTH, &link));
         let body = Bytes::from(vec![7; 1 << 20]);
         for view in 0..LARGE {
             replicas[0].handle().send(ReplicaId(1), &prepare(view, body.len()), body.clone()).unwrap();
@@ -167,7 +169,7 @@ fn successive_renewals_are_reported_in_order() {
         let both = format!("{LAST}\naccept_secrets = [\"the new secret, which is long enough\"]");
         for (reloads, auth, ups) in [(2, NEW, 4), (3, &both, 4), (4, LAST, 6)] {
             for replica in &replicas {
-                replica.handle().reload(ground.config(auth, &link)).unwrap();
+                replica.handle().reload(fixture.config(auth, &link)).unwrap();
             }
             let done = |one: &Replica| {
                 one.count(|seen| matches!(seen, Seen::Reloaded)) == reloads && one.ups().count() == ups
@@ -202,8 +204,8 @@ fn successive_renewals_are_reported_in_order() {
 /// Migrates from unsealed to sealed links without any link going down.
 #[test]
 fn links_are_sealed_by_two_reloads() {
-    watched(|| {
-        let (ground, mut replicas) = connected(2, "sealed = \"off\"\n");
+    with_watchdog(|| {
+        let (fixture, mut replicas) = connected(2, "sealed = \"off\"\n");
         let sealed = |one: &Replica| {
             let links = one.handle().stats().links;
             links.iter().filter(|link| link.peer.flags.contains(Flags::SEALED)).count()
@@ -211,7 +213,7 @@ fn links_are_sealed_by_two_reloads() {
         assert!(replicas.iter().all(|one| sealed(one) == 0));
         for policy in ["optional", "required"] {
             for at in 0..replicas.len() {
-                let config = ground.config(AUTH, &format!("{QUICK}sealed = \"{policy}\"\n"));
+                let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}sealed = \"{policy}\"\n"));
                 replicas[at].handle().reload(config).unwrap();
                 let reloads = if policy == "optional" { 1 } else { 2 };
                 poll_until(&mut replicas, "the reload is applied", |all| {
@@ -243,8 +245,8 @@ fn last(replica: &Replica, from: u8) -> Option<u32> {
 
 #[test]
 fn reload_of_a_fixed_setting_is_refused_and_has_no_effect() {
-    watched(|| {
-        let (ground, mut replicas) = connected(1, "");
+    with_watchdog(|| {
+        let (fixture, mut replicas) = connected(1, "");
         let handle = replicas[0].handle();
         let before = handle.stats().keys;
         for (auth, link, what) in [
@@ -256,14 +258,14 @@ fn reload_of_a_fixed_setting_is_refused_and_has_no_effect() {
             ),
             ("enabled = false", "", "cluster.auth.enabled"),
         ] {
-            let error = handle.reload(ground.config(auth, link)).unwrap_err();
+            let error = handle.reload(fixture.config(auth, link)).unwrap_err();
             assert_eq!(error, ReloadError::Fixed(what));
             assert!(error.to_string().contains("the old configuration stays in force"), "{error}");
         }
-        let without = ground.roster(AUTH, QUICK, |id| (id != 0).then_some(""));
+        let without = fixture.roster(AUTH, FAST_RECONNECT, |id| (id != 0).then_some(""));
         let error = handle.reload(without).unwrap_err();
         assert!(matches!(error, ReloadError::Config(_)), "the node is not on the roster: {error}");
-        let mut another = ground.config(AUTH, QUICK);
+        let mut another = fixture.config(AUTH, FAST_RECONNECT);
         another.replica_id = Some(ReplicaId(1));
         assert_eq!(handle.reload(another).unwrap_err(), ReloadError::Fixed("cluster.replica_id"));
         for _ in 0..20 {
@@ -279,9 +281,9 @@ fn reload_of_a_fixed_setting_is_refused_and_has_no_effect() {
 
 #[test]
 fn the_roster_can_lose_and_gain_a_replica() {
-    watched(|| {
-        let (ground, mut replicas) = connected(1, "");
-        let without = || ground.roster(AUTH, QUICK, |id| (id != 2).then_some(""));
+    with_watchdog(|| {
+        let (fixture, mut replicas) = connected(1, "");
+        let without = || fixture.roster(AUTH, FAST_RECONNECT, |id| (id != 2).then_some(""));
         replicas[0].handle().reload(without()).unwrap();
         poll_until(&mut replicas, "the link to replica 2 is down", |all| {
             all[0].downs().count() == 1 && all[2].downs().count() >= 1
@@ -299,41 +301,48 @@ fn the_roster_can_lose_and_gain_a_replica() {
         assert_eq!(cause, SendCause::NotConnected);
 
         // If the acceptor removes the dialer, it rejects the dialer's next attempt.
-        replicas[1].handle().reload(ground.roster(AUTH, QUICK, |id| (id != 0).then_some(""))).unwrap();
+        replicas[1]
+            .handle()
+            .reload(fixture.roster(AUTH, FAST_RECONNECT, |id| (id != 0).then_some("")))
+            .unwrap();
         poll_until(&mut replicas, "the dialer is rejected", |all| {
             all[1].refusals().any(|refusal| refusal.status == replink_frame::Status::NOT_ALLOWED)
         });
         assert_eq!(replicas[1].downs().next().unwrap().reason, DownReason::Ended(GoodbyeReason::OPERATOR));
 
         // Restoring the roster reconnects at once.
-        replicas[1].handle().reload(ground.config(AUTH, QUICK)).unwrap();
-        replicas[0].handle().reload(ground.config(AUTH, QUICK)).unwrap();
+        replicas[1].handle().reload(fixture.config(AUTH, FAST_RECONNECT)).unwrap();
+        replicas[0].handle().reload(fixture.config(AUTH, FAST_RECONNECT)).unwrap();
         poll_until(&mut replicas, "all are connected", |all| all.iter().all(|one| one.links() == 2));
     });
 }
 
 #[test]
 fn reload_applies_the_allow_list_and_limits() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let mut node =
-            [Replica::start(&ground, ground.config(AUTH, QUICK), NodeOptions::new(ReplicaId(1)), 1)];
-        let endpoint = ground.endpoint(0, 3);
-        let link = poll_while(&mut node, || ground.dial(&endpoint, 1, 7).unwrap());
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut node = [Replica::start(
+            &fixture,
+            fixture.config(AUTH, FAST_RECONNECT),
+            NodeOptions::new(ReplicaId(1)),
+            1,
+        )];
+        let endpoint = fixture.endpoint(0, 3);
+        let link = poll_while(&mut node, || fixture.dial(&endpoint, 1, 7).unwrap());
         poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
-        reload(&ground, &mut node, &format!("{AUTH}\nallow = [\"127.0.0.1/32\"]"));
+        reload(&fixture, &mut node, &format!("{AUTH}\nallow = [\"127.0.0.1/32\"]"));
         assert_eq!(node[0].links(), 1, "a link that is up stays");
-        let mut refused = ground.raw(1, 7);
+        let mut refused = fixture.raw(1, 7);
         assert!(poll_while(&mut node, || refused.is_over()));
         assert_eq!(node[0].handle().stats().closed_unread, 1);
-        reload(&ground, &mut node, &format!("{AUTH}\nmax_pending = 2\nmax_pending_per_address = 1"));
-        let _silent = ground.raw(1, 8);
+        reload(&fixture, &mut node, &format!("{AUTH}\nmax_pending = 2\nmax_pending_per_address = 1"));
+        let _silent = fixture.raw(1, 8);
         poll_until(&mut node, "one handshake is pending", |node| node[0].handle().stats().pending == 1);
-        let mut refused = ground.raw(1, 8);
+        let mut refused = fixture.raw(1, 8);
         assert!(poll_while(&mut node, || refused.is_over()));
         assert_eq!(node[0].handle().stats().closed_unread, 2);
         // A new frame size limit applies only to new links.
-        let smaller = ground.config(AUTH, &format!("{QUICK}max_frame_size = \"1KiB\"\n"));
+        let smaller = fixture.config(AUTH, &format!("{FAST_RECONNECT}max_frame_size = \"1KiB\"\n"));
         node[0].handle().reload(smaller).unwrap();
         poll_until(&mut node, "the reload is applied", |node| {
             node[0].count(|seen| matches!(seen, Seen::Reloaded)) == 3
@@ -343,7 +352,7 @@ fn reload_applies_the_allow_list_and_limits() {
         send(&node[0]).unwrap();
         drop(link);
         poll_until(&mut node, "the link is down", |node| node[0].links() == 0);
-        let _link = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
+        let _link = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
         poll_until(&mut node, "the link is up again", |node| node[0].links() == 1);
         assert!(matches!(send(&node[0]).unwrap_err().cause(), SendCause::Frame(_)));
     });
@@ -351,12 +360,12 @@ fn reload_applies_the_allow_list_and_limits() {
 
 #[test]
 fn a_shutdown_sends_what_is_queued_and_then_says_goodbye() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let options = NodeOptions::new(ReplicaId(1));
-        let mut node = [Replica::start(&ground, ground.config(AUTH, QUICK), options, 3)];
-        let endpoint = ground.endpoint(0, 3);
-        let (sender, mut receiver) = poll_while(&mut node, || ground.dial(&endpoint, 1, 1).unwrap());
+        let mut node = [Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 3)];
+        let endpoint = fixture.endpoint(0, 3);
+        let (sender, mut receiver) = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
         poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
         let body = Bytes::from(vec![9; 500_000]);
         let handle = node[0].handle();
@@ -383,19 +392,19 @@ fn a_shutdown_sends_what_is_queued_and_then_says_goodbye() {
         let reason = node[0].downs().next().unwrap().reason;
         assert_eq!(reason, DownReason::Ended(GoodbyeReason::SHUTDOWN));
         assert_eq!(node[0].count(|seen| matches!(seen, Seen::Stopped)), 3);
-        assert_eq!(handle.reload(ground.config(AUTH, QUICK)), Err(ReloadError::Stopping));
+        assert_eq!(handle.reload(fixture.config(AUTH, FAST_RECONNECT)), Err(ReloadError::Stopping));
     });
 }
 
 /// H-13: version 1 has only one lane, but the shards would keep sending on the others.
 #[test]
 fn reload_cannot_switch_to_version_1_with_several_lanes() {
-    watched(|| {
+    with_watchdog(|| {
         let version_1 = format!("{AUTH}\nversion = 1\nmin_version = 1");
         for (link, is_fixed) in [("lanes = 2\n", true), ("", false)] {
-            let ground = Ground::new(2, "");
-            let config = |auth: &str| ground.config(auth, &format!("{QUICK}{link}"));
-            let replica = Replica::start(&ground, config(AUTH), NodeOptions::new(ReplicaId(0)), 2);
+            let fixture = ClusterFixture::new(2, "");
+            let config = |auth: &str| fixture.config(auth, &format!("{FAST_RECONNECT}{link}"));
+            let replica = Replica::start(&fixture, config(AUTH), NodeOptions::new(ReplicaId(0)), 2);
             let reloaded = replica.handle().reload(config(&version_1));
             let fixed = ReloadError::Fixed("cluster.auth.version where there are lanes");
             assert_eq!(reloaded, if is_fixed { Err(fixed) } else { Ok(()) });
@@ -405,8 +414,8 @@ fn reload_cannot_switch_to_version_1_with_several_lanes() {
 
 #[test]
 fn simultaneous_shutdown_stops_all_nodes_without_a_lost_link() {
-    watched(|| {
-        let (_ground, mut replicas) = connected(2, "lanes = 2\n");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = connected(2, "lanes = 2\n");
         for replica in &replicas {
             replica.handle().shutdown();
         }
@@ -424,13 +433,13 @@ fn simultaneous_shutdown_stops_all_nodes_without_a_lost_link() {
 /// closing the link.
 #[test]
 fn crossed_goodbyes_do_not_delay_shutdown() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let on_shard_1 = Placement::Function(Arc::new(|_| 1));
         let mut replicas: Vec<Replica> = (0..2)
             .map(|id| {
                 let options = NodeOptions::new(ReplicaId(id)).placement(on_shard_1.clone());
-                Replica::start(&ground, ground.config(AUTH, QUICK), options, 2)
+                Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 2)
             })
             .collect();
         poll_until(&mut replicas, "the nodes are linked", |replicas| {
@@ -457,15 +466,15 @@ fn crossed_goodbyes_do_not_delay_shutdown() {
 /// The reload must abort the dial to the old address, which would otherwise last until the handshake timeout.
 #[test]
 fn a_corrected_address_is_dialed_at_once() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         silent.set_nonblocking(true).unwrap();
-        let right = ground.config(&format!("{AUTH}\nhandshake_timeout = \"1h\""), QUICK);
+        let right = fixture.config(&format!("{AUTH}\nhandshake_timeout = \"1h\""), FAST_RECONNECT);
         let mut wrong = right.clone();
         wrong.nodes[1].address = Address::Ip(silent.local_addr().unwrap());
         let mut replicas: Vec<_> = [(0, wrong), (1, right.clone())]
-            .map(|(id, config)| Replica::start(&ground, config, NodeOptions::new(ReplicaId(id)), 1))
+            .map(|(id, config)| Replica::start(&fixture, config, NodeOptions::new(ReplicaId(id)), 1))
             .into();
         let mut dialed = None;
         poll_until(&mut replicas, "the node dials the wrong address", |_| {
@@ -480,8 +489,8 @@ fn a_corrected_address_is_dialed_at_once() {
 /// Replica 1 has moved to another machine, but the old instance is still running.
 #[test]
 fn reload_probes_the_new_address_of_a_linked_peer() {
-    watched(|| {
-        let (ground, mut replicas, moved) = replaced();
+    with_watchdog(|| {
+        let (fixture, mut replicas, moved) = replaced();
         replicas[0].handle().reload(moved).unwrap();
         let is_duplicate =
             |warning: &Warning| matches!(warning, Warning::Mesh(MeshWarning::Duplicate { .. }));
@@ -489,7 +498,7 @@ fn reload_probes_the_new_address_of_a_linked_peer() {
         assert_eq!(replicas[0].downs().count(), 0, "the existing link must stay up");
         drop(replicas.remove(1));
         poll_until(&mut replicas, "the new one is linked", |all| {
-            all[0].ups().last().is_some_and(|up| up.address == ground.address(2))
+            all[0].ups().last().is_some_and(|up| up.address == fixture.address(2))
         });
     });
 }
@@ -497,10 +506,10 @@ fn reload_probes_the_new_address_of_a_linked_peer() {
 /// A node that was given its listener ignores the configured listen address.
 #[test]
 fn listen_address_is_fixed_only_if_the_node_bound_it() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let config = |port: u16| {
-            let mut config = ground.config(AUTH, QUICK);
+            let mut config = fixture.config(AUTH, FAST_RECONNECT);
             config.listen = Some(Address::Ip(([127, 0, 0, 1], port).into()));
             config
         };
@@ -508,7 +517,7 @@ fn listen_address_is_fixed_only_if_the_node_bound_it() {
         let options = || NodeOptions::new(ReplicaId(0));
         let bound = Node::bind(config(0), options()).unwrap().into_shards(1).unwrap();
         let given =
-            Node::with_listener(config(0), options(), ground.listener(0)).unwrap().into_shards(1).unwrap();
+            Node::with_listener(config(0), options(), fixture.listener(0)).unwrap().into_shards(1).unwrap();
         let fixed = ReloadError::Fixed("the address that this replica listens on");
         assert_eq!(bound[0].handle().reload(config(free)), Err(fixed));
         assert_eq!(given[0].handle().reload(config(free)), Ok(()));

@@ -8,17 +8,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, Seen, connected, poll_until, prepare, start_all};
-use replink_tests::running::{Running, wait_until};
+use replink_tests::nodes::{
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, prepare, start_all,
+};
+use replink_tests::shard_threads::{ShardThreads, wait_until};
 use replink_tests::streams::{Sink, Source};
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::SendCause;
 use replink_transport::node::{Event, WaitError};
 
 #[test]
 fn full_queue_returns_the_frame_and_later_emits_drained() {
-    watched(|| {
-        let (_ground, mut replicas) = connected(1, "send_queue_frames = 8\n");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = connected(1, "send_queue_frames = 8\n");
         let (handle, to) = (replicas[0].handle(), ReplicaId(1));
         let body = Bytes::from(vec![1; 128 * 1024]);
         for round in 1..=3 {
@@ -61,20 +63,20 @@ fn drained_is_emitted_for_every_blocked_sender() {
     // Each thread's frames must stay in order.
     const SENDERS: u32 = 4;
     const FRAMES: u64 = 3000;
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let link = format!("{QUICK}heartbeat_interval = \"0s\"\nsend_queue_frames = 2\n");
-        let [sending, receiving]: [Replica; 2] = start_all(&ground, AUTH, &link, 1).try_into().unwrap();
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let link = format!("{FAST_RECONNECT}heartbeat_interval = \"0s\"\nsend_queue_frames = 2\n");
+        let [sending, receiving]: [Replica; 2] = start_all(&fixture, AUTH, &link, 1).try_into().unwrap();
         let handle = sending.handle();
         let (drained, sink) = (Arc::new(AtomicU64::new(0)), Arc::new(Sink::default()));
         let (count, take) = (Arc::clone(&drained), Arc::clone(&sink));
         let running = [
-            Running::start(sending.shards, move |_, event| {
+            ShardThreads::start(sending.shards, move |_, event| {
                 if matches!(event, Event::Drained { .. }) {
                     count.fetch_add(1, Ordering::SeqCst);
                 }
             }),
-            Running::start(receiving.shards, move |_, event| {
+            ShardThreads::start(receiving.shards, move |_, event| {
                 if let Event::Frame { frame, .. } = event {
                     take.take(frame.header(), frame.body());
                 }
@@ -109,8 +111,8 @@ fn drained_is_emitted_for_every_blocked_sender() {
 
 #[test]
 fn one_body_is_shared_by_several_peers() {
-    watched(|| {
-        let (_ground, mut replicas) = connected(2, "");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = connected(2, "");
         let body = Bytes::from((0..=255u8).cycle().take(700_000).collect::<Vec<_>>());
         for to in [1, 2] {
             replicas[0].handle().send(ReplicaId(to), &prepare(to.into(), body.len()), body.clone()).unwrap();
@@ -129,8 +131,8 @@ fn one_body_is_shared_by_several_peers() {
 
 #[test]
 fn invalid_sends_are_refused_and_the_link_stays_up() {
-    watched(|| {
-        let (_ground, mut replicas) = connected(1, "max_frame_size = \"4KiB\"\n");
+    with_watchdog(|| {
+        let (_fixture, mut replicas) = connected(1, "max_frame_size = \"4KiB\"\n");
         let handle = replicas[0].handle();
         let cause = |to: u8, announced, given: usize| {
             let error = handle.send(ReplicaId(to), &prepare(1, announced), vec![0; given]).unwrap_err();

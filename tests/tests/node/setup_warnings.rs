@@ -6,7 +6,7 @@ use std::time::Duration;
 use replink_frame::ReplicaId;
 use replink_tests::alone::{alone, in_own_network};
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica};
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica};
 use replink_transport::config::Config;
 use replink_transport::node::{Node, NodeOptions, Warning, check_own_address};
 
@@ -20,7 +20,7 @@ fn warnings(replica: &mut Replica, kind: &str) -> Vec<Warning> {
 
 /// Returns the configuration of a lone replica 0 with the given addresses.
 fn lone_replica(listen: &str, advertised: &str) -> Config {
-    let mut config = Ground::new(1, "").config(AUTH, QUICK);
+    let mut config = ClusterFixture::new(1, "").config(AUTH, FAST_RECONNECT);
     config.listen = Some(listen.parse().unwrap());
     config.nodes[0].address = advertised.parse().unwrap();
     config
@@ -48,9 +48,9 @@ fn a_listener_that_peers_cannot_reach_is_detected() {
 
 #[test]
 fn a_node_that_listens_on_the_wrong_family_warns_at_start() {
-    let ground = Ground::new(1, "");
+    let fixture = ClusterFixture::new(1, "");
     let config = lone_replica("127.0.0.1:7400", "[::1]:7400");
-    let mut replica = Replica::start(&ground, config, NodeOptions::new(ReplicaId(0)), 1);
+    let mut replica = Replica::start(&fixture, config, NodeOptions::new(ReplicaId(0)), 1);
     let warnings = warnings(&mut replica, "own_address");
     assert!(
         matches!(&warnings[..], [warning] if warning.to_string().contains("cluster.listen")),
@@ -77,9 +77,9 @@ fn the_ipv6_wildcard_accepts_ipv4_despite_bindv6only() {
 fn links_that_exceed_the_descriptor_limit_cause_a_warning_at_start() {
     alone(Some(128), || {
         for (lanes, fits) in [(8, true), (64, false)] {
-            let ground = Ground::new(3, "");
-            let config = ground.config(AUTH, &format!("lanes = {lanes}"));
-            let mut replica = Replica::start(&ground, config, NodeOptions::new(ReplicaId(2)), 1);
+            let fixture = ClusterFixture::new(3, "");
+            let config = fixture.config(AUTH, &format!("lanes = {lanes}"));
+            let mut replica = Replica::start(&fixture, config, NodeOptions::new(ReplicaId(2)), 1);
             match &warnings(&mut replica, "resource_limit")[..] {
                 [] if fits => {}
                 [Warning::DescriptorLimit { needed: 129.., limit: 128 }] if !fits => {}
@@ -95,10 +95,11 @@ fn a_reload_that_removes_a_majority_of_the_voters_is_applied_with_a_warning() {
     for (removed, replacement, warns) in
         [(2, None, false), (3, None, true), (4, None, true), (3, Some("role = \"standby\""), true)]
     {
-        let ground = Ground::new(5, "");
+        let fixture = ClusterFixture::new(5, "");
         let mut replica =
-            Replica::start(&ground, ground.config(AUTH, QUICK), NodeOptions::new(ReplicaId(4)), 1);
-        let smaller = ground.roster(AUTH, QUICK, |id| if id < removed { replacement } else { Some("") });
+            Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), NodeOptions::new(ReplicaId(4)), 1);
+        let smaller =
+            fixture.roster(AUTH, FAST_RECONNECT, |id| if id < removed { replacement } else { Some("") });
         let peers = smaller.nodes.len() - 1;
         replica.handle().reload(smaller).unwrap();
         let expected = Warning::VotersRemoved { removed: (0..removed).map(ReplicaId).collect(), before: 5 };

@@ -6,8 +6,8 @@ use std::thread;
 use replink_frame::{ReplicaId, Version};
 use replink_handshake::Availability;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, poll_until, poll_while, prepare};
-use replink_tests::watchdog::{soon, watched};
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while, prepare};
+use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::node::NodeOptions;
 use replink_transport::{Link, SendCause, blocking};
 
@@ -17,21 +17,21 @@ const BOTH: &str = "shared_secret = \"the new secret, which is long enough\"\n\
 const NEW: &str = "shared_secret = \"the new secret, which is long enough\"";
 
 /// Starts a replica that dials with `version` and accepts both versions.
-fn start(ground: &Ground, id: u8, auth: &str, version: u8) -> Replica {
+fn start(fixture: &ClusterFixture, id: u8, auth: &str, version: u8) -> Replica {
     let auth = format!("{auth}\nmin_version = 1\nversion = {version}");
-    Replica::start(ground, ground.config(&auth, QUICK), NodeOptions::new(ReplicaId(id)), 1)
+    Replica::start(fixture, fixture.config(&auth, FAST_RECONNECT), NodeOptions::new(ReplicaId(id)), 1)
 }
 
 /// Rotates the key in two steps by restarting one replica at a time, in several orders.
 #[test]
 fn a_cluster_with_links_of_version_1_can_rotate() {
-    watched(|| {
+    with_watchdog(|| {
         for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2]] {
-            let ground = Ground::new(3, "");
+            let fixture = ClusterFixture::new(3, "");
             // Replica 1 dials with version 2, so the cluster has links of both versions.
             let versions = [1, 2, 1];
             let mut replicas: Vec<_> =
-                (0..3).map(|id| start(&ground, id, OLD, versions[usize::from(id)])).collect();
+                (0..3).map(|id| start(&fixture, id, OLD, versions[usize::from(id)])).collect();
             let connected = |all: &mut [Replica]| all.iter().all(|one| one.links() == 2);
             poll_until(&mut replicas, "the nodes are linked", connected);
             for auth in [BOTH, NEW] {
@@ -41,7 +41,7 @@ fn a_cluster_with_links_of_version_1_can_rotate() {
                     poll_until(&mut replicas, "its links are down", |all| {
                         all.iter().all(|one| one.links() == 1)
                     });
-                    replicas.insert(id, start(&ground, u8::try_from(id).unwrap(), auth, versions[id]));
+                    replicas.insert(id, start(&fixture, u8::try_from(id).unwrap(), auth, versions[id]));
                     poll_until(&mut replicas, "the nodes are linked again", connected);
                 }
             }
@@ -55,14 +55,14 @@ fn a_cluster_with_links_of_version_1_can_rotate() {
 #[test]
 fn only_failures_from_roster_addresses_advance_the_next_key() {
     const OTHER: &str = "shared_secret = \"somebody else's secret, which is long enough\"";
-    watched(|| {
+    with_watchdog(|| {
         for (from, advances_key) in [(9, false), (1, true)] {
-            let ground = Ground::new(2, "");
-            let mut node = [start(&ground, 1, BOTH, 1)];
+            let fixture = ClusterFixture::new(2, "");
+            let mut node = [start(&fixture, 1, BOTH, 1)];
             let mut dial = |auth: &str, from| {
                 let auth = format!("{auth}\nmin_version = 1\nversion = 1");
-                let endpoint = ground.config(&auth, "").endpoint(ReplicaId(0), 7, 5).unwrap();
-                let is_linked = poll_while(&mut node, || ground.dial(&endpoint, 1, from).is_ok());
+                let endpoint = fixture.config(&auth, "").endpoint(ReplicaId(0), 7, 5).unwrap();
+                let is_linked = poll_while(&mut node, || fixture.dial(&endpoint, 1, from).is_ok());
                 poll_until(&mut node, "the handshake has ended", |node| {
                     node[0].ups().count() == usize::from(is_linked) && node[0].handle().stats().pending == 0
                 });
@@ -79,20 +79,25 @@ fn only_failures_from_roster_addresses_advance_the_next_key() {
 /// `accept_trying_keys` gives the same key cycling to embedders that accept on their own threads.
 #[test]
 fn a_blocking_acceptor_can_try_its_keys() {
-    watched(|| {
-        let ground = Ground::new(2, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
         let endpoint = |auth: &str, id| {
             let auth = format!("{auth}\nmin_version = 1\nversion = 1");
-            ground.config(&auth, "").endpoint(ReplicaId(id), 7, 5).unwrap()
+            fixture.config(&auth, "").endpoint(ReplicaId(id), 7, 5).unwrap()
         };
         let (dialer, acceptor, keys) = (endpoint(OLD, 0), endpoint(BOTH, 1), Arc::default());
         let attempts: Vec<bool> = (0..3)
             .map(|_| {
                 thread::scope(|scope| {
-                    let dialing = scope.spawn(|| ground.dial(&dialer, 1, 1).is_ok());
-                    let link = Link::new(ground.listener(1).accept().unwrap().0).unwrap();
-                    let accepted =
-                        blocking::accept_trying_keys(link, &acceptor, Availability::Open, &keys, soon());
+                    let dialing = scope.spawn(|| fixture.dial(&dialer, 1, 1).is_ok());
+                    let link = Link::new(fixture.listener(1).accept().unwrap().0).unwrap();
+                    let accepted = blocking::accept_trying_keys(
+                        link,
+                        &acceptor,
+                        Availability::Open,
+                        &keys,
+                        test_deadline(),
+                    );
                     assert_eq!(accepted.is_ok(), dialing.join().unwrap());
                     accepted.is_ok()
                 })
@@ -105,12 +110,12 @@ fn a_blocking_acceptor_can_try_its_keys() {
 /// H-13: a version 1 peer has one lane, which all shards share.
 #[test]
 fn every_shard_reaches_a_peer_that_has_one_lane() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let lanes = format!("{QUICK}lanes = 2\n");
-        let config = ground.config(&format!("{AUTH}\nmin_version = 1"), &lanes);
-        let ours = Replica::start(&ground, config, NodeOptions::new(ReplicaId(1)), 2);
-        let mut replicas = [ours, start(&ground, 0, AUTH, 1)];
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let lanes = format!("{FAST_RECONNECT}lanes = 2\n");
+        let config = fixture.config(&format!("{AUTH}\nmin_version = 1"), &lanes);
+        let ours = Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 2);
+        let mut replicas = [ours, start(&fixture, 0, AUTH, 1)];
         poll_until(&mut replicas, "the nodes are linked", |all| all.iter().all(|one| one.links() == 1));
         for shard in &replicas[0].shards {
             shard.queue(ReplicaId(0), &prepare(1, 0), "").unwrap();

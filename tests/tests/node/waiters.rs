@@ -9,8 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use replink_frame::ReplicaId;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, Seen, connected, poll_until, poll_while, prepare};
-use replink_tests::watchdog::{TEST_TIME_MAX, watched};
+use replink_tests::nodes::{
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, poll_while, prepare,
+};
+use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
 use replink_transport::SendCause;
 use replink_transport::node::{Handle, NodeOptions, WaitError};
 
@@ -25,15 +27,15 @@ impl Wake for WakeCounter {
     }
 }
 
-fn replica(ground: &Ground, id: u8) -> Replica {
-    Replica::start(ground, ground.config(AUTH, QUICK), NodeOptions::new(ReplicaId(id)), 1)
+fn replica(fixture: &ClusterFixture, id: u8) -> Replica {
+    Replica::start(fixture, fixture.config(AUTH, FAST_RECONNECT), NodeOptions::new(ReplicaId(id)), 1)
 }
 
 #[test]
 fn a_thread_waits_for_a_peer_that_is_not_there_yet() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let mut nodes = vec![replica(&ground, 0)];
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut nodes = vec![replica(&fixture, 0)];
         let handle = nodes[0].handle();
         let early =
             poll_while(&mut nodes, || handle.wait_until_up(ReplicaId(1), 0, Duration::from_millis(50)));
@@ -42,7 +44,7 @@ fn a_thread_waits_for_a_peer_that_is_not_there_yet() {
             let handle = nodes[0].handle();
             move || handle.wait_until_up(ReplicaId(1), 0, WAIT_TIMEOUT).map(|sender| sender.peer())
         });
-        nodes.push(replica(&ground, 1));
+        nodes.push(replica(&fixture, 1));
         poll_until(&mut nodes, "the thread has its link", |_| waits.is_finished());
         assert_eq!(waits.join().unwrap(), Ok(ReplicaId(1)));
         // Once the link is up, the call returns at once.
@@ -52,9 +54,9 @@ fn a_thread_waits_for_a_peer_that_is_not_there_yet() {
 
 #[test]
 fn waiting_for_a_peer_ends_when_the_node_stops() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let mut nodes = [replica(&ground, 0)];
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut nodes = [replica(&fixture, 0)];
         let handle = nodes[0].handle();
         let waited = poll_while(&mut nodes, || {
             let waits = thread::spawn({
@@ -72,8 +74,8 @@ fn waiting_for_a_peer_ends_when_the_node_stops() {
 /// hang.
 #[test]
 fn threads_waiting_for_queue_space_lose_no_wake_up() {
-    watched(|| {
-        let (_ground, mut nodes) = connected(1, "send_queue_frames = 2\n");
+    with_watchdog(|| {
+        let (_fixture, mut nodes) = connected(1, "send_queue_frames = 2\n");
         let handle = nodes[0].handle();
         poll_while(&mut nodes, || {
             thread::scope(|scope| {
@@ -99,8 +101,8 @@ fn threads_waiting_for_queue_space_lose_no_wake_up() {
 /// Withdrawing frames frees queue space, which must wake the waiters.
 #[test]
 fn withdrawal_wakes_a_task_waiting_for_queue_space() {
-    watched(|| {
-        let (_ground, mut nodes) = connected(1, "send_queue_frames = 2\n");
+    with_watchdog(|| {
+        let (_fixture, mut nodes) = connected(1, "send_queue_frames = 2\n");
         let sender = nodes[0].handle().sender(ReplicaId(1), 0).unwrap();
         let queue = || sender.queue_withdrawable(&prepare(1, 3), "abc");
         let frames = [queue().unwrap(), queue().unwrap()];
@@ -118,8 +120,8 @@ fn withdrawal_wakes_a_task_waiting_for_queue_space() {
 
 #[test]
 fn waiting_for_queue_space_ends_when_the_link_is_lost() {
-    watched(|| {
-        let (_ground, mut nodes) = connected(1, "send_queue_frames = 2\n");
+    with_watchdog(|| {
+        let (_fixture, mut nodes) = connected(1, "send_queue_frames = 2\n");
         let sender = nodes[0].handle().sender(ReplicaId(1), 0).unwrap();
         let body = Bytes::from(vec![1; 1 << 20]);
         while sender.send(&prepare(1, 1 << 20), body.clone()).is_ok() {}
@@ -141,16 +143,16 @@ fn waiting_for_queue_space_ends_when_the_link_is_lost() {
 /// Dropping the future deregisters its waker.
 #[test]
 fn dropped_future_is_not_woken() {
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let mut nodes = vec![replica(&ground, 0)];
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let mut nodes = vec![replica(&fixture, 0)];
         let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
         let mut up = Box::pin(nodes[0].handle().when_up(ReplicaId(1), 0));
         assert!(up.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         drop(up);
         assert_eq!(Arc::strong_count(&woken), 2, "the node still holds the waker");
-        nodes.push(replica(&ground, 1));
+        nodes.push(replica(&fixture, 1));
         poll_until(&mut nodes, "the nodes are linked", |nodes| nodes.iter().all(|node| node.links() == 1));
         assert_eq!(woken.0.load(Ordering::SeqCst), 0);
     });
@@ -159,9 +161,9 @@ fn dropped_future_is_not_woken() {
 /// Otherwise the waiter would hang forever.
 #[test]
 fn waiting_for_a_peer_ends_when_it_is_removed_from_the_roster() {
-    watched(|| {
-        let ground = Ground::new(3, "");
-        let mut nodes = vec![replica(&ground, 0)];
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
+        let mut nodes = vec![replica(&fixture, 0)];
         let handle = nodes[0].handle();
         let mut waits = [1, 2, 7].map(|peer| Box::pin(handle.when_up(ReplicaId(peer), 0)));
         let mut poll_all = || {
@@ -170,7 +172,7 @@ fn waiting_for_a_peer_ends_when_it_is_removed_from_the_roster() {
                 .map(|wait| wait.as_mut().poll(&mut Context::from_waker(Waker::noop())).map_ok(drop))
         };
         assert_eq!(poll_all(), [Poll::Pending; 3]);
-        let mut config = ground.config(AUTH, QUICK);
+        let mut config = fixture.config(AUTH, FAST_RECONNECT);
         config.nodes.retain(|node| node.id != ReplicaId(2));
         handle.reload(config).unwrap();
         poll_until(&mut nodes, "the reload is applied", |nodes| {
@@ -195,11 +197,11 @@ impl Wake for StatsWaker {
 /// Each new link wakes every waiter, which lets this test read the counters at the moment of the replacement.
 #[test]
 fn counters_do_not_decrease_when_a_link_is_renewed() {
-    watched(|| {
-        let ground = Ground::new(3, "");
-        let unsealed = ground.config(AUTH, &format!("{QUICK}sealed = \"off\"\n"));
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
+        let unsealed = fixture.config(AUTH, &format!("{FAST_RECONNECT}sealed = \"off\"\n"));
         let mut nodes =
-            [Replica::start(&ground, unsealed, NodeOptions::new(ReplicaId(0)), 1), replica(&ground, 1)];
+            [Replica::start(&fixture, unsealed, NodeOptions::new(ReplicaId(0)), 1), replica(&fixture, 1)];
         poll_until(&mut nodes, "the nodes are linked", |nodes| nodes[0].links() == 1);
         let handle = nodes[0].handle();
         handle.send(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap();
@@ -209,7 +211,7 @@ fn counters_do_not_decrease_when_a_link_is_renewed() {
         let stats_waker = Arc::new(StatsWaker(nodes[0].handle(), Mutex::default()));
         let mut waits = Box::pin(handle.when_up(ReplicaId(2), 0));
         let waker = Waker::from(Arc::clone(&stats_waker));
-        handle.reload(ground.config(AUTH, QUICK)).unwrap(); // renews the link to seal it
+        handle.reload(fixture.config(AUTH, FAST_RECONNECT)).unwrap(); // renews the link to seal it
         poll_until(&mut nodes, "there is another link", |nodes| {
             assert!(waits.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
             nodes[0].ups().count() == 2

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use replink_tests::packages::{Published, metadata, published, root, run};
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 use replink_tests::{rules, snapshot};
 use serde_json::Value;
 

@@ -16,7 +16,7 @@ use replink_tests::links::{
 };
 use replink_tests::random::Random;
 use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command, put};
-use replink_tests::watchdog::{TEST_TIME_MAX, soon, watched};
+use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::exchange::{AcceptFailure, DialFailure, LINGER_BYTES_MAX, Step, StreamError};
 use replink_transport::{Endpoint, InboundError, Link};
@@ -53,7 +53,7 @@ impl Target {
             return;
         }
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        drop(blocking::connect(&self.honest, target, &[self.server.address()], soon()).unwrap());
+        drop(blocking::connect(&self.honest, target, &[self.server.address()], test_deadline()).unwrap());
         assert!(matches!(self.server.event(), Event::Up(_)));
         assert!(matches!(self.server.end(), LinkEnd::Closed));
     }
@@ -120,7 +120,7 @@ fn changed(mut frame: Frame, offset: usize, bytes: &[u8]) -> Frame {
 #[test]
 fn well_behaved_raw_dialer_is_accepted() {
     // Control case: the attacks below mean nothing unless the same peer is accepted when it behaves.
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let (mut link, session) = target.link();
         link.send(&insider().control(&session, "dialer->acceptor", command::PING, 1, 0));
@@ -138,7 +138,7 @@ fn well_behaved_raw_dialer_is_accepted() {
 
 #[test]
 fn incomplete_hello_reports_close_or_timeout() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let hello = insider().hello();
         for sent in [0, 1, 255] {
@@ -177,7 +177,7 @@ fn incomplete_hello_reports_close_or_timeout() {
 
 #[test]
 fn incomplete_finish_reports_close_or_timeout() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let peer = insider();
         for sent in [0, 1, 255] {
@@ -211,12 +211,13 @@ fn incomplete_finish_reports_close_or_timeout() {
 /// If a rejected peer does not close its end, the acceptor gives up well before the handshake deadline.
 #[test]
 fn acceptor_stops_waiting_for_a_rejected_peer_to_close() {
-    watched(|| {
+    with_watchdog(|| {
         let (ours, theirs) = sockets();
         let mut peer = RawLink(theirs);
         peer.send(&[b'x'; 256]);
         let (endpoint, began) = (endpoint(ACCEPTOR, AUTH), Instant::now());
-        let failure = blocking::accept(Link::new(ours).unwrap(), &endpoint, Availability::Open, soon());
+        let failure =
+            blocking::accept(Link::new(ours).unwrap(), &endpoint, Availability::Open, test_deadline());
         assert!(matches!(failure, Err(AcceptFailure::Rejected(_))), "{failure:?}");
         assert!(began + TEST_TIME_MAX / 4 > Instant::now(), "accept waited for the deadline");
     });
@@ -224,7 +225,7 @@ fn acceptor_stops_waiting_for_a_rejected_peer_to_close() {
 
 #[test]
 fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let peer = insider();
         let pause = Duration::from_millis(20);
@@ -253,7 +254,7 @@ fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
 
 #[test]
 fn garbage_is_rejected_as_an_unknown_command() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let mut random = Random::new(1);
         for len in [256, 257, 1000, 100_000] {
@@ -279,7 +280,7 @@ fn garbage_is_rejected_as_an_unknown_command() {
 
 #[test]
 fn application_frame_before_the_handshake_is_rejected() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let unknown = Status::UNKNOWN_COMMAND;
         let largest = if cfg!(target_os = "linux") { 12 << 20 } else { 0 };
@@ -304,7 +305,7 @@ fn application_frame_before_the_handshake_is_rejected() {
 #[test]
 fn handshake_frame_with_a_body_is_rejected() {
     // F-2
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let malformed = Status::MALFORMED_FRAME;
         for found in [0, 255, 257, 1000, 64 << 20, u32::MAX] {
@@ -332,7 +333,7 @@ fn handshake_frame_with_a_body_is_rejected() {
 #[test]
 fn nonzero_unused_bytes_are_rejected() {
     // H-10
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let malformed = Status::MALFORMED_FRAME;
         for offset in
@@ -360,7 +361,7 @@ fn nonzero_unused_bytes_are_rejected() {
 
 #[test]
 fn invalid_hello_is_rejected_with_the_matching_status() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let reject =
             |wire_status, status, hello: Frame| target.rejects(wire_status, status, |link| link.send(&hello));
@@ -397,7 +398,7 @@ fn invalid_hello_is_rejected_with_the_matching_status() {
 
 #[test]
 fn invalid_finish_is_rejected_with_the_matching_status() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let finish = |status, make: &dyn Fn(&Frame, &Frame) -> Frame| {
             target.rejects(status, status, |link| {
@@ -450,7 +451,7 @@ fn invalid_finish_is_rejected_with_the_matching_status() {
 
 #[test]
 fn replayed_handshake_is_rejected() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         // Record a successful handshake, as an eavesdropper would.
         let peer = insider();
@@ -476,7 +477,7 @@ fn replayed_handshake_is_rejected() {
 
 #[test]
 fn version_1_rejects_forged_and_malformed_finishes() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::of(V1);
         let peer = RawPeer { version: 1, ..insider() };
         let finish = |wire_status, status, make: &dyn Fn(&Frame, &Frame) -> Frame| {
@@ -513,7 +514,7 @@ fn version_1_rejects_forged_and_malformed_finishes() {
 
 #[test]
 fn acceptor_reports_a_reset_at_each_step() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let peer = insider();
         let is_reset = |failure: &AcceptFailure, expected: Step| match failure {
@@ -573,7 +574,7 @@ fn acceptor_reports_a_reset_at_each_step() {
 
 #[test]
 fn protocol_violation_by_an_authenticated_dialer_ends_the_link() {
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         let frame = || insider().frame(command::PREPARE);
         let violates = |bytes: Frame| match target.ends(|link, _| link.send(&bytes)) {
@@ -684,7 +685,7 @@ fn dial_error(answer: impl Fn(&Frame) -> Frame + Sync) -> DialError {
 
 #[test]
 fn well_behaved_raw_acceptor_is_accepted() {
-    watched(|| {
+    with_watchdog(|| {
         let link = dial(&endpoint(0, AUTH), TEST_TIME_MAX / 2, |link| {
             let hello = link.read();
             assert_eq!(hello, changed(hello, at::COMMAND, &[command::HELLO, 0]));
@@ -705,7 +706,7 @@ fn well_behaved_raw_acceptor_is_accepted() {
 
 #[test]
 fn dialer_reports_an_acceptor_that_closes_stalls_or_resets() {
-    watched(|| {
+    with_watchdog(|| {
         let dialer = endpoint(0, AUTH);
         let challenge = |link: &mut RawLink| {
             let hello = link.read();
@@ -764,7 +765,7 @@ fn dialer_reports_an_acceptor_that_closes_stalls_or_resets() {
 
 #[test]
 fn dialer_refuses_a_malformed_challenge() {
-    watched(|| {
+    with_watchdog(|| {
         let frame_error = |answer: &(dyn Fn(&Frame) -> Frame + Sync)| match dial_error(answer) {
             DialError::Frame(error) => error,
             error => panic!("{error:?}"),
@@ -799,7 +800,7 @@ fn dialer_refuses_a_malformed_challenge() {
 
 #[test]
 fn dialer_refuses_a_challenge_with_the_wrong_identity_or_mac() {
-    watched(|| {
+    with_watchdog(|| {
         let sign = |hello: &Frame, offset: usize, bytes: &[u8]| {
             good().sign_challenge(hello, changed(good().challenge(hello), offset, bytes))
         };
@@ -839,7 +840,7 @@ fn dialer_refuses_a_challenge_with_the_wrong_identity_or_mac() {
 
 #[test]
 fn dialer_refuses_a_replayed_challenge() {
-    watched(|| {
+    with_watchdog(|| {
         // Record the challenge of a successful handshake.
         let (mut recorded, dialer) = (None, endpoint(0, AUTH));
         let link = dial(&dialer, TEST_TIME_MAX / 2, |link| {
@@ -857,7 +858,7 @@ fn dialer_refuses_a_replayed_challenge() {
 #[test]
 fn a_low_order_share_is_refused() {
     // K-4
-    watched(|| {
+    with_watchdog(|| {
         let dialer = endpoint_with(0, AUTH, "forward_secrecy = \"required\"");
         for share in [[0; 32], changed([0; 256], 0, &[1])[..32].try_into().unwrap()] {
             let failure = dial(&dialer, TEST_TIME_MAX / 2, |link| {
@@ -895,7 +896,7 @@ fn a_low_order_share_is_refused() {
 #[test]
 fn dialer_reports_a_reject_with_an_unknown_status() {
     // H-7, section 2.1
-    watched(|| {
+    with_watchdog(|| {
         for (status, authenticated) in [(15, false), (77, true), (255, false)] {
             let error = dial_error(|hello| {
                 let mut reject = changed(good().reject(status), at::RETRY_AFTER, &1234u32.to_le_bytes());
@@ -928,7 +929,7 @@ type AfterHandshake<'a> = &'a (dyn Fn(&Frame, &Frame, &[u8; 32]) -> Vec<u8> + Sy
 
 #[test]
 fn protocol_violation_by_an_authenticated_acceptor_ends_the_link() {
-    watched(|| {
+    with_watchdog(|| {
         let dialer = endpoint(0, AUTH);
         let end = |after: AfterHandshake<'_>| {
             let link = dial(&dialer, TEST_TIME_MAX / 2, |link| {
@@ -984,7 +985,7 @@ fn protocol_violation_by_an_authenticated_acceptor_ends_the_link() {
 #[test]
 fn endpoint_still_dials_after_failed_handshakes() {
     // An endpoint keeps no state from a failed handshake.
-    watched(|| {
+    with_watchdog(|| {
         let target = Target::new();
         for answer in [0u8, 1, 14, 15, 16, 255] {
             let failure = dial(&target.honest, TEST_TIME_MAX / 2, |link| {

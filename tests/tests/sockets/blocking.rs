@@ -15,7 +15,7 @@ use replink_tests::links::{
     shake_hands, sockets,
 };
 use replink_tests::random::Random;
-use replink_tests::watchdog::{TEST_TIME_MAX, soon, watched};
+use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd, SendFailure};
 use replink_transport::exchange::{AcceptFailure, DialFailure};
 use replink_transport::memory::BLOCK_SIZE;
@@ -27,7 +27,7 @@ const DISABLED: &str = "enabled = false";
 
 #[test]
 fn handshake_identifies_both_ends_in_both_versions() {
-    watched(|| {
+    with_watchdog(|| {
         let default = Flags::SEALED | Flags::EPHEMERAL;
         for (auth, version, flags) in [(AUTH, Version::V2, default), (V1, Version::V1, Flags::NONE)] {
             let (dialed, accepted) = shake_hands(&endpoint(0, auth), &endpoint(ACCEPTOR, auth));
@@ -51,7 +51,7 @@ fn handshake_identifies_both_ends_in_both_versions() {
 
 #[test]
 fn forward_secrecy_is_selected_where_both_want_it() {
-    watched(|| {
+    with_watchdog(|| {
         let with = |replica, policy| endpoint_with(replica, AUTH, &format!("forward_secrecy = \"{policy}\""));
         for (dialer, acceptor, selected) in [
             ("required", "required", Flags::EPHEMERAL),
@@ -85,7 +85,7 @@ fn forward_secrecy_is_selected_where_both_want_it() {
 
 #[test]
 fn unauthenticated_link_needs_both_ends_to_disable_authentication() {
-    watched(|| {
+    with_watchdog(|| {
         let (authenticating, disabled) = (|id| endpoint(id, AUTH), |id| endpoint(id, DISABLED));
         let [(mut sender, _), (_, mut receiver)] = open_link(&disabled(0), &disabled(ACCEPTOR));
         assert_eq!(receiver.peer().authentication, Authentication::Disabled);
@@ -114,7 +114,7 @@ fn unauthenticated_link_needs_both_ends_to_disable_authentication() {
 #[test]
 fn a_dialer_tries_its_keys_until_one_is_known() {
     // K-2
-    watched(|| {
+    with_watchdog(|| {
         let ring = format!(
             "{OTHER}\naccept_secrets = [\"a third secret, that is long enough too\", \"a secret for tests, 32 bytes or more\"]"
         );
@@ -122,7 +122,7 @@ fn a_dialer_tries_its_keys_until_one_is_known() {
         let dialer = endpoint(0, &ring);
         assert_eq!(dialer.key_count(ReplicaId(ACCEPTOR)), 3);
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let link = blocking::connect(&dialer, target, &[server.address()], soon()).unwrap();
+        let link = blocking::connect(&dialer, target, &[server.address()], test_deadline()).unwrap();
         for _ in 0..2 {
             let refusal = server.refusal();
             assert!(matches!(refusal, AcceptFailure::Rejected(rejection)
@@ -133,7 +133,8 @@ fn a_dialer_tries_its_keys_until_one_is_known() {
         assert!(matches!(server.end(), LinkEnd::Closed));
 
         // If no key matches, the last reject is returned.
-        let failed = blocking::connect(&endpoint(0, OTHER), target, &[server.address()], soon()).unwrap_err();
+        let failed =
+            blocking::connect(&endpoint(0, OTHER), target, &[server.address()], test_deadline()).unwrap_err();
         assert!(matches!(failed, DialFailure::Handshake(DialError::Rejected(reject))
             if reject.status == Status::UNKNOWN_KEY));
         server.refusal();
@@ -142,13 +143,14 @@ fn a_dialer_tries_its_keys_until_one_is_known() {
 
 #[test]
 fn connect_tries_each_address_in_order() {
-    watched(|| {
+    with_watchdog(|| {
         let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(20));
         // The listener is dropped at once, so this port refuses connections.
         let closed_port = listen().local_addr().unwrap();
         let dialer = endpoint(0, AUTH);
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let connect = |addresses: &[SocketAddr]| blocking::connect(&dialer, target, addresses, soon());
+        let connect =
+            |addresses: &[SocketAddr]| blocking::connect(&dialer, target, addresses, test_deadline());
         connect(&[closed_port, server.address()]).unwrap();
         assert!(matches!(server.event(), Event::Up(_)));
         server.end();
@@ -179,7 +181,7 @@ fn next_address_is_tried_after_any_unauthenticated_failure() {
             let _ = stream.write_all(&b"HTTP/1.1 400 Bad Request\r\n\r\n".repeat(10));
         },
     ];
-    watched(move || {
+    with_watchdog(move || {
         for other_service in other_services {
             let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(20));
             let listener = listen();
@@ -208,7 +210,7 @@ fn next_address_is_tried_after_any_unauthenticated_failure() {
 /// one.
 #[test]
 fn failed_connection_is_closed_before_the_next_address_is_tried() {
-    watched(|| {
+    with_watchdog(|| {
         let (other_service, replica) = (listen(), listen());
         let addresses = [&other_service, &replica].map(|listener| listener.local_addr().unwrap());
         let serving = thread::spawn(move || {
@@ -217,10 +219,10 @@ fn failed_connection_is_closed_before_the_next_address_is_tried() {
             stream.write_all(&b"HTTP/1.1 400 Bad Request\r\n\r\n".repeat(10)).unwrap();
             let _end = stream.read_to_end(&mut Vec::new());
             let link = Link::new(replica.accept().unwrap().0).unwrap();
-            blocking::accept(link, &endpoint(ACCEPTOR, AUTH), Availability::Open, soon())
+            blocking::accept(link, &endpoint(ACCEPTOR, AUTH), Availability::Open, test_deadline())
         });
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let link = blocking::connect(&endpoint(0, AUTH), target, &addresses, soon()).unwrap();
+        let link = blocking::connect(&endpoint(0, AUTH), target, &addresses, test_deadline()).unwrap();
         assert_eq!(link.link().peer_address(), addresses[1]);
         serving.join().unwrap().unwrap();
     });
@@ -228,14 +230,14 @@ fn failed_connection_is_closed_before_the_next_address_is_tried() {
 
 #[test]
 fn authenticated_reject_stops_trying_further_addresses() {
-    watched(|| {
+    with_watchdog(|| {
         let server =
             Server::start(endpoint_with(ACCEPTOR, AUTH, "forward_secrecy = \"required\""), TEST_TIME_MAX);
         let other = listen();
         let addresses = [server.address(), other.local_addr().unwrap()];
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
         let dialer = endpoint_with(0, AUTH, "forward_secrecy = \"off\"");
-        let failed = blocking::connect(&dialer, target, &addresses, soon()).unwrap_err();
+        let failed = blocking::connect(&dialer, target, &addresses, test_deadline()).unwrap_err();
         assert!(matches!(failed, DialFailure::Handshake(DialError::Rejected(reject))
             if reject.status == Status::POLICY_MISMATCH && reject.authenticated));
         server.refusal();
@@ -246,7 +248,7 @@ fn authenticated_reject_stops_trying_further_addresses() {
 
 #[test]
 fn frames_of_every_size_go_both_ways_at_once() {
-    watched(|| {
+    with_watchdog(|| {
         for auth in [AUTH, V1, DISABLED] {
             let ends = open_link(&endpoint(0, auth), &endpoint(ACCEPTOR, auth));
             thread::scope(|scope| {
@@ -284,7 +286,7 @@ fn frames_of_every_size_go_both_ways_at_once() {
 #[test]
 fn link_end_distinguishes_goodbye_close_truncation_and_reset() {
     // Section 4
-    watched(|| {
+    with_watchdog(|| {
         let ends = || open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         let frame = plain(10, 1);
 
@@ -334,7 +336,7 @@ fn link_end_distinguishes_goodbye_close_truncation_and_reset() {
 
 #[test]
 fn a_ping_is_answered_with_its_counter() {
-    watched(|| {
+    with_watchdog(|| {
         let [(mut sender, mut receiver), (mut their_sender, mut their_receiver)] =
             open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         for round in 1..=3 {
@@ -351,7 +353,7 @@ fn a_ping_is_answered_with_its_counter() {
 
 #[test]
 fn receive_honours_its_timeout() {
-    watched(|| {
+    with_watchdog(|| {
         let [_dialer, (_, mut receiver)] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         receiver.set_timeout(Some(Duration::from_millis(1))).unwrap();
         assert!(receiver.receive().unwrap().is_none());
@@ -362,7 +364,7 @@ fn receive_honours_its_timeout() {
 /// C-2: the receiver of a long frame must send keepalives meanwhile. `is_arriving` shows when that applies.
 #[test]
 fn is_arriving_reports_a_partly_received_frame() {
-    watched(|| {
+    with_watchdog(|| {
         let v1 = || endpoint(0, V1);
         let [(_sender, near), (_, mut far)] = open_link(&v1(), &endpoint(ACCEPTOR, V1));
         far.set_timeout(Some(Duration::from_millis(1))).unwrap();
@@ -382,7 +384,7 @@ fn is_arriving_reports_a_partly_received_frame() {
 
 #[test]
 fn cloned_link_shares_the_socket_and_is_close_on_exec() {
-    watched(|| {
+    with_watchdog(|| {
         let (ours, theirs) = sockets();
         let link = Link::new(ours).unwrap();
         let clone = link.try_clone().unwrap();
@@ -410,7 +412,7 @@ fn cloned_link_shares_the_socket_and_is_close_on_exec() {
 
 #[test]
 fn invalid_frame_is_returned_and_the_link_stays_usable() {
-    watched(|| {
+    with_watchdog(|| {
         let [(mut sender, _), (_, mut receiver)] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         let (mut header, body) = plain(10, 1);
         header.cluster.0[0] ^= 1;
@@ -427,7 +429,7 @@ fn invalid_frame_is_returned_and_the_link_stays_usable() {
 
 #[test]
 fn handshake_with_a_silent_peer_times_out() {
-    watched(|| {
+    with_watchdog(|| {
         let (ours, theirs) = sockets();
         let started = Instant::now();
         let deadline = started + Duration::from_millis(50);
@@ -462,16 +464,16 @@ fn handshake_with_a_silent_peer_times_out() {
 
 #[test]
 fn busy_reject_carries_the_retry_delay() {
-    watched(|| {
+    with_watchdog(|| {
         let (ours, theirs) = sockets();
         let acceptor = endpoint(ACCEPTOR, AUTH);
         let accepting = thread::spawn(move || {
             let busy = Availability::Busy { retry_after_ms: 250 };
-            blocking::accept(Link::new(theirs).unwrap(), &acceptor, busy, soon()).unwrap_err()
+            blocking::accept(Link::new(theirs).unwrap(), &acceptor, busy, test_deadline()).unwrap_err()
         });
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let failed =
-            blocking::dial(Link::new(ours).unwrap(), &endpoint(0, AUTH), target, soon()).unwrap_err();
+        let failed = blocking::dial(Link::new(ours).unwrap(), &endpoint(0, AUTH), target, test_deadline())
+            .unwrap_err();
         let DialFailure::Handshake(DialError::Rejected(reject)) = &failed else { panic!("{failed:?}") };
         assert_eq!((reject.status, reject.retry_after_ms, reject.authenticated), (Status::BUSY, 250, true));
         assert!(failed.to_string().contains("a retry in 250 ms"), "{failed}");
@@ -481,7 +483,7 @@ fn busy_reject_carries_the_retry_delay() {
 
 #[test]
 fn queued_frames_arrive_in_order_after_one_flush() {
-    watched(|| {
+    with_watchdog(|| {
         let [(mut sender, _), (_, mut receiver)] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         for len in 0..200 {
             let (header, _) = plain(len, 1);
@@ -499,7 +501,7 @@ fn queued_frames_arrive_in_order_after_one_flush() {
 #[cfg(target_os = "linux")]
 #[test]
 fn tcp_user_timeout_ends_the_link_with_an_io_error() {
-    watched(|| {
+    with_watchdog(|| {
         let listener = listen();
         // Keep the receive window small so that it fills quickly.
         socket2::SockRef::from(&listener).set_recv_buffer_size(4096).unwrap();
@@ -508,10 +510,11 @@ fn tcp_user_timeout_ends_the_link_with_an_io_error() {
         let (dialer, acceptor) = (endpoint(0, AUTH), endpoint(ACCEPTOR, AUTH));
         let limits = dialer.outbound_limits();
         let accepting = thread::spawn(move || {
-            blocking::accept(Link::new(theirs).unwrap(), &acceptor, Availability::Open, soon()).unwrap()
+            blocking::accept(Link::new(theirs).unwrap(), &acceptor, Availability::Open, test_deadline())
+                .unwrap()
         });
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let link = blocking::dial(Link::new(ours).unwrap(), &dialer, target, soon()).unwrap();
+        let link = blocking::dial(Link::new(ours).unwrap(), &dialer, target, test_deadline()).unwrap();
         let _never_read_from = accepting.join().unwrap();
         let socket = socket2::SockRef::from(link.link());
         socket.set_tcp_user_timeout(Some(Duration::from_millis(100))).unwrap();
@@ -526,7 +529,7 @@ fn tcp_user_timeout_ends_the_link_with_an_io_error() {
 
 #[test]
 fn a_full_queue_is_flushed_by_a_blocking_send_and_not_refused() {
-    watched(|| {
+    with_watchdog(|| {
         let (dialed, accepted) = shake_hands(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         let limits = OutboundLimits { frame_size: 1 << 20, queue_frames: 2, queue_bytes: 1 << 20 };
         let (mut sender, _other_half) = blocking::open(dialed.unwrap(), limits).unwrap();
@@ -548,7 +551,7 @@ fn a_full_queue_is_flushed_by_a_blocking_send_and_not_refused() {
 
 #[test]
 fn nonblocking_socket_is_switched_to_blocking() {
-    watched(|| {
+    with_watchdog(|| {
         let (ours, theirs) = sockets();
         // Sockets that come from an async runtime are non-blocking.
         ours.set_nonblocking(true).unwrap();
@@ -557,13 +560,14 @@ fn nonblocking_socket_is_switched_to_blocking() {
         let limits = dialer.outbound_limits();
         let accepting = thread::spawn(move || {
             let link =
-                blocking::accept(Link::new(theirs).unwrap(), &acceptor, Availability::Open, soon()).unwrap();
+                blocking::accept(Link::new(theirs).unwrap(), &acceptor, Availability::Open, test_deadline())
+                    .unwrap();
             let (_sender, mut receiver) = blocking::open(link, limits).unwrap();
             // The first read probably finds no data, and the frame far exceeds the socket buffers.
             receive(&mut receiver).unwrap().frame().body.len()
         });
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let link = blocking::dial(Link::new(ours).unwrap(), &dialer, target, soon()).unwrap();
+        let link = blocking::dial(Link::new(ours).unwrap(), &dialer, target, test_deadline()).unwrap();
         let (mut sender, _receiver) = blocking::open(link, limits).unwrap();
         let (header, body) = plain(16 << 20, 1);
         sender.send(&header, body).unwrap();
@@ -576,7 +580,7 @@ fn nonblocking_socket_is_switched_to_blocking() {
 #[test]
 fn a_silent_address_leaves_time_for_the_next() {
     use socket2::{Domain, Socket, Type};
-    watched(|| {
+    with_watchdog(|| {
         let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(20));
         // A listener with a full backlog ignores new connection attempts.
         let silent = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
@@ -598,7 +602,7 @@ fn a_silent_address_leaves_time_for_the_next() {
 
 #[test]
 fn full_receive_buffer_is_not_reported_as_end_of_stream() {
-    watched(|| {
+    with_watchdog(|| {
         let (_, receiving) = Ends::new(LinkKind::V1).direction(true);
         let (ours, theirs) = sockets();
         let link = Link::new(theirs).unwrap();
@@ -630,7 +634,7 @@ fn full_receive_buffer_is_not_reported_as_end_of_stream() {
 
 #[test]
 fn full_receive_buffer_after_a_large_body_is_not_reported_as_end_of_stream() {
-    watched(|| {
+    with_watchdog(|| {
         let (_, receiving) = Ends::new(LinkKind::V1).direction(true);
         let (ours, theirs) = sockets();
         let link = Link::new(theirs).unwrap();
@@ -668,7 +672,7 @@ fn full_receive_buffer_after_a_large_body_is_not_reported_as_end_of_stream() {
 #[test]
 #[expect(deprecated, reason = "tests the deprecated methods")]
 fn deprecated_io_methods_still_transfer_frames() {
-    watched(|| {
+    with_watchdog(|| {
         let [(mut sender, _), (_, receiver)] = open_link(&endpoint(0, AUTH), &endpoint(ACCEPTOR, AUTH));
         let (header, body) = plain(100, 1);
         sender.queue_or_flush(&header, body.clone()).unwrap();

@@ -13,7 +13,7 @@ use replink_tests::links::{
     AUTH, Got, config_with, endpoint_with, listen, read_from, receive, shake_hands, write_to,
 };
 use replink_tests::random::Random;
-use replink_tests::watchdog::{soon, watched};
+use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::config::Policy;
 use replink_transport::hand_off::{
     HandOffError, Predecessor, RefusalCode, RefusedLink, StateError, Successor, Taken,
@@ -99,13 +99,13 @@ fn transfer(
     let (ours, theirs) = UnixStream::pair().unwrap();
     thread::scope(|scope| {
         scope.spawn(move || {
-            let mut predecessor = Predecessor::begin(&ours, old, soon()).unwrap();
+            let mut predecessor = Predecessor::begin(&ours, old, test_deadline()).unwrap();
             let give = |(link, inbound, outbound)| predecessor.link(link, inbound, outbound);
             let results: Vec<_> = links.into_iter().map(give).collect();
             check(&results);
             predecessor.finish().unwrap();
         });
-        let mut successor = Successor::begin(&theirs, soon()).unwrap();
+        let mut successor = Successor::begin(&theirs, test_deadline()).unwrap();
         let (node, local) = (successor.node(), old.local());
         assert_eq!((node.incarnation, node.release), (local.incarnation, local.release));
         let mut taken = Vec::new();
@@ -257,7 +257,7 @@ fn hand_off_under_traffic(auth: &str, sealed: Policy, node_dials: bool, seed: u6
 /// An embedder with completion-based I/O may forget a buffer that is still lent. Only that link fails.
 #[test]
 fn link_with_a_lent_buffer_fails_without_affecting_other_links() {
-    watched(|| {
+    with_watchdog(|| {
         let pair = Pair::new(AUTH, "", true);
         let ends: Vec<_> = (0..3).map(|_| pair.link()).collect();
         let (mut parts, _peers): (Vec<_>, Vec<_>) = ends.into_iter().unzip();
@@ -279,7 +279,7 @@ fn no_frame_is_lost_or_duplicated_across_hand_offs() {
     for seed in [1, 2] {
         for node_dials in [false, true] {
             for sealed in [Policy::Required, Policy::Off] {
-                watched(move || hand_off_under_traffic(AUTH, sealed, node_dials, seed));
+                with_watchdog(move || hand_off_under_traffic(AUTH, sealed, node_dials, seed));
             }
         }
     }
@@ -288,15 +288,15 @@ fn no_frame_is_lost_or_duplicated_across_hand_offs() {
 #[test]
 fn no_frame_is_lost_or_duplicated_on_version_1_and_unauthenticated_links() {
     for auth in [VERSION_1, DISABLED] {
-        watched(move || hand_off_under_traffic(auth, Policy::Optional, true, 3));
-        watched(move || hand_off_under_traffic(auth, Policy::Optional, false, 4));
+        with_watchdog(move || hand_off_under_traffic(auth, Policy::Optional, true, 3));
+        with_watchdog(move || hand_off_under_traffic(auth, Policy::Optional, false, 4));
     }
 }
 
 /// H-12: a migrating node has both authenticated and unauthenticated links.
 #[test]
 fn migrating_node_hands_off_unauthenticated_links() {
-    watched(|| {
+    with_watchdog(|| {
         let migrating = format!("{AUTH}\nmigrating = true");
         let [before, after] = [DISABLED, &migrating].map(|node| Pair::of(node, DISABLED, "", false));
         let (parts, _peer) = before.link();
@@ -357,7 +357,7 @@ fn written(outbound: &mut Outbound, frames: &[(GenericHeader, Bytes)]) -> Vec<u8
 /// Cuts the incoming stream at each header and body boundary, to cover every state of an `Inbound`.
 #[test]
 fn buffered_input_survives_a_hand_off() {
-    watched(|| {
+    with_watchdog(|| {
         let frames = [frame_of(10, 1), frame_of(0, 2), frame_of(300_000, 3), frame_of(5000, 4)];
         let cuts = [
             0,
@@ -421,7 +421,7 @@ fn buffered_input_survives_a_hand_off() {
 
 #[test]
 fn pending_control_frame_and_counters_survive_a_hand_off() {
-    watched(|| {
+    with_watchdog(|| {
         let pair = Pair::new(AUTH, "", true);
         let (mut parts, (mut sender, mut receiver)) = pair.link();
         for round in 1..=3 {
@@ -452,7 +452,7 @@ fn pending_control_frame_and_counters_survive_a_hand_off() {
 #[test]
 fn successor_finishes_a_partly_written_frame() {
     for sealed in ["off", "required"] {
-        watched(move || finishes_what_was_written_in_part(sealed));
+        with_watchdog(move || finishes_what_was_written_in_part(sealed));
     }
 }
 
@@ -501,7 +501,7 @@ fn finishes_what_was_written_in_part(sealed: &str) {
 /// frame.
 #[test]
 fn frame_queued_after_an_inherited_record_can_be_withdrawn() {
-    watched(|| {
+    with_watchdog(|| {
         let pair = Pair::new(AUTH, "sealed = \"required\"", true);
         let ((link, inbound, mut outbound), (_sender, mut receiver)) = pair.link();
         let [first, second, third] = [0, 1, 2].map(|number| frame_of(1000, number));
@@ -527,7 +527,7 @@ fn frame_queued_after_an_inherited_record_can_be_withdrawn() {
 #[test]
 fn link_survives_a_hand_off_around_a_key_ratchet() {
     for records in [1023, 1024, 1025] {
-        watched(move || {
+        with_watchdog(move || {
             let pair = Pair::new(AUTH, "sealed = \"required\"", true);
             let (mut parts, (mut sender, mut receiver)) = pair.link();
             let exchange =
@@ -557,7 +557,7 @@ fn link_survives_a_hand_off_around_a_key_ratchet() {
 /// As in a node, another thread keeps sending on the `SharedOutbound` until it is taken for the hand-off.
 #[test]
 fn shared_outbound_is_taken_while_a_thread_sends() {
-    watched(|| {
+    with_watchdog(|| {
         let pair = Pair::new(AUTH, "max_frame_size = \"1MiB\"\nsend_queue_bytes = \"16MiB\"", false);
         let ((link, inbound, outbound), (_sender, mut receiver)) = pair.link();
         link.stream().set_nonblocking(true).unwrap();
@@ -619,7 +619,7 @@ fn shared_outbound_is_taken_while_a_thread_sends() {
 
 #[test]
 fn a_node_hands_off_its_listener_and_every_link() {
-    watched(|| {
+    with_watchdog(|| {
         let pair = Pair::new(AUTH, "", true);
         let listener = listen();
         let address = listener.local_addr().unwrap();
@@ -630,7 +630,7 @@ fn a_node_hands_off_its_listener_and_every_link() {
         let addresses: Vec<_> = links.iter().map(|(link, ..)| link.peer_address()).collect();
         let taken = thread::scope(|scope| {
             scope.spawn(|| {
-                let mut predecessor = Predecessor::begin(&ours, &pair.node, soon()).unwrap();
+                let mut predecessor = Predecessor::begin(&ours, &pair.node, test_deadline()).unwrap();
                 predecessor.listener(&listener).unwrap();
                 for (link, inbound, outbound) in links {
                     predecessor.link(link, inbound, outbound).unwrap();
@@ -639,7 +639,7 @@ fn a_node_hands_off_its_listener_and_every_link() {
                 predecessor.finish().unwrap();
                 drop(listener);
             });
-            let mut successor = Successor::begin(&theirs, soon()).unwrap();
+            let mut successor = Successor::begin(&theirs, test_deadline()).unwrap();
             // The successor has a newer release, as after an upgrade.
             let config = config_with(AUTH, "");
             let replica = pair.node.local().replica;
@@ -671,9 +671,9 @@ const SOCKET_VARIABLE: &str = "REPLINK_TEST_HAND_OFF";
 #[test]
 fn successor_process() {
     let Some(path) = std::env::var_os(SOCKET_VARIABLE) else { return };
-    watched(move || {
+    with_watchdog(move || {
         let stream = UnixStream::connect(path).unwrap();
-        let mut successor = Successor::begin(&stream, soon()).unwrap();
+        let mut successor = Successor::begin(&stream, test_deadline()).unwrap();
         let endpoint = config_with(AUTH, "").endpoint(ReplicaId(3), 8, successor.node().incarnation).unwrap();
         let taken = successor.next(&endpoint).unwrap();
         assert!(successor.next(&endpoint).unwrap().is_none());
@@ -690,7 +690,7 @@ fn successor_process() {
 
 #[test]
 fn link_is_handed_off_to_another_process() {
-    watched(|| {
+    with_watchdog(|| {
         let pair = Pair::new(AUTH, "sealed = \"off\"", false);
         let ((link, mut inbound, mut outbound), (mut sender, mut receiver)) = pair.link();
         let frames = [frame_of(10, 1), frame_of(200_000, 2), frame_of(3000, 3)];
@@ -710,7 +710,7 @@ fn link_is_handed_off_to_another_process() {
             .spawn()
             .unwrap();
         let (stream, _) = listener.accept().unwrap();
-        let mut predecessor = Predecessor::begin(&stream, &pair.node, soon()).unwrap();
+        let mut predecessor = Predecessor::begin(&stream, &pair.node, test_deadline()).unwrap();
         predecessor.link(link, inbound, outbound).unwrap();
         predecessor.finish().unwrap();
 
@@ -730,7 +730,7 @@ fn link_is_handed_off_to_another_process() {
 /// A link that exceeds the successor's limits is closed, and the other links are still transferred.
 #[test]
 fn successor_refuses_only_the_links_that_exceed_its_limits() {
-    watched(|| {
+    with_watchdog(|| {
         let link = "sealed = \"off\"\nmax_frame_size = \"1MiB\"\nsend_queue_bytes = \"8MiB\"";
         let pair = Pair::new(AUTH, link, false);
         let small = endpoint_with(

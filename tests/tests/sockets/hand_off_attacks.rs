@@ -17,8 +17,8 @@ use replink_tests::links::{
     ACCEPTOR, AUTH, Got, config_with, endpoint, endpoint_with, listen, receive, shake_hands, write_to,
 };
 use replink_tests::random::Random;
-use replink_tests::skipped::skipped;
-use replink_tests::watchdog::{TEST_TIME_MAX, soon, watched};
+use replink_tests::skip::skipped;
+use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
 use replink_transport::hand_off::{
     DescriptorError, HandOffError, Predecessor, RefusalCode, RefusedLink, StateError, Successor, Taken,
 };
@@ -197,14 +197,14 @@ fn hand_off_via_proxy(links: Vec<Parts>, interfere: impl FnOnce(&Proxy)) -> Outc
     thread::scope(|scope| {
         let giving = scope.spawn(move || {
             let node = node();
-            let mut giving = Predecessor::begin(&predecessor, &node, soon()).unwrap();
+            let mut giving = Predecessor::begin(&predecessor, &node, test_deadline()).unwrap();
             let give = |(link, inbound, outbound)| giving.link(link, inbound, outbound);
             let given = links.into_iter().map(give).collect();
             let _ = giving.finish();
             given
         });
         let taking = scope.spawn(move || {
-            let mut taking = Successor::begin(&successor, soon()).unwrap();
+            let mut taking = Successor::begin(&successor, test_deadline()).unwrap();
             let mut taken = Vec::new();
             loop {
                 match taking.next(&node()) {
@@ -257,7 +257,7 @@ fn refused(taken: &Taken) -> &RefusedLink {
 
 #[test]
 fn hand_off_succeeds_through_a_passive_proxy() {
-    watched(|| {
+    with_watchdog(|| {
         let (parts, peer) = link();
         let outcome = hand_off_via_proxy(vec![parts], Proxy::end);
         assert!(outcome.given[0].is_ok() && outcome.end.is_ok());
@@ -267,7 +267,7 @@ fn hand_off_succeeds_through_a_passive_proxy() {
 
 #[test]
 fn a_ticket_with_the_socket_of_another_link_is_refused() {
-    watched(|| {
+    with_watchdog(|| {
         let ((first, first_peer), (second, second_peer), (third, third_peer)) = (link(), link(), link());
         let outcome = hand_off_via_proxy(vec![first, second, third], |proxy| {
             let message = proxy.message();
@@ -302,7 +302,7 @@ fn a_ticket_with_the_socket_of_another_link_is_refused() {
 
 #[test]
 fn replayed_message_is_refused() {
-    watched(|| {
+    with_watchdog(|| {
         let (parts, peer) = link();
         let mut kept = None;
         let outcome = hand_off_via_proxy(vec![parts], |proxy| {
@@ -333,7 +333,7 @@ fn replayed_message_is_refused() {
 
 #[test]
 fn links_in_another_order_are_refused() {
-    watched(|| {
+    with_watchdog(|| {
         let (parts, peer) = link();
         let outcome = hand_off_via_proxy(vec![parts], |proxy| {
             let message = proxy.message();
@@ -350,7 +350,7 @@ fn links_in_another_order_are_refused() {
 
 #[test]
 fn descriptors_of_the_wrong_number_or_kind_are_refused() {
-    watched(|| {
+    with_watchdog(|| {
         let file = File::open("/proc/self/exe").unwrap();
         let datagrams = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         datagrams.connect(datagrams.local_addr().unwrap()).unwrap();
@@ -402,7 +402,7 @@ fn descriptors_of_the_wrong_number_or_kind_are_refused() {
 /// unmodified link in the same transfer must still succeed.
 #[test]
 fn modified_ticket_or_state_is_refused() {
-    watched(|| {
+    with_watchdog(|| {
         let mut random = Random::new(5);
         let fixed = HEAD_LEN..STATE_AT + 40 + 256;
         let offsets: Vec<_> = fixed.map(Some).chain([None; 20]).collect();
@@ -434,7 +434,7 @@ fn modified_ticket_or_state_is_refused() {
 /// An oversized length field must be refused before any memory is allocated for it.
 #[test]
 fn sizes_beyond_the_limits_are_refused_before_they_are_read() {
-    watched(|| {
+    with_watchdog(|| {
         for (make, offsets) in [(link as fn() -> _, &[4, 16, 20, 24, 28][..]), (sealed_link, &[32, 36])] {
             let (parts, _peer) = make();
             let mut original = None;
@@ -459,7 +459,7 @@ fn sizes_beyond_the_limits_are_refused_before_they_are_read() {
 /// The message length must agree with the lengths inside the state.
 #[test]
 fn a_message_shorter_or_longer_than_its_parts_is_refused() {
-    watched(|| {
+    with_watchdog(|| {
         let (parts, _peer) = link();
         let mut original = None;
         hand_off_via_proxy(vec![parts], |proxy| original = Some(proxy.message()));
@@ -482,7 +482,7 @@ fn a_message_shorter_or_longer_than_its_parts_is_refused() {
 
 #[test]
 fn truncated_transfer_closes_the_link() {
-    watched(|| {
+    with_watchdog(|| {
         for len in [0, 1, HEAD_LEN, HEAD_LEN + 1, STATE_AT, STATE_AT + 100, STATE_AT + 50_000] {
             let ((cut, cut_peer), (never, never_peer)) = (link(), link());
             let outcome = hand_off_via_proxy(vec![cut, never], |proxy| {
@@ -504,7 +504,7 @@ fn truncated_transfer_closes_the_link() {
 
 #[test]
 fn lost_answer_closes_the_link() {
-    watched(|| {
+    with_watchdog(|| {
         let (parts, peer) = link();
         let outcome = hand_off_via_proxy(vec![parts], |proxy| {
             proxy.forward(&proxy.message());
@@ -518,7 +518,7 @@ fn lost_answer_closes_the_link() {
 
 #[test]
 fn garbage_ends_the_transfer() {
-    watched(|| {
+    with_watchdog(|| {
         let mut random = Random::new(9);
         for round in 0..60u8 {
             let outcome = hand_off_via_proxy(Vec::new(), |proxy| {
@@ -541,7 +541,7 @@ fn garbage_ends_the_transfer() {
 
 #[test]
 fn invalid_greetings_are_refused() {
-    watched(|| {
+    with_watchdog(|| {
         let mut random = Random::new(10);
         let mut good = [0; 48];
         good[..9].copy_from_slice(b"replhand\x03");
@@ -553,7 +553,7 @@ fn invalid_greetings_are_refused() {
             (&theirs).write_all(&greeting).unwrap();
             theirs.shutdown(Shutdown::Write).unwrap();
             let node = node();
-            Predecessor::begin(&ours, &node, soon()).unwrap_err()
+            Predecessor::begin(&ours, &node, test_deadline()).unwrap_err()
         };
         assert!(matches!(with(&|_| ()), HandOffError::Closed));
         assert!(matches!(with(&|greeting| greeting[0] = b'R'), HandOffError::Format { .. }));
@@ -568,7 +568,7 @@ fn invalid_greetings_are_refused() {
 
 #[test]
 fn both_roles_time_out_at_the_deadline() {
-    watched(|| {
+    with_watchdog(|| {
         let brief = || Instant::now() + Duration::from_millis(20);
         let (ours, theirs) = UnixStream::pair().unwrap();
         let node = node();
@@ -597,7 +597,7 @@ fn both_roles_time_out_at_the_deadline() {
 #[test]
 fn a_slow_successor_gets_no_more_time() {
     const SLOW: usize = 900_000;
-    watched(|| {
+    with_watchdog(|| {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let mut greeting = [1; 48];
         greeting[..16].copy_from_slice(b"replhand\x03\0\0\0\0\0\0\0");
@@ -626,7 +626,7 @@ fn a_slow_successor_gets_no_more_time() {
 /// The successor checks each ticket against its own key, incarnation and policy.
 #[test]
 fn a_successor_with_another_configuration_takes_nothing() {
-    watched(|| {
+    with_watchdog(|| {
         let with = |auth: &str, replica: u8, incarnation: u64| {
             config_with(auth, "").endpoint(ReplicaId(replica), 7, incarnation).unwrap()
         };
@@ -644,12 +644,12 @@ fn a_successor_with_another_configuration_takes_nothing() {
             thread::scope(|scope| {
                 scope.spawn(|| {
                     let node = node();
-                    let mut giving = Predecessor::begin(&ours, &node, soon()).unwrap();
+                    let mut giving = Predecessor::begin(&ours, &node, test_deadline()).unwrap();
                     let given = giving.link(link, inbound, outbound);
                     assert!(matches!(given, Err(HandOffError::Refused(RefusalCode::TICKET))), "{given:?}");
                     giving.finish().unwrap();
                 });
-                let mut taking = Successor::begin(&theirs, soon()).unwrap();
+                let mut taking = Successor::begin(&theirs, test_deadline()).unwrap();
                 let taken = taking.next(&endpoint).unwrap().unwrap();
                 assert!(matches!(refused(&taken), RefusedLink::Ticket(_)));
                 assert!(taking.next(&endpoint).unwrap().is_none());
@@ -675,8 +675,8 @@ fn a_process_of_another_user_is_refused() {
     let endpoint = endpoint(ACCEPTOR, AUTH);
     let expected = geteuid().as_raw();
     for error in [
-        Predecessor::begin(&ours, &endpoint, soon()).map(drop).unwrap_err(),
-        Successor::begin(&theirs, soon()).map(drop).unwrap_err(),
+        Predecessor::begin(&ours, &endpoint, test_deadline()).map(drop).unwrap_err(),
+        Successor::begin(&theirs, test_deadline()).map(drop).unwrap_err(),
     ] {
         let refused =
             matches!(error, HandOffError::User { expected: ours, found: 65_534 } if ours == expected);

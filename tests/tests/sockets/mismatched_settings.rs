@@ -5,8 +5,8 @@ use bytes::Bytes;
 use replink_frame::{Command, ReplicaId};
 use replink_handshake::cluster_id;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK, Replica, Seen, poll_until, prepare};
-use replink_tests::watchdog::watched;
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, prepare};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::Config;
 use replink_transport::mesh::{CommandPolicy, Role};
 use replink_transport::node::NodeOptions;
@@ -137,16 +137,16 @@ fn texts(replica: &Replica) -> Vec<String> {
 
 #[test]
 fn events_name_the_mismatched_setting() {
-    watched(|| {
+    with_watchdog(|| {
         for row in rows() {
-            let ground = Ground::new(2, "");
+            let fixture = ClusterFixture::new(2, "");
             let commands = CommandPolicy::default().deny(Role::Standby, Command::PREPARE);
             let start = |which: usize| {
-                let link = format!("{QUICK}{SHORT_HEARTBEAT}{}", row.link[which]);
-                let mut config = ground.config(row.auth[which], &link);
+                let link = format!("{FAST_RECONNECT}{SHORT_HEARTBEAT}{}", row.link[which]);
+                let mut config = fixture.config(row.auth[which], &link);
                 (row.change)(&mut config, which);
                 let replica = ReplicaId(u8::try_from(which).unwrap());
-                Replica::start(&ground, config, NodeOptions::new(replica).commands(commands), 1)
+                Replica::start(&fixture, config, NodeOptions::new(replica).commands(commands), 1)
             };
             let mut replicas = [start(0), start(1)];
             let mut sent = false;

@@ -9,9 +9,9 @@ use std::net::{Ipv4Addr, TcpListener};
 use replink_frame::{Flags, ReplicaId};
 use replink_handshake::Peer;
 use replink_tests::links::{ACCEPTOR, AUTH, endpoint_with, shake_hands};
-use replink_tests::nodes::{Ground, QUICK, Replica, poll_until};
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until};
 use replink_tests::warnings::Warnings;
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::Endpoint;
 use replink_transport::mesh::MeshWarning;
 use replink_transport::node::{Node, NodeOptions, Warning};
@@ -79,9 +79,9 @@ fn endpoint_reports_missing_protection_to_codec_users() {
 
 #[test]
 fn node_warns_of_disabled_authentication_at_start_and_reload() {
-    let ground = Ground::new(2, "");
+    let fixture = ClusterFixture::new(2, "");
     for (auth, is_open) in [(AUTH, false), ("enabled = false", true)] {
-        let config = || ground.config(auth, "");
+        let config = || fixture.config(auth, "");
         let check = |logged: &[String]| {
             let is_logged = logged.iter().any(|text| text.contains("authentication is disabled"));
             assert_eq!(is_logged, is_open, "{logged:?}");
@@ -98,12 +98,12 @@ fn node_warns_of_disabled_authentication_at_start_and_reload() {
 
 #[test]
 fn nodes_warn_of_missing_protection() {
-    watched(|| {
+    with_watchdog(|| {
         for (ours, theirs, expected) in CASES {
-            let ground = Ground::new(2, "");
+            let fixture = ClusterFixture::new(2, "");
             let start = |id: u8, link: &str| {
-                let config = ground.config(AUTH, &format!("{QUICK}{link}"));
-                Replica::start(&ground, config, NodeOptions::new(ReplicaId(id)), 1)
+                let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}{link}"));
+                Replica::start(&fixture, config, NodeOptions::new(ReplicaId(id)), 1)
             };
             let mut nodes = [start(0, ours), start(1, theirs)];
             let Some(expected) = expected else {

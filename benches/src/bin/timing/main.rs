@@ -10,7 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::hint::black_box;
 
 use replink_tests::fixtures::{SECRET, Sides, local, ring};
-use replink_tests::frames::{Ends, LinkKind, ROOMY, plain};
+use replink_tests::frames::{Ends, LARGE_LIMITS, LinkKind, plain};
 use replink_tests::random::Random;
 use replink_transport::frame::{ControlFrame, GenericHeader, ReplicaId, Version};
 use replink_transport::handshake::{
@@ -93,7 +93,7 @@ fn mac_of_control_frame(samples: &mut Samples, rng: &mut Random) {
 
 /// The tag of a sealed record (section 5). A bad tag ends the link, so each sample needs a new link.
 fn tag_of_record(samples: &mut Samples, rng: &mut Random) {
-    let mut outbound = Outbound::new(Ends::new(LinkKind::Sealed).dialer.1, ROOMY);
+    let mut outbound = Outbound::new(Ends::new(LinkKind::Sealed).dialer.1, LARGE_LIMITS);
     let (header, body) = plain(0, 0);
     outbound.push(&header, body).unwrap();
     let mut slices = [std::io::IoSlice::new(&[]); 1];

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use replink_tests::c_programs::{Language, Linked};
 use replink_tests::free_addresses::free_addresses;
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use tempfile::TempDir;
 
 /// Creates a directory with a key file and a `cluster.toml` for two replicas on loopback.
@@ -93,12 +93,12 @@ fn against_each_other(linked: Linked) {
 
 #[test]
 fn c_and_cpp_interoperate_when_linked_dynamically() {
-    watched(|| against_each_other(Linked::Dynamically));
+    with_watchdog(|| against_each_other(Linked::Dynamically));
 }
 
 #[test]
 fn c_and_cpp_interoperate_when_linked_statically() {
-    watched(|| against_each_other(Linked::Statically));
+    with_watchdog(|| against_each_other(Linked::Statically));
 }
 
 /// Compiles the README's example. Returns `None` if there is no C compiler.
@@ -111,7 +111,7 @@ fn example(folder: &Path) -> Option<PathBuf> {
 
 #[test]
 fn readme_example_works() {
-    watched(|| {
+    with_watchdog(|| {
         let folder = cluster();
         let Some(example) = example(folder.path()) else { return };
         let Some([_, cpp]) = programs(folder.path(), Linked::Dynamically) else { return };
@@ -125,7 +125,7 @@ fn readme_example_works() {
 
 #[test]
 fn warnings_go_to_stderr_without_a_log_callback() {
-    watched(|| {
+    with_watchdog(|| {
         let folder = cluster_with("enabled = false");
         let Some(example) = example(folder.path()) else { return };
         let mut running = Running::start(&example, folder.path(), &["1"]);
@@ -138,7 +138,7 @@ fn warnings_go_to_stderr_without_a_log_callback() {
 
 /// Runs one case of `limits.c`. Each has its own process, because a failure is a crash.
 fn run_limits_case(case: &'static str) {
-    watched(move || {
+    with_watchdog(move || {
         let folder = cluster();
         let program = folder.path().join("limits");
         if Language::C.compile(&source("limits.c"), Linked::Dynamically, &program) {

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};

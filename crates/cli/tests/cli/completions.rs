@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use crate::support::process::{finish, replink};
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 
 /// Runs `program` on `file`. Reports a skip and returns `None` if it is not installed.
 fn run(program: &str, arguments: &[&str], file: &Path) -> Option<Output> {

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support::process::{Running, TEST_TIMEOUT, finish, replink};
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 
 #[test]
 fn replicates_its_own_executable_and_rejects_impostors() {

@@ -16,7 +16,7 @@ use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::nodes::connect_from;
 use replink_tests::raw_peer::RawPeer;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 
 /// The duration of the flood.
 const FLOOD: Duration = Duration::from_secs(4);

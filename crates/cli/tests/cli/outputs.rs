@@ -18,7 +18,7 @@ use crate::support::scrape::Samples;
 use crate::support::terminal::Terminal;
 use nix::sys::fanotify::{EventFFlags, Fanotify, InitFlags, MarkFlags, MaskFlags};
 use replink_tests::free_addresses::free_addresses;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 use serde_json::Value;
 
 /// Replica 1, with stdout and stderr chosen by the test. Killed on drop.

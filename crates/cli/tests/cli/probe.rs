@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 use serde_json::Value;
 
 /// The DNS server's delay, which exceeds the handshake timeout.

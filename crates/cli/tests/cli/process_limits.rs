@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, TEST_TIMEOUT, replink, serve_command};

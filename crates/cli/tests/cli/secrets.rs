@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Finished, Running, finish, replink, serve_command};
 use replink_tests::fixtures::SECRET;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 use serde_json::Value;
 
 const VARIABLE: &str = "REPLINK_CLUSTER_AUTH_SHARED_SECRET";

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use replink_tests::alone::in_own_network;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 use replink_transport::config::Config;
 use replink_transport::frame::ReplicaId;
 use serde_json::Value;

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::process::TEST_TIMEOUT;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::packages::root;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 use serde_json::Value;
 
 use super::process::{Running, TEST_TIMEOUT};

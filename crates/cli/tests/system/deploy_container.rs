@@ -12,7 +12,7 @@ use crate::support::process::{Running, replink};
 use crate::support::sandbox::Sandbox;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::packages::{root, run};
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 
 fn containerfile() -> String {
     fs::read_to_string(root().join("deploy/container/Containerfile")).unwrap()

@@ -12,7 +12,7 @@ use crate::support::hosts::{Host, Router, ip};
 use crate::support::process::{Running, finish, replink, serve_command};
 use replink_tests::alone::in_own_network;
 use replink_tests::packages::root;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 
 fn rules(name: &str) -> PathBuf {
     root().join("deploy/firewall").join(name)

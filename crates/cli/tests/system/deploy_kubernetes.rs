@@ -11,7 +11,7 @@ use crate::support::process::{Running, finish, replink};
 use crate::support::scrape::http;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::packages::root;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 use replink_transport::config::Config;
 use yaml_rust2::{Yaml, YamlLoader};
 

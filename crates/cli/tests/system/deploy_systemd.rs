@@ -10,7 +10,7 @@ use crate::support::sandbox::Sandbox;
 use crate::support::unit::{self, Manager};
 use replink_tests::fixtures::SECRET;
 use replink_tests::free_addresses::free_addresses;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 
 /// Runs `systemd-analyze` and returns its success and output, or `None` if it is not installed.
 fn analyze(arguments: &[&str]) -> Option<(bool, String)> {

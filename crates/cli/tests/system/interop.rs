@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use crate::support::process::finish;
 use replink_tests::free_addresses::free_addresses;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interop");
 

@@ -16,7 +16,7 @@ use crate::support::process::{Finished, Running};
 use crate::support::random_faults::{self, ALL_LINKS};
 use crate::support::sandbox::Sandbox;
 use replink_tests::random::for_each_seed;
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 
 /// The ends of the target replica's links, as (reporting replica, peer). Replica 0 prints no events.
 const BOTH_ENDS: [(u8, u8); 5] = [(1, TARGET), (3, TARGET), (TARGET, 0), (TARGET, 1), (TARGET, 3)];

@@ -11,8 +11,8 @@ use replink_requests::{
 };
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, QUICK};
-use replink_tests::watchdog::{TEST_TIME_MAX, watched};
+use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT};
+use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
 use replink_transport::incarnation;
 use replink_transport::node::{Event, Handle, Node, NodeOptions, Shard, To};
 
@@ -56,11 +56,11 @@ struct Member {
 }
 
 impl Member {
-    fn start(ground: &Ground, id: u8, link: &str) -> Self {
+    fn start(fixture: &ClusterFixture, id: u8, link: &str) -> Self {
         let node = Node::with_listener(
-            ground.config(AUTH, link),
+            fixture.config(AUTH, link),
             NodeOptions::new(ReplicaId(id)),
-            ground.listener(id),
+            fixture.listener(id),
         );
         let shard = drivers::shards(node.unwrap(), 1).remove(0);
         let handle = shard.handle();
@@ -198,18 +198,18 @@ fn until(members: &mut [&mut Member], what: &str, mut done: impl FnMut(&[&mut Me
     }
 }
 
-fn two(link: &str) -> (Ground, Member, Member) {
-    let ground = Ground::new(2, "");
-    let link = format!("{QUICK}lanes = 2\n{link}");
-    let [mut zero, mut one] = [0, 1].map(|id| Member::start(&ground, id, &link));
+fn two(link: &str) -> (ClusterFixture, Member, Member) {
+    let fixture = ClusterFixture::new(2, "");
+    let link = format!("{FAST_RECONNECT}lanes = 2\n{link}");
+    let [mut zero, mut one] = [0, 1].map(|id| Member::start(&fixture, id, &link));
     until(&mut [&mut zero, &mut one], "both lanes are up", |all| all.iter().all(|member| member.ups >= 2));
-    (ground, zero, one)
+    (fixture, zero, one)
 }
 
 #[test]
 fn both_nodes_get_their_own_answers() {
-    watched(|| {
-        let (_ground, mut zero, mut one) = two("");
+    with_watchdog(|| {
+        let (_fixture, mut zero, mut one) = two("");
         for name in 0..100 {
             zero.ask(name, 0, "from zero", LONG);
             one.ask(name, 0, if name % 10 == 3 { "refuse" } else { "from one" }, LONG);
@@ -229,8 +229,8 @@ fn both_nodes_get_their_own_answers() {
 
 #[test]
 fn link_failure_fails_requests_and_late_answers_are_dropped() {
-    watched(|| {
-        let (ground, mut zero, mut one) = two("");
+    with_watchdog(|| {
+        let (fixture, mut zero, mut one) = two("");
         for name in 0..50 {
             zero.ask(name, 0, "hold", LONG);
             one.ask(name, 0, "hold", LONG);
@@ -243,7 +243,7 @@ fn link_failure_fails_requests_and_late_answers_are_dropped() {
         until(&mut [&mut zero], "all requests have failed", |all| all[0].ends.len() == 50);
         assert!(zero.ends.values().all(|end| *end == End::Lost));
         assert_eq!(zero.requests.pending(), 0);
-        let mut one = Member::start(&ground, 1, &format!("{QUICK}lanes = 2\n"));
+        let mut one = Member::start(&fixture, 1, &format!("{FAST_RECONNECT}lanes = 2\n"));
         until(&mut [&mut zero, &mut one], "the nodes have reconnected", |all| {
             all[0].ups == ups + 2 && all[1].ups == 2
         });
@@ -268,13 +268,13 @@ fn link_failure_fails_requests_and_late_answers_are_dropped() {
 
 #[test]
 fn restarted_process_ignores_answers_to_its_predecessor() {
-    watched(|| {
-        let (ground, mut zero, mut one) = two("");
+    with_watchdog(|| {
+        let (fixture, mut zero, mut one) = two("");
         one.ask(1, 0, "hold", LONG);
         until(&mut [&mut zero, &mut one], "it is held", |all| all[0].held.len() == 1);
         let ups = zero.ups;
         drop(one);
-        let mut one = Member::start(&ground, 1, &format!("{QUICK}lanes = 2\n"));
+        let mut one = Member::start(&fixture, 1, &format!("{FAST_RECONNECT}lanes = 2\n"));
         until(&mut [&mut zero, &mut one], "the nodes have reconnected", |all| {
             all[0].ups == ups + 2 && all[1].ups == 2
         });
@@ -293,8 +293,8 @@ fn restarted_process_ignores_answers_to_its_predecessor() {
 
 #[test]
 fn request_expires_and_its_late_answer_is_dropped() {
-    watched(|| {
-        let (_ground, mut zero, mut one) = two("");
+    with_watchdog(|| {
+        let (_fixture, mut zero, mut one) = two("");
         zero.ask(1, 0, "hold", Duration::from_millis(20));
         zero.ask(2, 0, "hold", LONG);
         until(&mut [&mut zero, &mut one], "one request has expired", |all| {
@@ -316,9 +316,9 @@ fn request_expires_and_its_late_answer_is_dropped() {
 
 #[test]
 fn large_answer_does_not_block_small_ones() {
-    watched(|| {
+    with_watchdog(|| {
         // The queue is shorter than the answer, so the stream must wait for capacity.
-        let (_ground, mut zero, mut one) = two("send_queue_frames = 2\n");
+        let (_fixture, mut zero, mut one) = two("send_queue_frames = 2\n");
         zero.ask(1, 1, "large", LONG);
         let mut asked = 1;
         until(&mut [&mut zero, &mut one], "the large answer begins", |all| all[1].answers.stats().parts > 0);
@@ -339,8 +339,8 @@ fn large_answer_does_not_block_small_ones() {
 
 #[test]
 fn cancelled_stream_stops_and_interrupted_stream_fails() {
-    watched(|| {
-        let (_ground, mut zero, mut one) = two("");
+    with_watchdog(|| {
+        let (_fixture, mut zero, mut one) = two("");
         let unwanted = zero.ask(1, 1, "large", LONG);
         zero.requests.cancel(unwanted).unwrap();
         until(&mut [&mut zero, &mut one], "it stops", |all| {
@@ -360,8 +360,8 @@ fn cancelled_stream_stops_and_interrupted_stream_fails() {
 
 #[test]
 fn renewals_lose_no_requests() {
-    watched(|| {
-        let (_ground, mut zero, mut one) = two("link_max_age = \"30ms\"\n");
+    with_watchdog(|| {
+        let (_fixture, mut zero, mut one) = two("link_max_age = \"30ms\"\n");
         let mut asked = 0;
         until(&mut [&mut zero, &mut one], "several links were renewed", |all| {
             all.iter().all(|member| member.renewed >= 6)

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{Ground, prepare};
-use replink_tests::watchdog::watched;
+use replink_tests::nodes::{ClusterFixture, prepare};
+use replink_tests::watchdog::with_watchdog;
 use replink_tokio::{AsyncShard, into_shards};
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Event, Handle, Node, NodeOptions};
@@ -38,12 +38,12 @@ fn runtime() -> Runtime {
 
 /// Runs `test` in a single-threaded runtime with a `LocalSet`, under the watchdog.
 fn on_one_thread<F: Future<Output = ()> + 'static>(test: impl FnOnce() -> F + Send + 'static) {
-    watched(move || runtime().block_on(LocalSet::new().run_until(async move { test().await })));
+    with_watchdog(move || runtime().block_on(LocalSet::new().run_until(async move { test().await })));
 }
 
-fn shards(ground: &Ground, replica: u8, shards: usize, link: &str) -> Vec<AsyncShard> {
+fn shards(fixture: &ClusterFixture, replica: u8, shards: usize, link: &str) -> Vec<AsyncShard> {
     let options = NodeOptions::new(ReplicaId(replica)).release(7);
-    let node = Node::with_listener(ground.config(AUTH, link), options, ground.listener(replica)).unwrap();
+    let node = Node::with_listener(fixture.config(AUTH, link), options, fixture.listener(replica)).unwrap();
     into_shards(node, shards).unwrap()
 }
 
@@ -67,8 +67,8 @@ fn start(mut shard: AsyncShard) -> (Handle, UnboundedReceiver<Seen>) {
 
 /// Starts two replicas with one shard each, and waits for their link.
 async fn connected() -> [(Handle, UnboundedReceiver<Seen>); 2] {
-    let ground = Ground::new(2, "");
-    let mut both = [0, 1].map(|replica| start(shards(&ground, replica, 1, SILENT).remove(0)));
+    let fixture = ClusterFixture::new(2, "");
+    let mut both = [0, 1].map(|replica| start(shards(&fixture, replica, 1, SILENT).remove(0)));
     for (_, seen) in &mut both {
         assert_eq!(seen.recv().await, Some(Seen::Up));
     }
@@ -114,9 +114,9 @@ fn frame_queued_by_another_thread_is_sent_promptly() {
 #[test]
 fn cancelled_polls_lose_and_duplicate_no_frames() {
     on_one_thread(|| async {
-        let ground = Ground::new(2, "");
-        let (handle, _seen) = start(shards(&ground, 0, 1, SILENT).remove(0));
-        let mut shard = shards(&ground, 1, 1, SILENT).remove(0);
+        let fixture = ClusterFixture::new(2, "");
+        let (handle, _seen) = start(shards(&fixture, 0, 1, SILENT).remove(0));
+        let mut shard = shards(&fixture, 1, 1, SILENT).remove(0);
         let sending = spawn_local(async move {
             for view in 0..2000 {
                 while handle.queue(ReplicaId(1), &prepare(view, 100), vec![1; 100]).is_err() {
@@ -188,9 +188,9 @@ fn busy_shard_yields_to_other_tasks() {
 /// The `io_uring` driver does its own waiting, so it cannot run inside a runtime.
 #[test]
 fn io_uring_driver_is_refused_with_an_explanation() {
-    let ground = Ground::new(2, "");
-    let config = ground.config(AUTH, "driver = \"io_uring\"\n");
-    let node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), ground.listener(0)).unwrap();
+    let fixture = ClusterFixture::new(2, "");
+    let config = fixture.config(AUTH, "driver = \"io_uring\"\n");
+    let node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), fixture.listener(0)).unwrap();
     let error = into_shards(node, 1).unwrap_err();
     assert!(error.to_string().contains("cluster.link.driver"), "{error}");
 }
@@ -198,10 +198,10 @@ fn io_uring_driver_is_refused_with_an_explanation() {
 /// A task from [`tokio::spawn`] migrates between threads.
 #[test]
 fn shard_runs_in_a_multi_threaded_runtime() {
-    watched(|| {
+    with_watchdog(|| {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let ground = Ground::new(2, "");
-        let (zero, one) = (shards(&ground, 0, 2, SILENT), shards(&ground, 1, 1, SILENT));
+        let fixture = ClusterFixture::new(2, "");
+        let (zero, one) = (shards(&fixture, 0, 2, SILENT), shards(&fixture, 1, 1, SILENT));
         let handle = zero[0].handle();
         runtime.block_on(async move {
             for shard in zero {
@@ -251,9 +251,9 @@ fn sending_resumes_when_the_socket_becomes_writable() {
 #[test]
 fn blocked_runtime_does_not_time_out_its_peer() {
     const LINK: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"400ms\"\n";
-    watched(|| {
-        let ground = Ground::new(2, "");
-        let (zero, one) = (shards(&ground, 0, 1, LINK).remove(0), shards(&ground, 1, 1, LINK).remove(0));
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let (zero, one) = (shards(&fixture, 0, 1, LINK).remove(0), shards(&fixture, 1, 1, LINK).remove(0));
         let (over, is_over) = tokio::sync::oneshot::channel::<()>();
         let peer = thread::spawn(move || {
             runtime().block_on(async {
@@ -283,13 +283,13 @@ fn blocked_runtime_does_not_time_out_its_peer() {
 fn flooding_peer_does_not_starve_other_links() {
     /// The most 64 KiB frames that the shard may deliver before it serves the other link.
     const FRAMES_MAX: u32 = 2_500;
-    watched(|| {
-        let ground = Ground::new(3, "");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(3, "");
         let flooded = Arc::new(AtomicU32::new(0));
         let over = Arc::new(AtomicBool::new(false));
         let mut peers = Vec::new();
         for replica in [1, 2] {
-            let (mut shard, over) = (shards(&ground, replica, 1, SILENT).remove(0), Arc::clone(&over));
+            let (mut shard, over) = (shards(&fixture, replica, 1, SILENT).remove(0), Arc::clone(&over));
             let flooded = Arc::clone(&flooded);
             peers.push(thread::spawn(move || {
                 runtime().block_on(async move {
@@ -309,7 +309,7 @@ fn flooding_peer_does_not_starve_other_links() {
                 });
             }));
         }
-        let mut shard = shards(&ground, 0, 1, SILENT).remove(0);
+        let mut shard = shards(&fixture, 0, 1, SILENT).remove(0);
         let (sender, mut waited) = unbounded_channel();
         let stop = over;
         runtime().block_on(async move {

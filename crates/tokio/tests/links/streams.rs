@@ -9,9 +9,9 @@ use std::time::Duration;
 use crate::support::{PLAIN, SILENT, arrived, endpoint, frame, run, run_paused};
 use bytes::Bytes;
 use replink_tests::links::{ACCEPTOR, AUTH, Got, receive, receive_control};
-use replink_tests::nodes::{Ground, Replica, Seen, poll_while, start_all};
+use replink_tests::nodes::{ClusterFixture, Replica, Seen, poll_while, start_all};
 use replink_tests::warnings::Warnings;
-use replink_tests::watchdog::{soon, watched};
+use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_tokio::{Acceptor, LinkEnd, StreamEndpoint, accept, connect, connect_tcp, dial};
 use replink_transport::exchange::{AcceptFailure, DialFailure, StreamError};
 use replink_transport::frame::{GoodbyeReason, ReplicaId, Status};
@@ -43,7 +43,7 @@ fn with_runtime<T>(work: impl Future<Output = T>) -> T {
 
 #[test]
 fn interoperates_with_the_blocking_driver_in_both_roles() {
-    watched(|| {
+    with_watchdog(|| {
         for settings in ["", "sealed = \"off\"\n"] {
             for we_dial in [true, false] {
                 let (ours, theirs) = replink_tests::links::sockets();
@@ -52,9 +52,10 @@ fn interoperates_with_the_blocking_driver_in_both_roles() {
                 let other = thread::spawn(move || {
                     let (link, endpoint) = (Link::new(theirs).unwrap(), them.endpoint());
                     let made = if we_dial {
-                        blocking::accept(link, endpoint, Availability::Open, soon()).unwrap()
+                        blocking::accept(link, endpoint, Availability::Open, test_deadline()).unwrap()
                     } else {
-                        blocking::dial(link, endpoint, DialTarget::new(ReplicaId(ACCEPTOR)), soon()).unwrap()
+                        blocking::dial(link, endpoint, DialTarget::new(ReplicaId(ACCEPTOR)), test_deadline())
+                            .unwrap()
                     };
                     let (mut sender, mut receiver) =
                         blocking::open(made, endpoint.outbound_limits()).unwrap();
@@ -105,12 +106,12 @@ fn interoperates_with_the_blocking_driver_in_both_roles() {
 #[test]
 fn interoperates_with_a_node() {
     for the_node_leaves in [true, false] {
-        watched(move || {
+        with_watchdog(move || {
             // This test plays replica 0 against node 1. Replica 2 does not run.
-            let ground = Ground::new(3, "");
-            let mut replicas: Vec<Replica> = start_all(&ground, AUTH, "reconnect_min = \"5ms\"\n", 1);
-            let address = ground.address(1);
-            let config = ground.config(AUTH, "");
+            let fixture = ClusterFixture::new(3, "");
+            let mut replicas: Vec<Replica> = start_all(&fixture, AUTH, "reconnect_min = \"5ms\"\n", 1);
+            let address = fixture.address(1);
+            let config = fixture.config(AUTH, "");
             let us = StreamEndpoint::of(&config, ReplicaId(0), 7, 1234).unwrap();
             let mut node = vec![replicas.remove(1)];
             drop(replicas);
@@ -333,7 +334,7 @@ fn only_roster_addresses_advance_the_version_1_key() {
 /// Tasks migrate between threads, so the futures must be `Send`.
 #[test]
 fn links_work_in_a_multi_threaded_runtime() {
-    watched(|| {
+    with_watchdog(|| {
         Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(async {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
             let address: SocketAddr = listener.local_addr().unwrap();
@@ -414,7 +415,7 @@ fn ipv4_source_works_with_an_ipv4_mapped_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mapped = (Ipv4Addr::LOCALHOST.to_ipv6_mapped(), listener.local_addr().unwrap().port());
         if std::net::TcpListener::bind("[::1]:0").is_err() {
-            return replink_tests::skipped::skipped("there is no IPv6 here");
+            return replink_tests::skip::skipped("there is no IPv6 here");
         }
         let _connected = connect_tcp(&with_source([127, 0, 0, 2]), mapped.into()).await.unwrap();
         assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from([127, 0, 0, 2]));

@@ -7,7 +7,7 @@ use std::future::Future;
 use bytes::Bytes;
 use replink_tests::links::{ACCEPTOR, AUTH, config_with};
 use replink_tests::nodes::prepare;
-use replink_tests::watchdog::watched;
+use replink_tests::watchdog::with_watchdog;
 use replink_tokio::{FramedLink, StreamEndpoint, accept, connect};
 use replink_transport::OwnedFrame;
 use replink_transport::frame::{GenericHeader, ReplicaId};
@@ -21,12 +21,12 @@ pub const SILENT: &str = "heartbeat_interval = \"0s\"\n";
 
 /// Runs `test` in a single-threaded runtime, under the watchdog.
 pub fn run<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
-    watched(move || Builder::new_current_thread().enable_all().build().unwrap().block_on(test()));
+    with_watchdog(move || Builder::new_current_thread().enable_all().build().unwrap().block_on(test()));
 }
 
 /// Like [`run`], with a paused clock that advances whenever all tasks are idle.
 pub fn run_paused<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
-    watched(move || {
+    with_watchdog(move || {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(test());
     });

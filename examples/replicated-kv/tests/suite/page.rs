@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use replink_tests::skipped::skipped;
+use replink_tests::skip::skipped;
 use tempfile::TempDir;
 
 use super::{Cluster, TIMEOUT, exclusive, request, wait_for};

@@ -4,7 +4,7 @@ use std::hint::black_box;
 use std::io::{self, IoSlice};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use replink_tests::frames::{Ends, LinkKind, ROOMY, plain, wire};
+use replink_tests::frames::{Ends, LARGE_LIMITS, LinkKind, plain, wire};
 use replink_transport::codec::{GatherWrite, Inbound, NextWrite, Outbound, Received, SharedOutbound};
 use replink_transport::frame::{GenericHeader, ReplicatedHeader, Version};
 use replink_transport::handshake::{RECORD_CIPHERTEXT_MAX, RECORD_OVERHEAD, RecordOpener, RecordSealer};
@@ -18,7 +18,7 @@ const RECORD_LEN: usize = FRAME_SIZE + RECORD_OVERHEAD;
 pub(crate) fn header(times: usize) {
     let frame = frame();
     let cluster = GenericHeader::view(&frame).cluster;
-    let (cluster, limit, version) = black_box((cluster, ROOMY.frame_size, Version::V2));
+    let (cluster, limit, version) = black_box((cluster, LARGE_LIMITS.frame_size, Version::V2));
     for _ in 0..times {
         let header = GenericHeader::view(black_box(&frame));
         black_box(ReplicatedHeader::check(header, cluster, limit, version).unwrap().body_len());
@@ -37,7 +37,7 @@ pub(crate) fn admit_single(times: usize) {
 
 /// Receives frames one at a time, into a buffer borrowed from the codec.
 pub(crate) fn admit_lent(times: usize) {
-    let mut inbound = Inbound::new(Ends::new(LinkKind::V2).acceptor.0, ROOMY.frame_size);
+    let mut inbound = Inbound::new(Ends::new(LinkKind::V2).acceptor.0, LARGE_LIMITS.frame_size);
     let frame = frame();
     for _ in 0..times {
         let mut memory = inbound.lend();
@@ -159,13 +159,13 @@ fn frame() -> [u8; FRAME_SIZE] {
 }
 
 fn outbound(kind: LinkKind) -> Outbound {
-    Outbound::new(Ends::new(kind).dialer.1, ROOMY)
+    Outbound::new(Ends::new(kind).dialer.1, LARGE_LIMITS)
 }
 
 fn receive(kind: LinkKind, together: usize, times: usize) {
     let ends = Ends::new(kind);
-    let mut outbound = Outbound::new(ends.dialer.1, ROOMY);
-    let mut inbound = Inbound::new(ends.acceptor.0, ROOMY.frame_size);
+    let mut outbound = Outbound::new(ends.dialer.1, LARGE_LIMITS);
+    let mut inbound = Inbound::new(ends.acceptor.0, LARGE_LIMITS.frame_size);
     let (header, body) = plain(0, 0);
     let mut bytes = Vec::with_capacity(prepared(times) * RECORD_LEN);
     for _ in 0..prepared(times) / together {

@@ -11,9 +11,9 @@ use replink_transport::node::{Event, Shard};
 
 use crate::watchdog::TEST_TIME_MAX;
 
-/// Running shard threads. Dropping this stops and joins them.
+/// ShardThreads shard threads. Dropping this stops and joins them.
 #[derive(Debug)]
-pub struct Running {
+pub struct ShardThreads {
     stopping: Arc<AtomicBool>,
     threads: Vec<Runner>,
 }
@@ -29,7 +29,7 @@ impl std::fmt::Debug for Runner {
     }
 }
 
-impl Running {
+impl ShardThreads {
     /// Starts a thread for each shard. It calls `listener` with the shard's index and each event.
     pub fn start(shards: Vec<Shard>, listener: impl Fn(usize, &Event<'_>) + Clone + Send + 'static) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
@@ -71,7 +71,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for ShardThreads {
     fn drop(&mut self) {
         self.finish();
     }

@@ -11,7 +11,7 @@ use replink_transport::node::{Event, Shard};
 
 use crate::watchdog::TEST_TIME_MAX;
 
-/// ShardThreads shard threads. Dropping this stops and joins them.
+/// Running shard threads. Dropping this stops and joins them.
 #[derive(Debug)]
 pub struct ShardThreads {
     stopping: Arc<AtomicBool>,

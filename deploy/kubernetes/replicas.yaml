@@ -71,7 +71,7 @@ spec:
         # The group that can read the key files.
         fsGroup: 65532
         seccompProfile: {type: RuntimeDefault}
-      # One replica per node, even while a node is down: a pod that doubled up would not move back later.
+      # Never put two replicas on one machine, even while another is down: the pod would not move back later.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

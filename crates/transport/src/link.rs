@@ -178,7 +178,10 @@ impl Link {
 /// Operations for the node's drivers.
 #[cfg(feature = "node")]
 impl Link {
-    /// Wraps an accepted stream whose socket options are already set. The link is non-blocking.
+    /// Wraps a stream without setting any option. The link is non-blocking.
+    ///
+    /// A dialed socket gets its options in `connecting::socket`. An accepted socket inherits them from the
+    /// listener, which `driver::system_calls` configures.
     pub(crate) fn accepted(stream: TcpStream, peer_address: SocketAddr) -> Self {
         Self { stream: Arc::new(stream), peer_address, dont_wait: true }
     }

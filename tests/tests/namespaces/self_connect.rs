@@ -1,8 +1,8 @@
 //! Tests of TCP self-connection. When a process dials a closed local port, the kernel may choose that same
 //! port as the source, which connects the socket to itself.
 //!
-//! The tests force this in a network namespace with one ephemeral port, and are skipped if they cannot create
-//! one.
+//! The tests force this in a network namespace that has only one ephemeral port. They are skipped where
+//! namespaces are not available.
 
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Checks that the sans-I/O part of the transport crate compiles with no features and has no dependency on
-//! the operating system.
+//! Checks that the sans-I/O part of the transport crate compiles with no features, and that none of its Cargo
+//! dependencies calls the operating system. These tests do not inspect its use of `std`.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Output};

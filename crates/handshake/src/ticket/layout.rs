@@ -1,4 +1,5 @@
-//! The serialized form of a ticket. Integers are little-endian. Trailing comments give byte offsets.
+//! The serialized form of a ticket. Integers are little-endian. A trailing comment gives a byte offset, or a
+//! protocol rule such as H-1.
 
 use alloc::vec::Vec;
 

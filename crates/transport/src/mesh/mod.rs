@@ -800,7 +800,7 @@ impl Mesh {
             self.remove_link(id, now);
         }
         // The new process reads no frames until this one has finished, so the exported links are silent in
-        // the meantime. Closing links must end before those time out.
+        // the meantime. Closing links must therefore end before the peers time out the exported ones.
         if let Some(silence) = self.settings.hand_over_silence() {
             for closing in self.links.values_mut().filter_map(|link| link.closing.as_mut()) {
                 closing.until = closing.until.min(now + silence);

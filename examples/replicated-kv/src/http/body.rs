@@ -39,7 +39,7 @@ impl<S: Sync> FromRequest<S> for LimitedBody {
                 }
                 bytes.extend_from_slice(&chunk);
             }
-            // The log caches values, and counts their length rather than their capacity.
+            // The log's cache limits the length of its values, so spare capacity would go uncounted.
             bytes.shrink_to_fit();
             Ok(Self(bytes.into()))
         };

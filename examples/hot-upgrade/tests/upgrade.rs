@@ -89,7 +89,7 @@ fn a_replica_that_was_killed_starts_again() {
     });
 }
 
-/// A successor with a different key cannot take the links, and the operator must be told.
+/// A successor with a different key cannot take the links, and their loss must be reported.
 #[test]
 fn lost_links_are_reported() {
     with_watchdog(|| {

@@ -10,7 +10,7 @@ use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica};
 use replink_transport::config::Config;
 use replink_transport::node::{Node, NodeOptions, Warning, check_own_address};
 
-/// Polls a replica until it has handled what was asked of it, and returns its warnings of one kind.
+/// Polls a replica until it has handled its pending commands, and returns its warnings of one kind.
 fn warnings(replica: &mut Replica, kind: &str) -> Vec<Warning> {
     for _ in 0..3 {
         replica.poll(Duration::ZERO);

@@ -64,8 +64,8 @@ pub enum StreamError {
         /// The socket error.
         source: io::Error,
     },
-    /// The connection began with a PROXY protocol header instead of a Hello. It is closed without a reject, which the
-    /// dialer would take for the answer of a peer that only speaks version 1.
+    /// The connection began with a PROXY protocol header instead of a Hello. It is closed without a reject,
+    /// because the dialer would mistake one for the answer of a peer that only speaks version 1.
     #[error(
         "received a PROXY protocol v{version} header instead of a hello; replink does not support it: turn off the \
          PROXY protocol in the load balancer or proxy in front of this replica"

@@ -1,5 +1,5 @@
 //! Transfers authenticated links to a new process of the same replica, so that peers do not notice an
-//! upgrade. Linux only. See `docs/hand-off.md` in the repository.
+//! upgrade. Linux only. See `docs/internals/hand-off.md` in the repository.
 //!
 //! The two processes share a connected Unix stream socket. For each link, the **predecessor** sends the
 //! socket's descriptor, the unread input, the unsent output and a [`Ticket`](crate::handshake::Ticket). The

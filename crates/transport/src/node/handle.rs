@@ -320,7 +320,7 @@ impl<S: Socket> Handle<S> {
     /// Starts a graceful shutdown.
     ///
     /// Each link writes its queued frames and a goodbye, and keeps delivering until the peer's goodbye
-    /// arrives ([C-3](crate::protocol#c-3)). New connections are told to come back later. Every shard emits
+    /// arrives ([C-3](crate::protocol#c-3)). New connections are refused. Every shard emits
     /// [`Event::Stopped`](super::Event::Stopped) within [`Handle::leave_max`].
     pub fn shutdown(&self) {
         self.shared.begin_shutdown();

@@ -131,7 +131,7 @@ impl<S: Socket> SharedLink<S> {
     /// Lets this link carry the replies to frames from `predecessor`, if both lead to the same peer process.
     pub(super) fn inherit_from(&self, predecessor: &Self) {
         let incarnation = self.peer().incarnation;
-        // Only the handshake proves an incarnation.
+        // An unauthenticated peer can claim any incarnation.
         let authenticated = self.is_authenticated() && predecessor.is_authenticated();
         if authenticated && incarnation != 0 && incarnation == predecessor.peer().incarnation {
             let older = predecessor.predecessors.get().into_iter().flatten().copied();

@@ -313,8 +313,8 @@ impl<P: Poller> PollDriver<P> {
         false
     }
 
-    /// Removes a busy-polled connection from the poller. Otherwise the kernel queues an event for every
-    /// arrival, which nobody needs and which adds to the latency.
+    /// Removes a busy-polled connection from the poller. Otherwise the kernel queues an unused event
+    /// for every arrival, which adds latency.
     fn unwatch(&mut self, token: Token) {
         let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) else { return };
         let is_needed = connection.sending.is_some() || self.waker.has_outer_loop();

@@ -825,7 +825,7 @@ impl<D: Driver> Control<D> {
 
     // Shutdown and hand-off.
 
-    /// Closes all links with a goodbye. New connections are told to come back later.
+    /// Closes all links with a goodbye. New connections are rejected as `draining`, or the listener is closed.
     fn shut_down(&mut self, driver: &mut D) {
         let abandoned = match mem::replace(&mut self.state, RunState::Stopping { hand_off: None }) {
             RunState::Running => None,
@@ -835,8 +835,8 @@ impl<D: Driver> Control<D> {
                 None
             }
         };
-        // H-12: a peer without a key gets no reply before its link is up. It cannot be told to come back
-        // later, and would lose a link on every attempt.
+        // H-12: a peer without a key gets no reply before its link is up. It would never see the
+        // `draining` reject, and would lose a link on every attempt.
         let auth = &self.settings.config.auth;
         if auth.migrating || !auth.enabled {
             self.close_listener(driver);

@@ -825,7 +825,7 @@ impl<D: Driver> Control<D> {
 
     // Shutdown and hand-off.
 
-    /// Closes all links with a goodbye. New connections are rejected as `draining`, or the listener is closed.
+    /// Closes all links with a goodbye, and stops admitting new connections.
     fn shut_down(&mut self, driver: &mut D) {
         let abandoned = match mem::replace(&mut self.state, RunState::Stopping { hand_off: None }) {
             RunState::Running => None,

@@ -18,7 +18,7 @@ class C(support.TestCase):
     def compile(self, source: Path, include: Path = INCLUDE) -> Path:
         compiler = ["c++", "-std=c++17"] if source.suffix == ".cpp" else ["cc", "-std=gnu11"]
         program = self.directory / source.name.replace(".", "_")
-        library = [f"-L{CURRENT}", "-lreplink_c", f"-Wl,-rpath,{CURRENT}", "-lpthread"]
+        library = [f"-L{CURRENT}/deps", "-lreplink_c", f"-Wl,-rpath,{CURRENT}/deps", "-lpthread"]
         result = run(*compiler, "-Wall", "-Werror", "-I", include, source, *library, "-o", program)
         self.assertEqual(result.returncode, 0, result.stderr)
         return program

@@ -60,7 +60,7 @@ statuses! {
     UNSUPPORTED_VERSION = 6, "unsupported_version", "raise the dialer's cluster.auth.version, or lower the acceptor's cluster.auth.min_version";
     UNKNOWN_KEY = 7, "unknown_key", "the acceptor does not hold the dialer's key: the two ends have different secrets, differ in cluster.auth.app, or are in the middle of a rotation";
     NOT_ALLOWED = 8, "not_allowed", "the dialer's id is not in the acceptor's cluster.nodes";
-    BUSY = 9, "busy", "the acceptor has too many handshakes under way; try again after retry_after_ms";
+    BUSY = 9, "busy", "the acceptor has too many handshakes in progress; try again after retry_after_ms";
     DRAINING = 10, "draining", "the acceptor is shutting down; try again after retry_after_ms";
     DUPLICATE_REPLICA = 11, "duplicate_replica", "another process is connected under the same replica id";
     RELEASE_MISMATCH = 12, "release_mismatch", "cluster.release of one end is not within cluster.releases of the other";

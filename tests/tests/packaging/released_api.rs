@@ -3,12 +3,16 @@
 //! A listing has one line per item, in the format of the `public-api` crate. Items may move between modules, so lines
 //! are compared without module paths. The path under which each item was exported is checked separately.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::process::Command;
 
 use replink_tests::packages::{root, run};
 
 const RELEASE: &str = "343b9b0e";
+
+/// The old and new names of renamed types. The old name must still be exported.
+const RENAMED: [(&str, &str); 3] =
+    [("Attention", "OwnerRequest"), ("Lack", "MissingProtection"), ("Loan", "NextWrite")];
 
 /// Panics if `current`, the listing of `package`, breaks a program written against [`RELEASE`].
 pub(crate) fn check(package: &str, current: &str) {
@@ -24,10 +28,7 @@ pub(crate) fn check(package: &str, current: &str) {
 }
 
 fn breaks(released: &str, current: &str) -> Vec<String> {
-    let aliases = aliases(current);
-    let signatures = |listing: &str| -> BTreeSet<String> {
-        listing.lines().map(|line| signature(line, &aliases)).collect()
-    };
+    let signatures = |listing: &str| listing.lines().map(signature).collect::<BTreeSet<_>>();
     let (before, now) = (signatures(released), signatures(current));
     let mut breaks = Vec::new();
 
@@ -50,23 +51,15 @@ fn breaks(released: &str, current: &str) -> Vec<String> {
     breaks
 }
 
-/// Maps the old name of each renamed type to its new name, from lines of the form `pub type a::Old = b::New`.
-fn aliases(listing: &str) -> BTreeMap<&str, &str> {
-    fn type_name(path: &str) -> Option<&str> {
-        let path = path.split('<').next()?;
-        let name = without_modules(path);
-        (path.starts_with("replink_") && !name.contains("::")).then_some(name)
-    }
-    let pairs = listing.lines().filter_map(|line| line.split_once("pub type ")?.1.split_once(" = "));
-    pairs.filter_map(|(old, new)| Some((type_name(old)?, type_name(new)?))).collect()
-}
-
 /// Returns `line` without module paths, and with renamed types under their new names.
-fn signature(line: &str, aliases: &BTreeMap<&str, &str>) -> String {
+fn signature(line: &str) -> String {
+    let current_name = |name| RENAMED.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| *new);
+    // Callers cannot tell a tuple struct with one private field from any other struct with private fields.
+    let line = line.strip_suffix("(_)").filter(|line| line.contains("pub struct ")).unwrap_or(line);
     let pieces = line.split_inclusive(|c| !is_in_path(c)).map(|piece| {
         let path = piece.trim_end_matches(|c| !is_in_path(c));
-        let names = without_modules(path).split("::").map(|name| *aliases.get(name).unwrap_or(&name));
-        names.collect::<Vec<_>>().join("::") + &piece[path.len()..]
+        let names: Vec<&str> = without_modules(path).split("::").map(current_name).collect();
+        names.join("::") + &piece[path.len()..]
     });
     pieces.collect()
 }
@@ -96,17 +89,17 @@ fn is_in_path(c: char) -> bool {
 #[test]
 fn removals_are_breaks_but_moves_and_aliased_renames_are_not() {
     let released =
-        "pub enum replink_x::Old\npub replink_x::Old::A\npub fn replink_x::Old::get(&self) -> u8\n";
-    let moved = released.replace("x::Old", "x::codec::New");
-    let aliased = format!("{moved}pub type replink_x::Old = replink_x::codec::New\n");
+        "pub enum replink_x::Loan\npub replink_x::Loan::A\npub fn replink_x::Loan::get(&self) -> u8\n";
+    let moved = released.replace("x::Loan", "x::codec::NextWrite");
+    let aliased = format!("{moved}pub enum replink_x::Loan\n");
     assert_eq!(breaks(released, &aliased), [""; 0]);
-    assert_eq!(breaks(released, &released.replace("x::", "x::y::")), ["no longer exported: replink_x::Old"]);
+    assert_eq!(breaks(released, &released.replace("x::", "x::y::")), ["no longer exported: replink_x::Loan"]);
     assert_eq!(
         breaks(released, &released.replace("u8", "u16")),
-        ["removed or changed: pub fn Old::get(&self) -> u8"]
+        ["removed or changed: pub fn NextWrite::get(&self) -> u8"]
     );
     assert_eq!(
-        breaks(released, &format!("{released}pub replink_x::Old::B\n")),
-        ["added to an exhaustive enum: pub Old::B"]
+        breaks(released, &format!("{released}pub replink_x::Loan::B\n")),
+        ["added to an exhaustive enum: pub NextWrite::B"]
     );
 }

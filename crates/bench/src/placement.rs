@@ -93,8 +93,8 @@ impl Cores {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn pin_current_thread(_cores: &Cores, _end: End, _connection: usize) -> Result<(), Failure> {
-    Ok(())
+pub(crate) fn pin_current_thread(cores: &Cores, end: End, connection: usize) -> Result<(), Failure> {
+    Err(format!("cannot pin a thread to core {} on this system", cores.of(end, connection)).into())
 }
 
 #[cfg(test)]

@@ -130,6 +130,11 @@ impl InFlight {
         }
     }
 
+    #[allow(
+        clippy::cast_possible_truncation,
+        clippy::cast_possible_wrap,
+        reason = "`msg_iovlen` is an int in musl"
+    )]
     fn point_to_slices(&mut self) {
         self.header.msg_iov = self.slices.as_mut_ptr();
         #[allow(clippy::unnecessary_cast, reason = "its type differs from libc to libc")]

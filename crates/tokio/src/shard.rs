@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use replink_transport::driver::Driver;
 use replink_transport::driver::poll::PollDriver;
 use replink_transport::node::{Event, Events, Handle, Node, Shard};
 use tokio::task::yield_now;
@@ -62,15 +63,22 @@ pub fn into_shards(node: Node, shards: usize) -> io::Result<Vec<AsyncShard>> {
 ///
 /// The shard's sockets are registered with the runtime that polls it first. That runtime must keep running
 /// for as long as the shard is polled, even from elsewhere.
-pub struct AsyncShard {
-    shard: Shard<RuntimeDriver>,
+///
+/// # Paused time
+///
+/// A node on real sockets measures its timeouts with the real clock, even if tokio's is paused. Its links work,
+/// but the shard never sleeps: each of its timers makes the runtime's clock jump ahead, which also expires the
+/// timeouts of other tasks. For tests in virtual time, use the `turmoil` feature.
+pub struct AsyncShard<D: Driver = RuntimeDriver> {
+    shard: Shard<D>,
     ready_queue: Arc<ReadyQueue>,
     timer: Timer,
     consecutive_polls: u32,
 }
 
-impl AsyncShard {
-    fn new(shard: Shard<RuntimeDriver>, ready_queue: Arc<ReadyQueue>) -> Self {
+impl<D: Driver> AsyncShard<D> {
+    /// Wraps a shard whose driver never blocks, and wakes the task of `ready_queue` when it has work.
+    pub(crate) fn new(shard: Shard<D>, ready_queue: Arc<ReadyQueue>) -> Self {
         Self { shard, ready_queue, timer: Timer::default(), consecutive_polls: 0 }
     }
 
@@ -86,7 +94,7 @@ impl AsyncShard {
     /// # Panics
     ///
     /// Panics outside a runtime, or if the runtime lacks I/O (`enable_io`) or a timer (`enable_time`).
-    pub async fn poll(&mut self) -> io::Result<Events<'_, RuntimeDriver>> {
+    pub async fn poll(&mut self) -> io::Result<Events<'_, D>> {
         poll_fn(|context| self.poll_due(context)).await;
         self.shard.poll(Some(Duration::ZERO))
     }
@@ -108,7 +116,7 @@ impl AsyncShard {
     }
 
     /// Returns a handle to the node for use on any thread. By default it sends on this shard's lane.
-    pub fn handle(&self) -> Handle {
+    pub fn handle(&self) -> Handle<D::Socket> {
         self.shard.handle()
     }
 
@@ -118,7 +126,7 @@ impl AsyncShard {
     }
 
     /// Returns the underlying shard, for inspection and sending.
-    pub fn shard(&self) -> &Shard<RuntimeDriver> {
+    pub fn shard(&self) -> &Shard<D> {
         &self.shard
     }
 
@@ -152,7 +160,7 @@ impl AsyncShard {
     }
 }
 
-impl fmt::Debug for AsyncShard {
+impl<D: Driver> fmt::Debug for AsyncShard<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("AsyncShard").field(&self.shard).finish()
     }

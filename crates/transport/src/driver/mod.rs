@@ -42,6 +42,9 @@ pub struct Token(pub u64);
 /// Wakes a shard from any thread. It is cheap enough to call for every message.
 pub type Waker = Arc<dyn Fn() + Send + Sync>;
 
+/// Reads a driver's time from any thread.
+pub type Clock = Arc<dyn Fn() -> Instant + Send + Sync>;
+
 /// The largest receive that counts as *short*. Handshakes use short receives, which complete through
 /// [`Driver::next`] and so do not queue behind the traffic on established links.
 pub const SHORT_RECEIVE_MAX: usize = 256;
@@ -60,6 +63,12 @@ pub trait Driver: Send + 'static {
 
     /// Returns the current time.
     fn now(&self) -> Instant;
+
+    /// Returns the clock behind [`Driver::now`], which the node's statistics read outside the shard. The
+    /// default is the system's clock, so a driver with virtual time must override this.
+    fn clock(&self) -> Clock {
+        Arc::new(Instant::now)
+    }
 
     /// Returns a uniformly distributed number. It is not suitable for secrets.
     fn random(&mut self) -> u64;

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use replink_frame::{ClusterId, GenericHeader, KeyId, ReplicaId};
@@ -244,7 +244,7 @@ impl<S: Socket> Handle<S> {
 
     /// Returns a snapshot of the node and its links.
     pub fn stats(&self) -> NodeStats {
-        let now = Instant::now();
+        let now = self.shared.now();
         let link_stats = |link: &Arc<SharedLink<S>>| LinkStats {
             link: link.id(),
             peer: *link.peer(),
@@ -398,7 +398,7 @@ impl<S: Socket> Handle<S> {
     }
 
     fn peer_stats(&self) -> Vec<PeerStats> {
-        let (settings, now) = (self.shared.settings(), self.shared.nanos(Instant::now()));
+        let (settings, now) = (self.shared.settings(), self.shared.nanos(self.shared.now()));
         let stats = |peer, role, lane| {
             let target = PeerLane { peer, lane };
             let link = self.shared.routes.find(target);
@@ -414,7 +414,7 @@ impl<S: Socket> Handle<S> {
     }
 
     fn shard_stats(&self) -> Vec<ShardStats> {
-        let now = self.shared.nanos(Instant::now());
+        let now = self.shared.nanos(self.shared.now());
         let polled_at = self.shared.clocks.iter().map(|clock| clock.busy_since().unwrap_or(now));
         polled_at.map(|at| ShardStats::new(Duration::from_nanos(now.saturating_sub(at)))).collect()
     }

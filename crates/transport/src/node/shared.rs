@@ -18,7 +18,7 @@ use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
 use super::settings::Settings;
 use super::stats::{Counters, Tally};
 use super::wait::Waiters;
-use crate::driver::Socket;
+use crate::driver::{Clock, Socket};
 use crate::memory::FrameMemory;
 use crate::mesh::{CommandPolicy, DownReason, LinkId, Loss, MeshSettings, Role};
 
@@ -29,6 +29,8 @@ const NO_SHARD: usize = usize::MAX;
 pub(super) struct Shared<S> {
     /// The origin of the times that are stored as nanoseconds.
     epoch: Instant,
+    /// The clock of the drivers.
+    clock: Clock,
     pub(super) replica: ReplicaId,
     /// Which commands each role may send. A reload does not change it.
     commands: CommandPolicy,
@@ -62,9 +64,11 @@ impl<S: Socket> Shared<S> {
         memory: Option<Arc<dyn FrameMemory>>,
         mailboxes: Arc<Mailboxes<S>>,
         epoch: Instant,
+        clock: Clock,
     ) -> Self {
         Self {
             epoch,
+            clock,
             replica: settings.endpoint.local().replica,
             commands: settings.commands,
             roles: Roles::new(&settings.mesh),
@@ -81,6 +85,11 @@ impl<S: Socket> Shared<S> {
             removed: Mutex::default(),
             mailboxes,
         }
+    }
+
+    /// Returns the drivers' current time.
+    pub(super) fn now(&self) -> Instant {
+        (self.clock)()
     }
 
     /// Converts an instant to nanoseconds since the node's epoch.

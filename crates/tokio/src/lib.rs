@@ -21,6 +21,8 @@ mod shard;
 mod tcp;
 #[cfg(any(feature = "shard", feature = "stream"))]
 mod timer;
+#[cfg(feature = "turmoil")]
+pub mod turmoil;
 
 #[cfg(feature = "stream")]
 pub use acceptor::{Acceptor, Admission};

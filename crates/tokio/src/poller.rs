@@ -224,7 +224,8 @@ impl ReadyQueue {
         }
     }
 
-    fn wake(&self, token: Option<Token>) {
+    /// Wakes the shard's task, and queues `token` if there is one.
+    pub(crate) fn wake(&self, token: Option<Token>) {
         let mut state = self.lock();
         state.tokens.extend(token);
         let task = state.task.take();

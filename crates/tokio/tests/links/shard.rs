@@ -338,3 +338,13 @@ fn flooding_peer_does_not_starve_other_links() {
         }
     });
 }
+
+/// The node keeps real time, so the jumps of the runtime's clock must not expire its handshakes.
+#[test]
+fn links_work_while_the_runtimes_clock_is_paused() {
+    crate::support::run_paused(|| async {
+        let [(handle, _), (_, mut seen)] = connected().await;
+        queue(&handle, 1, 7);
+        assert_eq!(seen.recv().await, Some(Seen::Frame(7)));
+    });
+}

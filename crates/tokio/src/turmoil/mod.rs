@@ -1,0 +1,141 @@
+//! Deterministic tests on [turmoil](https://docs.rs/turmoil)'s simulated network and clock.
+//!
+//! The production node runs here with its real handshake and encryption, but without a real thread, socket,
+//! clock or random source. The same seeds give the same run.
+//!
+//! ```
+//! use replink_tokio::transport::config::{Address, Config};
+//! use replink_tokio::transport::frame::ReplicaId;
+//! use replink_tokio::transport::handshake::Secret;
+//! use replink_tokio::transport::node::{Event, NodeOptions};
+//!
+//! # fn main() -> turmoil::Result {
+//! let seed = 7;
+//! let config = Config::builder("orders")
+//!     .node(ReplicaId(0), "alpha:7400".parse::<Address>()?)
+//!     .node(ReplicaId(1), "beta:7400".parse::<Address>()?)
+//!     .shared_secret(Secret::new(b"a secret that only this test uses".to_vec())?)
+//!     .build()?;
+//! let mut sim = turmoil::Builder::new().rng_seed(seed).build();
+//! for (host, replica) in [("alpha", 0), ("beta", 1)] {
+//!     let (config, options) = (config.clone(), NodeOptions::new(ReplicaId(replica)));
+//!     sim.client(host, async move {
+//!         let mut shard = replink_tokio::turmoil::start_shard(config, options, seed).await?;
+//!         let handle = shard.handle();
+//!         let stop_once_linked = |event: Event<'_>| {
+//!             if let Event::Up(_) = event {
+//!                 handle.shutdown();
+//!             }
+//!         };
+//!         Ok(shard.run(stop_once_linked).await?)
+//!     });
+//! }
+//! sim.run()
+//! # }
+//! ```
+//!
+//! # Addresses
+//!
+//! Name each turmoil host after its address in `cluster.nodes`, in lower case. An IP address works too. A
+//! replica listens on its configured port. Turmoil gives a host only one address, so `cluster.source` and the
+//! host in `cluster.listen` have no effect. Nor do the settings that choose and tune the system's drivers.
+//!
+//! # Faults
+//!
+//! Turmoil does not retransmit. A connection that loses a segment to `partition` or `fail_rate` stays silent
+//! after the repair, until the heartbeat timeout replaces its link. So leave heartbeats on, and use `hold` and
+//! `release` for an outage that connections survive.
+//!
+//! # Repeatable runs
+//!
+//! The code under test must be deterministic too. The usual exceptions are `std::time`, the iteration order of
+//! a `HashMap`, and `tokio::select!` without `biased;`. Do not call the blocking methods of
+//! [`Handle`](replink_transport::node::Handle), because the whole simulation has one thread. A simulated node
+//! cannot hand its links off to another process.
+
+mod driver;
+mod socket;
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{Rng, SeedableRng};
+use replink_transport::EndpointError;
+use replink_transport::config::{Address, Config, UnusableConfig};
+use replink_transport::frame::ReplicaId;
+use replink_transport::node::{BindError, NodeOptions, Resolver, with_drivers};
+use turmoil::net::TcpListener;
+
+use crate::AsyncShard;
+use crate::poller::ReadyQueue;
+
+pub use driver::TurmoilDriver;
+pub use socket::TurmoilSocket;
+
+/// Starts a node with one shard on the current turmoil host.
+///
+/// The node derives its randomness from `seed`, its replica ID and the simulated time. All hosts can therefore
+/// share one seed, and a host that restarts gets a new incarnation. Two hosts that claim the same replica ID
+/// at the same time need different seeds.
+///
+/// # Errors
+///
+/// Fails if the configuration is invalid, if the port is in use, or if the caller is not a turmoil host or
+/// client.
+///
+/// # Panics
+///
+/// Turmoil panics if the replica's address is not of the simulation's IP version.
+pub async fn start_shard(
+    config: Config,
+    options: NodeOptions,
+    seed: u64,
+) -> Result<AsyncShard<TurmoilDriver>, BindError> {
+    let replica = options.replica;
+    let (Some(node), Some(listen)) = (config.node(replica), config.listen_address(replica)) else {
+        return Err(UnusableConfig::from(EndpointError::UnknownReplica(replica)).into());
+    };
+    let failed = |source| BindError::Listen { address: listen.to_string(), source };
+    let started = turmoil::sim_elapsed().ok_or_else(|| {
+        failed(io::Error::other(
+            "not in a turmoil simulation; start the node in `Sim::host` or `Sim::client`",
+        ))
+    })?;
+    // Turmoil can only bind the wildcard address, and only that of its own IP version.
+    let wildcard = match resolve(&node.address).map_err(failed)? {
+        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    };
+    let listener = Arc::new(TcpListener::bind((wildcard, listen.port())).await.map_err(failed)?);
+
+    let mut random = generator(seed, replica, started);
+    let incarnation = random.next_u64().max(1); // 0 means "no incarnation"
+    let resolver: Resolver = Arc::new(|name, answer| {
+        answer(resolve(name).map(|address| vec![address]));
+        Ok(())
+    });
+    let ready_queue = Arc::<ReadyQueue>::default();
+    let driver = TurmoilDriver::new(random, Arc::clone(&ready_queue));
+    let mut shards = with_drivers(config, options, incarnation, resolver, listener, vec![driver])?;
+    Ok(AsyncShard::new(shards.remove(0), ready_queue))
+}
+
+/// Returns the generator for one run of one replica.
+fn generator(seed: u64, replica: ReplicaId, started: Duration) -> Xoshiro256PlusPlus {
+    let inputs = [replica.0.into(), started.as_secs(), started.subsec_nanos().into()];
+    inputs.into_iter().fold(Xoshiro256PlusPlus::seed_from_u64(seed), |mut random, input: u64| {
+        Xoshiro256PlusPlus::seed_from_u64(random.next_u64() ^ input)
+    })
+}
+
+/// Looks `address` up in turmoil's DNS. A name that has no host yet resolves too, and refuses connections.
+fn resolve(address: &Address) -> io::Result<SocketAddr> {
+    match address {
+        Address::Ip(address) => Ok(*address),
+        Address::Name { host, port, .. } => Ok((turmoil::lookup(host.as_str()), *port).into()),
+        _ => Err(io::Error::new(io::ErrorKind::Unsupported, "turmoil has only IP addresses and host names")),
+    }
+}

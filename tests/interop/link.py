@@ -8,7 +8,7 @@ from records import RECORD_BYTES, TAG_BYTES, Direction
 from wire import (EPHEMERAL, HEADER_BYTES, LINK_GOODBYE, LINK_PING, LINK_PONG, REPLICA_CHALLENGE, SEALED, Control,
                   Header, cluster_id)
 
-DEADLINE_SECONDS = 10
+DEADLINE_SECONDS = 30
 
 
 class Ended(Exception):

@@ -50,7 +50,7 @@ class Serve:
                         for replica in roster)
         (directory / "cluster.toml").write_text(
             f'[cluster]\nname = "{CLUSTER}"\n{cluster}\n[cluster.auth]\n{shared}\n{auth}\n'
-            f'[cluster.link]\nheartbeat_interval = "200ms"\nheartbeat_timeout = "2s"\nreconnect_max = "100ms"\n{link}\n'
+            f'[cluster.link]\nheartbeat_interval = "200ms"\nheartbeat_timeout = "30s"\nreconnect_max = "100ms"\n{link}\n'
             f'{nodes}')
         self.process = subprocess.Popen(
             [command, "serve", "--config", directory / "cluster.toml", "--replica-id", str(SERVED), "--events", "json"],

@@ -46,7 +46,7 @@ fn assert_connects(fixture: &ClusterFixture, node: &mut [Replica]) {
 #[test]
 fn dialer_recovers_after_each_bad_acceptor() {
     with_watchdog(|| {
-        let (fixture, mut node) = start_dialer("handshake_timeout = \"1s\"");
+        let (fixture, mut node) = start_dialer("handshake_timeout = \"1h\"");
         let honest = RawPeer::new(1, SECRET);
         let other = |offset: usize, bytes: &[u8]| {
             let bytes = bytes.to_vec();
@@ -76,6 +76,7 @@ fn dialer_recovers_after_each_bad_acceptor() {
             assert_connects(&fixture, &mut node);
         }
         // A silent acceptor: the handshake times out, and the next attempt succeeds.
+        let (fixture, mut node) = start_dialer("handshake_timeout = \"1s\"");
         let mut silent = poll_while(&mut node, || accept(&fixture));
         assert!(poll_while(&mut node, || {
             silent.read();

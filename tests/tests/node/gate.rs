@@ -123,7 +123,7 @@ fn silent_partial_and_slow_handshakes_time_out() {
         let mut half = fixture.raw(2, 3);
         half.send(&hello[..128]);
         let mut dripping = fixture.raw(2, 4);
-        let dripped = poll_while(&mut node, || dripping.drip(&hello, Duration::from_millis(10)));
+        let dripped = poll_while(&mut node, || dripping.drip(&hello, Duration::from_millis(100)));
         assert!(dripped < hello.len(), "the timeout must cover the whole handshake");
         assert!(is_over(&mut node, &mut silent) && is_over(&mut node, &mut half));
         // A client that stalls after the Challenge.

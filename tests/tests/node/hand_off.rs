@@ -192,7 +192,7 @@ fn late_shard_loses_only_its_own_links() {
         });
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (handle, next) = (replicas[0].handle(), config());
-        let deadline = Instant::now() + Duration::from_secs(6);
+        let deadline = test_deadline();
         // This exceeds the socket buffer, so the late shard still has data to write.
         let body = vec![1; 30 << 20];
         replicas[0].handle().send(ReplicaId(1), &prepare(1, body.len()), body).unwrap();
@@ -213,7 +213,7 @@ fn late_shard_loses_only_its_own_links() {
 
         // Shard 0 stops without waiting for the late shard, which then reports its link as lost.
         while !old.shards[0].is_stopped() {
-            assert!(Instant::now() < deadline + Duration::from_secs(5), "{old:?}");
+            assert!(Instant::now() < deadline, "{old:?}");
             old.poll_shard(0, Duration::from_millis(1));
         }
         old.poll_shard(1, Duration::from_millis(1));
@@ -231,7 +231,7 @@ fn late_shard_0_loses_all_links_and_reports_them() {
         let (fixture, mut replicas) = connected(1, "");
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (handle, config) = (replicas[0].handle(), fixture.config(AUTH, FAST_RECONNECT));
-        let deadline = Instant::now() + Duration::from_secs(8);
+        let deadline = test_deadline();
         let giving = thread::spawn(move || handle.hand_over(&ours, deadline));
         let taking =
             thread::spawn(move || Node::take_over(config, NodeOptions::new(ReplicaId(0)), &theirs, deadline));
@@ -302,7 +302,8 @@ fn incarnations(replicas: &[Replica], replica: u8) -> Vec<u64> {
 fn goodbye_during_a_hand_off_is_answered_by_the_successor() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");
-        let config = || fixture.config(AUTH, FAST_RECONNECT);
+        // The peer would wait an hour for an answer to its goodbye.
+        let config = || fixture.config(AUTH, &format!("{FAST_RECONNECT}heartbeat_timeout = \"1h\"\n"));
         let options = || NodeOptions::new(ReplicaId(0)).placement(Placement::Function(Arc::new(|_| 1)));
         let mut replicas = vec![
             Replica::start(&fixture, config(), options(), 2),
@@ -314,7 +315,6 @@ fn goodbye_during_a_hand_off_is_answered_by_the_successor() {
         let [old, peer] = &mut replicas[..] else { unreachable!() };
         peer.handle().shutdown();
         (0..5).for_each(|_| peer.poll(Duration::from_millis(1)));
-        let began = Instant::now();
 
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (handle, next) = (old.handle(), config());
@@ -335,11 +335,6 @@ fn goodbye_during_a_hand_off_is_answered_by_the_successor() {
         let node = taking.join().unwrap().unwrap();
         replicas[0] = Replica::of(ReplicaId(0), replink_tests::drivers::shards(node, 1));
         poll_until(&mut replicas, "the peer has left", |replicas| replicas[1].shards[0].is_stopped());
-        assert!(
-            began.elapsed() < Duration::from_secs(3),
-            "the peer's goodbye was not answered in time: {:?}",
-            began.elapsed()
-        );
         let left = DownReason::Left(GoodbyeReason::SHUTDOWN);
         assert!(replicas[0].downs().any(|down| down.reason == left), "{:?}", replicas[0].seen);
     });

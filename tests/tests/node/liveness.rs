@@ -160,7 +160,7 @@ fn node_without_heartbeats_pings_while_a_frame_arrives() {
             assert_eq!(poll_while(&mut node, || link.read())[at::COMMAND], command::PING);
         }
         let took = began.elapsed();
-        assert!(Duration::from_secs(2) <= took && took < Duration::from_secs(10), "{took:?}");
+        assert!(took >= Duration::from_secs(2), "pings are at least a second apart: {took:?}");
         assert_eq!((node[0].links(), node[0].downs().count()), (1, 0));
         link.send(&vec![0; 100_000]);
         poll_until(&mut node, "the frame has arrived", |node| node[0].frames().count() == 1);

@@ -15,7 +15,7 @@ use replink_tests::nodes::{
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::SendCause;
 use replink_transport::config::Address;
-use replink_transport::mesh::{DownReason, LEAVE_MAX, MeshWarning};
+use replink_transport::mesh::{DownReason, MeshWarning};
 use replink_transport::node::{Node, NodeOptions, Placement, ReloadError, Warning};
 
 const BOTH: &str = "shared_secret = \"the new secret, which is long enough\"\n\
@@ -435,17 +435,18 @@ fn simultaneous_shutdown_stops_all_nodes_without_a_lost_link() {
 fn crossed_goodbyes_do_not_delay_shutdown() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");
+        // An end that misses the other's goodbye would wait for an hour.
+        let link = format!("{FAST_RECONNECT}heartbeat_timeout = \"1h\"\n");
         let on_shard_1 = Placement::Function(Arc::new(|_| 1));
         let mut replicas: Vec<Replica> = (0..2)
             .map(|id| {
                 let options = NodeOptions::new(ReplicaId(id)).placement(on_shard_1.clone());
-                Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 2)
+                Replica::start(&fixture, fixture.config(AUTH, &link), options, 2)
             })
             .collect();
         poll_until(&mut replicas, "the nodes are linked", |replicas| {
             replicas.iter().all(|replica| replica.ups().count() == 1)
         });
-        let began = Instant::now();
         replicas[1].handle().shutdown();
         for _ in 0..3 {
             replicas[1].poll(Duration::ZERO); // writes its goodbye to the socket
@@ -458,8 +459,6 @@ fn crossed_goodbyes_do_not_delay_shutdown() {
         poll_until(&mut replicas, "all have stopped", |replicas| {
             replicas.iter().all(|replica| replica.handle().is_stopped())
         });
-        // A longer time would mean that one end waited for the goodbye timeout.
-        assert!(began.elapsed() < LEAVE_MAX, "{:?}", began.elapsed());
     });
 }
 

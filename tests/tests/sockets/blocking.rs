@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::{Flags, GoodbyeReason, ReplicaId, Status, Version};
-use replink_handshake::{Authentication, Availability, ControlMessage, DialError, DialTarget, Side};
+use replink_handshake::{
+    Authenticated, Authentication, Availability, ControlMessage, DialError, DialTarget, Side,
+};
 use replink_tests::frames::{Ends, LinkKind, plain, wire};
 use replink_tests::links::{
     ACCEPTOR, AUTH, Event, Server, endpoint, endpoint_with, listen, open_link, read_from, receive,
@@ -166,6 +168,19 @@ fn connect_tries_each_address_in_order() {
     });
 }
 
+/// Dials `first` and then `server`, and waits until the server reports the link.
+///
+/// Each address gets an equal share of the deadline. Repeating the server's address keeps the wait for a
+/// silent `first` at two seconds, and leaves the rest to the server.
+fn connect_past(first: SocketAddr, server: &Server) -> Authenticated<Link> {
+    let mut addresses = [server.address(); 15];
+    addresses[0] = first;
+    let target = DialTarget::new(ReplicaId(ACCEPTOR));
+    let link = blocking::connect(&endpoint(0, AUTH), target, &addresses, test_deadline()).unwrap();
+    while !matches!(server.event(), Event::Up(_)) {}
+    link
+}
+
 /// The behaviour of an unrelated service at the first address, after it has read the Hello.
 type OtherService = fn(TcpStream);
 
@@ -191,15 +206,11 @@ fn next_address_is_tried_after_any_unauthenticated_failure() {
                 stream.read_exact(&mut [0; 256]).unwrap();
                 other_service(stream);
             });
-            let target = DialTarget::new(ReplicaId(ACCEPTOR));
-            let deadline = Instant::now() + Duration::from_secs(4);
-            let addresses = [first, server.address()];
-            let link = blocking::connect(&endpoint(0, AUTH), target, &addresses, deadline).unwrap();
+            let link = connect_past(first, &server);
             assert_eq!(link.link().peer_address(), server.address());
             // The per-address timeout must not remain on the socket.
             assert_eq!(link.link().stream().read_timeout().unwrap(), None);
             occupied.join().unwrap();
-            assert!(matches!(server.event(), Event::Up(_)));
             drop(link);
             server.end();
         }
@@ -591,11 +602,7 @@ fn a_silent_address_leaves_time_for_the_next() {
         while let Ok(stream) = std::net::TcpStream::connect_timeout(&address, Duration::from_millis(100)) {
             queued.push(stream);
         }
-        let dialer = endpoint(0, AUTH);
-        let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        let deadline = Instant::now() + Duration::from_secs(4);
-        blocking::connect(&dialer, target, &[address, server.address()], deadline).unwrap();
-        assert!(matches!(server.event(), Event::Up(_)));
+        drop(connect_past(address, &server));
         server.end();
     });
 }

@@ -566,6 +566,24 @@ fn invalid_greetings_are_refused() {
     });
 }
 
+/// Begins a hand-off with a short deadline, and passes it to `test` with the socket of a successor that has
+/// greeted. Starts again if the deadline passes before the hand-off has begun.
+fn with_brief_hand_off<T>(test: impl FnOnce(&mut Predecessor<'_>, UnixStream) -> T) -> T {
+    let node = node();
+    let mut greeting = [1; 48];
+    greeting[..16].copy_from_slice(b"replhand\x03\0\0\0\0\0\0\0");
+    for _ in 0..100 {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        theirs.write_all(&greeting).unwrap();
+        theirs.write_all(&[0; 8]).unwrap();
+        match Predecessor::begin(&ours, &node, Instant::now() + Duration::from_millis(200)) {
+            Ok(mut giving) => return test(&mut giving, theirs),
+            Err(error) => assert!(matches!(error, HandOffError::TimedOut), "{error}"),
+        }
+    }
+    panic!("the hand-off never began");
+}
+
 #[test]
 fn both_roles_time_out_at_the_deadline() {
     with_watchdog(|| {
@@ -577,19 +595,14 @@ fn both_roles_time_out_at_the_deadline() {
         assert!(matches!(Predecessor::begin(&ours, &node, Instant::now()), Err(HandOffError::TimedOut)));
 
         // If the successor greets and then stalls, the link is closed.
-        let (ours, theirs) = UnixStream::pair().unwrap();
-        let mut greeting = [1; 48];
-        greeting[..16].copy_from_slice(b"replhand\x03\0\0\0\0\0\0\0");
-        (&theirs).write_all(&greeting).unwrap();
-        (&theirs).write_all(&[0; 8]).unwrap();
         let ((link, mut inbound, outbound), peer) = link();
         while inbound.push(&[0; 4096]) > 0 {} // more than the Unix socket holds
-        let mut giving =
-            Predecessor::begin(&ours, &node, Instant::now() + Duration::from_millis(300)).unwrap();
-        assert!(matches!(giving.link(link, inbound, outbound), Err(HandOffError::TimedOut)));
-        assert!(giving.is_over());
-        assert!(matches!(giving.listener(&listen()), Err(HandOffError::Over)));
-        assert_shut_down(peer);
+        with_brief_hand_off(|giving, _theirs| {
+            assert!(matches!(giving.link(link, inbound, outbound), Err(HandOffError::TimedOut)));
+            assert!(giving.is_over());
+            assert!(matches!(giving.listener(&listen()), Err(HandOffError::Over)));
+            assert_shut_down(peer);
+        });
     });
 }
 
@@ -598,27 +611,22 @@ fn both_roles_time_out_at_the_deadline() {
 fn a_slow_successor_gets_no_more_time() {
     const SLOW: usize = 900_000;
     with_watchdog(|| {
-        let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let mut greeting = [1; 48];
-        greeting[..16].copy_from_slice(b"replhand\x03\0\0\0\0\0\0\0");
-        theirs.write_all(&greeting).unwrap();
-        theirs.write_all(&[0; 8]).unwrap();
         let ((link, inbound, mut outbound), _peer) = link();
         let (header, body) = plain(SLOW, 1);
         outbound.push(&header, body).unwrap();
-        let reader = thread::spawn(move || {
-            let (mut all, mut buffer) = (0, [0; 4096]);
-            while let Ok(read @ 1..) = theirs.read(&mut buffer) {
-                all += read;
-                thread::sleep(Duration::from_millis(2));
-            }
-            all
+        let reader = with_brief_hand_off(|giving, mut theirs| {
+            // The thread ends once our end is closed.
+            let reader = thread::spawn(move || {
+                let (mut all, mut buffer) = (0, [0; 4096]);
+                while let Ok(read @ 1..) = theirs.read(&mut buffer) {
+                    all += read;
+                    thread::sleep(Duration::from_millis(2));
+                }
+                all
+            });
+            assert!(matches!(giving.link(link, inbound, outbound), Err(HandOffError::TimedOut)));
+            reader
         });
-        let node = node();
-        let mut giving =
-            Predecessor::begin(&ours, &node, Instant::now() + Duration::from_millis(200)).unwrap();
-        assert!(matches!(giving.link(link, inbound, outbound), Err(HandOffError::TimedOut)));
-        drop(ours); // ends the reader thread
         assert!(reader.join().unwrap() < SLOW, "the deadline was extended");
     });
 }

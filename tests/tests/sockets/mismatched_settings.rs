@@ -142,7 +142,9 @@ fn events_name_the_mismatched_setting() {
             let fixture = ClusterFixture::new(2, "");
             let commands = CommandPolicy::default().deny(Role::Standby, Command::PREPARE);
             let start = |which: usize| {
-                let link = format!("{FAST_RECONNECT}{SHORT_HEARTBEAT}{}", row.link[which]);
+                // A row's frame is sent only once, so its link must not time out.
+                let heartbeat = if row.sends.is_some() { "" } else { SHORT_HEARTBEAT };
+                let link = format!("{FAST_RECONNECT}{heartbeat}{}", row.link[which]);
                 let mut config = fixture.config(row.auth[which], &link);
                 (row.change)(&mut config, which);
                 let replica = ReplicaId(u8::try_from(which).unwrap());

@@ -209,6 +209,13 @@ mod tests {
         stream
     }
 
+    fn is_open(stream: &Stream) -> bool {
+        stream.set_nonblocking(true).unwrap();
+        let peeked = stream.peek(&mut [0]);
+        stream.set_nonblocking(false).unwrap();
+        peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
     /// Sends `request` and reads the response until the server closes the connection.
     fn exchange(address: SocketAddr, request: &[u8]) -> String {
         let mut stream = connect(address);
@@ -252,15 +259,22 @@ mod tests {
     #[test]
     fn idle_connections_are_evicted_and_do_not_block_a_scrape() {
         let address = start_server();
-        let mut idle: Vec<_> = (0..CONNECTIONS_MAX + 100).map(|_| connect(address)).collect();
-        let started = Instant::now();
-        let answer = exchange(address, b"GET /metrics HTTP/1.1\r\n\r\n");
-        assert!(answer.ends_with("a_metric 1\n"), "{answer}");
-        assert!(started.elapsed() < CONNECTION_TIME_MAX / 2);
+        let deadline = Instant::now() + Duration::from_secs(20);
+        // Repeat if a stalled machine lets the idle connections time out before the scrape has finished.
+        let mut idle = loop {
+            let idle: Vec<_> = (0..CONNECTIONS_MAX + 100).map(|_| connect(address)).collect();
+            let answer = exchange(address, b"GET /metrics HTTP/1.1\r\n\r\n");
+            assert!(answer.ends_with("a_metric 1\n"), "{answer}");
+            // The scrape evicts one more connection, so this is the oldest survivor.
+            if is_open(&idle[101]) {
+                break idle;
+            }
+            assert!(Instant::now() < deadline, "scrapes wait for idle connections to time out");
+        };
         // The oldest connections were evicted, and the rest time out.
         for connection in &mut idle {
-            assert_eq!(connection.read(&mut [0]).unwrap_or(0), 0);
+            let read = connection.read(&mut [0]).map_err(|error| error.kind());
+            assert!(matches!(read, Ok(0) | Err(io::ErrorKind::ConnectionReset)), "{read:?}");
         }
-        assert!(started.elapsed() < 3 * CONNECTION_TIME_MAX);
     }
 }

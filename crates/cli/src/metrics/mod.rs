@@ -188,10 +188,15 @@ mod tests {
         let events = Output::stdout(crate::output::Text::line).unwrap();
         metrics.start(shard.handle(), shared_config, FailureLog::default(), events).unwrap();
         for _ in 0..2 {
-            while shard.poll(Some(Duration::ZERO)).unwrap().next().is_some() {}
-            let healthy = get(address, "/healthz");
-            assert!(healthy.starts_with("HTTP/1.1 200") && healthy.ends_with("\r\nok\n"), "{healthy}");
             let deadline = Instant::now() + Duration::from_secs(20);
+            loop {
+                while shard.poll(Some(Duration::ZERO)).unwrap().next().is_some() {}
+                let answer = get(address, "/healthz");
+                if answer.starts_with("HTTP/1.1 200") && answer.ends_with("\r\nok\n") {
+                    break;
+                }
+                assert!(Instant::now() < deadline, "{answer}");
+            }
             let stuck = loop {
                 let answer = get(address, "/healthz");
                 if answer.starts_with("HTTP/1.1 503") {
@@ -200,7 +205,7 @@ mod tests {
                 assert!(Instant::now() < deadline, "{answer}");
                 thread::sleep(Duration::from_millis(20));
             };
-            assert!(stuck.contains("shard 0 has been stalled for 1."), "{stuck}");
+            assert!(stuck.contains("shard 0 has been stalled for "), "{stuck}");
             // The metrics must show the current stall, not the last completed iteration.
             let metrics = get(address, "/metrics");
             let last_turn = metrics.lines().find(|line| line.starts_with("replink_shard_last_turn_seconds{"));

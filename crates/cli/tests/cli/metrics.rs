@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::support::cluster::Cluster;
 use crate::support::peer::{self, connect, read_frame};
@@ -20,7 +20,7 @@ use replink_tests::raw_peer::{RawPeer, command};
 #[test]
 #[cfg(target_os = "linux")]
 fn health_check_answers_when_descriptors_are_exhausted() {
-    let cluster = Cluster::new("", "");
+    let cluster = Cluster::new("handshake_timeout = \"1h\"\nmax_pending_per_address = 100", "");
     let address = free_addresses(1)[0];
     // Replica 2 dials no peer, so its descriptors are stable once it has fully started.
     let mut serve = Running::serve(&cluster.config(), 2, &["--metrics", &address.to_string()]);
@@ -38,10 +38,10 @@ fn health_check_answers_when_descriptors_are_exhausted() {
         .args(["--pid", &process.to_string(), &format!("--nofile={limit}:")])
         .status();
     assert!(limited.unwrap().success());
-    // Use up the remaining descriptors with idle connections.
+    // Use up the remaining descriptors with handshakes that outlast the test.
     let (mut idle, begun) = (Vec::new(), Instant::now());
     for taken in open().len()..limit {
-        idle.push(connect(address));
+        idle.push(connect(cluster.addresses[2]));
         while open().len() <= taken {
             assert!(begun.elapsed() < TEST_TIMEOUT, "{taken} of {limit}");
             thread::yield_now();
@@ -51,9 +51,7 @@ fn health_check_answers_when_descriptors_are_exhausted() {
         let answer = http(address, "GET /healthz HTTP/1.1\r\n\r\n");
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     }
-    // Without a reserved descriptor, the response would wait for the idle connections' 5 s timeout.
-    let waited = begun.elapsed();
-    assert!(waited < Duration::from_secs(5), "{waited:?}");
+    assert!(idle.iter().all(peer::is_idle), "the health check must use the reserved descriptor");
 }
 
 /// At every descriptor limit, a replica either answers health checks or fails to start.
@@ -187,14 +185,20 @@ fn a_running_serve_shows_its_links_keys_and_handshakes() {
     ] {
         assert_eq!(http(address, request).split(' ').nth(1), Some(status), "{request}");
     }
-    // Idle connections, before or after a request, do not block other clients.
-    let mut idle: Vec<_> = (0..40).map(|_| connect(address)).collect();
-    for asks in &mut idle[..20] {
-        asks.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
+    // Idle connections, before or after a request, do not block other clients: a scrape finishes before any
+    // of them times out. A stalled machine can miss that, so repeat until the deadline.
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    loop {
+        let mut idle: Vec<_> = (0..40).map(|_| connect(address)).collect();
+        for asks in &mut idle[..20] {
+            asks.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
+        }
+        assert_eq!(Samples::scrape(address).get("replink_links"), 0.0);
+        if idle[20..].iter().all(peer::is_idle) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "scrapes wait for idle connections to time out");
     }
-    let asked = Instant::now();
-    assert_eq!(Samples::scrape(address).get("replink_links"), 0.0);
-    assert!(asked.elapsed() < Duration::from_secs(3));
     serve.signal("TERM");
     assert!(serve.finish().status.success());
 }

@@ -61,12 +61,12 @@ impl Serve {
         assert!(kill.unwrap().success());
     }
 
-    fn terminate(&mut self) -> (ExitStatus, Duration) {
+    fn terminate(&mut self) -> ExitStatus {
         let asked = Instant::now();
         self.signal("TERM");
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
-                return (status, asked.elapsed());
+                return status;
             }
             assert!(asked.elapsed() < TEST_TIMEOUT, "still running after SIGTERM");
             thread::sleep(Duration::from_millis(5));
@@ -112,7 +112,7 @@ fn full_or_closed_output_is_counted_and_not_fatal() {
         }
         serve.wait_for_dropped(metric, 1.0);
         peer.exchange_prepare(20, b"still up");
-        assert!(serve.terminate().0.success(), "{which}");
+        assert!(serve.terminate().success(), "{which}");
     }
 }
 
@@ -151,8 +151,8 @@ fn unread_output_blocks_neither_links_nor_signals() {
 
     drop(peer); // otherwise shutdown waits for its goodbye
     // stderr has still not been read.
-    let (status, took) = serve.terminate();
-    assert!(status.success() && took < Duration::from_secs(7), "{status} after {took:?}");
+    let status = serve.terminate();
+    assert!(status.success(), "{status}");
 }
 
 #[test]
@@ -323,8 +323,8 @@ fn sigterm_interrupts_a_hanging_lookup_at_startup() {
     }
     thread::sleep(Duration::from_secs(1));
     assert_eq!(serve.child.try_wait().unwrap(), None, "the name server has answered");
-    let (status, took) = serve.terminate();
-    assert!(status.success() && took < Duration::from_secs(2), "{status} after {took:?}");
+    let status = serve.terminate();
+    assert!(status.success(), "{status}");
 }
 
 /// A hanging lookup of a peer's name delays neither startup, nor a reload, nor shutdown.
@@ -336,13 +336,13 @@ fn startup_does_not_wait_for_a_peers_name() {
         let began = Instant::now();
         let wanted = format!("\"event\":\"{event}\"");
         assert!(lines.any(|line| line.unwrap().contains(&wanted)), "the replica exited");
-        assert!(began.elapsed() < Duration::from_secs(2), "{event} after {:?}", began.elapsed());
+        assert!(began.elapsed() < TEST_TIMEOUT, "{event} waited for the lookup");
     };
     wait_for("listening");
     serve.signal("HUP");
     wait_for("reloaded");
-    let (status, took) = serve.terminate();
-    assert!(status.success() && took < Duration::from_secs(2), "{status} after {took:?}");
+    let status = serve.terminate();
+    assert!(status.success(), "{status}");
 }
 
 /// Starts replica 1 in private namespaces whose DNS server never answers. Replica `named` has a host name in
@@ -354,7 +354,8 @@ fn without_a_name_server(cluster: &Cluster, named: u8) -> Option<(Serve, Lines<B
     assert_ne!(with_name, toml);
     std::fs::write(cluster.config(), with_name).unwrap();
     let resolver = cluster.path("resolv.conf");
-    std::fs::write(&resolver, "nameserver 192.0.2.1\n").unwrap();
+    // A lookup takes 150 s to fail, far longer than `TEST_TIMEOUT`.
+    std::fs::write(&resolver, "nameserver 192.0.2.1\noptions timeout:30 attempts:5\n").unwrap();
     // Queries go to a MAC address that no interface has, so they vanish without an error.
     let script = "ip link set lo up && ip link add swallow type veth peer name nobody && \
                   ip addr add 192.0.2.2/24 dev swallow && ip link set nobody up && ip link set swallow up && \
@@ -366,6 +367,7 @@ fn without_a_name_server(cluster: &Cluster, named: u8) -> Option<(Serve, Lines<B
         .args([env!("CARGO_BIN_EXE_replink"), "serve", "--events", "json", "--replica-id", "1", "--config"])
         .arg(cluster.config())
         .env_remove("REPLINK_LOG")
+        .env_remove("RES_OPTIONS")
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()

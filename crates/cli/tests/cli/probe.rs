@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};
@@ -118,7 +118,9 @@ fn dns_delay_does_not_count_towards_the_handshake() {
     probe.args(["--mount", "sh", "-c", script, "sh"]).arg(resolver).arg(env!("CARGO_BIN_EXE_replink"));
     probe.args(["probe", "--json", "--replica-id", "0", "--peer", "1", "--config"]);
     probe.arg(cluster.path("named.toml")).env_remove("RES_OPTIONS").stdin(Stdio::null());
+    let started = Instant::now();
     let Ok(probe) = probe.output() else { return skipped("unshare is not installed") };
+    let total = started.elapsed();
     let stderr = String::from_utf8_lossy(&probe.stderr);
     if probe.status.code() == Some(99) || stderr.starts_with("unshare:") {
         return skipped(format_args!("cannot bind-mount a file (unshare, mount): {stderr}"));
@@ -129,6 +131,6 @@ fn dns_delay_does_not_count_towards_the_handshake() {
         (&report["result"], &report["address"]),
         (&"up".into(), &cluster.addresses[1].to_string().into())
     );
-    let took = report["handshake_ms"].as_f64().unwrap();
-    assert!(took < 1000.0, "{took} ms, which includes the DNS lookup");
+    let handshake = Duration::from_secs_f64(report["handshake_ms"].as_f64().unwrap() / 1000.0);
+    assert!(handshake + ANSWERS_AFTER <= total, "{handshake:?} of {total:?} includes the DNS lookup");
 }

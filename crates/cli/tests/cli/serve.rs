@@ -3,14 +3,14 @@
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::cluster::Cluster;
 use crate::support::peer::{self, Peer, connect, read_frame, replica};
 use crate::support::process::{Running, finish, replink, serve_command};
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::nodes::connect_from;
-use replink_tests::raw_peer::{Frame, RawPeer, at, command};
+use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command};
 use replink_transport::frame::{Command, GenericHeader, GoodbyeReason, ReplicaId, Status};
 use replink_transport::handshake::cluster_id;
 use serde_json::Value;
@@ -215,26 +215,26 @@ fn a_silent_peer_is_dropped_by_the_heartbeat() {
 }
 
 #[test]
-fn slow_or_silent_client_is_closed_at_the_handshake_deadline() {
-    let cluster = Cluster::new("handshake_timeout = \"2s\"\nmax_pending_per_address = 2", "");
+fn client_beyond_the_slots_of_its_address_is_closed_unread() {
+    let cluster = Cluster::new("handshake_timeout = \"1h\"\nmax_pending_per_address = 2", "");
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
     // Use an address outside the roster. A roster address gets slots for each replica that shares it.
-    let unknown_client = || connect_from(9, cluster.addresses[1]);
-    let (silent, mut dripping) = (unknown_client(), unknown_client());
-    dripping.write_all(&replica(0, 2).hello()[..254]).unwrap();
-    // Both slots of this address are taken: a third is closed unread.
-    let mut third = unknown_client();
+    let [_silent, mut slow, mut third] = [(); 3].map(|()| connect_from(9, cluster.addresses[1]));
+    slow.write_all(&replica(0, 2).hello()[..254]).unwrap();
     assert_eq!(third.read(&mut [0]).unwrap(), 0);
     assert_eq!(serve.event("rejected")["status"], "busy");
-    // Sending another byte does not extend the deadline.
-    let dripped = Instant::now();
-    std::thread::sleep(Duration::from_millis(150));
-    let _ = dripping.write_all(&[0]);
-    for mut stream in [silent, dripping] {
-        assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0);
-    }
-    assert!(dripped.elapsed() < Duration::from_secs(5));
-    peer::dial(cluster.addresses[1], 0, 2).exchange_prepare(1, b"there is room again");
+}
+
+#[test]
+fn slow_or_silent_client_is_closed_at_the_handshake_deadline() {
+    let cluster = Cluster::new("handshake_timeout = \"2s\"", "");
+    let _serve = Running::serve(&cluster.config(), 1, &[]);
+    let [mut silent, mut dripping] = [(); 2].map(|()| RawLink(connect_from(9, cluster.addresses[1])));
+    // Further bytes do not extend the deadline. Sending all of them would take 25 s.
+    let hello = replica(0, 2).hello();
+    assert!(dripping.drip(&hello, Duration::from_millis(100)) < hello.len());
+    assert!(silent.is_over());
+    peer::dial(cluster.addresses[1], 0, 2).exchange_prepare(1, b"still serving");
 }
 
 #[test]
@@ -455,15 +455,14 @@ fn unreachable_peer_is_reported_with_a_reason() {
 
 #[test]
 fn shutdown_waits_at_most_five_seconds_for_a_peer() {
-    let cluster = Cluster::new("", "heartbeat_timeout = \"40s\"");
+    let cluster = Cluster::new("", "heartbeat_timeout = \"1h\"");
     let mut serve = Running::serve(&cluster.config(), 1, &[]);
     let mut peer = peer::dial(cluster.addresses[1], 0, 2);
     peer.exchange_prepare(1, b"and nothing more");
     serve.event("up");
-    let asked = Instant::now();
     serve.signal("TERM");
-    assert!(serve.finish().status.success());
-    let took = asked.elapsed();
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    let finished = serve.finish();
+    assert!(finished.status.success());
+    assert!(finished.stderr.contains("did not close within 5s"), "{}", finished.stderr);
     drop(peer);
 }

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use crate::support::cluster::Cluster;
 use crate::support::peer::{connect, read_frame};
@@ -57,7 +57,7 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
         Running::serve(&cluster.config(), replica, &["--metrics", &address])
     };
     // Start the acceptor first, so that the first dial succeeds.
-    let (one, mut zero) = (serve(1), serve(0));
+    let (one, started, mut zero) = (serve(1), SystemTime::now(), serve(0));
     let up = zero.event("up");
     // Replica 2 is not running, and a client with the wrong key claims to be replica 0.
     let impostor = RawPeer::new(0, OTHER_SECRET);
@@ -76,11 +76,11 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
     assert_eq!((&first["peer"], &first["lane"], &first["up"]), (&1.into(), &0.into(), &true.into()));
     assert_eq!((&first["sealed"], &first["key_id"]), (&true.into(), &up["key_id"]));
     assert_eq!((&first["queue_frames"], &first["last_refusal"]), (&0.into(), &Value::Null));
-    // `up_since` matches the time of the `up` event.
+    // `up_since` lies between the start and the `up` event. It is rounded, and a slow scrape shifts it.
     let moment = |text: &Value| humantime::parse_rfc3339(text.as_str().unwrap()).unwrap();
-    let (since, event) = (moment(&first["up_since"]), moment(&up["time"]));
-    let apart = since.duration_since(event).unwrap_or_else(|error| error.duration());
-    assert!(apart < Duration::from_secs(2), "{apart:?}");
+    let rounding = Duration::from_secs(1);
+    let expected = started - rounding..moment(&up["time"]) + rounding;
+    json_when(metrics[0], |shown| expected.contains(&moment(&shown["links"][0]["up_since"])));
     assert_eq!((&second["up"], &second["last_refusal"]["reason"]), (&false.into(), &"refused".into()));
 
     let table = finish(&mut status(metrics[0]));
@@ -126,7 +126,7 @@ fn links_that_are_up_and_down_are_shown_with_the_reason() {
 }
 
 #[test]
-fn server_that_is_not_a_replica_is_reported_promptly() {
+fn server_that_is_not_a_replica_is_reported() {
     let page = |head: &'static str, body: &'static str| {
         answering(move |stream| write!(stream, "HTTP/1.1 {head}\r\nConnection: close\r\n\r\n{body}"))
     };
@@ -150,11 +150,9 @@ fn server_that_is_not_a_replica_is_reported_promptly() {
             "no answer within 5s",
         ),
     ] {
-        let asked = Instant::now();
         let found = finish(&mut status(address));
         assert_eq!(found.status.code(), Some(3), "{}", found.stderr);
         assert!(found.stderr.contains(problem), "{problem}: {}", found.stderr);
-        assert!(asked.elapsed() < Duration::from_secs(10), "{problem}");
         let json = finish(status(address).arg("--json"));
         let json: Value = serde_json::from_str(&json.stdout).unwrap();
         assert_eq!(json["answered"], false, "{json}");
@@ -285,10 +283,10 @@ fn watch_runs_until_interrupted() {
     // On a terminal each refresh overwrites the previous one, and the last stays visible after exit.
     let terminal = Terminal::new(80);
     let mut child = watch(terminal.stdio());
-    thread::sleep(Duration::from_secs(5));
+    let mut shown = terminal.read_until(|shown| shown.matches("\x1b[H").count() >= 2);
     let kill = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
     assert!(kill.unwrap().success());
-    let shown = terminal.read_to_end();
+    shown += &terminal.read_to_end();
     assert!(child.wait().unwrap().success());
     let (watched, left) = shown.split_once("\x1b[?1049l").unwrap();
     assert!(watched.starts_with("\x1b[?1049h"), "{shown}");

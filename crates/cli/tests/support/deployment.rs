@@ -52,13 +52,6 @@ impl Default for Plan<'_> {
     }
 }
 
-/// The limit for links to recover after a fault ends: a 5 s dial timeout, at most 2 s of backoff, and a
-/// margin.
-pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// The longest allowed gap between acknowledgements on a healthy link, with a margin for a busy test machine.
-const PAUSE_MAX: Duration = Duration::from_millis(2500);
-
 /// Runs `test` in a private network that supports fault injection, or reports it as skipped.
 pub fn in_network(test: impl FnOnce(&Router)) {
     in_own_network(|| {
@@ -98,7 +91,7 @@ impl Deployment {
         let config = Config::load(deployment.cluster.config()).unwrap();
         let shape = plan.load;
         deployment.load = Some(deployment.hosts[0].run(|| Load::shaped(config, shape)));
-        deployment.expect_links(&[(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)], TEST_TIMEOUT);
+        deployment.expect_links(&[(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)]);
         deployment
     }
 
@@ -170,12 +163,25 @@ impl Deployment {
         down
     }
 
-    /// Waits until both ends of each pair report a link, and asserts that this took less than `within`.
-    pub fn expect_links(&mut self, pairs: &[(u8, u8)], within: Duration) {
-        let since = Instant::now();
+    /// Waits until both ends of each pair report a link.
+    pub fn expect_links(&mut self, pairs: &[(u8, u8)]) {
         self.wait_until(&format!("links {pairs:?} are up"), |all| all.history().are_linked(pairs));
-        let took = since.elapsed();
-        assert!(took < within, "links {pairs:?} took {took:?} to come up");
+    }
+
+    /// Waits until each of `peers` has acknowledged `count` more Prepares.
+    pub fn expect_acknowledgements(&mut self, peers: &[u8], count: u64) {
+        for &peer in peers {
+            let acknowledged = |all: &Self| all.load.as_ref().unwrap().acknowledged(peer);
+            let wanted = acknowledged(self) + count;
+            let what = format!("replica {peer} acknowledges {count} more Prepares");
+            self.wait_until(&what, |all| acknowledged(all) >= wanted);
+        }
+    }
+
+    /// Waits until the replicas other than the target show that they still serve their links.
+    pub fn expect_others_to_progress(&mut self) {
+        let count = 2 * Plan::default().load.in_flight_max;
+        self.expect_acknowledgements(&[1, 3], count as u64);
     }
 
     fn history(&mut self) -> History {
@@ -190,8 +196,7 @@ impl Deployment {
 
     /// Shuts the cluster down gracefully, and returns the load's report and each process's output.
     ///
-    /// Asserts that every Prepare was acknowledged, and that only the pairs in `affected` lost a link or
-    /// stalled.
+    /// Asserts that every Prepare was acknowledged, and that only the pairs in `affected` lost a link.
     pub fn end(mut self, affected: &[(u8, u8)]) -> (Report, BTreeMap<u8, Finished>) {
         let report = self.load.take().unwrap().stop();
         let is_affected = |one: u8, other: u8| affected.contains(&(one.min(other), one.max(other)));
@@ -199,8 +204,6 @@ impl Deployment {
             assert!(is_affected(0, *peer), "the link with replica {peer} ended: {reason}");
         }
         for id in SERVED {
-            let pause = report.pause_max(id);
-            assert!(is_affected(0, id) || pause < PAUSE_MAX, "replica {id} did not answer for {pause:?}");
             for down in self.replica(id).events("down") {
                 let peer = u8::try_from(down["peer"].as_u64().unwrap()).unwrap();
                 // Replica 0 has just stopped, so its links are expected to be down.

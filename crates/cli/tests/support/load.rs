@@ -2,8 +2,8 @@
 //! acknowledgement.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -33,10 +33,14 @@ impl Shape {
     pub const FULL: Self = Self { body_max: 400, in_flight_max: 64, interval: Duration::ZERO };
 }
 
+/// The number of Prepares that each peer has acknowledged so far.
+type Progress = Arc<Mutex<BTreeMap<ReplicaId, u64>>>;
+
 /// A running load generator.
 pub struct Load {
     pub handle: Handle,
     stop: Arc<AtomicBool>,
+    progress: Progress,
     thread: thread::JoinHandle<Report>,
 }
 
@@ -57,6 +61,7 @@ pub struct Report {
     /// link, as a consensus protocol would do.
     pub resent: usize,
     peers: BTreeMap<ReplicaId, Sequences>,
+    progress: Progress,
 }
 
 /// The outstanding sequence numbers of one peer, in order.
@@ -84,9 +89,14 @@ impl Load {
         let node = Node::bind(config, NodeOptions::new(ReplicaId(0))).unwrap();
         let shard = node.into_shards(1).unwrap().remove(0);
         let (handle, stop) = (shard.handle(), Arc::new(AtomicBool::new(false)));
-        let stopping = Arc::clone(&stop);
+        let (stopping, progress) = (Arc::clone(&stop), Arc::clone(&report.progress));
         let thread = thread::spawn(move || run(shard, shape, &stopping, report));
-        Self { handle, stop, thread }
+        Self { handle, stop, progress, thread }
+    }
+
+    /// Returns the number of Prepares that `peer` has acknowledged so far.
+    pub fn acknowledged(&self, peer: u8) -> u64 {
+        self.progress.lock().unwrap().get(&ReplicaId(peer)).copied().unwrap_or_default()
     }
 
     /// Stops the load once all outstanding Prepares are acknowledged.
@@ -164,6 +174,7 @@ impl Report {
                 let hash = blake3::hash(&body(header.view.get(), body_max));
                 assert_eq!(header.reserved_command[..32], *hash.as_bytes());
                 self.acknowledged += 1;
+                *self.progress.lock().unwrap().entry(peer).or_default() += 1;
                 let now = Instant::now();
                 let pause = now - sequences.last_ack.replace(now).unwrap_or(now);
                 sequences.pause_max = sequences.pause_max.max(pause);

@@ -1,7 +1,7 @@
 //! A scripted peer that completes a handshake with the binary under test and then exchanges raw frames with
 //! it.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,14 @@ pub fn replica(id: u8, version: u8) -> RawPeer<'static> {
 /// Connects from `address`'s own IP, which is the roster's.
 pub fn connect(address: SocketAddr) -> TcpStream {
     connect_from_address(address.ip(), address)
+}
+
+/// Returns whether `stream` is still open and has received nothing. Does not block.
+pub fn is_idle(stream: &TcpStream) -> bool {
+    stream.set_nonblocking(true).unwrap();
+    let peeked = stream.peek(&mut [0]);
+    stream.set_nonblocking(false).unwrap();
+    peeked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
 /// Listens on a replica's address, to stand in for that replica.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replink_tests::random::Random;
 
-use super::deployment::{Deployment, RECOVERY_TIMEOUT, SERVED};
+use super::deployment::{Deployment, SERVED};
 use super::hosts::Router;
 use super::process::Running;
 
@@ -53,7 +53,7 @@ pub fn run_rounds(rounds: usize, cluster: &mut Deployment, router: &Router, rand
         thread::sleep(duration);
         end(&faults, cluster, router);
         thread::sleep(SETTLE_TIME);
-        cluster.expect_links(&ALL_LINKS, RECOVERY_TIMEOUT);
+        cluster.expect_links(&ALL_LINKS);
         for id in SERVED {
             assert_only_expected_events(cluster.replica(id));
         }

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::os::fd::{AsFd, OwnedFd};
 use std::process::Stdio;
 
+use replink_tests::watchdog::with_watchdog;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
@@ -31,7 +32,20 @@ impl Terminal {
         self.child_end.as_fd().try_clone_to_owned().unwrap().into()
     }
 
-    /// Returns all output. Blocks until every other handle is closed, so drop the `Command` first.
+    /// Reads until the output so far satisfies `done`, and returns it.
+    pub fn read_until(&self, done: fn(&str) -> bool) -> String {
+        let mut master = File::from(self.master.try_clone().unwrap());
+        with_watchdog(move || {
+            let (mut written, mut buffer) = (Vec::new(), [0; 4096]);
+            while !str::from_utf8(&written).is_ok_and(done) {
+                let len = master.read(&mut buffer).unwrap();
+                written.extend_from_slice(&buffer[..len]);
+            }
+            String::from_utf8(written).unwrap()
+        })
+    }
+
+    /// Returns all unread output. Blocks until every other handle is closed, so drop the `Command` first.
     pub fn read_to_end(self) -> String {
         drop(self.child_end);
         let mut written = Vec::new();

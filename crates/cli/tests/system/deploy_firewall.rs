@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::support::cluster::Cluster;
 use crate::support::hosts::{Host, Router, ip};
-use crate::support::process::{Running, finish, replink, serve_command};
+use crate::support::process::{Running, TEST_TIMEOUT, finish, replink, serve_command};
 use replink_tests::alone::in_own_network;
 use replink_tests::packages::root;
 use replink_tests::skip::skipped;
@@ -35,7 +35,10 @@ fn nftables_admits_replicas_and_drops_unlisted_hosts() {
 fn assert_unlisted_host_is_blocked(router: &Router) {
     let [zero, one, unlisted] = [1, 2, 9].map(|last| router.host(last));
     let cluster = Cluster::of(vec![(zero.address, 7400).into(), (one.address, 7400).into()]);
-    cluster.write_for_hosts("shared_secret_file = \"cluster.key\"\nhandshake_timeout = \"500ms\"", "");
+    let configure = |auth: &str| {
+        cluster.write_for_hosts(&format!("shared_secret_file = \"cluster.key\"\n{auth}"), "");
+    };
+    configure("");
     let serve = |host: &Host, replica: u8| {
         let metrics = format!("{}:9400", host.address);
         Running::listening(
@@ -57,7 +60,9 @@ fn assert_unlisted_host_is_blocked(router: &Router) {
     for _ in 0..2 {
         assert!(one.command(&load).status().unwrap().success(), "loading the rules must be repeatable");
     }
+    configure("handshake_timeout = \"500ms\"");
     assert_eq!(probe(&unlisted), (Some(3), "timed_out".to_owned()));
+    configure("");
     assert_eq!(probe(&zero).0, Some(0));
     let _dials = serve(&zero, 0);
     served.event("up");
@@ -65,9 +70,9 @@ fn assert_unlisted_host_is_blocked(router: &Router) {
     // The metrics port is open to Prometheus (this test's address), and to replica hosts for `replink
     // rotate`.
     let metrics = (one.address, 9400).into();
-    let connects = || TcpStream::connect_timeout(&metrics, Duration::from_millis(500)).is_ok();
-    assert!(connects() && one.run(connects));
-    assert!(zero.run(connects) && !unlisted.run(connects));
+    let connects = || TcpStream::connect_timeout(&metrics, TEST_TIMEOUT).is_ok();
+    assert!(connects() && one.run(connects) && zero.run(connects));
+    assert!(unlisted.run(|| TcpStream::connect_timeout(&metrics, Duration::from_millis(500)).is_err()));
 }
 
 #[test]
@@ -122,10 +127,11 @@ fn nftables_admits_listed_ipv6_addresses_only() {
         for (source, expected) in [("1", [true, true]), ("10", [false, true]), ("99", [false, false])] {
             let address = format!("2001:db8::{source}/64 dev {}", host.port);
             assert!(ip(&format!("address add {address} nodad")));
-            let reached = listeners.each_ref().map(|listener| {
-                TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_secs(3)).is_ok()
-            });
-            assert_eq!(reached, expected, "from {address}");
+            for (listener, is_allowed) in listeners.iter().zip(expected) {
+                let timeout = if is_allowed { TEST_TIMEOUT } else { Duration::from_secs(3) };
+                let to = listener.local_addr().unwrap();
+                assert_eq!(TcpStream::connect_timeout(&to, timeout).is_ok(), is_allowed, "{address} to {to}");
+            }
             assert!(ip(&format!("address delete {address}")));
         }
     });

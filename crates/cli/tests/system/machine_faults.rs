@@ -5,12 +5,9 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
-use crate::support::deployment::{
-    Deployment, Plan, RECOVERY_TIMEOUT, TARGET, TARGET_LINKS, assert_logged, in_network,
-};
+use crate::support::deployment::{Deployment, Plan, SERVED, TARGET, TARGET_LINKS, assert_logged, in_network};
 use crate::support::load::Shape;
 use crate::support::process::Running;
 
@@ -34,9 +31,10 @@ fn frozen_replica_is_detected_and_reconnects() {
         // The frozen replica's kernel still accepts connections.
         let unreachable = cluster.expect(1, "unreachable", |event| event["peer"] == TARGET);
         assert_eq!(unreachable["reason"], "silent", "{unreachable}");
+        cluster.expect_others_to_progress();
         cluster.replica(TARGET).signal("CONT");
         cluster.expect_down(TARGET, 1, &["silent", "ended", "reset", "superseded"]);
-        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        cluster.expect_links(&TARGET_LINKS);
         let (_, outputs) = cluster.end(&TARGET_LINKS);
         assert_logged(&outputs[&1].stderr, &["WARN", "peer=2", "the peer's process hangs"]);
     });
@@ -52,8 +50,9 @@ fn killed_replica_is_detected_and_reconnects() {
         }
         let unreachable = cluster.expect(1, "unreachable", |event| event["peer"] == TARGET);
         assert_eq!(unreachable["reason"], "refused", "{unreachable}");
+        cluster.expect_others_to_progress();
         cluster.restart(TARGET);
-        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        cluster.expect_links(&TARGET_LINKS);
         let (_, outputs) = cluster.end(&TARGET_LINKS);
         assert_logged(&outputs[&1].stderr, &["WARN", "peer=2", "is the peer started"]);
     });
@@ -73,8 +72,9 @@ fn replica_recovers_from_descriptor_exhaustion() {
         let unreachable = cluster.expect(TARGET, "unreachable", |event| event["reason"] == "descriptors");
         assert_eq!(unreachable["peer"], 3, "{unreachable}");
         cluster.expect(TARGET, "warning", |event| event["kind"] == "accept");
+        cluster.expect_acknowledgements(&[TARGET], 32);
         limit(cluster.replica(TARGET), "--nofile=1000:");
-        cluster.expect_links(&ALL_BUT_ONE, RECOVERY_TIMEOUT);
+        cluster.expect_links(&ALL_BUT_ONE);
         let (_, outputs) = cluster.end(&ALL_BUT_ONE);
         assert_logged(
             &outputs[&TARGET].stderr,
@@ -131,6 +131,7 @@ fn stalled_event_reader_does_not_affect_links() {
         cluster.wait_until("events are dropped", |all| {
             all.metrics(TARGET).get("replink_events_dropped_total") > 0.0
         });
+        cluster.expect_acknowledgements(&[TARGET], 2 * load.in_flight_max as u64);
         drop(stuck);
         cluster.expect(TARGET, "warning", |event| event["kind"] == "events_dropped");
         cluster.end(&[]);
@@ -151,9 +152,9 @@ fn large_frames_fit_in_the_expected_memory() {
             Running::listening(limited.stdin(Stdio::null()))
         };
         let load = Shape { body_max: BODY_MAX, in_flight_max: 8, interval: Duration::from_millis(500) };
-        let cluster = Deployment::start(router, &Plan { start: &start, load, ..Plan::default() });
-        thread::sleep(Duration::from_secs(4));
-        let (report, _) = cluster.end(&[]);
-        assert!(report.acknowledged > 50, "{}", report.acknowledged);
+        let mut cluster = Deployment::start(router, &Plan { start: &start, load, ..Plan::default() });
+        // Bodies grow with their sequence number. These three waits take them up to `BODY_MAX`.
+        cluster.expect_acknowledgements(&SERVED, 16);
+        cluster.end(&[]);
     });
 }

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::deployment::{
-    Deployment, HEARTBEAT_TIMEOUT, Plan, RECOVERY_TIMEOUT, TARGET, TARGET_LINKS, assert_logged, in_network,
+    Deployment, HEARTBEAT_TIMEOUT, Plan, TARGET, TARGET_LINKS, assert_logged, in_network,
 };
 use crate::support::hosts::Router;
 use crate::support::load::Shape;
@@ -60,9 +60,10 @@ fn cut(router: &Router, plan: &Plan<'_>, longer: Duration) -> BTreeMap<u8, Finis
         cluster.expect_down(at, peer, &["silent"]);
     }
     cluster.expect(1, "unreachable", |event| event["peer"] == TARGET);
+    cluster.expect_others_to_progress();
     thread::sleep(longer);
     cluster.target_host().plug();
-    cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+    cluster.expect_links(&TARGET_LINKS);
     let (_, outputs) = cluster.end(&TARGET_LINKS);
     assert_logged(&outputs[&1].stderr, &["WARN", "peer=2", "nothing was heard"]);
     outputs
@@ -87,9 +88,10 @@ fn links_recover_from_one_way_packet_loss() {
             let unreachable = cluster.expect(dialer, "unreachable", |event| event["peer"] == peer);
             assert_eq!(unreachable["reason"], "timed_out", "{unreachable}");
         }
+        cluster.expect_others_to_progress();
         router.heal();
         let pairs = [(1, TARGET), (TARGET, 3)];
-        cluster.expect_links(&pairs, RECOVERY_TIMEOUT);
+        cluster.expect_links(&pairs);
         let (_, outputs) = cluster.end(&pairs);
         assert_logged(&outputs[&3].stderr, &["WARN", "peer=2", "nothing was heard"]);
         for (dialer, peer) in [(1, "peer=2"), (TARGET, "peer=3")] {
@@ -127,7 +129,7 @@ fn links_recover_after_a_firewall_loses_its_state() {
         firewall(2);
         expect_lost(&mut cluster);
         // The firewall stays in place, and admits new connections.
-        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        cluster.expect_links(&TARGET_LINKS);
         let (report, _) = cluster.end(&TARGET_LINKS);
         assert_eq!(report.downs.len(), 1);
     });
@@ -145,12 +147,12 @@ fn mtu_black_hole_is_reported_and_fixed_by_mtu_probing() {
         let pair = [(0, TARGET)];
         cluster.expect_down(TARGET, 0, &["silent"]);
         // The handshake uses small packets, so the link comes up and then times out again.
-        cluster.expect_links(&pair, RECOVERY_TIMEOUT);
+        cluster.expect_links(&pair);
         // Apply the remedy from `docs/operating.md` on the sending host. It affects only new connections.
         let probing = || fs::write("/proc/sys/net/ipv4/tcp_mtu_probing", "2").unwrap();
         cluster.hosts[0].run(probing);
         cluster.expect_down(TARGET, 0, &["silent"]);
-        cluster.expect_links(&pair, RECOVERY_TIMEOUT);
+        cluster.expect_links(&pair);
         let (report, outputs) = cluster.end(&pair);
         assert_eq!(report.downs.len(), 2, "{:?}", report.downs);
         assert_logged(&outputs[&TARGET].stderr, &["WARN", "peer=0", "tcp_mtu_probing"]);
@@ -185,7 +187,7 @@ fn a_replica_moves_to_another_machine() {
         cluster.hosts[usize::from(TARGET)] = router.host(7);
         cluster.names.as_ref().unwrap().set_address(TARGET, cluster.target_host().address);
         cluster.restart(TARGET);
-        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        cluster.expect_links(&TARGET_LINKS);
         cluster.end(&TARGET_LINKS);
     });
 }
@@ -198,7 +200,7 @@ fn links_recover_after_an_address_change() {
         cluster.hosts[usize::from(TARGET)].move_to(7);
         cluster.names.as_ref().unwrap().set_address(TARGET, cluster.target_host().address);
         expect_lost(&mut cluster);
-        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        cluster.expect_links(&TARGET_LINKS);
         cluster.end(&TARGET_LINKS);
     });
 }
@@ -212,10 +214,11 @@ fn links_recover_during_a_dns_outage() {
         cluster.target_host().unplug();
         cluster.expect_down(1, TARGET, &["silent"]);
         cluster.expect_down(TARGET, 1, &["silent"]);
+        cluster.expect_others_to_progress();
         // Wait for two resolver timeouts of one second each.
         thread::sleep(Duration::from_millis(2500));
         cluster.target_host().plug();
-        cluster.expect_links(&TARGET_LINKS, RECOVERY_TIMEOUT);
+        cluster.expect_links(&TARGET_LINKS);
         let (_, outputs) = cluster.end(&TARGET_LINKS);
         assert_logged(&outputs[&1].stderr, &["WARN", "peer=2", "can't look up replica-2.test:7400"]);
     });

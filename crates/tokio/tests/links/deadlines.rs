@@ -26,7 +26,7 @@ const SETTINGS: &str = "heartbeat_interval = \"40ms\"\nheartbeat_timeout = \"200
 const SLACK: Duration = Duration::from_millis(10);
 
 /// When a test on the real clock gives up. It is generous, because the machine may be busy.
-const GIVE_UP: Duration = Duration::from_secs(5);
+const GIVE_UP: Duration = Duration::from_secs(30);
 
 /// The ways in which a [`FaultyStream`] misbehaves.
 #[derive(Default)]

@@ -287,7 +287,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_millis(500);
 
     /// With a small send buffer, one send consists of many kernel buffers. The reader frees each of them
-    /// just before a per-buffer timeout would expire.
+    /// just before a per-buffer timeout would expire, so with such a timeout the send would succeed.
     #[test]
     fn send_deadline_holds_against_a_trickling_reader() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
@@ -297,12 +297,11 @@ mod tests {
                 thread::sleep(TIMEOUT * 4 / 5);
             }
         });
-        let started = Instant::now();
-        let result = Channel::new(&ours, started + TIMEOUT).unwrap().send(&vec![0; 1 << 20], None);
+        let result = Channel::new(&ours, Instant::now() + TIMEOUT).unwrap().send(&vec![0; 1 << 20], None);
         assert!(matches!(result, Err(HandOffError::TimedOut)), "{result:?}");
-        assert!(started.elapsed() < TIMEOUT * 3, "took {:?}", started.elapsed());
     }
 
+    /// With a timeout per read instead of a deadline, the receive would succeed.
     #[test]
     fn receive_deadline_holds_against_a_trickling_writer() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
@@ -311,9 +310,7 @@ mod tests {
                 thread::sleep(TIMEOUT / 10);
             }
         });
-        let started = Instant::now();
-        let result = Channel::new(&ours, started + TIMEOUT).unwrap().receive(&mut [0; 1000]);
+        let result = Channel::new(&ours, Instant::now() + TIMEOUT).unwrap().receive(&mut [0; 1000]);
         assert!(matches!(result, Err(HandOffError::TimedOut)), "{result:?}");
-        assert!(started.elapsed() < TIMEOUT * 3, "took {:?}", started.elapsed());
     }
 }

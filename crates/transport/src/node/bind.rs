@@ -92,12 +92,10 @@ mod tests {
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = held.local_addr().unwrap();
         thread::scope(|scope| {
-            let began = Instant::now();
             let opening = scope.spawn(|| bind(&[address], ReplicaId(0)));
             thread::sleep(Duration::from_millis(200));
             drop(held);
             assert_eq!(opening.join().unwrap().unwrap().local_addr().unwrap(), address);
-            assert!(began.elapsed() < IN_USE_MAX);
         });
         let _held = TcpListener::bind(address).unwrap();
         let began = Instant::now();

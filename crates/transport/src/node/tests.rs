@@ -21,8 +21,8 @@ use super::{Node, NodeOptions};
 use crate::config::{Address, Config, SecretFileError, Sources};
 use crate::{Link, blocking};
 
-/// Each of a peer's two addresses gets half of this.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
+/// A timeout or delay that outlasts the test.
+const NEVER: Duration = Duration::from_secs(12 * 3600);
 
 /// The deadline for conditions that a working build meets quickly.
 const TEST_TIME_MAX: Duration = Duration::from_secs(30);
@@ -97,7 +97,9 @@ fn dial_succeeds_despite(driver: &str, what: &str, server: WrongServer) {
         });
         let began = Instant::now();
         let ours = NodeOptions::new(ReplicaId(0));
-        let mut node = Node::with_listener(config(driver), ours, listen()).unwrap();
+        let mut config = config(driver);
+        (config.link.reconnect_min, config.link.reconnect_max) = (NEVER, NEVER);
+        let mut node = Node::with_listener(config, ours, listen()).unwrap();
         let found = addresses.clone();
         node.resolver = resolver(move |_| Ok(found.clone()));
         let mut shards = node.into_shards(1).unwrap();
@@ -109,7 +111,6 @@ fn dial_succeeds_despite(driver: &str, what: &str, server: WrongServer) {
             }
         };
         assert_eq!((up.peer.replica, up.address), (ReplicaId(1), addresses[1]), "{driver}: {what}");
-        assert!(began.elapsed() < HANDSHAKE_TIMEOUT, "{driver}: {what}: {:?}", began.elapsed());
         drop(accepting.join().unwrap());
     });
 }
@@ -298,14 +299,18 @@ fn a_dial_to_a_stale_address_is_cancelled() {
     let mut other = Node::with_listener(config("auto"), NodeOptions::new(ReplicaId(1)), one).unwrap();
     other.resolver = resolver(|_| Err(std::io::ErrorKind::NotFound.into()));
     let mut peer_shards = other.into_shards(1).unwrap();
-    let mut node = Node::with_listener(config("auto"), NodeOptions::new(ReplicaId(0)), listen()).unwrap();
+    let mut config = config("auto");
+    config.auth.handshake_timeout = NEVER;
+    config.link.reconnect_min = Duration::from_millis(10);
+    config.link.reconnect_max = config.link.reconnect_min;
+    let mut node = Node::with_listener(config.clone(), NodeOptions::new(ReplicaId(0)), listen()).unwrap();
     let asked = AtomicUsize::new(0);
     node.resolver = resolver(move |_| Ok(vec![addresses[asked.fetch_add(1, Ordering::Relaxed).min(1)]]));
     let mut local_shards = node.into_shards(1).unwrap();
     let (handle, began) = (local_shards[0].handle(), Instant::now());
     loop {
-        assert!(began.elapsed() < HANDSHAKE_TIMEOUT, "the dial to the stale address was not cancelled");
-        handle.reload(config("auto")).unwrap(); // Triggers a lookup.
+        assert!(began.elapsed() < TEST_TIME_MAX, "the dial to the stale address was not cancelled");
+        handle.reload(config.clone()).unwrap(); // Triggers a lookup.
         let _ = peer_shards[0].poll(Some(Duration::from_millis(1))).unwrap();
         let mut events = local_shards[0].poll(Some(Duration::from_millis(10))).unwrap();
         while let Some(event) = events.next() {

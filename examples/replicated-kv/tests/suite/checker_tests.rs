@@ -84,9 +84,10 @@ fn write_with_unknown_outcome_may_take_effect_later_or_never() {
     assert!(!Timeline::new().read(0, 1, Some(7)).lost_put(2, 3, 7).is_linearizable());
 }
 
-/// In every round, several clients' operations overlap.
+/// In every round, several clients' operations overlap. `is_linearizable` panics if the search runs out of
+/// steps.
 #[test]
-fn long_history_is_checked_quickly() {
+fn long_history_is_checked_within_the_step_limit() {
     let mut timeline = Timeline::new();
     for round in 0..2000 {
         let value = round + 1;
@@ -96,8 +97,6 @@ fn long_history_is_checked_quickly() {
         }
     }
     assert!(timeline.is_linearizable());
-    let begun = Instant::now();
     let stale = timeline.read(30_000, 30_001, Some(7));
     assert!(!stale.is_linearizable());
-    assert!(begun.elapsed() < Duration::from_secs(20));
 }

@@ -173,43 +173,38 @@ fn upgrade_all() -> (Observation, Observation) {
 }
 
 /// Links are renewed constantly because of a short `link_max_age`. A lost response would show as a request
-/// that takes until its timeout.
+/// that fails at its timeout.
 #[test]
 fn link_renewal_loses_no_response() {
     /// Slightly less than the timeout for a write forwarded to the leader.
-    const LATENCY_MAX: Duration = Duration::from_millis(4500);
+    const FORWARD_TIMEOUT: Duration = Duration::from_millis(4500);
 
     let _exclusive = exclusive();
     let cluster = Cluster::start_with(3, "link_max_age = \"300ms\"");
     // Latency keeps the old link open longer, so that responses arrive during a renewal.
     cluster.partitions.slow_down(Duration::from_millis(10));
     let leader = cluster.leader();
-    let deadline = Instant::now() + Duration::from_secs(5);
-    let clients = (0..12).map(|client: u8| {
-        let follower = (leader + 1 + client % 2) % 3;
-        let address = cluster.http(follower);
-        thread::spawn(move || {
-            let mut written = 0;
-            while Instant::now() < deadline {
-                let began = Instant::now();
-                let put = request(address, "PUT", &format!("/kv/key-{client}"), b"value", TIMEOUT).unwrap();
-                // A busy machine may cause an election, but that fails the request quickly.
-                assert!(
-                    began.elapsed() < LATENCY_MAX,
-                    "after {written} writes: {} {}",
-                    put.status,
-                    put.text()
-                );
-                written += u32::from(put.status == 204);
-            }
-            written
-        })
+    let renewals = || [0, 1, 2].map(|id| cluster.log(id).matches("link renewed").count());
+    let started = Instant::now();
+    let write = |client: u8, address| {
+        let mut written = 0;
+        while started.elapsed() < Duration::from_secs(5) || written == 0 {
+            assert!(written > 0 || started.elapsed() < TIMEOUT, "client {client} never wrote");
+            let began = Instant::now();
+            let put = request(address, "PUT", &format!("/kv/key-{client}"), b"value", TIMEOUT).unwrap();
+            // A busy machine may slow a write down, or cause an election that fails it before the timeout.
+            let timed_out = put.status != 204 && began.elapsed() >= FORWARD_TIMEOUT;
+            assert!(!timed_out, "after {written} writes: {} {}", put.status, put.text());
+            written += u32::from(put.status == 204);
+        }
+    };
+    thread::scope(|scope| {
+        for client in 0..12 {
+            let address = cluster.http((leader + 1 + client % 2) % 3);
+            scope.spawn(move || write(client, address));
+        }
     });
-    let clients: Vec<_> = clients.collect();
-    let written: Vec<u32> = clients.into_iter().map(|client| client.join().unwrap()).collect();
-    let renewed = [0, 1, 2].map(|id| cluster.log(id).matches("link renewed").count());
-    println!("{written:?} writes per client, {renewed:?} links renewed");
-    assert!(written.iter().all(|&written| written > 0) && renewed.iter().all(|&renewed| renewed > 0));
+    wait_for("every replica to renew a link", TIMEOUT, || (!renewals().contains(&0)).then_some(()));
 }
 
 /// Rotates the key in three steps while writes continue.

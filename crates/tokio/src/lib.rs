@@ -7,6 +7,8 @@
 
 #[cfg(feature = "stream")]
 mod acceptor;
+#[cfg(feature = "cluster")]
+mod cluster;
 #[cfg(feature = "stream")]
 mod endpoint;
 #[cfg(feature = "stream")]
@@ -26,6 +28,13 @@ pub mod turmoil;
 
 #[cfg(feature = "stream")]
 pub use acceptor::{Acceptor, Admission};
+#[cfg(feature = "postcard")]
+pub use cluster::Postcard;
+#[cfg(feature = "cluster")]
+pub use cluster::{
+    Call, Cluster, ClusterOptions, Codec, CodecError, ErrorKind, Incoming, PeerError, PeerInfo, Raw,
+    Received, ReconfigureError, Replies, ReplySender, ReplyStream, Responder, StartError,
+};
 #[cfg(feature = "stream")]
 pub use endpoint::StreamEndpoint;
 #[cfg(feature = "stream")]
@@ -40,3 +49,8 @@ pub use shard::{AsyncShard, RuntimeDriver, into_shards};
 pub use tcp::connect_tcp;
 
 pub use replink_transport as transport;
+#[cfg(feature = "config")]
+#[doc(no_inline)]
+pub use replink_transport::Config;
+#[doc(no_inline)]
+pub use replink_transport::{Bytes, ReplicaId};

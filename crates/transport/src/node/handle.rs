@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use replink_frame::{ClusterId, GenericHeader, KeyId, ReplicaId};
+use replink_frame::{ClusterId, Command, GenericHeader, KeyId, ReplicaId};
 use replink_handshake::{Authentication, KeyRing};
 
 use super::lane::PeerLane;
@@ -73,6 +73,13 @@ impl<S: Socket> Handle<S> {
     /// Returns the software release that this node announces in handshakes.
     pub fn release(&self) -> u32 {
         self.shared.settings().endpoint.local().release
+    }
+
+    /// Returns whether the node's [`CommandPolicy`](crate::mesh::CommandPolicy) lets `replica`, which may be this
+    /// one, send `command`.
+    #[inline]
+    pub fn permits(&self, replica: ReplicaId, command: Command) -> bool {
+        !self.shared.forbids(replica, command)
     }
 
     /// Returns the number of shards.

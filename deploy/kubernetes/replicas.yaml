@@ -85,17 +85,14 @@ spec:
           args:
             - serve
             - --config=/etc/replink/cluster.toml
-            - --replica-id=$(REPLICA_ID)
             - --events=json
             - --log=json
             # All addresses of both families, including loopback for `kubectl exec replink-0 -- /replink status`.
             # `serve` warns about the wildcard address; network.yaml restricts who can reach the port.
             - "--metrics=[::]:9400"
           env:
-            - name: REPLICA_ID
-              valueFrom:
-                # The ordinal at the end of the pod's name. Requires Kubernetes 1.28 or later.
-                fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
+            # The replica id is the ordinal at the end of the pod's name.
+            - {name: REPLINK_CLUSTER_REPLICA_ID, value: hostname}
           ports:
             - {name: replica, containerPort: 7400}
             - {name: metrics, containerPort: 9400}

@@ -24,6 +24,7 @@ Try `replink demo` first. Run `replink COMMAND --help` for a command's options.
 
 Environment:
   REPLINK_CLUSTER_AUTH_SHARED_SECRET: the cluster secret, as an alternative to a key file
+  REPLINK_CLUSTER_*: override keys of the file, as REPLINK_CLUSTER_LINK_LANES does cluster.link.lanes
   REPLINK_LOG: the log level, one of off, error, warn, info, debug and trace
   REPLINK_CORE_DUMPS: set to \"allow\" to permit core dumps, which contain keys
   NO_COLOR: set to any non-empty value to disable colours";
@@ -191,6 +192,15 @@ pub(crate) enum LogFormat {
     Json,
 }
 
+/// The option of the commands that read an embedding server's own file.
+#[derive(Args)]
+pub(crate) struct OwnKeys {
+    /// A key of the file that belongs to the server, such as `cluster.nodes.http_port`; repeat the option or
+    /// separate keys with commas
+    #[arg(long = "own-key", value_name = "KEY", value_delimiter = ',', requires = "config")]
+    pub(crate) keys: Vec<String>,
+}
+
 #[derive(Args)]
 pub(crate) struct KeygenOptions {
     /// Write each replica's pair secrets to a file named replica-N.keys
@@ -202,6 +212,8 @@ pub(crate) struct KeygenOptions {
     /// With --pairwise: the output directory; existing files are never overwritten
     #[arg(long, value_name = "DIR", requires = "pairwise")]
     pub(crate) out: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) own: OwnKeys,
 }
 
 #[derive(Args)]
@@ -218,6 +230,8 @@ pub(crate) struct CheckOptions {
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) own: OwnKeys,
 }
 
 #[derive(Args)]
@@ -235,6 +249,8 @@ pub(crate) struct ProbeOptions {
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) own: OwnKeys,
 }
 
 #[derive(Args)]
@@ -276,6 +292,8 @@ pub(crate) struct RotateOptions {
     /// Seconds to wait for replicas that run on other machines or need a manual reload
     #[arg(long, value_name = "S", default_value = "300", value_parser = seconds)]
     pub(crate) wait: Duration,
+    #[command(flatten)]
+    pub(crate) own: OwnKeys,
 }
 
 #[derive(Args)]

@@ -1,10 +1,10 @@
-//! Loads cluster.toml, together with a secret that was passed in the environment.
+//! Loads the configuration, together with the secret and the overrides in the environment.
 
 use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use replink_transport::config::{Config, ConfigErrors, Sources, SystemSources, TakenVariable};
+use replink_transport::config::{Config, ConfigErrors, ConfigLoader, Sources, SystemSources, TakenVariable};
 
 use crate::output::Text;
 
@@ -34,7 +34,12 @@ pub(crate) fn describe(errors: &ConfigErrors) -> Text {
 
 /// Loads and validates the configuration at `path`.
 pub(crate) fn load(path: &Path) -> Result<Config, ConfigErrors> {
-    Config::load_with(path, sources())
+    loader(&[]).load(path)
+}
+
+/// Returns the loader of all commands. `own_keys` are the values of `--own-key`.
+pub(crate) fn loader<'a>(own_keys: &[String]) -> ConfigLoader<'a> {
+    Config::loader().sources(sources()).environment_overrides().own_keys(own_keys)
 }
 
 /// Returns the source of the secret files and variables that a configuration refers to.

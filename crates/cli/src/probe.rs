@@ -31,7 +31,7 @@ enum Outcome {
 }
 
 pub(crate) fn run(options: &ProbeOptions) -> ExitCode {
-    let config = match configuration::load(&options.config) {
+    let config = match configuration::loader(&options.own.keys).load(&options.config) {
         Ok(config) => config,
         Err(errors) => return fail_with(configuration::describe(&errors)),
     };

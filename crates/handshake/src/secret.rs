@@ -43,12 +43,19 @@ pub struct Secret {
 }
 
 /// A secret shorter than [`SECRET_LEN_MIN`] bytes. The error holds only its length.
-#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Error, Clone, Copy, PartialEq, Eq)]
 #[error("a secret needs at least {SECRET_LEN_MIN} bytes, this one has {len}")]
 #[non_exhaustive]
 pub struct SecretTooShort {
     /// The length of the refused secret, in bytes.
     pub len: usize,
+}
+
+/// Prints the message, because `main` reports a returned error with `Debug`.
+impl fmt::Debug for SecretTooShort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 impl Secret {
@@ -88,13 +95,18 @@ impl Secret {
         Self { bytes, pair: Some(Pair::new(a, b)) }
     }
 
-    /// Returns the bytes of [`Self::for_pair`], for writing the pair files of the two replicas. This is the
-    /// only function that exposes the bytes of a secret.
+    /// Returns the bytes of [`Self::for_pair`], for writing the pair files of the two replicas.
     pub fn pair_bytes(app: &App, root: &Self, a: ReplicaId, b: ReplicaId) -> Zeroizing<[u8; 32]> {
         let Pair { lower, higher } = Pair::new(a, b);
         let ids = [lower.0, higher.0];
         let derive = || derive_secret(app, " replica-auth v2 pair-secret", &[root.bytes(), &ids]); // K-3
         Zeroizing::new(*with_stack_wipe(derive))
+    }
+
+    /// Runs `check` on the secret's bytes, for example to detect a placeholder. `check` must not copy or print
+    /// them.
+    pub fn inspect<T>(&self, check: fn(&[u8]) -> T) -> T {
+        check(&self.bytes)
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {

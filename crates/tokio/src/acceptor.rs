@@ -27,8 +27,9 @@ use crate::{FramedLink, StreamEndpoint};
 /// use tokio::net::TcpListener;
 ///
 /// let roster = ["10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap()];
-/// let acceptor = Acceptor::new(endpoint, terms, roster); // terms: Terms::from(&config.auth)
 /// let listener = TcpListener::bind("0.0.0.0:7400").await?;
+/// endpoint.endpoint().socket_options().apply(&listener)?; // accepted sockets inherit them
+/// let acceptor = Acceptor::new(endpoint, terms, roster); // terms: Terms::from(&config.auth)
 /// loop {
 ///     let Ok((stream, from)) = listener.accept().await else {
 ///         tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors

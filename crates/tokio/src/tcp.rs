@@ -9,8 +9,8 @@ use tokio::net::{TcpSocket, TcpStream};
 use crate::StreamEndpoint;
 
 /// Opens a TCP connection to `address` for [`dial`](crate::dial), as a node would. It sets `TCP_NODELAY` and
-/// binds the configured [source address](replink_transport::Endpoint::source), which may be the only one that
-/// the peer allows.
+/// the [socket options](replink_transport::SocketOptions), and binds the configured
+/// [source address](replink_transport::Endpoint::source), which may be the only one that the peer allows.
 ///
 /// # Errors
 ///
@@ -18,6 +18,7 @@ use crate::StreamEndpoint;
 /// [connected to itself](connecting::confirm) is reported as refused.
 pub async fn connect_tcp(endpoint: &StreamEndpoint, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = connecting::socket(address, endpoint.endpoint().source())?;
+    endpoint.endpoint().socket_options().apply(&socket)?;
     socket.set_nonblocking(true)?;
     let stream = TcpSocket::from_std_stream(socket).connect(address).await?;
     connecting::confirm(&stream)?;

@@ -1,7 +1,8 @@
 //! Creates sockets for dialing a peer, for use with any runtime.
 //!
 //! Create the socket with [`socket`], connect it with your runtime, and then call [`confirm`] to rule out a
-//! TCP self-connection. Nodes and the blocking driver follow the same steps.
+//! TCP self-connection. Nodes and the blocking driver follow the same steps. Before they connect, they also
+//! [apply](crate::SocketOptions::apply) the endpoint's socket options.
 //!
 //! ```
 //! use std::net::TcpListener;

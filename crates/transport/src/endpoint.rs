@@ -12,7 +12,8 @@ use replink_handshake::{
 };
 use thiserror::Error;
 
-use crate::OutboundLimits;
+use crate::debug::debug_as_display;
+use crate::{OutboundLimits, SocketOptions};
 
 /// The identity and link policy of one replica, from which an [`Endpoint`] is built.
 #[derive(Clone, Debug)]
@@ -39,6 +40,8 @@ pub struct EndpointSettings {
     pub limits: OutboundLimits,
     /// The local address to dial from, or `None` to let the operating system choose.
     pub source: Option<IpAddr>,
+    /// The tuning of each link's socket.
+    pub socket_options: SocketOptions,
 }
 
 impl EndpointSettings {
@@ -57,6 +60,7 @@ impl EndpointSettings {
             releases: 0..=u32::MAX,
             limits: OutboundLimits::default(),
             source: None,
+            socket_options: SocketOptions::default(),
         }
     }
 }
@@ -99,6 +103,7 @@ pub struct Endpoint {
     outbound_limits: OutboundLimits,
     migrating: bool,
     source: Option<IpAddr>,
+    socket_options: SocketOptions,
 }
 
 /// The two handshake roles of an endpoint that has keys.
@@ -109,7 +114,7 @@ pub(crate) struct Keyed {
 }
 
 /// The reason why [`EndpointSettings`] are invalid.
-#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Error, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EndpointError {
     /// The replica is not listed in `cluster.nodes`.
@@ -132,6 +137,8 @@ pub enum EndpointError {
     NoIncarnation,
 }
 
+debug_as_display!(EndpointError);
+
 impl Endpoint {
     /// Validates `settings` and creates an endpoint.
     ///
@@ -150,6 +157,7 @@ impl Endpoint {
             releases,
             limits,
             source,
+            socket_options,
         } = settings;
         if !roster.contains(local.replica) {
             return Err(EndpointError::UnknownReplica(local.replica));
@@ -179,7 +187,7 @@ impl Endpoint {
                     .releases(releases),
             ),
         });
-        Ok(Self { local, roster, keyed, outbound_limits: limits, migrating, source })
+        Ok(Self { local, roster, keyed, outbound_limits: limits, migrating, source, socket_options })
     }
 
     /// Returns this replica's identity.
@@ -207,6 +215,11 @@ impl Endpoint {
     /// Returns the local address to dial from, or `None` if the operating system chooses.
     pub fn source(&self) -> Option<IpAddr> {
         self.source
+    }
+
+    /// Returns the tuning of each link's socket.
+    pub fn socket_options(&self) -> SocketOptions {
+        self.socket_options
     }
 
     /// Returns the limits on frame size and send queues.

@@ -59,7 +59,8 @@
 //! | `hand_off` | Transfer live links to a new process during an upgrade (Linux only). |
 //!
 //! `exchange`, `codec`, `gate` and `mesh` are sans-I/O: they use no sockets, threads or clock, and need no
-//! Cargo features. The README lists the features that the other modules need. All are enabled by default.
+//! Cargo features. The README lists the features that the other modules need. All of those are enabled by
+//! default.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(any(feature = "sockets", feature = "config")), forbid(unsafe_code))]
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
@@ -87,6 +88,7 @@ pub mod security;
 mod ack_timeout;
 mod backoff;
 mod cipher_speed;
+mod debug;
 mod endpoint;
 #[cfg(feature = "entropy")]
 mod entropy;
@@ -94,6 +96,7 @@ mod inbound;
 #[cfg(feature = "sockets")]
 mod link;
 mod outbound;
+mod socket_options;
 mod sync;
 #[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
 mod sys;
@@ -134,6 +137,7 @@ pub use entropy::{fresh, incarnation, secret_bytes};
 pub use exchange::EntropyError;
 #[cfg(feature = "sockets")]
 pub use link::Link;
+pub use socket_options::SocketOptions;
 
 pub use replink_frame as frame;
 pub use replink_frame::protocol;

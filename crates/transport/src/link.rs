@@ -13,7 +13,7 @@ use socket2::{SockRef, TcpKeepalive};
 
 use crate::GatherWrite;
 #[cfg(any(feature = "node", feature = "blocking"))]
-use crate::connecting;
+use crate::{SocketOptions, connecting};
 
 /// A connected TCP socket between two replicas. It is an ordinary socket whose descriptor can be duplicated.
 ///
@@ -147,9 +147,11 @@ impl Link {
     pub(crate) fn connect(
         address: SocketAddr,
         source: Option<IpAddr>,
+        options: SocketOptions,
         timeout: Duration,
     ) -> io::Result<Self> {
         let stream = connecting::socket(address, source)?;
+        options.apply(&stream)?;
         SockRef::from(&stream).connect_timeout(&address.into(), timeout)?;
         connecting::confirm(&stream)?;
         Self::connected(stream, address)
@@ -187,8 +189,13 @@ impl Link {
     }
 
     /// Starts a non-blocking connect to `address` from `source`.
-    pub(crate) fn begin_connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Self> {
+    pub(crate) fn begin_connect(
+        address: SocketAddr,
+        source: Option<IpAddr>,
+        options: SocketOptions,
+    ) -> io::Result<Self> {
         let socket = connecting::socket(address, source)?;
+        options.apply(&socket)?;
         socket.set_nonblocking(true)?;
         match SockRef::from(&socket).connect(&address.into()) {
             Ok(()) => {}
@@ -200,8 +207,14 @@ impl Link {
 
     /// Creates a socket for `address` without connecting it. The caller submits the connect to `io_uring`.
     #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
-    pub(crate) fn unconnected(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Self> {
-        Ok(Self::accepted(connecting::socket(address, source)?, address))
+    pub(crate) fn unconnected(
+        address: SocketAddr,
+        source: Option<IpAddr>,
+        options: SocketOptions,
+    ) -> io::Result<Self> {
+        let socket = connecting::socket(address, source)?;
+        options.apply(&socket)?;
+        Ok(Self::accepted(socket, address))
     }
 
     /// Returns the shared stream. An in-flight operation holds a clone, so that the descriptor is not closed

@@ -297,11 +297,22 @@ fn check_keys(config: &Config, path: &Path, sources: &Fake, reached: &mut Reache
     }
 }
 
-/// Checks that an unknown table is an error, and that the secret must have exactly one source.
+/// Checks that another table is ignored unless it misspells `[cluster]`, and that the secret must have exactly one source.
 fn check_strictness(config: &Config, text: &str, path: &Path, sources: &Fake) {
-    let with_table = format!("{text}\n[surprise]\n");
-    let errors = Config::parse(&with_table, path, sources).expect_err("an unknown key must be an error");
-    assert_eq!(errors.iter().map(|error| error.key.as_str()).collect::<Vec<_>>(), ["surprise"]);
+    match Config::parse(&format!("{text}\n[surprise]\n"), path, sources) {
+        Ok(with_table) => assert!(config.changed(&with_table).is_empty()),
+        // The input may have that table already.
+        Err(errors) => {
+            assert!(
+                errors.iter().all(|error| error.problem == "is defined twice"
+                    || error.problem.starts_with("is not valid TOML")),
+                "{errors}"
+            )
+        }
+    }
+    let with_table = format!("{text}\n[clutser.auth]\n");
+    let errors = Config::parse(&with_table, path, sources).expect_err("a near miss must be an error");
+    assert_eq!(errors.iter().map(|error| error.key.as_str()).collect::<Vec<_>>(), ["clutser"]);
 
     let other = Fake { environment: if sources.environment == 0 { 1 } else { 0 } };
     let parsed = Config::parse(text, path, &other);

@@ -19,7 +19,7 @@ use crate::output::{Text, is_colored};
 use crate::{configuration, hex};
 
 pub(crate) fn run(options: &CheckOptions) -> ExitCode {
-    let config = match configuration::load(&options.config) {
+    let config = match configuration::loader(&options.own.keys).load(&options.config) {
         Ok(config) => config,
         Err(errors) if options.json => {
             return invalid(&json_errors(&errors));
@@ -47,7 +47,10 @@ pub(crate) fn run(options: &CheckOptions) -> ExitCode {
         }
     }
     let names = options.resolve.then(|| Names::resolve(&config));
-    let report = report::report(&config, replica, names.as_ref(), CipherSpeed::measure(Instant::now));
+    let mut report = report::report(&config, replica, names.as_ref(), CipherSpeed::measure(Instant::now));
+    if options.replica_id.is_some() {
+        report["origins"]["cluster.replica_id"] = "--replica-id".into();
+    }
     let text =
         if options.json { Text::line(report) } else { report::text(&report, is_colored(&io::stdout())) };
     exit::report(&text, ExitCode::SUCCESS)

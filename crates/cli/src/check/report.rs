@@ -26,6 +26,7 @@ pub(super) fn report(
         "auth": auth(config),
         "link": link_with_deprecated(config),
         "nodes": nodes(config, replica, names),
+        "origins": origins(config),
         "security": security(config, replica),
         "cipher": {"name": CipherSpeed::CIPHER, "measured": cipher.to_string()},
         "warnings": warnings(config, replica, names, cipher),
@@ -87,6 +88,9 @@ fn link(config: &Config) -> Value {
         "max_frame_size": size_text(link.max_frame_size.into()),
         "send_queue_frames": link.send_queue_frames,
         "send_queue_bytes": size_text(link.send_queue_bytes),
+        "tcp_notsent_lowat": link.tcp_notsent_lowat.map(|size| size_text(size.into())),
+        "send_buffer_size": link.send_buffer_size.map(|size| size_text(size.into())),
+        "receive_buffer_size": link.receive_buffer_size.map(|size| size_text(size.into())),
         "heartbeat_interval": duration_text(link.heartbeat_interval),
         "heartbeat_timeout": duration_text(link.heartbeat_timeout),
         "reconnect_min": duration_text(link.reconnect_min),
@@ -131,6 +135,11 @@ fn pair_key_ids(config: &Config, peer: ReplicaId) -> Option<Vec<String>> {
     let (ring, pairwise) = (config.auth.keys.as_ref()?, config.auth.pairwise.as_ref()?);
     let ids = ring.ids_between(pairwise.replica, peer).map(|id| id.to_string());
     (peer != pairwise.replica).then(|| ids.collect())
+}
+
+/// Maps the full key of each value that is not a default to the line or the variable that set it.
+fn origins(config: &Config) -> Value {
+    config.origins.iter().map(|(key, origin)| (key, origin.to_string())).collect()
 }
 
 /// Describes in words what the configuration protects.
@@ -208,6 +217,9 @@ pub(super) fn text(report: &Value, is_colored: bool) -> Text {
                 lines.push(format!("[{name}]"));
                 for (key, value) in fields {
                     lines.push(format!("  {key} = {}", scalar(value)));
+                }
+                if name == "origins" {
+                    lines.push("  all other keys = default".to_owned());
                 }
             }
             Value::Array(_) if name == "warnings" => {}

@@ -29,8 +29,8 @@ enum PairwiseError {
     Write { path: PathBuf, source: io::Error },
 }
 
-pub(super) fn run(config: &Path, out: &Path) -> ExitCode {
-    let outline = match Outline::load(config) {
+pub(super) fn run(config: &Path, own_keys: &[String], out: &Path) -> ExitCode {
+    let outline = match configuration::loader(own_keys).outline(config) {
         Ok(outline) => outline,
         Err(errors) => return fail_with(configuration::describe(&errors)),
     };

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replink_transport::config::{Config, SecretRemark, SecretSource};
+use replink_transport::config::{Config, ConfigErrors, Origin, SecretRemark, SecretSource};
 use replink_transport::frame::KeyId;
 use zeroize::Zeroizing;
 
@@ -39,6 +39,8 @@ pub(super) struct ConfigFile {
     /// Whether the keys are systemd credentials. Those are fixed at startup, so the replica needs a restart.
     pub(super) is_credential: bool,
     credentials: Credentials<'static>,
+    /// The values of `--own-key`.
+    own_keys: Vec<String>,
     /// The accept lists that were already present and empty. Step 2 leaves them in the file.
     empty_lists: Vec<Key>,
     /// The file's current configuration.
@@ -57,12 +59,13 @@ struct Undo {
 
 impl ConfigFile {
     /// Reads the file and checks, without changing anything, that it can be rotated to `new_key`.
-    pub(super) fn read(path: &Path, new_key: &Path) -> Result<Self, Text> {
+    pub(super) fn read(path: &Path, own_keys: &[String], new_key: &Path) -> Result<Self, Text> {
         let key_file = std::path::absolute(new_key).map_err(|error| problem(new_key, error))?;
         let key_directory = key_file.parent().unwrap_or(Path::new("/")).to_owned();
         let credentials = Credentials { key_directory, others: configuration::sources() };
         let text = disk::read_text(path).map_err(|error| problem(path, error))?;
-        let config = Config::load_with(path, &credentials).map_err(|errors| describe(&errors))?;
+        let loader = configuration::loader(own_keys).sources(&credentials);
+        let config = loader.load(path).map_err(|errors| describe(&errors))?;
         if let Some(reason) = unsupported(&config) {
             return Err(problem(path, reason));
         }
@@ -79,7 +82,7 @@ impl ConfigFile {
         let key_name = key_name.ok_or_else(|| problem(&key_file, "the path is not valid UTF-8"))?;
         // Try both steps in memory. That validates the new key and yields its ID.
         let parse = |text: &str| {
-            Config::parse(text, path, &credentials).map_err(|errors| {
+            loader.parse(text, path).map_err(|errors| {
                 let context = format!("with {key_name} as cluster.auth.shared_secret_file:");
                 Text::line(context).then(&describe(&errors))
             })
@@ -107,6 +110,7 @@ impl ConfigFile {
             key_warnings: rotated.auth.secret_remarks,
             is_credential,
             credentials,
+            own_keys: own_keys.to_vec(),
             empty_lists: edit::empty_lists(&text),
             config,
             retired: Vec::new(),
@@ -170,7 +174,7 @@ impl ConfigFile {
             Stage::Both | Stage::New => edit::accept_no_other(&before, &self.empty_lists),
         };
         let after = after.map_err(|error| problem(path, error))?;
-        let config = Config::parse(&after, path, &self.credentials).map_err(|errors| describe(&errors))?;
+        let config = self.parse(&after).map_err(|errors| describe(&errors))?;
         // The file or the key can have changed while this command waited for other machines.
         if self.stage_of(&config) <= self.stage() {
             return Err(problem(
@@ -192,6 +196,11 @@ impl ConfigFile {
         Ok(())
     }
 
+    /// Parses `text` as the content of this file.
+    fn parse(&self, text: &str) -> Result<Config, ConfigErrors> {
+        configuration::loader(&self.own_keys).sources(&self.credentials).parse(text, &self.path)
+    }
+
     /// Returns whether `file`, a path relative to the configuration `text`, holds a key other than the new
     /// one.
     ///
@@ -199,7 +208,7 @@ impl ConfigFile {
     /// so the operator is never told to delete a key that might be in use.
     fn holds_another_key(&self, text: &str, file: &str) -> bool {
         let text = edit::offer(text, file).ok();
-        let config = text.and_then(|text| Config::parse(&text, &self.path, &self.credentials).ok());
+        let config = text.and_then(|text| self.parse(&text).ok());
         config.and_then(|config| offered(&config)).is_some_and(|key| key != self.new)
     }
 }
@@ -219,6 +228,12 @@ fn unsupported(config: &Config) -> Option<&'static str> {
             "takes its secret from the environment, which this command can't change; first put the same secret in a \
              file, set cluster.auth.shared_secret_file, unset the variable, and restart the replicas one at a time",
         ),
+        _ if matches!(config.origins.get("cluster.auth.shared_secret_file"), Some(Origin::Variable(_))) => {
+            Some(
+                "takes the path of its key from the environment, which this command can't change; first set \
+             cluster.auth.shared_secret_file, unset the variable, and restart the replicas one at a time",
+            )
+        }
         _ => None,
     }
 }
@@ -274,7 +289,7 @@ mod tests {
     }
 
     fn read(directory: &TempDir, new_key: &Path) -> ConfigFile {
-        ConfigFile::read(&directory.path().join("cluster.toml"), new_key).unwrap()
+        ConfigFile::read(&directory.path().join("cluster.toml"), &[], new_key).unwrap()
     }
 
     /// While one command waits for other machines, another can rotate the file back to the old key.
@@ -309,11 +324,25 @@ mod tests {
     }
 
     #[test]
+    fn settings_of_the_server_are_left_alone() {
+        let auth =
+            "shared_secret_file = \"old.key\"\nrealm = 'x'\n[http.auth]\nshared_secret_file = 'http.key'\n";
+        let directory = directory(auth);
+        let (path, new_key) = (directory.path().join("cluster.toml"), directory.path().join("new.key"));
+        let before = fs::read_to_string(&path).unwrap();
+        assert!(ConfigFile::read(&path, &[], &new_key).is_err());
+        let mut file = ConfigFile::read(&path, &["cluster.auth.realm".to_owned()], &new_key).unwrap();
+        assert!(file.advance_to(Stage::New).unwrap());
+        assert_eq!(fs::read_to_string(&path).unwrap(), before.replace("old.key", "new.key"));
+        assert_eq!(file.retired, ["old.key"]);
+    }
+
+    #[test]
     fn file_with_other_hard_links_is_refused() {
         let directory = directory("shared_secret_file = \"old.key\"\n");
         let path = directory.path().join("cluster.toml");
         fs::hard_link(&path, directory.path().join("other.toml")).unwrap();
-        let problem = ConfigFile::read(&path, &directory.path().join("new.key")).err().unwrap();
+        let problem = ConfigFile::read(&path, &[], &directory.path().join("new.key")).err().unwrap();
         assert!(problem.as_str().contains("2 hard links"), "{problem}");
     }
 }

@@ -255,3 +255,25 @@ fn probe_distinguishes_up_rejected_unreachable_and_misconfigured() {
     }
     assert_eq!(finish(replink().args(["probe", "--nonsense"])).status.code(), Some(1));
 }
+
+#[test]
+fn check_reads_a_servers_own_file_and_shows_where_each_value_came_from() {
+    let cluster = Cluster::new("", "");
+    cluster.write_config("shared_secret_file = \"cluster.key\"\nrealm = \"x\"", "window = 3");
+    let text = std::fs::read_to_string(cluster.config()).unwrap();
+    std::fs::write(cluster.config(), format!("[http]\nport = 3000\n{text}")).unwrap();
+    let run = |arguments: &[&str]| {
+        let variables = [("REPLINK_CLUSTER_LINK_LANES", "3"), ("REPLINK_CLUSTER_LINK_SEALD", "required")];
+        finish(replink().args(["check", "--config"]).arg(cluster.config()).args(arguments).envs(variables))
+    };
+    assert!(run(&[]).stderr.contains("cluster.auth.realm: is not a known key"));
+
+    let own = "--own-key=cluster.auth.realm,cluster.link.window";
+    let report: Value = serde_json::from_str(&run(&[own, "--json"]).stdout).unwrap();
+    assert_eq!(report["link"]["lanes"], 3, "{report}");
+    assert_eq!(report["origins"]["cluster.link.lanes"], "environment variable REPLINK_CLUSTER_LINK_LANES");
+    let line = text.lines().position(|line| line.starts_with("name")).unwrap() + 3;
+    assert_eq!(report["origins"]["cluster.name"], format!("line {line}"));
+    assert!(report["warnings"].to_string().contains("did you mean REPLINK_CLUSTER_LINK_SEALED?"), "{report}");
+    assert!(run(&[own]).stdout.contains(&format!("  cluster.name = line {line}\n")));
+}

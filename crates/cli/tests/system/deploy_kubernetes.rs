@@ -128,6 +128,17 @@ fn pods_are_restricted_and_can_read_their_keys() {
     assert!(user["fsGroup"].as_i64().is_some_and(|group| Some(group) == user["runAsGroup"].as_i64()));
 }
 
+/// Returns the command of pod `id`, without its arguments. All pods share this machine's host name, so the
+/// variable that selects the host name gets the ordinal instead.
+fn pod_command(id: u8) -> std::process::Command {
+    let set = object("StatefulSet");
+    let variable = &set["spec"]["template"]["spec"]["containers"][0]["env"][0];
+    assert_eq!(variable["value"].as_str(), Some("hostname"));
+    let mut command = replink();
+    command.env(variable["name"].as_str().unwrap(), id.to_string());
+    command
+}
+
 #[test]
 fn pods_become_ready_on_the_first_start() {
     let set = object("StatefulSet");
@@ -157,14 +168,13 @@ fn pods_become_ready_on_the_first_start() {
     let mut pods = Vec::new();
     for id in 0..count {
         let arguments = container["args"].as_vec().unwrap().iter().map(|argument| {
-            let argument = argument.as_str().unwrap().replace("$(REPLICA_ID)", &id.to_string());
-            let argument = argument.replace("[::]:9400", &metrics[usize::from(id)].to_string());
+            let argument =
+                argument.as_str().unwrap().replace("[::]:9400", &metrics[usize::from(id)].to_string());
             let argument = argument.replace("/etc/replink/cluster.toml", cluster.config().to_str().unwrap());
             assert!(!argument.contains('$'), "{argument}");
             argument
         });
-        let mut command = replink();
-        pods.push(Running::listening(command.args(arguments)));
+        pods.push(Running::listening(pod_command(id).args(arguments)));
         if id == 0 {
             assert!(page(0, "livenessProbe").starts_with("HTTP/1.1 200"));
             assert!(page(0, "readinessProbe").starts_with("HTTP/1.1 503"));
@@ -208,10 +218,9 @@ fn assert_pod_is_reachable(pod_ips: [&str; 3]) {
     let set = object("StatefulSet");
     let arguments = set["spec"]["template"]["spec"]["containers"][0]["args"].as_vec().unwrap();
     let arguments = arguments.iter().map(|argument| {
-        let argument = argument.as_str().unwrap().replace("$(REPLICA_ID)", "2");
-        argument.replace("/etc/replink/cluster.toml", cluster.config().to_str().unwrap())
+        argument.as_str().unwrap().replace("/etc/replink/cluster.toml", cluster.config().to_str().unwrap())
     });
-    let _pod = Running::listening(replink().args(arguments));
+    let _pod = Running::listening(pod_command(2).args(arguments));
 
     let peer = finish(
         replink().args(["probe", "--replica-id", "0", "--peer", "2", "--config"]).arg(cluster.config()),

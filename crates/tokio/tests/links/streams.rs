@@ -391,6 +391,18 @@ fn connect_tcp_binds_the_configured_source() {
 
 #[cfg(target_os = "linux")]
 #[test]
+fn connect_tcp_sets_the_configured_socket_options() {
+    run(|| async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = endpoint(0, AUTH, "receive_buffer_size = \"50KB\"\n");
+        let connected = connect_tcp(&endpoint, listener.local_addr().unwrap()).await.unwrap();
+        let socket = tokio::net::TcpSocket::from_std_stream(connected.into_std().unwrap());
+        assert_eq!(socket.recv_buffer_size().unwrap(), 2 * 50_000, "Linux reports twice the size");
+    });
+}
+
+#[cfg(target_os = "linux")]
+#[test]
 fn self_connection_is_refused_and_frees_the_port() {
     use futures_util::FutureExt;
     use replink_tests::alone::{dial_only_from, in_own_network, is_free};

@@ -1,7 +1,7 @@
 //! Runs handshakes over blocking sockets.
 
 use std::io;
-use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,7 @@ pub fn connect_with_address(
             let address = dialing.address();
             return (finish_dial(endpoint, dialing, timeouts), address);
         };
-        let link = match connect_until(address, endpoint.source(), dialing.until()) {
+        let link = match connect_until(address, endpoint, dialing.until()) {
             Ok(link) => link,
             Err(error) => {
                 dialing.failed(error, Instant::now());
@@ -62,12 +62,12 @@ pub fn connect_with_address(
     }
 }
 
-fn connect_until(address: SocketAddr, source: Option<IpAddr>, until: Instant) -> io::Result<Link> {
+fn connect_until(address: SocketAddr, endpoint: &Endpoint, until: Instant) -> io::Result<Link> {
     let remaining = until.saturating_duration_since(Instant::now());
     if remaining.is_zero() {
         return Err(io::ErrorKind::TimedOut.into());
     }
-    Link::connect(address, source, remaining)
+    Link::connect(address, endpoint.source(), endpoint.socket_options(), remaining)
 }
 
 /// Runs the dialer's side of the handshake on a connected link, before `deadline`.
@@ -81,7 +81,7 @@ pub fn dial(
     target: DialTarget,
     deadline: Instant,
 ) -> Result<Authenticated<Link>, DialFailure> {
-    make_blocking(&link, Step::Hello)?;
+    prepare(&link, endpoint)?;
     let mut dialing = Dialing::on(link, endpoint, target, ChannelBinding::None, deadline, fresh()?);
     let mut timeouts = Timeouts::default();
     timeouts.drive(&mut dialing);
@@ -113,7 +113,7 @@ pub fn accept(
     availability: Availability,
     deadline: Instant,
 ) -> Result<Authenticated<Link>, AcceptFailure> {
-    make_blocking(&link, Step::Hello)?;
+    prepare(&link, endpoint)?;
     run_acceptor(endpoint, Accepting::new(link, endpoint, ChannelBinding::None, deadline), availability)
 }
 
@@ -133,7 +133,7 @@ pub fn accept_trying_keys(
     keys: &Arc<VersionOneKeys>,
     deadline: Instant,
 ) -> Result<Authenticated<Link>, AcceptFailure> {
-    make_blocking(&link, Step::Hello)?;
+    prepare(&link, endpoint)?;
     let accepting = Accepting::new(link, endpoint, ChannelBinding::None, deadline).trying_keys(keys);
     run_acceptor(endpoint, accepting, availability)
 }
@@ -161,6 +161,13 @@ fn run_acceptor(
     log_warnings(endpoint, authenticated.peer());
     timeouts.clear(authenticated.link())?;
     Ok(authenticated)
+}
+
+/// Prepares a link that the caller connected or accepted for a handshake.
+fn prepare(link: &Link, endpoint: &Endpoint) -> Result<(), StreamError> {
+    let step = Step::Hello;
+    endpoint.socket_options().apply(link).map_err(|source| StreamError::Io { step, source })?;
+    make_blocking(link, step)
 }
 
 /// Switches the socket to blocking mode. A socket from an async runtime is non-blocking, which would make

@@ -9,6 +9,7 @@ use std::vec;
 use thiserror::Error;
 
 use super::reader::Entry;
+use crate::debug::debug_as_display;
 
 pub(super) const HINT: &str =
     "must be a host and a port, such as \"10.0.0.1:7400\", \"[fd00::1]:7400\" or \"replica-0.example:7400\"";
@@ -52,10 +53,12 @@ pub enum Address {
 }
 
 /// The error returned when a string is not a host and a port.
-#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Error, Clone, Copy, PartialEq, Eq)]
 #[error("not a host and a port")]
 #[expect(clippy::exhaustive_structs, reason = "the error has no details to add")]
 pub struct InvalidAddress;
+
+debug_as_display!(InvalidAddress);
 
 impl Address {
     /// Returns the port.

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ pub struct AuthConfig {
     pub secret_source: Option<SecretSource>,
     /// The warnings raised while the secrets were loaded.
     pub secret_remarks: Vec<SecretRemark>,
+    /// The key files and the pair file that were read, as resolved paths. A change to one calls for a reload.
+    pub key_files: Vec<PathBuf>,
     /// Details of the pair file, if the keys came from one ([K-3](crate::protocol#k-3)). `None` with a shared
     /// secret.
     pub pairwise: Option<Pairwise>,
@@ -104,12 +106,20 @@ impl AuthDraft {
         let app = self.app.unwrap_or_default();
         let enabled = self.enabled.unwrap_or(true);
         let remarks = RefCell::new(self.secrets.remarks.take());
-        let loader = KeyLoader { app: &app, members, directory, sources, reporter: &auth, remarks };
+        let loader = KeyLoader {
+            app: &app,
+            members,
+            directory,
+            sources,
+            reporter: &auth,
+            remarks,
+            files: RefCell::default(),
+        };
         let (keys, secret_source, pairwise) = match self.secrets.ring(&loader, enabled) {
             Some(keys) => (Some(keys.ring), Some(keys.source), keys.pairwise),
             None => (None, None, None),
         };
-        let secret_remarks = loader.remarks.into_inner();
+        let (secret_remarks, key_files) = (loader.remarks.into_inner(), loader.files.into_inner());
         // An empty list reads as "allow none", but `AuthConfig::allow` would treat it as "allow all".
         if self.allow.as_ref().is_some_and(Vec::is_empty) {
             let hint = "list the addresses and networks that may connect";
@@ -124,6 +134,7 @@ impl AuthDraft {
             keys,
             secret_source,
             secret_remarks,
+            key_files,
             pairwise,
             min_version: self.min_version.unwrap_or(Version::V2),
             version: self.version.unwrap_or(Version::V2),
@@ -140,17 +151,24 @@ impl AuthDraft {
 }
 
 /// Reads `[cluster.auth]`. An invalid value is reported and treated as absent.
-pub(super) fn read(auth: &Table<'_>, config_file: &ConfigFile<'_>, sources: &dyn Sources) -> AuthDraft {
-    let version = |key| auth.entry(key).and_then(|entry| read_version(&entry));
+pub(super) fn read(
+    auth: &Table<'_>,
+    config_file: Option<&ConfigFile<'_>>,
+    sources: &dyn Sources,
+) -> AuthDraft {
+    let version = |key| auth.protected(key, read_version, |&new, old| new < old.unwrap_or(Version::V2));
+    // Migrating is a step up from a table that disables authentication.
+    let was_enabled = || auth.written_entry("enabled").and_then(|entry| entry.as_boolean()).unwrap_or(true);
     let count = |key| auth.entry(key).and_then(|entry| entry.integer(&integer_hint(1, u32::MAX)));
     AuthDraft {
         app: read_app(auth),
-        enabled: auth.entry("enabled").and_then(|entry| entry.boolean()),
-        migrating: auth.entry("migrating").and_then(|entry| entry.boolean()),
+        enabled: auth.protected("enabled", Entry::boolean, |&new, old| !new && old.unwrap_or(true)),
+        migrating: auth
+            .protected("migrating", Entry::boolean, |&new, old| new && old != Some(true) && was_enabled()),
         secrets: secrets::read(auth, config_file, sources),
         min_version: version("min_version"),
         version: version("version"),
-        allow: auth.entry("allow").and_then(|entry| read_allow(&entry)),
+        allow: auth.protected("allow", read_allow, |new, old| old.is_some_and(|old| !covers(&old, new))),
         handshake_timeout: auth
             .entry("handshake_timeout")
             .and_then(|entry| entry.quantity(units::POSITIVE_DURATION_HINT, units::duration)),
@@ -239,6 +257,12 @@ fn read_allow(entry: &Entry<'_>) -> Option<Vec<IpNet>> {
     let networks: Vec<_> =
         entries.iter().filter_map(|entry| entry.parse_string(NETWORK_HINT, network)).collect();
     (networks.len() == entries.len()).then_some(networks)
+}
+
+/// Returns whether every address in the networks `inner` is also in `outer`.
+fn covers(outer: &[IpNet], inner: &[IpNet]) -> bool {
+    let outer = IpNet::aggregate(&outer.to_vec());
+    inner.iter().all(|inner| outer.iter().any(|outer| outer.contains(inner)))
 }
 
 pub(super) const NETWORK_HINT: &str =

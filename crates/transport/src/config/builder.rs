@@ -1,5 +1,6 @@
 //! [`ConfigBuilder`], and the draft that both the builder and the file reader resolve into a [`Config`].
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -161,6 +162,9 @@ impl ConfigBuilder {
         max_frame_size: u32,
         send_queue_frames: u32,
         send_queue_bytes: u64,
+        tcp_notsent_lowat: u32,
+        send_buffer_size: u32,
+        receive_buffer_size: u32,
         heartbeat_interval: Duration,
         heartbeat_timeout: Duration,
         reconnect_min: Duration,
@@ -183,8 +187,9 @@ impl ConfigBuilder {
     ///
     /// Returns all errors found; see [`ConfigErrors`].
     pub fn build_with(self, sources: &dyn Sources) -> Result<Config, ConfigErrors> {
+        self.0.auth.secrets.check_placeholders();
         let collector = Collector::without_file();
-        let config = self.0.resolve(None, sources, &Reporter::new(&collector, None));
+        let config = self.0.resolve(Path::new(""), sources, &Reporter::new(&collector, None));
         collector.finish(config)
     }
 }
@@ -211,13 +216,13 @@ pub(super) struct ConfigDraft {
 }
 
 impl ConfigDraft {
-    /// Applies the defaults, derives the keys and validates the result.
+    /// Applies the defaults, derives the keys and validates the result. Relative paths start at `directory`.
     ///
     /// Validation continues after an error, so that one run reports all of them. The returned configuration
     /// is usable only if no error was reported.
     pub(super) fn resolve(
         self,
-        path: Option<&Path>,
+        directory: &Path,
         sources: &dyn Sources,
         reporter: &Reporter<'_>,
     ) -> Option<Config> {
@@ -226,7 +231,6 @@ impl ConfigDraft {
         let nodes: Vec<_> = drafts.iter().filter_map(NodeDraft::resolve).collect();
         let complete = nodes.len() == drafts.len() && !nodes.is_empty();
         let members = Members { nodes: &nodes, complete, replica: replica_id };
-        let directory = path.and_then(Path::parent).unwrap_or(Path::new(""));
         let auth = auth.resolve(&members, directory, sources, reporter);
         let (link, deprecations) = (link.resolve(), link.deprecations);
 
@@ -237,11 +241,11 @@ impl ConfigDraft {
         auth::check(&auth, &link, reporter);
         link::check(&link, &auth, reporter);
 
-        let (path, name) = (path.map(Path::to_owned), name?);
+        let name = name?;
         let cluster = cluster_id(&name);
         let release = release.unwrap_or(0);
         Some(Config {
-            path,
+            path: None,
             name,
             cluster,
             replica_id,
@@ -253,6 +257,8 @@ impl ConfigDraft {
             link,
             nodes,
             deprecations,
+            load_warnings: Vec::new(),
+            origins: BTreeMap::new(),
         })
     }
 }

@@ -8,12 +8,13 @@ use thiserror::Error;
 
 use super::text::path_text;
 use crate::EndpointError;
+use crate::debug::debug_as_display;
 
 /// One error in a configuration: its location, the problem and the remedy.
 ///
 /// It never contains a secret. Values of keys that may hold a secret are never quoted, and neither is any
 /// other value that is long enough to be one.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConfigError {
     /// The path given to [`super::Config::load`], or the path of the pair file joined to the configuration's
@@ -29,6 +30,8 @@ pub struct ConfigError {
     /// The remedy: `must be 1 or 2`.
     pub cure: String,
 }
+
+debug_as_display!(ConfigError);
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -53,12 +56,14 @@ impl std::error::Error for ConfigError {}
 /// At most 1,000 errors are kept.
 ///
 /// `Display` prints one per line: `cluster.toml:12: cluster.auth.min_version: is 3; must be 1 or 2`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct ConfigErrors {
     errors: Vec<ConfigError>,
     /// Whether errors beyond [`ERRORS_MAX`] were dropped.
     truncated: bool,
 }
+
+debug_as_display!(ConfigErrors);
 
 /// The number of errors that are kept, which bounds the memory that an invalid file can take.
 pub(super) const ERRORS_MAX: usize = 1000;
@@ -114,7 +119,7 @@ impl fmt::Display for ConfigErrors {
 impl std::error::Error for ConfigErrors {}
 
 /// The reason why [`Config::endpoint`](super::Config::endpoint) failed.
-#[derive(Error, Clone, PartialEq, Eq, Debug)]
+#[derive(Error, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UnusableConfig {
     /// Validation failed. This happens only if the configuration was changed after it was loaded or built.
@@ -135,3 +140,5 @@ pub enum UnusableConfig {
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
 }
+
+debug_as_display!(UnusableConfig);

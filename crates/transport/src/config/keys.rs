@@ -14,6 +14,11 @@ impl Section {
         self.keys.contains(&key) || self.deprecated.contains(&key)
     }
 
+    /// Returns the table's full key, such as `cluster.auth`.
+    pub(super) fn path(&self) -> &'static str {
+        self.header.trim_matches(['[', ']'])
+    }
+
     /// Returns the hint that lists all keys of this table.
     fn key_list(&self) -> String {
         format!("{} takes {}", self.header, self.keys.join(", "))
@@ -61,6 +66,9 @@ pub(super) static LINK: Section = Section {
         "max_frame_size",
         "send_queue_frames",
         "send_queue_bytes",
+        "tcp_notsent_lowat",
+        "send_buffer_size",
+        "receive_buffer_size",
         "heartbeat_interval",
         "heartbeat_timeout",
         "reconnect_min",
@@ -75,8 +83,28 @@ pub(super) static NODE: Section =
 
 static ALL: [&Section; 5] = [&ROOT, &CLUSTER, &AUTH, &LINK, &NODE];
 
+/// The keys of `[cluster]` that hold other tables.
+pub(super) const SUBTABLES: [&str; 3] = ["auth", "link", "nodes"];
+
+/// Returns every setting with its table. The roster counts as one setting.
+fn settings_by_section() -> impl Iterator<Item = (&'static Section, &'static str)> {
+    let sections = [&CLUSTER, &AUTH, &LINK].into_iter();
+    let keys = sections.flat_map(|section| section.keys.iter().map(move |&key| (section, key)));
+    keys.filter(|(_, key)| !["auth", "link"].contains(key))
+}
+
+/// Returns the full key of every setting, such as `cluster.link.lanes`.
+pub(super) fn settings() -> impl Iterator<Item = String> {
+    settings_by_section().map(|(section, key)| format!("{}.{key}", section.path()))
+}
+
+/// Returns the table that has a setting called `key`.
+pub(super) fn home_of_setting(key: &str) -> Option<&'static Section> {
+    settings_by_section().find(|&(_, setting)| setting == key).map(|(section, _)| section)
+}
+
 /// The length above which an unknown key is not checked for typos.
-const TYPO_LEN_MAX: usize = 64;
+pub(super) const TYPO_LEN_MAX: usize = 64;
 
 /// Returns the known key, from any table, that equals `text`.
 pub(super) fn known(text: &str) -> Option<&'static str> {
@@ -108,7 +136,7 @@ pub(super) fn hint(section: &Section, key: &str, value: Option<&str>) -> String 
 }
 
 /// Returns whether `key = value` is less secure than the default.
-fn weakens(key: &str, value: &str) -> bool {
+pub(super) fn weakens(key: &str, value: &str) -> bool {
     let is_any_of = |values: &[&str]| values.iter().any(|weak| value.trim().eq_ignore_ascii_case(weak));
     match key {
         "enabled" | "sealed" | "forward_secrecy" => is_any_of(&["false", "off", "no", "0"]),
@@ -151,7 +179,7 @@ fn closest(section: &Section, key: &str) -> Option<&'static str> {
 
 /// Returns the edit distance from `a` to `b`, counting byte insertions, deletions, substitutions and swaps of
 /// neighbors.
-fn distance(a: &str, b: &str) -> usize {
+pub(super) fn distance(a: &str, b: &str) -> usize {
     let (a, b) = (a.as_bytes(), b.as_bytes());
     let mut before: Vec<usize> = Vec::new();
     let mut above: Vec<usize> = (0..=b.len()).collect();
@@ -197,7 +225,7 @@ mod tests {
         assert_eq!(hint(&LINK, "heartbeatinterval", None), "did you mean heartbeat_interval?");
         assert_eq!(hint(&AUTH, "seald", None), "[cluster.auth] takes ".to_owned() + &AUTH.keys.join(", "));
         assert_eq!(hint(&AUTH, "sealed", None), "belongs in [cluster.link]");
-        assert_eq!(hint(&ROOT, "auth", None), "belongs in [cluster]");
+        assert_eq!(hint(&LINK, "auth", None), "belongs in [cluster]");
         assert_eq!(hint(&NODE, "x", None), "[[cluster.nodes]] takes id, address, role");
         assert_eq!(hint(&NODE, &"id".repeat(40), None), "[[cluster.nodes]] takes id, address, role");
     }

@@ -1,6 +1,7 @@
 //! The `[cluster.link]` table: reading, defaults and validation.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use replink_frame::{Flags, HEADER_SIZE, Version};
@@ -11,7 +12,7 @@ use super::reader::{Reporter, Table, check_count, check_duration, check_positive
 use super::remarks::Deprecation;
 use super::units::{self, UnitError};
 use crate::mesh::MeshSettings;
-use crate::{DURATION_MAX, OutboundLimits};
+use crate::{DURATION_MAX, OutboundLimits, SocketOptions};
 
 /// The `[cluster.link]` table: protection, limits and timers of links.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,6 +36,12 @@ pub struct LinkConfig {
     pub send_queue_frames: u32,
     /// The capacity of each link's send queue in bytes. At least `max_frame_size`.
     pub send_queue_bytes: u64,
+    /// See [`SocketOptions::tcp_notsent_lowat`]. From 1 KiB to 1 GiB.
+    pub tcp_notsent_lowat: Option<u32>,
+    /// See [`SocketOptions::send_buffer_size`]. From 1 KiB to 1 GiB.
+    pub send_buffer_size: Option<u32>,
+    /// See [`SocketOptions::receive_buffer_size`]. From 1 KiB to 1 GiB.
+    pub receive_buffer_size: Option<u32>,
     /// The time between pings. Zero disables them.
     pub heartbeat_interval: Duration,
     /// How long a link may be silent before it is closed. Must be above `heartbeat_interval`, unless that is
@@ -62,6 +69,24 @@ impl LinkConfig {
             queue_frames: self.send_queue_frames,
             queue_bytes: self.send_queue_bytes,
         }
+    }
+
+    /// Returns the tuning of each link's socket.
+    pub fn socket_options(&self) -> SocketOptions {
+        SocketOptions {
+            tcp_notsent_lowat: self.tcp_notsent_lowat,
+            send_buffer_size: self.send_buffer_size,
+            receive_buffer_size: self.receive_buffer_size,
+        }
+    }
+
+    /// Returns the key and the value of each socket option.
+    pub(crate) fn socket_sizes(&self) -> [(&'static str, Option<u32>); 3] {
+        [
+            ("tcp_notsent_lowat", self.tcp_notsent_lowat),
+            ("send_buffer_size", self.send_buffer_size),
+            ("receive_buffer_size", self.receive_buffer_size),
+        ]
     }
 
     /// Returns the handshake flags that links offer and require.
@@ -94,6 +119,15 @@ impl Policy {
             Self::Off => "off",
             Self::Optional => "optional",
             Self::Required => "required",
+        }
+    }
+
+    /// Orders the policies from the least to the most secure.
+    const fn strength(self) -> u8 {
+        match self {
+            Self::Off => 0,
+            Self::Optional => 1,
+            Self::Required => 2,
         }
     }
 
@@ -148,6 +182,9 @@ impl Default for LinkConfig {
             max_frame_size: limits.frame_size,
             send_queue_frames: limits.queue_frames,
             send_queue_bytes: limits.queue_bytes,
+            tcp_notsent_lowat: None,
+            send_buffer_size: None,
+            receive_buffer_size: None,
             heartbeat_interval: mesh.heartbeat_interval,
             heartbeat_timeout: mesh.heartbeat_timeout,
             reconnect_min: mesh.reconnect_min,
@@ -170,6 +207,9 @@ pub(super) struct LinkDraft {
     pub(super) max_frame_size: Option<u32>,
     pub(super) send_queue_frames: Option<u32>,
     pub(super) send_queue_bytes: Option<u64>,
+    pub(super) tcp_notsent_lowat: Option<u32>,
+    pub(super) send_buffer_size: Option<u32>,
+    pub(super) receive_buffer_size: Option<u32>,
     pub(super) heartbeat_interval: Option<Duration>,
     pub(super) heartbeat_timeout: Option<Duration>,
     pub(super) reconnect_min: Option<Duration>,
@@ -210,6 +250,9 @@ impl LinkDraft {
             send_queue_bytes: self
                 .send_queue_bytes
                 .unwrap_or(default.send_queue_bytes.max(max_frame_size.into())),
+            tcp_notsent_lowat: self.tcp_notsent_lowat,
+            send_buffer_size: self.send_buffer_size,
+            receive_buffer_size: self.receive_buffer_size,
             heartbeat_interval,
             heartbeat_timeout: self
                 .heartbeat_timeout
@@ -237,14 +280,25 @@ const FRAME_SIZE_HINT: &str = "must be a size from \"256B\" to \"4294967295B\", 
 #[cfg(target_pointer_width = "32")]
 const FRAME_SIZE_HINT: &str = "must be a size from \"256B\" to \"1GiB\", such as \"64MiB\"";
 
+/// The valid sizes of a socket option. The kernel takes them as an `int`.
+const SOCKET_SIZES: RangeInclusive<u32> = 1 << 10..=1 << 30;
+
+const SOCKET_SIZE_HINT: &str =
+    "must be a size from \"1KiB\" to \"1GiB\"; leave the key out to let the system choose";
+
 /// Reads `[cluster.link]`. An invalid value is reported and treated as absent.
 pub(super) fn read(link: &Table<'_>) -> LinkDraft {
     let hint = "must be \"off\", \"optional\" or \"required\"";
-    let policy = |key| link.entry(key)?.parse_string(hint, Policy::from_keyword);
+    let policy = |key| {
+        let weakens =
+            |new: &Policy, old: Option<Policy>| new.strength() < old.unwrap_or(Policy::Optional).strength();
+        link.protected(key, |entry| entry.parse_string(hint, Policy::from_keyword), weakens)
+    };
     let duration = |key| link.entry(key)?.quantity(units::DURATION_HINT, units::duration);
     let positive_duration = |key| link.entry(key)?.quantity(units::POSITIVE_DURATION_HINT, units::duration);
     let size = |key| link.entry(key)?.quantity(units::SIZE_HINT, units::size);
-    let frame_size = |text: &str| u32::try_from(units::size(text)?).map_err(|_| UnitError::Invalid);
+    let small_size = |text: &str| u32::try_from(units::size(text)?).map_err(|_| UnitError::Invalid);
+    let socket_size = |key| link.entry(key)?.quantity(SOCKET_SIZE_HINT, small_size);
     let driver = "must be \"auto\", \"io_uring\" or \"poll\"";
     let mut draft = LinkDraft {
         sealed: policy("sealed"),
@@ -254,11 +308,14 @@ pub(super) fn read(link: &Table<'_>) -> LinkDraft {
         driver: link.entry("driver").and_then(|entry| entry.parse_string(driver, DriverChoice::from_keyword)),
         max_frame_size: link
             .entry("max_frame_size")
-            .and_then(|entry| entry.quantity(FRAME_SIZE_HINT, frame_size)),
+            .and_then(|entry| entry.quantity(FRAME_SIZE_HINT, small_size)),
         send_queue_frames: link
             .entry("send_queue_frames")
             .and_then(|entry| entry.integer(&integer_hint(1, u32::MAX))),
         send_queue_bytes: size("send_queue_bytes"),
+        tcp_notsent_lowat: socket_size("tcp_notsent_lowat"),
+        send_buffer_size: socket_size("send_buffer_size"),
+        receive_buffer_size: socket_size("receive_buffer_size"),
         heartbeat_interval: duration("heartbeat_interval"),
         heartbeat_timeout: duration("heartbeat_timeout"),
         reconnect_min: positive_duration("reconnect_min"),
@@ -293,6 +350,11 @@ pub(super) fn check(config: &LinkConfig, auth: &AuthConfig, reporter: &Reporter<
         );
     }
     check_count(&link, "send_queue_frames", config.send_queue_frames);
+    for (key, size) in config.socket_sizes() {
+        if let Some(size) = size.filter(|size| !SOCKET_SIZES.contains(size)) {
+            link.invalid_string(key, &units::size_text(size.into()), SOCKET_SIZE_HINT);
+        }
+    }
     check_duration(&link, "heartbeat_interval", config.heartbeat_interval);
     check_duration(&link, "heartbeat_timeout", config.heartbeat_timeout);
     check_positive_duration(&link, "reconnect_min", config.reconnect_min);

@@ -1,8 +1,9 @@
 //! Loads and validates a cluster's configuration, from a `cluster.toml` or from a [`ConfigBuilder`].
 //!
 //! [`Config::load`] returns either a configuration that is ready to run, or all errors in the file. Each
-//! error has a line, a key, a problem and a remedy. An unknown key is an error, so that a typo never silently
-//! drops a security setting. Settings that are valid but risky are reported by
+//! error has a line, a key, a problem and a remedy. An unknown key under `[cluster]` is an error, so that a
+//! typo never silently drops a security setting. Other top-level tables are left to the embedder, and
+//! [`ConfigLoader`] has the options for sharing a file. Settings that are valid but risky are reported by
 //! [`SecurityStatus`](crate::security::SecurityStatus).
 //!
 //! Loading derives keys from the secrets and then wipes the secrets. Neither a configuration nor an error
@@ -13,15 +14,22 @@ mod auth;
 mod builder;
 mod document;
 mod error;
+mod host_name;
 mod keys;
 mod link;
+mod loader;
 mod nodes;
+mod origin;
+mod overrides;
 mod pairwise;
 mod reader;
 mod remarks;
 mod secrets;
+#[cfg(feature = "serde")]
+mod settings;
 mod sources;
 mod text;
+mod top_level;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -33,12 +41,8 @@ use std::time::Duration;
 use replink_frame::{ClusterId, KeyId, ReplicaId, Version};
 use replink_handshake::{App, Local, Roster, cluster_id};
 
-use self::builder::ConfigDraft;
-use self::document::{Document, mask};
 use self::nodes::{Members, NodeDraft};
-use self::reader::{Collector, Reporter, Table, integer_hint};
-use self::secrets::ConfigFile;
-use self::sources::Access;
+use self::reader::{Collector, Reporter};
 use crate::mesh::{CommandPolicy, MeshSettings};
 use crate::{Endpoint, EndpointSettings};
 
@@ -46,11 +50,16 @@ pub use self::address::{Address, InvalidAddress};
 pub use self::auth::AuthConfig;
 pub use self::builder::ConfigBuilder;
 pub use self::error::{ConfigError, ConfigErrors, UnusableConfig};
+pub use self::host_name::replica_id_of_host;
 pub use self::link::{DriverChoice, LinkConfig, Policy};
+pub use self::loader::ConfigLoader;
 pub use self::nodes::NodeConfig;
+pub use self::origin::{LoadWarning, Origin};
 pub use self::pairwise::{PAIR_SECRETS_MAX, Pairwise, pair_file};
 pub use self::remarks::{Deprecation, OddPlace, Placeholder, SecretRemark, TextFlaw};
 pub use self::secrets::{ACCEPTED_SECRETS_MAX, SECRET_VARIABLE, SecretSource};
+#[cfg(feature = "serde")]
+pub use self::settings::ClusterSettings;
 pub use self::sources::{
     CONFIG_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX, SecretFileError, Sources, SystemSources, TakenVariable,
     open_file,
@@ -114,11 +123,17 @@ pub struct Config {
     /// The deprecated settings that the file uses. [`SecurityStatus`](crate::security::SecurityStatus)
     /// reports each as a warning.
     pub deprecations: Vec<Deprecation>,
+    /// The keys and variables that were ignored although they seem to be meant for replink.
+    /// [`SecurityStatus`](crate::security::SecurityStatus) reports each as a warning.
+    pub load_warnings: Vec<LoadWarning>,
+    /// Where each value was set when it was loaded, by its full key, such as `cluster.link.lanes`. A key that
+    /// is absent has its default. Empty for a configuration from a [`ConfigBuilder`].
+    pub origins: BTreeMap<String, Origin>,
 }
 
 impl Config {
     /// Loads the file at `path`, the secret files that it names, and the environment variable
-    /// [`SECRET_VARIABLE`].
+    /// [`SECRET_VARIABLE`]. Tables other than `[cluster]` are ignored. [`Self::loader`] has more options.
     ///
     /// A file may also be a pipe, such as `/dev/stdin`, whose writer finishes within 5 seconds.
     ///
@@ -135,7 +150,7 @@ impl Config {
     ///
     /// Returns all errors found; see [`ConfigErrors`].
     pub fn load_with(path: impl AsRef<Path>, sources: &dyn Sources) -> Result<Self, ConfigErrors> {
-        Self::load_with_default_nodes(path, sources, &[])
+        Self::loader().sources(sources).load(path)
     }
 
     /// Like [`Self::load_with`], but uses `nodes` as the roster if the file has no `cluster.nodes`. This is for
@@ -149,11 +164,7 @@ impl Config {
         sources: &dyn Sources,
         nodes: &[NodeConfig],
     ) -> Result<Self, ConfigErrors> {
-        let path = path.as_ref();
-        let (text, access) = sources::read_config_file(path)?;
-        parse_with(sources::as_text(path, &text)?, path, |root| {
-            read(root, path, sources, Some(access), nodes)
-        })
+        Self::loader().sources(sources).default_nodes(nodes).load(path)
     }
 
     /// Parses `text` as the content of the file at `path`. All access to files and to the environment goes
@@ -163,7 +174,12 @@ impl Config {
     ///
     /// Returns all errors found; see [`ConfigErrors`].
     pub fn parse(text: &str, path: &Path, sources: &dyn Sources) -> Result<Self, ConfigErrors> {
-        parse_with(text, path, |root| read(root, path, sources, None, &[]))
+        Self::loader().sources(sources).parse(text, path)
+    }
+
+    /// Returns a loader, which can accept the embedder's own keys and apply environment overrides.
+    pub fn loader<'a>() -> ConfigLoader<'a> {
+        ConfigLoader::new()
     }
 
     /// Returns the roster entry of replica `id`.
@@ -271,6 +287,9 @@ impl Config {
             ("cluster.link.max_frame_size", link.max_frame_size != new_link.max_frame_size),
             ("cluster.link.send_queue_frames", link.send_queue_frames != new_link.send_queue_frames),
             ("cluster.link.send_queue_bytes", link.send_queue_bytes != new_link.send_queue_bytes),
+            ("cluster.link.tcp_notsent_lowat", link.tcp_notsent_lowat != new_link.tcp_notsent_lowat),
+            ("cluster.link.send_buffer_size", link.send_buffer_size != new_link.send_buffer_size),
+            ("cluster.link.receive_buffer_size", link.receive_buffer_size != new_link.receive_buffer_size),
             ("cluster.link.heartbeat_interval", link.heartbeat_interval != new_link.heartbeat_interval),
             ("cluster.link.heartbeat_timeout", link.heartbeat_timeout != new_link.heartbeat_timeout),
             ("cluster.link.reconnect_min", link.reconnect_min != new_link.reconnect_min),
@@ -311,6 +330,7 @@ impl Config {
         settings.flags = self.link.flag_policy();
         settings.releases = self.releases.clone();
         settings.source = self.source;
+        settings.socket_options = self.link.socket_options();
         settings.limits = self.link.outbound_limits();
         Ok(Endpoint::new(settings)?)
     }
@@ -358,72 +378,6 @@ impl Config {
     }
 }
 
-/// Parses `text` and passes its root table to `read`. Returns the result only if no error was reported.
-fn parse_with<T>(
-    text: &str,
-    path: &Path,
-    read: impl FnOnce(&Table<'_>) -> Option<T>,
-) -> Result<T, ConfigErrors> {
-    if text.len() > CONFIG_FILE_BYTES_MAX {
-        return Err(sources::config_file_too_long(path));
-    }
-    let collector = Collector::new(path, text);
-    let masked = mask(text, &collector);
-    let document = masked.as_ref().and_then(|masked| Document::of(masked, &collector));
-    let read = document.and_then(|document| read(&Table::root(&collector, document.root())));
-    collector.finish(read)
-}
-
-/// Reads the whole configuration. `access` is the file's mode and owner, or `None` if the caller supplied the
-/// text. `default_nodes`, unless empty, stands in for a missing roster.
-fn read(
-    root: &Table<'_>,
-    path: &Path,
-    sources: &dyn Sources,
-    access: Option<Access>,
-    default_nodes: &[NodeConfig],
-) -> Option<Config> {
-    let cluster = read_cluster(root)?;
-    let id = |entry: reader::Entry<'_>| entry.integer(&integer_hint(0, u8::MAX));
-    let drafts = ConfigDraft {
-        name: read_name(&cluster),
-        replica_id: cluster.entry("replica_id").and_then(id).map(ReplicaId),
-        listen: cluster.entry("listen").and_then(|entry| address::read(&entry)),
-        source: cluster
-            .entry("source")
-            .and_then(|entry| entry.parse_string(builder::SOURCE_HINT, builder::source)),
-        release: cluster.entry("release").and_then(|entry| entry.integer(&integer_hint(0, u32::MAX))),
-        releases: cluster
-            .entry("releases")
-            .and_then(|entry| entry.parse_string(units::RELEASES_HINT, units::releases)),
-        auth: auth::read(&cluster.table("auth", &keys::AUTH), &ConfigFile { path, access }, sources),
-        link: link::read(&cluster.table("link", &keys::LINK)),
-        nodes: if default_nodes.is_empty() || cluster.entry("nodes").is_some() {
-            nodes::read(&cluster)
-        } else {
-            default_nodes.iter().map(NodeDraft::from).collect()
-        },
-    };
-    drafts.resolve(Some(path), sources, &root.reporter())
-}
-
-/// Returns the `[cluster]` table, or reports that it is missing.
-fn read_cluster<'a>(root: &Table<'a>) -> Option<Table<'a>> {
-    let Some(cluster) = root.entry("cluster") else {
-        root.report_missing("cluster", "start with [cluster] and its name");
-        return None;
-    };
-    cluster.table(&keys::CLUSTER)
-}
-
-fn read_name(cluster: &Table<'_>) -> Option<String> {
-    let Some(entry) = cluster.entry("name") else {
-        cluster.report_missing("name", builder::NAME_HINT);
-        return None;
-    };
-    entry.string(builder::NAME_HINT).map(ToOwned::to_owned)
-}
-
 /// The name, app and roster from a `cluster.toml`, for tools that run before the secret files exist.
 ///
 /// Other values are not validated; [`Config::load`] does that.
@@ -445,19 +399,6 @@ impl Outline {
     ///
     /// Returns all errors found; see [`ConfigErrors`].
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigErrors> {
-        let path = path.as_ref();
-        let (text, _) = sources::read_config_file(path)?;
-        parse_with(sources::as_text(path, &text)?, path, read_outline)
+        Config::loader().outline(path)
     }
-}
-
-fn read_outline(root: &Table<'_>) -> Option<Outline> {
-    let cluster = read_cluster(root)?;
-    let (name, drafts) = (read_name(&cluster), nodes::read(&cluster));
-    let app = auth::read_app(&cluster.table("auth", &keys::AUTH)).unwrap_or_default();
-    let reporter = root.reporter();
-    builder::check_name(name.as_deref(), &reporter);
-    nodes::check(&drafts, None, &reporter);
-    let nodes = drafts.iter().filter_map(NodeDraft::resolve).collect();
-    Some(Outline { name: name?, app, nodes })
 }

@@ -13,31 +13,76 @@ use replink_handshake::SECRET_LEN_MIN;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::LoadWarning;
 use super::error::{ConfigError, ConfigErrors, ERRORS_MAX};
 use super::keys::{self, Section};
+use super::overrides::{Overrides, Variable};
 use super::text::{first_non_ascii, quoted};
 use super::units::{self, UnitError};
 use crate::DURATION_MAX;
 
-/// Collects the errors of one configuration, and maps byte offsets to line numbers.
+/// Collects the errors and warnings of one configuration, and maps byte offsets to line numbers.
 pub(super) struct Collector<'a> {
     /// `None` for a configuration that was built in code.
     file: Option<&'a Path>,
     /// The byte offset at which each line starts.
     lines: Vec<usize>,
+    /// The full names of the keys that belong to the embedder.
+    own_keys: &'a [String],
+    overrides: &'a Overrides,
     errors: RefCell<Vec<ConfigError>>,
+    warnings: RefCell<Vec<LoadWarning>>,
 }
 
 impl<'a> Collector<'a> {
     pub(super) fn new(file: &'a Path, text: &str) -> Self {
         let lines = text.bytes().enumerate().filter(|&(_, byte)| byte == b'\n').map(|(at, _)| at + 1);
         let lines = std::iter::once(0).chain(lines).collect();
-        Self { file: Some(file), lines, errors: RefCell::default() }
+        Self { file: Some(file), lines, ..Self::without_file() }
     }
 
     /// Creates a collector for a configuration that was built in code.
     pub(super) fn without_file() -> Self {
-        Self { file: None, lines: Vec::new(), errors: RefCell::default() }
+        Self {
+            file: None,
+            lines: Vec::new(),
+            own_keys: &[],
+            overrides: Overrides::NONE,
+            errors: RefCell::default(),
+            warnings: RefCell::default(),
+        }
+    }
+
+    /// Adds the options of a `ConfigLoader`.
+    pub(super) fn with_options(self, own_keys: &'a [String], overrides: &'a Overrides) -> Self {
+        Self { own_keys, overrides, ..self }
+    }
+
+    /// Returns whether the embedder declared the full `key` as its own.
+    pub(super) fn is_own_key(&self, key: &str) -> bool {
+        self.own_keys.iter().any(|own| own == key)
+    }
+
+    pub(super) fn overrides(&self) -> &'a Overrides {
+        self.overrides
+    }
+
+    pub(super) fn warn(&self, warning: LoadWarning) {
+        self.warnings.borrow_mut().push(warning);
+    }
+
+    pub(super) fn take_warnings(&self) -> Vec<LoadWarning> {
+        self.warnings.take()
+    }
+
+    /// Returns the line of the byte at `offset`, or `None` if there is no file.
+    fn line_in_file(&self, offset: usize) -> Option<u32> {
+        self.file.map(|_| self.line(offset))
+    }
+
+    /// Returns the variable that overrides `path`, or the list that `path` is an element of.
+    fn variable(&self, path: &str) -> Option<&'a Variable> {
+        self.overrides.get(path.split_once('[').map_or(path, |(list, _)| list))
     }
 
     /// Returns the line number, from 1, of the byte at `offset`.
@@ -96,16 +141,19 @@ pub(super) struct Table<'a> {
     collector: &'a Collector<'a>,
     section: &'static Section,
     key: String,
-    line: u32,
+    line: Option<u32>,
     entries: Option<&'a DeTable<'a>>,
 }
 
 impl<'a> Table<'a> {
+    /// Returns the root table. Its keys other than `cluster` are left to `top_level`.
     pub(super) fn root(collector: &'a Collector<'a>, entries: &'a DeTable<'a>) -> Self {
-        let table =
-            Self { collector, section: &keys::ROOT, key: String::new(), line: 1, entries: Some(entries) };
-        table.report_unknown();
-        table
+        let line = collector.line_in_file(0);
+        Self { collector, section: &keys::ROOT, key: String::new(), line, entries: Some(entries) }
+    }
+
+    pub(super) fn collector(&self) -> &'a Collector<'a> {
+        self.collector
     }
 
     /// Returns the reporter for validation errors. Call it only on the root table.
@@ -114,11 +162,48 @@ impl<'a> Table<'a> {
         Reporter::new(self.collector, Some(self))
     }
 
-    /// Returns the value of `key`, if present.
+    /// Returns the value of `key`, if present. An environment variable takes precedence.
     pub(super) fn entry(&self, key: &str) -> Option<Entry<'a>> {
+        self.variable_entry(key).or_else(|| self.written_entry(key))
+    }
+
+    /// Reads the security setting `key` with `read`, and reports a variable that weakens it.
+    ///
+    /// `weakens` receives the variable's value, and the written value if there is one.
+    pub(super) fn protected<T>(
+        &self,
+        key: &str,
+        read: impl Fn(&Entry<'a>) -> Option<T>,
+        weakens: impl FnOnce(&T, Option<T>) -> bool,
+    ) -> Option<T> {
+        let written = self.written_entry(key);
+        let value = written.as_ref().and_then(&read);
+        let Some(variable) = self.variable_entry(key) else { return value };
+        let new = read(&variable)?;
+        if weakens(&new, value) {
+            let baseline = match written.map(|entry| entry.line) {
+                Some(Some(line)) => format!("{} in line {line}", self.key_of(key)),
+                Some(None) => self.key_of(key),
+                None => format!("the default of {}", self.key_of(key)),
+            };
+            let hint = "a variable may only tighten this setting, so unset it or change the configuration";
+            variable.report(format!("is less secure than {baseline}"), hint);
+            return None;
+        }
+        Some(new)
+    }
+
+    /// Returns the value of the environment variable that overrides `key`.
+    pub(super) fn variable_entry(&self, key: &str) -> Option<Entry<'a>> {
+        let variable = self.collector.overrides.get(&self.key_of(key))?;
+        Some(Entry::of_variable(self.collector, variable))
+    }
+
+    /// Returns the value of `key` in the table itself, whether or not a variable overrides it.
+    pub(super) fn written_entry(&self, key: &str) -> Option<Entry<'a>> {
         debug_assert!(self.section.accepts(key), "{key} is read but not known");
         let (name, value) = self.entries?.get_key_value(key)?;
-        let line = self.collector.line(name.span().start);
+        let line = self.collector.line_in_file(name.span().start);
         Some(Entry { collector: self.collector, key: self.key_of(key), line, value })
     }
 
@@ -138,7 +223,7 @@ impl<'a> Table<'a> {
     /// Reports that the required `key` is missing.
     pub(super) fn report_missing(&self, key: &str, hint: &str) {
         let (key, problem) = (self.key_of(key), "is missing".to_owned());
-        self.collector.report(Some(self.line), key, problem, hint.to_owned());
+        self.collector.report(self.line, key, problem, hint.to_owned());
     }
 
     /// Reports an error about something outside the file, such as an environment variable.
@@ -146,7 +231,8 @@ impl<'a> Table<'a> {
         self.collector.report(None, what.to_owned(), problem, hint);
     }
 
-    /// Returns the value at `path`, such as `cluster.nodes[1].id`, relative to this table.
+    /// Returns the value at `path`, such as `cluster.nodes[1].id`, relative to this table. Variables are not
+    /// considered.
     pub(super) fn find(&self, path: &str) -> Option<Entry<'a>> {
         let mut entries = self.entries;
         let mut found = None;
@@ -169,13 +255,13 @@ impl<'a> Table<'a> {
         Some(Entry {
             collector: self.collector,
             key: path.to_owned(),
-            line: self.collector.line(start),
+            line: self.collector.line_in_file(start),
             value,
         })
     }
 
     /// Returns the line of `path`, or of its nearest enclosing table if `path` is absent.
-    pub(super) fn line_of(&self, path: &str) -> u32 {
+    pub(super) fn line_of(&self, path: &str) -> Option<u32> {
         let ends = std::iter::once(path.len()).chain(path.rmatch_indices('.').map(|(at, _)| at));
         let found = ends.filter_map(|end| path.get(..end)).find_map(|path| self.find(path));
         found.map_or(self.line, |entry| entry.line)
@@ -187,14 +273,18 @@ impl<'a> Table<'a> {
 
     fn report_unknown(&self) {
         let entries = self.entries.into_iter().flatten();
-        for (name, value) in entries.filter(|(name, _)| !self.section.accepts(name.get_ref())) {
+        let is_known = |name: &str| {
+            self.section.accepts(name)
+                || self.collector.is_own_key(&format!("{}.{name}", self.section.path()))
+        };
+        for (name, value) in entries.filter(|(name, _)| !is_known(name.get_ref())) {
             if self.collector.is_full() {
                 break;
             }
             let key = self.key_of(&key_text(name.get_ref()));
-            let line = self.collector.line(name.span().start);
+            let line = self.collector.line_in_file(name.span().start);
             let hint = keys::hint(self.section, name.get_ref(), scalar_text(value.get_ref()));
-            self.collector.report(Some(line), key, "is not a known key".to_owned(), hint);
+            self.collector.report(line, key, "is not a known key".to_owned(), hint);
         }
     }
 }
@@ -204,32 +294,42 @@ impl<'a> Table<'a> {
 pub(super) struct Entry<'a> {
     collector: &'a Collector<'a>,
     key: String,
-    line: u32,
+    /// `None` for a value that is not in a file.
+    line: Option<u32>,
     value: &'a Spanned<DeValue<'a>>,
 }
 
 impl<'a> Entry<'a> {
-    pub(super) fn line(&self) -> u32 {
+    fn of_variable(collector: &'a Collector<'a>, variable: &'a Variable) -> Self {
+        Self { collector, key: variable.label(), line: None, value: &variable.value }
+    }
+
+    pub(super) fn line(&self) -> Option<u32> {
         self.line
     }
 
-    /// Returns the full key, such as `cluster.auth.allow[0]`.
+    /// Returns the full key, such as `cluster.auth.allow[0]`, or the label of the variable.
     pub(super) fn key(&self) -> &str {
         &self.key
     }
 
     /// Reports an error about this value. `problem` must not contain a secret.
     pub(super) fn report(&self, problem: impl Into<String>, hint: impl Into<String>) {
-        self.collector.report(Some(self.line), self.key.clone(), problem.into(), hint.into());
+        self.collector.report(self.line, self.key.clone(), problem.into(), hint.into());
     }
 
     /// Reads a boolean. Templates often quote every value, so `"true"` and `"false"` are accepted too.
     pub(super) fn boolean(&self) -> Option<bool> {
+        self.as_boolean().or_else(|| self.invalid("", "must be true or false"))
+    }
+
+    /// Like [`Self::boolean`], but reports no error.
+    pub(super) fn as_boolean(&self) -> Option<bool> {
         match self.value.get_ref() {
             DeValue::Boolean(value) => Some(*value),
             DeValue::String(text) if text.trim().eq_ignore_ascii_case("true") => Some(true),
             DeValue::String(text) if text.trim().eq_ignore_ascii_case("false") => Some(false),
-            _ => self.invalid("", "must be true or false"),
+            _ => None,
         }
     }
 
@@ -300,6 +400,11 @@ impl<'a> Entry<'a> {
         None
     }
 
+    /// Returns whether the value is the string `keyword`, ignoring case and surrounding whitespace.
+    pub(super) fn is_keyword(&self, keyword: &str) -> bool {
+        matches!(self.value.get_ref(), DeValue::String(text) if text.trim().eq_ignore_ascii_case(keyword))
+    }
+
     pub(super) fn is_empty_list(&self) -> bool {
         matches!(self.value.get_ref(), DeValue::Array(values) if values.is_empty())
     }
@@ -309,7 +414,7 @@ impl<'a> Entry<'a> {
         let entry = |(index, value): (usize, &'a Spanned<DeValue<'a>>)| Self {
             collector: self.collector,
             key: format!("{}[{index}]", self.key),
-            line: self.collector.line(value.span().start),
+            line: self.line.map(|_| self.collector.line(value.span().start)),
             value,
         };
         Some(values.iter().enumerate().map(entry).collect())
@@ -319,7 +424,7 @@ impl<'a> Entry<'a> {
         let DeValue::Table(entries) = self.value.get_ref() else {
             return self.wrong_type(&format!("must be a table: {}", section.header));
         };
-        let line = self.collector.line(self.value.span().start);
+        let line = self.collector.line_in_file(self.value.span().start);
         let table =
             Table { collector: self.collector, section, key: self.key.clone(), line, entries: Some(entries) };
         table.report_unknown();
@@ -354,7 +459,7 @@ impl<'a> Entry<'a> {
 }
 
 /// Returns the text of a string, a number or a boolean.
-fn scalar_text<'a>(value: &'a DeValue<'_>) -> Option<&'a str> {
+pub(super) fn scalar_text<'a>(value: &'a DeValue<'_>) -> Option<&'a str> {
     match value {
         DeValue::String(text) => Some(text),
         DeValue::Integer(number) => Some(number.as_str()),
@@ -427,7 +532,12 @@ impl<'a> Reporter<'a> {
 
     /// Returns whether `key` already has an error.
     pub(super) fn is_reported(&self, key: &str) -> bool {
-        self.collector.is_reported(&self.path(key))
+        self.collector.is_reported(&self.variable(key).unwrap_or_else(|| self.path(key)))
+    }
+
+    /// Returns the label of the environment variable that overrides `key`.
+    pub(super) fn variable(&self, key: &str) -> Option<String> {
+        self.collector.variable(&self.path(key)).map(Variable::label)
     }
 
     /// Returns whether something outside the file, such as an environment variable, already has an error.
@@ -437,7 +547,7 @@ impl<'a> Reporter<'a> {
 
     /// Returns the line that sets `key`, if the file sets it.
     pub(super) fn line(&self, key: &str) -> Option<u32> {
-        self.entry(&self.path(key)).map(|entry| entry.line())
+        self.entry(&self.path(key))?.line()
     }
 
     /// Reports that `key` has an invalid string value. `text` is shown if the file does not set the key.
@@ -464,7 +574,7 @@ impl<'a> Reporter<'a> {
         self.report(self.section, problem.to_owned(), hint);
     }
 
-    /// Reports that `keys` contradict each other, at the first one that the file sets; the others may be
+    /// Reports that `keys` contradict each other, at the first one that is set; the others may be
     /// defaults. Does nothing if one of them already has an error, because the conflict may only be a
     /// consequence of it.
     pub(super) fn conflict<const N: usize>(
@@ -476,7 +586,7 @@ impl<'a> Reporter<'a> {
         if keys.into_iter().any(|key| self.is_reported(key)) {
             return;
         }
-        let set = keys.into_iter().find(|key| self.line(key).is_some());
+        let set = keys.into_iter().find(|key| self.entry(&self.path(key)).is_some());
         if let Some(key) = set.or(keys.first().copied()) {
             self.error(key, problem, hint);
         }
@@ -492,12 +602,18 @@ impl<'a> Reporter<'a> {
     }
 
     fn entry(&self, path: &str) -> Option<Entry<'a>> {
-        self.root?.find(path)
+        match self.collector.variable(path) {
+            Some(variable) => Some(Entry::of_variable(self.collector, variable)),
+            None => self.root?.find(path),
+        }
     }
 
     fn report(&self, path: &str, problem: String, hint: String) {
-        let line = self.root.map(|root| root.line_of(path));
-        self.collector.report(line, path.to_owned(), problem, hint);
+        let (line, key) = match self.collector.variable(path) {
+            Some(variable) => (None, variable.label()),
+            None => (self.root.and_then(|root| root.line_of(path)), path.to_owned()),
+        };
+        self.collector.report(line, key, problem, hint);
     }
 }
 

@@ -88,6 +88,8 @@ pub(super) struct KeyLoader<'a> {
     pub(super) sources: &'a dyn Sources,
     /// The reporter for `[cluster.auth]`.
     pub(super) reporter: &'a Reporter<'a>,
+    /// The resolved paths of the files that have been read.
+    pub(super) files: RefCell<Vec<PathBuf>>,
     pub(super) remarks: RefCell<Vec<SecretRemark>>,
 }
 
@@ -100,14 +102,27 @@ pub(super) struct LoadedKeys {
 
 const SECRET_HINT: &str = "must be a string with the secret, of at least 32 bytes";
 const FILE_HINT: &str = "must be a string with the path of a file that holds the secret";
+const SECOND_SOURCE_HINT: &str = "remove one of the two";
 const PATH_HINT: &str = "must be a path without control characters";
 
 /// Reads the secret settings from `[cluster.auth]` and the environment. An invalid value is reported and
 /// treated as absent.
-pub(super) fn read(auth: &Table<'_>, config_file: &ConfigFile<'_>, sources: &dyn Sources) -> SecretsDraft {
+pub(super) fn read(
+    auth: &Table<'_>,
+    config_file: Option<&ConfigFile<'_>>,
+    sources: &dyn Sources,
+) -> SecretsDraft {
     let remarks = RefCell::default();
-    check_config_file(auth, config_file, sources, &remarks);
-    let path = |key, hint| Some(PathBuf::from(auth.entry(key)?.string(hint)?));
+    if let Some(config_file) = config_file {
+        check_config_file(auth, config_file, sources, &remarks);
+    }
+    let path = |key, hint| {
+        // Unlike other keys, a source of the secret is never overridden.
+        if let (Some(variable), Some(written)) = (auth.variable_entry(key), auth.written_entry(key)) {
+            written.report(second_source(&format!("the {}", variable.key())), SECOND_SOURCE_HINT);
+        }
+        Some(PathBuf::from(auth.entry(key)?.string(hint)?))
+    };
     let list = |key, hint: &str| auth.entry(key).and_then(|entry| entry.list(hint)).unwrap_or_default();
     let secrets = list("accept_secrets", "must be an array of secrets");
     // An overlong list is refused later by its length, so its entries are not read.
@@ -210,6 +225,19 @@ pub(super) fn report_no_secret(auth: &Reporter<'_>) {
 }
 
 impl SecretsDraft {
+    /// Warns about the secrets that were given to a builder and look like placeholders. The other remarks on
+    /// a secret's content concern editing accidents, and would misjudge raw bytes.
+    pub(super) fn check_placeholders(&self) {
+        let accepted = self.accept_secrets.iter().enumerate();
+        let accepted = accepted.map(|(index, secret)| (format!("accept_secrets[{index}]"), secret));
+        for (key, secret) in [("shared_secret".to_owned(), &self.shared_secret)].into_iter().chain(accepted) {
+            if let Some(kind) = secret.as_ref().and_then(|secret| secret.inspect(Placeholder::detect)) {
+                let source = format!("cluster.auth.{key}");
+                self.remarks.borrow_mut().push(SecretRemark::Placeholder { source, kind });
+            }
+        }
+    }
+
     /// Loads the key files and builds the key ring (K-2). Returns `None` if there is no usable secret.
     /// Setting none is an error only if one is `required`.
     pub(super) fn ring(self, loader: &KeyLoader<'_>, required: bool) -> Option<LoadedKeys> {
@@ -247,18 +275,22 @@ impl SecretsDraft {
         given.sort_unstable_by_key(|&(line, _)| line);
         let mut first = has_variable.then(|| format!("the {}", variable()));
         for (line, key) in given {
-            match &first {
-                Some(first) => {
-                    let problem = format!("is a second source of the secret, in addition to {first}");
-                    auth.error(key, problem, "remove one of the two");
-                }
-                None => first = Some(with_line(key, line)),
+            if let Some(first) = &first {
+                auth.error(key, second_source(first), SECOND_SOURCE_HINT);
+            } else {
+                let variable = auth.variable(key).map(|variable| format!("the {variable}"));
+                first = Some(variable.unwrap_or_else(|| with_line(key, line)));
             }
         }
         if first.is_none() && required {
             report_no_secret(auth);
         }
     }
+}
+
+/// Formats the problem of a source that competes with the source `first`.
+fn second_source(first: &str) -> String {
+    format!("is a second source of the secret, in addition to {first}")
 }
 
 /// Formats `key` with its line, if it has one.
@@ -326,6 +358,7 @@ impl KeyLoader<'_> {
             Ok(bytes) => {
                 self.remarks.borrow_mut().extend(self.sources.file_permissions(&path));
                 check_directories(&path, self.sources, &self.remarks);
+                self.files.borrow_mut().push(path.clone());
                 Some((bytes, path))
             }
             Err(error) => {

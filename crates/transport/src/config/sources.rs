@@ -51,6 +51,17 @@ pub trait Sources {
         let _ = path;
         Vec::new()
     }
+
+    /// Returns the names of all environment variables, so that misspelled overrides can be reported. The
+    /// default returns none.
+    fn variable_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns the host name for `replica_id = "hostname"`. The default asks the operating system.
+    fn host_name(&self) -> Option<String> {
+        super::host_name::system()
+    }
 }
 
 /// The reason why a secret file was refused.
@@ -109,6 +120,15 @@ impl Sources for SystemSources {
         // By path: opening a pipe a second time could disturb its writer. `secret_file` has checked the open
         // file, so a race here affects only a warning.
         path.metadata().map(|metadata| Access::of(&metadata, path).remarks(path)).unwrap_or_default()
+    }
+
+    fn variable_names(&self) -> Vec<String> {
+        let names = std::env::vars_os().map(|(name, value)| {
+            // `vars_os` copies every value, including the secret.
+            drop(Zeroizing::new(value.into_encoded_bytes()));
+            name.to_string_lossy().into_owned()
+        });
+        names.collect()
     }
 }
 
@@ -395,6 +415,10 @@ impl Sources for TakenVariable {
 
     fn file_permissions(&self, path: &Path) -> Vec<SecretRemark> {
         SystemSources.file_permissions(path)
+    }
+
+    fn variable_names(&self) -> Vec<String> {
+        SystemSources.variable_names()
     }
 }
 

@@ -29,7 +29,7 @@ use std::{fmt, io};
 use replink_handshake::Fresh;
 
 use crate::memory::{Block, ReceiveMemory, SendBatch};
-use crate::{EntropyError, GatherWrite};
+use crate::{EntropyError, GatherWrite, SocketOptions};
 
 pub use system::SystemDriver;
 
@@ -79,6 +79,13 @@ pub trait Driver: Send + 'static {
     ///
     /// Fails if the operating system cannot provide randomness.
     fn fresh(&mut self) -> Result<Fresh, EntropyError>;
+
+    /// Sets the options of `listener`, and of the sockets that [`Driver::connect`] creates from now on.
+    ///
+    /// The default does nothing, which suits a driver without real sockets.
+    fn set_socket_options(&mut self, listener: &Self::Listener, options: SocketOptions) {
+        let _ = (listener, options);
+    }
 
     /// Registers a listener. Nothing is accepted until [`Driver::accept`] sets a quota.
     ///
@@ -234,6 +241,11 @@ pub trait Socket: GatherWrite + Send + Sync + 'static {
 
     /// Enables TCP keepalive, so that an idle connection fails within 30 seconds if the peer's host vanishes.
     fn keep_alive(&self);
+
+    /// Sets the options of a socket that is already connected. The default does nothing.
+    fn set_options(&self, options: SocketOptions) {
+        let _ = options;
+    }
 
     /// Returns how long the peer's host has been silent while an acknowledgement is outstanding. Returns
     /// `None` if none is outstanding or the system cannot tell. A host that advertises a zero window is not

@@ -13,7 +13,7 @@ use super::poll::PollDriver;
 use super::{Completion, Driver, Registration, Released, Socket, Token, Waker};
 use crate::config::DriverChoice as Choice;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
-use crate::{EntropyError, Link};
+use crate::{EntropyError, Link, SocketOptions};
 
 /// Evaluates `$call` on the selected driver.
 macro_rules! either {
@@ -116,6 +116,10 @@ impl Driver for SystemDriver {
         either!(self, driver => driver.fresh())
     }
 
+    fn set_socket_options(&mut self, listener: &TcpListener, options: SocketOptions) {
+        either!(self, driver => driver.set_socket_options(listener, options));
+    }
+
     fn listen(&mut self, token: Token, listener: &TcpListener) -> io::Result<Registration> {
         either!(self, driver => driver.listen(token, listener))
     }
@@ -196,6 +200,11 @@ impl Socket for Link {
     fn keep_alive(&self) {
         // This fails only on a dead socket, which the next receive or send reports.
         let _ = Link::keep_alive(self);
+    }
+
+    fn set_options(&self, options: SocketOptions) {
+        // A size that the system refuses has been logged for the listener, and the link works without it.
+        let _ = options.apply(self);
     }
 
     fn unacknowledged_for(&self) -> Option<Duration> {

@@ -8,6 +8,8 @@ use replink_frame::{Flags, ReplicaId, Status};
 use replink_handshake::{DialError, PeerReject, Rejection, settings_of};
 use thiserror::Error;
 
+use crate::debug::debug_as_display;
+
 /// The handshake frame that was being sent or received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(clippy::exhaustive_enums, reason = "a handshake has exactly these frames")]
@@ -77,7 +79,7 @@ pub enum StreamError {
 }
 
 /// Why a dial produced no link. Any connection has been closed.
-#[derive(Error, Debug)]
+#[derive(Error)]
 #[non_exhaustive]
 pub enum DialFailure {
     /// No connection could be established.
@@ -102,8 +104,10 @@ pub enum DialFailure {
     Entropy(#[from] EntropyError),
 }
 
+debug_as_display!(DialFailure);
+
 /// Why an accepted connection did not become a link. The connection has been closed.
-#[derive(Error, Debug)]
+#[derive(Error)]
 #[non_exhaustive]
 pub enum AcceptFailure {
     /// This end rejected the peer.
@@ -123,6 +127,8 @@ pub enum AcceptFailure {
     #[error(transparent)]
     Entropy(#[from] EntropyError),
 }
+
+debug_as_display!(AcceptFailure);
 
 /// The flags that this end declined before the peer disconnected. None of this is authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -147,11 +153,13 @@ impl fmt::Display for Declined {
 }
 
 /// The operating system provided no random bytes, which every handshake needs ([H-2](crate::protocol#h-2)).
-#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Error, Clone, Copy, PartialEq, Eq)]
 #[error("the operating system provided no randomness ({})", self.cause())]
 pub struct EntropyError {
     code: Option<i32>,
 }
+
+debug_as_display!(EntropyError);
 
 impl EntropyError {
     /// Creates the error from the operating system's error number, if there is one.

@@ -27,6 +27,7 @@ use super::shard::Shard;
 use super::{BindError, Node, NodeOptions, assemble};
 use crate::SendCause;
 use crate::config::{Config, DriverChoice, UnusableConfig};
+use crate::debug::debug_as_display;
 use crate::driver::{Driver, Socket, SystemDriver};
 use crate::hand_off::link_state::{self, Body, Failure};
 use crate::hand_off::{HandOffError, Predecessor, RefusedLink, Successor, Taken};
@@ -46,7 +47,7 @@ pub struct HandedOver {
 }
 
 /// The error returned by [`Handle::hand_over`].
-#[derive(Error, Debug)]
+#[derive(Error)]
 #[non_exhaustive]
 pub enum HandOverError {
     /// The transfer failed before any link was sent. The node keeps running.
@@ -71,8 +72,10 @@ pub enum HandOverError {
     },
 }
 
+debug_as_display!(HandOverError);
+
 /// The error returned by [`Node::take_over`].
-#[derive(Error, Debug)]
+#[derive(Error)]
 #[non_exhaustive]
 pub enum TakeOverError {
     /// The transfer failed. The links received so far were closed.
@@ -94,6 +97,8 @@ pub enum TakeOverError {
     #[error("can't take over: {0}")]
     Driver(io::Error),
 }
+
+debug_as_display!(TakeOverError);
 
 impl<S: Socket> Handle<S> {
     /// Asks control to export all links by `deadline`. Returns `None` if the node is already stopping.

@@ -82,6 +82,7 @@ use replink_handshake::Peer;
 use thiserror::Error;
 
 use crate::config::{Address, Config, DriverChoice, UnusableConfig};
+use crate::debug::debug_as_display;
 use crate::driver::poll::{PollDriver, Poller};
 use crate::driver::{Driver, SystemDriver};
 use crate::memory::FrameMemory;
@@ -212,7 +213,7 @@ pub struct Node {
 }
 
 /// The error returned when a [`Node`] cannot be created.
-#[derive(Error, Debug)]
+#[derive(Error)]
 #[non_exhaustive]
 pub enum BindError {
     /// The configuration is invalid or does not contain this replica.
@@ -230,6 +231,8 @@ pub enum BindError {
         source: io::Error,
     },
 }
+
+debug_as_display!(BindError);
 
 /// Returns a hint to append to a bind error.
 fn bind_hint(error: &io::Error) -> &'static str {

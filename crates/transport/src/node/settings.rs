@@ -11,6 +11,7 @@ use crate::Endpoint;
 #[cfg(all(target_os = "linux", feature = "hand-off"))]
 use crate::config::Address;
 use crate::config::{Config, UnusableConfig};
+use crate::debug::debug_as_display;
 use crate::mesh::{CommandPolicy, MeshSettings};
 
 /// A configuration with the values derived from it. A reload replaces it as a whole.
@@ -26,7 +27,7 @@ pub(super) struct Settings {
 }
 
 /// The error returned by [`Handle::reload`](super::Handle::reload). The old configuration stays in force.
-#[derive(Error, Clone, PartialEq, Eq, Debug)]
+#[derive(Error, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReloadError {
     /// The new configuration is invalid or does not contain this replica.
@@ -39,6 +40,8 @@ pub enum ReloadError {
     #[error("not reloaded: the node is stopping")]
     Stopping,
 }
+
+debug_as_display!(ReloadError);
 
 impl Settings {
     pub(super) fn new(
@@ -97,6 +100,9 @@ impl Settings {
             return Ok(Self::build(config, local.replica, self.release, local.incarnation, self.commands)?);
         }
         let names_other_replica = |config: &Config| config.replica_id.is_some_and(|id| id != local.replica);
+        // The kernel has no way to return a socket to automatic sizing, and new links inherit from the listener.
+        let mut sizes = old.link.socket_sizes().into_iter().zip(config.link.socket_sizes());
+        let unsets_size = sizes.any(|((_, old), (_, new))| old.is_some() && new.is_none());
         let fixed = [
             ("cluster.replica_id", names_other_replica(&config) && !names_other_replica(old)),
             ("cluster.name", old.cluster != config.cluster),
@@ -108,6 +114,7 @@ impl Settings {
             ("cluster.auth.version where there are lanes", old.lanes() != config.lanes()),
             ("cluster.link.busy_poll", old.link.busy_poll != config.link.busy_poll),
             ("cluster.link.driver", old.link.driver != config.link.driver),
+            ("a socket option of cluster.link that is being unset", unsets_size),
             (
                 "the address that this replica listens on",
                 !self.has_external_listener

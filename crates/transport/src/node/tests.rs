@@ -1,5 +1,8 @@
 //! Tests of nodes whose peers have host names, with a resolver that each test controls.
 
+#[cfg(target_os = "linux")]
+mod socket_options;
+
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;

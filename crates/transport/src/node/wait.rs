@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 
 use crate::SendCause;
+use crate::debug::debug_as_display;
 
 /// Identifies a waiter across repeated registrations.
 pub(super) type WaiterId = u64;
@@ -73,7 +74,7 @@ impl Waiters {
 }
 
 /// The error returned when waiting for a link, or for capacity on a link, fails.
-#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Error, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WaitError {
     /// The timeout passed.
@@ -92,6 +93,8 @@ pub enum WaitError {
     #[error("the node has stopped")]
     Stopped,
 }
+
+debug_as_display!(WaitError);
 
 /// A waker that unparks a thread.
 struct Unpark(Thread);

@@ -131,7 +131,7 @@ impl fmt::Display for SendError {
 
 impl fmt::Debug for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("SendError").field(&self.0.cause).finish()
+        fmt::Display::fmt(self, f)
     }
 }
 

@@ -45,6 +45,7 @@ impl SecurityStatus {
         if config.can_seal() && link.forward_secrecy == Policy::Off {
             warnings.push(SecurityWarning::SealedNotForwardSecret);
         }
+        warnings.extend(config.load_warnings.iter().cloned().map(SecurityWarning::Ignored));
         warnings.extend(other_remarks);
         for (key, name) in [("cluster.name", config.name.as_str()), ("cluster.auth.app", auth.app.as_str())] {
             warnings.extend(TextFlaw::of_name(name).map(|flaw| SecurityWarning::FlawedName { key, flaw }));

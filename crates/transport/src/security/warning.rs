@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use replink_frame::{KeyId, ReplicaId};
 
-use crate::config::{Address, Deprecation, SecretRemark, TextFlaw};
+use crate::config::{Address, Deprecation, LoadWarning, SecretRemark, TextFlaw};
 
 /// A setting or state that is allowed but deserves review. Its `Display` text states the problem and the
 /// remedy.
@@ -99,6 +99,8 @@ pub enum SecurityWarning {
         /// The probable difference.
         flaw: TextFlaw,
     },
+    /// A key or an environment variable was ignored, although it seems to be meant for replink.
+    Ignored(LoadWarning),
 }
 
 impl fmt::Display for SecurityWarning {
@@ -178,6 +180,7 @@ impl fmt::Display for SecurityWarning {
                  the same on all replicas"
             ),
             Self::Deprecated(deprecation) => deprecation.fmt(f),
+            Self::Ignored(warning) => warning.fmt(f),
             Self::Secret(remark) => remark.fmt(f),
             Self::UnusedPairSecrets { replica } => write!(
                 f,

@@ -38,9 +38,10 @@ fn errors_of(builder: ConfigBuilder) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
 
-/// Returns the `Debug` output of `config` without its path, for comparing configurations.
+/// Returns the `Debug` output of `config` without its path and origins, for comparing configurations.
 fn shown(mut config: Config) -> String {
     config.path = None;
+    config.origins.clear();
     format!("{config:#?}")
 }
 
@@ -356,4 +357,69 @@ fn debug_output_and_errors_contain_no_secret() {
     assert!(!format!("{config:?}").contains("correct-horse"));
     let misplaced = errors_of(nodes().shared_secret_file(format!("{SECRET}\n")));
     assert!(!misplaced.concat().contains(SECRET), "{misplaced:?}");
+}
+
+#[test]
+fn a_placeholder_given_in_code_causes_a_warning() {
+    let secret_of = |bytes: &[u8]| Secret::new(bytes.to_vec()).unwrap();
+    let config = nodes()
+        .shared_secret(secret_of(b"${REPLINK_CLUSTER_AUTH_SHARED_SECRET}"))
+        .accept_secret(secret_of(&[7; 32]))
+        .accept_secret(secret_of(b"/etc/replink/keys/previous-cluster.key"));
+    let warnings = crate::support::warnings(&config.build().unwrap());
+    let [offered, accepted] = &warnings[..] else { panic!("{warnings:?}") };
+    assert!(
+        offered.starts_with("INSECURE: the secret of cluster.auth.shared_secret looks like an unexpanded")
+    );
+    assert!(
+        accepted.starts_with("INSECURE: the secret of cluster.auth.accept_secrets[1] looks like a file path")
+    );
+}
+
+#[test]
+fn the_key_files_that_were_read_are_listed() {
+    let sources = Fake::default().file("/etc/orders/new", SECRET.as_bytes()).file("/old", &[0xFF; 32]);
+    let auth = "shared_secret_file = 'new'\naccept_secret_files = ['/old']";
+    let files = sources.parse(&text("", auth, "", "")).unwrap().auth.key_files;
+    assert_eq!(files, ["/etc/orders/new", "/old"].map(std::path::PathBuf::from));
+}
+
+/// `main` prints a returned error with `Debug`.
+#[test]
+fn errors_returned_from_main_print_their_message() {
+    let config = || nodes().shared_secret(secret()).build().unwrap();
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let errors: [(Box<dyn std::error::Error>, &str); 5] = [
+        (Config::load("/no/cluster.toml").unwrap_err().into(), "/no/cluster.toml: can't be read"),
+        (nodes().shared_secret(secret()).lanes(0).build().unwrap_err().into(), "cluster.link.lanes: is 0"),
+        (
+            Node::with_listener(config(), NodeOptions::new(ReplicaId(9)), listener).unwrap_err().into(),
+            "replica 9 is not",
+        ),
+        (Secret::new(vec![1]).unwrap_err().into(), "a secret needs at least 32 bytes"),
+        ("7400".parse::<Address>().unwrap_err().into(), "not a host and a port"),
+    ];
+    for (error, start) in errors {
+        assert!(format!("{error:?}").starts_with(start), "{error:?}");
+    }
+}
+
+#[test]
+fn socket_sizes_are_unset_by_default_and_limited() {
+    let parse = |link: &str| Fake::default().variable(SECRET.as_bytes()).parse(&text("", "", link, ""));
+    assert_eq!(parse("").unwrap().link.socket_options(), replink_transport::SocketOptions::default());
+    let config =
+        parse("tcp_notsent_lowat = '512KiB'\nsend_buffer_size = 4096\nreceive_buffer_size = '1GiB'").unwrap();
+    let built = nodes().tcp_notsent_lowat(512 << 10).send_buffer_size(4096).receive_buffer_size(1 << 30);
+    assert_eq!(built.shared_secret(secret()).build().unwrap().link, config.link);
+    assert_eq!(config.changed(&parse("").unwrap()).len(), 3);
+    for key in ["tcp_notsent_lowat", "send_buffer_size", "receive_buffer_size"] {
+        for size in ["0", "'2GiB'", "'5GiB'", "-1"] {
+            let errors = parse(&format!("{key} = {size}")).unwrap_err().to_string();
+            assert!(
+                errors.contains(&format!(":7: cluster.link.{key}: ")) && errors.contains("1KiB"),
+                "{errors}"
+            );
+        }
+    }
 }

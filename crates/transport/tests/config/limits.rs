@@ -46,7 +46,7 @@ fn every_kind_of_nesting_counts_toward_one_limit() {
     // Siblings do not add up.
     let deepest = format!("{0}=1\nb.{1}=1\nc=[{2}]", dotted(32), dotted(31), "[[1]],".repeat(100));
     let errors = parse_on_a_small_stack(deepest).unwrap_err().to_string();
-    assert!(errors.contains("a: is not a known key"), "{errors}");
+    assert!(errors.contains("cluster: is missing"), "{errors}");
 }
 
 fn numbered_lines(count: usize, line: impl Fn(usize) -> String) -> String {
@@ -76,7 +76,7 @@ fn the_number_of_errors_is_limited() {
     for errors in [
         sources().parse(&"=\n".repeat(5000)),
         sources().parse(&"a=1\n".repeat(5000)),
-        sources().parse(&numbered_lines(5000, |n| format!("k{n}=1"))),
+        sources().parse(&text(&numbered_lines(5000, |n| format!("k{n}=1")), "", "", "")),
         sources().parse(&text("", &format!("allow=[{}]", "1,".repeat(5000)), "", "")),
         Fake::default().file("/k", pairs.as_bytes()).parse(&text("", "pairwise='/k'", "", "")),
     ] {

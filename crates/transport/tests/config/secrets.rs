@@ -147,7 +147,9 @@ fn no_error_shows_a_misplaced_secret() {
         refused(&text(&format!("{secret} = 1\n{secret} = 1"), "", "", ""), secret);
         refused(&text("", "", "", &format!("role = \"{secret}\"")), secret);
         refused(&text("", "", "", &format!("{secret} = \"{secret}\"")), secret);
-        refused(&format!("[{secret}]\n{}", text("", "", "", "")), secret);
+        refused(&format!("[cluster.{secret}]\n{}", text("", "", "", "")), secret);
+        let outside = format!("sealed = \"{secret}\"\n[{secret}]\n{}", text("", "", "", ""));
+        assert_no_leak_in_result(&fake.parse(&outside), secret, &outside);
         refused(&format!("[cluster]\nname = \"orders\"\nnodes = [\"{secret}\"]"), secret);
         refused(&format!("[cluster]\nname = \"orders\"\nnodes = \"{secret}\""), secret);
         refused(&format!("cluster = \"{secret}\""), secret);

@@ -277,18 +277,15 @@ fn an_error_exposes_its_parts_as_fields() -> TestResult {
 
 #[test]
 fn unknown_keys_are_refused_with_a_hint() {
-    let expected = "1: auth: is not a known key; belongs in [cluster]";
-    let text = format!("[auth]\n{}", text("", "", "", ""));
-    assert_errors(&with_secret(), &text, &[expected]);
     assert_cluster("listn = \"\"", "listn: is not a known key; did you mean listen?");
     assert_cluster("\"replica id\" = 1", "\"replica id\": is not a known key; did you mean replica_id?");
     assert_cluster("sealed = \"required\"", "sealed: is not a known key; belongs in [cluster.link]");
     assert_auth("min_verison = 2", "min_verison: is not a known key; did you mean min_version?");
     assert_link("app = \"a\"", "app: is not a known key; belongs in [cluster.auth]");
-    let node = self::text("", "", "", "adress = \"\"");
+    let node = text("", "", "", "adress = \"\"");
     let expected = "11: cluster.nodes[0].adress: is not a known key; did you mean address?";
     assert_errors(&with_secret(), &node, &[expected]);
-    let node = self::text("", "", "", "\"a\\nb\" = 1");
+    let node = text("", "", "", "\"a\\nb\" = 1");
     let expected =
         "11: cluster.nodes[0].\"a\\nb\": is not a known key; [[cluster.nodes]] takes id, address, role";
     assert_errors(&with_secret(), &node, &[expected]);

@@ -22,6 +22,9 @@ pub(crate) struct Fake {
     pub(crate) credentials: Option<&'static str>,
     /// The world-writable directories to report for every file.
     pub(crate) open_directories: Vec<PathBuf>,
+    /// Other environment variables. While this is `None`, looking one up fails the test.
+    pub(crate) overrides: Option<HashMap<String, Vec<u8>>>,
+    pub(crate) host_name: Option<&'static str>,
     pub(crate) files: HashMap<PathBuf, FakeFile>,
 }
 
@@ -49,6 +52,9 @@ impl Fake {
 
 impl Sources for Fake {
     fn environment(&self, name: &str) -> Option<Zeroizing<Vec<u8>>> {
+        if let Some(overrides) = self.overrides.as_ref().filter(|_| name != SECRET_VARIABLE) {
+            return overrides.get(name).cloned().map(Zeroizing::new);
+        }
         let credentials = self.credentials.map(|directory| directory.as_bytes().to_vec());
         let value = if name == SECRET_VARIABLE { self.variable.clone() } else { credentials };
         assert!([SECRET_VARIABLE, "CREDENTIALS_DIRECTORY"].contains(&name), "unexpected variable {name}");
@@ -66,6 +72,14 @@ impl Sources for Fake {
 
     fn open_directories(&self, _: &Path) -> Vec<PathBuf> {
         self.open_directories.clone()
+    }
+
+    fn variable_names(&self) -> Vec<String> {
+        self.overrides.iter().flat_map(HashMap::keys).cloned().collect()
+    }
+
+    fn host_name(&self) -> Option<String> {
+        self.host_name.map(ToOwned::to_owned)
     }
 }
 

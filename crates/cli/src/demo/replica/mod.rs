@@ -8,6 +8,8 @@ mod replication;
 
 use std::process::ExitCode;
 
+use replink_transport::Config;
+
 use crate::arguments::DemoReplicaOptions;
 use crate::configuration;
 use crate::exit::{fail, fail_with};
@@ -15,7 +17,8 @@ use crate::signals::Signals;
 use parent::{failed, report};
 
 pub(crate) fn run(options: &DemoReplicaOptions) -> ExitCode {
-    let config = match configuration::load(&options.config) {
+    // No overrides: the environment may be set up for a real cluster.
+    let config = match Config::load(&options.config) {
         Ok(config) => config,
         Err(errors) => return fail_with(configuration::describe(&errors)),
     };

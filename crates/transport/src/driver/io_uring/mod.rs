@@ -28,7 +28,7 @@ use super::{Completion, Departures, Driver, Registration, Released, Table, Token
 use crate::entropy::RandomNumbers;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
 use crate::sys::ring::{self, Faults, Features, OperationId, Ring, Wait, Work};
-use crate::{EntropyError, Link, connecting, fresh};
+use crate::{EntropyError, Link, SocketOptions, connecting, fresh};
 use socket::{Connection, DataSource, Failures, Listening};
 use wakeup::{OuterLoop, Waker};
 
@@ -45,6 +45,8 @@ pub struct IoUringDriver {
     ring: Ring,
     departures: Arc<Departures>,
     registered: Table<Registered>,
+    /// The options of dialed sockets.
+    socket_options: SocketOptions,
     /// The tokens of the listeners. There is usually one.
     listeners: Vec<Token>,
     completed: CompletionQueues<Link>,
@@ -127,6 +129,7 @@ impl IoUringDriver {
             ring,
             departures: Arc::default(),
             registered: Table::default(),
+            socket_options: SocketOptions::default(),
             listeners: Vec::new(),
             completed: CompletionQueues::default(),
             accepts_next: false,
@@ -469,6 +472,11 @@ impl Driver for IoUringDriver {
         fresh()
     }
 
+    fn set_socket_options(&mut self, listener: &TcpListener, options: SocketOptions) {
+        options.apply_to_listener(listener);
+        self.socket_options = options;
+    }
+
     fn listen(&mut self, token: Token, listener: &TcpListener) -> io::Result<Registration> {
         self.unregister_departed();
         system_calls::prepare_listener(listener)?;
@@ -492,7 +500,7 @@ impl Driver for IoUringDriver {
         source: Option<IpAddr>,
     ) -> io::Result<Registration> {
         self.unregister_departed();
-        let link = Link::unconnected(address, source)?;
+        let link = Link::unconnected(address, source, self.socket_options)?;
         system_calls::set_oob_inline(link.stream())?;
         let id = start_connecting(&mut self.ring, token, &link);
         let connecting = Connecting { link, id, failures: Failures::default() };

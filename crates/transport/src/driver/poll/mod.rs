@@ -22,7 +22,7 @@ use super::{Completion, Departures, Driver, Registration, Released, Table, Token
 use crate::driver;
 use crate::entropy::RandomNumbers;
 use crate::memory::{Block, ReceiveMemory, SendBatch, SpareBlocks};
-use crate::{EntropyError, Link, fresh};
+use crate::{EntropyError, Link, SocketOptions, fresh};
 use socket::{Connection, Listening, Ready, Receive, Registered};
 
 pub use poller::{Poller, Readiness, SystemPoller, Watched};
@@ -39,6 +39,8 @@ pub struct PollDriver<P = SystemPoller> {
     waker: Waker,
     departures: Arc<Departures>,
     registered: Table<Registered>,
+    /// The options of dialed sockets.
+    socket_options: SocketOptions,
     ready: Ready,
     completed: CompletionQueues<Link>,
     blocks: SpareBlocks,
@@ -86,6 +88,7 @@ impl<P: Poller> PollDriver<P> {
             waker,
             departures: Arc::default(),
             registered: Table::default(),
+            socket_options: SocketOptions::default(),
             ready: Ready::default(),
             completed: CompletionQueues::default(),
             blocks: SpareBlocks::default(),
@@ -387,6 +390,11 @@ impl<P: Poller> Driver for PollDriver<P> {
         fresh()
     }
 
+    fn set_socket_options(&mut self, listener: &TcpListener, options: SocketOptions) {
+        options.apply_to_listener(listener);
+        self.socket_options = options;
+    }
+
     fn listen(&mut self, token: Token, listener: &TcpListener) -> io::Result<Registration> {
         listener.set_nonblocking(true)?;
         system_calls::prepare_listener(listener)?;
@@ -407,7 +415,7 @@ impl<P: Poller> Driver for PollDriver<P> {
         address: SocketAddr,
         source: Option<IpAddr>,
     ) -> io::Result<Registration> {
-        let link = Link::begin_connect(address, source)?;
+        let link = Link::begin_connect(address, source, self.socket_options)?;
         self.insert(token, Registered::Connecting(link))
     }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use crate::SocketOptions;
 use crate::driver::{Driver, Registration, Token};
 
 /// The listener's driver token. Connections use the tokens above it.
@@ -32,13 +33,22 @@ pub(super) struct Listener<D: Driver> {
 }
 
 impl<D: Driver> Listener<D> {
-    pub(super) fn new(socket: D::Listener, driver: &mut D) -> io::Result<Self> {
+    pub(super) fn new(socket: D::Listener, options: SocketOptions, driver: &mut D) -> io::Result<Self> {
+        driver.set_socket_options(&socket, options);
         let registration = driver.listen(TOKEN, &socket)?;
         Ok(Self {
             socket: Some((registration, socket)),
             backoff: AcceptBackoff::default(),
             paused_until: None,
         })
+    }
+
+    /// Changes the options of future connections in both directions. A closed listener means that the node is
+    /// stopping, and makes none.
+    pub(super) fn set_socket_options(&self, options: SocketOptions, driver: &mut D) {
+        if let Some((_, socket)) = &self.socket {
+            driver.set_socket_options(socket, options);
+        }
     }
 
     /// Lets the driver accept the next batch of connections, unless the listener is paused or closed.

@@ -151,7 +151,7 @@ impl<D: Driver> Control<D> {
             placement,
             state: RunState::Running,
             inherited: Some(inherited),
-            listener: Listener::new(listener, driver)?,
+            listener: Listener::new(listener, settings.endpoint.socket_options(), driver)?,
             mesh: ScheduledMesh::new(Mesh::new(shared.replica, settings.mesh.clone(), driver.now())),
             handshakes: Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips()),
             links: LinkTable::new(),
@@ -512,6 +512,8 @@ impl<D: Driver> Control<D> {
     /// Makes a link available to senders, and gives it to its shard.
     fn link_up(&mut self, id: LinkId, open: OpenLink<D::Socket>, now: Instant) {
         let (peer, address) = (*open.peer(), open.socket.peer_address());
+        // The connection may be older than the options: it was inherited, or began before a reload.
+        open.socket.set_options(self.settings.endpoint.socket_options());
         if self.settings.mesh.lacks(&peer) != Flags::NONE {
             self.shared.counters.weaker.count(peer.replica);
         }
@@ -747,6 +749,11 @@ impl<D: Driver> Control<D> {
         // New terms make the gate forget which addresses have authenticated, so apply them only on a change.
         if terms != Terms::from(&previous.config.auth) || settings.mesh.keys != previous.mesh.keys {
             self.handshakes.set_terms(terms);
+        }
+        let options = settings.endpoint.socket_options();
+        if options != previous.endpoint.socket_options() {
+            self.listener.set_socket_options(options, driver);
+            self.links.up().for_each(|link| link.socket().set_options(options));
         }
         if self.addresses.configure(&settings.config, self.own_address.is_some()) {
             self.apply_address_change(driver);

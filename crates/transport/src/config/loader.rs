@@ -1,0 +1,262 @@
+//! [`ConfigLoader`], which turns a file or deserialized settings into a [`Config`].
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+
+use toml::de::DeTable;
+
+#[cfg(feature = "serde")]
+use super::ClusterSettings;
+use super::builder::{self, ConfigDraft};
+use super::document::{Document, mask};
+use super::nodes::{self, NodeDraft};
+use super::overrides::Overrides;
+use super::reader::{Collector, Table, integer_hint};
+use super::secrets::ConfigFile;
+use super::sources::{self, Access};
+use super::{
+    CONFIG_FILE_BYTES_MAX, Config, ConfigErrors, NodeConfig, Origin, Outline, SECRET_VARIABLE, SecretSource,
+    Sources, SystemSources, address, auth, host_name, keys, link, top_level, units,
+};
+
+/// Loads a [`Config`] with options. Without any, it does what [`Config::load`] does.
+///
+/// ```no_run
+/// use replink_transport::Config;
+///
+/// let config = Config::loader()
+///     .own_keys(["cluster.election_timeout", "cluster.nodes.http_port"])
+///     .environment_overrides()
+///     .load("server.toml")?;
+/// # Ok::<(), replink_transport::ConfigErrors>(())
+/// ```
+///
+/// Use the same options for every reload.
+#[derive(Clone)]
+#[must_use = "call `load` to get the configuration"]
+pub struct ConfigLoader<'a> {
+    sources: &'a dyn Sources,
+    default_nodes: &'a [NodeConfig],
+    own_keys: Vec<String>,
+    has_overrides: bool,
+}
+
+impl<'a> ConfigLoader<'a> {
+    pub(super) fn new() -> Self {
+        Self { sources: &SystemSources, default_nodes: &[], own_keys: Vec::new(), has_overrides: false }
+    }
+
+    /// Reads secret files, the environment and the host name through `sources`.
+    pub fn sources(self, sources: &'a dyn Sources) -> Self {
+        Self { sources, ..self }
+    }
+
+    /// Uses `nodes` as the roster if there is no `cluster.nodes`. This is for embedders that keep the
+    /// membership in their own log.
+    pub fn default_nodes(self, nodes: &'a [NodeConfig]) -> Self {
+        Self { default_nodes: nodes, ..self }
+    }
+
+    /// Declares keys that belong to the embedder, so that they cause no error and no warning.
+    ///
+    /// Give each key its full name, such as `cluster.election_timeout`. `cluster.nodes.http_port` covers every
+    /// node, and the name of a table covers its contents. A key outside `[cluster]` needs a declaration only
+    /// if it resembles one of replink's. Declaring a key that replink reads does not stop it from being read.
+    pub fn own_keys(mut self, keys: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.own_keys.extend(keys.into_iter().map(Into::into));
+        self
+    }
+
+    /// Lets environment variables override the scalar keys and `cluster.auth.allow`. The variable for
+    /// `cluster.link.lanes` is `REPLINK_CLUSTER_LINK_LANES`.
+    ///
+    /// A variable that weakens a security setting is an error. An unknown `REPLINK_CLUSTER_*` variable causes
+    /// a [warning](Config::load_warnings).
+    pub fn environment_overrides(self) -> Self {
+        Self { has_overrides: true, ..self }
+    }
+
+    /// Loads the file at `path` and the secret files that it names.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors found; see [`ConfigErrors`].
+    pub fn load(&self, path: impl AsRef<Path>) -> Result<Config, ConfigErrors> {
+        let path = path.as_ref();
+        let (bytes, access) = sources::read_config_file(path)?;
+        self.parse_config(sources::as_text(path, &bytes)?, path, Some(access))
+    }
+
+    /// Parses `text` as the content of the file at `path`. Unlike [`Self::load`], this does not check the
+    /// permissions of `path` itself.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors found; see [`ConfigErrors`].
+    pub fn parse(&self, text: &str, path: &Path) -> Result<Config, ConfigErrors> {
+        self.parse_config(text, path, None)
+    }
+
+    /// Loads the name, app and roster from the file at `path`, without reading secret files.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors found; see [`ConfigErrors`].
+    pub fn outline(&self, path: impl AsRef<Path>) -> Result<Outline, ConfigErrors> {
+        let path = path.as_ref();
+        let (bytes, _) = sources::read_config_file(path)?;
+        self.parse_with(sources::as_text(path, &bytes)?, path, |root| self.read_outline(root))
+    }
+
+    /// Validates deserialized `settings` and loads their secrets. Relative paths start at `directory`.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors found; see [`ConfigErrors`]. They name the key, but no file or line.
+    #[cfg(feature = "serde")]
+    pub fn build(
+        &self,
+        settings: &ClusterSettings,
+        directory: impl AsRef<Path>,
+    ) -> Result<Config, ConfigErrors> {
+        let overrides = self.overrides();
+        let collector = Collector::without_file().with_options(&self.own_keys, &overrides);
+        let config = Self::read_root(&collector, &settings.document(), |root| {
+            self.read_config(root, None, directory.as_ref())
+        });
+        collector.finish(config)
+    }
+
+    fn overrides(&self) -> Overrides {
+        if self.has_overrides { Overrides::read(self.sources) } else { Overrides::default() }
+    }
+
+    fn parse_config(&self, text: &str, path: &Path, access: Option<Access>) -> Result<Config, ConfigErrors> {
+        let (file, directory) = (ConfigFile { path, access }, path.parent().unwrap_or(Path::new("")));
+        self.parse_with(text, path, |root| self.read_config(root, Some(&file), directory))
+    }
+
+    /// Parses `text` and passes its root table to `read`. Returns the result only if no error was reported.
+    fn parse_with<T>(
+        &self,
+        text: &str,
+        path: &Path,
+        read: impl FnOnce(&Table<'_>) -> Option<T>,
+    ) -> Result<T, ConfigErrors> {
+        if text.len() > CONFIG_FILE_BYTES_MAX {
+            return Err(sources::config_file_too_long(path));
+        }
+        let overrides = self.overrides();
+        let collector = Collector::new(path, text).with_options(&self.own_keys, &overrides);
+        let masked = mask(text, &collector);
+        let document = masked.as_ref().and_then(|masked| Document::of(masked, &collector));
+        let read = document.and_then(|document| Self::read_root(&collector, document.root(), read));
+        collector.finish(read)
+    }
+
+    /// Checks everything around `[cluster]`, and then passes the root table to `read`.
+    fn read_root<T>(
+        collector: &Collector<'_>,
+        root: &DeTable<'_>,
+        read: impl FnOnce(&Table<'_>) -> Option<T>,
+    ) -> Option<T> {
+        top_level::check(root, collector);
+        collector.overrides().check(collector);
+        read(&Table::root(collector, root))
+    }
+
+    /// Reads the whole configuration. `file` is `None` for deserialized settings.
+    fn read_config(
+        &self,
+        root: &Table<'_>,
+        file: Option<&ConfigFile<'_>>,
+        directory: &Path,
+    ) -> Option<Config> {
+        let cluster = read_cluster(root)?;
+        let draft = ConfigDraft {
+            name: read_name(&cluster),
+            replica_id: cluster
+                .entry("replica_id")
+                .and_then(|entry| host_name::read_id(&entry, self.sources)),
+            listen: cluster.entry("listen").and_then(|entry| address::read(&entry)),
+            source: cluster
+                .entry("source")
+                .and_then(|entry| entry.parse_string(builder::SOURCE_HINT, builder::source)),
+            release: cluster.entry("release").and_then(|entry| entry.integer(&integer_hint(0, u32::MAX))),
+            releases: cluster
+                .entry("releases")
+                .and_then(|entry| entry.parse_string(units::RELEASES_HINT, units::releases)),
+            auth: auth::read(&cluster.table("auth", &keys::AUTH), file, self.sources),
+            link: link::read(&cluster.table("link", &keys::LINK)),
+            nodes: self.read_nodes(&cluster),
+        };
+        let config = draft.resolve(directory, self.sources, &root.reporter())?;
+        Some(Config {
+            path: file.map(|file| file.path.to_owned()),
+            origins: origins(root, &config),
+            load_warnings: root.collector().take_warnings(),
+            ..config
+        })
+    }
+
+    fn read_outline(&self, root: &Table<'_>) -> Option<Outline> {
+        let cluster = read_cluster(root)?;
+        let (name, drafts) = (read_name(&cluster), self.read_nodes(&cluster));
+        let app = auth::read_app(&cluster.table("auth", &keys::AUTH)).unwrap_or_default();
+        let reporter = root.reporter();
+        builder::check_name(name.as_deref(), &reporter);
+        nodes::check(&drafts, None, &reporter);
+        let nodes = drafts.iter().filter_map(NodeDraft::resolve).collect();
+        Some(Outline { name: name?, app, nodes })
+    }
+
+    fn read_nodes(&self, cluster: &Table<'_>) -> Vec<NodeDraft> {
+        if self.default_nodes.is_empty() || cluster.entry("nodes").is_some() {
+            nodes::read(cluster)
+        } else {
+            self.default_nodes.iter().map(NodeDraft::from).collect()
+        }
+    }
+}
+
+impl fmt::Debug for ConfigLoader<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConfigLoader")
+            .field("default_nodes", &self.default_nodes)
+            .field("own_keys", &self.own_keys)
+            .field("has_overrides", &self.has_overrides)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns the `[cluster]` table, or reports that it is missing.
+fn read_cluster<'a>(root: &Table<'a>) -> Option<Table<'a>> {
+    let Some(cluster) = root.entry("cluster") else {
+        root.report_missing("cluster", "start with [cluster] and its name");
+        return None;
+    };
+    cluster.table(&keys::CLUSTER)
+}
+
+fn read_name(cluster: &Table<'_>) -> Option<String> {
+    let Some(entry) = cluster.entry("name") else {
+        cluster.report_missing("name", builder::NAME_HINT);
+        return None;
+    };
+    entry.string(builder::NAME_HINT).map(ToOwned::to_owned)
+}
+
+/// Returns the origin of each setting that is set.
+fn origins(root: &Table<'_>, config: &Config) -> BTreeMap<String, Origin> {
+    let origin = |key: &str| match root.collector().overrides().get(key) {
+        Some(variable) => Some(Origin::Variable(variable.name.clone())),
+        None => Some(root.find(key)?.line().map_or(Origin::Settings, Origin::Line)),
+    };
+    let mut origins: BTreeMap<_, _> =
+        keys::settings().filter_map(|key| origin(&key).map(|origin| (key, origin))).collect();
+    if config.auth.secret_source == Some(SecretSource::Environment) {
+        origins.insert("cluster.auth.shared_secret".to_owned(), Origin::Variable(SECRET_VARIABLE.to_owned()));
+    }
+    origins
+}

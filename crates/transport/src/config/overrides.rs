@@ -1,0 +1,127 @@
+//! The `REPLINK_CLUSTER_*` environment variables, which override keys.
+//!
+//! Each variable becomes a TOML string. The reader accepts quoted numbers and booleans, so the value is then
+//! parsed and validated exactly like one in a file.
+
+use std::borrow::Cow;
+
+use toml::Spanned;
+use toml::de::{DeArray, DeValue};
+
+use super::keys::{self, distance};
+use super::reader::Collector;
+use super::text::escaped;
+use super::{LoadWarning, SECRET_VARIABLE, Sources};
+
+const PREFIX: &str = "REPLINK_CLUSTER_";
+
+/// The only list that a variable can override.
+pub(super) const ALLOW: &str = "cluster.auth.allow";
+
+/// The settings that no variable overrides. `secrets` reads [`SECRET_VARIABLE`], with or without overrides.
+const EXCLUDED: [&str; 4] = [
+    "cluster.nodes",
+    "cluster.auth.shared_secret",
+    "cluster.auth.accept_secrets",
+    "cluster.auth.accept_secret_files",
+];
+
+/// A variable that overrides a key.
+pub(super) struct Variable {
+    pub(super) name: String,
+    /// The full key, such as `cluster.link.lanes`.
+    key: String,
+    pub(super) value: Spanned<DeValue<'static>>,
+}
+
+impl Variable {
+    /// Returns the name under which errors about this variable are reported.
+    pub(super) fn label(&self) -> String {
+        label(&self.name)
+    }
+}
+
+/// The variables with replink's prefix that are set.
+#[derive(Default)]
+pub(super) struct Overrides {
+    variables: Vec<Variable>,
+    /// The names of known variables whose values are not UTF-8.
+    not_text: Vec<String>,
+    /// The names of variables that override no key.
+    unknown: Vec<String>,
+}
+
+impl Overrides {
+    pub(super) const NONE: &'static Self =
+        &Self { variables: Vec::new(), not_text: Vec::new(), unknown: Vec::new() };
+
+    pub(super) fn read(sources: &dyn Sources) -> Self {
+        let mut overrides = Self::default();
+        for (name, key) in known() {
+            let Some(bytes) = sources.environment(&name) else { continue };
+            let Ok(text) = std::str::from_utf8(&bytes) else {
+                overrides.not_text.push(name);
+                continue;
+            };
+            let value = if key == ALLOW { comma_list(text) } else { string(text) };
+            overrides.variables.push(Variable { name, key, value });
+        }
+        overrides.unknown = sources.variable_names();
+        overrides.unknown.retain(|name| {
+            name.starts_with(PREFIX) && name != SECRET_VARIABLE && !known().any(|(known, _)| known == *name)
+        });
+        overrides.unknown.sort_unstable();
+        overrides
+    }
+
+    /// Returns the variable that overrides the full `key`.
+    pub(super) fn get(&self, key: &str) -> Option<&Variable> {
+        self.variables.iter().find(|variable| variable.key == key)
+    }
+
+    /// Reports the variables that cannot be used.
+    pub(super) fn check(&self, collector: &Collector<'_>) {
+        for name in &self.not_text {
+            let hint = "correct it or unset it".to_owned();
+            collector.report(None, label(name), "is not UTF-8 text".to_owned(), hint);
+        }
+        for name in &self.unknown {
+            collector.warn(LoadWarning::UnknownVariable { name: escaped(name), closest: closest(name) });
+        }
+    }
+}
+
+/// Returns the name and the full key of every variable that overrides a key.
+fn known() -> impl Iterator<Item = (String, String)> {
+    let keys = keys::settings().filter(|key| !EXCLUDED.contains(&key.as_str()));
+    keys.map(|key| (format!("REPLINK_{}", key.replace('.', "_").to_ascii_uppercase()), key))
+}
+
+/// Returns the known variable that `name` misspells, or names without its table.
+fn closest(name: &str) -> Option<String> {
+    let name = Some(name).filter(|name| name.len() <= keys::TYPO_LEN_MAX)?.to_ascii_uppercase();
+    let guesses = known().map(|(known, _)| known).chain([SECRET_VARIABLE.to_owned()]).map(|known| {
+        let without_table = known.replacen("_AUTH_", "_", 1).replacen("_LINK_", "_", 1);
+        (if without_table == name { 0 } else { distance(&known, &name) }, known)
+    });
+    guesses.min().filter(|&(distance, _)| distance <= 2).map(|(_, known)| known)
+}
+
+fn label(name: &str) -> String {
+    format!("environment variable {name}")
+}
+
+/// Wraps a value that has no position in a file.
+pub(super) fn unplaced<T>(value: T) -> Spanned<T> {
+    Spanned::new(0..0, value)
+}
+
+fn string(text: &str) -> Spanned<DeValue<'static>> {
+    unplaced(DeValue::String(Cow::Owned(text.to_owned())))
+}
+
+/// Splits `text` at commas into an array of strings.
+pub(super) fn comma_list(text: &str) -> Spanned<DeValue<'static>> {
+    let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+    unplaced(DeValue::Array(items.map(string).collect::<DeArray<'_>>()))
+}

@@ -1,0 +1,287 @@
+//! [`ClusterSettings`]: the `[cluster]` table as a field of the embedder's own serde struct.
+//!
+//! The settings are kept as an untyped tree and read by the same code as a file. A typed struct would need a
+//! second set of parsers, and serde's errors would quote values that may be secrets.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::ser::{Serialize, Serializer};
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+use zeroize::Zeroizing;
+
+use super::keys::{self, Section};
+use super::overrides::{ALLOW, comma_list, unplaced};
+use super::reader::key_text;
+use super::{Config, ConfigErrors};
+
+/// The `[cluster]` table, deserialized but not validated yet.
+///
+/// Make it a field of the server's configuration, and fill that with figment, config-rs or any
+/// self-describing format. [`build`](Self::build) then applies the defaults and the validation of a file.
+///
+/// ```
+/// use replink_transport::config::{ClusterSettings, Config, ConfigErrors};
+///
+/// #[derive(serde::Deserialize)]
+/// struct ServerConfig {
+///     http_port: u16,
+///     cluster: ClusterSettings,
+/// }
+///
+/// fn cluster_config(server: &ServerConfig) -> Result<Config, ConfigErrors> {
+///     server.cluster.build()
+/// }
+/// ```
+///
+/// Numbers and booleans may be strings, as they are in environment variables, and `allow` may be one string
+/// with commas. A null counts as absent.
+///
+/// # Secrets
+///
+/// `Serialize` and `Debug` omit `shared_secret` and `accept_secrets`. They also hide the values of unknown
+/// keys, which could be secrets under a misspelled name. This type wipes its strings on drop, but the
+/// deserializer's copies are out of its reach, so prefer `shared_secret_file`.
+#[derive(Clone, Default)]
+pub struct ClusterSettings(Entries);
+
+impl ClusterSettings {
+    /// Validates the settings and loads their secrets. Relative paths start at the current directory. For
+    /// other options, use [`ConfigLoader::build`](super::ConfigLoader::build).
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors found; see [`ConfigErrors`].
+    pub fn build(&self) -> Result<Config, ConfigErrors> {
+        Config::loader().build(self, "")
+    }
+
+    /// Returns the tree of a file that has these settings as its `[cluster]` table.
+    pub(super) fn document(&self) -> DeTable<'_> {
+        let mut root = DeTable::new();
+        root.insert(unplaced(Cow::Borrowed("cluster")), to_toml_table(&self.0, "cluster"));
+        root
+    }
+}
+
+impl<'de> Deserialize<'de> for ClusterSettings {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match Value::deserialize(deserializer)? {
+            Value::Table(entries) => Ok(Self(entries)),
+            Value::Null => Ok(Self::default()),
+            _ => Err(de::Error::custom("the cluster settings must be a table")),
+        }
+    }
+}
+
+impl Serialize for ClusterSettings {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        redact_table(&self.0, &keys::CLUSTER).serialize(serializer)
+    }
+}
+
+impl fmt::Debug for ClusterSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ClusterSettings").field(&redact_table(&self.0, &keys::CLUSTER)).finish()
+    }
+}
+
+/// The entries of a table. None is [`Value::Null`].
+type Entries = BTreeMap<String, Value>;
+
+/// A deserialized value. Serialize or print only one that [`redact_table`] returned.
+#[derive(Clone)]
+enum Value {
+    Null,
+    Boolean(bool),
+    /// A number as TOML spells it. It is not turned into a string, because a deserializer that guesses types
+    /// may already have changed a name or a secret that consists of digits.
+    Number(Zeroizing<String>),
+    String(Zeroizing<String>),
+    List(Vec<Value>),
+    Table(Entries),
+}
+
+impl Value {
+    fn string(text: impl Into<String>) -> Self {
+        Self::String(Zeroizing::new(text.into()))
+    }
+
+    fn number(number: impl fmt::Debug) -> Self {
+        Self::Number(Zeroizing::new(format!("{number:?}").to_ascii_lowercase()))
+    }
+
+    fn is_scalar(&self) -> bool {
+        !matches!(self, Self::List(_) | Self::Table(_))
+    }
+
+    /// Converts the value of the full `key`. Strings are borrowed, so that no secret is copied.
+    fn to_toml(&self, key: &str) -> Spanned<DeValue<'_>> {
+        let string = |text| unplaced(DeValue::String(Cow::Borrowed(text)));
+        match self {
+            // Only a list can contain a null. No list accepts an empty string.
+            Self::Null => string(""),
+            Self::Boolean(value) => unplaced(DeValue::Boolean(*value)),
+            Self::Number(text) => DeValue::parse(text).unwrap_or_else(|_| string("")),
+            Self::String(text) if key == ALLOW => comma_list(text),
+            Self::String(text) => string(text),
+            Self::List(items) => {
+                unplaced(DeValue::Array(items.iter().map(|item| item.to_toml("")).collect()))
+            }
+            Self::Table(entries) => to_toml_table(entries, key),
+        }
+    }
+}
+
+fn to_toml_table<'a>(entries: &'a Entries, key: &str) -> Spanned<DeValue<'a>> {
+    let mut table = DeTable::new();
+    for (name, value) in entries {
+        table.insert(unplaced(Cow::Borrowed(name.as_str())), value.to_toml(&format!("{key}.{name}")));
+    }
+    unplaced(DeValue::Table(table))
+}
+
+/// Stands in for a value that could be a secret.
+const HIDDEN: &str = "(not shown)";
+
+/// Copies a table of `section` without its secrets. An unknown key keeps its name, so that it is still an
+/// error after a round trip.
+fn redact_table(entries: &Entries, section: &Section) -> Value {
+    let subtable = |value: &Value, section| match value {
+        Value::Table(entries) => redact_table(entries, section),
+        _ => Value::string(HIDDEN),
+    };
+    let redact = |(key, value): (&String, &Value)| {
+        let value = match (key.as_str(), value) {
+            ("shared_secret" | "accept_secrets", _) if section.accepts(key) => return None,
+            _ if !section.accepts(key) => Value::string(HIDDEN),
+            ("auth", _) => subtable(value, &keys::AUTH),
+            ("link", _) => subtable(value, &keys::LINK),
+            ("nodes", Value::List(nodes)) => {
+                Value::List(nodes.iter().map(|node| subtable(node, &keys::NODE)).collect())
+            }
+            (_, Value::List(items)) if items.iter().all(Value::is_scalar) => value.clone(),
+            _ if value.is_scalar() => value.clone(),
+            _ => Value::string(HIDDEN),
+        };
+        Some((key_text(key), value))
+    };
+    Value::Table(entries.iter().filter_map(redact).collect())
+}
+
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Null => serializer.serialize_none(),
+            Self::Boolean(value) => serializer.serialize_bool(*value),
+            Self::Number(text) => match (text.parse(), text.parse()) {
+                (Ok(integer), _) => serializer.serialize_i64(integer),
+                (_, Ok(float)) => serializer.serialize_f64(float),
+                _ => serializer.serialize_str(text),
+            },
+            Self::String(text) => serializer.serialize_str(text),
+            Self::List(items) => serializer.collect_seq(items),
+            Self::Table(entries) => serializer.collect_map(entries),
+        }
+    }
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Null => f.write_str("null"),
+            Self::Boolean(value) => value.fmt(f),
+            Self::Number(text) => f.write_str(text),
+            Self::String(text) => text.as_str().fmt(f),
+            Self::List(items) => items.fmt(f),
+            Self::Table(entries) => entries.fmt(f),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Value {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ValueVisitor)
+    }
+}
+
+struct ValueVisitor;
+
+impl<'de> Visitor<'de> for ValueVisitor {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string, a number, a boolean, a list or a table")
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
+        Ok(Value::Boolean(value))
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
+        Ok(Value::number(value))
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
+        Ok(Value::number(value))
+    }
+
+    fn visit_i128<E>(self, value: i128) -> Result<Value, E> {
+        Ok(Value::number(value))
+    }
+
+    fn visit_u128<E>(self, value: u128) -> Result<Value, E> {
+        Ok(Value::number(value))
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
+        Ok(Value::number(value))
+    }
+
+    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
+        Ok(Value::string(value))
+    }
+
+    fn visit_string<E>(self, value: String) -> Result<Value, E> {
+        Ok(Value::string(value))
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_none<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        Value::deserialize(deserializer)
+    }
+
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        Value::deserialize(deserializer)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Value, A::Error> {
+        let mut items = Vec::new();
+        while let Some(item) = sequence.next_element()? {
+            items.push(item);
+        }
+        Ok(Value::List(items))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
+        let mut entries = Entries::new();
+        while let Some((key, value)) = map.next_entry::<String, Value>()? {
+            if entries.contains_key(&key) {
+                return Err(de::Error::custom(format_args!("{} is defined twice", key_text(&key))));
+            }
+            entries.insert(key, value);
+        }
+        entries.retain(|_, value| !matches!(value, Value::Null));
+        Ok(Value::Table(entries))
+    }
+}

@@ -1,0 +1,89 @@
+//! Tests of `[cluster]` inside a server's own file.
+
+use std::path::Path;
+
+use replink_transport::config::{Config, ConfigErrors, Origin};
+
+use crate::support::{FILE, Fake, SECRET, text, warnings};
+
+fn parse(text: &str, own_keys: &[&str]) -> Result<Config, ConfigErrors> {
+    let sources = Fake::default().variable(SECRET.as_bytes());
+    Config::loader().sources(&sources).own_keys(own_keys.iter().copied()).parse(text, Path::new(FILE))
+}
+
+/// Returns a valid configuration that follows `before`.
+fn after(before: &str) -> String {
+    format!("{before}\n{}", text("", "", "", ""))
+}
+
+#[test]
+fn other_tables_and_keys_are_left_alone() {
+    let alone = parse(&after(""), &[]).unwrap();
+    for other in [
+        "data_dir = '/var/lib/orders'\ncluster_mode = 'raft'\nstarted = 1979-05-27T07:32:00.123456789012Z",
+        "[http]\nport = 3000\nenabled = false\n[http.auth]\nshared_secret = 'short'",
+        "[auth]\nusers = ['root']\n[link]\nurl = 'x'",
+        "[counter]\nname = 'requests'\n[app]\nname = 'x'\n[[nodes]]\nlabel = 'a'",
+    ] {
+        let config = parse(&format!("{}[storage]\npath = 'data'\n", after(other)), &[]).unwrap();
+        assert_eq!(config.changed(&alone), [""; 0], "{other}");
+        assert_eq!(warnings(&config), [""; 0], "{other}");
+    }
+}
+
+#[test]
+fn a_misspelled_cluster_table_is_an_error() {
+    for (header, key, meant) in [
+        ("[clutser.auth]", "clutser", "[cluster]"),
+        ("[Cluster.link]", "Cluster", "[cluster]"),
+        ("[clusters]", "clusters", "[cluster]"),
+        ("[[klustr.nodes]]", "klustr", "[cluster]"),
+        ("[cluster_auth]", "cluster_auth", "[cluster.auth]"),
+        ("['cluster.link']", "\"cluster.link\"", "[cluster.link]"),
+        ("[[cluster-node]]", "cluster-node", "[[cluster.nodes]]"),
+    ] {
+        let errors = parse(&after(&format!("[http]\n{header}")), &[]).unwrap_err();
+        assert_eq!(errors.to_string(), format!("{FILE}:2: {key}: is not a known key; did you mean {meant}?"));
+    }
+    parse(&after("[clusters]"), &["clusters"]).unwrap();
+}
+
+#[test]
+fn a_setting_outside_the_cluster_table_causes_a_warning() {
+    for (other, key, line, advice) in [
+        ("[auth]\nusers = []\nallow = ['::1']", "auth.allow", 3, "move it to [cluster.auth]"),
+        ("[link]\nsealed = 'required'", "link.sealed", 2, "move it to [cluster.link]"),
+        ("sealed = 'required'", "sealed", 1, "move it to [cluster.link]"),
+        ("listen = '[::]:80'", "listen", 1, "move it to [cluster]"),
+        ("[[nodes]]\nid = 2\naddress = 'a:1'", "nodes", 1, "move it to [[cluster.nodes]]"),
+        ("[auth]\nenabled = false", "auth.enabled", 2, "remove it"),
+    ] {
+        let config = parse(&after(other), &[]).unwrap();
+        let [warning] = &warnings(&config)[..] else { panic!("{other}: {:?}", warnings(&config)) };
+        assert!(warning.starts_with(&format!("{key} in line {line} is outside [cluster]")), "{warning}");
+        assert!(warning.ends_with(advice), "{warning}");
+        assert_eq!(warnings(&parse(&after(other), &[key]).unwrap()), [""; 0]);
+    }
+}
+
+#[test]
+fn only_declared_keys_are_accepted_under_the_cluster_table() {
+    let own = ["cluster.tls", "cluster.auth.realm", "cluster.link.window", "cluster.nodes.ports"];
+    let file = text("tls.enabled = true", "realm = 'x'", "window = 3", "ports = { http = 80 }");
+    assert_eq!(parse(&file, &own).unwrap().nodes.len(), 2);
+    assert_eq!(parse(&file, &[]).unwrap_err().iter().count(), 4);
+    // A declaration covers one table, and does not turn off the validation of replink's keys.
+    let file = text("window = 3", "", "lanes = 0", "");
+    let errors = parse(&file, &["cluster.link.window", "window", "cluster.link.lanes"]).unwrap_err();
+    let keys: Vec<_> = errors.iter().map(|error| error.key.as_str()).collect();
+    assert_eq!(keys, ["cluster.window", "cluster.link.lanes"]);
+}
+
+#[test]
+fn lines_count_from_the_top_of_the_file() {
+    let before = "[http]\nbanner = '''\none\ntwo'''\n";
+    let errors = parse(&format!("{before}{}", text("", "", "lanes = 0", "")), &[]).unwrap_err();
+    assert_eq!(errors.iter().map(|error| error.line).collect::<Vec<_>>(), [Some(11)]);
+    let config = parse(&format!("{before}{}", text("", "", "lanes = 2", "")), &[]).unwrap();
+    assert_eq!(config.origins["cluster.link.lanes"], Origin::Line(11));
+}

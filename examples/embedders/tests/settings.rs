@@ -1,0 +1,143 @@
+//! Tests of `ClusterSettings` as a field of a server's configuration, with figment and config-rs.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use std::path::Path;
+use std::process::Command;
+
+use figment::Figment;
+use figment::providers::{Env, Format, Serialized, Toml};
+use replink_transport::config::{ClusterSettings, Config, Origin, SecretSource, SystemSources};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+const SECRET: &str = "correct-horse-battery-staple-0123456789";
+
+#[derive(Default, Debug, Deserialize, Serialize)]
+struct Server {
+    http_port: u16,
+    cluster: ClusterSettings,
+}
+
+/// The variables that both libraries layer over the file.
+const VARIABLES: [(&str, &str); 6] = [
+    ("ORDERS_CLUSTER__REPLICA_ID", "1"),
+    ("ORDERS_CLUSTER__AUTH__MIGRATING", "false"),
+    ("ORDERS_CLUSTER__AUTH__ALLOW", "10.0.0.0/8,::1"),
+    ("ORDERS_CLUSTER__LINK__LANES", "4"),
+    ("ORDERS_CLUSTER__LINK__MAX_FRAME_SIZE", "65536"),
+    ("ORDERS_CLUSTER__LINK__HEARTBEAT_INTERVAL", "250ms"),
+];
+
+fn file(auth: &str, link: &str) -> String {
+    format!(
+        "http_port = 3000\n[cluster]\nname = 'orders'\n[cluster.auth]\nshared_secret = '{SECRET}'\n{auth}\n\
+         [cluster.link]\n{link}\n\
+         [[cluster.nodes]]\nid = 0\naddress = '10.0.0.1:7400'\n[[cluster.nodes]]\nid = 1\naddress = '10.0.0.2:7400'\n"
+    )
+}
+
+fn parse(text: &str) -> Result<Config, replink_transport::ConfigErrors> {
+    Config::parse(text, Path::new("server.toml"), &SystemSources)
+}
+
+fn from_toml(text: &str) -> Server {
+    Figment::from(Toml::string(text)).extract().unwrap()
+}
+
+/// Asserts that `server` equals a file with the values of [`VARIABLES`].
+fn assert_layered(server: &Server) {
+    let link = "lanes = 4\nmax_frame_size = '64KiB'\nheartbeat_interval = '250ms'";
+    let expected = parse(&file("allow = ['10.0.0.0/8', '::1']", link)).unwrap();
+    let config = server.cluster.build().unwrap();
+    assert_eq!(config.changed(&expected), [""; 0]);
+    assert_eq!((server.http_port, config.replica_id.map(|id| id.0)), (3000, Some(1)));
+    assert_eq!(config.origins["cluster.link.lanes"], Origin::Settings);
+}
+
+#[test]
+fn figment_layers_the_environment_over_a_file() {
+    // figment reads only the real environment, so the test runs itself in a child process.
+    if std::env::var_os(VARIABLES[0].0).is_none() {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.args(["--exact", "figment_layers_the_environment_over_a_file"]).envs(VARIABLES);
+        let output = String::from_utf8(child.output().unwrap().stdout).unwrap();
+        return assert!(output.contains("ok. 1 passed"), "{output}");
+    }
+    let figment = Figment::from(Serialized::defaults(Server::default()))
+        .merge(Toml::string(&file("", "lanes = 2")))
+        .merge(Env::prefixed("ORDERS_").split("__"));
+    assert_layered(&figment.extract().unwrap());
+}
+
+#[test]
+fn config_rs_layers_the_environment_over_a_file() {
+    for guesses_types in [false, true] {
+        let variables = VARIABLES.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let environment = config::Environment::with_prefix("ORDERS").prefix_separator("_").separator("__");
+        let layers = config::Config::builder()
+            .add_source(config::File::from_str(&file("", "lanes = 2"), config::FileFormat::Toml))
+            .add_source(environment.try_parsing(guesses_types).source(Some(variables.into())));
+        assert_layered(&layers.build().unwrap().try_deserialize().unwrap());
+    }
+}
+
+#[test]
+fn settings_get_the_errors_of_a_file() {
+    let auth = "min_version = 3\nalow = []\naccept_secrets = ['short', 7]\nhandshake_timeout = 1.5";
+    let text = file(auth, "lanes = -1\nsealed = true\nreconnect_min = '3s'\nreconnect_max = '2s'");
+    let sorted = |errors: &replink_transport::ConfigErrors| {
+        let parts = errors.iter().map(|error| [&error.key, &error.problem, &error.cure].map(String::clone));
+        parts.collect::<std::collections::BTreeSet<_>>()
+    };
+    let errors = from_toml(&text).cluster.build().unwrap_err();
+    assert_eq!(sorted(&errors), sorted(&parse(&text).unwrap_err()));
+    assert_eq!(errors.iter().count(), 8, "{errors}");
+    assert!(errors.iter().all(|error| error.file.is_none() && error.line.is_none()), "{errors}");
+}
+
+#[test]
+fn secrets_are_never_serialized_or_printed() {
+    let auth = format!("accept_secrets = ['{SECRET}']\nshared_secert = '{SECRET}'\n{SECRET} = 1");
+    let server = from_toml(&file(&auth, &format!("lanes = 2\nsealed = {{ key = '{SECRET}' }}")));
+    let value = serde_json::to_value(&server).unwrap();
+    let errors = server.cluster.build().unwrap_err();
+    for shown in [value.to_string(), format!("{server:?}"), errors.to_string()] {
+        assert!(!shown.contains("horse"), "{shown}");
+    }
+    assert_eq!(value["cluster"]["link"]["lanes"], 2);
+    assert_eq!(value["cluster"]["nodes"][1], json!({"id": 1, "address": "10.0.0.2:7400"}));
+    // The placeholder of a hidden value never becomes a secret, and the typo is still an error.
+    let errors = serde_json::from_value::<Server>(value).unwrap().cluster.build().unwrap_err().to_string();
+    assert!(
+        errors.contains("has no secret") && errors.contains("shared_secert: is not a known key"),
+        "{errors}"
+    );
+}
+
+/// A library that guesses types turns a secret of digits into a float, which loses most of them.
+#[test]
+fn a_secret_that_became_a_number_is_refused() {
+    let mut cluster = serde_json::to_value(from_toml(&file("", "")).cluster).unwrap();
+    cluster["auth"]["shared_secret"] = 1.234_567_890_123e40.into();
+    let errors = serde_json::from_value::<ClusterSettings>(cluster).unwrap().build().unwrap_err().to_string();
+    assert!(errors.starts_with("cluster.auth.shared_secret: is a float"), "{errors}");
+}
+
+#[test]
+fn a_loader_adds_own_keys_and_a_directory() {
+    use std::io::Write;
+
+    let mut key = tempfile::NamedTempFile::new().unwrap();
+    key.write_all(SECRET.as_bytes()).unwrap();
+    let settings: ClusterSettings = serde_json::from_value(json!({
+        "name": "orders",
+        "listen": Value::Null,
+        "auth": {"shared_secret_file": key.path().file_name().unwrap().to_str()},
+        "nodes": [{"id": 0, "address": "10.0.0.1:7400", "http_port": 80}],
+    }))
+    .unwrap();
+    let loader = Config::loader().own_keys(["cluster.nodes.http_port"]);
+    let config = loader.build(&settings, key.path().parent().unwrap()).unwrap();
+    assert_eq!(config.auth.secret_source, Some(SecretSource::File(key.path().to_owned())));
+    assert_eq!(settings.build().unwrap_err().iter().count(), 2);
+}

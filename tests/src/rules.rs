@@ -8,5 +8,5 @@ pub fn cited(text: &str) -> impl Iterator<Item = (usize, &str)> {
 
 fn is_rule(word: &str) -> bool {
     let Some((kind, number)) = word.split_at_checked(2) else { return false };
-    ["C-", "D-", "F-", "H-", "K-", "S-"].contains(&kind) && number.parse::<u8>().is_ok()
+    ["C-", "D-", "F-", "H-", "K-", "M-", "S-"].contains(&kind) && number.parse::<u8>().is_ok()
 }

@@ -243,7 +243,7 @@ impl LaneState {
                 warn_once(&mut self.has_warned, peer, "a malformed frame");
                 break;
             };
-            // The node has checked the frame's command, but not those of the items within it.
+            // M-5: the node has checked the frame's command, but not those of the items within it.
             if item.kind != Kind::Message && !context.node.permits(peer, item.kind.command()) {
                 warn_once(&mut self.has_warned, peer, "a request or reply that the peer's role may not send");
                 continue;

@@ -161,7 +161,7 @@ impl Item {
         (fields.into_header(cluster, COMMAND, body.len()), body)
     }
 
-    /// Appends the item to the body of a pack. The payload must be shorter than 16 MiB.
+    /// Appends the item to the body of a pack (M-5). The payload must be shorter than 16 MiB.
     #[inline]
     pub(super) fn pack_into(&self, pack: &mut BytesMut) {
         let [low, middle, high, ..] = self.payload.len().to_le_bytes();

@@ -58,18 +58,21 @@ impl<'a> ReplicatedHeader<'a> {
 
 impl Deref for ReplicatedHeader<'_> {
     type Target = GenericHeader;
+    #[inline]
     fn deref(&self) -> &GenericHeader {
         self.0
     }
 }
 
 /// F-1: the frame size must be between the header size and `limit`.
+#[inline]
 pub(crate) fn check_size(header: &GenericHeader, limit: u32) -> Result<(), FrameError> {
     let found = header.size.get();
     if (HEADER_SIZE_U32..=limit).contains(&found) { Ok(()) } else { Err(FrameError::Size { found, limit }) }
 }
 
 /// F-3: the frame must carry the link's cluster id.
+#[inline]
 pub(crate) fn check_cluster(header: &GenericHeader, expected: ClusterId) -> Result<(), FrameError> {
     if header.cluster == expected {
         Ok(())

@@ -7,7 +7,9 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 /// The type of a frame: one header byte, which may have any value.
 ///
 /// The transport interprets only the handshake and control commands, and delivers application commands
-/// unchanged. The Viewstamped Replication names are a convenience for embedders.
+/// unchanged. The Viewstamped Replication names are a convenience for embedders. Other protocols declare
+/// their own commands with [`commands!`](crate::commands) or [`Command::application`], and may reuse those
+/// numbers.
 #[derive(
     FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned, Clone, Copy, PartialEq, Eq, Hash, Default,
 )]
@@ -32,7 +34,7 @@ pub enum CommandClass {
     Embedder,
 }
 
-macro_rules! commands {
+macro_rules! named_commands {
     ($($(#[$doc:meta])* $name:ident = $value:literal, $label:literal;)*) => {
         impl Command {
             $($(#[$doc])* pub const $name: Self = Self($value);)*
@@ -48,7 +50,7 @@ macro_rules! commands {
     };
 }
 
-commands! {
+named_commands! {
     /// An application-level liveness check between replicas.
     PING = 1, "Ping";
     /// Answer to [`Command::PING`].
@@ -90,7 +92,41 @@ commands! {
 }
 
 impl Command {
+    /// Creates an application command, and checks that `number` is not reserved.
+    ///
+    /// [`commands!`](crate::commands) declares a whole set of commands, and also rules out duplicates.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `number` is 0, 14 to 16 or 248 to 255. In a constant, that is a compile error. For a byte
+    /// from a peer, check [`class`](Self::class) instead.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use replink_frame::Command;
+    ///
+    /// const GOSSIP: Command = Command::application(32);
+    /// assert_eq!(GOSSIP, Command(32));
+    /// ```
+    ///
+    /// ```compile_fail,E0080
+    /// use replink_frame::Command;
+    ///
+    /// const GOSSIP: Command = Command::application(250);
+    /// ```
+    #[track_caller]
+    pub const fn application(number: u8) -> Self {
+        let command = Self(number);
+        assert!(
+            matches!(command.class(), CommandClass::Embedder),
+            "the command number is reserved; use 1 to 13 or 17 to 247"
+        );
+        command
+    }
+
     /// Returns the class of this command.
+    #[inline]
     pub const fn class(self) -> CommandClass {
         match self.0 {
             0 => CommandClass::Reserved,
@@ -129,5 +165,14 @@ mod tests {
         assert_eq!(count(CommandClass::Control), 3);
         assert_eq!(count(CommandClass::TransportReserved), 5);
         assert_eq!(count(CommandClass::Embedder), 256 - 12);
+    }
+
+    #[test]
+    fn application_commands_are_exactly_the_documented_numbers() {
+        extern crate std;
+        for number in 0..=255 {
+            let created = std::panic::catch_unwind(|| Command::application(number)).ok();
+            assert_eq!(created, matches!(number, 1..=13 | 17..=247).then_some(Command(number)));
+        }
     }
 }

@@ -83,3 +83,9 @@ pub enum FrameError {
         offset: usize,
     },
 }
+
+/// A command that is not in an enum declared with [`commands!`](crate::commands).
+#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[error("unknown command {}", .0.0)]
+#[expect(clippy::exhaustive_structs, reason = "`commands!` constructs it in other crates")]
+pub struct UnknownCommand(pub Command);

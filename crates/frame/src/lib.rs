@@ -26,6 +26,9 @@
 //! assert!(ReplicatedHeader::check(&prepare, cluster, 4096, Version::V2).is_ok());
 //! ```
 //!
+//! An application protocol declares its commands with [`commands!`], and lays its own structs over the header
+//! with [`GenericHeader::fields`].
+//!
 //! The crate is `no_std`, never allocates, never panics on input, and holds no secret.
 #![no_std]
 #![forbid(unsafe_code)]
@@ -39,6 +42,7 @@ mod error;
 mod flags;
 mod handshake;
 mod header;
+mod macros;
 mod status;
 mod version;
 
@@ -50,7 +54,7 @@ pub use application::ReplicatedHeader;
 pub use cluster::{ClusterId, ReplicaId};
 pub use command::{Command, CommandClass};
 pub use control::{ControlFields, ControlFrame, GoodbyeReason};
-pub use error::{FrameError, HandshakeFrameError};
+pub use error::{FrameError, HandshakeFrameError, UnknownCommand};
 pub use flags::Flags;
 pub use handshake::{Challenge, Finish, HandshakeFields, Hello, KeyId};
 pub use header::{GenericHeader, HEADER_SIZE, RESERVED_COMMAND_OFFSET, RESERVED_FRAME_OFFSET};

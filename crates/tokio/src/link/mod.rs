@@ -24,8 +24,8 @@ use replink_transport::handshake::{Authenticated, ControlMessage, Peer};
 use replink_transport::memory::FrameMemory;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::{
-    Admitted, Found, Inbound, InboundError, Lack, Outbound, OutboundLimits, OwnedFrame, Received, SendCause,
-    SendError,
+    Admitted, Found, Inbound, InboundError, MissingProtection, Outbound, OutboundLimits, OwnedFrame,
+    Received, SendCause, SendError,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
@@ -195,7 +195,7 @@ pub struct FramedLink<S> {
     idle: bool,
     /// A wrapping count of received frames, used to read the clock only on every few.
     frame_count: u8,
-    lack: Option<Lack>,
+    lack: Option<MissingProtection>,
     cluster: ClusterId,
 }
 
@@ -258,7 +258,7 @@ impl<S> FramedLink<S> {
     }
 
     /// Returns the protection that this end prefers but the peer has disabled, if any.
-    pub fn lack(&self) -> Option<Lack> {
+    pub fn lack(&self) -> Option<MissingProtection> {
         self.lack
     }
 

@@ -7,7 +7,7 @@ use replink_frame::{Command, Flags, GoodbyeReason, ReplicaId, Status};
 use replink_handshake::Peer;
 
 use super::DownReason;
-use crate::Lack;
+use crate::MissingProtection;
 
 /// Identifies one link. The driver assigns the ids and never reuses one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -234,7 +234,7 @@ impl fmt::Display for MeshWarning {
                  on both ends"
             ),
             Self::Weaker { peer, address, missing } => {
-                write!(f, "the link with replica {peer} at {address} is {}", Lack::new(missing))
+                write!(f, "the link with replica {peer} at {address} is {}", MissingProtection::new(missing))
             }
             Self::Denied { peer, address, command } => write!(
                 f,

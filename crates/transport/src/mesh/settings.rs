@@ -7,7 +7,7 @@ use replink_frame::{Command, CommandClass, Flags, GoodbyeReason, KeyId, ReplicaI
 use replink_handshake::{Authentication, Peer};
 
 use super::LEAVE_MAX;
-use crate::Lack;
+use crate::MissingProtection;
 
 /// The age, in heartbeat intervals, up to which an answered ping proves that the peer is alive
 /// ([C-1](crate::protocol#c-1)).
@@ -106,7 +106,7 @@ impl MeshSettings {
     /// version 1 or the link is unauthenticated ([H-12](crate::protocol#h-12)), since the peer then declined
     /// nothing.
     pub fn lacks(&self, peer: &Peer) -> Flags {
-        Lack::of(self.flags, peer).map_or(Flags::NONE, Lack::flags)
+        MissingProtection::of(self.flags, peer).map_or(Flags::NONE, MissingProtection::flags)
     }
 
     /// Returns [`ALIVE_INTERVALS`] heartbeat intervals. A peer is provably alive if it answered a ping sent

@@ -35,10 +35,9 @@ impl FromStr for MetricsUrl {
         if authority.contains('@') {
             return Err("a user name or password is not supported");
         }
-        let address = match authority.strip_prefix(':').or_else(|| authority.strip_prefix("*:")) {
-            Some(port) => format!("[::]:{port}").parse(),
-            None if is_url => authority.parse().or_else(|_| format!("{authority}:{HTTP_PORT}").parse()),
-            None => authority.parse(),
+        let address = match replink_ops::parse_listen_address(authority) {
+            Err(_) if is_url => replink_ops::parse_listen_address(&format!("{authority}:{HTTP_PORT}")),
+            parsed => parsed,
         };
         let address = address.map_err(
             |_| "must be HOST:PORT or :PORT, such as 127.0.0.1:9400, [::1]:9400, localhost:9400 or :9400",

@@ -174,6 +174,9 @@ pub(crate) struct ServeOptions {
     /// for all interfaces
     #[arg(long, value_name = "ADDR", value_parser = parse_listen_address)]
     pub(crate) metrics: Option<Address>,
+    /// Also reload when the configuration file or a key file changes
+    #[arg(long)]
+    pub(crate) watch: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -21,7 +21,6 @@ mod labels;
 mod log;
 #[cfg(test)]
 mod manual_tests;
-mod metrics;
 mod output;
 mod probe;
 mod process_memory;

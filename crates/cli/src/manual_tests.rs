@@ -3,17 +3,20 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command};
+use replink_ops::Monitor;
 use replink_transport::config::{Config, SecretFileError, Sources, SystemSources};
 use replink_transport::exchange::UnreachableReason;
-use replink_transport::frame::Status;
+use replink_transport::frame::{ReplicaId, Status};
+use replink_transport::handshake::Secret;
 use replink_transport::mesh::DownReason;
+use replink_transport::node::{Node, NodeOptions};
 use zeroize::Zeroizing;
 
 use crate::completions::shown;
-use crate::metrics;
 
 /// Long options that the manual mentions but that belong to other programs, or to every command.
 const FOREIGN_OPTIONS: [&str; 1] = ["help"];
@@ -262,9 +265,14 @@ fn every_event_reason_and_status_is_documented() {
 
 #[test]
 fn every_metric_is_documented_and_no_other_is_named() {
-    let page = metrics::example_page();
-    let exported: BTreeSet<&str> =
-        page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = Config::builder("orders").node(ReplicaId(0), listener.local_addr().unwrap());
+    let config = config.shared_secret(Secret::new(vec![7; 32]).unwrap()).build().unwrap();
+    let node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listener).unwrap();
+    let mut exported = BTreeSet::new();
+    Monitor::new(node.into_shards(1).unwrap()[0].handle()).visit(|family| {
+        exported.insert(family.name);
+    });
     let (own, process): (Vec<&str>, Vec<&str>) =
         exported.iter().partition(|name| name.starts_with("replink_"));
     let reference = document("docs/reference.md");
@@ -280,6 +288,7 @@ fn every_metric_is_documented_and_no_other_is_named() {
         "replink_tokio",
         "replink_requests",
         "replink_c",
+        "replink_ops",
     ];
     let rules = ["alerts.yml", "alerts_test.yml"].map(|name| root().join("deploy/observability").join(name));
     let rules = rules.map(|path| (path.clone(), fs::read_to_string(path).unwrap()));

@@ -35,7 +35,7 @@ pub(crate) fn intercept(others: &[c_int]) -> io::Result<iterator::Signals> {
     Ok(signals)
 }
 
-/// The signals of a replica: SIGHUP reloads it, and SIGINT and SIGTERM stop it.
+/// The signals of a replica: SIGINT and SIGTERM stop it, and SIGHUP does not.
 pub(crate) struct Signals {
     pending: iterator::Signals,
     /// Set during startup, when there are no links to close gracefully.
@@ -58,13 +58,8 @@ impl Signals {
         self.is_starting.store(false, Ordering::SeqCst);
     }
 
-    /// Calls `reload` on every SIGHUP, and returns on the first SIGTERM or SIGINT.
-    pub(crate) fn until_stopped(mut self, mut reload: impl FnMut()) {
-        for signal in self.pending.forever() {
-            match signal {
-                SIGHUP => reload(),
-                _ => return,
-            }
-        }
+    /// Returns on the first SIGTERM or SIGINT.
+    pub(crate) fn until_stopped(mut self) {
+        self.pending.forever().find(|&signal| signal != SIGHUP);
     }
 }

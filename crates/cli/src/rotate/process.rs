@@ -10,25 +10,13 @@ pub(super) struct Process {
 
 #[cfg(target_os = "linux")]
 impl Process {
-    /// Returns process `pid` if it is a `replink serve` that started at `start_time`.
-    ///
-    /// Both values come from a metrics page. On another machine or in a container, the same ID is an
-    /// unrelated process. SIGHUP kills most programs, so a forged page must not be able to choose who
-    /// receives it.
+    /// Returns process `pid` if it started at `start_time` and is a replica that reloads on SIGHUP.
     pub(super) fn find(pid: i32, start_time: f64) -> Option<Self> {
         use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
-        /// Start times are relative to the boot time, which the kernel reports only to the second.
-        const TOLERANCE_SECONDS: f64 = 1.5;
-
         // `Pid::from_raw` requires a positive value.
         let pidfd = pidfd_open(Pid::from_raw(pid.max(0))?, PidfdFlags::empty()).ok()?;
-        let process = procfs::process::Process::new(pid).ok()?;
-        if process.cmdline().ok()?.get(1).is_none_or(|command| command != "serve") {
-            return None;
-        }
-        let actual = crate::metrics::started_seconds(&process)?;
-        ((actual - start_time).abs() < TOLERANCE_SECONDS).then_some(Self { pidfd })
+        replink_ops::reloads_on_sighup(pid, start_time).then_some(Self { pidfd })
     }
 
     pub(super) fn send_sighup(&self) -> io::Result<()> {

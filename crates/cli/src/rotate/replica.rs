@@ -114,9 +114,11 @@ impl Replica {
         (is_same && self.process().is_some()).then_some(path)
     }
 
-    /// Sends SIGHUP to the replica. Fails unless it is a `replink serve` process on this machine.
+    /// Sends SIGHUP to the replica. Fails unless it runs on this machine and reloads on that signal.
     pub(super) fn reload(&self) -> io::Result<()> {
-        self.process().ok_or_else(|| io::Error::other("not a local replink serve process"))?.send_sighup()
+        self.process()
+            .ok_or_else(|| io::Error::other("not a local process that reloads on SIGHUP"))?
+            .send_sighup()
     }
 
     fn process(&self) -> Option<Process> {

@@ -1,12 +1,12 @@
 //! Handles the events of one shard for `serve`.
 
+use replink_ops::Monitor;
 use replink_transport::frame::Command;
 use replink_transport::node::{Event, Handle, Shard};
 
 use super::event::Line;
 use super::printer::Printer;
 use crate::acknowledgements::Acknowledgements;
-use crate::metrics::FailureLog;
 use crate::shard_threads::Handler;
 
 /// Prints each event of a shard, records failures for the metrics, and acknowledges Prepares.
@@ -14,22 +14,22 @@ pub(super) struct ShardHandler {
     shard: usize,
     handle: Handle,
     printer: Printer,
-    failures: FailureLog,
+    monitor: Monitor,
     print_frames: bool,
     acknowledgements: Acknowledgements,
 }
 
 impl ShardHandler {
-    pub(super) fn new(shard: &Shard, printer: Printer, failures: FailureLog, print_frames: bool) -> Self {
+    pub(super) fn new(shard: &Shard, printer: Printer, monitor: Monitor, print_frames: bool) -> Self {
         let handle = shard.handle();
         let acknowledgements = Acknowledgements::new(handle.clone());
-        Self { shard: shard.index(), handle, printer, failures, print_frames, acknowledgements }
+        Self { shard: shard.index(), handle, printer, monitor, print_frames, acknowledgements }
     }
 }
 
 impl Handler for ShardHandler {
     fn event(&mut self, event: Event<'_>) {
-        self.failures.event(&event);
+        self.monitor.observe(&event);
         let printer = &self.printer;
         match event {
             Event::Up(up) => printer.print(&Line::Up { up: &up, shard: self.shard }),
@@ -70,7 +70,6 @@ impl Handler for ShardHandler {
             }
             Event::Unreachable(unreachable) => printer.print(&Line::Unreachable(&unreachable)),
             Event::Reloaded(reloaded) => {
-                self.failures.set_peers(&self.handle.stats().peers);
                 printer.print(&Line::Reloaded(&reloaded));
                 printer.warn_of_security(&self.handle);
             }

@@ -1,16 +1,17 @@
 //! `replink serve`: runs one replica that acknowledges every Prepare.
 //!
 //! The main thread starts the node and then waits for signals. Each shard runs a `ShardHandler` on its own
-//! thread. Reloads, metrics and the systemd watchdog have one thread each.
+//! thread. `replink_ops` provides reloads, metrics and the systemd watchdog, on one thread each.
 
 mod event;
 mod handler;
 mod printer;
 mod reload;
-mod supervisor;
 
+use std::io;
 use std::process::ExitCode;
 
+use replink_ops::{MetricsServer, Monitor, Reloader, RunningReloader, RunningServer, Systemd};
 use replink_transport::config::Config;
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{BindError, Node, NodeOptions, Placement, Shard};
@@ -18,26 +19,25 @@ use replink_transport::node::{BindError, Node, NodeOptions, Placement, Shard};
 use crate::arguments::ServeOptions;
 use crate::command_policy::command_policy;
 use crate::exit::{fail, fail_with};
-use crate::metrics::{ActiveConfig, FailureLog, MetricsServer, SharedConfig};
-use crate::output::FLUSH_MAX;
+use crate::output::{FLUSH_MAX, Output};
 use crate::shard_threads::ShardThreads;
 use crate::signals::Signals;
-use crate::{configuration, process_memory};
+use crate::{configuration, dns, log, process_memory};
 use event::Line;
 use handler::ShardHandler;
 use printer::Printer;
-use reload::{ConfigurationFile, Reloader};
-use supervisor::Supervisor;
+use reload::ConfigurationFile;
 
 /// The exit code when the replica port or the metrics port cannot be bound.
 const CANNOT_LISTEN: u8 = 3;
 
 pub(crate) fn run(options: &ServeOptions) -> ExitCode {
     // Install the handlers first: no signal may be missed, and an early SIGHUP must not kill the process.
-    let signals = match Signals::new() {
-        Ok(signals) => signals,
-        Err(error) => return fail(format_args!("can't listen for signals: {error}")),
-    };
+    let (reloader, signals) =
+        match Reloader::new().on_sighup().and_then(|reloader| Ok((reloader, Signals::new()?))) {
+            Ok(handlers) => handlers,
+            Err(error) => return fail(format_args!("can't listen for signals: {error}")),
+        };
     if process_memory::lock() {
         tracing::info!("memory is locked and will not be swapped out");
     }
@@ -52,7 +52,7 @@ pub(crate) fn run(options: &ServeOptions) -> ExitCode {
         Ok(printer) => printer,
         Err(error) => return fail(format_args!("can't write events: {error}")),
     };
-    let code = serve(options, config, replica, &printer, signals);
+    let code = serve(options, config, replica, &printer, signals, reloader);
     printer.output().flush(FLUSH_MAX);
     code
 }
@@ -63,9 +63,11 @@ fn serve(
     replica: ReplicaId,
     printer: &Printer,
     signals: Signals,
+    reloader: Reloader,
 ) -> ExitCode {
-    let supervisor = Supervisor::from_environment();
-    let metrics = match options.metrics.as_ref().map(|address| (address, MetricsServer::bind(address))) {
+    let systemd = Systemd::from_environment();
+    let bind = |address| MetricsServer::bind(&*dns::resolve(address)?);
+    let metrics = match options.metrics.as_ref().map(|address| (address, bind(address))) {
         Some((_, Ok(server))) => Some(server),
         Some((address, Err(error))) => {
             fail(format_args!("can't serve metrics on {address}: {error}"));
@@ -73,7 +75,6 @@ fn serve(
         }
         None => None,
     };
-    let shared_config = SharedConfig::new(ActiveConfig::new(&config, replica));
     // A backlog of acknowledgements moves from a link to its successor, so a peer's links must share a shard.
     let node_options = NodeOptions::new(replica).commands(command_policy()).placement(Placement::ByPeer);
     let node = match Node::bind(config, node_options) {
@@ -95,37 +96,48 @@ fn serve(
     signals.started();
     printer.print(&Line::Listening { address });
     printer.warn_of_security(&handle);
-    let failures = FailureLog::default();
-    failures.set_peers(&handle.stats().peers);
+    let events = printer.output().clone();
+    let monitor = Monitor::new(handle.clone())
+        .with_dropped_events(move || events.dropped())
+        .with_dropped_log_lines(|| log::output().map_or(0, Output::dropped));
     let started = ShardThreads::start(handle, shards, |shard| {
-        ShardHandler::new(shard, printer.clone(), failures.clone(), options.print_frames)
+        ShardHandler::new(shard, printer.clone(), monitor.clone(), options.print_frames)
     });
     let threads = match started {
         Ok(threads) => threads,
         Err(error) => return fail(format_args!("can't start a thread: {error}")),
     };
-    let handle = threads.handle();
-    if let Some(metrics) = metrics {
-        if let Some(warning) = metrics.warning() {
-            printer.warn("metrics_address", &warning);
-        }
-        let events = printer.output().clone();
-        if let Err(error) = metrics.start(handle.clone(), shared_config.clone(), failures, events) {
-            return fail(format_args!("can't start a thread: {error}"));
-        }
-    }
-    let started = supervisor.watch(handle.clone(), shared_config.clone()).and_then(|()| {
-        let file =
-            ConfigurationFile { path: options.config.clone(), sets_replica_id: options.replica_id.is_none() };
-        Reloader::start(file, handle.clone(), printer.clone(), shared_config, supervisor.clone())
-    });
-    let reloader = match started {
-        Ok(reloader) => reloader,
+    let _running = match start_operations(options, &monitor, &systemd, reloader, metrics, printer) {
+        Ok(running) => running,
         Err(error) => return fail(format_args!("can't start a thread: {error}")),
     };
-    supervisor.ready();
-    signals.until_stopped(|| reloader.request());
-    supervisor.stopping();
+    signals.until_stopped();
+    systemd.stopping();
     threads.stop();
     ExitCode::SUCCESS
+}
+
+/// Starts the threads for reloads, metrics and the watchdog, and tells systemd that the replica is ready.
+fn start_operations(
+    options: &ServeOptions,
+    monitor: &Monitor,
+    systemd: &Systemd,
+    reloader: Reloader,
+    metrics: Option<MetricsServer>,
+    printer: &Printer,
+) -> io::Result<(RunningReloader, Option<RunningServer>)> {
+    let file =
+        ConfigurationFile { path: options.config.clone(), sets_replica_id: options.replica_id.is_none() };
+    let reload_printer = printer.clone();
+    let reloader = if options.watch { reloader.on_file_change() } else { reloader };
+    let reloader = reloader
+        .with_systemd(systemd)
+        .with_failure_handler(move |problem| reload_printer.warn("not_reloaded", problem))
+        .start(monitor, move |handle| file.reload(handle))?;
+    if let Some(message) = &metrics.as_ref().and_then(MetricsServer::warning) {
+        printer.print(&Line::Warning { kind: "metrics_address", message });
+    }
+    let metrics = metrics.map(|metrics| metrics.start(monitor)).transpose()?;
+    systemd.start(monitor.handle())?;
+    Ok((reloader, metrics))
 }

@@ -15,10 +15,13 @@ use crate::support::cluster::Cluster;
 use crate::support::embedder::{follow_configuration, serve_metrics, serve_page};
 use crate::support::load::Load;
 use crate::support::process::{Finished, Running, TEST_TIMEOUT, finish, replink, serve_command};
+use replink_ops::{MetricsServer, Monitor, Reloader};
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::free_addresses::free_addresses;
+use replink_tests::shard_threads::ShardThreads;
 use replink_transport::config::Config;
-use replink_transport::frame::KeyId;
+use replink_transport::frame::{KeyId, ReplicaId};
+use replink_transport::node::{Node, NodeOptions};
 
 const OLD: &str = "shared_secret_file = \"cluster.key\" # the key\naccept_secret_files = []";
 const PLACEHOLDER: &[u8] = b"${REPLINK_CLUSTER_AUTH_SHARED_SECRET}";
@@ -312,6 +315,38 @@ fn a_rotation_back_does_not_retire_the_key_in_use() {
     let mut command = replink();
     command.arg("rotate").arg("--config").arg(&config).arg("--new-key").arg(&old);
     assert_code(&finish(command.args(["--metrics", &metrics])), 0, "the key in new.key is retired");
+}
+
+/// The replica is this process, which is not a `replink serve`, and its file does not name it.
+#[test]
+fn embedder_of_the_ops_crate_is_found_and_reloaded() {
+    replink_tests::alone::alone(None, || {
+        let cluster = Cluster::of(free_addresses(1));
+        cluster.write_secret("new.key", OTHER_SECRET);
+        cluster.write_config(OLD, LINK);
+        let config = cluster.config();
+        let node = Node::bind(Config::load(&config).unwrap(), NodeOptions::new(ReplicaId(0))).unwrap();
+        let shards = node.into_shards(1).unwrap();
+        let monitor = Monitor::new(shards[0].handle());
+        let _threads = ShardThreads::start(shards, |_, _| ());
+        let reloader = Reloader::new().on_sighup().unwrap();
+        let _reloader =
+            reloader.start(&monitor, move |handle| Ok(handle.reload(Config::load(&config)?)?)).unwrap();
+        let server = MetricsServer::bind("127.0.0.1:0").unwrap().start(&monitor).unwrap();
+        let metrics = ["--metrics", &server.local_address().to_string()];
+
+        assert_code(&finish(replink().arg("status").args(metrics)), 0, "0 of 0 links up");
+        let mut command = replink();
+        command
+            .arg("rotate")
+            .arg("--config")
+            .arg(cluster.config())
+            .arg("--new-key")
+            .arg(cluster.path("new.key"));
+        let rotated = finish(command.args(metrics));
+        assert_code(&rotated, 0, "replica 0: reloaded");
+        assert_code(&rotated, 0, "done: the new key is the only one");
+    });
 }
 
 /// SIGHUP terminates most programs, so a PID from a metrics page must be verified first.

@@ -466,3 +466,13 @@ fn shutdown_waits_at_most_five_seconds_for_a_peer() {
     assert!(finished.stderr.contains("did not close within 5s"), "{}", finished.stderr);
     drop(peer);
 }
+
+#[test]
+fn watch_reloads_a_changed_key_file_without_a_signal() {
+    let cluster = Cluster::new("", "");
+    let mut serve = Running::serve(&cluster.config(), 2, &["--watch"]);
+    cluster.write_secret("cluster.key", replink_tests::fixtures::OTHER_SECRET);
+    serve.event_where("reloaded", |event| event["changed"][0] == "cluster.auth secrets");
+    cluster.write_config("no_such_key = 1", "");
+    serve.event_where("warning", |event| event["kind"] == "not_reloaded");
+}

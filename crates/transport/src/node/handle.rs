@@ -292,6 +292,13 @@ impl<S: Socket> Handle<S> {
         status
     }
 
+    /// Returns a copy of the configuration in force. It shows a reload from [`Event::Reloaded`] on.
+    ///
+    /// [`Event::Reloaded`]: super::Event::Reloaded
+    pub fn config(&self) -> Config {
+        self.shared.settings().config.clone()
+    }
+
     /// Replaces the configuration: secrets, accepted keys, allow list, roster and limits.
     ///
     /// Nothing is kept from the old configuration. An embedder that stores the roster in its log must add it

@@ -35,7 +35,7 @@ pub(crate) fn run(options: &DemoReplicaOptions) -> ExitCode {
         Ok(threads) => {
             // Not earlier: the primary blocks until it has sent the whole file, and must stay killable.
             signals.started();
-            signals.until_stopped(|| ());
+            signals.until_stopped();
             threads.stop();
             ExitCode::SUCCESS
         }

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
+use prometheus_client::registry::Registry;
 use replink_transport::frame::{Flags, KeyId, Version};
 use replink_transport::handshake::{Authentication, Peer, Side};
 use replink_transport::mesh::{LinkId, Role};
@@ -10,7 +13,21 @@ use replink_transport::node::{PeerStats, ShardStats};
 use replink_transport::security::KeyStats;
 
 use super::*;
-use crate::metrics::failures::{FailedAttempt, LastDown};
+use crate::health::Criteria;
+use crate::observer::{FailedAttempt, LastDown};
+
+impl Collector for Snapshot {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        crate::prometheus::encode(&self.families(), &mut encoder)
+    }
+}
+
+fn text(snapshot: Snapshot) -> String {
+    let (mut registry, mut text) = (Registry::default(), String::new());
+    registry.register_collector(Box::new(snapshot));
+    prometheus_text::encode(&mut text, &registry).unwrap();
+    text
+}
 
 fn stats() -> NodeStats {
     let key = KeyId([0xab; 8]);
@@ -69,8 +86,7 @@ fn snapshot(stats: NodeStats) -> Snapshot {
         active: ActiveConfig {
             file: Some("/etc/replink/a \"b\".toml".into()),
             hash: "0123456789abcdef".to_owned(),
-            heartbeat_timeout: Duration::from_secs(5),
-            is_voter: true,
+            criteria: Criteria { heartbeat_timeout: Duration::from_secs(5), is_voter: true },
             reloads: (4, 2),
             since: Duration::from_secs(1_000_000),
         },
@@ -164,6 +180,7 @@ fn every_statistic_appears_exactly_once() {
     ] {
         assert_eq!(text.lines().filter(|&found| found == line).count(), 1, "{line} in\n{text}");
     }
+    assert_eq!(text.matches("replink_round_trip_seconds_bucket").count(), 3, "{text}");
 }
 
 /// H-13: a version 1 peer never opens extra lanes, so a tool that waited for them would wait forever.
@@ -212,9 +229,4 @@ fn page_follows_the_text_format() {
 fn process_usage_is_read_from_proc() {
     let usage = format!("{:?}", process::Usage::now().unwrap());
     assert!(!usage.contains("open_files: 0,") && !usage.contains("resident_bytes: 0,"), "{usage}");
-}
-
-/// Returns the page of a replica that has just started.
-pub(crate) fn example_page() -> String {
-    text(snapshot(NodeStats::default()))
 }

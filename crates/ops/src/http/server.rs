@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::io;
-use std::net::{SocketAddr, TcpListener as StandardListener};
+use std::net::TcpListener as StandardListener;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -18,6 +18,7 @@ use hyper_util::rt::TokioIo;
 use prometheus_client::encoding::prometheus_text;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
@@ -41,8 +42,8 @@ const PLAIN_TYPE: &str = "text/plain; charset=utf-8";
 
 /// Supplies the content of the three routes.
 pub(super) trait Pages: Send + Sync + 'static {
-    /// Returns the body of `/metrics`.
-    fn metrics(&self) -> String;
+    /// Returns the body of `/metrics`. Only a collector of the application's can fail.
+    fn metrics(&self) -> Result<String, fmt::Error>;
     /// Returns the result of `/healthz`. The error is the body of the 503 response.
     fn healthy(&self) -> Result<(), String>;
     /// Returns the result of `/readyz`. The error is the body of the 503 response.
@@ -51,11 +52,12 @@ pub(super) trait Pages: Send + Sync + 'static {
 
 /// A bound listener and its runtime. All descriptors are allocated up front, so the server keeps working when
 /// the process runs out of them.
+#[derive(Debug)]
 pub(super) struct Server {
-    runtime: Runtime,
     listener: TcpListener,
     /// A reserved descriptor, closed when `accept` fails so that a health check can still connect.
     spare: OwnedFd,
+    runtime: PrivateRuntime,
 }
 
 impl Server {
@@ -64,20 +66,34 @@ impl Server {
         let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
         let listener = {
             let _entered = runtime.enter();
-            TcpListener::from_std(listener)?
+            TcpListener::from_std(listener)
         };
+        let runtime = PrivateRuntime(Some(runtime));
+        let listener = listener?;
         let spare = reserve_descriptor(&listener)?;
-        Ok(Self { runtime, listener, spare })
+        Ok(Self { listener, spare, runtime })
     }
 
-    pub(super) fn local_address(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+    /// Serves on the calling thread until the sender of `stopped` is dropped.
+    pub(super) fn serve(self, pages: Arc<impl Pages>, stopped: oneshot::Receiver<()>) {
+        let Self { listener, spare, mut runtime } = self;
+        let (listener, spare) = (Arc::new(listener), Arc::new(Mutex::new(Some(spare))));
+        if let Some(runtime) = runtime.0.take() {
+            runtime.spawn(async move { accept_all(&listener, &spare, &pages).await });
+            let _ = runtime.block_on(stopped);
+        }
     }
+}
 
-    /// Serves on the calling thread until the process exits.
-    pub(super) fn serve(self, pages: &Arc<impl Pages>) -> ! {
-        let spare = Arc::new(Mutex::new(Some(self.spare)));
-        self.runtime.block_on(accept_all(&Arc::new(self.listener), &spare, pages))
+/// A runtime that may be dropped in an async caller, where dropping a plain [`Runtime`] panics.
+#[derive(Debug)]
+struct PrivateRuntime(Option<Runtime>);
+
+impl Drop for PrivateRuntime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
@@ -145,7 +161,12 @@ async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) {
 
 fn answer(method: &Method, path: &str, pages: &impl Pages) -> Response<Full<Bytes>> {
     let page: fn(&_) -> _ = match path {
-        "/metrics" => |pages| response(StatusCode::OK, prometheus_text::CONTENT_TYPE, Pages::metrics(pages)),
+        "/metrics" => |pages| match Pages::metrics(pages) {
+            Ok(text) => response(StatusCode::OK, prometheus_text::CONTENT_TYPE, text),
+            Err(_) => {
+                response(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TYPE, "a collector failed\n".to_owned())
+            }
+        },
         "/healthz" => |pages| check_response(Pages::healthy(pages)),
         "/readyz" => |pages| check_response(Pages::ready(pages)),
         _ => return response(StatusCode::NOT_FOUND, PLAIN_TYPE, String::new()),
@@ -175,7 +196,7 @@ fn response(status: StatusCode, kind: &'static str, body: String) -> Response<Fu
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};
-    use std::net::{Shutdown, TcpStream as Stream};
+    use std::net::{Shutdown, SocketAddr, TcpStream as Stream};
     use std::thread;
 
     use super::*;
@@ -183,8 +204,8 @@ mod tests {
     struct FixedPages;
 
     impl Pages for FixedPages {
-        fn metrics(&self) -> String {
-            "a_metric 1\n".to_owned()
+        fn metrics(&self) -> Result<String, fmt::Error> {
+            Ok("a_metric 1\n".to_owned())
         }
 
         fn healthy(&self) -> Result<(), String> {
@@ -196,11 +217,12 @@ mod tests {
         }
     }
 
-    fn start_server() -> SocketAddr {
-        let server = Server::new(StandardListener::bind("127.0.0.1:0").unwrap()).unwrap();
-        let address = server.local_address().unwrap();
-        thread::spawn(move || server.serve(&Arc::new(FixedPages)));
-        address
+    fn start_server() -> (SocketAddr, oneshot::Sender<()>) {
+        let listener = StandardListener::bind("127.0.0.1:0").unwrap();
+        let (address, (stop, stopped)) = (listener.local_addr().unwrap(), oneshot::channel());
+        let server = Server::new(listener).unwrap();
+        thread::spawn(move || server.serve(Arc::new(FixedPages), stopped));
+        (address, stop)
     }
 
     fn connect(address: SocketAddr) -> Stream {
@@ -228,7 +250,7 @@ mod tests {
 
     #[test]
     fn only_known_routes_and_valid_requests_are_served() {
-        let address = start_server();
+        let (address, _stop) = start_server();
         let answer = exchange(address, b"GET /metrics HTTP/1.1\r\nHost: here\r\nAccept: */*\r\n\r\n");
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
         assert!(head.starts_with("HTTP/1.1 200 OK\r\n") && head.contains("version=0.0.4"), "{head}");
@@ -258,7 +280,7 @@ mod tests {
 
     #[test]
     fn idle_connections_are_evicted_and_do_not_block_a_scrape() {
-        let address = start_server();
+        let (address, _stop) = start_server();
         let deadline = Instant::now() + Duration::from_secs(20);
         // Repeat if a stalled machine lets the idle connections time out before the scrape has finished.
         let mut idle = loop {

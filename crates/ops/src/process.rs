@@ -1,4 +1,5 @@
-//! The `process_*` metrics, named as in the official Prometheus clients. They are available on Linux only.
+//! The `process_*` metrics, named as in the official Prometheus clients, and the check that identifies a
+//! replica's process by them. Both are available on Linux only.
 
 #[cfg(target_os = "linux")]
 use std::{
@@ -7,12 +8,37 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use super::page::{Page, single};
+use crate::family::{Page, single};
+
+/// The name of the thread that reloads on SIGHUP. Other processes look for it in /proc, so it must not change.
+#[cfg(any(target_os = "linux", feature = "reload"))]
+pub(crate) const SIGHUP_THREAD: &str = "replink-sighup";
+
+/// Returns whether process `pid` on this machine started at `start_time` and reloads replink's configuration
+/// on SIGHUP.
+///
+/// This is for tools such as `replink rotate`, which take both values from a metrics page
+/// (`replink_reload_info` and `process_start_time_seconds`). On another machine or in a container, the same ID
+/// is an unrelated process. SIGHUP kills most programs, so a forged page must not be able to choose who
+/// receives it.
+#[cfg(target_os = "linux")]
+pub fn reloads_on_sighup(pid: i32, start_time: f64) -> bool {
+    /// Start times are relative to the boot time, which the kernel reports only to the second.
+    const TOLERANCE_SECONDS: f64 = 1.5;
+
+    let Ok(process) = procfs::process::Process::new(pid) else { return false };
+    let started = process.stat().ok().and_then(|stat| started_seconds(&stat));
+    let mut threads = process.tasks().into_iter().flatten().filter_map(|task| task.ok()?.stat().ok());
+    // Earlier releases of `replink serve` have no such thread.
+    let is_serve = process.cmdline().is_ok_and(|words| words.get(1).is_some_and(|word| word == "serve"));
+    started.is_some_and(|started| (started - start_time).abs() < TOLERANCE_SECONDS)
+        && (is_serve || threads.any(|thread| thread.comm == SIGHUP_THREAD))
+}
 
 /// Returns a process's start time in seconds since the Unix epoch.
 #[cfg(target_os = "linux")]
 #[expect(clippy::cast_precision_loss, reason = "seconds are shown as floating-point numbers")]
-pub(super) fn started_seconds(process: &procfs::process::Stat) -> Option<f64> {
+fn started_seconds(process: &procfs::process::Stat) -> Option<f64> {
     let since_boot = process.starttime as f64 / procfs::ticks_per_second() as f64;
     Some(procfs::boot_time_secs().ok()? as f64 + since_boot)
 }
@@ -24,13 +50,13 @@ static RESERVED: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
 
 /// The resource usage of this process.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Usage {
+pub(crate) struct Usage {
     cpu_seconds: f64,
     open_files: u64,
     open_files_max: Option<u64>,
     resident_bytes: u64,
     virtual_bytes: u64,
-    threads: i64,
+    threads: u64,
     /// Seconds since the Unix epoch.
     started_seconds: f64,
 }
@@ -38,7 +64,7 @@ pub(super) struct Usage {
 impl Usage {
     /// Reads the current usage, or returns `None` if /proc is unavailable.
     #[cfg(target_os = "linux")]
-    pub(super) fn now() -> Option<Self> {
+    pub(crate) fn now() -> Option<Self> {
         let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
         reserved.clear();
         let found = Self::read();
@@ -65,20 +91,20 @@ impl Usage {
             open_files_max,
             resident_bytes: stat.rss * procfs::page_size(),
             virtual_bytes: stat.vsize,
-            threads: stat.num_threads,
+            threads: stat.num_threads.unsigned_abs(),
             started_seconds: started_seconds(&stat)?,
         })
     }
 
     /// Returns `None`: there is no /proc to read on this platform.
     #[cfg(not(target_os = "linux"))]
-    pub(super) fn now() -> Option<Self> {
+    pub(crate) fn now() -> Option<Self> {
         None
     }
 
     /// Returns fixed values for tests.
-    #[cfg(test)]
-    pub(super) fn example() -> Self {
+    #[cfg(all(test, feature = "prometheus"))]
+    pub(crate) fn example() -> Self {
         Self {
             cpu_seconds: 1.5,
             open_files: 9,
@@ -90,22 +116,22 @@ impl Usage {
         }
     }
 
-    pub(super) fn encode(&self, page: &mut Page<'_>) -> std::fmt::Result {
+    pub(crate) fn add_to(&self, page: &mut Page) {
         page.counter(
             "process_cpu_seconds_total",
             "User and system CPU time in seconds.",
             single(self.cpu_seconds),
-        )?;
-        page.gauge("process_open_fds", "Open file descriptors.", single(self.open_files))?;
+        );
+        page.gauge("process_open_fds", "Open file descriptors.", single(self.open_files));
         let max = self.open_files_max.map(|max| (Vec::new(), max));
-        page.gauge("process_max_fds", "Limit on open file descriptors.", max)?;
-        page.gauge("process_resident_memory_bytes", "Resident memory size.", single(self.resident_bytes))?;
-        page.gauge("process_virtual_memory_bytes", "Virtual memory size.", single(self.virtual_bytes))?;
-        page.gauge("process_threads", "Number of threads.", single(self.threads))?;
+        page.gauge("process_max_fds", "Limit on open file descriptors.", max);
+        page.gauge("process_resident_memory_bytes", "Resident memory size.", single(self.resident_bytes));
+        page.gauge("process_virtual_memory_bytes", "Virtual memory size.", single(self.virtual_bytes));
+        page.gauge("process_threads", "Number of threads.", single(self.threads));
         page.gauge(
             "process_start_time_seconds",
             "Start time since the Unix epoch.",
             single(self.started_seconds),
-        )
+        );
     }
 }

@@ -3,14 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Event, LinkDown, PeerStats, Refusal, Unreachable};
 
-use crate::labels::status_name;
+use crate::status_name;
 
-/// The most recent failures. The maps are bounded by the number of peers and lanes.
+/// The most recent failures. The maps are bounded by the 256 replica IDs, and by the lanes of links that
+/// were up.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Failures {
     /// The last failed connection attempt, by peer.
@@ -61,49 +62,45 @@ impl Failures {
     }
 }
 
-/// Returns the peer and lane of a failure event. Failures of a whole peer use lane 0, which every peer has.
-fn peer_and_lane(event: &Event<'_>) -> Option<(ReplicaId, u16)> {
-    match event {
-        Event::Down(LinkDown { peer, .. }) => Some((peer.replica, peer.lane)),
-        Event::Rejected(Refusal { peer, .. }) => peer.map(|peer| (peer, 0)),
-        Event::Unreachable(Unreachable { peer, .. }) => Some((*peer, 0)),
-        _ => None,
-    }
-}
+/// Records the few facts that only a node's events provide: why links are missing, and when the configuration
+/// last changed. Clones share their state.
+///
+/// Every [`Monitor`](crate::Monitor) has one. Create your own only if the event hook must exist before the
+/// node does, and pass it to [`Monitor::with_observer`](crate::Monitor::with_observer).
+#[derive(Clone, Default, Debug)]
+pub struct Observer(Arc<Mutex<State>>);
 
-/// [`Failures`] that the shards update and the metrics thread reads.
-#[derive(Clone, Default)]
-pub(crate) struct FailureLog(Arc<Mutex<State>>);
-
-#[derive(Default)]
+#[derive(Default, Debug)]
 struct State {
     failures: Failures,
-    /// The configured peers and lanes. Events about others are ignored: a removed peer's links go down after
-    /// the reload, and a rejected client can claim any replica ID.
-    lanes: BTreeSet<(ReplicaId, u16)>,
+    reloaded_at: Option<SystemTime>,
 }
 
-impl FailureLog {
-    pub(crate) fn get(&self) -> Failures {
-        self.lock().failures.clone()
-    }
-
-    /// Sets the configured peers and forgets the failures of all others.
-    pub(crate) fn set_peers(&self, peers: &[PeerStats]) {
-        let lanes: BTreeSet<_> = peers.iter().map(|peer| (peer.peer, peer.lane)).collect();
-        let mut state = self.lock();
-        state.failures.refused.retain(|&peer, _| lanes.contains(&(peer, 0)));
-        state.failures.ended.retain(|peer_and_lane, _| lanes.contains(peer_and_lane));
-        state.lanes = lanes;
-    }
-
-    /// Records `event` if it is a failure of a configured peer.
-    pub(crate) fn event(&self, event: &Event<'_>) {
-        let Some(peer_and_lane) = peer_and_lane(event) else { return };
-        let mut state = self.lock();
-        if state.lanes.contains(&peer_and_lane) {
-            state.failures.record(event, Instant::now());
+impl Observer {
+    /// Records an event of any shard. Only failures and reloads take a lock; a frame costs one comparison.
+    #[inline]
+    pub fn observe(&self, event: &Event<'_>) {
+        match event {
+            Event::Down(_) | Event::Rejected(_) | Event::Unreachable(_) => {
+                self.lock().failures.record(event, Instant::now());
+            }
+            Event::Reloaded(_) => self.lock().reloaded_at = Some(SystemTime::now()),
+            _ => {}
         }
+    }
+
+    /// Returns the failures of the configured `peers`, and forgets all others. A removed peer's links go down
+    /// after the reload, and a rejected client can claim any replica ID.
+    pub(crate) fn failures(&self, peers: &[PeerStats]) -> Failures {
+        let lanes: BTreeSet<_> = peers.iter().map(|peer| (peer.peer, peer.lane)).collect();
+        let failures = &mut self.lock().failures;
+        failures.refused.retain(|&peer, _| lanes.contains(&(peer, 0)));
+        failures.ended.retain(|peer_and_lane, _| lanes.contains(peer_and_lane));
+        failures.clone()
+    }
+
+    pub(crate) fn reloaded_at(&self) -> Option<SystemTime> {
+        self.lock().reloaded_at
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -1,122 +1,114 @@
-//! Defines every `replink_*` metric and encodes it in the Prometheus text format 0.0.4.
+//! Defines every `replink_*` metric.
 //!
 //! Metric names and labels are a public interface: operators' alert rules depend on them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::{Duration, Instant};
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
-use prometheus_client::registry::Registry;
 use replink_transport::exchange::UnreachableReason;
 use replink_transport::frame::{Flags, ReplicaId, Status, Version};
 use replink_transport::mesh::{DownReason, RoundTrip};
 use replink_transport::node::{LinkStats, NodeStats, RejectedBy};
 
-use super::active_config::ActiveConfig;
-use super::failures::Failures;
-use super::page::{Labels, Page, single};
-use super::{health, process};
-use crate::labels::status_name;
+use crate::active_config::ActiveConfig;
+use crate::family::{Family, Labels, Page, single};
+use crate::observer::Failures;
+use crate::process;
+
+/// Returns the name of `status` as the metrics spell it, or `status_N` if the code is unknown.
+pub fn status_name(status: Status) -> String {
+    status.name().map_or_else(|| format!("status_{}", status.0), str::to_owned)
+}
 
 /// The state of a replica at the time of one scrape.
 #[derive(Debug)]
-pub(super) struct Snapshot {
-    pub(super) stats: NodeStats,
-    pub(super) replica: ReplicaId,
-    pub(super) active: ActiveConfig,
-    pub(super) failures: Failures,
-    pub(super) now: Instant,
-    pub(super) events_dropped: u64,
-    pub(super) log_lines_dropped: u64,
+pub(crate) struct Snapshot {
+    pub(crate) stats: NodeStats,
+    pub(crate) replica: ReplicaId,
+    pub(crate) active: ActiveConfig,
+    pub(crate) failures: Failures,
+    pub(crate) now: Instant,
+    pub(crate) events_dropped: u64,
+    pub(crate) log_lines_dropped: u64,
     /// `None` on platforms without process metrics.
-    pub(super) process: Option<process::Usage>,
-}
-
-/// Encodes all metrics. Counters whose label values are known in advance start at zero, so that `increase()`
-/// sees their first increment.
-pub(super) fn text(snapshot: Snapshot) -> String {
-    let mut registry = Registry::default();
-    registry.register_collector(Box::new(snapshot));
-    let mut text = String::new();
-    // Writing to a `String` cannot fail.
-    let _ = prometheus_text::encode(&mut text, &registry);
-    text
-}
-
-impl Collector for Snapshot {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = Page::new(encoder);
-        self.encode_replica(&mut page)?;
-        self.encode_peers(&mut page)?;
-        self.encode_failures(&mut page)?;
-        self.encode_traffic(&mut page)?;
-        self.encode_handshakes(&mut page)?;
-        keys(&mut page, &self.stats)?;
-        links(&mut page, &self.stats.links)?;
-        self.process.map_or(Ok(()), |usage| usage.encode(&mut page))
-    }
+    pub(crate) process: Option<process::Usage>,
 }
 
 impl Snapshot {
-    fn encode_replica(&self, page: &mut Page<'_>) -> fmt::Result {
+    /// Returns all metrics. Counters whose label values are known in advance start at zero, so that
+    /// `increase()` sees their first increment.
+    pub(crate) fn families(&self) -> Vec<Family> {
+        let mut page = Page::default();
+        self.add_replica(&mut page);
+        self.add_peers(&mut page);
+        self.add_failures(&mut page);
+        self.add_traffic(&mut page);
+        self.add_handshakes(&mut page);
+        keys(&mut page, &self.stats);
+        links(&mut page, &self.stats.links);
+        if let Some(usage) = &self.process {
+            usage.add_to(&mut page);
+        }
+        page.into_families()
+    }
+
+    fn add_replica(&self, page: &mut Page) {
         let (stats, active) = (&self.stats, &self.active);
         let build =
             vec![("version", env!("CARGO_PKG_VERSION").into()), ("replica", self.replica.to_string())];
-        page.gauge("replink_build_info", "Program version and replica ID.", [(build, 1)])?;
+        page.gauge("replink_build_info", "Version of replink, and replica ID.", [(build, 1_u64)]);
         page.gauge(
             "replink_healthy",
             "1 if no shard is stalled, as reported by /healthz.",
-            single(u32::from(health::healthy(stats, active).is_ok())),
-        )?;
+            single(u32::from(active.criteria.healthy(stats).is_ok())),
+        );
         page.gauge(
             "replink_ready",
             "1 if a majority of the voters is reachable, as reported by /readyz.",
-            single(u32::from(health::ready(stats, active).is_ok())),
-        )?;
+            single(u32::from(active.criteria.ready(stats).is_ok())),
+        );
         let shards = stats.shards.iter().enumerate();
         page.gauge(
             "replink_shard_last_turn_seconds",
             "Time since the shard last polled; 0 while it waits for events.",
             shards.map(|(index, shard)| (vec![("shard", index.to_string())], shard.last_turn.as_secs_f64())),
-        )?;
+        );
         let hash = vec![("hash", active.hash.clone())];
         page.gauge(
             "replink_config_info",
             "Hash of the active configuration's effective settings.",
-            [(hash, 1)],
-        )?;
+            [(hash, 1_u64)],
+        );
         page.gauge(
             "replink_config_timestamp_seconds",
             "When the active configuration was loaded.",
             single(active.since.as_secs_f64()),
-        )?;
+        );
         let file = active.file.as_ref().map(|file| {
             let pid = std::process::id().to_string();
-            (vec![("pid", pid), ("config", file.to_string_lossy().into_owned())], 1)
+            (vec![("pid", pid), ("config", file.to_string_lossy().into_owned())], 1_u64)
         });
-        page.gauge("replink_reload_info", "The process ID, and the file that it reloads on SIGHUP.", file)?;
+        page.gauge("replink_reload_info", "The process ID, and the file that it reloads on SIGHUP.", file);
         let (ok, failed) = active.reloads;
         let reloads = [("ok", ok), ("failed", failed)];
         page.counter(
             "replink_reloads_total",
             "Configuration reloads, by result.",
             reloads.map(|(result, count)| (vec![("result", result.to_owned())], count)),
-        )?;
+        );
         page.counter(
             "replink_events_dropped_total",
             "Events dropped because stdout was not read in time or could not be written.",
             single(self.events_dropped),
-        )?;
+        );
         page.counter(
             "replink_log_lines_dropped_total",
             "Log lines dropped because stderr was not read in time or could not be written.",
             single(self.log_lines_dropped),
-        )
+        );
     }
 
-    fn encode_peers(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn add_peers(&self, page: &mut Page) {
         let stats = &self.stats;
         // H-13: a version 1 peer has a single link, whatever the number of lanes.
         let version_1 = stats.links.iter().filter(|link| link.peer.version == Version::V1);
@@ -127,11 +119,11 @@ impl Snapshot {
             "replink_peer_up",
             "1 if the link to this peer on this lane is up.",
             links.iter().map(|link| (lane_labels(link.peer, link.lane), u32::from(link.up))),
-        )?;
+        );
         let last_heard = links
             .iter()
             .filter_map(|link| Some((lane_labels(link.peer, link.lane), link.last_life?.as_secs_f64())));
-        page.gauge("replink_peer_last_life_seconds", "Time since the peer was last heard from.", last_heard)?;
+        page.gauge("replink_peer_last_life_seconds", "Time since the peer was last heard from.", last_heard);
         let peers: BTreeSet<_> = stats.peers.iter().map(|peer| peer.peer).collect();
 
         // H-1: a replica dials only peers with higher IDs.
@@ -143,38 +135,38 @@ impl Snapshot {
             "replink_dial_failures_total",
             "Failed dial attempts, by peer and reason.",
             by_reason(failures),
-        )?;
+        );
         let mut ended = zeros(&peers, &DownReason::NAMES);
         ended.extend(stats.links_ended.iter().map(|&(peer, reason, count)| ((peer, reason), count)));
         page.counter(
             "replink_links_ended_total",
             "Links that went down, by peer and reason.",
             by_reason(ended),
-        )?;
+        );
         page.counter(
             "replink_broken_records_total",
             "Links closed because a received record was invalid.",
             by_peer(&peers, &stats.broken_records),
-        )?;
+        );
         page.counter(
             "replink_broken_seals_total",
             "Deprecated: the sum of replink_broken_records_total over all peers.",
             single(stats.broken_records.iter().map(|&(_, count)| count).sum::<u64>()),
-        )?;
+        );
         page.counter(
             "replink_weaker_links_total",
             "Links established without the sealing or forward secrecy that this replica offered.",
             by_peer(&peers, &stats.weaker_links),
-        )?;
+        );
         page.counter(
             "replink_links_renewed_total",
             "Links replaced without loss because of their key or age.",
             by_peer(&peers, &stats.links_renewed),
-        )
+        );
     }
 
-    /// Encodes the most recent failures. Each peer, or peer and lane, has at most one series.
-    fn encode_failures(&self, page: &mut Page<'_>) -> fmt::Result {
+    /// Adds the most recent failures. Each peer, or peer and lane, has at most one series.
+    fn add_failures(&self, page: &mut Page) {
         let Failures { refused, ended } = &self.failures;
         let ago = |at| self.now.saturating_duration_since(at).as_secs_f64();
         let refused = refused.iter().map(|(peer, refused)| {
@@ -185,7 +177,7 @@ impl Snapshot {
             "replink_peer_last_refusal_seconds",
             "Time since the last failed connection attempt, with the rejecting side and the reason.",
             refused,
-        )?;
+        );
         let ended = ended.iter().map(|((peer, lane), ended)| {
             let mut labels = lane_labels(*peer, *lane);
             labels.push(("reason", ended.reason.to_owned()));
@@ -195,23 +187,23 @@ impl Snapshot {
             "replink_peer_last_down_seconds",
             "Time since the link last went down, with the reason.",
             ended,
-        )
+        );
     }
 
-    fn encode_traffic(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn add_traffic(&self, page: &mut Page) {
         let stats = &self.stats;
         let (received, sent) = (stats.received(), stats.sent());
-        page.gauge("replink_links", "Links that are up.", single(stats.links.len()))?;
+        page.gauge("replink_links", "Links that are up.", single(stats.links.len()));
         page.gauge(
             "replink_sealed_links",
             "Links that are up and sealed: encrypted and authenticated.",
             single(stats.sealed_links()),
-        )?;
+        );
         page.gauge(
             "replink_unauthenticated_links",
             "Links that are up without authentication.",
             single(stats.unauthenticated_links()),
-        )?;
+        );
         for (name, help, count) in [
             ("replink_received_bytes_total", "Bytes received on all links.", received.bytes),
             ("replink_received_frames_total", "Frames delivered from all links.", received.frames),
@@ -229,16 +221,16 @@ impl Snapshot {
                 stats.backpressure,
             ),
         ] {
-            page.counter(name, help, single(count))?;
+            page.counter(name, help, single(count));
         }
         page.histogram(
             "replink_round_trip_seconds",
             "Ping round-trip times on all links.",
             &stats.round_trips,
-        )
+        );
     }
 
-    fn encode_handshakes(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn add_handshakes(&self, page: &mut Page) {
         let stats = &self.stats;
         let known = (0..=u8::MAX).map(Status).filter(|status| status.name().is_some());
         let both = known.flat_map(|status| [RejectedBy::Us, RejectedBy::Peer].map(|by| ((status, by), 0)));
@@ -252,81 +244,81 @@ impl Snapshot {
             "replink_handshakes_total",
             "Finished handshakes, by status and by the side that ended them.",
             ended,
-        )?;
+        );
         page.histogram(
             "replink_handshake_seconds",
             "Duration of successful handshakes.",
             &stats.handshake_times,
-        )?;
+        );
         page.counter(
             "replink_handshakes_broken_total",
             "Handshakes that ended without a status.",
             single(stats.broken),
-        )?;
-        page.gauge("replink_pending", "Connections that have not authenticated.", single(stats.pending))?;
+        );
+        page.gauge("replink_pending", "Connections that have not authenticated.", single(stats.pending));
         page.counter(
             "replink_accepted_total",
             "Connections accepted from the listener.",
             single(stats.accepted),
-        )?;
+        );
         page.counter(
             "replink_closed_unread_total",
             "Connections closed unread: source not allowed, or too many pending.",
             single(stats.closed_unread),
-        )?;
-        page.counter("replink_accept_errors_total", "Failed accept calls.", single(stats.accept_errors))
+        );
+        page.counter("replink_accept_errors_total", "Failed accept calls.", single(stats.accept_errors));
     }
 }
 
-fn keys(page: &mut Page<'_>, stats: &NodeStats) -> fmt::Result {
+fn keys(page: &mut Page, stats: &NodeStats) {
     let keys = stats
         .keys
         .iter()
         .map(|key| (vec![("key_id", key.key.to_string()), ("offered", key.offered.to_string())], key.links));
-    page.gauge("replink_key_links", "Links authenticated with each configured key.", keys)
+    page.gauge("replink_key_links", "Links authenticated with each configured key.", keys);
 }
 
-/// Encodes the per-link metrics. These series restart with each new link and are absent while the link is
+/// Adds the per-link metrics. These series restart with each new link and are absent while the link is
 /// down.
-fn links(page: &mut Page<'_>, links: &[LinkStats]) -> fmt::Result {
+fn links(page: &mut Page, links: &[LinkStats]) {
     let mut counter = |name, help, value: fn(&LinkStats) -> u64| {
-        page.counter(name, help, links.iter().map(|link| (labels(link), value(link))))
+        page.counter(name, help, links.iter().map(|link| (labels(link), value(link))));
     };
-    counter("replink_link_received_bytes_total", "Bytes received.", |link| link.received.bytes)?;
-    counter("replink_link_received_frames_total", "Frames delivered.", |link| link.received.frames)?;
-    counter("replink_link_reads_total", "Reads that returned data.", |link| link.received.reads)?;
-    counter("replink_link_sent_bytes_total", "Bytes written.", |link| link.sent.written_bytes)?;
+    counter("replink_link_received_bytes_total", "Bytes received.", |link| link.received.bytes);
+    counter("replink_link_received_frames_total", "Frames delivered.", |link| link.received.frames);
+    counter("replink_link_reads_total", "Reads that returned data.", |link| link.received.reads);
+    counter("replink_link_sent_bytes_total", "Bytes written.", |link| link.sent.written_bytes);
     counter("replink_link_sent_frames_total", "Frames written, control frames included.", |link| {
         link.sent.written_frames
-    })?;
-    counter("replink_link_writes_total", "Writes.", |link| link.sent.writes)?;
+    });
+    counter("replink_link_writes_total", "Writes.", |link| link.sent.writes);
 
     page.gauge(
         "replink_link_info",
         "Negotiated parameters of the link.",
-        links.iter().map(|link| (info_labels(link), 1)),
-    )?;
+        links.iter().map(|link| (info_labels(link), 1_u64)),
+    );
     let mut gauge = |name, help, value: fn(&LinkStats) -> u64| {
-        page.gauge(name, help, links.iter().map(|link| (labels(link), value(link))))
+        page.gauge(name, help, links.iter().map(|link| (labels(link), value(link))));
     };
     gauge("replink_link_queue_frames", "Queued frames that are not fully written.", |link| {
         link.sent.queued_frames as u64
-    })?;
+    });
     gauge("replink_link_queue_bytes", "Queued bytes that are not yet written.", |link| {
         link.sent.queued_bytes
-    })?;
-    gauge("replink_link_shard", "The shard that owns the link.", |link| link.shard as u64)?;
+    });
+    gauge("replink_link_shard", "The shard that owns the link.", |link| link.shard as u64);
 
     let up = links.iter().map(|link| (labels(link), link.up_for.as_secs_f64()));
-    page.gauge("replink_link_up_seconds", "How long the link has been up.", up)?;
+    page.gauge("replink_link_up_seconds", "How long the link has been up.", up);
     let mut round_trip = |name, help, value: fn(&RoundTrip) -> Duration| {
         let pinged = links
             .iter()
             .filter_map(|link| Some((labels(link), value(link.round_trip.as_ref()?).as_secs_f64())));
-        page.gauge(name, help, pinged)
+        page.gauge(name, help, pinged);
     };
-    round_trip("replink_link_round_trip_seconds", "Round-trip time of the last ping.", |trip| trip.last)?;
-    round_trip("replink_link_round_trip_smoothed_seconds", "Smoothed round-trip time.", |trip| trip.smoothed)
+    round_trip("replink_link_round_trip_seconds", "Round-trip time of the last ping.", |trip| trip.last);
+    round_trip("replink_link_round_trip_smoothed_seconds", "Smoothed round-trip time.", |trip| trip.smoothed);
 }
 
 fn labels(link: &LinkStats) -> Labels {
@@ -369,4 +361,5 @@ fn by_peer(peers: &BTreeSet<ReplicaId>, counted: &[(ReplicaId, u64)]) -> impl It
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+#[cfg(feature = "prometheus")]
+mod tests;

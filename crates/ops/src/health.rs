@@ -1,0 +1,147 @@
+//! The liveness and readiness checks behind `/healthz`, `/readyz` and the systemd watchdog.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use replink_transport::config::Config;
+use replink_transport::frame::ReplicaId;
+use replink_transport::mesh::Role;
+use replink_transport::node::{Handle, NodeStats};
+use thiserror::Error;
+
+/// How long one loop iteration may take when `heartbeat_timeout` is 0 (disabled).
+const DEFAULT_STALL_LIMIT: Duration = Duration::from_secs(5);
+
+/// The error of [`healthy`]: a shard has stopped polling.
+#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[error("shard {shard} has been stalled for {stalled_for:?}")]
+#[non_exhaustive]
+pub struct Unhealthy {
+    /// The index of the first stalled shard.
+    pub shard: usize,
+    /// The time since that shard was last polled.
+    pub stalled_for: Duration,
+}
+
+/// The error of [`ready`]: too few voters are reachable.
+#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[error("no majority: {reachable} of {voters} voters are reachable")]
+#[non_exhaustive]
+pub struct NotReady {
+    /// The number of linked voters, plus this replica if it votes.
+    pub reachable: usize,
+    /// The number of voters in the roster.
+    pub voters: usize,
+}
+
+/// Checks that every shard has polled within `heartbeat_timeout`, or 5 seconds if that is 0.
+///
+/// # Errors
+///
+/// Fails if a shard is stalled. Such a shard answers no pings, so its peers drop their links.
+pub fn healthy(handle: &Handle) -> Result<(), Unhealthy> {
+    Criteria::new(&handle.config(), handle.replica()).healthy(&handle.stats())
+}
+
+/// Checks that the linked voters, plus this replica if it votes, are a majority of all voters.
+///
+/// # Errors
+///
+/// Fails if they are not. Restarting this replica does not help.
+pub fn ready(handle: &Handle) -> Result<(), NotReady> {
+    Criteria::new(&handle.config(), handle.replica()).ready(&handle.stats())
+}
+
+/// The settings that the checks depend on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Criteria {
+    /// How long a shard may go without polling before it counts as stalled.
+    pub(crate) heartbeat_timeout: Duration,
+    /// Whether this replica is one of the voters.
+    pub(crate) is_voter: bool,
+}
+
+impl Criteria {
+    pub(crate) fn new(config: &Config, replica: ReplicaId) -> Self {
+        let is_voter = config.node(replica).is_some_and(|node| node.role == Role::Voter);
+        Self { heartbeat_timeout: config.link.heartbeat_timeout, is_voter }
+    }
+
+    pub(crate) fn healthy(self, stats: &NodeStats) -> Result<(), Unhealthy> {
+        let timeout = self.heartbeat_timeout;
+        let stall_limit = if timeout.is_zero() { DEFAULT_STALL_LIMIT } else { timeout };
+        match stats.shards.iter().enumerate().find(|(_, shard)| shard.last_turn > stall_limit) {
+            Some((index, shard)) => Err(Unhealthy { shard: index, stalled_for: shard.last_turn }),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn ready(self, stats: &NodeStats) -> Result<(), NotReady> {
+        let mut peers = BTreeMap::new();
+        for peer in stats.peers.iter().filter(|peer| peer.role == Role::Voter) {
+            *peers.entry(peer.peer).or_insert(false) |= peer.up;
+        }
+        let own = usize::from(self.is_voter);
+        let linked = peers.values().filter(|&&up| up).count();
+        let (reachable, voters) = (own + linked, own + peers.len());
+        if 2 * reachable > voters { Ok(()) } else { Err(NotReady { reachable, voters }) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replink_transport::node::{PeerStats, ShardStats};
+
+    use super::*;
+
+    fn criteria(is_voter: bool) -> Criteria {
+        Criteria { heartbeat_timeout: Duration::from_secs(5), is_voter }
+    }
+
+    #[test]
+    fn stalled_shard_is_unhealthy() {
+        let mut stats = NodeStats::default();
+        stats.shards = [0, 5].map(|seconds| ShardStats::new(Duration::from_secs(seconds))).into();
+        assert_eq!(criteria(true).healthy(&stats), Ok(()));
+        stats.shards[1].last_turn = Duration::from_millis(5001);
+        assert_eq!(
+            criteria(true).healthy(&stats).unwrap_err().to_string(),
+            "shard 1 has been stalled for 5.001s"
+        );
+        // With heartbeats disabled, the fallback limit applies.
+        let without = Criteria { heartbeat_timeout: Duration::ZERO, ..criteria(true) };
+        assert!(without.healthy(&stats).is_err());
+        stats.shards[1].last_turn = Duration::from_millis(10);
+        assert_eq!(without.healthy(&stats), Ok(()));
+    }
+
+    #[test]
+    fn ready_requires_a_majority_of_voters() {
+        // Each case: the peers (role, up per lane), whether this replica votes, and the expected readiness.
+        use Role::{Standby, Voter};
+        type Peers = &'static [(Role, &'static [bool])];
+        let cases: [(Peers, bool, bool); 9] = [
+            (&[], true, true),
+            (&[(Voter, &[false])], true, false),
+            (&[(Voter, &[true])], true, true),
+            (&[(Voter, &[false]), (Voter, &[false])], true, false),
+            (&[(Voter, &[true]), (Voter, &[false])], true, true),
+            (&[(Voter, &[false, true]), (Voter, &[false, false])], true, true),
+            (&[(Voter, &[false]), (Voter, &[false]), (Standby, &[true])], true, false),
+            (&[(Voter, &[true]), (Voter, &[false]), (Voter, &[false])], true, false),
+            (&[(Voter, &[true]), (Voter, &[false]), (Voter, &[false])], false, false),
+        ];
+        for (peers, is_voter, expected) in cases {
+            let mut stats = NodeStats::default();
+            for (id, (role, lanes)) in (0u8..).zip(peers) {
+                for (lane, &up) in (0u16..).zip(*lanes) {
+                    let mut peer = PeerStats::new(ReplicaId(id), lane, *role);
+                    peer.up = up;
+                    stats.peers.push(peer);
+                }
+            }
+            let found = criteria(is_voter).ready(&stats);
+            assert_eq!(found.is_ok(), expected, "{peers:?} {is_voter}: {found:?}");
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! [`Monitor`], which gathers a node's metrics.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use replink_transport::node::{Event, Handle};
+
+use crate::active_config::{ActiveConfig, configuration_hash};
+use crate::exposition::Snapshot;
+use crate::health::Criteria;
+use crate::process::Usage;
+use crate::{Family, Observer};
+
+/// Reads a counter that the embedder keeps.
+type CountFn = Arc<dyn Fn() -> u64 + Send + Sync>;
+
+/// The metrics of one node, under the names that `replink status`, `replink rotate` and the shipped alert
+/// rules expect.
+///
+/// A monitor reads the node's counters only when it is scraped. Clones share their state, but call the
+/// `with_*` methods before cloning.
+///
+/// Only events tell why a link is missing. Pass them to [`Monitor::observe`] to fill
+/// `replink_peer_last_refusal_seconds` and `replink_peer_last_down_seconds`.
+///
+/// # Examples
+///
+/// ```no_run
+/// # fn run(handle: replink_transport::node::Handle) {
+/// let monitor = replink_ops::Monitor::new(handle);
+/// monitor.visit(|family| {
+///     for sample in &family.samples {
+///         println!("{} {:?} {:?}", family.name, sample.labels, sample.value);
+///     }
+/// });
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Monitor {
+    handle: Handle,
+    observer: Observer,
+    reloads: Arc<Mutex<Reloads>>,
+    has_process_metrics: bool,
+    dropped_events: Option<CountFn>,
+    dropped_log_lines: Option<CountFn>,
+}
+
+#[derive(Clone)]
+struct Reloads {
+    succeeded: u64,
+    failed: u64,
+    /// When the last reload succeeded, or else when the monitor was created.
+    loaded_at: SystemTime,
+    /// The file that SIGHUP reloads. `None` unless a reloader handles that signal.
+    sighup_file: Option<PathBuf>,
+}
+
+impl Monitor {
+    /// Creates a monitor for the node behind `handle`.
+    pub fn new(handle: Handle) -> Self {
+        let reloads = Reloads { succeeded: 0, failed: 0, loaded_at: SystemTime::now(), sighup_file: None };
+        Self {
+            handle,
+            observer: Observer::default(),
+            reloads: Arc::new(Mutex::new(reloads)),
+            has_process_metrics: true,
+            dropped_events: None,
+            dropped_log_lines: None,
+        }
+    }
+
+    /// Reports what `observer` records. Use this if the event hook must exist before the node does.
+    pub fn with_observer(self, observer: Observer) -> Self {
+        Self { observer, ..self }
+    }
+
+    /// Sets whether to include the standard `process_*` metrics, which exist on Linux only. The default is
+    /// `true`.
+    ///
+    /// Turn them off if the server already exports them, because Prometheus refuses duplicates. `replink
+    /// rotate` needs `process_start_time_seconds` from one source or the other.
+    pub fn with_process_metrics(self, is_included: bool) -> Self {
+        Self { has_process_metrics: is_included, ..self }
+    }
+
+    /// Supplies `replink_events_dropped_total`, for a server whose event output can drop lines. It is
+    /// otherwise 0.
+    pub fn with_dropped_events(self, count: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        Self { dropped_events: Some(Arc::new(count)), ..self }
+    }
+
+    /// Supplies `replink_log_lines_dropped_total`, for a server whose log can drop lines. It is otherwise 0.
+    pub fn with_dropped_log_lines(self, count: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        Self { dropped_log_lines: Some(Arc::new(count)), ..self }
+    }
+
+    /// Returns the node's handle.
+    pub fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// Records an event of any shard. See [`Observer::observe`].
+    #[inline]
+    pub fn observe(&self, event: &Event<'_>) {
+        self.observer.observe(event);
+    }
+
+    /// Counts a reload in `replink_reloads_total`. A `Reloader` calls this itself.
+    pub fn count_reload(&self, has_succeeded: bool) {
+        let mut reloads = self.reloads();
+        if has_succeeded {
+            reloads.succeeded += 1;
+            reloads.loaded_at = SystemTime::now();
+        } else {
+            reloads.failed += 1;
+        }
+    }
+
+    /// Takes a snapshot and calls `visitor` with each metric family, including those without samples.
+    pub fn visit(&self, visitor: impl FnMut(&Family)) {
+        self.families().iter().for_each(visitor);
+    }
+
+    /// Adds all metrics to `registry`, which then reads them at each scrape.
+    ///
+    /// The registry must have no prefix, or the CLI and the alert rules will not find them.
+    #[cfg(feature = "prometheus")]
+    pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
+        registry.register_collector(Box::new(self.clone()));
+    }
+
+    /// Sets the file in `replink_reload_info`, which invites `replink rotate` to send SIGHUP.
+    #[cfg(feature = "reload")]
+    pub(crate) fn set_sighup_file(&self, file: Option<PathBuf>) {
+        self.reloads().sighup_file = file;
+    }
+
+    pub(crate) fn families(&self) -> Vec<Family> {
+        let reloads = self.reloads().clone();
+        let (stats, config, replica) = (self.handle.stats(), self.handle.config(), self.handle.replica());
+        let loaded_at = self.observer.reloaded_at().unwrap_or(UNIX_EPOCH).max(reloads.loaded_at);
+        let count = |count: &Option<CountFn>| count.as_ref().map_or(0, |count| count());
+        let snapshot = Snapshot {
+            replica,
+            active: ActiveConfig {
+                file: reloads.sighup_file,
+                hash: configuration_hash(&config),
+                criteria: Criteria::new(&config, replica),
+                reloads: (reloads.succeeded, reloads.failed),
+                since: loaded_at.duration_since(UNIX_EPOCH).unwrap_or_default(),
+            },
+            failures: self.observer.failures(&stats.peers),
+            stats,
+            now: Instant::now(),
+            events_dropped: count(&self.dropped_events),
+            log_lines_dropped: count(&self.dropped_log_lines),
+            process: self.has_process_metrics.then(Usage::now).flatten(),
+        };
+        snapshot.families()
+    }
+
+    fn reloads(&self) -> MutexGuard<'_, Reloads> {
+        self.reloads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for Monitor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Monitor").field("replica", &self.handle.replica()).finish_non_exhaustive()
+    }
+}

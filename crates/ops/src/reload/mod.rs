@@ -1,0 +1,314 @@
+//! Reloads the configuration on SIGHUP, on request, or when its files change.
+
+mod trigger;
+mod watch;
+
+use std::error::Error;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::mpsc;
+use std::time::{Duration, SystemTime};
+use std::{fmt, io, thread};
+
+use replink_transport::node::Handle;
+
+use self::trigger::{Requests, Trigger, Wake};
+use self::watch::{Files, Watcher};
+use crate::Monitor;
+#[cfg(feature = "systemd")]
+use crate::Systemd;
+use crate::process::SIGHUP_THREAD;
+use crate::text::printable_line;
+
+/// The default interval between two checks of the files.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The shortest interval between two checks of the files.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+
+/// The number of checks after which a failed reload is tried again.
+const RETRY_POLLS: u32 = 10;
+
+/// The error of the function that [`Reloader::start`] calls. The operator sees its message.
+pub type ReloadFailure = Box<dyn Error + Send + Sync>;
+
+type FailureHandler = Box<dyn FnMut(&str) + Send>;
+
+/// Decides when to reload, and reports the results to the metrics, the log and systemd.
+///
+/// The caller supplies the function that loads and applies the configuration. It runs on the reloader's own
+/// thread, so it may block, and a hanging file system or resolver holds up nothing else.
+///
+/// Create the reloader before loading the configuration for the first time. A SIGHUP or a file change during
+/// startup then causes a reload after [`Self::start`].
+///
+/// # Examples
+///
+/// ```no_run
+/// # use replink_ops::{Monitor, Reloader};
+/// # use replink_transport::config::{Config, NodeConfig};
+/// # fn roster_from_log() -> Vec<NodeConfig> { Vec::new() }
+/// # fn run(monitor: &Monitor) -> std::io::Result<()> {
+/// let reloader = Reloader::new().on_sighup()?.on_file_change().start(monitor, |handle| {
+///     let config = Config::load("cluster.toml")?.with_nodes(roster_from_log())?;
+///     Ok(handle.reload(config)?)
+/// })?;
+/// # Ok(())
+/// # }
+/// ```
+pub struct Reloader {
+    created_at: SystemTime,
+    /// `None` until [`Self::on_sighup`] needs the sockets.
+    channel: Option<(Trigger, Requests)>,
+    is_watching: bool,
+    poll_interval: Duration,
+    file: Option<PathBuf>,
+    reporter: Reporter,
+}
+
+impl Reloader {
+    /// Creates a reloader that reloads only on [`RunningReloader::request`].
+    pub fn new() -> Self {
+        let log = |problem: &str| tracing::warn!("can't reload: {}", printable_line(problem));
+        Self {
+            created_at: SystemTime::now(),
+            channel: None,
+            is_watching: false,
+            poll_interval: POLL_INTERVAL,
+            file: None,
+            reporter: Reporter {
+                on_failure: Box::new(log),
+                #[cfg(feature = "systemd")]
+                systemd: None,
+            },
+        }
+    }
+
+    /// Also reloads on SIGHUP, and lets `replink rotate` send that signal.
+    ///
+    /// The handler is installed at once, and SIGHUP never again terminates the process. The application's own
+    /// signal handlers, such as tokio's, keep working.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process is out of file descriptors.
+    pub fn on_sighup(mut self) -> io::Result<Self> {
+        let (mut trigger, requests) = self.channel.take().map_or_else(trigger::pair, Ok)?;
+        trigger.connect_sighup()?;
+        Ok(Self { channel: Some((trigger, requests)), ..self })
+    }
+
+    /// Also reloads when the configuration file, or a key file that it names, is written or replaced. This
+    /// includes the swap of a symbolic link anywhere in its path, which is how Kubernetes updates a volume.
+    ///
+    /// The reload waits until the files have stayed the same for one [interval](Self::with_poll_interval). A
+    /// writer that may pause for longer should rename the finished file into place.
+    ///
+    /// A failed reload is tried again every ten intervals, because the new file may name a key that has not
+    /// arrived yet. A repeated failure is reported only once.
+    pub fn on_file_change(self) -> Self {
+        Self { is_watching: true, ..self }
+    }
+
+    /// Sets how often [`Self::on_file_change`] checks the files. The default is a second, and the minimum is a
+    /// millisecond.
+    pub fn with_poll_interval(self, interval: Duration) -> Self {
+        Self { poll_interval: interval.max(POLL_INTERVAL_MIN), ..self }
+    }
+
+    /// Names the configuration file, for a server that parses the file itself. The default is
+    /// [`Config::path`](replink_transport::config::Config::path).
+    pub fn with_file(self, path: impl Into<PathBuf>) -> Self {
+        Self { file: Some(path.into()), ..self }
+    }
+
+    /// Reports each reload and its result to systemd.
+    #[cfg(feature = "systemd")]
+    pub fn with_systemd(mut self, systemd: &Systemd) -> Self {
+        self.reporter.systemd = Some(systemd.clone());
+        self
+    }
+
+    /// Passes the message of each failed reload to `handler` instead of logging it.
+    pub fn with_failure_handler(mut self, handler: impl FnMut(&str) + Send + 'static) -> Self {
+        self.reporter.on_failure = Box::new(handler);
+        self
+    }
+
+    /// Starts the thread that calls `reload`, until the returned value is dropped.
+    ///
+    /// `reload` must load the configuration the way startup does, and pass it to [`Handle::reload`]. If it
+    /// fails or panics, the reload counts as failed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the thread cannot be started, or if [`Self::on_file_change`] has no file to watch.
+    pub fn start(
+        self,
+        monitor: &Monitor,
+        reload: impl FnMut(&Handle) -> Result<(), ReloadFailure> + Send + 'static,
+    ) -> io::Result<RunningReloader> {
+        let config = monitor.handle().config();
+        let file = self.file.or(config.path).map(std::path::absolute).transpose()?;
+        if self.is_watching && file.is_none() && config.auth.key_files.is_empty() {
+            let problem = "the configuration came from no file; name one with Reloader::with_file";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
+        }
+        let (trigger, requests) = self.channel.map_or_else(trigger::pair, Ok)?;
+        requests.set_timeout(self.is_watching.then_some(self.poll_interval))?;
+        let worker = Worker {
+            monitor: monitor.clone(),
+            reload,
+            file: file.clone(),
+            watcher: self.is_watching.then(|| Watcher::new(self.created_at)),
+            reporter: self.reporter,
+            failure: None,
+        };
+        let name = if trigger.handles_sighup() { SIGHUP_THREAD } else { "reload" };
+        let (running, is_running) = mpsc::channel::<()>();
+        thread::Builder::new().name(name.to_owned()).spawn(move || {
+            drop(running);
+            worker.run(requests);
+        })?;
+        // A thread sets its own name. `replink rotate` looks for that name once the metrics show the file.
+        let _ = is_running.recv();
+        if trigger.handles_sighup() {
+            monitor.set_sighup_file(file);
+        }
+        Ok(RunningReloader { trigger, monitor: monitor.clone() })
+    }
+}
+
+impl Default for Reloader {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl fmt::Debug for Reloader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reloader").field("is_watching", &self.is_watching).finish_non_exhaustive()
+    }
+}
+
+/// A started [`Reloader`]. Dropping it ends the thread, without waiting for reloads that were already
+/// requested.
+#[derive(Debug)]
+#[must_use = "reloading stops when this is dropped"]
+pub struct RunningReloader {
+    trigger: Trigger,
+    monitor: Monitor,
+}
+
+impl RunningReloader {
+    /// Requests a reload and returns at once. Requests that arrive during a reload cause one more.
+    pub fn request(&self) {
+        self.trigger.request();
+    }
+}
+
+impl Drop for RunningReloader {
+    fn drop(&mut self) {
+        if self.trigger.handles_sighup() {
+            self.monitor.set_sighup_file(None);
+        }
+    }
+}
+
+/// Where the results of reloads go, besides the metrics.
+struct Reporter {
+    on_failure: FailureHandler,
+    #[cfg(feature = "systemd")]
+    systemd: Option<Systemd>,
+}
+
+/// The last reload, if it failed.
+struct Failure {
+    problem: String,
+    polls_since: u32,
+}
+
+/// The state of the reload thread.
+struct Worker<F> {
+    monitor: Monitor,
+    reload: F,
+    file: Option<PathBuf>,
+    watcher: Option<Watcher>,
+    reporter: Reporter,
+    failure: Option<Failure>,
+}
+
+impl<F: FnMut(&Handle) -> Result<(), ReloadFailure>> Worker<F> {
+    fn run(mut self, mut requests: Requests) {
+        loop {
+            match requests.wait() {
+                Wake::Requested => self.reload(),
+                Wake::TimedOut if self.monitor.handle().is_stopped() => {}
+                Wake::TimedOut => self.poll_files(),
+                Wake::Closed => return,
+            }
+        }
+    }
+
+    fn poll_files(&mut self) {
+        let paths = self.paths();
+        match self.watcher.as_mut().map(|watcher| watcher.poll(paths)) {
+            Some(Files::Changed) => self.reload(),
+            Some(Files::Unchanged) => self.retry_if_due(),
+            Some(Files::Changing) | None => {}
+        }
+    }
+
+    fn reload(&mut self) {
+        #[cfg(feature = "systemd")]
+        if let Some(systemd) = &self.reporter.systemd {
+            systemd.reloading();
+        }
+        let result = self.attempt();
+        self.report(result);
+    }
+
+    /// Repeats a failed reload. The cause may lie in a file that is not watched, because only the refused
+    /// configuration names it.
+    fn retry_if_due(&mut self) {
+        let Some(failure) = &mut self.failure else { return };
+        failure.polls_since = (failure.polls_since + 1) % RETRY_POLLS;
+        if failure.polls_since == 0 {
+            let known = failure.problem.clone();
+            let result = self.attempt();
+            if result.as_ref().err() != Some(&known) {
+                self.report(result);
+            }
+        }
+    }
+
+    fn attempt(&mut self) -> Result<(), String> {
+        let paths = self.paths();
+        if let Some(watcher) = &mut self.watcher {
+            watcher.begin_load(paths);
+        }
+        match catch_unwind(AssertUnwindSafe(|| (self.reload)(self.monitor.handle()))) {
+            Ok(result) => result.map_err(|error| error.to_string()),
+            Err(_) => Err("the reload function panicked".to_owned()),
+        }
+    }
+
+    fn report(&mut self, result: Result<(), String>) {
+        self.monitor.count_reload(result.is_ok());
+        if let Err(problem) = &result {
+            (self.reporter.on_failure)(problem);
+        }
+        #[cfg(feature = "systemd")]
+        match (&self.reporter.systemd, &result) {
+            (Some(systemd), Ok(())) => systemd.ready(),
+            (Some(systemd), Err(problem)) => systemd.not_reloaded(problem),
+            (None, _) => {}
+        }
+        self.failure = result.err().map(|problem| Failure { problem, polls_since: 0 });
+    }
+
+    /// Returns the configuration file and the key files of the active configuration.
+    fn paths(&self) -> Vec<PathBuf> {
+        self.file.iter().cloned().chain(self.monitor.handle().config().auth.key_files).collect()
+    }
+}

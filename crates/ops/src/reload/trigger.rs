@@ -1,0 +1,79 @@
+//! The socket pair through which SIGHUP and the application wake the reload thread.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use signal_hook::SigId;
+use signal_hook::consts::SIGHUP;
+use signal_hook::low_level::{pipe, unregister};
+
+/// Creates a connected [`Trigger`] and [`Requests`].
+pub(super) fn pair() -> io::Result<(Trigger, Requests)> {
+    let (sender, receiver) = UnixStream::pair()?;
+    sender.set_nonblocking(true)?;
+    Ok((Trigger { socket: sender, sighup: None }, Requests(receiver)))
+}
+
+/// The sending end. Each byte is one request. Dropping it ends the reload thread.
+#[derive(Debug)]
+pub(super) struct Trigger {
+    socket: UnixStream,
+    sighup: Option<SigId>,
+}
+
+impl Trigger {
+    /// Turns every SIGHUP into a request. Other handlers of the signal keep running.
+    pub(super) fn connect_sighup(&mut self) -> io::Result<()> {
+        if self.sighup.is_none() {
+            self.sighup = Some(pipe::register(SIGHUP, self.socket.try_clone()?)?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn handles_sighup(&self) -> bool {
+        self.sighup.is_some()
+    }
+
+    pub(super) fn request(&self) {
+        // If the socket is full, the requests in it will read the same files.
+        let _ = (&self.socket).write(&[0]);
+    }
+}
+
+impl Drop for Trigger {
+    fn drop(&mut self) {
+        self.sighup.map(unregister);
+        let _ = self.socket.shutdown(Shutdown::Write);
+    }
+}
+
+/// The receiving end.
+#[derive(Debug)]
+pub(super) struct Requests(UnixStream);
+
+/// Why [`Requests::wait`] returned.
+pub(super) enum Wake {
+    Requested,
+    TimedOut,
+    Closed,
+}
+
+impl Requests {
+    pub(super) fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
+        self.0.set_read_timeout(timeout)
+    }
+
+    /// Waits for a request. Requests that have queued up count as one.
+    pub(super) fn wait(&mut self) -> Wake {
+        loop {
+            return match self.0.read(&mut [0; 1024]) {
+                Ok(1..) => Wake::Requested,
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => Wake::TimedOut,
+                Ok(0) | Err(_) => Wake::Closed,
+            };
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Detects changes to the configuration and key files by polling their metadata.
+//!
+//! Polling follows symbolic links afresh each time. It therefore sees a write in place, a rename over the file
+//! and Kubernetes' swap of a linked directory alike, on any file system, and it never reads a secret.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// How far the times of files may lag behind the system clock. The kernel advances them once per timer tick.
+const FILE_CLOCK_LAG: Duration = Duration::from_millis(20);
+
+/// The metadata that changes when a file is written, replaced or given another mode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Stamp {
+    device: u64,
+    inode: u64,
+    len: u64,
+    /// The status change time, as the time since the Unix epoch. Unlike the modification time, `cp -p` does
+    /// not preserve it.
+    changed: Duration,
+}
+
+impl Stamp {
+    /// Returns `None` if `path` is missing or is not a regular file. A pipe cannot be read a second time.
+    fn of(path: &Path) -> Option<Self> {
+        let metadata = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
+        let seconds = metadata.ctime().try_into().unwrap_or_default();
+        let changed = Duration::new(seconds, metadata.ctime_nsec().try_into().unwrap_or_default());
+        Some(Self { device: metadata.dev(), inode: metadata.ino(), len: metadata.len(), changed })
+    }
+}
+
+type Stamps = BTreeMap<PathBuf, Option<Stamp>>;
+
+fn stamps(paths: Vec<PathBuf>) -> Stamps {
+    paths.into_iter().map(|path| (path.clone(), Stamp::of(&path))).collect()
+}
+
+/// The result of one poll.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Files {
+    /// The files are as the last load found them.
+    Unchanged,
+    /// A file has changed since the previous poll, so its writer may not have finished.
+    Changing,
+    /// A file has changed since the last load, and none has changed since the previous poll.
+    Changed,
+}
+
+/// Compares files with their state at the last load.
+#[derive(Debug)]
+pub(super) struct Watcher {
+    loaded: Stamps,
+    /// When the last load began.
+    loaded_at: SystemTime,
+    previous: Stamps,
+}
+
+impl Watcher {
+    pub(super) fn new(loaded_at: SystemTime) -> Self {
+        Self { loaded: Stamps::new(), loaded_at, previous: Stamps::new() }
+    }
+
+    /// Records the state of `paths`. Call this before reading them, so that a write during the load counts as
+    /// a change.
+    pub(super) fn begin_load(&mut self, paths: Vec<PathBuf>) {
+        self.loaded_at = SystemTime::now();
+        self.loaded = stamps(paths);
+    }
+
+    pub(super) fn poll(&mut self, paths: Vec<PathBuf>) -> Files {
+        let current = stamps(paths);
+        let loaded_at = self.loaded_at.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut has_changed = false;
+        for (path, &stamp) in &current {
+            // A file that the last load named for the first time has no record. Its own time must decide.
+            let as_loaded = || stamp.filter(|stamp| stamp.changed + FILE_CLOCK_LAG < loaded_at);
+            has_changed |= *self.loaded.entry(path.clone()).or_insert_with(as_loaded) != stamp;
+        }
+        let is_settled = current == self.previous;
+        self.previous = current;
+        match (has_changed, is_settled) {
+            (false, _) => Files::Unchanged,
+            (true, false) => Files::Changing,
+            (true, true) => Files::Changed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_counts_as_changed_only_after_its_writer_pauses() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cluster.toml");
+        let paths = || vec![path.clone()];
+        fs::write(&path, "old").unwrap();
+        let mut watcher = Watcher::new(SystemTime::now());
+        watcher.begin_load(paths());
+        assert_eq!(watcher.poll(paths()), Files::Unchanged);
+        for written in ["", "the", "the new file"] {
+            fs::write(&path, written).unwrap();
+            assert_eq!(watcher.poll(paths()), Files::Changing);
+        }
+        assert_eq!(watcher.poll(paths()), Files::Changed);
+        watcher.begin_load(paths());
+        assert_eq!(watcher.poll(paths()), Files::Unchanged);
+    }
+
+    #[test]
+    fn newly_named_file_counts_as_changed_if_it_is_newer_than_the_load() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (paths, hour) = (|| vec![file.path().to_owned()], Duration::from_secs(3600));
+        assert_eq!(Watcher::new(SystemTime::now() + hour).poll(paths()), Files::Unchanged);
+        let mut watcher = Watcher::new(SystemTime::now() - hour);
+        assert_eq!([watcher.poll(paths()), watcher.poll(paths())], [Files::Changing, Files::Changed]);
+    }
+}

@@ -3,11 +3,12 @@
 
 use std::io::IoSlice;
 
-use super::keys::Stolen;
-use super::network::{EndId, HostId, Network, SECOND, State};
-use super::plan::REPLICAS;
-use replink_tests::random::Random;
+use replink_sim::Random;
+use replink_sim::internals::network::{EndId, HostId, Network, SECOND, State};
 use replink_tests::raw_peer::{Frame, RawPeer, at, command, put};
+
+use super::keys::Stolen;
+use super::plan::REPLICAS;
 
 /// The attacker's machines.
 const HOSTS: [u8; 3] = [100, 101, 150];

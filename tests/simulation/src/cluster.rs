@@ -6,25 +6,27 @@ use std::mem;
 
 use replink_frame::ReplicaId;
 use replink_handshake::{Authentication, Nonce};
-use replink_tests::random::Random;
+use replink_sim::Random;
+use replink_sim::internals::driver::{SimListener, SimSocket};
+use replink_sim::internals::network::{
+    AcceptError, EndId, HostId, Identity, MILLISECOND, NORMAL_LATENESS, NameServer, Network, ProcessId,
+    SECOND,
+};
 use replink_transport::hand_off::HandOffError;
 use replink_transport::mesh::{DownReason, LEAVE_MAX};
 use replink_transport::node::Relay;
 
 use super::attacker::{Attacker, Capabilities};
 use super::defects::Defect;
-use super::driver::{SimListener, SimSocket};
 use super::duplicates::REPORTED_WITHIN;
-use super::faults::{FAULT_LATENESS, Recovery};
+use super::faults::{FAULT_LATENESS, Recovery, host_pairs};
 use super::hand_off::{PendingHandOff, TRANSFER_MAX};
+use super::hooks::StateExt;
 use super::intruder::Intruder;
 use super::keys::{self, Stolen};
 use super::ledger::Ledger;
 use super::migration::Migration;
-use super::network::{
-    AcceptError, CHANGES, Change, EndId, HostId, Identity, MILLISECOND, NORMAL_LATENESS, NameServer, Network,
-    ProcessId, SECOND, host_pairs,
-};
+use super::path::{CHANGES, Change};
 use super::plan::{AuthMode, Plan, REPLICAS, SETTLING, Settings, Stage};
 use super::process::{Process, Seen, config_of, options};
 use super::rotation::Rotation;
@@ -556,7 +558,7 @@ impl Cluster {
         };
         // A link that was tampered with is about to fail, so it does not count.
         let state = self.network.lock();
-        let is_whole = |&(_, _, _, end): &(_, _, _, EndId)| !state.path.is_changed(end.connection);
+        let is_whole = |&(_, _, _, end): &(_, _, _, EndId)| !state.path().is_changed(end.connection);
         live.iter().enumerate().all(both) && live.iter().flatten().all(is_whole)
     }
 
@@ -855,7 +857,7 @@ impl Cluster {
         let now = self.now();
         let mut state = self.network.lock();
         state.clear_accept_errors();
-        state.path.disarm();
+        state.path_mut().disarm();
         drop(state);
         for replica in &mut self.replicas {
             replica.restart_at = replica.restart_at.map(|_| now);
@@ -882,21 +884,21 @@ impl Cluster {
             for end in &mut ends {
                 end.side = 1;
             }
-            ends.retain(|&end| !state.path.has_records(end.peer()));
+            ends.retain(|&end| !state.path().has_records(end.peer()));
         } else {
-            ends.retain(|&end| state.path.has_records(end));
+            ends.retain(|&end| state.path().has_records(end));
         }
         if !ends.is_empty() {
             let end = ends[self.random.below(ends.len())];
             state.note(format_args!("tampering with {end:?}: {change:?}"));
-            state.path.arm(end, change);
+            state.path_mut().arm(end, change);
         }
     }
 
     /// Copies newly applied tampering from the network to the ledger.
     fn note_changes(&mut self) {
         let mut state = self.network.lock();
-        for (end, change) in state.path.take_fresh() {
+        for (end, change) in state.path_mut().take_fresh() {
             state.trace.count(change.name());
             let accepted = self.ledger.accepted_at(end);
             self.ledger.changed.record(end, accepted, change);

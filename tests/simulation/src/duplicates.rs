@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use replink_frame::ReplicaId;
+use replink_sim::internals::network::{ProcessId, SECOND, address_of};
 
 use super::cluster::DUPLICATE;
-use super::network::{ProcessId, SECOND, address_of};
 use super::rules::{Broken, broken};
 
 /// Which replicas had a duplicate process, and which processes reported it.

@@ -1,9 +1,8 @@
 //! The state of a hand-off, in which a new process takes over a replica's links while frames flow, as in an
 //! upgrade.
 
+use replink_sim::internals::driver::{SimListener, SimSocket};
 use replink_transport::node::Surrender;
-
-use super::driver::{SimListener, SimSocket};
 
 /// A hand-off in progress, held by the old process.
 #[derive(Debug)]

@@ -9,10 +9,10 @@ use std::io::IoSlice;
 use std::net::IpAddr;
 
 use replink_frame::ReplicaId;
+use replink_sim::internals::network::{EndId, HostId, Network, SECOND, State, address_of};
 use replink_tests::raw_peer::RawPeer;
 
 use super::ledger::Ledger;
-use super::network::{EndId, HostId, Network, SECOND, State, address_of};
 use super::plan::HANDSHAKE_TIMEOUT;
 use super::process::Process;
 

@@ -6,12 +6,12 @@ use std::sync::LazyLock;
 
 use replink_frame::{KeyId, ReplicaId};
 use replink_handshake::{App, Key, Secret};
+use replink_sim::internals::network::HostId;
 use replink_transport::config::{
     Config, ConfigBuilder, ConfigErrors, PAIR_SECRETS_MAX, SecretFileError, Sources, pair_file,
 };
 use zeroize::Zeroizing;
 
-use super::network::HostId;
 use super::plan::{REPLICAS, Settings};
 
 /// A secret known to the attacker.

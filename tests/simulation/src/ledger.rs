@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use replink_frame::{GoodbyeReason, ReplicaId};
+use replink_sim::internals::network::{EndId, ProcessId};
 use replink_transport::mesh::{DownReason, LinkId};
 
 use super::duplicates::Duplicates;
-use super::network::{EndId, ProcessId};
 use super::plan::RENEWAL_AGE_MIN;
 use super::reasons::Causes;
 use super::reports::Reports;

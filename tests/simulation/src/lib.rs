@@ -1,4 +1,5 @@
-//! Deterministic simulation of whole clusters: the production code on a virtual network and clock.
+//! Deterministic simulation of whole clusters: the production code on the virtual network and clock of
+//! `replink-sim`.
 //!
 //! The seed decides the cluster's shape, the order in which shards are polled, every network delay, the
 //! faults and the attacks. The same seed always gives the same run. [`run`] runs one seed, and [`Rule`] lists
@@ -8,16 +9,15 @@
 mod attacker;
 mod cluster;
 mod defects;
-mod driver;
 mod duplicates;
 mod faults;
 mod hand_off;
-mod hash;
+mod hooks;
 mod intruder;
 mod keys;
 mod ledger;
 mod migration;
-mod network;
+mod path;
 mod plan;
 mod process;
 mod reasons;
@@ -26,18 +26,21 @@ mod rotation;
 mod rules;
 mod senders;
 mod tampering;
-mod trace;
 mod traffic;
 
 use std::mem::ManuallyDrop;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use replink_sim::internals::CONTRACT;
+use replink_sim::internals::network::Network;
+pub use replink_sim::internals::trace::Coverage;
+use replink_sim::internals::trace::Trace;
+
 use self::cluster::Cluster;
 pub use self::defects::Defect;
-use self::network::Network;
+use self::hooks::TestHooks;
 pub use self::rules::Rule;
-pub use self::trace::Coverage;
-use self::trace::Trace;
+use self::rules::broken;
 
 /// The result of a run that broke no rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -79,7 +82,7 @@ pub struct RunOptions {
 /// Returns a [`Failure`] if a rule is broken or the run panics.
 pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
     let network = Network::new(seed, Trace::new(options.verbose));
-    network.lock().defect = options.defect;
+    network.lock().hooks = Box::new(TestHooks::new(options.defect));
     let result = catch_unwind(AssertUnwindSafe(|| {
         // Leak the cluster on failure: tearing it down could hide the cause or break another rule.
         let mut cluster = ManuallyDrop::new(Cluster::new(&network, seed));
@@ -96,6 +99,7 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
         Ok(Err(broken)) => broken,
         Err(panic) => match panic.downcast_ref::<String>() {
             Some(text) if Rule::named_in(text).is_some() => text.clone(),
+            Some(text) if text.starts_with(CONTRACT) => broken!(Contract, "{text}"),
             Some(text) => format!("panic: {text}"),
             None => format!("panic: {:?}", panic.downcast_ref::<&str>()),
         },

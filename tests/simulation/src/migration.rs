@@ -1,10 +1,10 @@
 //! The state of a migration from no authentication to a first key (H-12). Each replica restarts with the key
 //! and accepts both kinds of peer. Once all have restarted, each reloads to require the key.
 
-use replink_tests::random::Random;
+use replink_sim::Random;
+use replink_sim::internals::network::HostId;
 
 use super::intruder::Intruder;
-use super::network::HostId;
 use super::rotation::two_rounds;
 
 /// The progress of a migration.

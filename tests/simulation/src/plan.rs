@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replink_frame::{HEADER_SIZE, ReplicaId, Version};
+use replink_sim::Random;
+use replink_sim::internals::network::{HostId, MILLISECOND, SECOND, address_of, name_of};
 use replink_transport::config::{Config, Policy};
 use replink_transport::mesh::RETIRE_SPREAD;
 use replink_transport::node::Placement;
 
 use super::keys::with_secrets;
-use super::network::{HostId, MILLISECOND, SECOND, address_of, name_of};
-use replink_tests::random::Random;
 
 /// The number of replicas.
 pub(super) const REPLICAS: u8 = 3;

@@ -7,6 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use replink_frame::{GenericHeader, HEADER_SIZE, ReplicaId, Status, Version};
 use replink_handshake::{Authentication, Side};
+use replink_sim::internals::driver::{SimDriver, SimListener, SimSocket};
+use replink_sim::internals::hash::Hash;
+use replink_sim::internals::network::{DriverId, EndId, HostId, Identity, MILLISECOND, Network, ProcessId};
 use replink_transport::config::Config;
 use replink_transport::driver::Token;
 use replink_transport::mesh::{DownReason, Loss, MeshWarning};
@@ -16,12 +19,10 @@ use replink_transport::node::{
 };
 
 use super::defects::Defect;
-use super::driver::{SimDriver, SimListener, SimSocket};
 use super::hand_off::PendingHandOff;
-use super::hash::Hash;
+use super::hooks::StateExt;
 use super::intruder::{INTRUDER, is_intruder};
 use super::ledger::{Ledger, Stamp};
-use super::network::{DriverId, EndId, HostId, Identity, Network, ProcessId};
 use super::plan::{LEAVE_TIME_MAX, Plan, REPLICAS, Settings, Stage, VANISHED_WITHIN};
 use super::reasons::NOTICE_DELAY_MAX;
 use super::rules::{Broken, broken};
@@ -223,7 +224,7 @@ impl Process {
         if !slot.emptied {
             let mut state = network.lock();
             state.trace.count("events left untaken");
-            slot.busy_until = now + state.random.between(1, 20) as u64 * super::network::MILLISECOND;
+            slot.busy_until = now + state.random.between(1, 20) as u64 * MILLISECOND;
         }
         slot.due = timeout.map(|timeout| now.saturating_add(u64::try_from(timeout.as_nanos()).unwrap()));
         Ok(())
@@ -422,7 +423,7 @@ impl EventChecker<'_> {
             Event::Adopted { link, .. } => {
                 self.count("link moved");
                 let mut state = self.network.lock();
-                if state.end_of(id, Token(link.0)).is_some_and(|end| state.path.has_records(end)) {
+                if state.end_of(id, Token(link.0)).is_some_and(|end| state.path().has_records(end)) {
                     state.trace.count("sealed link moved");
                 }
                 drop(state);

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
 use replink_frame::{GoodbyeReason, ReplicaId};
+use replink_sim::internals::network::{EndFacts, ProcessId, SECOND};
 use replink_transport::mesh::{DownReason, Loss};
 
 use super::faults::FAULT_LATENESS;
-use super::network::{EndFacts, ProcessId, SECOND};
 use super::rules::{Broken, broken};
 
 /// The operator actions that justify a goodbye.
@@ -89,7 +89,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::network::Liveness;
+    use replink_sim::internals::network::Liveness;
 
     /// A past silence does not justify closing a link that is active again.
     #[test]

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use replink_frame::ReplicaId;
+use replink_sim::internals::network::{ProcessId, SECOND};
 
-use super::network::{ProcessId, SECOND};
 use super::rules::{Broken, broken};
 
 /// The reports that each process has emitted.

@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 
-use replink_tests::random::Random;
+use replink_sim::Random;
+use replink_sim::internals::network::{HostId, MILLISECOND, SECOND};
 use replink_transport::mesh::RETIRE_SPREAD;
 
-use super::network::{HostId, MILLISECOND, SECOND};
 use super::plan::REPLICAS;
 
 /// The pause after each round of a rotation. It is longer than any handshake.

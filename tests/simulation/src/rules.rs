@@ -60,8 +60,6 @@ macro_rules! broken {
 pub(super) use broken;
 
 /// Shorthand for use in assertion messages.
-pub(super) const CONTRACT: Rule = Rule::Contract;
-/// Shorthand for use in assertion messages.
 pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use replink_sim::internals::network::EndId;
 use replink_transport::InboundError;
 use replink_transport::handshake::RecordError;
 use replink_transport::mesh::{DownReason, Loss};
 
-use super::network::{Change, EndId};
+use super::path::Change;
 use super::rules::{Broken, broken};
 
 /// For each tampered direction, the number of frames accepted before the first change, and the changes.

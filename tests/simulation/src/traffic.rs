@@ -3,16 +3,17 @@
 use bytes::Bytes;
 use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_handshake::cluster_id;
+use replink_sim::Random;
+use replink_sim::internals::network::Network;
 use replink_transport::SendCause;
 use replink_transport::driver::Token;
 
 use super::defects::Defect;
+use super::hooks::StateExt;
 use super::ledger::Ledger;
-use super::network::Network;
 use super::plan::{Plan, REPLICAS};
 use super::process::{Process, read_stamp};
 use super::rules::{Broken, broken};
-use replink_tests::random::Random;
 
 /// The frame generator. Bodies are slices of one random pool, because generating each would dominate the run
 /// time.

@@ -12,7 +12,6 @@ mod keepalive;
 mod listener;
 mod names;
 mod operations;
-mod path;
 mod pipe;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,45 +21,39 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
-use replink_tests::random::Random;
 use replink_transport::config::Address;
 use replink_transport::driver::{Completion, Released, Token};
 use replink_transport::memory::{BLOCK_SIZE, Block, ReceiveMemory, SendBatch};
 use replink_transport::node::ResolverAnswer;
 
-pub(super) use self::conditions::NORMAL_LATENESS;
-pub(super) use self::facts::EndFacts;
-#[cfg(test)]
-pub(super) use self::facts::Liveness;
-pub(super) use self::listener::AcceptError;
-pub(super) use self::names::{NameServer, name_of};
-pub(super) use self::operations::SocketParts;
-pub(super) use self::path::{CHANGES, Change};
+pub use self::conditions::{Conditions, NORMAL_LATENESS};
+pub use self::facts::{EndFacts, Liveness};
+pub use self::listener::AcceptError;
+pub use self::names::{Answered, NameServer, Names, name_of};
+pub(crate) use self::operations::SocketParts;
 
 use self::accounting::{Blocks, FILLED, KEPT_MAX, hash};
-use self::conditions::Conditions;
+use self::conditions::draw_delay;
 use self::connection::{Connection, End, Progress};
 use self::event::{NetEvent, Packet};
 use self::keepalive::{
     KEEPALIVE_IDLE, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Keepalive, PROBE_INTERVAL, SEGMENT,
 };
 use self::listener::Listener;
-use self::names::Names;
 use self::operations::{
     DriverProfile, DriverTable, Kind, Listening, OperationId, Receive, Registered, Resource, Send, SentSoFar,
     happens,
 };
-use self::path::Path;
 use self::pipe::{Item, Pipe};
-use super::defects::Defect;
-use super::plan::REPLICAS;
-use super::rules::CONTRACT;
+use super::CONTRACT;
+use super::hooks::{Hooks, NoHooks};
 use super::trace::Trace;
+use crate::Random;
 
 /// One millisecond, in nanoseconds of virtual time.
-pub(super) const MILLISECOND: u64 = 1_000_000;
+pub const MILLISECOND: u64 = 1_000_000;
 /// One second, in nanoseconds of virtual time.
-pub(super) const SECOND: u64 = 1_000 * MILLISECOND;
+pub const SECOND: u64 = 1_000 * MILLISECOND;
 
 /// The retransmission interval for packets that did not get through.
 const RESEND: u64 = 150 * MILLISECOND;
@@ -85,56 +78,56 @@ const SPURIOUS_WAKE_ODDS: usize = 40;
 
 /// A machine that runs a replica or an attacker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct HostId(pub(super) u8);
+pub struct HostId(pub u8);
 
 /// One run of a replica, from start to exit. IDs are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct ProcessId(pub(super) u32);
+pub struct ProcessId(pub u32);
 
 /// How peers identify a process. A hand-off passes the identity on to the successor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Identity {
-    pub(super) replica: ReplicaId,
-    pub(super) incarnation: u64,
+pub struct Identity {
+    pub replica: ReplicaId,
+    pub incarnation: u64,
 }
 
 impl Identity {
     /// Returns a fresh identity for `process`.
-    pub(super) fn new(replica: ReplicaId, process: ProcessId) -> Self {
+    pub fn new(replica: ReplicaId, process: ProcessId) -> Self {
         Self { replica, incarnation: 1_000 + u64::from(process.0) }
     }
 }
 
 /// The driver of one shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct DriverId(pub(super) usize);
+pub struct DriverId(pub usize);
 
 /// One end of a connection. Side 0 dialed and side 1 accepted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct EndId {
-    pub(super) connection: u64,
-    pub(super) side: usize,
+pub struct EndId {
+    pub connection: u64,
+    pub side: usize,
 }
 
 impl EndId {
     /// The other end.
-    pub(super) fn peer(self) -> Self {
+    pub fn peer(self) -> Self {
         Self { side: 1 - self.side, ..self }
     }
 }
 
 /// A shared handle to the network.
 #[derive(Clone, Debug)]
-pub(super) struct Network(Arc<Mutex<State>>);
+pub struct Network(Arc<Mutex<State>>);
 
 /// The clock and the state of all hosts.
 #[derive(Debug)]
-pub(super) struct State {
+pub struct State {
     now: u64,
     base: Instant,
-    pub(super) random: Random,
-    pub(super) conditions: Conditions,
-    pub(super) trace: Trace,
+    pub random: Random,
+    pub conditions: Conditions,
+    pub trace: Trace,
     timeline: BTreeMap<(u64, u64), NetEvent>,
     events_scheduled: u64,
     connections: BTreeMap<u64, Connection>,
@@ -142,7 +135,7 @@ pub(super) struct State {
     listeners: BTreeMap<HostId, Listener>,
     next_listener: u64,
     /// Hosts that are down and answer nothing.
-    pub(super) down_hosts: Vec<HostId>,
+    pub down_hosts: Vec<HostId>,
     drivers: usize,
     tables: BTreeMap<DriverId, DriverTable>,
     registrations: u64,
@@ -157,16 +150,13 @@ pub(super) struct State {
     /// The identity of each process.
     identities: BTreeMap<ProcessId, Identity>,
     /// The first bytes of both directions of connections between replicas.
-    pub(super) captured: Vec<[Vec<u8>; 2]>,
-    pub(super) names: Names,
-    /// The on-path observer and tamperer.
-    pub(super) path: Path,
-    /// The deliberate defect of this run, if any.
-    pub(super) defect: Option<Defect>,
+    pub captured: Vec<[Vec<u8>; 2]>,
+    pub names: Names,
+    pub hooks: Box<dyn Hooks>,
 }
 
 impl Network {
-    pub(super) fn new(seed: u64, trace: Trace) -> Self {
+    pub fn new(seed: u64, trace: Trace) -> Self {
         let mut random = Random::new(seed);
         let conditions = Conditions::healthy(&mut random);
         let capacity = random.pick(&[300, 2_000, 16_000, 64_000, 200_000]);
@@ -194,63 +184,51 @@ impl Network {
             identities: BTreeMap::new(),
             captured: Vec::new(),
             names: Names::default(),
-            path: Path::default(),
-            defect: None,
+            hooks: Box::new(NoHooks),
         })))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns the initial address of `host`.
-pub(super) fn address_of(host: HostId) -> SocketAddr {
-    (Ipv4Addr::new(10, 0, 0, host.0 + 1), 7400).into()
+pub fn address_of(host: HostId) -> SocketAddr {
+    (Ipv4Addr::new(10, 0, 0, host.0.wrapping_add(1)), 7400).into()
 }
 
 /// Returns the host that `address` belongs to.
-pub(super) fn host_at(address: SocketAddr) -> HostId {
+pub fn host_at(address: SocketAddr) -> HostId {
     match address {
-        SocketAddr::V4(address) => HostId(address.ip().octets()[3] - 1),
+        SocketAddr::V4(address) => HostId(address.ip().octets()[3].wrapping_sub(1)),
         SocketAddr::V6(_) => HostId(u8::MAX),
     }
-}
-
-/// Returns both directions between `host` and each other replica, grouped by pair.
-pub(super) fn host_pairs(host: HostId) -> Vec<(HostId, HostId)> {
-    let others = (1..REPLICAS).map(|step| HostId((host.0 + step) % REPLICAS));
-    others.flat_map(|other| [(host, other), (other, host)]).collect()
 }
 
 impl State {
     // ---- Clock, processes and lookups ----
 
-    pub(super) fn now(&self) -> u64 {
+    pub fn now(&self) -> u64 {
         self.now
     }
 
-    pub(super) fn instant(&self) -> Instant {
+    pub(crate) fn instant(&self) -> Instant {
         self.base + Duration::from_nanos(self.now)
     }
 
-    /// Whether this run has `defect`.
-    pub(super) fn has(&self, defect: Defect) -> bool {
-        self.defect == Some(defect)
-    }
-
-    pub(super) fn note(&mut self, what: std::fmt::Arguments<'_>) {
+    pub fn note(&mut self, what: std::fmt::Arguments<'_>) {
         self.trace.note(self.now, what);
     }
 
     /// Returns the time of the next scheduled event.
-    pub(super) fn next(&self) -> Option<u64> {
+    pub fn next(&self) -> Option<u64> {
         self.timeline.first_key_value().map(|(&(at, _), _)| at)
     }
 
     /// Advances the clock to `to` and handles the events that are due. `to` should not be after
     /// [`State::next`].
-    pub(super) fn advance(&mut self, to: u64) {
+    pub fn advance(&mut self, to: u64) {
         assert!(to >= self.now, "time must not go backwards");
         self.now = to;
         while let Some(entry) = self.timeline.first_entry().filter(|entry| entry.key().0 <= to) {
@@ -261,25 +239,28 @@ impl State {
 
     /// Advances the clock to `until`, event by event, without polling any driver.
     #[cfg(test)]
-    pub(super) fn advance_to(&mut self, until: u64) {
+    pub(crate) fn advance_to(&mut self, until: u64) {
         while let Some(next) = self.next().filter(|&next| next <= until) {
             self.advance(next);
         }
         self.advance(until);
     }
 
-    fn after_delay(&mut self) -> u64 {
-        self.now + self.conditions.draw_delay(&mut self.random)
+    /// Draws the arrival time of a packet that `from` sends now.
+    fn after_delay(&mut self, from: EndId) -> u64 {
+        let hosts = || self.host_of(from).zip(self.host_of(from.peer()));
+        let range = self.conditions.delay_between(hosts);
+        self.now + draw_delay(range, &mut self.random)
     }
 
-    pub(super) fn wake(&mut self, driver: DriverId) {
+    pub(crate) fn wake(&mut self, driver: DriverId) {
         if let Some(table) = self.tables.get_mut(&driver) {
             table.wake();
         }
     }
 
     /// Whether the shard of `driver` needs to be polled.
-    pub(super) fn is_due(&self, driver: DriverId) -> bool {
+    pub fn is_due(&self, driver: DriverId) -> bool {
         self.tables.get(&driver).is_some_and(DriverTable::is_due)
     }
 
@@ -298,17 +279,17 @@ impl State {
     }
 
     /// Returns the end that `process` last registered under `token`.
-    pub(super) fn end_of(&self, process: ProcessId, token: Token) -> Option<EndId> {
+    pub fn end_of(&self, process: ProcessId, token: Token) -> Option<EndId> {
         self.tokens.get(&(process, token)).copied()
     }
 
     /// Returns the process that owns `end`, or `None` for an attacker or an unaccepted connection.
-    pub(super) fn process_at(&self, end: EndId) -> Option<ProcessId> {
+    pub fn process_at(&self, end: EndId) -> Option<ProcessId> {
         self.connections.get(&end.connection)?.ends[end.side].process
     }
 
     /// Returns the last process that received `end` in a hand-off.
-    pub(super) fn given_to(&self, end: EndId) -> Option<ProcessId> {
+    pub fn given_to(&self, end: EndId) -> Option<ProcessId> {
         self.connections.get(&end.connection)?.ends[end.side].given_to
     }
 
@@ -318,22 +299,22 @@ impl State {
     }
 
     /// Returns the host that `end` is on.
-    pub(super) fn host_of(&self, end: EndId) -> Option<HostId> {
+    pub fn host_of(&self, end: EndId) -> Option<HostId> {
         self.connections.get(&end.connection).map(|connection| connection.ends[end.side].host)
     }
 
     /// Records the identity of `process`.
-    pub(super) fn identify(&mut self, process: ProcessId, identity: Identity) {
+    pub fn identify(&mut self, process: ProcessId, identity: Identity) {
         self.identities.insert(process, identity);
     }
 
     /// Returns the identity of `process`.
-    pub(super) fn identity(&self, process: ProcessId) -> Identity {
+    pub fn identity(&self, process: ProcessId) -> Identity {
         self.identities[&process]
     }
 
     /// Gives `process` a duplicate socket for `end` and makes it the owner.
-    pub(super) fn share(&mut self, end: EndId, process: ProcessId) {
+    pub fn share(&mut self, end: EndId, process: ProcessId) {
         if let Some(connection) = self.connections.get_mut(&end.connection) {
             let this = &mut connection.ends[end.side];
             this.others.extend(this.process.replace(process));
@@ -343,33 +324,38 @@ impl State {
     }
 
     /// Counts one more socket held by `process`.
-    pub(super) fn add_held(&mut self, process: ProcessId) {
+    pub(crate) fn add_held(&mut self, process: ProcessId) {
         *self.held.entry(process).or_default() += 1;
     }
 
     /// Counts a socket dropped by `process`.
-    pub(super) fn remove_held(&mut self, process: ProcessId) {
+    pub(crate) fn remove_held(&mut self, process: ProcessId) {
         *self.held.entry(process).or_default() -= 1;
     }
 
     /// Returns the number of sockets that `process` holds.
-    pub(super) fn held_by(&self, process: ProcessId) -> usize {
+    pub fn held_by(&self, process: ProcessId) -> usize {
         self.held.get(&process).copied().unwrap_or(0)
     }
 
     /// Returns the number of connection ends owned by `process` that are still open.
-    pub(super) fn open_ends_of(&self, process: ProcessId) -> usize {
+    pub fn open_ends_of(&self, process: ProcessId) -> usize {
         let ends = self.connections.values().flat_map(|connection| &connection.ends);
         ends.filter(|end| end.process == Some(process) && !end.gone).count()
     }
 
     /// Returns the buffer size of one direction of a connection, in bytes.
-    pub(super) fn capacity(&self) -> usize {
+    pub fn capacity(&self) -> usize {
         self.capacity
     }
 
+    /// Sets the buffer size of connections that are made from now on.
+    pub(crate) fn set_capacity(&mut self, bytes: usize) {
+        self.capacity = bytes;
+    }
+
     /// Returns the established connections that a replica holds at both ends.
-    pub(super) fn established(&self) -> Vec<u64> {
+    pub fn established(&self) -> Vec<u64> {
         let whole = |connection: &&Connection| {
             connection.progress == Progress::Connected
                 && connection.ends.iter().all(|end| end.process.is_some() && !end.gone)
@@ -432,12 +418,7 @@ impl State {
     // ---- TCP: connecting, listening and accepting ----
 
     /// Starts a connection attempt. `process` is `None` for an attacker.
-    pub(super) fn connect(
-        &mut self,
-        process: Option<ProcessId>,
-        from: HostId,
-        to: SocketAddr,
-    ) -> io::Result<EndId> {
+    pub fn connect(&mut self, process: Option<ProcessId>, from: HostId, to: SocketAddr) -> io::Result<EndId> {
         if process.is_some()
             && self.conditions.connect_errors > 0
             && self.random.once_in(self.conditions.connect_errors)
@@ -462,14 +443,14 @@ impl State {
         {
             self.trace.count("connect is never answered");
         } else {
-            let at = self.after_delay();
+            let at = self.after_delay(EndId { connection: id, side: 0 });
             self.schedule(at, Packet::Syn { connection: id });
         }
         Ok(EndId { connection: id, side: 0 })
     }
 
     /// Returns the result of the connection attempt, or `WouldBlock` while it is in progress.
-    pub(super) fn connected(&self, end: EndId) -> io::Result<()> {
+    pub fn connected(&self, end: EndId) -> io::Result<()> {
         let Some(connection) = self.connections.get(&end.connection) else {
             return Err(Self::error(io::ErrorKind::NotConnected));
         };
@@ -493,7 +474,7 @@ impl State {
         if self.down_hosts.contains(&host) || !is_there {
             return self.retry_syn(id);
         }
-        let at = self.after_delay();
+        let at = self.after_delay(EndId { connection: id, side: 1 });
         let Some(listener) = self.listeners.get_mut(&host) else {
             return self.schedule(at, Packet::SynReply { connection: id, refused: true });
         };
@@ -536,7 +517,7 @@ impl State {
     }
 
     /// Opens the port of `host`. Returns a number that distinguishes this listener from later ones.
-    pub(super) fn listen(&mut self, host: HostId, process: Option<ProcessId>) -> u64 {
+    pub fn listen(&mut self, host: HostId, process: Option<ProcessId>) -> u64 {
         self.next_listener += 1;
         let number = self.next_listener;
         let listener = Listener {
@@ -555,11 +536,7 @@ impl State {
 
     /// Accepts the next connection in the backlog of `host`, for `process` or, if that is `None`, for an
     /// attacker.
-    pub(super) fn accept(
-        &mut self,
-        host: HostId,
-        process: Option<ProcessId>,
-    ) -> io::Result<(EndId, SocketAddr)> {
+    pub fn accept(&mut self, host: HostId, process: Option<ProcessId>) -> io::Result<(EndId, SocketAddr)> {
         let Some(listener) = self.listeners.get_mut(&host) else {
             return Err(Self::error(io::ErrorKind::NotConnected));
         };
@@ -584,38 +561,38 @@ impl State {
     }
 
     /// Whether `host` has an open listener.
-    pub(super) fn is_listening(&self, host: HostId) -> bool {
+    pub fn is_listening(&self, host: HostId) -> bool {
         self.listeners.contains_key(&host)
     }
 
     /// Makes the next `times` accepts at `host` fail.
-    pub(super) fn break_accept(&mut self, host: HostId, error: AcceptError, times: usize) {
+    pub fn break_accept(&mut self, host: HostId, error: AcceptError, times: usize) {
         if let Some(listener) = self.listeners.get_mut(&host) {
             listener.errors.extend(std::iter::repeat_n(error, times));
         }
     }
 
     /// Clears all injected accept failures.
-    pub(super) fn clear_accept_errors(&mut self) {
+    pub fn clear_accept_errors(&mut self) {
         self.listeners.values_mut().for_each(|listener| listener.errors.clear());
     }
 
     /// Adds a process to the holders of the listener at `host`, and returns the listener's number.
-    pub(super) fn share_listener(&mut self, host: HostId) -> Option<u64> {
+    pub(crate) fn share_listener(&mut self, host: HostId) -> Option<u64> {
         let listener = self.listeners.get_mut(&host).filter(|listener| listener.process.is_some())?;
         listener.holders += 1;
         Some(listener.number)
     }
 
     /// Makes `process` the owner of the listener at `host`.
-    pub(super) fn pass_listener(&mut self, host: HostId, process: ProcessId) {
+    pub fn pass_listener(&mut self, host: HostId, process: ProcessId) {
         if let Some(listener) = self.listeners.get_mut(&host) {
             listener.process = Some(process);
         }
     }
 
     /// Drops one reference to listener `number`, if it is still open. The last one closes the backlog.
-    pub(super) fn close_listener(&mut self, host: HostId, number: u64) {
+    pub(crate) fn close_listener(&mut self, host: HostId, number: u64) {
         let Some(listener) = self.listeners.get_mut(&host).filter(|listener| listener.number == number)
         else {
             return;
@@ -638,7 +615,7 @@ impl State {
     // ---- TCP: reading, writing and closing ----
 
     /// Writes directly to the socket, bypassing the driver, as any thread may do.
-    pub(super) fn write_directly(&mut self, end: EndId, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    pub(crate) fn write_directly(&mut self, end: EndId, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         assert!(!self.is_sending(end), "{CONTRACT}: {end:?} is written to while a send is in flight");
         if self.random.once_in(50) {
             self.trace.count("write is interrupted");
@@ -648,8 +625,8 @@ impl State {
     }
 
     /// Writes as many bytes as fit, or sometimes fewer.
-    pub(super) fn write(&mut self, end: EndId, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let (arrival, is_unnoticed) = (self.after_delay(), self.has(Defect::ChangeUnnoticed));
+    pub fn write(&mut self, end: EndId, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let arrival = self.after_delay(end);
         let Some(connection) = self.connections.get_mut(&end.connection) else {
             return Err(Self::error(io::ErrorKind::BrokenPipe));
         };
@@ -669,7 +646,7 @@ impl State {
         if taken == 0 {
             pipe.wants_space = true;
             if is_replica {
-                self.path.observe(end, slices, 0);
+                self.hooks.observe_write(end, slices, 0);
             }
             self.trace.count("write would block");
             return Err(Self::error(io::ErrorKind::WouldBlock));
@@ -684,10 +661,8 @@ impl State {
         }
         let mut bytes = first_bytes(slices, taken);
         if is_replica {
-            self.path.observe(end, slices, taken);
-            let kept = is_unnoticed.then(|| bytes.clone());
-            bytes = self.path.pass(end, bytes, &mut self.random);
-            bytes = kept.unwrap_or(bytes);
+            self.hooks.observe_write(end, slices, taken);
+            bytes = self.hooks.tamper(end, bytes, &mut self.random);
         }
         pipe.send(bytes, arrival);
         let at = pipe.last_arrival();
@@ -698,7 +673,7 @@ impl State {
     }
 
     /// Returns the length of the next read, up to `max`. It may be less than what has arrived.
-    pub(super) fn readable(&mut self, end: EndId, max: usize) -> io::Result<usize> {
+    pub fn readable(&mut self, end: EndId, max: usize) -> io::Result<usize> {
         let Some(connection) = self.connections.get_mut(&end.connection) else { return Ok(0) };
         let (this, pipe) = (&connection.ends[end.side], &connection.pipes[1 - end.side]);
         // Buffered data is read before an error is reported. A reset has already discarded it.
@@ -723,7 +698,7 @@ impl State {
     }
 
     /// Passes the first `len` unread bytes to `take`, and consumes as many as it returns.
-    pub(super) fn read(&mut self, end: EndId, len: usize, take: impl FnOnce(&[u8]) -> usize) -> usize {
+    pub fn read(&mut self, end: EndId, len: usize, take: impl FnOnce(&[u8]) -> usize) -> usize {
         let Some(connection) = self.connections.get_mut(&end.connection) else { return 0 };
         let pipe = &mut connection.pipes[1 - end.side];
         let taken = take(&pipe.arrived.make_contiguous()[..len]);
@@ -732,7 +707,7 @@ impl State {
         self.trace.mix(taken as u64);
         if pipe.wants_space && taken > 0 {
             pipe.wants_space = false;
-            let at = self.after_delay();
+            let at = self.after_delay(end);
             self.schedule(at, Packet::WindowUpdate { end: end.peer() });
         }
         self.acknowledge(end.peer(), true);
@@ -740,8 +715,8 @@ impl State {
     }
 
     /// Shuts down the sending direction.
-    pub(super) fn finish(&mut self, end: EndId) {
-        let arrival = self.after_delay();
+    pub fn finish(&mut self, end: EndId) {
+        let arrival = self.after_delay(end);
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
         let pipe = &mut connection.pipes[end.side];
         if connection.progress != Progress::Connected || pipe.ended {
@@ -755,7 +730,7 @@ impl State {
     /// Shuts down both directions. This resets the connection, losing data in flight, if there is unread
     /// data. It sometimes does so without unread data too, because more may arrive unless the peer has sent
     /// its FIN.
-    pub(super) fn shutdown(&mut self, end: EndId) {
+    pub fn shutdown(&mut self, end: EndId) {
         let abortive = self.random.once_in(4);
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
         let unread = !connection.pipes[1 - end.side].arrived.is_empty();
@@ -774,7 +749,7 @@ impl State {
     }
 
     /// Closes `end`.
-    pub(super) fn close(&mut self, end: EndId) {
+    pub fn close(&mut self, end: EndId) {
         self.shutdown(end);
         self.clear_registration(end);
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
@@ -788,8 +763,8 @@ impl State {
     }
 
     /// Sends a reset to the other end, which then loses the data in flight to it.
-    pub(super) fn send_reset(&mut self, from: EndId) {
-        let at = self.after_delay();
+    pub(crate) fn send_reset(&mut self, from: EndId) {
+        let at = self.after_delay(from);
         let Some(connection) = self.connections.get_mut(&from.connection) else { return };
         let pipe = &mut connection.pipes[from.side];
         pipe.ended = true;
@@ -798,7 +773,7 @@ impl State {
     }
 
     /// Resets both ends of a connection, as a middlebox might.
-    pub(super) fn cut(&mut self, connection: u64) {
+    pub fn cut(&mut self, connection: u64) {
         for side in 0..2 {
             self.handle_reset(EndId { connection, side });
         }
@@ -832,7 +807,7 @@ impl State {
             return;
         }
         let lens = landed.iter().map(|item| if let Item::Bytes(bytes) = item { bytes.len() } else { 0 });
-        if self.path.arrived(from, lens.sum()) {
+        if self.hooks.observe_arrival(from, lens.sum()) {
             connection.ends[to.side].liveness.record(now);
         }
         let pipe = &mut connection.pipes[from.side];
@@ -852,18 +827,18 @@ impl State {
     }
 
     /// Returns when `end` last received a sign of liveness.
-    pub(super) fn last_liveness(&self, end: EndId) -> Option<u64> {
+    pub fn last_liveness(&self, end: EndId) -> Option<u64> {
         self.connections.get(&end.connection).map(|connection| connection.ends[end.side].liveness.last)
     }
 
     /// Returns the number of bytes written at `end`, once it is closed.
-    pub(super) fn written(&self, end: EndId) -> Option<u64> {
+    pub fn written(&self, end: EndId) -> Option<u64> {
         let end = &self.connections.get(&end.connection)?.ends[end.side];
         end.gone.then_some(end.written)
     }
 
     /// Kills `process`. Its connections are closed or, if `silently`, just stop responding.
-    pub(super) fn kill(&mut self, process: ProcessId, silently: bool) {
+    pub fn kill(&mut self, process: ProcessId, silently: bool) {
         let held = |id: u64, connection: &Connection| {
             let sides = (0..2).filter(|&side| connection.ends[side].process == Some(process));
             sides.map(|side| EndId { connection: id, side }).collect::<Vec<_>>()
@@ -892,7 +867,7 @@ impl State {
     // ---- TCP: acknowledgements and keepalive ----
 
     /// Turns on keepalive and acknowledgement tracking for `end`.
-    pub(super) fn keep_alive(&mut self, end: EndId) {
+    pub(crate) fn keep_alive(&mut self, end: EndId) {
         let now = self.now;
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
         let keepalive = &mut connection.ends[end.side].keepalive;
@@ -908,7 +883,7 @@ impl State {
     }
 
     /// Returns how long the peer host has been silent, if data and a probe are both unanswered.
-    pub(super) fn unacknowledged_for(&self, end: EndId) -> Option<Duration> {
+    pub(crate) fn unacknowledged_for(&self, end: EndId) -> Option<Duration> {
         let connection = self.connections.get(&end.connection)?;
         let (keepalive, counters) =
             (&connection.ends[end.side].keepalive, &connection.pipes[end.side].acknowledged);
@@ -917,7 +892,7 @@ impl State {
     }
 
     /// Returns when the peer host last responded, if keepalive is on.
-    pub(super) fn answered(&self, end: EndId) -> Option<u64> {
+    pub fn answered(&self, end: EndId) -> Option<u64> {
         let keepalive = &self.connections.get(&end.connection)?.ends[end.side].keepalive;
         keepalive.enabled.then_some(keepalive.last)
     }
@@ -943,7 +918,7 @@ impl State {
         }
         if should_probe {
             this.keepalive.probed = true;
-            let at = self.after_delay();
+            let at = self.after_delay(end);
             self.schedule(at, Packet::Probe { from: end });
         }
         self.schedule(now + PROBE_INTERVAL, NetEvent::ProbeTimer { end });
@@ -965,7 +940,7 @@ impl State {
         if connection.pipes[from.side].arrived.len() > connection.pipes[from.side].window() {
             self.trace.count("receive window closed");
         }
-        let at = self.after_delay();
+        let at = self.after_delay(to);
         self.schedule(at, Packet::ProbeReply { end: from });
     }
 
@@ -992,7 +967,7 @@ impl State {
             return;
         }
         pipe.acknowledged.acked = reached;
-        let at = self.after_delay();
+        let at = self.after_delay(from.peer());
         self.schedule(at, Packet::Ack { end: from, up_to: reached });
     }
 
@@ -1007,7 +982,7 @@ impl State {
     // ---- Driver: registration ----
 
     /// Adds a driver for a shard of `process`.
-    pub(super) fn add_driver(&mut self, process: ProcessId) -> DriverId {
+    pub(crate) fn add_driver(&mut self, process: ProcessId) -> DriverId {
         let profile = DriverProfile::draw(&mut self.random);
         self.note(format_args!("a driver of process {}: {profile:?}", process.0));
         self.drivers += 1;
@@ -1017,7 +992,7 @@ impl State {
     }
 
     /// Removes a driver and all its registrations.
-    pub(super) fn remove_driver(&mut self, driver: DriverId) {
+    pub(crate) fn remove_driver(&mut self, driver: DriverId) {
         let tokens: Vec<Token> = self.table(driver).registered.keys().copied().collect();
         for token in tokens {
             self.unregister(driver, token);
@@ -1027,7 +1002,7 @@ impl State {
         self.tables.remove(&driver);
     }
 
-    pub(super) fn register_listener(
+    pub(crate) fn register_listener(
         &mut self,
         driver: DriverId,
         token: Token,
@@ -1046,7 +1021,7 @@ impl State {
     }
 
     /// Starts connecting. A host has one address, so binding to any other `source` fails.
-    pub(super) fn register_connect(
+    pub(crate) fn register_connect(
         &mut self,
         driver: DriverId,
         token: Token,
@@ -1063,7 +1038,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn register_connection(
+    pub(crate) fn register_connection(
         &mut self,
         driver: DriverId,
         token: Token,
@@ -1100,22 +1075,22 @@ impl State {
     }
 
     /// Queues dropped registrations for removal.
-    pub(super) fn depart(&mut self, driver: DriverId, tokens: Vec<Token>) {
+    pub(crate) fn depart(&mut self, driver: DriverId, tokens: Vec<Token>) {
         self.table(driver).departed.extend(tokens);
     }
 
-    pub(super) fn unregister_departed(&mut self, driver: DriverId) {
+    pub(crate) fn unregister_departed(&mut self, driver: DriverId) {
         for token in std::mem::take(&mut self.table(driver).departed) {
             self.unregister(driver, token);
         }
     }
 
-    pub(super) fn is_busy(&mut self, driver: DriverId) -> bool {
+    pub(crate) fn is_busy(&mut self, driver: DriverId) -> bool {
         self.table(driver).is_busy()
     }
 
     /// Removes the registration for `token` and discards its operations.
-    pub(super) fn unregister(&mut self, driver: DriverId, token: Token) {
+    pub(crate) fn unregister(&mut self, driver: DriverId, token: Token) {
         let Some(resource) = self.remove_registration(driver, token) else { return };
         match resource {
             Resource::Listener(listening) => {
@@ -1165,7 +1140,7 @@ impl State {
     }
 
     /// Handles `process` dropping a socket. The end closes once it has neither a socket nor a registration.
-    pub(super) fn drop_socket(&mut self, end: EndId, process: ProcessId) {
+    pub(crate) fn drop_socket(&mut self, end: EndId, process: ProcessId) {
         let Some(connection) = self.connections.get_mut(&end.connection) else { return };
         let this = &mut connection.ends[end.side];
         if this.process != Some(process) && !this.others.is_empty() {
@@ -1196,7 +1171,7 @@ impl State {
     // ---- Driver: starting and executing operations ----
 
     /// Accepts up to `at_most` connections from now on.
-    pub(super) fn begin_accept(&mut self, driver: DriverId, token: Token, at_most: usize) {
+    pub(crate) fn begin_accept(&mut self, driver: DriverId, token: Token, at_most: usize) {
         let Resource::Listener(listening) = &mut self.table(driver).find(token).resource else {
             panic!("{CONTRACT}: accept on {token:?}, which is not a listener");
         };
@@ -1208,7 +1183,7 @@ impl State {
         }
     }
 
-    pub(super) fn begin_receive(
+    pub(crate) fn begin_receive(
         &mut self,
         driver: DriverId,
         token: Token,
@@ -1231,7 +1206,7 @@ impl State {
         self.begin(driver, token, Kind::Receive);
     }
 
-    pub(super) fn begin_send(&mut self, driver: DriverId, token: Token, batch: SendBatch) {
+    pub(crate) fn begin_send(&mut self, driver: DriverId, token: Token, batch: SendBatch) {
         assert!(batch.iter().next().is_some() && !batch.is_empty(), "{CONTRACT}: an empty send on {token:?}");
         let table = self.table(driver);
         let Resource::Connection { send, .. } = &mut table.find(token).resource else {
@@ -1453,8 +1428,7 @@ impl State {
                 if taken < send.batch.len() {
                     self.trace.count("batch partly sent");
                 }
-                let again = taken > 1 && self.path.has_records(end) && self.has(Defect::BytesSentAgain);
-                Some(Ok(taken - usize::from(again)))
+                Some(Ok(self.hooks.reported_len(end, taken)))
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
             Err(error) => Some(Err(error)),
@@ -1486,7 +1460,7 @@ impl State {
     }
 
     /// Runs one `Driver::wait`, which takes no virtual time. Adds the tokens that received data to `arrived`.
-    pub(super) fn wait(&mut self, driver: DriverId, arrived: &mut Vec<Token>) {
+    pub fn wait(&mut self, driver: DriverId, arrived: &mut Vec<Token>) {
         let table = self.table(driver);
         table.woken = false;
         let mut to_try: Vec<_> = std::mem::take(&mut table.to_try).into_iter().collect();
@@ -1499,7 +1473,7 @@ impl State {
             let at = self.after_lateness();
             self.schedule(at, NetEvent::SpuriousWake(driver));
         }
-        let is_made_up = self.has(Defect::PhantomArrivals);
+        let is_made_up = self.hooks.invents_arrivals();
         arrived.extend(self.readable_deferred(driver));
         let in_flight = self.table(driver).in_flight();
         let table = self.table(driver);
@@ -1524,12 +1498,12 @@ impl State {
     }
 
     /// Returns any one completion other than a long receive.
-    pub(super) fn next_completion(&mut self, driver: DriverId) -> Option<Completion<SocketParts>> {
+    pub(crate) fn next_completion(&mut self, driver: DriverId) -> Option<Completion<SocketParts>> {
         self.next_ended(driver, false)
     }
 
     /// Returns the next completed long receive, executing deferred receives as needed.
-    pub(super) fn next_received(&mut self, driver: DriverId) -> Option<Completion<SocketParts>> {
+    pub(crate) fn next_received(&mut self, driver: DriverId) -> Option<Completion<SocketParts>> {
         loop {
             if let Some(completion) = self.next_ended(driver, true) {
                 return Some(completion);
@@ -1637,7 +1611,7 @@ impl State {
     // ---- Driver: releasing a connection to another shard ----
 
     /// Cancels the operations on `token`, unregisters it, and returns their memory and progress.
-    pub(super) fn release(&mut self, driver: DriverId, token: Token) -> Released {
+    pub(crate) fn release(&mut self, driver: DriverId, token: Token) -> Released {
         self.table(driver).find(token);
         let is_connection = matches!(self.table(driver).find(token).resource, Resource::Connection { .. });
         if !is_connection {
@@ -1704,7 +1678,7 @@ impl State {
     }
 
     /// Takes back a block from a shard.
-    pub(super) fn recycle(&mut self, driver: DriverId, mut block: Block) {
+    pub(crate) fn recycle(&mut self, driver: DriverId, mut block: Block) {
         self.trace.count("block recycled");
         // Poison the block to expose reads after recycling. Filling all of it every time would be too slow.
         let len = if self.random.once_in(32) { block.len() } else { FILLED };
@@ -1734,9 +1708,9 @@ impl State {
     // ---- DNS ----
 
     /// Starts resolving `name` for `process`.
-    pub(super) fn look_up(&mut self, process: ProcessId, name: &Address, answer: ResolverAnswer) {
+    pub fn look_up(&mut self, process: ProcessId, name: &Address, answer: ResolverAnswer) {
         let query = self.names.add_query(process, name, answer);
-        let at = self.after_delay();
+        let at = self.now + draw_delay(self.conditions.delay, &mut self.random);
         self.schedule(at, NetEvent::DnsAnswer { query });
     }
 
@@ -1754,13 +1728,13 @@ impl State {
 
     /// Returns the facts about `end`. Silences that ended after `since` count, because they may be reported
     /// late.
-    pub(super) fn facts(&self, end: EndId, since: u64) -> EndFacts {
+    pub fn facts(&self, end: EndId, since: u64) -> EndFacts {
         let Some(connection) = self.connections.get(&end.connection) else { return EndFacts::default() };
         let this = &connection.ends[end.side];
         EndFacts {
             failed: this.failed,
             registration_failed: self.registration_failed.contains(&end),
-            changed: self.path.is_changed(end.connection),
+            changed: self.hooks.has_tampered(end.connection),
             peer_has_ended: connection.pipes[1 - end.side].end_arrived,
             silent_for: this.liveness.silent_for(since, self.now),
             unread: [connection.pipes[end.side].bytes_in_flight, connection.pipes[end.side].arrived.len()],

@@ -7,12 +7,13 @@ use std::time::Duration;
 use replink_transport::GatherWrite;
 use replink_transport::driver::Socket;
 
-use crate::defects::Defect;
-use crate::network::{EndId, HostId, Network, ProcessId};
+use crate::internals::network::{EndId, HostId, Network, ProcessId};
 
-/// A process's handle to one end of a simulated connection.
+/// One end of a simulated connection.
+///
+/// It is the socket type of a simulated node's [`Handle`](crate::Handle).
 #[derive(Debug)]
-pub(crate) struct SimSocket {
+pub struct SimSocket {
     network: Network,
     process: ProcessId,
     end: EndId,
@@ -21,7 +22,7 @@ pub(crate) struct SimSocket {
 
 /// A process's handle to a listening port.
 #[derive(Debug)]
-pub(crate) struct SimListener {
+pub struct SimListener {
     network: Network,
     host: HostId,
     number: u64,
@@ -33,30 +34,33 @@ impl SimSocket {
         Self { network: network.clone(), process, end, peer }
     }
 
-    pub(crate) fn end(&self) -> EndId {
+    #[doc(hidden)]
+    pub fn end(&self) -> EndId {
         self.end
     }
 
     /// Duplicates the socket for another process, like passing a descriptor over a Unix socket.
-    pub(crate) fn share(&self, process: ProcessId) -> Self {
+    #[doc(hidden)]
+    pub fn share(&self, process: ProcessId) -> Self {
         self.network.lock().share(self.end, process);
         Self { network: self.network.clone(), process, ..*self }
     }
 
     /// Returns a unique identifier, like the kernel's socket cookie.
-    pub(crate) fn name(&self) -> Vec<u8> {
+    #[doc(hidden)]
+    pub fn name(&self) -> Vec<u8> {
         format!("{:?}", self.end).into_bytes()
     }
 }
 
 impl SimListener {
-    pub(crate) fn new(network: &Network, host: HostId, process: ProcessId) -> Self {
+    pub fn new(network: &Network, host: HostId, process: ProcessId) -> Self {
         let number = network.lock().listen(host, Some(process));
         Self { network: network.clone(), host, number }
     }
 
     /// Duplicates the listener at `host` for another process.
-    pub(crate) fn share(network: &Network, host: HostId) -> Option<Self> {
+    pub fn share(network: &Network, host: HostId) -> Option<Self> {
         let number = network.lock().share_listener(host)?;
         Some(Self { network: network.clone(), host, number })
     }
@@ -98,7 +102,7 @@ impl Socket for SimSocket {
 impl Drop for SimSocket {
     fn drop(&mut self) {
         let mut state = self.network.lock();
-        if self.end.connection.is_multiple_of(8) && state.has(Defect::SocketForgotten) {
+        if state.hooks.leaks_socket(self.end) {
             return;
         }
         state.drop_socket(self.end, self.process);

@@ -1,6 +1,6 @@
 //! Tests that the simulated driver panics when a shard breaks the `Driver` contract.
 
-use bytes::Bytes;
+use replink_transport::Bytes;
 use replink_transport::GatherWrite;
 use replink_transport::memory::SendBatch;
 

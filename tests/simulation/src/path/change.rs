@@ -1,8 +1,9 @@
 //! The ways in which an on-path attacker without the key tampers with a sealed link.
 
-use super::records::Position;
-use replink_tests::random::Random;
+use replink_sim::Random;
 use replink_tests::raw_peer::at as field;
+
+use super::records::Position;
 
 /// One kind of tampering.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

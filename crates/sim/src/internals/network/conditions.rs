@@ -1,29 +1,31 @@
 //! The current network conditions: delays, partitions and error rates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{HostId, MILLISECOND, NameServer};
-use replink_tests::random::Random;
+use crate::Random;
 
 /// The value of [`Conditions::lateness`] when no fault is active.
-pub(crate) const NORMAL_LATENESS: (usize, usize) = (8, 3_000_000);
+pub const NORMAL_LATENESS: (usize, usize) = (8, 3_000_000);
 
 /// The current network conditions. Faults change these fields.
 #[derive(Debug)]
-pub(crate) struct Conditions {
+pub struct Conditions {
     /// The minimum and maximum one-way delay, in nanoseconds.
-    pub(crate) delay: (u64, u64),
+    pub delay: (u64, u64),
+    /// Directions that have their own delay range.
+    pub(crate) delay_overrides: BTreeMap<(HostId, HostId), (u64, u64)>,
     /// Directions in which nothing gets through.
-    pub(crate) blocked: BTreeSet<(HostId, HostId)>,
+    pub blocked: BTreeSet<(HostId, HostId)>,
     /// One in this many connection attempts fails immediately; 0 for none.
-    pub(crate) connect_errors: usize,
+    pub connect_errors: usize,
     /// One in this many connection attempts is never answered; 0 for none.
-    pub(crate) connect_drops: usize,
+    pub connect_drops: usize,
     /// `(n, max)`: one in `n` operations (0 for none) is late by up to `max` nanoseconds.
-    pub(crate) lateness: (usize, usize),
+    pub lateness: (usize, usize),
     /// One in this many connection registrations fails; 0 for none.
-    pub(crate) register_errors: usize,
-    pub(crate) names: NameServer,
+    pub register_errors: usize,
+    pub names: NameServer,
 }
 
 impl Conditions {
@@ -33,6 +35,7 @@ impl Conditions {
         let most = least * random.pick(&[1, 2, 10]);
         Self {
             delay: (least, most),
+            delay_overrides: BTreeMap::new(),
             blocked: BTreeSet::new(),
             connect_errors: 0,
             connect_drops: 0,
@@ -47,10 +50,17 @@ impl Conditions {
         !self.blocked.contains(&(from, to))
     }
 
-    /// Draws the delay of the next packet.
-    pub(crate) fn draw_delay(&self, random: &mut Random) -> u64 {
-        let (least, most) = self.delay;
-        let spread = (u128::from(random.number()) * u128::from(most - least + 1)) >> 64;
-        least + u64::try_from(spread).unwrap_or(0)
+    /// Returns the delay range of a packet. `hosts` looks up its source and destination, if they matter.
+    pub(super) fn delay_between(&self, hosts: impl FnOnce() -> Option<(HostId, HostId)>) -> (u64, u64) {
+        if self.delay_overrides.is_empty() {
+            return self.delay;
+        }
+        hosts().and_then(|hosts| self.delay_overrides.get(&hosts).copied()).unwrap_or(self.delay)
     }
+}
+
+/// Draws a delay in `least..=most`.
+pub(super) fn draw_delay((least, most): (u64, u64), random: &mut Random) -> u64 {
+    let spread = (u128::from(random.number()) * u128::from(most - least + 1)) >> 64;
+    least + u64::try_from(spread).unwrap_or(0)
 }

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 
-use replink_tests::random::Random;
+use crate::Random;
 use replink_transport::driver::{SHORT_RECEIVE_MAX, Token};
 use replink_transport::memory::{Block, ReceiveMemory, SendBatch};
 
 use super::accounting::OperationCounts;
 use super::{DriverId, EndId, HostId, ProcessId};
-use crate::rules::CONTRACT;
+use crate::internals::CONTRACT;
 
 /// The parts from which the driver builds a socket: its end and its peer's address.
 pub(crate) type SocketParts = (EndId, SocketAddr);

@@ -2,22 +2,22 @@
 
 /// A running hash.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Hash(u64);
+pub struct Hash(u64);
 
 /// Bytes per step, split over four independent states that the CPU can compute in parallel.
 const STEP: usize = 32;
 
 impl Hash {
-    pub(super) fn value(self) -> u64 {
+    pub fn value(self) -> u64 {
         self.0
     }
 
-    pub(super) fn mix(&mut self, value: u64) {
+    pub fn mix(&mut self, value: u64) {
         self.0 = (self.0.rotate_left(5) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
     /// Mixes in `bytes` and their length.
-    pub(super) fn mix_bytes(&mut self, bytes: &[u8]) {
+    pub fn mix_bytes(&mut self, bytes: &[u8]) {
         let mut parts = [Self(1), Self(2), Self(3), Self(4)];
         let (steps, rest) = bytes.as_chunks::<STEP>();
         for step in steps {

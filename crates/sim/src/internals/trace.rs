@@ -13,7 +13,7 @@ pub type Coverage = BTreeMap<&'static str, u64>;
 
 /// The log of one run.
 #[derive(Debug, Default)]
-pub(super) struct Trace {
+pub struct Trace {
     hash: Hash,
     tail: VecDeque<String>,
     coverage: Coverage,
@@ -22,18 +22,23 @@ pub(super) struct Trace {
 
 impl Trace {
     /// Creates a log. If `verbose`, lines are also printed as they are added.
-    pub(super) fn new(verbose: bool) -> Self {
+    pub fn new(verbose: bool) -> Self {
         Self { verbose, ..Self::default() }
     }
 
     /// Mixes a number into the hash, for events too frequent to log.
-    pub(super) fn mix(&mut self, value: u64) {
+    pub fn mix(&mut self, value: u64) {
         self.hash.mix(value);
+    }
+
+    /// Mixes bytes into the hash.
+    pub(crate) fn mix_bytes(&mut self, bytes: &[u8]) {
+        self.hash.mix_bytes(bytes);
     }
 
     /// Adds a line. Text after ` -- ` is left out of the hash, so rewording a message does not change it.
     #[expect(clippy::print_stderr, reason = "a replay prints its log")]
-    pub(super) fn note(&mut self, nanos: u64, what: fmt::Arguments<'_>) {
+    pub fn note(&mut self, nanos: u64, what: fmt::Arguments<'_>) {
         let line = format!("{:>10}us {what}", nanos / 1_000);
         let hashed = line.split_once(" -- ").map_or(&*line, |(facts, _prose)| facts);
         self.hash.mix_bytes(hashed.as_bytes());
@@ -47,22 +52,22 @@ impl Trace {
     }
 
     /// Counts one occurrence of a coverage label.
-    pub(super) fn count(&mut self, what: &'static str) {
+    pub fn count(&mut self, what: &'static str) {
         *self.coverage.entry(what).or_default() += 1;
     }
 
     /// The hash of everything so far.
-    pub(super) fn hash(&self) -> u64 {
+    pub fn hash(&self) -> u64 {
         self.hash.value()
     }
 
     /// The last lines.
-    pub(super) fn tail(&self) -> Vec<String> {
+    pub fn tail(&self) -> Vec<String> {
         self.tail.iter().cloned().collect()
     }
 
     /// Returns the coverage counts so far.
-    pub(super) fn coverage(&self) -> &Coverage {
+    pub fn coverage(&self) -> &Coverage {
         &self.coverage
     }
 }

@@ -50,7 +50,7 @@ mod tests {
 
     use super::super::{EndId, HostId, Network, ProcessId, State, address_of};
     use super::*;
-    use crate::trace::Trace;
+    use crate::internals::trace::Trace;
 
     /// Returns an established connection from host 0 to host 1.
     fn connected(seed: u64) -> (Network, EndId, EndId) {

@@ -20,7 +20,7 @@ pub(super) struct Listener {
 
 /// An injected `accept` failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum AcceptError {
+pub enum AcceptError {
     /// The process has too many open files.
     OutOfFiles,
     /// The connection was closed before it could be accepted.

@@ -1,6 +1,6 @@
 //! Tests of dropping registrations that have operations in flight.
 
-use bytes::Bytes;
+use replink_transport::Bytes;
 use replink_transport::memory::SendBatch;
 
 use super::*;

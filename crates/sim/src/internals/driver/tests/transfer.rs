@@ -1,6 +1,6 @@
 //! Tests of sending and receiving.
 
-use bytes::Bytes;
+use replink_transport::Bytes;
 use replink_transport::GatherWrite;
 use replink_transport::driver::Socket;
 use replink_transport::memory::SendBatch;

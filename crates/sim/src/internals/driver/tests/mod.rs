@@ -15,9 +15,9 @@ use replink_transport::driver::{Completion, Driver, Registration, Token};
 use replink_transport::memory::ReceiveMemory;
 
 use super::{SimDriver, SimListener, SimSocket};
-use crate::network::{HostId, MILLISECOND, Network, ProcessId, SECOND, address_of};
-use crate::trace::{Coverage, Trace};
-use replink_tests::random::Random;
+use crate::Random;
+use crate::internals::network::{HostId, MILLISECOND, Network, ProcessId, SECOND, address_of};
+use crate::internals::trace::{Coverage, Trace};
 
 /// Driver indexes: `NEAR` dials and `FAR` accepts.
 const NEAR: usize = 0;

@@ -9,9 +9,9 @@ use std::io::IoSlice;
 
 pub(crate) use self::change::{CHANGES, Change};
 use self::records::Records;
-use super::EndId;
 use crate::rules::NONCES;
-use replink_tests::random::Random;
+use replink_sim::Random;
+use replink_sim::internals::network::EndId;
 use replink_tests::raw_peer::at;
 
 /// The plaintext handshake bytes sent by the dialer and by the acceptor.

@@ -2,8 +2,8 @@
 
 use replink_transport::memory::SendBatch;
 
-use crate::hash::Hash;
-use crate::rules::CONTRACT;
+use crate::internals::CONTRACT;
+use crate::internals::hash::Hash;
 
 /// Counts one driver's receives and sends. Each must complete, be released or be dropped exactly once.
 #[derive(Debug, Default)]

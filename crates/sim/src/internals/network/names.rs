@@ -5,16 +5,16 @@ use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use replink_tests::random::Random;
+use crate::Random;
 use replink_transport::config::Address;
 use replink_transport::node::ResolverAnswer;
 
 use super::{HostId, ProcessId, address_of};
-use crate::trace::Trace;
+use crate::internals::trace::Trace;
 
 /// The name server's current behaviour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum NameServer {
+pub enum NameServer {
     Answers,
     /// Queries stay pending until the behaviour changes.
     Hangs,
@@ -24,7 +24,7 @@ pub(crate) enum NameServer {
 
 /// Pending DNS queries and answers, and the hosts' locations.
 #[derive(Default)]
-pub(crate) struct Names {
+pub struct Names {
     /// How many times each host has changed address.
     moves: BTreeMap<HostId, u8>,
     pending: BTreeMap<u64, Query>,
@@ -39,11 +39,11 @@ struct Query {
 }
 
 /// A callback and its result. The callback must not run while the network is locked.
-pub(crate) type Answered = (ResolverAnswer, io::Result<Vec<SocketAddr>>);
+pub type Answered = (ResolverAnswer, io::Result<Vec<SocketAddr>>);
 
 /// Returns the DNS name of `host`.
-pub(crate) fn name_of(host: HostId) -> Address {
-    format!("replica-{}.example:7400", host.0).parse().unwrap()
+pub fn name_of(host: HostId) -> Address {
+    format!("replica-{}.example:7400", host.0).parse().expect("the name is valid")
 }
 
 /// A move count that no host reaches, used to build an address that never answers.
@@ -51,23 +51,23 @@ const UNUSED_LOCATION: u8 = 99;
 
 impl Names {
     /// Returns the current address of `host`.
-    pub(crate) fn address_now(&self, host: HostId) -> SocketAddr {
+    pub fn address_now(&self, host: HostId) -> SocketAddr {
         moved(host, self.moves.get(&host).copied().unwrap_or(0))
     }
 
     /// Gives `host` a new address.
-    pub(crate) fn move_host(&mut self, host: HostId) {
+    pub fn move_host(&mut self, host: HostId) {
         *self.moves.entry(host).or_default() += 1;
     }
 
     /// Takes the answers produced since the last call.
-    pub(crate) fn take_answers(&mut self) -> Vec<Answered> {
+    pub fn take_answers(&mut self) -> Vec<Answered> {
         std::mem::take(&mut self.answered)
     }
 
     /// Cancels the queries of `process`. Returns their callbacks, which must not be dropped while the network
     /// is locked.
-    pub(crate) fn cancel_queries(&mut self, process: ProcessId) -> Vec<ResolverAnswer> {
+    pub fn cancel_queries(&mut self, process: ProcessId) -> Vec<ResolverAnswer> {
         let pending = std::mem::take(&mut self.pending).into_iter();
         let (cancelled, others): (Vec<_>, Vec<_>) = pending.partition(|(_, query)| query.process == process);
         self.pending = others.into_iter().collect();
@@ -76,7 +76,8 @@ impl Names {
 
     /// Records a query by `process` and returns its number.
     pub(super) fn add_query(&mut self, process: ProcessId, name: &Address, answer: ResolverAnswer) -> u64 {
-        let host = (0..=u8::MAX).map(HostId).find(|&host| name_of(host) == *name).unwrap();
+        let host = (0..=u8::MAX).map(HostId).find(|&host| name_of(host) == *name);
+        let host = host.expect("only names from `name_of` are looked up");
         self.next += 1;
         self.pending.insert(self.next, Query { process, host, answer });
         self.next

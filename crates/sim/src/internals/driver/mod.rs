@@ -11,21 +11,30 @@ use std::time::{Duration, Instant};
 
 use replink_handshake::{EphemeralSecret, Fresh, Nonce};
 use replink_transport::EntropyError;
-use replink_transport::driver::{Completion, Departures, Driver, Registration, Released, Token, Waker};
+use replink_transport::driver::{
+    Clock, Completion, Departures, Driver, Registration, Released, Token, Waker,
+};
 use replink_transport::memory::{Block, ReceiveMemory, SendBatch};
 
-pub(super) use self::socket::{SimListener, SimSocket};
-
-use super::defects::Defect;
-use super::network::{DriverId, HostId, Network, ProcessId, SocketParts, State, address_of, host_at};
-use replink_tests::random::Random;
+pub use self::socket::{SimListener, SimSocket};
+use super::network::{DriverId, HostId, Network, ProcessId, SocketParts, State};
+use crate::Random;
 
 /// Performs one shard's I/O on the simulated network. It never blocks: the scheduler polls a shard when it
 /// has work.
 ///
 /// It panics if the shard breaks the `Driver` contract.
+///
+/// Its handshake nonces and ephemeral keys come from the seed. A node on real sockets therefore cannot use it:
+///
+/// ```compile_fail,E0271
+/// # use replink_sim::internals::driver::SimDriver;
+/// fn start(node: replink_transport::Node, driver: SimDriver) {
+///     node.into_shards_on(vec![driver]);
+/// }
+/// ```
 #[derive(Debug)]
-pub(super) struct SimDriver {
+pub struct SimDriver {
     network: Network,
     host: HostId,
     process: ProcessId,
@@ -35,14 +44,14 @@ pub(super) struct SimDriver {
 }
 
 impl SimDriver {
-    pub(super) fn new(network: &Network, host: HostId, process: ProcessId) -> Self {
+    pub fn new(network: &Network, host: HostId, process: ProcessId) -> Self {
         let mut state = network.lock();
         let (id, random) = (state.add_driver(process), Random::new(state.random.number()));
         drop(state);
         Self { network: network.clone(), host, process, id, random, departures: Arc::default() }
     }
 
-    pub(super) fn id(&self) -> DriverId {
+    pub fn id(&self) -> DriverId {
         self.id
     }
 
@@ -84,6 +93,11 @@ impl Driver for SimDriver {
         self.network.lock().instant()
     }
 
+    fn clock(&self) -> Clock {
+        let network = self.network.clone();
+        Arc::new(move || network.lock().instant())
+    }
+
     fn random(&mut self) -> u64 {
         self.random.number()
     }
@@ -113,8 +127,7 @@ impl Driver for SimDriver {
         source: Option<IpAddr>,
     ) -> io::Result<Registration> {
         let host = self.host;
-        let is_lost = host_at(address) == HostId(2) && self.network.lock().has(Defect::WrongAddress);
-        let address = if is_lost { address_of(HostId(50)) } else { address };
+        let address = self.network.lock().hooks.redirect(address);
         self.with(|state, id| state.register_connect(id, token, (host, source), address))?;
         Ok(Registration::new(token, &self.departures))
     }
@@ -133,7 +146,7 @@ impl Driver for SimDriver {
     }
 
     fn recycle(&mut self, block: Block) {
-        if !self.network.lock().has(Defect::BlocksKept) {
+        if !self.network.lock().hooks.leaks_blocks() {
             self.with(|state, id| state.recycle(id, block));
         }
     }

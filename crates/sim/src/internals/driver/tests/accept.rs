@@ -1,7 +1,7 @@
 //! Tests of accepting connections.
 
 use super::*;
-use crate::network::AcceptError;
+use crate::internals::network::AcceptError;
 
 /// Starts `count` connection attempts.
 fn dial(world: &mut World, count: u64) -> Vec<Registration> {

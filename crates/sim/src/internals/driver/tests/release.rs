@@ -1,6 +1,6 @@
 //! Tests of releasing a connection from one driver and registering it with another.
 
-use bytes::Bytes;
+use replink_transport::Bytes;
 use replink_transport::memory::SendBatch;
 
 use super::*;

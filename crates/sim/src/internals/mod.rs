@@ -1,0 +1,13 @@
+//! The simulated network and driver beneath [`Simulation`](crate::Simulation).
+//!
+//! This module is public only for replink's own simulation, which also attacks the nodes and checks them against the
+//! network's state. It may change in any release.
+
+pub mod driver;
+pub mod hash;
+pub mod hooks;
+pub mod network;
+pub mod trace;
+
+/// The start of the panic message when a shard breaks the `Driver` contract.
+pub const CONTRACT: &str = "the driver contract was broken";

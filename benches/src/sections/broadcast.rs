@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use replink_bench::link::{Cluster, PATIENCE, Replicas, connect, next_frame};
+use replink_bench::link::{Cluster, POLL_TIMEOUT, Replicas, connect, next_frame};
 use replink_bench::{
     Counted, Counter, Course, Driver, Failure, Flow, Frames, Order, Raw, ReplicaLink, Task, Window,
     on_threads,
@@ -96,7 +96,7 @@ fn queue_or_wait(
     while !course.is_over() {
         match handle.queue(peer, header, body.clone()) {
             Ok(()) => break,
-            Err(full) if matches!(full.cause(), SendCause::Backpressure { .. }) => poll(shard, PATIENCE)?,
+            Err(full) if matches!(full.cause(), SendCause::Backpressure { .. }) => poll(shard, POLL_TIMEOUT)?,
             Err(_) if course.is_over() => break,
             Err(refused) => return Err(refused.into()),
         }

@@ -69,7 +69,8 @@ pub struct Comparison {
 }
 
 impl Plan {
-    /// Chooses the window length so that the whole run takes about `total`. Windows last at least 20 ms.
+    /// Chooses the window length so that the whole run takes about `total`. Windows last at least 20 ms, so a
+    /// `total` below 2.6 seconds has no effect.
     pub fn within(total: Duration, placement: Placement) -> Self {
         let whole = total / WINDOWS;
         Self { window: Window::new((whole * 5 / 6).max(WINDOW_MIN), placement) }
@@ -178,6 +179,16 @@ mod tests {
             let plan = Plan::within(Duration::from_secs(seconds), Placement::Floating);
             assert!(plan.window.length >= WINDOW_MIN);
             assert!(plan.deadline() > Duration::from_secs(seconds));
+        }
+    }
+
+    #[test]
+    fn windows_grow_with_the_total_and_fill_it() {
+        let window = |seconds| Plan::within(Duration::from_secs(seconds), Placement::Floating).window;
+        assert_eq!([2, 3, 20, 120].map(|seconds| window(seconds).length.as_millis()), [20, 22, 151, 909]);
+        for seconds in [3, 20, 120] {
+            let planned = WINDOWS * window(seconds).whole();
+            assert!(planned.abs_diff(Duration::from_secs(seconds)) < Duration::from_millis(1), "{planned:?}");
         }
     }
 

@@ -14,9 +14,13 @@ use crate::{Contender, Failure, Flow, Handshakes, RoundTrips, Window};
 
 pub use cluster::Cluster;
 pub use node::{
-    PATIENCE, connect, fill, next_frame, round_trip_between, throughput_between, throughput_on_lanes,
+    POLL_TIMEOUT, connect, fill, next_frame, round_trip_between, throughput_between, throughput_on_lanes,
 };
 pub use replicas::Replicas;
+
+/// The former name of [`POLL_TIMEOUT`].
+#[deprecated(note = "renamed to `POLL_TIMEOUT`")]
+pub const PATIENCE: Duration = POLL_TIMEOUT;
 
 /// The I/O driver of a measured link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use replink_transport::node::Shard;
 
-use super::PATIENCE;
+use super::POLL_TIMEOUT;
 use crate::link::{Cluster, Replicas, blocking};
 use crate::{Counted, Counter, Course, Failure, Handshakes, Task, Window, on_threads};
 
@@ -38,7 +38,7 @@ pub(crate) fn measure(cluster: &Cluster, shards: u16, window: Window) -> Result<
 fn accept(shard: &mut Shard, finished: &AtomicBool, course: &Course) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(course);
     while counter.goes_on() || !finished.load(Ordering::Relaxed) {
-        let mut events = shard.poll(Some(PATIENCE))?;
+        let mut events = shard.poll(Some(POLL_TIMEOUT))?;
         while events.next().is_some() {}
     }
     Ok(counter.finish())

@@ -6,7 +6,7 @@ use replink_transport::frame::{ClusterId, ReplicaId};
 use replink_transport::node::Shard;
 
 use super::sender::queue;
-use super::{PATIENCE, next_frame};
+use super::{POLL_TIMEOUT, next_frame};
 use crate::link::{Cluster, ReplicaLink, Replicas};
 use crate::{Counted, Counter, Course, Failure, Flow, Frames, Order, Task, Window, on_threads};
 
@@ -58,7 +58,7 @@ fn send(
         for (sender, frames) in senders.iter().zip(&mut frames) {
             is_full |= queue(sender, frames, BURST_EACH_BYTES, course)?.is_full;
         }
-        let mut events = shard.poll(Some(if is_full { PATIENCE } else { Duration::ZERO }))?;
+        let mut events = shard.poll(Some(if is_full { POLL_TIMEOUT } else { Duration::ZERO }))?;
         while events.next().is_some() {}
     }
     Ok(counter.finish())

@@ -18,4 +18,4 @@ pub(super) use throughput::measure as throughput;
 use std::time::Duration;
 
 /// The poll timeout, which limits how long a shard's thread takes to notice that the window has ended.
-pub const PATIENCE: Duration = Duration::from_millis(5);
+pub const POLL_TIMEOUT: Duration = Duration::from_millis(5);

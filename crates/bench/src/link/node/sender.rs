@@ -6,7 +6,7 @@ use replink_transport::SendCause;
 use replink_transport::frame::{GenericHeader, ReplicaId};
 use replink_transport::node::{Event, LinkSender, Shard};
 
-use super::PATIENCE;
+use super::POLL_TIMEOUT;
 use crate::loopback::STALL_MAX;
 use crate::{Course, Failure, Frames};
 
@@ -25,7 +25,7 @@ pub fn connect(shard: &mut Shard, peer: ReplicaId) -> Result<(), Failure> {
         if began.elapsed() > STALL_MAX {
             return Err(format!("the link did not come up within {STALL_MAX:?}").into());
         }
-        let mut events = shard.poll(Some(PATIENCE))?;
+        let mut events = shard.poll(Some(POLL_TIMEOUT))?;
         while events.next().is_some() {}
     }
     Ok(())
@@ -47,7 +47,7 @@ pub fn fill(shard: &mut Shard, peer: ReplicaId, frames: &mut Frames, course: &Co
         let queued = queue(&sender, frames, BURST_BYTES, course)?;
         bytes += queued.bytes;
         if queued.is_full {
-            wait = PATIENCE;
+            wait = POLL_TIMEOUT;
             break;
         }
     }
@@ -91,7 +91,7 @@ pub(super) fn queue(
     Ok(Queued { bytes: queued as usize * frames.size(), is_full })
 }
 
-/// Polls `shard` once, waiting at most [`PATIENCE`]. Calls `on_frame` with the header, peer and lane of each
+/// Polls `shard` once, waiting at most [`POLL_TIMEOUT`]. Calls `on_frame` with the header, peer and lane of each
 /// frame received.
 ///
 /// # Errors
@@ -102,7 +102,7 @@ pub fn next_frame(
     course: &Course,
     mut on_frame: impl FnMut(&GenericHeader, ReplicaId, u16) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut events = shard.poll(Some(PATIENCE))?;
+    let mut events = shard.poll(Some(POLL_TIMEOUT))?;
     while let Some(event) = events.next() {
         match event {
             Event::Frame { peer, lane, frame, .. } => on_frame(frame.header(), peer, lane)?,

@@ -143,6 +143,10 @@ docs-rs:
 release-check: features msrv packages docs-rs
     ! grep -n '^repository = "https://example' Cargo.toml
 
+# Compare replink with raw TCP, tokio-rustls and quinn, in 8 minutes. See --help, or try: just workloads quorum --rounds 5
+workloads *options:
+    cargo run --profile default-release -p replink-workloads -- {{options}}
+
 # Compare replink with raw TCP and other transports, pinned and unpinned. Takes 20 minutes, and writes tables and charts to `out`.
 bench-side-by-side out="target/side-by-side" seconds="0.5":
     REPLINK_SECONDS={{seconds}} cargo bench -p replink-benches --features aws-lc --bench side_by_side -- --out "{{absolute_path(out)}}"

@@ -1,0 +1,163 @@
+//! replink's async API, with one application task per replica. Streams and quorums use one-way messages, as the
+//! other contenders do.
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use replink_tokio::{Cluster, ErrorKind, Incoming, Received};
+use replink_transport::frame::ReplicaId;
+
+use super::payload;
+use super::replicas::{self, FOLLOWERS, RECEIVER, follower_index};
+use crate::job::{BULK_SIZE, REQUEST_INTERVAL, REQUEST_SIZE, Tuning, Workload};
+use crate::meter::METER;
+use crate::quorum::Quorum;
+use crate::testbed::{End, Testbed, spawn_task};
+
+pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Result<()> {
+    let (sender, receivers) = replicas::configure(testbed, workload, tuning)?;
+    for receiver in receivers {
+        testbed.spawn_async(End::Receiver, async move {
+            let (cluster, incoming) = receiver.into_cluster().await?;
+            match workload {
+                Workload::Stream { size } => receive_stream(incoming, size).await,
+                Workload::Quorum { .. } => follow(&cluster, incoming).await,
+                Workload::Bulk { .. } | Workload::Idle => answer_requests(incoming).await,
+            }
+        });
+    }
+    testbed.spawn_async(End::Sender, async move {
+        let (cluster, incoming) = sender.into_cluster().await?;
+        for peer in cluster.peers() {
+            cluster.wait_for_peer(peer.id).await?;
+        }
+        match workload {
+            Workload::Stream { size } => send_stream(&cluster, size).await,
+            Workload::Quorum { size, in_flight } => lead(&cluster, incoming, size, in_flight).await,
+            Workload::Bulk { .. } => request_under_bulk(cluster).await,
+            Workload::Idle => bail!("only the shard API has an idle workload"),
+        }
+    });
+    Ok(())
+}
+
+/// Numbered messages of one size, which are as cheap to produce as those of the other contenders.
+///
+/// This API has no header field for the sequence number, and writing it into a new payload would add an allocation
+/// and a copy. So the messages are overlapping slices of one buffer, whose first byte is the number modulo 256.
+struct Messages([Bytes; 256]);
+
+impl Messages {
+    fn new(size: usize) -> Self {
+        let len = size_of::<u64>() + size;
+        let buffer = payload(256 + len);
+        Self(std::array::from_fn(|start| buffer.slice(start..start + len)))
+    }
+
+    #[inline]
+    fn get(&self, sequence: u64) -> &Bytes {
+        &self.0[usize::from(sequence.to_le_bytes()[0])]
+    }
+}
+
+/// Checks that `message` has the number `sequence`, and returns the length of the rest.
+#[inline]
+fn check(message: &[u8], sequence: u64) -> Result<usize> {
+    let (number, body) = message.split_first_chunk::<8>().context("a message is too short")?;
+    ensure!(number[0] == sequence.to_le_bytes()[0], "message {sequence} is missing");
+    Ok(body.len())
+}
+
+/// Returns the next one-way message. Fails if a link goes down.
+#[inline]
+async fn next_message(incoming: &mut Incoming) -> Result<(ReplicaId, Bytes)> {
+    loop {
+        match incoming.recv().await {
+            Some(Received::Message(peer, message)) => return Ok((peer, message)),
+            Some(Received::PeerUp(_)) => {}
+            other => bail!("expected a message, but received {other:?}"),
+        }
+    }
+}
+
+async fn send_stream(cluster: &Cluster, size: usize) -> Result<()> {
+    let messages = Messages::new(size);
+    for sequence in 0.. {
+        cluster.send(RECEIVER, messages.get(sequence)).await?;
+    }
+    Ok(())
+}
+
+async fn receive_stream(mut incoming: Incoming, size: usize) -> Result<()> {
+    for sequence in 0.. {
+        let (_, message) = next_message(&mut incoming).await?;
+        METER.receive(sequence, check(&message, sequence)?, size)?;
+    }
+    Ok(())
+}
+
+async fn lead(cluster: &Cluster, mut incoming: Incoming, size: usize, in_flight: usize) -> Result<()> {
+    let (entries, mut quorum) = (Messages::new(size), Quorum::new(in_flight));
+    let mut acknowledged = [0; FOLLOWERS.len()];
+    loop {
+        while let Some(sequence) = quorum.propose() {
+            // Only entries above the default sizes can fill a queue.
+            for error in cluster.broadcast(entries.get(sequence)) {
+                ensure!(error.kind() == ErrorKind::QueueFull, error);
+                cluster.send(error.peer(), entries.get(sequence)).await?;
+            }
+        }
+        let (peer, message) = next_message(&mut incoming).await?;
+        let follower = follower_index(peer);
+        check(&message, acknowledged[follower])?;
+        quorum.acknowledge(follower, acknowledged[follower])?;
+        acknowledged[follower] += 1;
+    }
+}
+
+async fn follow(cluster: &Cluster, mut incoming: Incoming) -> Result<()> {
+    let acknowledgements = Messages::new(0);
+    for sequence in 0.. {
+        let (leader, entry) = next_message(&mut incoming).await?;
+        check(&entry, sequence)?;
+        cluster.send(leader, acknowledgements.get(sequence)).await?;
+    }
+    Ok(())
+}
+
+/// Answers requests, and counts bulk messages.
+async fn answer_requests(mut incoming: Incoming) -> Result<()> {
+    loop {
+        match incoming.recv().await {
+            Some(Received::Request(_, responder)) => responder.reply(&Bytes::new()).await?,
+            Some(Received::Message(_, message)) if message.len() == BULK_SIZE => METER.advance(),
+            Some(Received::PeerUp(_)) => {}
+            other => bail!("expected a request or a bulk message, but received {other:?}"),
+        }
+    }
+}
+
+async fn request_under_bulk(cluster: Cluster) -> Result<()> {
+    let (request, bulk, bulk_sender) = (payload(REQUEST_SIZE), payload(BULK_SIZE), cluster.clone());
+    spawn_task(async move {
+        loop {
+            bulk_sender.send_bulk(RECEIVER, &bulk).await?;
+        }
+    });
+    let mut interval = tokio::time::interval(REQUEST_INTERVAL);
+    loop {
+        interval.tick().await;
+        let (mut timer, call) = (METER.start_request(), cluster.request(RECEIVER, &request));
+        spawn_task(async move {
+            match call.await {
+                Ok(_) => timer.finish(),
+                Err(error) if matches!(error.kind(), ErrorKind::Refused | ErrorKind::QueueFull) => {
+                    timer.refuse();
+                }
+                // The window counts it as unanswered.
+                Err(error) if error.kind() == ErrorKind::Timeout => {}
+                Err(error) => bail!(error),
+            }
+            Ok(())
+        });
+    }
+}

@@ -1,0 +1,155 @@
+//! Opens the byte streams of the tokio contenders. TCP sockets have `TCP_NODELAY`, and TLS uses ring.
+
+use std::net::{self, SocketAddr, UdpSocket};
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use quinn::{Endpoint, EndpointConfig, TokioRuntime};
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::testbed::{End, Testbed, spawn_task};
+
+const SERVER_NAME: &str = "replica";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Tcp,
+    Tls,
+    /// AES-128-GCM in place of the default AES-256-GCM, and larger codec buffers.
+    TunedTls,
+    Quic,
+}
+
+impl Protocol {
+    fn provider(self) -> Arc<CryptoProvider> {
+        let mut provider = ring::default_provider();
+        if self == Self::TunedTls {
+            provider.cipher_suites = vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256];
+        }
+        Arc::new(provider)
+    }
+}
+
+/// A TCP connection, or a bidirectional QUIC stream.
+pub(super) struct Connection {
+    pub(super) read: Box<dyn AsyncRead + Send + Unpin>,
+    pub(super) write: Box<dyn AsyncWrite + Send + Unpin>,
+}
+
+impl Connection {
+    fn split(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
+        let (read, write) = tokio::io::split(stream);
+        Self { read: Box::new(read), write: Box::new(write) }
+    }
+}
+
+/// What a client needs to connect to a running server.
+pub(super) struct Server {
+    testbed: Testbed,
+    protocol: Protocol,
+    address: SocketAddr,
+    certificate: CertificateDer<'static>,
+}
+
+impl Server {
+    /// Starts a thread on the receiving end, which runs `serve` in a task for each connection.
+    pub(super) fn start<F: Future<Output = Result<()>> + Send + 'static>(
+        testbed: &Testbed,
+        protocol: Protocol,
+        serve: impl Fn(Connection) -> F + Send + Sync + 'static,
+    ) -> Result<Self> {
+        let identity = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
+        let certificate = identity.cert.der().clone();
+        let chain = vec![certificate.clone()];
+        let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
+        let serve = move |connection| spawn_task(serve(connection));
+
+        let address;
+        if protocol == Protocol::Quic {
+            let config = quinn::ServerConfig::with_single_cert(chain, key)?;
+            let socket = testbed.bind(End::Receiver, UdpSocket::bind)?;
+            address = socket.local_addr()?;
+            testbed.spawn_async(End::Receiver, accept_quic(socket, config, serve));
+        } else {
+            let config = ServerConfig::builder_with_provider(protocol.provider())
+                .with_safe_default_protocol_versions()?
+                .with_no_client_auth()
+                .with_single_cert(chain, key)?;
+            let tls = (protocol != Protocol::Tcp).then(|| TlsAcceptor::from(Arc::new(config)));
+            let listener = testbed.bind(End::Receiver, net::TcpListener::bind)?;
+            address = listener.local_addr()?;
+            testbed.spawn_async(End::Receiver, accept_tcp(listener, tls, serve));
+        }
+        Ok(Self { testbed: testbed.clone(), protocol, address, certificate })
+    }
+
+    /// Opens `count` TCP connections, or `count` streams of one QUIC connection in order of falling priority.
+    pub(super) async fn connect(&self, count: u16) -> Result<Vec<Connection>> {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.certificate.clone())?;
+        let mut connections = Vec::new();
+        if self.protocol == Protocol::Quic {
+            let socket = self.testbed.bind(End::Sender, UdpSocket::bind)?;
+            let endpoint = Endpoint::new(EndpointConfig::default(), None, socket, Arc::new(TokioRuntime))?;
+            let config = quinn::ClientConfig::with_root_certificates(Arc::new(roots))?;
+            let connection = endpoint.connect_with(config, self.address, SERVER_NAME)?.await?;
+            for index in 0..count {
+                let (write, read) = connection.open_bi().await?;
+                write.set_priority(-i32::from(index))?;
+                connections.push(Connection { read: Box::new(read), write: Box::new(write) });
+            }
+            return Ok(connections);
+        }
+
+        let config = ClientConfig::builder_with_provider(self.protocol.provider())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let tls = TlsConnector::from(Arc::new(config));
+        for _ in 0..count {
+            let stream = TcpStream::connect(self.address).await?;
+            stream.set_nodelay(true)?;
+            connections.push(if self.protocol == Protocol::Tcp {
+                Connection::split(stream)
+            } else {
+                Connection::split(tls.connect(SERVER_NAME.try_into()?, stream).await?)
+            });
+        }
+        Ok(connections)
+    }
+}
+
+async fn accept_tcp(
+    listener: net::TcpListener,
+    tls: Option<TlsAcceptor>,
+    serve: impl Fn(Connection),
+) -> Result<()> {
+    listener.set_nonblocking(true)?;
+    let listener = TcpListener::from_std(listener)?;
+    loop {
+        let (stream, _) = listener.accept().await?;
+        stream.set_nodelay(true)?;
+        serve(match &tls {
+            Some(tls) => Connection::split(tls.accept(stream).await?),
+            None => Connection::split(stream),
+        });
+    }
+}
+
+async fn accept_quic(
+    socket: UdpSocket,
+    config: quinn::ServerConfig,
+    serve: impl Fn(Connection),
+) -> Result<()> {
+    let endpoint = Endpoint::new(EndpointConfig::default(), Some(config), socket, Arc::new(TokioRuntime))?;
+    let connection = endpoint.accept().await.context("the endpoint closed")?.await?;
+    loop {
+        let (write, read) = connection.accept_bi().await?;
+        serve(Connection { read: Box::new(read), write: Box::new(write) });
+    }
+}

@@ -1,0 +1,202 @@
+//! Length-delimited messages on tokio, over TLS, QUIC or plain TCP.
+//!
+//! Writes are batched: a message is flushed when the codec's buffer is full, or when its task has nothing else
+//! to do.
+
+use std::io;
+
+use anyhow::{Context, Result, bail};
+use bytes::{Buf, BufMut, BytesMut};
+use futures_util::future::{Either, select};
+use futures_util::{FutureExt, SinkExt, StreamExt};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+use tokio_util::codec::{Encoder, FramedRead, FramedWrite, LengthDelimitedCodec};
+
+use super::connections::{Connection, Protocol, Server};
+use super::payload;
+use crate::job::{BULK_SIZE, REQUEST_INTERVAL, REQUEST_SIZE, Workload};
+use crate::meter::METER;
+use crate::quorum::Quorum;
+use crate::testbed::{End, Testbed, spawn_task};
+
+const SEQUENCE_SIZE: usize = size_of::<u64>();
+
+/// Replaces tokio-util's 8 KiB buffers for [`Protocol::TunedTls`].
+const TUNED_BUFFER_SIZE: usize = 128 << 10;
+
+type Reader = FramedRead<Box<dyn AsyncRead + Send + Unpin>, LengthDelimitedCodec>;
+type Writer = FramedWrite<Box<dyn AsyncWrite + Send + Unpin>, MessageEncoder>;
+
+/// A sequence number and a payload.
+type Message<'a> = (u64, &'a [u8]);
+
+/// Writes the format of `LengthDelimitedCodec`, without first copying both parts of a message into one buffer.
+struct MessageEncoder;
+
+impl Encoder<Message<'_>> for MessageEncoder {
+    type Error = io::Error;
+
+    fn encode(&mut self, (sequence, body): Message<'_>, buffer: &mut BytesMut) -> io::Result<()> {
+        let len = SEQUENCE_SIZE + body.len();
+        buffer.reserve(size_of::<u32>() + len);
+        buffer.put_u32(len.try_into().map_err(io::Error::other)?);
+        buffer.put_u64(sequence);
+        buffer.put_slice(body);
+        Ok(())
+    }
+}
+
+/// Returns the sequence number and the payload length of a received message.
+#[inline]
+fn decode(frame: Option<io::Result<BytesMut>>) -> Result<(u64, usize)> {
+    let mut frame = frame.context("the peer closed the connection")??;
+    Ok((frame.try_get_u64()?, frame.len()))
+}
+
+async fn flush(writer: &mut Writer) -> io::Result<()> {
+    SinkExt::<Message<'_>>::flush(writer).await
+}
+
+struct Channel {
+    reader: Reader,
+    writer: Writer,
+}
+
+impl Channel {
+    fn new(connection: Connection, protocol: Protocol) -> Self {
+        let codec = LengthDelimitedCodec::builder().max_frame_length(SEQUENCE_SIZE + BULK_SIZE).new_codec();
+        let mut reader = FramedRead::new(connection.read, codec);
+        let mut writer = FramedWrite::new(connection.write, MessageEncoder);
+        if protocol == Protocol::TunedTls {
+            reader.read_buffer_mut().reserve(TUNED_BUFFER_SIZE);
+            writer.set_backpressure_boundary(TUNED_BUFFER_SIZE);
+        }
+        Self { reader, writer }
+    }
+}
+
+pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -> Result<()> {
+    let channel = move |connection| Channel::new(connection, protocol);
+    let follower = || Server::start(testbed, protocol, move |connection| follow(channel(connection)));
+    match workload {
+        Workload::Stream { size } => {
+            let serve = move |connection| receive_stream(channel(connection), size);
+            let server = Server::start(testbed, protocol, serve)?;
+            testbed.spawn_async(End::Sender, async move {
+                send_stream(channel(server.connect(1).await?.remove(0)), size).await
+            });
+        }
+        Workload::Quorum { size, in_flight } => {
+            let servers = [follower()?, follower()?];
+            testbed.spawn_async(End::Sender, async move {
+                let first = servers[0].connect(1).await?.remove(0);
+                let second = servers[1].connect(1).await?.remove(0);
+                lead([first, second].map(channel), size, in_flight).await
+            });
+        }
+        Workload::Bulk { lanes } => {
+            let server = follower()?;
+            testbed.spawn_async(End::Sender, async move {
+                let mut channels = server.connect(lanes).await?.into_iter().map(channel);
+                request_under_bulk(channels.next().context("no lanes")?, channels.next()).await
+            });
+        }
+        Workload::Idle => bail!("only replink has an idle workload"),
+    }
+    Ok(())
+}
+
+async fn send_stream(mut channel: Channel, size: usize) -> Result<()> {
+    let body = payload(size);
+    for sequence in 0.. {
+        channel.writer.feed((sequence, &body[..])).await?;
+    }
+    Ok(())
+}
+
+async fn receive_stream(mut channel: Channel, size: usize) -> Result<()> {
+    loop {
+        let (sequence, len) = decode(channel.reader.next().await)?;
+        METER.receive(sequence, len, size)?;
+    }
+}
+
+async fn lead(mut followers: [Channel; 2], size: usize, in_flight: usize) -> Result<()> {
+    let (body, mut quorum) = (payload(size), Quorum::new(in_flight));
+    loop {
+        while let Some(sequence) = quorum.propose() {
+            for follower in &mut followers {
+                follower.writer.feed((sequence, &body[..])).await?;
+            }
+        }
+        for follower in &mut followers {
+            flush(&mut follower.writer).await?;
+        }
+        let [first, second] = &mut followers;
+        let (index, frame) = match select(first.reader.next(), second.reader.next()).await {
+            Either::Left((frame, _)) => (0, frame),
+            Either::Right((frame, _)) => (1, frame),
+        };
+        quorum.acknowledge(index, decode(frame)?.0)?;
+        for (index, follower) in followers.iter_mut().enumerate() {
+            while let Some(frame) = follower.reader.next().now_or_never() {
+                quorum.acknowledge(index, decode(frame)?.0)?;
+            }
+        }
+    }
+}
+
+/// Acknowledges entries and requests, and counts bulk messages.
+async fn follow(mut channel: Channel) -> Result<()> {
+    loop {
+        let frame = if let Some(frame) = channel.reader.next().now_or_never() {
+            frame
+        } else {
+            flush(&mut channel.writer).await?;
+            channel.reader.next().await
+        };
+        match decode(frame)? {
+            (_, BULK_SIZE) => METER.advance(),
+            (sequence, _) => channel.writer.feed((sequence, &[][..])).await?,
+        }
+    }
+}
+
+/// Without a separate channel for bulk, requests are written between two bulk messages.
+async fn request_under_bulk(channel: Channel, bulk_channel: Option<Channel>) -> Result<()> {
+    let Channel { mut reader, mut writer } = channel;
+    let (request, bulk) = (payload(REQUEST_SIZE), payload(BULK_SIZE));
+    let (due_sender, mut due) = mpsc::unbounded_channel();
+    // Replies arrive in the order of their requests.
+    let (timers, mut unanswered) = mpsc::unbounded_channel();
+
+    spawn_task(async move {
+        let mut interval = tokio::time::interval(REQUEST_INTERVAL);
+        loop {
+            interval.tick().await;
+            timers.send(METER.start_request())?;
+            due_sender.send(())?;
+        }
+    });
+    spawn_task(async move {
+        loop {
+            decode(reader.next().await)?;
+            unanswered.try_recv().context("a reply has no request")?.finish();
+        }
+    });
+
+    let Some(bulk_channel) = bulk_channel else {
+        loop {
+            while due.try_recv().is_ok() {
+                writer.feed((0, &request[..])).await?;
+            }
+            writer.send((0, &bulk[..])).await?;
+        }
+    };
+    spawn_task(send_stream(bulk_channel, BULK_SIZE));
+    while due.recv().await.is_some() {
+        writer.send((0, &request[..])).await?;
+    }
+    Ok(())
+}

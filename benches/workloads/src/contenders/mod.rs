@@ -1,0 +1,41 @@
+//! The transports under measurement. Each starts its threads, and reports to the [meter](crate::meter).
+
+mod cluster;
+mod connections;
+mod framed;
+mod raw;
+mod replicas;
+mod shard;
+
+use anyhow::{Result, bail};
+use bytes::Bytes;
+
+use self::connections::Protocol;
+use self::shard::Proposals;
+use crate::job::{Contender, Job, Workload};
+use crate::testbed::Testbed;
+
+/// Starts the traffic of `job`, and returns without waiting for it.
+pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
+    let Job { workload, tuning, .. } = job;
+    match job.contender {
+        Contender::Async => cluster::start(testbed, workload, tuning),
+        Contender::Shard => shard::start(testbed, workload, tuning, Proposals::AfterEachEvent),
+        Contender::ShardBatched => shard::start(testbed, workload, tuning, Proposals::AfterEachPoll),
+        Contender::Rustls => framed::start(testbed, workload, Protocol::Tls),
+        Contender::RustlsTuned => framed::start(testbed, workload, Protocol::TunedTls),
+        Contender::Quinn => framed::start(testbed, workload, Protocol::Quic),
+        Contender::Tcp => match workload {
+            Workload::Stream { size } => raw::stream(testbed, size),
+            Workload::Quorum { size, in_flight } => raw::quorum(testbed, size, in_flight),
+            // The link is the bottleneck, so tokio's overhead does not matter.
+            Workload::Bulk { .. } => framed::start(testbed, workload, Protocol::Tcp),
+            Workload::Idle => bail!("only replink has an idle workload"),
+        },
+    }
+}
+
+/// Returns `size` bytes, each of which is its index modulo 256.
+fn payload(size: usize) -> Bytes {
+    (0..=u8::MAX).cycle().take(size).collect()
+}

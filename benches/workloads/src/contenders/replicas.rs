@@ -1,0 +1,77 @@
+//! Configures the replink clusters of both APIs.
+
+use std::net::TcpListener;
+
+use anyhow::Result;
+use replink_tokio::{Cluster, ClusterOptions, Incoming};
+use replink_transport::config::{Config, DriverChoice};
+use replink_transport::frame::ReplicaId;
+use replink_transport::handshake::Secret;
+use replink_transport::node::{Node, NodeOptions};
+
+use crate::job::{Driver, IDLE_LINKS, Tuning, Workload};
+use crate::testbed::{End, Testbed};
+
+pub(super) const SENDER: ReplicaId = ReplicaId(0);
+pub(super) const RECEIVER: ReplicaId = ReplicaId(1);
+pub(super) const FOLLOWERS: [ReplicaId; crate::quorum::FOLLOWERS] = [ReplicaId(1), ReplicaId(2)];
+
+/// A replica that has its port, but has not started yet.
+pub(super) struct Replica {
+    config: Config,
+    id: ReplicaId,
+    listener: TcpListener,
+}
+
+impl Replica {
+    pub(super) fn into_node(self) -> Result<Node> {
+        Ok(Node::with_listener(self.config, NodeOptions::new(self.id), self.listener)?)
+    }
+
+    pub(super) async fn into_cluster(self) -> Result<(Cluster, Incoming)> {
+        Ok(Cluster::start(self.config, ClusterOptions::new(self.id).listener(self.listener)).await?)
+    }
+}
+
+/// Returns the sender and the receivers for `workload`. Apart from lanes and `tuning`, all settings are defaults.
+pub(super) fn configure(
+    testbed: &Testbed,
+    workload: Workload,
+    tuning: Tuning,
+) -> Result<(Replica, Vec<Replica>)> {
+    let (receivers, lanes) = match workload {
+        Workload::Stream { .. } => (&[RECEIVER][..], 1),
+        Workload::Quorum { .. } => (&FOLLOWERS[..], 1),
+        Workload::Bulk { lanes } => (&[RECEIVER][..], lanes),
+        Workload::Idle => (&[RECEIVER][..], IDLE_LINKS),
+    };
+    let mut listeners = vec![(SENDER, testbed.bind(End::Sender, TcpListener::bind)?)];
+    for &id in receivers {
+        listeners.push((id, testbed.bind(End::Receiver, TcpListener::bind)?));
+    }
+
+    let secret = Secret::new(b"this key protects only benchmark traffic".to_vec())?;
+    let mut builder = Config::builder("workloads").shared_secret(secret).lanes(lanes);
+    for (id, listener) in &listeners {
+        builder = builder.node(*id, listener.local_addr()?);
+    }
+    if let Some(driver) = tuning.driver {
+        builder = builder.driver(match driver {
+            Driver::IoUring => DriverChoice::IoUring,
+            Driver::Poll => DriverChoice::Poll,
+        });
+    }
+    if let Some(time) = tuning.busy_poll {
+        builder = builder.busy_poll(time);
+    }
+    let config = builder.build()?;
+
+    let replica = |(id, listener)| Replica { config: config.clone(), id, listener };
+    let mut replicas: Vec<_> = listeners.into_iter().map(replica).collect();
+    Ok((replicas.remove(0), replicas))
+}
+
+/// Returns the index of `peer` in [`FOLLOWERS`].
+pub(super) fn follower_index(peer: ReplicaId) -> usize {
+    usize::from(peer.0) - 1
+}

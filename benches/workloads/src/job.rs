@@ -1,0 +1,118 @@
+//! The description of one window, and its result. Both pass between the processes as JSON.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+/// One window.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Job {
+    pub(crate) workload: Workload,
+    pub(crate) contender: Contender,
+    /// The uncounted time after the first message has arrived.
+    pub(crate) warm_up: Duration,
+    pub(crate) length: Duration,
+    pub(crate) tuning: Tuning,
+}
+
+/// The traffic of a window. Sizes count payload bytes. Each message also carries 8 bytes for its sequence number.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Workload {
+    /// One end sends messages to the other as fast as possible.
+    Stream { size: usize },
+    /// A leader replicates entries to two followers, with at most `in_flight` of them uncommitted.
+    Quorum { size: usize, in_flight: usize },
+    /// One end makes a small request every millisecond, while its bulk transfers saturate a shaped link.
+    Bulk { lanes: u16 },
+    /// Two replicas keep [`IDLE_LINKS`] links up, and send only heartbeats.
+    Idle,
+}
+
+pub(crate) const REQUEST_SIZE: usize = 128;
+pub(crate) const REQUEST_INTERVAL: Duration = Duration::from_millis(1);
+pub(crate) const BULK_SIZE: usize = 8 << 20;
+pub(crate) const IDLE_LINKS: u16 = 100;
+
+/// A transport under measurement.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ValueEnum)]
+pub(crate) enum Contender {
+    /// replink's async API
+    Async,
+    /// replink's shard API
+    Shard,
+    /// The shard API, with a leader that proposes once per poll instead of after each acknowledgement
+    ShardBatched,
+    /// tokio-rustls, the base of all ratios
+    Rustls,
+    /// tokio-rustls with AES-128-GCM and 128 KiB buffers
+    RustlsTuned,
+    /// quinn
+    Quinn,
+    /// Unencrypted TCP
+    Tcp,
+}
+
+impl Contender {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Async => "replink, async API",
+            Self::Shard => "replink, shard API",
+            Self::ShardBatched => "replink, shard API, batched",
+            Self::Rustls => "tokio-rustls",
+            Self::RustlsTuned => "tokio-rustls, tuned",
+            Self::Quinn => "quinn",
+            Self::Tcp => "raw TCP",
+        }
+    }
+
+    pub(crate) fn supports(self, workload: Workload) -> bool {
+        match workload {
+            Workload::Quorum { .. } => true,
+            Workload::Stream { .. } | Workload::Bulk { .. } => self != Self::ShardBatched,
+            Workload::Idle => self == Self::Shard,
+        }
+    }
+}
+
+/// The replink settings that differ from the defaults.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Tuning {
+    pub(crate) driver: Option<Driver>,
+    pub(crate) busy_poll: Option<Duration>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ValueEnum)]
+#[value(rename_all = "snake_case")]
+pub(crate) enum Driver {
+    IoUring,
+    Poll,
+}
+
+impl Driver {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::IoUring => "io_uring",
+            Self::Poll => "poll",
+        }
+    }
+}
+
+/// The result of a window.
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    /// Messages (stream), commits (quorum) or bytes on the wire (bulk) per second.
+    pub(crate) rate: f64,
+    /// The median latency of a commit or request, in seconds. Zero for other workloads.
+    pub(crate) p50: f64,
+    pub(crate) p99: f64,
+    /// The number of requests that the transport refused at least once.
+    pub(crate) refused: u64,
+    pub(crate) unanswered: u64,
+    /// CPU seconds per second that this process used.
+    pub(crate) cores: f64,
+    /// CPU seconds per second that other processes and the hypervisor took.
+    pub(crate) interference: f64,
+    /// The resident anonymous memory of the process at the end of the window.
+    pub(crate) anonymous_bytes: u64,
+}

@@ -1,0 +1,109 @@
+//! The counters that contenders update and the window reads.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+/// A process runs one window, so it has one meter.
+pub(crate) static METER: Meter = Meter {
+    progress: Progress(AtomicU64::new(0)),
+    recording: AtomicBool::new(false),
+    requests: AtomicU64::new(0),
+    refused: AtomicU64::new(0),
+    latencies: Mutex::new(Vec::new()),
+};
+
+pub(crate) struct Meter {
+    progress: Progress,
+    recording: AtomicBool,
+    /// The number of requests that started while recording.
+    requests: AtomicU64,
+    refused: AtomicU64,
+    latencies: Mutex<Vec<Duration>>,
+}
+
+/// Has its own cache line, because it is written for every message.
+#[repr(align(128))]
+struct Progress(AtomicU64);
+
+impl Meter {
+    /// Returns the number of messages received, entries committed, bulk messages received or links opened.
+    #[inline]
+    pub(crate) fn progress(&self) -> u64 {
+        self.progress.0.load(Relaxed)
+    }
+
+    /// Adds one to the progress. Only one thread may call this, which saves an atomic read-modify-write.
+    #[inline]
+    pub(crate) fn advance(&self) {
+        self.progress.0.store(self.progress() + 1, Relaxed);
+    }
+
+    /// Counts a message of a stream, after checking that it is in order and has `size` bytes.
+    #[inline]
+    pub(crate) fn receive(&self, sequence: u64, len: usize, size: usize) -> Result<()> {
+        let expected = self.progress();
+        ensure!(
+            sequence == expected && len == size,
+            "expected message {expected} with {size} bytes, but received {sequence} with {len}"
+        );
+        self.advance();
+        Ok(())
+    }
+
+    pub(crate) fn set_recording(&self, recording: bool) {
+        self.recording.store(recording, Relaxed);
+    }
+
+    /// Records the latency of a commit, unless the window is warming up or has ended.
+    pub(crate) fn record_commit(&self, proposed: Instant) {
+        if self.recording.load(Relaxed) {
+            let latency = proposed.elapsed();
+            self.latencies().push(latency);
+        }
+    }
+
+    /// Starts to time a request. Its latency includes any wait for queue capacity.
+    pub(crate) fn start_request(&self) -> RequestTimer {
+        let recorded = self.recording.load(Relaxed);
+        self.requests.fetch_add(recorded.into(), Relaxed);
+        RequestTimer { start: Instant::now(), recorded, refused: false }
+    }
+
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused.load(Relaxed)
+    }
+
+    pub(crate) fn unanswered(&self) -> u64 {
+        self.requests.load(Relaxed).saturating_sub(self.latencies().len() as u64)
+    }
+
+    pub(crate) fn latencies(&self) -> MutexGuard<'_, Vec<Duration>> {
+        self.latencies.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A request that has not been answered yet.
+pub(crate) struct RequestTimer {
+    start: Instant,
+    recorded: bool,
+    refused: bool,
+}
+
+impl RequestTimer {
+    /// Counts the request as refused. Further refusals of the same request do not count.
+    pub(crate) fn refuse(&mut self) {
+        METER.refused.fetch_add((self.recorded && !self.refused).into(), Relaxed);
+        self.refused = true;
+    }
+
+    pub(crate) fn finish(self) {
+        if self.recorded {
+            let latency = self.start.elapsed();
+            METER.latencies().push(latency);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The command line.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Parser, ValueEnum, value_parser};
+
+use crate::job::{Contender, Driver, Tuning, Workload};
+
+/// Stays well below [`BULK_SIZE`](crate::job::BULK_SIZE), because followers recognize bulk messages by their size.
+const SIZE_MAX: usize = 1 << 20;
+
+/// Compares replink with raw TCP, tokio-rustls and quinn in interleaved rounds, and prints Markdown tables.
+#[derive(Debug, Parser)]
+#[command(name = "workloads")]
+pub(crate) struct Options {
+    /// The workloads to run
+    #[arg(value_delimiter = ',', default_value = "stream,quorum,bulk,idle")]
+    kinds: Vec<Kind>,
+    /// The transports to measure
+    #[arg(short, long, value_delimiter = ',', default_value = "async,shard,rustls,quinn,tcp")]
+    pub(crate) contenders: Vec<Contender>,
+    /// Message sizes [default: 64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum]
+    #[arg(short, long, value_delimiter = ',', value_parser = parse_size)]
+    sizes: Vec<usize>,
+    /// Uncommitted entries in the quorum workload
+    #[arg(long, value_delimiter = ',', default_value = "1,64", value_parser = value_parser!(u8).range(1..=128))]
+    in_flight: Vec<u8>,
+    /// Lanes, connections or QUIC streams in the bulk workload
+    #[arg(long, value_delimiter = ',', default_value = "1,2", value_parser = value_parser!(u16).range(1..=2))]
+    lanes: Vec<u16>,
+    /// The number of rounds. The idle workload runs only once
+    #[arg(short, long, default_value_t = 15, value_parser = value_parser!(u16).range(1..))]
+    pub(crate) rounds: u16,
+    /// The length of a window. Bulk windows are twice as long
+    #[arg(short, long, default_value = "300ms", value_parser = parse_duration)]
+    pub(crate) window: Duration,
+    /// How long the links of the idle workload stay idle
+    #[arg(long, default_value = "60s", value_parser = parse_duration)]
+    pub(crate) idle: Duration,
+    /// How often to repeat a window that other processes disturbed
+    #[arg(long, default_value_t = 2)]
+    pub(crate) retries: u8,
+    /// Sets replink's `driver`. The async API cannot use `io_uring`
+    #[arg(long)]
+    driver: Option<Driver>,
+    /// Sets replink's `busy_poll`, for example to 200us
+    #[arg(long, value_parser = parse_duration)]
+    busy_poll: Option<Duration>,
+    /// Another build of this program, whose shard API is measured as an extra contender
+    #[arg(long)]
+    pub(crate) baseline: Option<PathBuf>,
+    /// Runs one window. The parent process passes this to its children
+    #[arg(long, hide = true)]
+    pub(crate) job: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+enum Kind {
+    /// One-way streams over loopback
+    Stream,
+    /// Quorum commits over loopback
+    Quorum,
+    /// Small requests under bulk transfers at 1 Gbit/s. Needs iproute2, and root or user namespaces
+    Bulk,
+    /// The memory of 100 idle links
+    Idle,
+}
+
+impl Options {
+    /// Returns every selected combination of a workload and its parameters.
+    pub(crate) fn workloads(&self) -> Vec<Workload> {
+        let sizes = |default: &[usize]| if self.sizes.is_empty() { default } else { &self.sizes }.to_vec();
+        let mut workloads = Vec::new();
+        if self.kinds.contains(&Kind::Stream) {
+            let sizes = sizes(&[64, 4 << 10, 64 << 10, 1 << 20]);
+            workloads.extend(sizes.into_iter().map(|size| Workload::Stream { size }));
+        }
+        if self.kinds.contains(&Kind::Quorum) {
+            for size in sizes(&[128, 16 << 10]) {
+                let quorum = |&in_flight: &u8| Workload::Quorum { size, in_flight: in_flight.into() };
+                workloads.extend(self.in_flight.iter().map(quorum));
+            }
+        }
+        if self.kinds.contains(&Kind::Bulk) {
+            workloads.extend(self.lanes.iter().map(|&lanes| Workload::Bulk { lanes }));
+        }
+        if self.kinds.contains(&Kind::Idle) {
+            workloads.push(Workload::Idle);
+        }
+        workloads
+    }
+
+    pub(crate) fn tuning(&self) -> Tuning {
+        Tuning { driver: self.driver, busy_poll: self.busy_poll }
+    }
+}
+
+fn parse_size(text: &str) -> Result<usize, String> {
+    let size = parse_size::parse_size(text).map_err(|error| error.to_string())?;
+    let size = usize::try_from(size).ok().filter(|size| (1..=SIZE_MAX).contains(size));
+    size.ok_or_else(|| "must be between 1 and 1MiB".to_owned())
+}
+
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if duration.is_zero() || duration > Duration::from_secs(3600) {
+        return Err("must be above zero, and at most 1h".to_owned());
+    }
+    Ok(duration)
+}

@@ -1,0 +1,125 @@
+//! Runs the windows in child processes, round by round.
+
+use std::env;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::job::{Contender, Driver, Job, Outcome, Tuning, Workload};
+use crate::options::Options;
+
+/// A window is repeated if other processes took more than this share of one core.
+const INTERFERENCE_MAX: f64 = 0.15;
+
+/// The windows of one contender on one workload.
+#[derive(Debug)]
+pub(crate) struct Series {
+    pub(crate) name: String,
+    pub(crate) job: Job,
+    pub(crate) program: PathBuf,
+    /// One outcome per round.
+    pub(crate) outcomes: Vec<Outcome>,
+}
+
+impl Series {
+    fn spawn(&self) -> Result<Child> {
+        let mut command = Command::new(&self.program);
+        command.arg("--job").arg(serde_json::to_string(&self.job)?).stdout(Stdio::piped());
+        command.spawn().with_context(|| format!("cannot run {}", self.program.display()))
+    }
+
+    fn wait(&self, child: Child) -> Result<Outcome> {
+        let output = child.wait_with_output()?;
+        ensure!(output.status.success(), "a window of \"{}\" failed: {}", self.name, output.status);
+        Ok(serde_json::from_slice(&output.stdout)?)
+    }
+
+    /// Runs one window, and keeps the least disturbed attempt.
+    fn measure(&mut self, retries: u8) -> Result<()> {
+        let mut best = self.wait(self.spawn()?)?;
+        for _ in 0..retries {
+            if !is_disturbed(self.job.workload, &best) {
+                break;
+            }
+            let outcome = self.wait(self.spawn()?)?;
+            if outcome.interference < best.interference {
+                best = outcome;
+            }
+        }
+        self.outcomes.push(best);
+        Ok(())
+    }
+}
+
+/// Only loopback windows can be judged: the kernel's work for a shaped link is not charged to this process.
+pub(crate) fn is_disturbed(workload: Workload, outcome: &Outcome) -> bool {
+    matches!(workload, Workload::Stream { .. } | Workload::Quorum { .. })
+        && outcome.interference > INTERFERENCE_MAX
+}
+
+/// Runs everything that `options` selects.
+pub(crate) fn run(options: &Options) -> Result<Vec<Series>> {
+    let (mut timed, mut idle) = (Vec::new(), Vec::new());
+    for workload in options.workloads() {
+        match plan(options, workload)? {
+            series if workload == Workload::Idle => idle = series,
+            series if series.is_empty() => {}
+            series => timed.push(series),
+        }
+    }
+    ensure!(!timed.is_empty() || !idle.is_empty(), "no selected contender supports a selected workload");
+
+    let start = Instant::now();
+    let rounds = if timed.is_empty() { 0 } else { usize::from(options.rounds) };
+    for round in 0..rounds {
+        eprintln!("round {} of {rounds}, after {} s", round + 1, start.elapsed().as_secs());
+        for group in &mut timed {
+            // Each round starts with a different contender.
+            let first = round % group.len();
+            let (back, front) = group.split_at_mut(first);
+            for series in front.iter_mut().chain(back) {
+                series.measure(options.retries)?;
+            }
+        }
+    }
+
+    // Idle links do not compete for the CPU, so their windows run at the same time.
+    let children = idle.iter().map(Series::spawn).collect::<Result<Vec<_>>>()?;
+    let outcomes: Vec<_> = idle.iter().zip(children).map(|(series, child)| series.wait(child)).collect();
+    for (series, outcome) in idle.iter_mut().zip(outcomes) {
+        series.outcomes.push(outcome?);
+    }
+    Ok(timed.into_iter().flatten().chain(idle).collect())
+}
+
+/// Returns an empty series for each contender on `workload`.
+fn plan(options: &Options, workload: Workload) -> Result<Vec<Series>> {
+    let (warm_up, length) = match workload {
+        Workload::Stream { .. } | Workload::Quorum { .. } => (options.window / 3, options.window),
+        // Congestion control needs longer to settle on a shaped link.
+        Workload::Bulk { .. } => (options.window, options.window * 2),
+        Workload::Idle => (Duration::ZERO, options.idle),
+    };
+    let tuning = options.tuning();
+    let tunings = if workload == Workload::Idle && tuning.driver.is_none() {
+        [Driver::IoUring, Driver::Poll].map(|driver| Tuning { driver: Some(driver), ..tuning }).to_vec()
+    } else {
+        vec![tuning]
+    };
+
+    let own = env::current_exe()?;
+    let current = options.contenders.iter().map(|&contender| (contender, &own, ""));
+    let baseline = options.baseline.iter().map(|program| (Contender::Shard, program, ", baseline"));
+    let mut series = Vec::new();
+    for (contender, program, suffix) in current.chain(baseline).filter(|entry| entry.0.supports(workload)) {
+        series.extend(tunings.iter().map(|&tuning| Series {
+            name: format!("{}{suffix}", contender.name()),
+            job: Job { workload, contender, warm_up, length, tuning },
+            program: program.clone(),
+            outcomes: Vec::new(),
+        }));
+    }
+    Ok(series)
+}

@@ -1,0 +1,86 @@
+//! Places the threads and sockets of a window's two ends.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::{io, process, thread};
+
+use anyhow::{Result, anyhow};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
+
+use crate::network::ShapedLink;
+
+const CALLING_THREAD: Pid = Pid::from_raw(0);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum End {
+    /// Sends the stream, leads the quorum, or makes the requests.
+    Sender,
+    /// All followers share this end, and therefore one core.
+    Receiver,
+}
+
+/// Gives each end a core, and an address on loopback or on a shaped link.
+#[derive(Clone)]
+pub(crate) struct Testbed {
+    /// Indexed by [`End`].
+    cores: [usize; 2],
+    link: Option<Arc<ShapedLink>>,
+}
+
+impl Testbed {
+    /// Uses the first two cores that the process may run on. If there is only one, the ends share it.
+    pub(crate) fn new(link: Option<ShapedLink>) -> Result<Self> {
+        let allowed = sched_getaffinity(CALLING_THREAD)?;
+        let cores: Vec<_> = (0..CpuSet::count()).filter(|&core| allowed.is_set(core) == Ok(true)).collect();
+        Ok(Self { cores: [cores[0], cores[1 % cores.len()]], link: link.map(Arc::new) })
+    }
+
+    /// Binds a socket to a free port of `end`.
+    pub(crate) fn bind<T: Send>(
+        &self,
+        end: End,
+        bind: impl FnOnce(SocketAddr) -> io::Result<T> + Send,
+    ) -> Result<T> {
+        let ip = if self.link.is_some() { ShapedLink::address(end) } else { Ipv4Addr::LOCALHOST };
+        let bind = || {
+            self.enter(end)?;
+            Ok(bind((ip, 0).into())?)
+        };
+        thread::scope(|scope| scope.spawn(bind).join()).map_err(|_| anyhow!("the binding thread panicked"))?
+    }
+
+    /// Runs `work` on a new thread of `end`. An error ends the process.
+    pub(crate) fn spawn(&self, end: End, work: impl FnOnce() -> Result<()> + Send + 'static) {
+        let testbed = self.clone();
+        thread::spawn(move || exit_on_error(testbed.enter(end).and_then(|()| work())));
+    }
+
+    /// Like [`spawn`](Self::spawn), as a task on a current-thread tokio runtime. A task is cheaper to wake
+    /// than the future of `block_on`.
+    pub(crate) fn spawn_async(&self, end: End, work: impl Future<Output = Result<()>> + Send + 'static) {
+        self.spawn(end, move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(runtime.spawn(work))?
+        });
+    }
+
+    fn enter(&self, end: End) -> Result<()> {
+        let mut cores = CpuSet::new();
+        cores.set(self.cores[end as usize])?;
+        sched_setaffinity(CALLING_THREAD, &cores)?;
+        self.link.as_ref().map_or(Ok(()), |link| link.enter(end))
+    }
+}
+
+/// Runs `task` on the current thread's runtime. An error ends the process.
+pub(crate) fn spawn_task(task: impl Future<Output = Result<()>> + Send + 'static) {
+    tokio::spawn(async { exit_on_error(task.await) });
+}
+
+fn exit_on_error(result: Result<()>) {
+    if let Err(error) = result {
+        eprintln!("Error: {error:#}");
+        process::exit(1);
+    }
+}

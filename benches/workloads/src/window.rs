@@ -1,0 +1,115 @@
+//! Measures one window. The contender's threads run until the process exits.
+
+use std::time::{Duration, Instant};
+use std::{fs, iter, panic, process, thread};
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
+
+use crate::contenders;
+use crate::job::{IDLE_LINKS, Job, Outcome, Workload};
+use crate::meter::METER;
+use crate::network::ShapedLink;
+use crate::testbed::Testbed;
+
+/// How long a contender may take to connect and deliver its first message.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long requests may stay unanswered after the window has ended.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The unit of `/proc/stat`.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+pub(crate) fn run(job: Job) -> Result<Outcome> {
+    exit_on_panic();
+    let shaped = matches!(job.workload, Workload::Bulk { .. });
+    contenders::start(&Testbed::new(shaped.then(ShapedLink::create).transpose()?)?, job)?;
+
+    let ready = if job.workload == Workload::Idle { IDLE_LINKS.into() } else { 1 };
+    ensure!(wait_until(START_TIMEOUT, || METER.progress() >= ready), "the contender made no progress");
+    thread::sleep(job.warm_up);
+
+    let start = Counters::read(shaped)?;
+    METER.set_recording(true);
+    thread::sleep(job.length);
+    METER.set_recording(false);
+    let end = Counters::read(shaped)?;
+
+    wait_until(REPLY_TIMEOUT, || METER.unanswered() == 0);
+    let unanswered = METER.unanswered();
+    let mut latencies = METER.latencies().clone();
+    // Leaving the unanswered requests out would improve the percentiles.
+    latencies.extend(iter::repeat_n(REPLY_TIMEOUT, unanswered.try_into()?));
+    latencies.sort_unstable();
+    let percentile =
+        |rank: usize| latencies.get(latencies.len() * rank / 100).map_or(0.0, Duration::as_secs_f64);
+
+    let seconds = (end.time - start.time).as_secs_f64();
+    let cores = (end.process_cpu - start.process_cpu) / seconds;
+    Ok(Outcome {
+        rate: (end.progress - start.progress) as f64 / seconds,
+        p50: percentile(50),
+        p99: percentile(99),
+        refused: METER.refused(),
+        unanswered,
+        cores,
+        interference: (end.machine_cpu - start.machine_cpu) / seconds - cores,
+        anonymous_bytes: anonymous_bytes()?,
+    })
+}
+
+/// A snapshot of everything that is reported as a rate. CPU times are in seconds.
+struct Counters {
+    time: Instant,
+    progress: u64,
+    process_cpu: f64,
+    /// Includes the time that the hypervisor took.
+    machine_cpu: f64,
+}
+
+impl Counters {
+    fn read(shaped: bool) -> Result<Self> {
+        let stat = fs::read_to_string("/proc/stat")?;
+        let ticks =
+            stat.split_whitespace().skip(1).take(8).map(str::parse).collect::<Result<Vec<f64>, _>>()?;
+        let [user, nice, system, _idle, _iowait, irq, softirq, steal] =
+            <[f64; 8]>::try_from(ticks).ok().context("/proc/stat has too few fields")?;
+        let usage = getrusage(UsageWho::RUSAGE_SELF)?;
+        Ok(Self {
+            // A window has too few bulk messages to count them, so count the bytes on the wire.
+            progress: if shaped { ShapedLink::received_bytes()? } else { METER.progress() },
+            time: Instant::now(),
+            process_cpu: (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6,
+            machine_cpu: (user + nice + system + irq + softirq + steal) / TICKS_PER_SECOND,
+        })
+    }
+}
+
+fn anonymous_bytes() -> Result<u64> {
+    let status = fs::read_to_string("/proc/self/status")?;
+    let kibibytes = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
+    Ok(kibibytes.context("/proc/self/status has no RssAnon")?.trim().parse::<u64>()? << 10)
+}
+
+/// Returns whether `condition` became true in time.
+fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !condition() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        thread::sleep(Duration::from_millis(2));
+    }
+    true
+}
+
+/// Makes a panic on any thread fail the window, instead of lowering its result.
+fn exit_on_panic() {
+    let report = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        report(info);
+        process::exit(101);
+    }));
+}

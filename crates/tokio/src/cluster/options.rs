@@ -66,6 +66,12 @@ impl ClusterOptions {
         NodeOptions::new(replica).into()
     }
 
+    /// Returns whether the options supply a listener or a predecessor.
+    #[cfg(feature = "turmoil")]
+    pub(crate) fn has_real_sockets(&self) -> bool {
+        !matches!(self.origin, Origin::Bind)
+    }
+
     /// Sets the time limit of requests that set none of their own. The default is 10 seconds.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.limits.request_timeout = timeout;

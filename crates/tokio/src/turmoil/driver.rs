@@ -24,7 +24,7 @@ use turmoil::net::{TcpListener, TcpStream};
 use super::socket::TurmoilSocket;
 use crate::poller::ReadyQueue;
 
-/// The driver of a node in a turmoil simulation. Create the node with [`start_shard`](super::start_shard).
+/// The driver of a node in a turmoil simulation. See [`start_shard`](super::start_shard).
 ///
 /// Its handshakes draw from a seeded generator, so their nonces and ephemeral keys are predictable. A node on
 /// real sockets cannot reach that generator. This type has no public constructor, a shard does not expose its

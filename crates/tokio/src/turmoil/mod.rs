@@ -4,32 +4,37 @@
 //! clock or random source. The same seeds give the same run.
 //!
 //! ```
-//! use replink_tokio::transport::config::{Address, Config};
-//! use replink_tokio::transport::frame::ReplicaId;
-//! use replink_tokio::transport::handshake::Secret;
-//! use replink_tokio::transport::node::{Event, NodeOptions};
+//! use replink_tokio::transport::{config::Address, handshake::Secret};
+//! use replink_tokio::turmoil::start_cluster;
+//! use replink_tokio::{Bytes, Config, Raw, Received, ReplicaId};
 //!
 //! # fn main() -> turmoil::Result {
 //! let seed = 7;
 //! let config = Config::builder("orders")
 //!     .node(ReplicaId(0), "alpha:7400".parse::<Address>()?)
 //!     .node(ReplicaId(1), "beta:7400".parse::<Address>()?)
-//!     .shared_secret(Secret::new(b"a secret that only this test uses".to_vec())?)
+//!     .shared_secret(Secret::new(vec![7; 32])?)
 //!     .build()?;
 //! let mut sim = turmoil::Builder::new().rng_seed(seed).build();
-//! for (host, replica) in [("alpha", 0), ("beta", 1)] {
-//!     let (config, options) = (config.clone(), NodeOptions::new(ReplicaId(replica)));
-//!     sim.client(host, async move {
-//!         let mut shard = replink_tokio::turmoil::start_shard(config, options, seed).await?;
-//!         let handle = shard.handle();
-//!         let stop_once_linked = |event: Event<'_>| {
-//!             if let Event::Up(_) = event {
-//!                 handle.shutdown();
+//! sim.host("beta", || {
+//!     let config = config.clone();
+//!     async move {
+//!         let (_cluster, mut incoming) = start_cluster::<Raw>(config, ReplicaId(1), seed).await?;
+//!         while let Some(received) = incoming.recv().await {
+//!             if let Received::Request(request, responder) = received {
+//!                 responder.reply(&request).await?;
 //!             }
-//!         };
-//!         Ok(shard.run(stop_once_linked).await?)
-//!     });
-//! }
+//!         }
+//!         Ok(())
+//!     }
+//! });
+//! let config = config.clone();
+//! sim.client("alpha", async move {
+//!     let (cluster, _incoming) = start_cluster::<Raw>(config, ReplicaId(0), seed).await?;
+//!     cluster.wait_for_peer(ReplicaId(1)).await?;
+//!     assert_eq!(cluster.request(ReplicaId(1), &Bytes::from("echo")).await?, "echo");
+//!     Ok(())
+//! });
 //! sim.run()
 //! # }
 //! ```
@@ -69,13 +74,13 @@ use replink_transport::frame::ReplicaId;
 use replink_transport::node::{BindError, NodeOptions, Resolver, with_drivers};
 use turmoil::net::TcpListener;
 
-use crate::AsyncShard;
 use crate::poller::ReadyQueue;
+use crate::{AsyncShard, Cluster, ClusterOptions, Codec, Incoming, StartError};
 
 pub use driver::TurmoilDriver;
 pub use socket::TurmoilSocket;
 
-/// Starts a node with one shard on the current turmoil host.
+/// Starts a [`Cluster`] on the current turmoil host. Call it in place of [`Cluster::start`].
 ///
 /// The node derives its randomness from `seed`, its replica ID and the simulated time. All hosts can therefore
 /// share one seed, and a host that restarts gets a new incarnation. Two hosts that claim the same replica ID
@@ -84,16 +89,48 @@ pub use socket::TurmoilSocket;
 /// # Errors
 ///
 /// Fails if the configuration is invalid, if the port is in use, or if the caller is not a turmoil host or
-/// client.
+/// client. Also fails if `options` supply a listener or a predecessor, because those are real sockets.
 ///
 /// # Panics
 ///
 /// Turmoil panics if the replica's address is not of the simulation's IP version.
+pub async fn start_cluster<C: Codec>(
+    config: Config,
+    options: impl Into<ClusterOptions>,
+    seed: u64,
+) -> Result<(Cluster<C>, Incoming<C>), StartError> {
+    let options = options.into();
+    if options.has_real_sockets() {
+        let reason =
+            "a simulated cluster cannot use real sockets; remove `listener` or `take_over` from its options";
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, reason).into());
+    }
+    let (shard, random) = start(config.clone(), options.node.clone(), seed).await?;
+    let (cluster, incoming, task) = Cluster::from_shard(shard, config, options, random);
+    tokio::spawn(task);
+    Ok((cluster, incoming))
+}
+
+/// Starts a node with one shard on the current turmoil host. Call it in place of
+/// [`into_shards`](crate::into_shards).
+///
+/// # Errors
+///
+/// See [`start_cluster`], which also describes `seed` and the panic.
 pub async fn start_shard(
     config: Config,
     options: NodeOptions,
     seed: u64,
 ) -> Result<AsyncShard<TurmoilDriver>, BindError> {
+    start(config, options, seed).await.map(|(shard, _)| shard)
+}
+
+/// Starts a node. Returns its shard, and a random number for the layer above it.
+async fn start(
+    config: Config,
+    options: NodeOptions,
+    seed: u64,
+) -> Result<(AsyncShard<TurmoilDriver>, u64), BindError> {
     let replica = options.replica;
     let (Some(node), Some(listen)) = (config.node(replica), config.listen_address(replica)) else {
         return Err(UnusableConfig::from(EndpointError::UnknownReplica(replica)).into());
@@ -113,6 +150,7 @@ pub async fn start_shard(
 
     let mut random = generator(seed, replica, started);
     let incarnation = random.next_u64().max(1); // 0 means "no incarnation"
+    let number = random.next_u64();
     let resolver: Resolver = Arc::new(|name, answer| {
         answer(resolve(name).map(|address| vec![address]));
         Ok(())
@@ -120,7 +158,7 @@ pub async fn start_shard(
     let ready_queue = Arc::<ReadyQueue>::default();
     let driver = TurmoilDriver::new(random, Arc::clone(&ready_queue));
     let mut shards = with_drivers(config, options, incarnation, resolver, listener, vec![driver])?;
-    Ok(AsyncShard::new(shards.remove(0), ready_queue))
+    Ok((AsyncShard::new(shards.remove(0), ready_queue), number))
 }
 
 /// Returns the generator for one run of one replica.

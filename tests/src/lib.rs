@@ -20,6 +20,7 @@ pub mod skip;
 pub mod snapshot;
 pub mod soak;
 pub mod streams;
+pub mod tutorial;
 pub mod vectors;
 pub mod warnings;
 pub mod watchdog;

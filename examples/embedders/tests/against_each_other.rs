@@ -23,12 +23,11 @@ use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Event, Handle, Node, NodeOptions, To};
 
 /// The name and executable of each example.
-const EMBEDDERS: [(&str, &str); 5] = [
+const EMBEDDERS: [(&str, &str); 4] = [
     ("tokio-codecs", env!("CARGO_BIN_EXE_tokio-codecs")),
     ("threads", env!("CARGO_BIN_EXE_threads")),
     ("completions", env!("CARGO_BIN_EXE_completions")),
     ("epoll", env!("CARGO_BIN_EXE_epoll")),
-    ("tokio-shard", env!("CARGO_BIN_EXE_tokio-shard")),
 ];
 
 const PREPARES: usize = 3000;
@@ -173,10 +172,6 @@ fn each_example_has_at_most_120_lines() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/bin");
     for file in fs::read_dir(folder).unwrap() {
         let path = file.unwrap().path();
-        // The tutorial is a complete replicated log, not the minimal embedding that this limit is about.
-        if path.ends_with("page-tutorial.rs") {
-            continue;
-        }
         let lines = fs::read_to_string(&path).unwrap().lines().count();
         assert!(lines <= 120, "{}: {lines} lines", path.display());
     }

@@ -3,11 +3,11 @@
 
 use std::fmt::Write as _;
 use std::fs::{self, Permissions};
-use std::io::{BufRead, BufReader, Write as _};
+use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{ChildStdout, Command as Program, Stdio};
+use std::process::{Command as Program, Stdio};
 
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::process::Started;
@@ -94,90 +94,4 @@ fn start_peer(folder: &Path) -> ShardThreads {
         };
         let _ = handle.queue(to, &answer, "ok");
     })
-}
-
-/// Returns the tutorial's code blocks in this language.
-fn tutorial_blocks(language: &str) -> Vec<String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/tutorial.md");
-    let tutorial = fs::read_to_string(path).unwrap();
-    let fence = format!("```{language}\n");
-    tutorial.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
-}
-
-#[test]
-fn the_tutorial_matches_its_source() {
-    let (_, program) = include_str!("../src/bin/page-tutorial.rs").split_once("\n\n").unwrap();
-    assert_eq!(tutorial_blocks("rust").join("\n"), program);
-}
-
-/// A running replica of the tutorial's program.
-struct TutorialReplica {
-    process: Started,
-    stdout: BufReader<ChildStdout>,
-}
-
-impl TutorialReplica {
-    /// Starts the program with the arguments of the tutorial's `cargo run` command.
-    fn start(folder: &Path, command: &str) -> Self {
-        let mut program = Program::new(env!("CARGO_BIN_EXE_page-tutorial"));
-        program.arg(command.strip_prefix("cargo run -- ").unwrap()).current_dir(folder);
-        let mut process = Started(program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
-        let stdout = BufReader::new(process.0.stdout.take().unwrap());
-        Self { process, stdout }
-    }
-
-    fn enter(&mut self, line: &str) {
-        writeln!(self.process.0.stdin.as_mut().unwrap(), "{line}").unwrap();
-    }
-
-    /// Reads output until a line contains all of `parts`.
-    fn wait_for(&mut self, parts: &[&str]) {
-        let mut lines = (&mut self.stdout).lines().map(Result::unwrap);
-        let found = lines.any(|line| parts.iter().all(|part| line.contains(part)));
-        assert!(found, "the program exited without printing {parts:?}");
-    }
-}
-
-#[test]
-fn the_tutorial_works_as_described() {
-    with_watchdog(|| {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path();
-        let [keygen, commands]: [String; 2] = tutorial_blocks("sh").try_into().unwrap();
-        let [_, mut config]: [String; 2] = tutorial_blocks("toml").try_into().unwrap();
-        let [first, catch_up, status]: [String; 3] = tutorial_blocks("text").try_into().unwrap();
-        let generate_key = || {
-            assert!(Program::new("sh").args(["-c", &keygen]).current_dir(folder).status().unwrap().success());
-        };
-        generate_key();
-        for (port, address) in (7400..).zip(free_addresses(3)) {
-            config = config.replace(&format!("\"127.0.0.1:{port}\""), &format!("\"{address}\""));
-        }
-        fs::write(folder.join("cluster.toml"), config).unwrap();
-        let start = |id| TutorialReplica::start(folder, commands.lines().nth(id).unwrap());
-
-        let [mut leader, mut one, mut two] = [0, 1, 2].map(start);
-        let (committed, stored) = first.trim_end().split_once('\n').unwrap();
-        leader.enter("hello");
-        leader.wait_for(&[committed]);
-        one.wait_for(&[stored]);
-        two.wait_for(&[stored]);
-
-        drop(two);
-        leader.enter("world");
-        leader.wait_for(&["committed 1: world"]);
-        let mut two = start(2);
-        for line in catch_up.lines() {
-            two.wait_for(&[line]);
-        }
-
-        drop(two);
-        generate_key();
-        let mut two = start(2);
-        two.wait_for(&["rejected:", status.trim_end()]);
-        leader.wait_for(&["rejected:", status.trim_end()]);
-
-        drop(leader.process.0.stdin.take());
-        assert!(leader.process.0.wait().unwrap().success());
-    });
 }

@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::fmt::Write;
+use std::net::TcpListener;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use replink_tokio::transport::config::Config;
 use replink_tokio::transport::frame::ReplicaId;
 use replink_tokio::transport::mesh::DownReason;
 use replink_tokio::transport::node::{Event, Handle, NodeOptions};
-use replink_tokio::turmoil::{TurmoilSocket, start_shard};
+use replink_tokio::turmoil::{TurmoilSocket, start_cluster, start_shard};
+use replink_tokio::{ClusterOptions, Raw};
 use turmoil::{Builder, IpVersion, Sim};
 
 const NAMES: [&str; 3] = ["alpha", "beta", "gamma"];
@@ -248,6 +250,18 @@ fn unknown_replica_and_port_in_use_are_errors() {
         assert!(start(0).await.unwrap_err().to_string().contains("can't listen on alpha:7400"));
         drop(running);
         start(0).await?;
+        Ok(())
+    });
+    sim.run().unwrap();
+}
+
+#[test]
+fn simulated_cluster_refuses_a_real_listener() {
+    let mut sim = Builder::new().build();
+    sim.client("alpha", async {
+        let options = ClusterOptions::new(ReplicaId(0)).listener(TcpListener::bind("127.0.0.1:0")?);
+        let error = start_cluster::<Raw>(config(NAMES, ""), options, 0).await.unwrap_err();
+        assert!(error.to_string().contains("cannot use real sockets"), "{error}");
         Ok(())
     });
     sim.run().unwrap();

@@ -1,4 +1,5 @@
-//! Tests of the turmoil driver.
+//! Tests of the turmoil driver and of the tutorial.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod driver;
+mod tutorial;

@@ -1,0 +1,112 @@
+//! Follows the steps of `docs/tutorial.md` with real processes.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::thread;
+use std::time::Instant;
+
+use crate::free_addresses::free_addresses;
+use crate::packages::root;
+use crate::process::Started;
+use crate::watchdog::test_deadline;
+
+/// Returns the tutorial's code blocks in this language.
+pub fn blocks(language: &str) -> Vec<String> {
+    let tutorial = fs::read_to_string(root().join("docs/tutorial.md")).unwrap();
+    let fence = format!("```{language}\n");
+    tutorial.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
+}
+
+/// A directory with the tutorial's key and configuration, and the program to run in it.
+#[derive(Debug)]
+pub struct Project {
+    directory: PathBuf,
+    program: PathBuf,
+}
+
+impl Project {
+    /// Writes the key and the configuration to `directory`, with free addresses in place of the tutorial's.
+    pub fn configure(directory: &Path, program: &Path) -> Self {
+        let mut config = blocks("toml").into_iter().find(|block| block.starts_with("[cluster]")).unwrap();
+        for (port, address) in (7400..).zip(free_addresses(3)) {
+            config = config.replace(&format!("\"127.0.0.1:{port}\""), &format!("\"{address}\""));
+        }
+        fs::write(directory.join("cluster.toml"), config).unwrap();
+        let project = Self { directory: directory.to_owned(), program: program.to_owned() };
+        project.generate_key();
+        project
+    }
+
+    /// Writes a new key with the tutorial's command.
+    pub fn generate_key(&self) {
+        let command = blocks("sh").into_iter().find(|block| block.contains("cluster.key")).unwrap();
+        assert!(
+            Command::new("sh")
+                .args(["-c", &command])
+                .current_dir(&self.directory)
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
+    /// Starts a replica with the arguments of the tutorial's `cargo run` command.
+    pub fn start(&self, id: usize) -> Replica {
+        let commands = blocks("sh").concat();
+        let argument =
+            commands.lines().filter_map(|line| line.strip_prefix("cargo run -- ")).nth(id).unwrap();
+        let (output, terminal) = std::io::pipe().unwrap();
+        let mut command = Command::new(&self.program);
+        command.arg(argument).current_dir(&self.directory).stdin(Stdio::piped());
+        let process =
+            Started(command.stdout(terminal.try_clone().unwrap()).stderr(terminal).spawn().unwrap());
+        let (sender, lines) = channel();
+        thread::spawn(move || {
+            BufReader::new(output).lines().try_for_each(|line| sender.send(line.ok()?).ok())
+        });
+        Replica { process, lines }
+    }
+}
+
+/// A running replica of the tutorial's program. Dropping it kills the process.
+#[derive(Debug)]
+pub struct Replica {
+    process: Started,
+    /// Its stdout and stderr.
+    lines: Receiver<String>,
+}
+
+impl Replica {
+    /// Types a line.
+    pub fn enter(&mut self, line: &str) {
+        writeln!(self.process.0.stdin.as_mut().unwrap(), "{line}").unwrap();
+    }
+
+    /// Ends the input, like Ctrl-D.
+    pub fn end_input(&mut self) {
+        drop(self.process.0.stdin.take());
+    }
+
+    /// Reads the output until a line contains `text`.
+    pub fn wait_for(&self, text: &str) {
+        let (deadline, mut output) = (test_deadline(), Vec::new());
+        while let Ok(line) = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            if line.contains(text) {
+                return;
+            }
+            output.push(line);
+        }
+        panic!("the program printed {output:#?}, but not {text:?}");
+    }
+
+    /// Waits until the process exits, and returns whether it succeeded.
+    pub fn succeeds(mut self) -> bool {
+        crate::shard_threads::wait_until("the program has exited", || {
+            self.process.0.try_wait().unwrap().is_some()
+        });
+        self.process.0.wait().unwrap().success()
+    }
+}

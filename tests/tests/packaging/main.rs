@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod compile_fail;
+mod outside_project;
 mod packages;
 #[cfg(unix)]
 mod public_api;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use replink_tests::packages::{Published, cargo, dependencies, metadata, published, root};
 use serde_json::Value;
@@ -80,24 +80,32 @@ fn a_package_holds_its_sources_and_nothing_else() {
     }
 }
 
+/// Creates the published packages without building them, and returns the name and the archive of each.
+///
 /// The crates are packaged together, because they depend on each other and may not be in the registry yet.
-/// Building the packages is left to the release procedure.
-#[test]
-fn packages_can_be_created() {
+pub(crate) fn create_packages(target: &Path) -> Vec<(String, PathBuf)> {
     let published = published();
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packages");
     let mut arguments = vec!["package", "--no-verify", "--allow-dirty", "--locked", "--quiet"];
     arguments.extend(["--target-dir", target.to_str().unwrap()]);
     arguments.extend(published.iter().flat_map(|package| ["-p", &*package.name]));
     cargo(&arguments);
-    for package in &published {
-        let version = package.metadata["version"].as_str().unwrap();
-        let made = target.join(format!("package/{}-{version}.crate", package.name));
-        assert!(
-            fs::metadata(&made).is_ok_and(|made| made.len() > 1000),
-            "{} is missing or too small",
-            made.display()
-        );
+    let archive = |Published { name, metadata, .. }| {
+        let archive = target.join(format!("package/{name}-{}.crate", text(&metadata["version"])));
+        (name, archive)
+    };
+    published.into_iter().map(archive).collect()
+}
+
+/// No crate may be left out, for example by `publish = false`. `.ci/packages` builds the packages.
+#[test]
+fn every_crate_can_be_packaged() {
+    let packages = create_packages(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("packages"));
+    let crates = fs::read_dir(root().join("crates")).unwrap();
+    let crates = crates.filter(|entry| entry.as_ref().unwrap().path().join("Cargo.toml").exists());
+    assert_eq!(packages.len(), crates.count(), "only these are published: {packages:?}");
+    for (_, archive) in packages {
+        let is_complete = fs::metadata(&archive).is_ok_and(|archive| archive.len() > 1000);
+        assert!(is_complete, "{} is missing or too small", archive.display());
     }
 }
 

@@ -1,0 +1,110 @@
+//! Builds and runs the tutorial's project outside the checkout, from the packages and from a git URL.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use replink_tests::packages::{root, run};
+use replink_tests::tutorial::{Project, blocks};
+
+use crate::packages::create_packages;
+
+/// How the tutorial's manifest refers to replink.
+const PATH_SOURCE: &str = "path = \"../replink/crates/tokio\"";
+
+/// The two projects share a target directory, so that their other dependencies are built once.
+#[test]
+fn the_tutorial_runs_from_the_packages_and_from_git() {
+    let outside = tempfile::tempdir().unwrap();
+    let outside = outside.path();
+    assert!(!outside.starts_with(root().canonicalize().unwrap()), "TMPDIR is inside the checkout");
+
+    let patches = unpack_packages(outside);
+    let version = format!("version = \"{}\"", env!("CARGO_PKG_VERSION"));
+    let from_packages = write_project(outside, "from-packages", &version, &patches);
+    build_and_run(outside, &from_packages);
+    run(cargo(outside, &from_packages, "test").arg("--offline"));
+
+    let git = format!("git = \"{}\"", commit_checkout(outside));
+    fetch_repository(outside, &git);
+    let from_git = write_project(outside, "from-git", &git, "");
+    build_and_run(outside, &from_git);
+    assert!(fs::read_to_string(outside.join("from-git/Cargo.lock")).unwrap().contains("git+file://"));
+}
+
+/// Unpacks the packages, and returns the table that uses them in place of the registry's.
+fn unpack_packages(outside: &Path) -> String {
+    let mut patches = String::from("[patch.crates-io]\n");
+    for (name, archive) in create_packages(&outside.join("packages")) {
+        run(Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(outside));
+        let unpacked = outside.join(archive.file_stem().unwrap());
+        writeln!(patches, "{name} = {{ path = '{}' }}", unpacked.display()).unwrap();
+    }
+    patches
+}
+
+/// Commits the checkout's files, with any uncommitted changes, to a new repository. Returns its URL.
+fn commit_checkout(outside: &Path) -> String {
+    let repository = outside.join("replink.git");
+    let git = || {
+        let mut git = Command::new("git");
+        git.env("GIT_CONFIG_GLOBAL", "/dev/null").env_remove("GIT_INDEX_FILE").env("GIT_DIR", &repository);
+        git.args(["-c", "user.name=test", "-c", "user.email=test@example.org"]);
+        git
+    };
+    run(git().args(["init", "--bare"]));
+    run(git().args(["--work-tree=.", "add", "--all"]));
+    run(git().args(["--work-tree=.", "commit", "--message=Snapshot"]));
+    format!("file://{}", repository.display())
+}
+
+/// Puts the repository into cargo's cache, because `--offline` refuses even a `file://` URL. This project
+/// has only an unused patch, so cargo contacts no registry for it.
+fn fetch_repository(outside: &Path, git: &str) {
+    let project = outside.join("fetch");
+    fs::create_dir(&project).unwrap();
+    let manifest = format!(
+        "[package]\nname = \"fetch\"\nedition = \"2024\"\n[lib]\npath = \"lib.rs\"\n\
+         [patch.crates-io]\nreplink-tokio = {{ {git} }}\n"
+    );
+    fs::write(project.join("Cargo.toml"), manifest).unwrap();
+    run(cargo(outside, &project, "generate-lockfile").env("CARGO_NET_OFFLINE", "false"));
+}
+
+/// Writes the tutorial's project, with replink from `source` and with `more` at the end of its manifest.
+fn write_project(outside: &Path, name: &str, source: &str, more: &str) -> PathBuf {
+    let project = outside.join(name);
+    for file in ["src/main.rs", "tests/seeded.rs"] {
+        fs::create_dir_all(project.join(file).parent().unwrap()).unwrap();
+        fs::copy(root().join("examples/replicated-log").join(file), project.join(file)).unwrap();
+    }
+    // The lock file selects the versions that have been downloaded.
+    fs::copy(root().join("Cargo.lock"), project.join("Cargo.lock")).unwrap();
+    let dependencies: String =
+        blocks("toml").into_iter().filter(|block| block.contains(PATH_SOURCE)).collect();
+    let dependencies = dependencies.replace(PATH_SOURCE, source);
+    let manifest = format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n{dependencies}{more}");
+    fs::write(project.join("Cargo.toml"), manifest).unwrap();
+    project
+}
+
+fn build_and_run(outside: &Path, project: &Path) {
+    run(cargo(outside, project, "build").arg("--offline"));
+    let program = outside.join("target/debug").join(project.file_name().unwrap());
+    let project = Project::configure(project, &program);
+    let [mut leader, one, two] = [0, 1, 2].map(|id| project.start(id));
+    leader.enter("hello");
+    leader.wait_for("committed 0: hello");
+    one.wait_for("stored 0: hello");
+    two.wait_for("stored 0: hello");
+    leader.end_input();
+    assert!(leader.succeeds());
+}
+
+fn cargo(outside: &Path, project: &Path, subcommand: &str) -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.arg(subcommand).arg("--manifest-path").arg(project.join("Cargo.toml"));
+    cargo.env("CARGO_TARGET_DIR", outside.join("target")).env("CARGO_PROFILE_DEV_DEBUG", "0");
+    cargo
+}

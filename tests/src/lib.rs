@@ -24,18 +24,3 @@ pub mod tutorial;
 pub mod vectors;
 pub mod warnings;
 pub mod watchdog;
-
-/// Runs the program in the README as a doctest.
-#[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-pub struct Readme;
-
-/// Runs the examples in `docs/embedding.md` as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/embedding.md")]
-pub struct Embedding;
-
-/// Runs the examples in `docs/integrating.md` as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/integrating.md")]
-pub struct Integrating;

@@ -106,3 +106,18 @@ pub fn say_answers(count: usize) {
 pub fn complain(from: impl Display, failure: &dyn Display) {
     eprintln!("{from}: {failure}");
 }
+
+/// Runs the program in the README as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../../../README.md")]
+pub struct Readme;
+
+/// Runs the examples in `docs/embedding.md` as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/embedding.md")]
+pub struct Embedding;
+
+/// Runs the examples in `docs/integrating.md` as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/integrating.md")]
+pub struct Integrating;

@@ -363,7 +363,6 @@ mod tests {
         async fn call(
             &self,
             peer: u64,
-            _lane: u16,
             request: &PeerRequest,
             _time_limit: Duration,
         ) -> Result<PeerResponse, CallError> {

@@ -13,15 +13,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use openraft::BasicNode;
+use replink_tokio::ReconfigureError;
 use replink_transport::config::{Address, Config, DriverChoice, NodeConfig, SystemSources};
 use replink_transport::frame::ReplicaId;
 use replink_transport::mesh::Role;
-use replink_transport::node::{Handle, ReloadError};
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use crate::address::canonical_address;
+use crate::peers::Peers;
 use crate::search::{ExtraPeers, LEADERLESS_TIMEOUT, Search};
 use crate::types::{Raft, RaftMetrics, StoredMembership};
 
@@ -37,6 +38,8 @@ const FRAME_SIZE_MIN: u32 = 2 * 1024 * 1024;
 pub(crate) enum RosterError {
     #[error("{0}")]
     Config(String),
+    #[error(transparent)]
+    Refused(#[from] ReconfigureError),
     #[error(
         "{file} does not list replica {replica} and has no cluster.listen; set cluster.listen on a replica \
          that is joining the cluster"
@@ -65,6 +68,8 @@ pub(crate) struct Roster {
     /// The file as of startup or the last SIGHUP. Membership changes use this copy, because the file on disk
     /// may be in the middle of an edit.
     cached: Option<Config>,
+    /// The roster that was last passed to [`Peers::set_members`].
+    applied: Vec<NodeConfig>,
 }
 
 /// The address of each member, by replica ID.
@@ -72,7 +77,7 @@ pub(crate) type Members = BTreeMap<u64, String>;
 
 impl Roster {
     pub(crate) fn new(file: PathBuf, replica: ReplicaId) -> Self {
-        Self { file, replica, cached: None }
+        Self { file, replica, cached: None, applied: Vec::new() }
     }
 
     /// Reads the file and returns the node's configuration and the seed membership. The seed is empty unless
@@ -89,6 +94,34 @@ impl Roster {
             BTreeMap::new()
         };
         Ok((self.with_roster(config, members, ExtraPeers::None)?, seed))
+    }
+
+    /// Reads the file again and applies it. After a failure, membership changes keep using the old copy.
+    fn reload(&mut self, peers: &Peers, members: &Members) -> Result<(), RosterError> {
+        let file = self.read(members)?;
+        peers.reload(self.with_roster(file.clone(), members, ExtraPeers::None)?)?;
+        self.cached = Some(file);
+        Ok(())
+    }
+
+    /// Makes `members` and `extra_peers` the node's roster, unless they already are.
+    fn apply(
+        &mut self,
+        peers: &Peers,
+        members: &Members,
+        extra_peers: ExtraPeers,
+    ) -> Result<(), RosterError> {
+        let nodes = self.configuration(members, extra_peers)?.nodes;
+        if nodes != self.applied {
+            peers.set_members(nodes.clone())?;
+            self.applied = nodes;
+            if extra_peers == ExtraPeers::None {
+                tracing::info!("the roster is now {members:?}");
+            } else {
+                tracing::info!("no leader; connecting to {members:?} and to the replicas in the file");
+            }
+        }
+        Ok(())
     }
 
     /// Builds the configuration for `members` and `extra_peers` from the cached copy of the file.
@@ -195,18 +228,17 @@ fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
     Ok(config)
 }
 
-/// Reloads the node's roster whenever the Raft membership changes, and rereads the file on each message from
-/// `reload_requests`. `initial` is the membership that the node started with.
+/// Updates the node's roster whenever the Raft membership changes, and rereads the file on each message from
+/// `reload_requests`.
 pub(crate) async fn follow(
     mut roster: Roster,
-    initial: Members,
     raft: Raft,
-    handle: Handle,
+    peers: Peers,
     mut reload_requests: mpsc::Receiver<()>,
 ) {
     let mut metrics = raft.server_metrics();
     let (mut recent, mut search) = (RecentMembers::default(), Search::default());
-    let mut applied = Some((initial, ExtraPeers::None));
+    let mut attempted = None;
     loop {
         let (leader, now) = (metrics.borrow_and_update().current_leader, Instant::now());
         let (leader, recheck_at) = match leader {
@@ -220,47 +252,23 @@ pub(crate) async fn follow(
         let members = recent.members();
         search.update(leader.map(|leader| members.contains_key(&leader)), now);
         let wanted = (members, search.extra_peers());
-        if applied.as_ref() != Some(&wanted) {
-            let (members, extra_peers) = &wanted;
-            let reload = |roster: &Roster| Ok(handle.reload(roster.configuration(members, *extra_peers)?));
-            let mut reread = None;
-            if applied.is_none() {
-                let before = roster.cached.clone();
-                let read = roster.load(members).and_then(|_| reload(&roster));
-                if let Some(reload_error) = reload_error(&read) {
-                    tracing::warn!("reload failed; keeping the old configuration: {reload_error}");
-                    roster.cached = before; // later membership changes use the old file
-                } else {
-                    reread = Some(read);
-                }
-            }
-            match reread.unwrap_or_else(|| reload(&roster)) {
-                Ok(Ok(())) if *extra_peers != ExtraPeers::None => {
-                    tracing::info!("no leader; connecting to {members:?} and to the replicas in the file");
-                }
-                Ok(Ok(())) => tracing::info!("the roster is now {members:?}"),
-                result => {
-                    let error = reload_error(&result).unwrap_or_default();
-                    tracing::warn!("reload failed; keeping the old configuration: {error}");
-                }
+        if attempted.as_ref() != Some(&wanted) {
+            if let Err(error) = roster.apply(&peers, &wanted.0, wanted.1) {
+                tracing::warn!("cannot change the roster; keeping the old one: {error}");
             }
             // Record a failed attempt too: a retry is pointless until the file or the membership changes.
-            applied = Some(wanted);
+            attempted = Some(wanted);
         }
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
-            Some(()) = reload_requests.recv() => applied = None,
+            Some(()) = reload_requests.recv() => {
+                if let Err(error) = roster.reload(&peers, &recent.members()) {
+                    tracing::warn!("reload failed; keeping the old configuration: {error}");
+                }
+                attempted = None;
+            }
             () = until(recent.next().into_iter().chain(search.next()).chain(recheck_at).min()) => {}
         }
-    }
-}
-
-/// Returns the error message if the reload failed.
-fn reload_error(reloaded: &Result<Result<(), ReloadError>, RosterError>) -> Option<String> {
-    match reloaded {
-        Ok(Ok(())) => None,
-        Ok(Err(error)) => Some(error.to_string()),
-        Err(error) => Some(error.to_string()),
     }
 }
 

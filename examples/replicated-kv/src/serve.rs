@@ -6,22 +6,21 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::{BasicNode, SnapshotPolicy};
-use replink_tokio::into_shards;
+use replink_tokio::ClusterOptions;
 use replink_transport::frame::ReplicaId;
-use replink_transport::node::{Node, NodeOptions};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::{JoinHandle, LocalSet, spawn_local};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::http::{self, Http};
 use crate::leader::{CHANGE_STEP_TIMEOUT, Leader};
-use crate::peers::{Mode, Network, Peers, RequestHandler, run_shard};
+use crate::peers::{Network, Peers, RequestHandler, answer_requests};
 use crate::roster::{self, Roster, follow, members};
 use crate::status::StatusObserver;
 use crate::storage::{self, Medium};
@@ -50,6 +49,9 @@ const SNAPSHOT_INSTALL_TIMEOUT_MS: u64 = 60_000;
 
 /// How long shutdown waits for HTTP requests in flight.
 const HTTP_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a shutdown or a hot upgrade waits for RPCs in flight.
+const RPC_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long shutdown waits for the links to close gracefully.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,7 +87,7 @@ pub fn serve(options: ServeOptions) -> Result<(), Failure> {
     // All network I/O runs on this one thread, so an incoming request needs no thread hop. The log has its
     // own thread for disk writes.
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let result = LocalSet::new().block_on(&runtime, run(options));
+    let result = runtime.block_on(run(options));
     // Do not wait for blocking tasks: the one that reads standard input cannot be cancelled.
     runtime.shutdown_background();
     result
@@ -106,26 +108,20 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
         None => state.applied()?.1,
     };
     let mut roster = Roster::new(options.config.clone(), replica);
-    let initial_members = members(&stored);
-    let (config, seed) = roster.load(&initial_members)?;
+    let (config, seed) = roster.load(&members(&stored))?;
     let seed = if log.is_pristine() { seed } else { BTreeMap::new() };
     let name = config.name.clone();
-    let node = match &predecessor {
-        Some(stream) => {
-            Node::take_over(config, NodeOptions::new(replica), stream, Instant::now() + UPGRADE_TIMEOUT)?
-        }
-        None => Node::bind(config, NodeOptions::new(replica))?,
+    let cluster_options = match predecessor {
+        Some(stream) => ClusterOptions::new(replica).take_over(stream, UPGRADE_TIMEOUT),
+        None => ClusterOptions::new(replica),
     };
+    let (peers, incoming) = Peers::start(config, cluster_options).await?;
     // Claim the directory only once the node has started, so that a mistyped ID or name can still be
     // corrected.
     storage::claim(&options.directory, &name, replica)?;
     let listen = async || TcpListener::bind(options.http).await;
-    let listener = if predecessor.is_some() { retry_until_released(listen).await? } else { listen().await? };
+    let listener = if options.take_over { retry_until_released(listen).await? } else { listen().await? };
     let address = listener.local_addr()?;
-    let mut shards = into_shards(node, 1)?;
-    let shard = shards.pop().ok_or("the node has no shard")?;
-    let handle = shard.handle();
-    let peers = Peers::new(handle.clone())?;
     let (reader, ending) = (state.reader(), state.ending());
     let config = raft_config(name, options.snapshot_entries)?;
     let previous_leadership = log.led_by(id);
@@ -134,12 +130,11 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
     tokio::spawn(leader.clone().complete_abandoned_changes(CHANGE_STEP_TIMEOUT));
     let observer = StatusObserver::new(raft.clone(), peers.clone(), address.to_string());
     let handler = RequestHandler { raft: raft.clone(), leader: leader.clone(), observer: observer.clone() };
-    let (mode, modes) = watch::channel(Mode::Serve);
-    let mut shard_task = spawn_local(run_shard(shard, peers.clone(), handler, modes));
+    tokio::spawn(answer_requests(incoming, handler));
     initialize_if_seeded(&raft, seed).await?;
     let (request_reload, reload_requests) = mpsc::channel(1);
-    tokio::spawn(follow(roster, initial_members, raft.clone(), handle.clone(), reload_requests));
-    let store = Store { id, raft: raft.clone(), peers, leader, state: reader };
+    tokio::spawn(follow(roster, raft.clone(), peers.clone(), reload_requests));
+    let store = Store { id, raft: raft.clone(), peers: peers.clone(), leader, state: reader };
     let (stop_http, http_stop) = oneshot::channel::<()>();
     let http_stop = async { drop(http_stop.await) };
     let mut http_task = tokio::spawn(http::run(listener, Http { store, observer }, http_stop));
@@ -155,8 +150,8 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
             },
             successor = upgrades.accept() => break StopReason::HandOver(successor),
             failure = failed(&raft) => break StopReason::Failed(failure),
-            result = &mut shard_task => return Err(task_failure("the node", result)),
-            result = &mut http_task => break StopReason::Failed(task_failure("HTTP", result)),
+            () = peers.stopped() => return Err("the node stopped".into()),
+            result = &mut http_task => break StopReason::Failed(http_failure(result)),
         }
     };
     // Close the socket now, so that a second successor fails at once instead of waiting.
@@ -166,36 +161,20 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
         http_task.abort();
     }
     if matches!(reason, StopReason::HandOver(_)) {
-        mode.send_replace(Mode::Pause);
+        peers.pause(RPC_DRAIN_TIMEOUT).await;
     }
     raft.shutdown().await?;
     // Cancel snapshots only after Raft has stopped, or it would treat the cancellation as a disk failure.
     ending.begin();
     let result = match reason {
-        StopReason::Stop => {
-            handle.shutdown();
-            Ok(())
-        }
-        StopReason::Failed(failure) => {
-            handle.shutdown();
-            Err(failure)
-        }
-        StopReason::HandOver(successor) => {
-            let ready = upgrade::wait_until_ready(&successor).await;
-            mode.send_replace(Mode::HandOver);
-            let handed = match ready {
-                Ok(()) => upgrade::hand_over(successor, handle.clone()).await,
-                Err(error) => Err(error),
-            };
-            if handed.is_err() {
-                // Raft has already stopped, so this process cannot resume. Close the remaining links
-                // gracefully.
-                handle.shutdown();
-            }
-            handed.map_err(|error| format!("hand-off to the new process failed: {error}").into())
-        }
+        StopReason::Stop => Ok(()),
+        StopReason::Failed(failure) => Err(failure),
+        StopReason::HandOver(successor) => upgrade::hand_over(successor, &peers)
+            .await
+            .map_err(|error| format!("hand-off to the new process failed: {error}").into()),
     };
-    if !shard_task.is_finished() && timeout(handle.leave_max().min(STOP_TIMEOUT), shard_task).await.is_err() {
+    // Raft has stopped, so this process cannot resume after a failed hand-off either.
+    if timeout(STOP_TIMEOUT, peers.shutdown(RPC_DRAIN_TIMEOUT)).await.is_err() {
         tracing::warn!("timed out waiting for links to close; exiting anyway");
     }
     result
@@ -250,11 +229,11 @@ async fn failed(raft: &Raft) -> Failure {
     }
 }
 
-fn task_failure(task: &str, result: Result<io::Result<()>, tokio::task::JoinError>) -> Failure {
+fn http_failure(result: Result<io::Result<()>, tokio::task::JoinError>) -> Failure {
     match result {
-        Ok(Ok(())) => format!("{task} stopped").into(),
-        Ok(Err(error)) => format!("{task} stopped: {error}").into(),
-        Err(error) => format!("{task} stopped: {error}").into(),
+        Ok(Ok(())) => "HTTP stopped".into(),
+        Ok(Err(error)) => format!("HTTP stopped: {error}").into(),
+        Err(error) => format!("HTTP stopped: {error}").into(),
     }
 }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use replink_transport::frame::Flags;
-use replink_transport::node::{Handle, LinkStats};
+use replink_transport::node::LinkStats;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::peers::{LANE_SMALL, PeerRequest, PeerResponse, Peers, Rpc};
+use crate::peers::{PeerRequest, PeerResponse, Peers, Rpc};
 use crate::roster::has_quorum;
 use crate::types::Raft;
 
@@ -92,13 +92,13 @@ impl StatusObserver {
             last_log: metrics.last_log_index,
             applied: metrics.last_applied.map(|applied| applied.index),
             http: self.http.clone(),
-            links: links(self.peers.handle()),
+            links: links(&self.peers),
         }
     }
 
     /// Returns the status of every member, querying the peers concurrently.
     pub(crate) async fn cluster(&self) -> ClusterStatus {
-        let (own, replica) = (self.own(), u64::from(self.peers.handle().replica().0));
+        let (own, replica) = (self.own(), u64::from(self.peers.replica().0));
         let members: BTreeMap<u64, String> = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
@@ -107,9 +107,7 @@ impl StatusObserver {
         let mut queries = JoinSet::new();
         for &id in members.keys().filter(|&&id| id != replica) {
             let peers = self.peers.clone();
-            queries.spawn(async move {
-                (id, peers.call(id, LANE_SMALL, &PeerRequest::Status, STATUS_TIMEOUT).await)
-            });
+            queries.spawn(async move { (id, peers.call(id, &PeerRequest::Status, STATUS_TIMEOUT).await) });
         }
         let (leader, term) = (own.leader, own.term);
         let mut reported = BTreeMap::from([(replica, own)]);
@@ -158,8 +156,8 @@ fn state_name(state: ServerState) -> &'static str {
     }
 }
 
-fn links(handle: &Handle) -> Vec<LinkStatus> {
-    let mut links: Vec<LinkStatus> = handle.stats().links.iter().map(link_status).collect();
+fn links(peers: &Peers) -> Vec<LinkStatus> {
+    let mut links: Vec<LinkStatus> = peers.stats().links.iter().map(link_status).collect();
     links.sort_by_key(|link| (link.peer, link.lane));
     links
 }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::leader::{CHANGE_TIMEOUT, Leader, WRITE_TIMEOUT, check};
 use crate::peers::{
-    CallError, LANE_SMALL, Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, Peers, Rpc,
+    CallError, Operation, OperationError, OperationOutput, PeerRequest, PeerResponse, Peers, Rpc,
 };
 use crate::storage::StateReader;
 use crate::types::{Raft, Write};
@@ -120,7 +120,7 @@ impl Store {
             Operation::Add { .. } | Operation::Remove { .. } => CHANGE_TIMEOUT,
         };
         let request = PeerRequest::Leader(operation.clone());
-        match self.peers.call(leader, LANE_SMALL, &request, time_limit).await {
+        match self.peers.call(leader, &request, time_limit).await {
             Ok(PeerResponse::Leader(result)) => result,
             Err(CallError::NotSent) => Err(OperationError::NotLeader),
             _ if matches!(operation, Operation::ReadIndex) => Err(OperationError::NotLeader),

@@ -14,11 +14,11 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use replink_transport::node::Handle;
 use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixSocket};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
+
+use crate::peers::Peers;
 
 /// The timeout for each step of an upgrade.
 pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -173,17 +173,12 @@ async fn retry_while<T>(
     }
 }
 
-/// Waits until the successor has opened the databases and requests the links.
-pub(crate) async fn wait_until_ready(stream: &tokio::net::UnixStream) -> io::Result<()> {
-    timeout(UPGRADE_TIMEOUT, stream.readable()).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-}
-
-/// Hands the links to the successor. The caller must keep polling the node's shard meanwhile.
-pub(crate) async fn hand_over(stream: tokio::net::UnixStream, handle: Handle) -> io::Result<()> {
-    let stream = stream.into_std()?;
-    stream.set_nonblocking(false)?;
-    let hand_off = spawn_blocking(move || handle.hand_over(&stream, Instant::now() + UPGRADE_TIMEOUT));
-    let handed = hand_off.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+/// Waits until the successor has opened the databases and requests the links, and then hands them over.
+pub(crate) async fn hand_over(successor: tokio::net::UnixStream, peers: &Peers) -> io::Result<()> {
+    timeout(UPGRADE_TIMEOUT, successor.readable()).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    let successor = successor.into_std()?;
+    successor.set_nonblocking(false)?;
+    let handed = peers.hand_over(successor, UPGRADE_TIMEOUT).await.map_err(io::Error::other)?;
     for lost in &handed.lost {
         tracing::warn!("a link was lost during the hand-off: {lost}");
     }

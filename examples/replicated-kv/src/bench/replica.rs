@@ -9,19 +9,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use openraft::{BasicNode, ServerState};
-use replink_tokio::into_shards;
+use replink_tokio::ClusterOptions;
 use replink_transport::config::{Config, Policy};
 use replink_transport::frame::ReplicaId;
 use replink_transport::handshake::Secret;
-use replink_transport::node::{Node, NodeOptions};
 use tempfile::TempDir;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
-use tokio::task::{JoinSet, LocalSet, spawn_local};
+use tokio::task::JoinSet;
 
 use super::{Transport, WORKLOADS, Workload, tcp};
 use crate::leader::Leader;
-use crate::peers::{Mode, Network, Peers, RequestHandler, Rpc, run_shard};
+use crate::peers::{Network, Peers, RequestHandler, Rpc, answer_requests};
 use crate::status::StatusObserver;
 use crate::storage::{self, Medium};
 use crate::types::{Raft, Write};
@@ -94,8 +93,7 @@ pub(super) fn run_cluster(
         let stages = stages.clone();
         threads.push(thread::Builder::new().name(format!("replica-{}", setup.id)).spawn(move || {
             let runtime = Builder::new_current_thread().enable_all().build()?;
-            let run = run(setup, transport, medium, window, stages);
-            let result = LocalSet::new().block_on(&runtime, run);
+            let result = runtime.block_on(run(setup, transport, medium, window, stages));
             runtime.shutdown_background();
             result
         })?);
@@ -126,22 +124,18 @@ async fn run(
 ) -> Result<(Vec<f64>, Instant), Failure> {
     let (id, addresses) = (setup.id, setup.addresses.clone());
     let (log, state) = storage::open(setup.directory.path(), medium)?;
-    // Keeps the node alive until this replica returns. The leader drops it without a graceful close.
-    let mut running_node = None;
+    // Only the last replica shuts this down. The others end with their runtime, without a graceful close.
+    let mut cluster = None;
     let raft = match transport {
         Transport::Replink => {
-            let node =
-                Node::with_listener(config(&addresses)?, NodeOptions::new(ReplicaId(id)), setup.listener)?;
-            let shard = into_shards(node, 1)?.pop().ok_or("the node has no shard")?;
-            let peers = Peers::new(shard.handle())?;
+            let options = ClusterOptions::new(ReplicaId(id)).listener(setup.listener);
+            let (peers, incoming) = Peers::start(config(&addresses)?, options).await?;
             let raft = start_raft(id, peers.clone(), log, state).await?;
             let leader = Leader::new(raft.clone(), None);
             let observer = StatusObserver::new(raft.clone(), peers.clone(), String::new());
             let handler = RequestHandler { raft: raft.clone(), leader, observer };
-            let (mode, modes) = watch::channel(Mode::Serve);
-            let handle = shard.handle();
-            let shard_task = spawn_local(run_shard(shard, peers, handler, modes));
-            running_node = Some((handle, shard_task, mode));
+            tokio::spawn(answer_requests(incoming, handler));
+            cluster = Some(peers);
             raft
         }
         Transport::Tcp => {
@@ -183,9 +177,8 @@ async fn run(
     }
     stages.wait_for(|stage| *stage == Stage::Finished).await?;
     raft.shutdown().await?;
-    if let Some((handle, shard_task, _mode)) = running_node {
-        handle.shutdown();
-        shard_task.await??;
+    if let Some(cluster) = cluster {
+        cluster.shutdown(Duration::ZERO).await;
     }
     Ok((rates, Instant::now()))
 }

@@ -60,7 +60,6 @@ impl Rpc for TcpPeers {
     async fn call(
         &self,
         peer: u64,
-        _lane: u16,
         request: &PeerRequest,
         time_limit: Duration,
     ) -> Result<PeerResponse, CallError> {

@@ -46,7 +46,6 @@ impl Rpc for TonicPeers {
     async fn call(
         &self,
         peer: u64,
-        _lane: u16,
         request: &PeerRequest,
         time_limit: Duration,
     ) -> Result<PeerResponse, CallError> {

@@ -12,10 +12,10 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-
+use thiserror::Error;
 use tokio::time::sleep;
 
-use super::{CallError, LANE_SMALL, PeerRequest, PeerResponse};
+use super::{PeerRequest, PeerResponse};
 use crate::storage::{LogStore, Votes};
 use crate::types::{LogId, TypeConfig, Vote};
 
@@ -37,19 +37,31 @@ pub(crate) trait Rpc: Clone + Send + Sync + 'static {
     fn call(
         &self,
         peer: u64,
-        lane: u16,
         request: &PeerRequest,
         time_limit: Duration,
     ) -> impl Future<Output = Result<PeerResponse, CallError>> + Send;
-
-    /// Returns the lane on which to send snapshots to the peer.
-    fn snapshot_lane(&self, _peer: u64) -> u16 {
-        LANE_SMALL
-    }
 }
 
-/// Creates openraft's per-peer clients. It ignores peer addresses: the replink node gets them from the same
-/// log, through `roster`.
+/// Why an RPC got no response.
+#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CallError {
+    /// The peer has not handled the request, and never will.
+    #[error("the peer is unreachable, or refused the request")]
+    NotSent,
+    /// The request was not sent, because only a leader may send it and this replica has since voted for
+    /// another.
+    #[error("this replica is no longer the leader")]
+    Deposed,
+    /// The request was sent, and then the link went down or the request timed out.
+    #[error("the link went down or the request timed out")]
+    Lost,
+    /// The response could not be decoded, or has the wrong type.
+    #[error("the response is malformed")]
+    Malformed,
+}
+
+/// Creates openraft's per-peer clients. It ignores peer addresses: the transport gets them from the same log,
+/// through `roster`.
 #[derive(Clone)]
 pub(crate) struct Network<P> {
     peers: P,
@@ -99,11 +111,10 @@ impl<P: Rpc> RaftNetworkFactory<TypeConfig> for Network<P> {
 impl<P: Rpc> Peer<P> {
     async fn call<E: std::error::Error>(
         &self,
-        lane: u16,
         request: &PeerRequest,
         option: &RPCOption,
     ) -> Result<PeerResponse, Failure<E>> {
-        self.peers.call(self.id, lane, request, option.hard_ttl()).await.map_err(to_rpc_error)
+        self.peers.call(self.id, request, option.hard_ttl()).await.map_err(to_rpc_error)
     }
 
     /// Converts an error that the peer itself returned into openraft's `RemoteError`.
@@ -134,7 +145,7 @@ impl<P: Rpc> RaftNetwork<TypeConfig> for Peer<P> {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
         if rpc.entries.is_empty() {
-            return match self.call(LANE_SMALL, &PeerRequest::Append(rpc), &option).await? {
+            return match self.call(&PeerRequest::Append(rpc), &option).await? {
                 PeerResponse::Append(response) => self.remote_result(response),
                 _ => Err(wrong_response()),
             };
@@ -151,8 +162,7 @@ impl<P: Rpc> RaftNetwork<TypeConfig> for Peer<P> {
         let last = rpc.entries.last().map(|entry| entry.log_id);
         if self.in_flight.as_ref().is_none_or(|in_flight| in_flight.position != position) {
             let (peers, id) = (self.peers.clone(), self.id);
-            let response =
-                async move { peers.call(id, LANE_SMALL, &PeerRequest::Append(rpc), APPEND_TIMEOUT).await };
+            let response = async move { peers.call(id, &PeerRequest::Append(rpc), APPEND_TIMEOUT).await };
             self.in_flight =
                 Some(InFlightAppend { position, last, response: Mutex::new(Box::pin(response)) });
         }
@@ -176,7 +186,6 @@ impl<P: Rpc> RaftNetwork<TypeConfig> for Peer<P> {
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RPCError<u64, BasicNode, RaftError<u64, InstallSnapshotError>>>
     {
-        let lane = self.peers.snapshot_lane(self.id);
         let time_limit = if rpc.done { option.hard_ttl() } else { option.hard_ttl() / CHUNK_TIMEOUT_DIVISOR };
         // openraft sends no heartbeats during a snapshot, so the follower would start an election before it
         // had received all of it.
@@ -189,14 +198,13 @@ impl<P: Rpc> RaftNetwork<TypeConfig> for Peer<P> {
         let heartbeats = async {
             loop {
                 // A follower does not respond while it installs the snapshot, but the heartbeat still counts.
-                let _response =
-                    self.peers.call(self.id, LANE_SMALL, &heartbeat, SNAPSHOT_HEARTBEAT_INTERVAL).await;
+                let _response = self.peers.call(self.id, &heartbeat, SNAPSHOT_HEARTBEAT_INTERVAL).await;
                 sleep(SNAPSHOT_HEARTBEAT_INTERVAL).await;
             }
         };
         let request = PeerRequest::Snapshot(rpc);
         let response = tokio::select! {
-            response = self.peers.call(self.id, lane, &request, time_limit) => response,
+            response = self.peers.call(self.id, &request, time_limit) => response,
             () = heartbeats => Err(CallError::Lost), // unreachable: the loop never ends
         };
         match response.map_err(to_rpc_error)? {
@@ -210,7 +218,7 @@ impl<P: Rpc> RaftNetwork<TypeConfig> for Peer<P> {
         rpc: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        match self.call(LANE_SMALL, &PeerRequest::Vote(rpc), &option).await? {
+        match self.call(&PeerRequest::Vote(rpc), &option).await? {
             PeerResponse::Vote(response) => self.remote_result(response),
             _ => Err(wrong_response()),
         }
@@ -243,13 +251,7 @@ mod tests {
     }
 
     impl Rpc for ManualRpc {
-        async fn call(
-            &self,
-            _: u64,
-            _: u16,
-            _: &PeerRequest,
-            _: Duration,
-        ) -> Result<PeerResponse, CallError> {
+        async fn call(&self, _: u64, _: &PeerRequest, _: Duration) -> Result<PeerResponse, CallError> {
             self.calls.fetch_add(1, Ordering::Relaxed);
             self.respond.notified().await;
             Ok(PeerResponse::Append(Ok(AppendEntriesResponse::Success)))

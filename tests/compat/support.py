@@ -88,12 +88,13 @@ def fields(value: Any) -> set[str]:
 class Process:
     """A running program whose output goes to files."""
 
-    def __init__(self, directory: Path, *command: object) -> None:
+    def __init__(self, directory: Path, *command: object, environment: dict[str, str] | None = None) -> None:
         files = Path(tempfile.mkdtemp(dir=directory))
         self.stdout, self.stderr = files / "stdout", files / "stderr"
         with self.stdout.open("w") as stdout, self.stderr.open("w") as stderr:
             words = [str(word) for word in command]
-            self.child = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr)
+            variables = os.environ | (environment or {})
+            self.child = subprocess.Popen(words, env=variables, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr)
 
     def events(self) -> list[dict[str, Any]]:
         """Returns the complete lines that `replink serve --events json` has written."""
@@ -123,8 +124,8 @@ class TestCase(unittest.TestCase):
         self.addCleanup(temporary.cleanup)
         self.directory = Path(temporary.name)
 
-    def start(self, *command: object) -> Process:
-        process = Process(self.directory, *command)
+    def start(self, *command: object, environment: dict[str, str] | None = None) -> Process:
+        process = Process(self.directory, *command, environment=environment)
         self.addCleanup(process.kill)
         return process
 

@@ -1,8 +1,10 @@
-"""The example store keeps its routes and data format, and takes over from the released store."""
+"""The example store keeps its routes and data format, runs beside the released store, and swaps with it."""
 
 import json
+import signal
 import subprocess
 from pathlib import Path
+from typing import Any
 
 import support
 from support import CURRENT, FIXTURES, SECOND, Process, fields, free_addresses, request, wait_for
@@ -21,8 +23,27 @@ class Store(support.TestCase):
         wait_for(lambda: request(http, "PUT", f"/kv/{key}", value)[0] == 204, f"a write to {http}")
 
     def contents(self, http: str) -> dict[str, bytes]:
-        wait_for(lambda: request(http, "GET", "/kv")[0] == 200, f"a read from {http}")
-        return {key: request(http, "GET", f"/kv/{key}")[1] for key in json.loads(request(http, "GET", "/kv")[1])}
+        def get(path: str) -> bytes:
+            """Repeats a read that fails because of an election."""
+            return wait_for(lambda: (got := request(http, "GET", path))[0] != 503 and got, f"a read from {http}")[1]
+
+        return {key: get(f"/kv/{key}") for key in json.loads(get("/kv"))}
+
+    def status(self, http: str) -> dict[str, Any]:
+        return json.loads(request(http, "GET", "/cluster")[1])
+
+    def elect(self, http: str, rival: Process) -> None:
+        """Makes the replica at `http` the leader of a cluster of two. It needs the vote of `rival`."""
+
+        def leads() -> bool:
+            status = self.status(http)
+            if status["leader"] not in (None, status["replica"]):
+                rival.child.send_signal(signal.SIGSTOP)
+                wait_for(lambda: self.status(http)["leader"] is None, "an election")
+                rival.child.send_signal(signal.SIGCONT)
+            return status["leader"] == status["replica"]
+
+        wait_for(leads, f"{http} to lead")
 
     def observe_routes(self, build: Path) -> set[object]:
         *replicas, http, other_http = free_addresses(4)
@@ -53,16 +74,57 @@ class Store(support.TestCase):
         wait_for(lambda: request(http, "POST", "/cluster/replicas", body)[0] == 204, "the new replica")
         self.assertEqual(self.contents(new_http), STORED)
 
-    def test_todays_store_takes_over_from_the_released_one(self) -> None:
+    def check_mixed_cluster(self, founder: Path, joiner: Path, lanes: int) -> None:
+        addresses, link = free_addresses(4), f"lanes = {lanes}"
+        https = addresses[2:]
+        config = self.write_config(addresses[:1], link=link)
+        first = self.store(founder, config, 0, https[0], "--snapshot-entries", "5")
+        # The large values make a snapshot of several chunks. The small ones push them out of the log.
+        written = {f"large-{number}": bytes([number]) * 2**20 for number in range(3)}
+        written |= {f"small-{number}": b"value" for number in range(40)}
+        for key, value in written.items():
+            self.put(https[0], key, value)
+
+        listen = f'[cluster]\nlisten = "{addresses[1]}"'.encode()
+        joining = self.write_private("joining.toml", config.read_bytes().replace(b"[cluster]", listen))
+        second = self.store(joiner, joining, 1, https[1])
+        body = json.dumps({"id": 1, "address": addresses[1]}).encode()
+        wait_for(lambda: request(https[0], "POST", "/cluster/replicas", body)[0] == 204, "the new replica")
+        # The joiner has too few entries to take a snapshot of its own.
+        snapshots = (self.directory / "joining-1").glob("*snapshot*")
+        self.assertGreater(max(file.stat().st_size for file in snapshots), 3 * 2**20)
+
+        for leader, rival in [(0, second), (1, first)]:
+            self.elect(https[leader], rival)
+            for replica, http in enumerate(https):
+                key = f"leader-{leader}-through-{replica}"
+                written[key] = key.encode() * 10_000
+                self.put(http, key, written[key])
+            for http in https:
+                self.assertEqual(self.contents(http), written)
+
+    def test_todays_store_joins_the_released_one(self) -> None:
+        self.check_mixed_cluster(SECOND, CURRENT, lanes=2)
+
+    def test_the_released_store_joins_todays(self) -> None:
+        self.check_mixed_cluster(CURRENT, SECOND, lanes=2)
+
+    def test_the_released_store_joins_todays_on_a_single_lane(self) -> None:
+        self.check_mixed_cluster(CURRENT, SECOND, lanes=1)
+
+    def test_hot_upgrade_from_the_released_store_and_back(self) -> None:
         addresses = free_addresses(6)
         config, https = self.write_config(addresses[:3]), addresses[3:]
-        released = [self.store(SECOND, config, replica, http) for replica, http in enumerate(https)]
+        running = [self.store(SECOND, config, replica, http) for replica, http in enumerate(https)]
         written = {}
-        for replica, http in enumerate(https):
-            written[f"before-{replica}"] = b"value"
-            self.put(http, f"before-{replica}", b"value")
-            successor = self.store(CURRENT, config, replica, http, "--take-over")
-            self.assertEqual(released[replica].wait(), 0)
-            for any_http in https:
-                self.assertEqual(self.contents(any_http), written)
-            self.assertIsNone(successor.child.poll(), successor.stderr.read_text())
+        for build in [CURRENT, SECOND]:
+            for replica, http in enumerate(https):
+                key = f"before-{len(written)}"
+                written[key] = key.encode() * 10_000
+                self.put(http, key, written[key])
+                successor = self.store(build, config, replica, http, "--take-over")
+                self.assertEqual(running[replica].wait(), 0)
+                running[replica] = successor
+                for any_http in https:
+                    self.assertEqual(self.contents(any_http), written)
+                self.assertIsNone(successor.child.poll(), successor.stderr.read_text())

@@ -1,14 +1,13 @@
 //! Command-line entry point: parses the arguments, sets up logging, and runs `local`, `serve` or `bench`.
 
 use std::io::Write;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use replicated_kv::bench::bench;
 use replicated_kv::local::{LOG_VARIABLE, local};
-use replicated_kv::serve::{SNAPSHOT_ENTRIES, ServeOptions, serve};
+use replicated_kv::serve::{ServeArguments, serve_with};
 use tracing_subscriber::EnvFilter;
 
 /// A replicated key-value store: openraft over replink.
@@ -37,30 +36,7 @@ enum Command {
         seconds: f64,
     },
     /// Runs one replica of a cluster.
-    Serve {
-        /// Path of cluster.toml. Its roster is the initial membership.
-        #[arg(long)]
-        config: PathBuf,
-        /// ID of this replica.
-        #[arg(long)]
-        replica_id: u8,
-        /// Address of the HTTP API. It has no authentication: keep it on loopback or behind an authenticating
-        /// proxy.
-        #[arg(long)]
-        http: SocketAddr,
-        /// Data directory.
-        #[arg(long)]
-        dir: PathBuf,
-        /// Take over the data and links of the process that is running this replica (hot upgrade).
-        #[arg(long)]
-        take_over: bool,
-        /// Take a snapshot after this many log entries.
-        #[arg(long, default_value_t = SNAPSHOT_ENTRIES)]
-        snapshot_entries: u64,
-        /// Stop when standard input is closed.
-        #[arg(long)]
-        until_stdin_ends: bool,
-    },
+    Serve(ServeArguments),
 }
 
 fn main() -> ExitCode {
@@ -72,23 +48,7 @@ fn main() -> ExitCode {
     let result = match command {
         Command::Local { dir } => local(dir.as_deref()),
         Command::Bench { rounds, seconds } => bench(rounds, seconds),
-        Command::Serve {
-            config,
-            replica_id: replica,
-            http,
-            dir: directory,
-            take_over,
-            snapshot_entries,
-            until_stdin_ends,
-        } => serve(ServeOptions {
-            config,
-            replica,
-            http,
-            directory,
-            take_over,
-            snapshot_entries,
-            until_stdin_ends,
-        }),
+        Command::Serve(arguments) => serve_with(arguments),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use openraft::BasicNode;
 use replink_tokio::ReconfigureError;
-use replink_transport::config::{Address, Config, DriverChoice, NodeConfig, SystemSources};
+use replink_transport::config::{Address, Config, DriverChoice, NodeConfig};
 use replink_transport::frame::ReplicaId;
 use replink_transport::mesh::Role;
 use thiserror::Error;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use crate::address::canonical_address;
@@ -65,7 +65,7 @@ pub(crate) enum RosterError {
 pub(crate) struct Roster {
     file: PathBuf,
     replica: ReplicaId,
-    /// The file as of startup or the last SIGHUP. Membership changes use this copy, because the file on disk
+    /// The file as of startup or the last reload. Membership changes use this copy, because the file on disk
     /// may be in the middle of an edit.
     cached: Option<Config>,
     /// The roster that was last passed to [`Peers::set_members`].
@@ -86,7 +86,7 @@ impl Roster {
         &mut self,
         members: &Members,
     ) -> Result<(Config, BTreeMap<u64, BasicNode>), RosterError> {
-        let config = self.read(members)?;
+        let config = read_for(&self.file, members, self.replica)?;
         self.cached = Some(config.clone());
         let seed = if members.is_empty() && config.node(self.replica).is_some() {
             config.nodes.iter().map(|node| (node.id.0.into(), BasicNode::new(&node.address))).collect()
@@ -96,9 +96,8 @@ impl Roster {
         Ok((self.with_roster(config, members, ExtraPeers::None)?, seed))
     }
 
-    /// Reads the file again and applies it. After a failure, membership changes keep using the old copy.
-    fn reload(&mut self, peers: &Peers, members: &Members) -> Result<(), RosterError> {
-        let file = self.read(members)?;
+    /// Applies a new copy of the file. After a failure, membership changes keep using the old copy.
+    fn reload(&mut self, peers: &Peers, file: Config, members: &Members) -> Result<(), RosterError> {
         peers.reload(self.with_roster(file.clone(), members, ExtraPeers::None)?)?;
         self.cached = Some(file);
         Ok(())
@@ -126,13 +125,8 @@ impl Roster {
 
     /// Builds the configuration for `members` and `extra_peers` from the cached copy of the file.
     fn configuration(&self, members: &Members, extra_peers: ExtraPeers) -> Result<Config, RosterError> {
-        let cached = self.cached.clone().map_or_else(|| self.read(members), Ok)?;
+        let cached = self.cached.clone().map_or_else(|| read_for(&self.file, members, self.replica), Ok)?;
         self.with_roster(cached, members, extra_peers)
-    }
-
-    /// Reads the file, using `members` as its roster if it has none.
-    fn read(&self, members: &Members) -> Result<Config, RosterError> {
-        read(&self.file, &distinct(nodes(members), self.replica))
     }
 
     /// Replaces the roster of `config` with `members` (if there are any), this replica, and the nodes of
@@ -203,22 +197,28 @@ pub(crate) fn members(stored: &StoredMembership) -> Members {
     stored.nodes().map(|(&id, node)| (id, node.addr.clone())).collect()
 }
 
-/// Validates the file, which may omit its roster, and returns the cluster's name.
-pub(crate) fn check(path: &Path) -> Result<String, RosterError> {
+/// Validates the file, which may omit its roster, and returns it. The roster may be a placeholder.
+pub(crate) fn check(path: &Path) -> Result<Config, RosterError> {
     let placeholder = Members::from([(0, "127.0.0.1:1".to_owned())]);
-    read(path, &nodes(&placeholder)).map(|config| config.name)
+    read(path, &nodes(&placeholder))
+}
+
+/// Reads the file for `replica`, using `members` as its roster if it has none.
+pub(crate) fn read_for(path: &Path, members: &Members, replica: ReplicaId) -> Result<Config, RosterError> {
+    read(path, &distinct(nodes(members), replica))
 }
 
 /// Loads the file, using `nodes` as its roster if it has none, and checks the settings that the store depends
 /// on.
 fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
-    let config = Config::load_with_default_nodes(path, &SystemSources, nodes).map_err(|errors| {
-        if nodes.is_empty() && errors.iter().all(|error| error.key == "cluster.nodes") {
-            RosterError::NoSeed { file: path.display().to_string() }
-        } else {
-            RosterError::Config(errors.to_string())
-        }
-    })?;
+    let config =
+        Config::loader().default_nodes(nodes).environment_overrides().load(path).map_err(|errors| {
+            if nodes.is_empty() && errors.iter().all(|error| error.key == "cluster.nodes") {
+                RosterError::NoSeed { file: path.display().to_string() }
+            } else {
+                RosterError::Config(errors.to_string())
+            }
+        })?;
     if config.link.max_frame_size < FRAME_SIZE_MIN {
         return Err(RosterError::SmallFrames { file: path.display().to_string() });
     }
@@ -228,13 +228,18 @@ fn read(path: &Path, nodes: &[NodeConfig]) -> Result<Config, RosterError> {
     Ok(config)
 }
 
-/// Updates the node's roster whenever the Raft membership changes, and rereads the file on each message from
-/// `reload_requests`.
+/// A new copy of the file, and the channel for the result of applying it.
+pub(crate) struct Reload {
+    pub(crate) config: Config,
+    pub(crate) respond: oneshot::Sender<Result<(), RosterError>>,
+}
+
+/// Updates the node's roster whenever the Raft membership changes, and applies each of `reloads`.
 pub(crate) async fn follow(
     mut roster: Roster,
     raft: Raft,
     peers: Peers,
-    mut reload_requests: mpsc::Receiver<()>,
+    mut reloads: mpsc::Receiver<Reload>,
 ) {
     let mut metrics = raft.server_metrics();
     let (mut recent, mut search) = (RecentMembers::default(), Search::default());
@@ -261,10 +266,8 @@ pub(crate) async fn follow(
         }
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
-            Some(()) = reload_requests.recv() => {
-                if let Err(error) = roster.reload(&peers, &recent.members()) {
-                    tracing::warn!("reload failed; keeping the old configuration: {error}");
-                }
+            Some(Reload { config, respond }) = reloads.recv() => {
+                let _ = respond.send(roster.reload(&peers, config, &recent.members()));
                 attempted = None;
             }
             () = until(recent.next().into_iter().chain(search.next()).chain(recheck_at).min()) => {}

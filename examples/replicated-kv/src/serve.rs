@@ -9,19 +9,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{BasicNode, SnapshotPolicy};
-use replink_tokio::ClusterOptions;
-use replink_transport::frame::ReplicaId;
+use replink_ops::{Monitor, Observer, Reloader, Systemd};
+use replink_tokio::{ClusterOptions, Config, Incoming, ReplicaId};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::http::{self, Http};
 use crate::leader::{CHANGE_STEP_TIMEOUT, Leader};
-use crate::peers::{Network, Peers, RequestHandler, answer_requests};
+use crate::operations::{ConfigFile, MetricsAddress, Operations};
+use crate::peers::{Network, Peers, RequestHandler, StoreCodec, answer_requests};
 use crate::roster::{self, Roster, follow, members};
+pub use crate::settings::ServeArguments;
+use crate::settings::Settings;
 use crate::status::StatusObserver;
 use crate::storage::{self, Medium};
 use crate::store::Store;
@@ -56,7 +59,7 @@ const RPC_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long shutdown waits for the links to close gracefully.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The options of [`serve`].
+/// The options of [`serve`]. [`ServeArguments`] has more, and can leave settings to the file.
 #[derive(Clone, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "mirrors the command line")]
 pub struct ServeOptions {
@@ -84,46 +87,62 @@ type Failure = Box<dyn Error + Send + Sync>;
 ///
 /// Fails if the replica cannot start, or stops because of a storage, network or hand-off error.
 pub fn serve(options: ServeOptions) -> Result<(), Failure> {
+    serve_with(options.into())
+}
+
+/// Like [`serve`], but takes the settings that `arguments` leaves out from the configuration file.
+///
+/// # Errors
+///
+/// The same as [`serve`]. Also fails if neither source has the replica ID, the HTTP address or the directory.
+pub fn serve_with(arguments: ServeArguments) -> Result<(), Failure> {
     // All network I/O runs on this one thread, so an incoming request needs no thread hop. The log has its
     // own thread for disk writes.
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(run(options));
+    let result = runtime.block_on(run(arguments));
     // Do not wait for blocking tasks: the one that reads standard input cannot be cancelled.
     runtime.shutdown_background();
     result
 }
 
-async fn run(options: ServeOptions) -> Result<(), Failure> {
-    let mut signals = Signals::new()?;
-    let (replica, id) = (ReplicaId(options.replica), u64::from(options.replica));
+async fn run(arguments: ServeArguments) -> Result<(), Failure> {
+    // Install the handlers first, so that an early signal is neither fatal nor lost.
+    let (mut signals, reloader) = (Signals::new(arguments.until_stdin_ends)?, Reloader::new().on_sighup()?);
     // Validate first, before `storage::open` recreates missing files and before the running process is asked
     // to stop.
-    storage::is_claimed(&options.directory, &roster::check(&options.config)?, replica)?;
-    let mut predecessor =
-        if options.take_over { Some(upgrade::connect(&options.directory).await?) } else { None };
-    let open = async || storage::open(&options.directory, Medium::Disk);
+    let checked = roster::check(&arguments.config)?;
+    let settings = Settings::load(&arguments, &checked)?;
+    let metrics_address = settings.metrics.as_ref().map(MetricsAddress::resolve).transpose()?;
+    let (directory, replica, is_successor) =
+        (settings.directory.clone(), settings.replica, arguments.take_over);
+    storage::is_claimed(&directory, &checked.name, replica)?;
+    drop(checked); // It holds the keys, which must not outlive a rotation.
+
+    let mut predecessor = if is_successor { Some(upgrade::connect(&directory).await?) } else { None };
+    let open = async || storage::open(&directory, Medium::Disk);
     let (log, state) = retry_while_connected(predecessor.as_mut(), open).await?;
     let stored = match log.last_membership(state.applied()?.0)? {
         Some(membership) => membership,
         None => state.applied()?.1,
     };
-    let mut roster = Roster::new(options.config.clone(), replica);
+    let mut roster = Roster::new(arguments.config.clone(), replica);
     let (config, seed) = roster.load(&members(&stored))?;
     let seed = if log.is_pristine() { seed } else { BTreeMap::new() };
     let name = config.name.clone();
-    let cluster_options = match predecessor {
-        Some(stream) => ClusterOptions::new(replica).take_over(stream, UPGRADE_TIMEOUT),
-        None => ClusterOptions::new(replica),
-    };
-    let (peers, incoming) = Peers::start(config, cluster_options).await?;
+    let (peers, incoming, monitor) = start_cluster(config, replica, predecessor).await?;
     // Claim the directory only once the node has started, so that a mistyped ID or name can still be
     // corrected.
-    storage::claim(&options.directory, &name, replica)?;
-    let listen = async || TcpListener::bind(options.http).await;
-    let listener = if options.take_over { retry_until_released(listen).await? } else { listen().await? };
+    storage::claim(&directory, &name, replica)?;
+    let listen = async || TcpListener::bind(settings.http).await;
+    let listener = if is_successor { retry_until_released(listen).await? } else { listen().await? };
     let address = listener.local_addr()?;
-    let (reader, ending) = (state.reader(), state.ending());
-    let config = raft_config(name, options.snapshot_entries)?;
+    let metrics = match metrics_address {
+        Some(address) => Some(address.bind(is_successor).await?),
+        None => None,
+    };
+
+    let (id, reader, ending) = (u64::from(replica.0), state.reader(), state.ending());
+    let config = raft_config(name, settings.snapshot_entries)?;
     let previous_leadership = log.led_by(id);
     let raft = Raft::new(id, config, Network::new(peers.clone(), &log), log, state).await?;
     let leader = Leader::new(raft.clone(), previous_leadership);
@@ -132,44 +151,69 @@ async fn run(options: ServeOptions) -> Result<(), Failure> {
     let handler = RequestHandler { raft: raft.clone(), leader: leader.clone(), observer: observer.clone() };
     tokio::spawn(answer_requests(incoming, handler));
     initialize_if_seeded(&raft, seed).await?;
-    let (request_reload, reload_requests) = mpsc::channel(1);
-    tokio::spawn(follow(roster, raft.clone(), peers.clone(), reload_requests));
+    let (reloads, requested_reloads) = mpsc::channel(1);
+    tokio::spawn(follow(roster, raft.clone(), peers.clone(), requested_reloads));
     let store = Store { id, raft: raft.clone(), peers: peers.clone(), leader, state: reader };
     let (stop_http, http_stop) = oneshot::channel::<()>();
     let http_stop = async { drop(http_stop.await) };
     let mut http_task = tokio::spawn(http::run(listener, Http { store, observer }, http_stop));
-    let upgrades = UpgradeListener::listen(&options.directory);
-    print_line(&format!("replica {replica}: http://{address}/"))?;
 
-    let reason = loop {
-        tokio::select! {
-            signal = signals.next(options.until_stdin_ends) => match signal {
-                // If the channel is full, the pending reload will read the same file.
-                Signal::Reload => drop(request_reload.try_send(())),
-                Signal::Stop => break StopReason::Stop,
-            },
-            successor = upgrades.accept() => break StopReason::HandOver(successor),
-            failure = failed(&raft) => break StopReason::Failed(failure),
-            () = peers.stopped() => return Err("the node stopped".into()),
-            result = &mut http_task => break StopReason::Failed(http_failure(result)),
-        }
+    let systemd = Systemd::from_environment();
+    let file = ConfigFile { arguments, settings, raft: raft.clone(), reloads };
+    let operations = Operations::start(&monitor, &systemd, metrics, reloader, file)?;
+    let upgrades = UpgradeListener::listen(&directory);
+    print_line(&format!("replica {replica}: http://{address}/"))?;
+    if is_successor { systemd.take_over(monitor.handle()) } else { systemd.start(monitor.handle()) }?;
+
+    let reason = tokio::select! {
+        () = signals.stop_requested() => StopReason::Stop,
+        successor = upgrades.accept() => StopReason::HandOver(successor),
+        failure = failed(&raft) => StopReason::Failed(failure),
+        () = peers.stopped() => return Err("the node stopped".into()),
+        result = &mut http_task => StopReason::Failed(http_failure(result)),
     };
     // Close the socket now, so that a second successor fails at once instead of waiting.
     drop(upgrades);
-    drop(stop_http);
+    drop((operations, stop_http));
+    let is_upgrade = matches!(reason, StopReason::HandOver(_));
+    if !is_upgrade {
+        systemd.stopping();
+    }
     if !http_task.is_finished() && timeout(HTTP_DRAIN_TIMEOUT, &mut http_task).await.is_err() {
         http_task.abort();
     }
-    if matches!(reason, StopReason::HandOver(_)) {
+    if is_upgrade {
         peers.pause(RPC_DRAIN_TIMEOUT).await;
     }
     raft.shutdown().await?;
     // Cancel snapshots only after Raft has stopped, or it would treat the cancellation as a disk failure.
     ending.begin();
+    stop_cluster(&peers, reason, &systemd).await
+}
+
+/// Opens the replica's port, or takes it and the links from `predecessor`.
+async fn start_cluster(
+    config: Config,
+    replica: ReplicaId,
+    predecessor: Option<std::os::unix::net::UnixStream>,
+) -> Result<(Peers, Incoming<StoreCodec>, Monitor), Failure> {
+    let observer = Observer::default();
+    let hook = observer.clone();
+    let mut options = ClusterOptions::new(replica).on_event(move |event| hook.observe(event));
+    if let Some(stream) = predecessor {
+        options = options.take_over(stream, UPGRADE_TIMEOUT);
+    }
+    let (peers, incoming) = Peers::start(config, options).await?;
+    let handle = peers.handle().ok_or("the node is not on real sockets")?.clone();
+    Ok((peers, incoming, Monitor::new(handle).with_observer(observer)))
+}
+
+/// Hands the links to the successor, if there is one, and closes those that remain.
+async fn stop_cluster(peers: &Peers, reason: StopReason, systemd: &Systemd) -> Result<(), Failure> {
     let result = match reason {
         StopReason::Stop => Ok(()),
         StopReason::Failed(failure) => Err(failure),
-        StopReason::HandOver(successor) => upgrade::hand_over(successor, &peers)
+        StopReason::HandOver(successor) => upgrade::hand_over(successor, peers, systemd)
             .await
             .map_err(|error| format!("hand-off to the new process failed: {error}").into()),
     };
@@ -237,47 +281,26 @@ fn http_failure(result: Result<io::Result<()>, tokio::task::JoinError>) -> Failu
     }
 }
 
-enum Signal {
-    Reload,
-    Stop,
-}
-
-/// The sources of reload and stop requests: Unix signals and, optionally, the end of standard input.
+/// The sources of stop requests: Unix signals and, optionally, the end of standard input.
 struct Signals {
-    hang_up: tokio::signal::unix::Signal,
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
-    stdin: Option<JoinHandle<()>>,
+    interrupt: Signal,
+    terminate: Signal,
+    until_stdin_ends: bool,
 }
 
 impl Signals {
-    fn new() -> io::Result<Self> {
-        Ok(Self {
-            hang_up: signal(SignalKind::hangup())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            stdin: None,
-        })
+    fn new(until_stdin_ends: bool) -> io::Result<Self> {
+        let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        Ok(Self { interrupt, terminate, until_stdin_ends })
     }
 
-    async fn next(&mut self, until_stdin_ends: bool) -> Signal {
-        if until_stdin_ends && self.stdin.is_none() {
-            self.stdin = Some(tokio::task::spawn_blocking(|| {
-                // Discard the input. A read error counts as end of input.
-                let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
-            }));
-        }
-        let stdin = async {
-            match &mut self.stdin {
-                Some(stdin) => drop(stdin.await),
-                None => std::future::pending().await,
-            }
-        };
+    async fn stop_requested(&mut self) {
+        // Discard the input. A read error counts as end of input.
+        let stdin = async { spawn_blocking(|| io::copy(&mut io::stdin().lock(), &mut io::sink())).await };
         tokio::select! {
-            _ = self.hang_up.recv() => Signal::Reload,
-            _ = self.interrupt.recv() => Signal::Stop,
-            _ = self.terminate.recv() => Signal::Stop,
-            () = stdin => Signal::Stop,
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+            _ = stdin, if self.until_stdin_ends => {}
         }
     }
 }

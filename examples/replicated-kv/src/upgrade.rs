@@ -14,6 +14,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use replink_ops::Systemd;
 use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixSocket};
 use tokio::time::{sleep, timeout};
@@ -174,11 +175,20 @@ async fn retry_while<T>(
 }
 
 /// Waits until the successor has opened the databases and requests the links, and then hands them over.
-pub(crate) async fn hand_over(successor: tokio::net::UnixStream, peers: &Peers) -> io::Result<()> {
+pub(crate) async fn hand_over(
+    successor: tokio::net::UnixStream,
+    peers: &Peers,
+    systemd: &Systemd,
+) -> io::Result<()> {
     timeout(UPGRADE_TIMEOUT, successor.readable()).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    let process = successor.peer_cred()?.pid().and_then(|pid| u32::try_from(pid).ok());
     let successor = successor.into_std()?;
     successor.set_nonblocking(false)?;
     let handed = peers.hand_over(successor, UPGRADE_TIMEOUT).await.map_err(io::Error::other)?;
+    // The successor reports this too, but systemd would end the unit if this process exited first.
+    if let Some(process) = process {
+        systemd.set_main_process(process);
+    }
     for lost in &handed.lost {
         tracing::warn!("a link was lost during the hand-off: {lost}");
     }

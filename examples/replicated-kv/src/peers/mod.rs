@@ -8,4 +8,4 @@ mod transport;
 pub(crate) use self::handler::{RequestHandler, handle_raft_request};
 pub(crate) use self::message::{Operation, OperationError, OperationOutput, PeerRequest, PeerResponse};
 pub(crate) use self::network::{CallError, Network, Rpc};
-pub(crate) use self::transport::{Peers, answer_requests};
+pub(crate) use self::transport::{Peers, StoreCodec, answer_requests};

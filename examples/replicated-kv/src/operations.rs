@@ -1,0 +1,89 @@
+//! Metrics, health checks, reloads and systemd notification, all from `replink-ops`.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+
+use replink_ops::{MetricsServer, Monitor, ReloadFailure, Reloader, RunningReloader, RunningServer, Systemd};
+use replink_transport::config::Address;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::roster::{self, Reload};
+use crate::settings::{ServeArguments, Settings};
+use crate::types::Raft;
+use crate::upgrade::retry_until_released;
+
+/// The running services. Dropping this stops reloads and releases the metrics port.
+pub(crate) struct Operations {
+    _reloader: RunningReloader,
+    _metrics: Option<RunningServer>,
+}
+
+impl Operations {
+    pub(crate) fn start(
+        monitor: &Monitor,
+        systemd: &Systemd,
+        metrics: Option<MetricsServer>,
+        reloader: Reloader,
+        file: ConfigFile,
+    ) -> io::Result<Self> {
+        let reloader = if file.settings.watch { reloader.on_file_change() } else { reloader };
+        Ok(Self {
+            _reloader: reloader.with_systemd(systemd).start(monitor, move |_| file.reload())?,
+            _metrics: metrics.map(|server| server.start(monitor)).transpose()?,
+        })
+    }
+}
+
+/// The file that each reload reads.
+pub(crate) struct ConfigFile {
+    pub(crate) arguments: ServeArguments,
+    /// The settings that this process started with.
+    pub(crate) settings: Settings,
+    pub(crate) raft: Raft,
+    /// The channel to [`roster::follow`], which alone changes the node's configuration.
+    pub(crate) reloads: mpsc::Sender<Reload>,
+}
+
+impl ConfigFile {
+    /// Reads and applies the file. This blocks the reloader's thread, and not Raft's.
+    fn reload(&self) -> Result<(), ReloadFailure> {
+        let members = roster::members(&self.raft.server_metrics().borrow().membership_config);
+        let config = roster::read_for(&self.arguments.config, &members, self.settings.replica)?;
+        // Refuse a file with which the next start would fail, or would come up as another replica.
+        let settings = Settings::load(&self.arguments, &config)?;
+        if settings.replica != self.settings.replica {
+            return Err("cluster.replica_id cannot change while the replica is running".into());
+        }
+        let (respond, response) = oneshot::channel();
+        self.reloads.blocking_send(Reload { config, respond }).map_err(|_| "the replica is stopping")?;
+        response.blocking_recv().map_err(|_| "the replica is stopping")??;
+        if settings != self.settings {
+            tracing::warn!("[store] has changed; restart or upgrade the replica to apply the change");
+        }
+        Ok(())
+    }
+}
+
+/// The resolved address of the metrics endpoint.
+pub(crate) struct MetricsAddress {
+    name: Address,
+    candidates: Vec<SocketAddr>,
+}
+
+impl MetricsAddress {
+    pub(crate) fn resolve(name: &Address) -> Result<Self, String> {
+        let candidates = name.to_string().to_socket_addrs().map_err(|error| failure(name, &error))?;
+        Ok(Self { name: name.clone(), candidates: candidates.collect() })
+    }
+
+    /// Opens the port. A successor waits until its predecessor has released it.
+    pub(crate) async fn bind(&self, is_successor: bool) -> Result<MetricsServer, String> {
+        let bind = async || MetricsServer::bind(&*self.candidates);
+        let server = if is_successor { retry_until_released(bind).await } else { bind().await };
+        server.map_err(|error| failure(&self.name, &error))
+    }
+}
+
+fn failure(address: &Address, error: &io::Error) -> String {
+    format!("cannot serve metrics on {address}: {error}")
+}

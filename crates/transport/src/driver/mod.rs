@@ -131,6 +131,13 @@ pub trait Driver: Send + 'static {
     /// [`ReceiveMemory::into_block`] returns `None`.
     fn receive(&mut self, token: Token, memory: Option<ReceiveMemory>, at_most: usize);
 
+    /// Like [`Driver::receive`] without `memory`, on a connection that has carried only heartbeats lately.
+    ///
+    /// A driver that sets buffers aside for its pending receives should set none aside for this one.
+    fn receive_idle(&mut self, token: Token, at_most: usize) {
+        self.receive(token, None, at_most);
+    }
+
     /// Starts sending `batch`, which must not be empty. The send may be partial.
     fn send(&mut self, token: Token, batch: SendBatch);
 
@@ -314,11 +321,13 @@ impl Departures {
     }
 
     /// Returns whether any tokens are pending.
+    #[inline]
     pub fn any(&self) -> bool {
         self.any.load(Ordering::Acquire)
     }
 
     /// Removes and returns the pending tokens.
+    #[inline]
     pub fn take(&self) -> Vec<Token> {
         // The list is usually empty, and a load is cheaper than a swap.
         if !self.any() || !self.any.swap(false, Ordering::Acquire) {
@@ -352,10 +361,12 @@ impl Hasher for CountedHasher {
         }
     }
 
+    #[inline]
     fn write_u64(&mut self, number: u64) {
         self.0 = (self.0.rotate_left(5) ^ number).wrapping_mul(SPREAD);
     }
 
+    #[inline]
     fn finish(&self) -> u64 {
         self.0
     }

@@ -145,6 +145,10 @@ impl Driver for SystemDriver {
         either!(self, driver => driver.receive(token, memory, at_most));
     }
 
+    fn receive_idle(&mut self, token: Token, at_most: usize) {
+        either!(self, driver => driver.receive_idle(token, at_most));
+    }
+
     fn send(&mut self, token: Token, batch: SendBatch) {
         either!(self, driver => driver.send(token, batch));
     }

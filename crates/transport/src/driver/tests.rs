@@ -620,6 +620,53 @@ fn idle_connections_hold_no_blocks() {
     });
 }
 
+/// The first few sends after a wait take another path than the rest.
+#[test]
+fn sends_on_many_connections_between_two_waits_all_complete() {
+    on_every_driver(|mut rig| {
+        let mut ends: Vec<_> = (0..10).map(|_| rig.connection()).collect();
+        for (end, _) in &ends {
+            rig.driver.send(end.token, Bytes::from_static(&[7]).into());
+        }
+        let mut completed = 0;
+        rig.wait_for(|_, completion| {
+            assert!(matches!(completion, Completion::Sent { result: Ok(1), .. }), "{completion:?}");
+            completed += 1;
+            (completed == ends.len()).then_some(())
+        });
+        for (_, peer) in &mut ends {
+            let mut byte = [0];
+            peer.read_exact(&mut byte).unwrap();
+            assert_eq!(byte, [7]);
+        }
+    });
+}
+
+#[test]
+fn simultaneous_heartbeats_share_one_block() {
+    on_every_driver(|mut rig| {
+        let mut ends: Vec<_> = (0..100).map(|_| rig.connection()).collect();
+        for (end, _) in &ends {
+            rig.driver.receive_idle(end.token, BLOCK_SIZE);
+        }
+        for _ in 0..3 {
+            rig.arrived.clear();
+            for (_, peer) in &mut ends {
+                peer.write_all(&[7]).unwrap();
+            }
+            for _ in 0..ends.len() {
+                let (token, memory, received) = rig.received();
+                assert_eq!(bytes_of(&memory, received), [7]);
+                assert!(rig.arrived.contains(&token), "the arrival counts as a sign of life");
+                rig.recycle(memory);
+                // A spinning driver receives one block ahead.
+                assert!(rig.driver.blocks_held() <= 2, "{} blocks", rig.driver.blocks_held());
+                rig.driver.receive_idle(token, BLOCK_SIZE);
+            }
+        }
+    });
+}
+
 /// Returns a batch of `count` segments of varying size plus staged bytes, and its contents.
 fn segmented_batch(count: usize) -> (SendBatch, Vec<u8>) {
     let mut batch = SendBatch::default();

@@ -202,11 +202,13 @@ pub(crate) struct SpareBlocks {
 #[cfg(feature = "node")]
 impl SpareBlocks {
     /// Takes a block from the pool, or allocates one.
+    #[inline]
     pub(crate) fn take(&mut self) -> ReceiveMemory {
         self.blocks.pop().unwrap_or_default().into()
     }
 
     /// Returns a block to the pool, or frees it if the pool is full.
+    #[inline]
     pub(crate) fn put(&mut self, block: Block) {
         if self.blocks.len() < SPARE_MAX + self.lent {
             self.blocks.push(block);
@@ -239,6 +241,12 @@ impl SpareBlocks {
     pub(crate) fn take_back(&mut self, blocks: usize, at_most: usize) {
         self.lent = self.lent.saturating_sub(blocks).min(at_most);
         self.blocks.truncate(SPARE_MAX + self.lent);
+    }
+
+    /// Frees all blocks but one, which is enough to receive heartbeats.
+    pub(crate) fn shrink(&mut self) {
+        self.lent = 0;
+        self.blocks.truncate(1);
     }
 }
 

@@ -1,14 +1,15 @@
 //! The driver for Linux's `io_uring`.
 //!
 //! An in-flight operation owns its buffer. A receive that was started without one holds no memory while it
-//! waits, because the kernel picks a block from a buffer ring when data arrives.
+//! waits, because the kernel picks a block from a buffer ring when data arrives. Idle connections do not
+//! use that ring: their heartbeats arrive together, and would each fill a block with a few bytes.
 //!
 //! New operations are submitted by the next wait. A ring belongs to one thread, so sends from other threads
-//! use ordinary system calls, as with any driver.
+//! use ordinary system calls, as with any driver. So do large sends, and the first few after each wait.
 //!
 //! The driver bypasses the ring where a direct system call is faster. It *polls* a connection, that is, calls
-//! `recv` itself, while it is spinning, when a receive has left data in the socket, and under an outer event
-//! loop.
+//! `recv` itself, while it is spinning, when data is waiting in the socket without a buffer, and under an
+//! outer event loop.
 
 mod socket;
 mod wakeup;
@@ -29,12 +30,16 @@ use crate::entropy::RandomNumbers;
 use crate::memory::{Block, ReceiveMemory, SendBatch};
 use crate::sys::ring::{self, Faults, Features, OperationId, Ring, Wait, Work};
 use crate::{EntropyError, Link, SocketOptions, connecting, fresh};
-use socket::{Connection, DataSource, Failures, Listening};
+use socket::{Connection, DataSource, Failures, Listening, ReceiveOutcome};
 use wakeup::{OuterLoop, Waker};
 
 /// Batches of at least this size are sent immediately with a system call. That costs less than loading them
 /// into the cache again at submission.
 const DIRECT_SEND_MIN: usize = 32 * 1024;
+
+/// The number of sends between two waits that are made with a system call, whatever their size. A send through
+/// the ring ends the next wait with its completion, which pays off only if many sends share that wait.
+const DIRECT_SENDS_PER_WAIT: u32 = 4;
 
 /// A [`Driver`] that receives, sends, accepts and connects through an `io_uring`.
 ///
@@ -54,14 +59,18 @@ pub struct IoUringDriver {
     accepts_next: bool,
     /// Alternates, so that `remainders` and completed receives take turns.
     remainder_next: bool,
+    /// The number of sends since the last wait.
+    sends: u32,
     outer_loop: OuterLoop,
     busy_poll: BusyPoll,
     active: ActiveSet,
     /// Connections whose pending receive is done by polling instead of by an operation.
     polled: Vec<Token>,
-    /// Connections whose last receive left data in the socket. The rest is read only when the shard asks for
-    /// it, into the most recently used block.
+    /// Connections with data in the socket, because their last receive left some or had no buffer. It is read
+    /// only when the shard asks for it, into the most recently used block.
     remainders: VecDeque<Token>,
+    /// Connections from `remainders` that had no data after all.
+    spurious: Vec<Token>,
     unread_check: UnreadCheck,
     random: RandomNumbers,
 }
@@ -134,11 +143,13 @@ impl IoUringDriver {
             completed: CompletionQueues::default(),
             accepts_next: false,
             remainder_next: false,
+            sends: 0,
             outer_loop: OuterLoop::new()?,
             busy_poll: BusyPoll::new(busy_poll),
             active: ActiveSet::default(),
             polled: Vec::new(),
             remainders: VecDeque::new(),
+            spurious: Vec::new(),
             unread_check: UnreadCheck::new(UNREAD_CHECK_INTERVAL),
             random: RandomNumbers::new(),
         })
@@ -221,6 +232,17 @@ impl IoUringDriver {
             _ => 0,
         };
         self.registered.values().map(pending_accepts).sum()
+    }
+
+    fn start_receive(&mut self, token: Token, memory: Option<ReceiveMemory>, at_most: usize, is_idle: bool) {
+        let by_polling = !self.outer_loop.is_wanted() && self.is_active(token);
+        let Some((connection, ring)) = self.connection(token) else { return };
+        connection.is_idle = is_idle;
+        match connection.receive(ring, memory, at_most, by_polling) {
+            DataSource::System => {}
+            DataSource::Polling => self.polled.push(token),
+            DataSource::Remainder => self.remainders.push_back(token),
+        }
     }
 
     /// Returns whether a reply is likely on this connection, so that it is worth busy-polling.
@@ -313,6 +335,7 @@ impl IoUringDriver {
             // The socket was empty after all, so let the kernel wait for data.
             if let Some(Registered::Connected(connection)) = self.registered.get_mut(&token) {
                 connection.stop_polling(&mut self.ring);
+                self.spurious.push(token);
             }
         }
         None
@@ -373,13 +396,10 @@ impl IoUringDriver {
                 }
                 ring::Completion::Ended { owner, id, work, result, more_to_receive } => {
                     let token = Token(owner);
-                    let completion = self.ended(token, id, work, result, more_to_receive);
-                    let Some(completion) = completion else { continue };
-                    if matches!(completion, Completion::Received { .. }) {
-                        arrived.push(token);
-                        self.active.note(token);
+                    let completion = self.ended(token, id, work, result, more_to_receive, arrived);
+                    if let Some(completion) = completion {
+                        self.completed.push(completion);
                     }
-                    self.completed.push(completion);
                 }
             }
         }
@@ -393,6 +413,7 @@ impl IoUringDriver {
         work: Work,
         result: io::Result<u32>,
         more_to_receive: bool,
+        arrived: &mut Vec<Token>,
     ) -> Option<Completion<Link>> {
         match work {
             Work::Receive { .. } | Work::ReceiveProvided { .. } | Work::AwaitReadable { .. } => {
@@ -400,8 +421,18 @@ impl IoUringDriver {
                     self.ring.blocks().put_memory(work.into_memory()?);
                     return None;
                 };
-                let (memory, result) = connection.received(ring, id, work, result, more_to_receive)?;
-                Some(Completion::Received { token, memory, result })
+                let outcome = connection.received(ring, id, work, result, more_to_receive)?;
+                arrived.push(token);
+                match outcome {
+                    ReceiveOutcome::Received(memory, result) => {
+                        self.active.note(token);
+                        Some(Completion::Received { token, memory, result })
+                    }
+                    ReceiveOutcome::Readable => {
+                        self.remainders.push_back(token);
+                        None
+                    }
+                }
             }
             Work::Send { batch, .. } => {
                 let (connection, ring) = self.connection(token)?;
@@ -518,20 +549,22 @@ impl Driver for IoUringDriver {
     }
 
     fn receive(&mut self, token: Token, memory: Option<ReceiveMemory>, at_most: usize) {
-        let by_polling = !self.outer_loop.is_wanted() && self.is_active(token);
-        let Some((connection, ring)) = self.connection(token) else { return };
-        match connection.receive(ring, memory, at_most, by_polling) {
-            DataSource::System => {}
-            DataSource::Polling => self.polled.push(token),
-            DataSource::Remainder => self.remainders.push_back(token),
-        }
+        self.start_receive(token, memory, at_most, false);
+    }
+
+    fn receive_idle(&mut self, token: Token, at_most: usize) {
+        self.start_receive(token, None, at_most, true);
+        self.ring.shrink_if_idle();
     }
 
     fn send(&mut self, token: Token, batch: SendBatch) {
         // Bypass the ring under an outer loop, which the completion would wake for nothing. Also bypass it
         // for a large batch, so that it is copied while still cached: the batches of many links do not fit in
         // the cache together.
-        let is_direct = self.outer_loop.is_wanted()
+        self.sends = self.sends.saturating_add(1);
+        let is_among_first = self.sends <= DIRECT_SENDS_PER_WAIT && !self.ring.injects_faults();
+        let is_direct = is_among_first
+            || self.outer_loop.is_wanted()
             || self.is_active(token)
             || socket::has_bytes(&batch, DIRECT_SEND_MIN);
         let Some((connection, ring)) = self.connection(token) else { return };
@@ -549,6 +582,7 @@ impl Driver for IoUringDriver {
     }
 
     fn wait(&mut self, timeout: Option<Duration>, arrived: &mut Vec<Token>) -> io::Result<()> {
+        self.sends = 0;
         self.unregister_departed();
         self.report_unread(arrived);
         if self.outer_loop.is_due() {
@@ -589,6 +623,10 @@ impl Driver for IoUringDriver {
         self.remainder_next = !self.remainder_next;
         let remainder = if self.remainder_next { self.next_remainder() } else { None };
         remainder.or_else(|| self.completed.next_received()).or_else(|| self.next_remainder())
+    }
+
+    fn next_in_vain(&mut self) -> Option<Token> {
+        self.spurious.pop()
     }
 
     fn release(&mut self, registration: Registration) -> Released {

@@ -28,6 +28,8 @@ pub(super) struct Connection {
     sending: Option<OperationId>,
     /// Whether the last receive left data in the socket.
     more_to_receive: bool,
+    /// Whether the pending receive expects only heartbeats, so that no block is provided for it.
+    pub(super) is_idle: bool,
     /// Set if the socket is registered with the outer event loop's `epoll`.
     epoll: Option<EpollState>,
     /// Whether the kernel copies zero-copy sends anyway, as on loopback. An ordinary send is then cheaper.
@@ -65,6 +67,14 @@ pub(super) enum DataSource {
     Remainder,
 }
 
+/// How a receive operation ended.
+pub(super) enum ReceiveOutcome {
+    Received(ReceiveMemory, io::Result<usize>),
+    /// Data has arrived, but the operation had no buffer. The receive is still pending, and the driver must
+    /// [poll](Connection::try_receive) the socket.
+    Readable,
+}
+
 /// How a pending receive is performed.
 enum ReceiveMode {
     Operation(OperationId),
@@ -89,6 +99,7 @@ impl Connection {
             receiving: None,
             sending: None,
             more_to_receive: false,
+            is_idle: false,
             epoll: None,
             copies: !features.zero_copy_to_itself && link.peer_address().ip().to_canonical().is_loopback(),
             receive_failures: Failures::default(),
@@ -165,6 +176,7 @@ impl Connection {
                 let asked_for = (*at_most).min(buffer.room());
                 let is_drained = result.as_ref().is_ok_and(|&received| received < asked_for);
                 self.more_to_receive = !is_drained;
+                self.receive_failures.succeeded();
                 if let Some(epoll) = &mut self.epoll {
                     // New data will raise a new event, but an end of stream that was already reported will
                     // not.
@@ -197,7 +209,10 @@ impl Connection {
         let poll_first = !self.more_to_receive;
         let work = match memory {
             Some(memory) => Work::Receive { socket, memory, at_most, poll_first },
-            None if ring.features().provided_blocks => Work::ReceiveProvided { socket, at_most, poll_first },
+            // An idle connection only uses up blocks that were provided for receives that have since ended.
+            None if ring.features().provided_blocks && (!self.is_idle || ring.has_surplus_blocks()) => {
+                Work::ReceiveProvided { socket, at_most, poll_first }
+            }
             None => Work::AwaitReadable { socket },
         };
         let id = ring.start(self.token.0, work);
@@ -212,7 +227,7 @@ impl Connection {
         work: Work,
         result: io::Result<u32>,
         more_to_receive: bool,
-    ) -> Option<(ReceiveMemory, io::Result<usize>)> {
+    ) -> Option<ReceiveOutcome> {
         let Some(Receiving { at_most, is_lent, .. }) =
             self.receiving.take_if(|receiving| receiving.id() == Some(id))
         else {
@@ -227,19 +242,12 @@ impl Connection {
                 self.more_to_receive = more_to_receive;
                 Ok(received as usize)
             }
-            Ok(_) => {
-                self.more_to_receive = true;
-                let memory = allocate_buffer(ring, at_most);
-                self.start_receive(ring, Some(memory), at_most, is_lent);
-                return None;
-            }
+            Ok(_) => return self.readable(ring, at_most),
             Err(error) => {
                 let no_block = memory.is_none() && error.raw_os_error() == Some(libc::ENOBUFS);
                 match self.receive_failures.failed(error) {
+                    Ok(()) if no_block => return self.readable(ring, at_most),
                     Ok(()) => {
-                        // Data has arrived but the buffer ring is empty, so retry with a dedicated buffer.
-                        self.more_to_receive |= no_block;
-                        let memory = memory.or_else(|| no_block.then(|| allocate_buffer(ring, at_most)));
                         self.start_receive(ring, memory, at_most, is_lent);
                         return None;
                     }
@@ -247,7 +255,21 @@ impl Connection {
                 }
             }
         };
-        Some((memory.unwrap_or_else(|| ring.blocks().take()), result))
+        Some(ReceiveOutcome::Received(memory.unwrap_or_else(|| ring.blocks().take()), result))
+    }
+
+    /// Continues a receive whose data has arrived while it had no buffer.
+    ///
+    /// A long receive gets its block only when the shard asks for the data. Otherwise a burst on many
+    /// connections would allocate a block for each.
+    fn readable(&mut self, ring: &mut Ring, at_most: usize) -> Option<ReceiveOutcome> {
+        self.more_to_receive = true;
+        if at_most <= SHORT_RECEIVE_MAX {
+            self.start_receive(ring, Some(ReceiveMemory::with_len(at_most)), at_most, false);
+            return None;
+        }
+        self.receiving = Some(Receiving { mode: ReceiveMode::Polling(None), at_most, is_lent: false });
+        Some(ReceiveOutcome::Readable)
     }
 
     /// Sends with a direct system call. Falls back to a ring operation if that would block or zero copy is

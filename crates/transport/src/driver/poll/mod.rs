@@ -585,15 +585,18 @@ impl Waker {
         self.0.outer_loop.store(true, Ordering::SeqCst);
     }
 
+    #[inline]
     fn has_outer_loop(&self) -> bool {
         self.0.outer_loop.load(Ordering::SeqCst)
     }
 
+    #[inline]
     fn was_woken(&self) -> bool {
         self.0.woken.load(Ordering::SeqCst)
     }
 
     /// Announces that the driver is about to sleep. Returns `timeout`, or zero if a wake-up is pending.
+    #[inline]
     fn prepare_sleep(&self, timeout: Option<Duration>) -> Option<Duration> {
         if timeout != Some(Duration::ZERO) {
             self.0.asleep.store(true, Ordering::SeqCst);
@@ -603,6 +606,7 @@ impl Waker {
     }
 
     /// Ends the wait and consumes all wake-ups so far.
+    #[inline]
     fn finish_wait(&self) {
         self.0.asleep.store(false, Ordering::SeqCst);
         if self.was_woken() {

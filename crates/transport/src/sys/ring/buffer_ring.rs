@@ -74,7 +74,7 @@ impl ProvidedBlocks {
 
     /// Provides blocks until there is one for each of `receives`, up to the current target.
     pub(super) fn fill(&mut self, spare: &mut SpareBlocks, receives: usize) {
-        let waiting = WAITING_MAX as usize - self.unused.len();
+        let waiting = self.waiting();
         let wanted = self.wanted.min(receives);
         if waiting >= wanted {
             return;
@@ -128,9 +128,9 @@ impl ProvidedBlocks {
         self.wanted = (self.wanted + 1).min(WAITING_MAX.into());
     }
 
-    #[cfg(test)]
+    /// Returns the number of provided blocks.
     pub(super) fn waiting(&self) -> usize {
-        self.waiting.iter().flatten().count()
+        usize::from(WAITING_MAX) - self.unused.len()
     }
 }
 
@@ -174,7 +174,7 @@ mod tests {
             assert_eq!(memory.room(), BLOCK_SIZE);
             spare.put_memory(memory);
             provided.fill(&mut spare, usize::MAX);
-            assert_eq!(provided.unused.len() + provided.waiting(), usize::from(WAITING_MAX));
+            assert_eq!(provided.waiting.iter().flatten().count(), provided.waiting());
         }
         assert_eq!(provided.waiting(), WAITING_MIN);
         assert!(provided.picked(WAITING_MAX).is_none(), "there is no such block");

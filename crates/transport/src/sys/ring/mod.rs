@@ -40,6 +40,11 @@ const CANCEL_AGAIN: Duration = Duration::from_millis(5);
 /// How long `stop` waits in total. A kernel that is out of memory may drop the completion.
 const STOP_MAX: Duration = Duration::from_secs(1);
 
+thread_local! {
+    /// Saves cloning the thread's handle for every submission.
+    static CURRENT_THREAD: ThreadId = std::thread::current().id();
+}
+
 /// Identifies an in-flight operation. An ID repeats only after 2³² operations in the same slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct OperationId {
@@ -141,6 +146,11 @@ impl Ring {
         self.features
     }
 
+    /// Returns whether this ring injects faults. The driver should then bypass it as little as possible.
+    pub(crate) fn injects_faults(&self) -> bool {
+        self.faults.is_some()
+    }
+
     /// Returns the address with which other threads wake this ring, if the kernel supports that.
     pub(crate) fn address(&self) -> io::Result<Option<RingAddress>> {
         if self.features.messages { RingAddress::of(&self.io_uring).map(Some) } else { Ok(None) }
@@ -149,6 +159,18 @@ impl Ring {
     /// Returns the pool of unused blocks.
     pub(crate) fn blocks(&mut self) -> &mut SpareBlocks {
         &mut self.blocks
+    }
+
+    /// Returns whether the kernel holds more blocks than the receives in flight can use.
+    pub(crate) fn has_surplus_blocks(&self) -> bool {
+        self.provided.as_ref().is_some_and(|provided| provided.waiting() > self.want_blocks)
+    }
+
+    /// Frees the spare blocks if no receive is waiting for a provided block.
+    pub(crate) fn shrink_if_idle(&mut self) {
+        if self.want_blocks == 0 {
+            self.blocks.shrink();
+        }
     }
 
     #[cfg(test)]
@@ -322,7 +344,7 @@ impl Ring {
         if !self.features.single_issuer {
             return Ok(());
         }
-        let current = std::thread::current().id();
+        let current = CURRENT_THREAD.with(|id| *id);
         match self.issuer {
             Some(issuer) if issuer == current => Ok(()),
             Some(_) => Err(io::Error::other(

@@ -18,9 +18,12 @@ use replink_tests::links::AUTH;
 use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while, prepare, start_all,
 };
+use replink_tests::skip::skipped;
 use replink_tests::watchdog::TEST_TIME_MAX;
+use replink_transport::config::DriverChoice;
+use replink_transport::driver::SystemDriver;
 use replink_transport::memory::BLOCK_SIZE;
-use replink_transport::node::{Event, NodeOptions, Placement};
+use replink_transport::node::{Event, Node, NodeOptions, Placement};
 use replink_transport::{Inbound, Outbound, Received};
 
 struct CountingAllocator;
@@ -36,10 +39,13 @@ thread_local! {
     static STATS: Cell<AllocationStats> = const { Cell::new(AllocationStats { allocations: 0, largest: 0 }) };
     /// Bytes that this thread has allocated and not freed.
     static HELD: Cell<isize> = const { Cell::new(0) };
+    /// The highest value of `HELD` since a test last set this.
+    static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
 fn hold(size: isize) {
     HELD.with(|held| held.set(held.get() + size));
+    PEAK.set(PEAK.get().max(HELD.get()));
 }
 
 fn count(size: usize) {
@@ -240,6 +246,58 @@ fn a_node_whose_links_are_quiet_holds_little_memory() {
             }
         }
     }
+}
+
+/// The heartbeats of all links arrive together. They must not take a block each, even briefly, and the blocks
+/// of earlier traffic must be freed.
+#[test]
+fn idle_links_need_about_as_much_memory_with_io_uring_as_with_poll() {
+    if SystemDriver::choose(DriverChoice::IoUring, Duration::ZERO, 1).is_err() {
+        return skipped("io_uring is unavailable");
+    }
+    let [poll, io_uring] = ["poll", "io_uring"].map(peak_memory_of_idle_links);
+    assert!(io_uring <= 2 * poll, "{io_uring} bytes with io_uring, {poll} with poll");
+    assert!(poll < 3 << 20, "{poll} bytes with poll");
+}
+
+/// Connects two nodes with 100 links and sends a few frames on each. Once the links are idle, returns the most
+/// bytes that both nodes hold during several heartbeats.
+fn peak_memory_of_idle_links(driver: &str) -> isize {
+    const LINKS: u16 = 100;
+    let fixture = ClusterFixture::new(2, "");
+    let heartbeats = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"60s\"";
+    let link = format!("{FAST_RECONNECT}{heartbeats}\nlanes = {LINKS}\ndriver = \"{driver}\"\n");
+    let before = HELD.get();
+    let mut replicas = [0, 1].map(|id| {
+        let options = NodeOptions::new(ReplicaId(id)).busy_max(Duration::ZERO);
+        let node = Node::with_listener(fixture.config(AUTH, &link), options, fixture.listener(id)).unwrap();
+        Replica::of(ReplicaId(id), node.into_shards(1).unwrap())
+    });
+    let links = usize::from(LINKS);
+    poll_until(&mut replicas, "the links are up", |all| all.iter().all(|one| one.ups().count() == links));
+    for round in 1..=3 {
+        for lane in 0..LINKS {
+            replicas[0].handle().queue((ReplicaId(1), lane), &prepare(0, 0), "").unwrap();
+        }
+        poll_until(&mut replicas, "the frames have arrived", |all| all[1].frames().count() == round * links);
+    }
+    for replica in &mut replicas {
+        replica.seen = Vec::new();
+    }
+    let mut await_heartbeats = || {
+        let received = |replicas: &[Replica]| -> Vec<u64> {
+            let links = replicas.iter().flat_map(|replica| replica.handle().stats().links);
+            links.map(|link| link.received.reads).collect()
+        };
+        let before = received(&replicas);
+        poll_until(&mut replicas, "each link has carried heartbeats", |all| {
+            received(all).iter().zip(&before).all(|(now, before)| now - before >= 8)
+        });
+    };
+    await_heartbeats();
+    PEAK.set(HELD.get());
+    await_heartbeats();
+    PEAK.get() - before
 }
 
 /// Sending a pong needs a buffer too. No later frame may follow, so the buffer must still be released.

@@ -3,7 +3,7 @@
 //! Each socket is registered directly with the runtime. The runtime's own wait is then the only one, so a
 //! link needs no more system calls than a tokio socket does.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -19,12 +19,14 @@ use tokio::runtime::Handle;
 
 /// Reports socket readiness from the tokio runtime to an [`AsyncShard`](crate::AsyncShard).
 pub struct RuntimePoller {
-    sockets: HashMap<Token, Socket>,
+    sockets: BTreeMap<Token, Socket>,
     /// Sockets registered before the first poll, when no runtime is known yet. In practice, the listener.
     deferred: Vec<(Token, Watched)>,
     /// The runtime that first polled the shard.
     runtime: Option<Handle>,
     ready_queue: Arc<ReadyQueue>,
+    /// Reused to take tokens from `ready_queue` without allocating.
+    woken: Vec<Token>,
 }
 
 /// The sockets that the runtime has woken and the shard has not checked yet.
@@ -69,7 +71,13 @@ struct Descriptor(Watched);
 
 impl RuntimePoller {
     pub(crate) fn new() -> Self {
-        Self { sockets: HashMap::new(), deferred: Vec::new(), runtime: None, ready_queue: Arc::default() }
+        Self {
+            sockets: BTreeMap::new(),
+            deferred: Vec::new(),
+            runtime: None,
+            ready_queue: Arc::default(),
+            woken: Vec::new(),
+        }
     }
 
     pub(crate) fn ready_queue(&self) -> &Arc<ReadyQueue> {
@@ -128,13 +136,12 @@ impl Poller for RuntimePoller {
                 self.deferred.pop();
             }
         }
-        let mut tokens = self.ready_queue.take();
-        for token in tokens.drain(..) {
+        std::mem::swap(&mut self.woken, &mut self.ready_queue.lock().tokens);
+        for token in self.woken.drain(..) {
             if let Some(socket) = self.sockets.get_mut(&token) {
                 ready.extend(socket.take_readiness()?);
             }
         }
-        self.ready_queue.recycle(tokens);
         Ok(false)
     }
 
@@ -232,18 +239,6 @@ impl ReadyQueue {
         drop(state);
         if let Some(task) = task {
             task.wake();
-        }
-    }
-
-    fn take(&self) -> Vec<Token> {
-        std::mem::take(&mut self.lock().tokens)
-    }
-
-    /// Returns the drained vector, so that its allocation is reused.
-    fn recycle(&self, empty: Vec<Token>) {
-        let mut state = self.lock();
-        if state.tokens.capacity() == 0 {
-            state.tokens = empty;
         }
     }
 

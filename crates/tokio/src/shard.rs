@@ -132,6 +132,7 @@ impl<D: Driver> AsyncShard<D> {
 
     /// Waits until the shard has work.
     fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.shard.write_queued();
         // Register before checking for work, so that no wake-up is lost.
         self.ready_queue.register_task(context.waker());
         let timeout = self.shard.timeout();

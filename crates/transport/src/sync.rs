@@ -20,6 +20,7 @@ loom::thread_local!(static THREAD_MARKER: Box<u8> = Box::default());
 
 /// Returns an ID that is unique among running threads: the address of a thread-local variable.
 #[cfg(feature = "node")]
+#[inline]
 pub(crate) fn current_thread() -> usize {
     THREAD_MARKER.with(|marker| {
         let marker: &u8 = marker; // under loom, this dereferences the box

@@ -5,6 +5,7 @@ mod busy_embedder;
 mod cluster;
 mod diagnostics;
 mod dialer;
+mod early_writes;
 mod event_loop;
 mod fd_exhaustion;
 mod gate;

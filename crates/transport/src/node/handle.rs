@@ -17,6 +17,7 @@ use replink_handshake::{Authentication, KeyRing};
 use super::lane::PeerLane;
 use super::link::SharedLink;
 use super::mailbox::{ControlCommand, ShardCommand};
+use super::routes::RouteTable;
 use super::settings::ReloadError;
 use super::shared::Shared;
 use super::stats::{LinkStats, NodeStats, PeerStats, ShardStats};
@@ -24,6 +25,7 @@ use super::wait::{self, WaitError, WaiterId};
 use crate::config::Config;
 use crate::driver::Socket;
 use crate::mesh::LinkId;
+use crate::outbound::FollowUp;
 use crate::security::{KeyStats, SecurityStatus};
 use crate::{Link, QueuedFrame, SendCause, SendError, Sent};
 
@@ -66,8 +68,9 @@ impl<S: Socket> Handle<S> {
     }
 
     /// Returns the cluster ID that every frame must carry ([F-3](crate::protocol#f-3)).
+    #[inline]
     pub fn cluster(&self) -> ClusterId {
-        self.shared.settings().endpoint.local().cluster
+        self.shared.cluster
     }
 
     /// Returns the software release that this node announces in handshakes.
@@ -93,6 +96,13 @@ impl<S: Socket> Handle<S> {
     /// next polled. An earlier [`Handle::send`] on that link writes them too. For many small frames this is
     /// much faster than one system call each.
     ///
+    /// The call never blocks, but it may write. If the shard's last poll yielded a frame, and its own thread
+    /// then queues 32 frames with bodies of at most 1 KiB on a link, those frames are written at once. The
+    /// peer can then work on them while the caller produces more. This happens at most once per link and
+    /// poll, only on shards with at most 16 links, and never while a
+    /// [withdrawable](LinkSender::queue_withdrawable) frame is queued on the link. Like any queued frame, the
+    /// frame can be written at any time, so make durable whatever it promises before queueing it.
+    ///
     /// `to` is a [`ReplicaId`], a replica and a lane, or [`To::back`] for a reply.
     ///
     /// # Errors
@@ -103,13 +113,15 @@ impl<S: Socket> Handle<S> {
     ///   [`Event::Drained`](super::Event::Drained) and [`LinkSender::when_room`] report when it is empty.
     /// - [Gone](SendError::is_gone): no such link is up.
     /// - [Misuse](SendError::is_misuse): no link would accept this frame.
+    #[inline]
     pub fn queue(
         &self,
         to: impl Into<To>,
         header: &GenericHeader,
         body: impl Into<Bytes>,
     ) -> Result<(), SendError> {
-        self.submit_to(to.into(), header, body.into(), |link, header, body| link.outbound.queue(header, body))
+        let (to, mut body) = (to.into(), body.into());
+        if self.try_queue(to, header, &mut body) { Ok(()) } else { self.queue_again(to, header, body) }
     }
 
     /// Sends a frame at once. Unless another thread is writing on the link, the caller makes the system call.
@@ -364,14 +376,41 @@ impl<S: Socket> Handle<S> {
 
     /// Returns the link that `to` currently refers to.
     #[inline]
-    fn route(&self, to: To) -> Option<Arc<SharedLink<S>>> {
-        let routes = &self.shared.routes;
-        let link = routes.find(to.target(self.lane)).or_else(|| match to.lane {
+    fn route<'a>(&self, routes: &'a RouteTable<S>, to: To) -> Option<&'a Arc<SharedLink<S>>> {
+        let link = routes.get(to.target(self.lane)).or_else(|| match to.lane {
             Some(_) => None,
             // H-13, H-12: such a peer has only lane 0, whatever this handle's default lane is.
-            None => routes.find(to.target(0)).filter(|link| link.is_single_lane()),
+            None => routes.get(to.target(0)).filter(|link| link.is_single_lane()),
         });
         link.filter(|link| to.reply_link.is_none_or(|id| link.is_or_succeeds(id)))
+    }
+
+    /// The fast path of [`Handle::queue`]. Returns `false`, and leaves `body` alone, if the frame is refused.
+    #[inline]
+    fn try_queue(&self, to: To, header: &GenericHeader, body: &mut Bytes) -> bool {
+        let shared = &*self.shared;
+        if shared.forbids(shared.replica, header.command) {
+            return false;
+        }
+        let routes = shared.routes.read();
+        let Some(link) = self.route(&routes, to) else { return false };
+        match link.outbound.append(header, body) {
+            Err(_) => return false,
+            Ok(FollowUp::None) => {}
+            Ok(FollowUp::Flush) if link.owner.is_flush_requested() => {}
+            Ok(follow_up) => {
+                let link = Arc::clone(link);
+                drop(routes); // What follows may write, or run a waker.
+                shared.after_append(&link, follow_up);
+            }
+        }
+        true
+    }
+
+    /// Retries a frame that [`Handle::try_queue`] did not queue, and builds the error if it is refused again.
+    #[cold]
+    fn queue_again(&self, to: To, header: &GenericHeader, body: Bytes) -> Result<(), SendError> {
+        self.submit_to(to, header, body, |link, header, body| queue_frame(&self.shared, link, header, body))
     }
 
     /// Finds the link for `to` and calls [`submit`]. If that link has just been replaced, retries on the new
@@ -384,11 +423,12 @@ impl<S: Socket> Handle<S> {
         body: Bytes,
         enqueue: impl Fn(&SharedLink<S>, &GenericHeader, Bytes) -> Result<T, SendError>,
     ) -> Result<T, SendError> {
-        let Some(link) = self.route(to) else {
+        let route = || self.route(&self.shared.routes.read(), to).cloned();
+        let Some(link) = route() else {
             return Err(SendError::new(*header, body, self.no_route_cause(to, header)));
         };
         match submit(&self.shared, &link, header, body, &enqueue) {
-            Err(error) if error.cause() == SendCause::Leaving => match self.route(to) {
+            Err(error) if error.cause() == SendCause::Leaving => match route() {
                 Some(newer) if newer.id() != link.id() => {
                     let (header, body) = error.into_frame();
                     submit(&self.shared, &newer, &header, body, &enqueue)
@@ -478,6 +518,19 @@ fn submit<S: Socket, T>(
 }
 
 #[inline]
+fn queue_frame<S: Socket>(
+    shared: &Shared<S>,
+    link: &SharedLink<S>,
+    header: &GenericHeader,
+    mut body: Bytes,
+) -> Result<(), SendError> {
+    let follow_up =
+        link.outbound.append(header, &mut body).map_err(|cause| SendError::new(*header, body, cause))?;
+    shared.after_append(link, follow_up);
+    Ok(())
+}
+
+#[inline]
 fn write_now<S: Socket>(
     shared: &Shared<S>,
     link: &SharedLink<S>,
@@ -523,6 +576,7 @@ impl To {
     ///
     /// If a newer link to the same peer process has replaced `link`, the reply uses that one. It is never
     /// sent to a peer that has restarted.
+    #[inline]
     pub fn back(link: LinkId, peer: ReplicaId, lane: u16) -> Self {
         Self { peer, lane: Some(lane), reply_link: Some(link) }
     }
@@ -535,6 +589,7 @@ impl To {
 
 impl From<ReplicaId> for To {
     /// Addresses a replica on the sender's [default lane](super::Shard::lane).
+    #[inline]
     fn from(peer: ReplicaId) -> Self {
         Self { peer, lane: None, reply_link: None }
     }
@@ -542,6 +597,7 @@ impl From<ReplicaId> for To {
 
 impl From<(ReplicaId, u16)> for To {
     /// Addresses a replica on the given lane.
+    #[inline]
     fn from((peer, lane): (ReplicaId, u16)) -> Self {
         Self { peer, lane: Some(lane), reply_link: None }
     }
@@ -592,7 +648,7 @@ impl<S: Socket> LinkSender<S> {
     #[inline]
     pub fn queue(&self, header: &GenericHeader, body: impl Into<Bytes>) -> Result<(), SendError> {
         submit(&self.shared, &self.link, header, body.into(), |link, header, body| {
-            link.outbound.queue(header, body)
+            queue_frame(&self.shared, link, header, body)
         })
     }
 
@@ -613,7 +669,8 @@ impl<S: Socket> LinkSender<S> {
 
     /// Queues a frame that can be [withdrawn](LinkSender::withdraw) until it is written.
     ///
-    /// Use this for a frame that can become obsolete, such as a vote in a view that may end.
+    /// Use this for a frame that can become obsolete, such as a vote in a view that may end. Queueing more
+    /// frames never writes it before the shard's next poll.
     ///
     /// # Errors
     ///
@@ -642,6 +699,7 @@ impl<S: Socket> LinkSender<S> {
     /// Queues frames in order until one is refused. This is the fastest way to send many small frames.
     ///
     /// Frames after a refused one stay in the iterator. Pass it by reference to continue with them later.
+    /// Unlike [`LinkSender::queue`], this leaves all writing to the shard.
     ///
     /// The iterator runs while the link's queue is locked. It must not block or call into this node.
     ///
@@ -654,7 +712,11 @@ impl<S: Socket> LinkSender<S> {
     ) -> Result<(), SendError> {
         let Self { shared, link } = self;
         if shared.restricts_commands() {
-            return frames.into_iter().try_for_each(|(header, body)| self.queue(header.borrow(), body));
+            return frames.into_iter().try_for_each(|(header, body)| {
+                submit(shared, link, header.borrow(), body.into(), |link, header, body| {
+                    link.outbound.queue(header, body)
+                })
+            });
         }
         link.outbound.queue_all(frames).inspect_err(|error| note_backpressure(shared, link, error.cause()))
     }

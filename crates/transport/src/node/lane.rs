@@ -11,6 +11,7 @@ pub(super) struct PeerLane {
 }
 
 impl From<&Peer> for PeerLane {
+    #[inline]
     fn from(peer: &Peer) -> Self {
         Self { peer: peer.replica, lane: peer.lane }
     }

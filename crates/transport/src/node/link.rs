@@ -101,6 +101,7 @@ pub(super) struct SharedLink<S> {
 }
 
 impl<S: Socket> SharedLink<S> {
+    #[inline]
     pub(super) fn id(&self) -> LinkId {
         self.owner.link
     }
@@ -110,6 +111,7 @@ impl<S: Socket> SharedLink<S> {
         self.owner.shard()
     }
 
+    #[inline]
     pub(super) fn peer(&self) -> &Peer {
         self.outbound.peer()
     }
@@ -278,10 +280,17 @@ impl LinkOwner {
         self.shard.store(shard, Ordering::Release);
     }
 
+    /// Returns whether a flush command is on its way to the owner.
+    #[inline]
+    pub(super) fn is_flush_requested(&self) -> bool {
+        self.flush_requested.load(Ordering::Acquire)
+    }
+
     /// Marks a flush as requested. Returns whether the caller must send the command.
+    #[inline]
     pub(super) fn request_flush(&self) -> bool {
         // The load is cheaper than the swap, and usually decides.
-        !self.flush_requested.load(Ordering::Acquire) && !self.flush_requested.swap(true, Ordering::AcqRel)
+        !self.is_flush_requested() && !self.flush_requested.swap(true, Ordering::AcqRel)
     }
 
     /// Like [`Self::request_flush`], but also publishes the caller's earlier lock-free writes.
@@ -309,6 +318,8 @@ pub(super) struct OwnedLink<S> {
     pub(super) write_closed: bool,
     /// The time of the last idle check, and the bytes received and sent by then.
     idle_check: (u64, [u64; 2]),
+    /// The number of frames that had been delivered when the last receive started.
+    frames_before_receive: u64,
 }
 
 impl<S: Socket> OwnedLink<S> {
@@ -347,7 +358,22 @@ impl<S: Socket> OwnedLink<S> {
             failure: OnceLock::new(),
         });
         let state = ReadState(Phase::Delivering);
-        Self { shared, inbound, state, registration: None, write_closed: false, idle_check: (0, [0; 2]) }
+        Self {
+            shared,
+            inbound,
+            state,
+            registration: None,
+            write_closed: false,
+            idle_check: (0, [0; 2]),
+            frames_before_receive: 0,
+        }
+    }
+
+    /// Returns whether the link has received only control frames since the last call. Called before each
+    /// receive.
+    pub(super) fn poll_input_idle(&mut self) -> bool {
+        let frames = self.shared.received.stats().frames;
+        mem::replace(&mut self.frames_before_receive, frames) == frames && self.inbound.is_at_frame_boundary()
     }
 
     /// Frees the link's buffers if it has carried only heartbeats lately. Called for each control frame.

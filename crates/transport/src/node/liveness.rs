@@ -35,6 +35,7 @@ const CATCH_UP_POLLS: u32 = 4;
 const KEEPALIVE_SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Converts a duration to nanoseconds, saturating.
+#[inline]
 pub(super) fn as_nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -146,6 +147,7 @@ impl Activity {
     }
 
     /// Records input that arrived at `since` or later and has not been decoded yet.
+    #[inline]
     pub(super) fn input_pending(&self, since: u64) {
         if self.pending_since.load(Ordering::Relaxed) == 0 {
             self.pending_since.store(since.max(1), Ordering::Release);
@@ -155,6 +157,7 @@ impl Activity {
     /// Records that all input has been decoded. Returns whether to report a partial frame to control (C-2).
     ///
     /// Only input that was a `sign_of_life` resets the heartbeat timer (C-1).
+    #[inline]
     pub(super) fn input_decoded(&self, sign_of_life: bool, partial_frame: bool, now: u64) -> bool {
         self.record(sign_of_life, partial_frame, now);
         self.pending_since.store(0, Ordering::Release);
@@ -169,6 +172,7 @@ impl Activity {
         self.should_report_partial_frame()
     }
 
+    #[inline]
     fn record(&self, sign_of_life: bool, partial_frame: bool, now: u64) {
         self.partial_frame.store(partial_frame, Ordering::Release);
         if sign_of_life {

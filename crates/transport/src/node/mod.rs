@@ -59,6 +59,7 @@ mod mailbox;
 #[cfg(all(test, loom))]
 mod orders;
 mod own_address;
+mod routes;
 mod settings;
 mod shard;
 #[cfg_attr(

@@ -45,6 +45,10 @@ const RECEIVES_PER_POLL: u32 = 64;
 /// threads queue frames.
 const COMPLETIONS_PER_POLL: u32 = 256;
 
+/// The most links with which a shard writes early. With more, its writes are already spread out in time, and
+/// another system call per link would only cost.
+const EARLY_WRITE_LINKS_MAX: usize = 16;
+
 /// One thread's share of a [`Node`](super::Node). It owns some of the links and yields their events.
 ///
 /// Shard 0 also accepts connections and dials peers. A shard starts no thread and only makes progress inside
@@ -55,7 +59,8 @@ const COMPLETIONS_PER_POLL: u32 = 256;
 ///
 /// Wait until the shard's file descriptor is readable, for at most [`Shard::timeout`]. Then poll with a
 /// timeout of zero. Edge-triggered notification works, because that poll handles everything that was ready
-/// before it. The wait may fail with `EINTR`, like any other.
+/// before it. The wait may fail with `EINTR`, like any other. [`Shard::write_queued`] saves the extra poll
+/// that would only write the responses to the last one.
 ///
 /// # Examples
 ///
@@ -73,6 +78,7 @@ const COMPLETIONS_PER_POLL: u32 = 256;
 /// # Ok(())
 /// # }
 /// ```
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Shard<D: Driver = SystemDriver> {
     index: usize,
     driver: D,
@@ -97,6 +103,10 @@ pub struct Shard<D: Driver = SystemDriver> {
     now: u64,
     /// Whether the embedder runs before the driver's next wait. See [`Shard::flush`].
     embedder_runs_next: bool,
+    /// Whether a frame has been yielded since the last poll. Frames queued after that are likely responses.
+    has_yielded_frame: bool,
+    /// Whether a command has been handled whose follow-up work is left to the rest of a poll.
+    needs_poll: bool,
     /// Sends on this shard's default lane.
     handle: Handle<D::Socket>,
     stopped: bool,
@@ -146,6 +156,8 @@ impl<D: Driver> Shard<D> {
             token_buffer: Vec::new(),
             now: 0,
             embedder_runs_next: false,
+            has_yielded_frame: false,
+            needs_poll: false,
             handle: Handle::new(Arc::clone(&shared), lane),
             stopped: false,
             shared,
@@ -166,22 +178,31 @@ impl<D: Driver> Shard<D> {
     ///
     /// Returns the error of the operating system's poller. The shard can be polled again afterwards.
     pub fn poll(&mut self, timeout: Option<Duration>) -> io::Result<Events<'_, D>> {
-        self.shared.mailboxes.set_polling_thread(self.index);
-        self.embedder_runs_next = false;
-        // Flushes are submitted together with the wait. Any other message may have follow-up work.
-        let timeout = if self.handle_messages() { Some(Duration::ZERO) } else { timeout };
-        // Sends may have completed at once. Keep writing for as long as the sockets accept data.
-        self.handle_completions();
-        self.wait(timeout)?;
+        self.start_writes();
+        let timeout = if mem::take(&mut self.needs_poll) { Some(Duration::ZERO) } else { timeout };
+        let now = self.wait(timeout)?;
         self.embedder_runs_next = true;
         self.handle_completions();
         self.handle_messages();
-        if self.control.is_some() {
+        if self.control.as_ref().is_some_and(|control| control.needs_tick(now)) {
             self.with_control(Control::tick);
             self.handle_messages(); // Control's commands for this shard.
         }
         self.receive_budget = RECEIVES_PER_POLL;
         Ok(Events { shard: self })
+    }
+
+    /// Writes the queued frames without checking for input or timers. This is optional.
+    ///
+    /// An outer event loop can call this just before [`Shard::timeout`], which then does not ask for a poll
+    /// only to write. If a poll is due anyway, the frames are left to it.
+    pub fn write_queued(&mut self) {
+        if self.driver.is_busy() || !self.shared.mailboxes.has_messages(self.index) {
+            return;
+        }
+        self.start_writes();
+        self.embedder_runs_next = true;
+        self.handle_completions();
     }
 
     /// Returns how long an outer event loop may wait on the file descriptor before it must poll the shard.
@@ -278,9 +299,24 @@ impl<D: Driver> Shard<D> {
 
     // The loop.
 
+    /// Handles the messages that have arrived while the embedder ran, most of which ask for a write.
+    #[inline]
+    fn start_writes(&mut self) {
+        self.shared.mailboxes.set_polling_thread(self.index);
+        if mem::take(&mut self.has_yielded_frame) {
+            self.shared.mailboxes.allow_early_writes(self.index, false);
+        }
+        self.embedder_runs_next = false;
+        // Flushes are submitted together with the wait. Any other message may have follow-up work.
+        self.needs_poll |= self.handle_messages();
+        // Sends may have completed at once. Keep writing for as long as the sockets accept data.
+        self.handle_completions();
+    }
+
     /// Returns how long the shard has nothing to do, unless I/O or a message arrives.
     fn time_until_work(&self, now: Instant) -> Option<Duration> {
-        let has_work = !self.events.is_empty()
+        let has_work = self.needs_poll
+            || !self.events.is_empty()
             || !self.after_events.is_empty()
             || !self.readable.is_empty()
             || !self.local.is_empty()
@@ -293,8 +329,9 @@ impl<D: Driver> Shard<D> {
     }
 
     /// Waits in the driver, and records for liveness when the shard watched and which links have input.
+    /// Returns the time at which the wait ended.
     #[inline]
-    fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+    fn wait(&mut self, timeout: Option<Duration>) -> io::Result<Instant> {
         let now = self.driver.now();
         let timeout = match timeout {
             Some(Duration::ZERO) => timeout,
@@ -308,14 +345,15 @@ impl<D: Driver> Shard<D> {
         for _ in 0..wait.catch_up_polls() {
             result = result.and_then(|()| self.driver.wait(Some(Duration::ZERO), &mut self.token_buffer));
         }
-        self.now = self.shared.nanos(self.driver.now());
+        let ended = self.driver.now();
+        self.now = self.shared.nanos(ended);
         for token in self.token_buffer.drain(..) {
             if let Some(link) = self.links.get_mut(LinkId(token.0)) {
                 link.shared.activity.input_pending(wait.earliest_arrival(self.now));
             }
         }
         clock.end_wait(wait, timeout, self.now);
-        result
+        result.map(|()| ended)
     }
 
     /// Restarts the silence timer of links that the driver reported as readable but that had no data.
@@ -431,17 +469,16 @@ impl<D: Driver> Shard<D> {
         }
     }
 
-    /// Runs the next piece of work that waited for the events to be taken. Returns whether there was any.
-    fn run_after_events(&mut self) -> bool {
+    /// Runs the next piece of work that waited for the events to be taken.
+    fn run_after_events(&mut self) {
         match self.after_events.pop_front() {
-            None => return false,
+            None => {}
             Some(AfterEvents::ReportDownSeen(id)) => self.report(id, LinkReport::DownSeen),
             Some(AfterEvents::Move { link, to }) => match link.shard() {
                 owner if owner == self.index => self.move_link(&link, to),
                 owner => self.shared.mailboxes.send(owner, ShardCommand::Move { link, to }),
             },
         }
-        true
     }
 
     // Receiving.
@@ -616,15 +653,19 @@ impl<D: Driver> Shard<D> {
 
     /// Starts the next receive on a link that has nothing left to decode.
     fn start_receive(&mut self, index: LinkIndex) {
-        let OwnedLink { inbound, shared, state, .. } = &mut self.links[index];
+        let link = &mut self.links[index];
+        let is_idle = link.poll_input_idle();
+        let OwnedLink { inbound, shared, state, .. } = link;
         let token = Token(shared.id().0);
         if state.is_decoding() {
             if let Some(block) = inbound.give_up_block() {
                 self.driver.recycle(block);
             }
             let at_most = inbound.receive_max();
-            let memory = (!inbound.holds_nothing()).then(|| inbound.lend());
-            self.driver.receive(token, memory, at_most);
+            match (!inbound.holds_nothing()).then(|| inbound.lend()) {
+                None if is_idle => self.driver.receive_idle(token, at_most),
+                memory => self.driver.receive(token, memory, at_most),
+            }
         } else if state.is_discarding() {
             self.driver.receive(token, None, BLOCK_SIZE); // Into the driver's memory.
         }
@@ -959,13 +1000,15 @@ pub struct Events<'a, D: Driver = SystemDriver> {
 impl<D: Driver> Events<'_, D> {
     /// Returns the next event, or `None` when it is time to poll again.
     #[expect(clippy::should_implement_trait, reason = "`Iterator` cannot lend frames")]
+    #[inline]
     pub fn next(&mut self) -> Option<Event<'_>> {
         let shard = &mut *self.shard;
         let index = loop {
             if !shard.events.is_empty() {
                 return shard.events.pop_front();
             }
-            if shard.run_after_events() {
+            if !shard.after_events.is_empty() {
+                shard.run_after_events();
                 continue;
             }
             if let Some(index) = shard.next_frame() {
@@ -975,6 +1018,11 @@ impl<D: Driver> Events<'_, D> {
                 return None;
             }
         };
+        if !shard.has_yielded_frame {
+            shard.has_yielded_frame = true;
+            let has_few_links = shard.links.indices.len() <= EARLY_WRITE_LINKS_MAX;
+            shard.shared.mailboxes.allow_early_writes(shard.index, has_few_links);
+        }
         let OwnedLink { shared, inbound, .. } = &mut shard.links[index];
         let PeerLane { peer, lane } = shared.peer().into();
         let Some(Received::Frame(frame)) = inbound.take() else {

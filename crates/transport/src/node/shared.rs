@@ -1,26 +1,27 @@
 //! The state that all shards and handles of a node share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::mem;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use replink_frame::{Command, ReplicaId};
+use replink_frame::{ClusterId, Command, ReplicaId};
 
 use super::lane::PeerLane;
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::{self, Activity, Heartbeats, ShardClock};
 use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
+use super::routes::Routes;
 use super::settings::Settings;
 use super::stats::{Counters, Tally};
-use super::wait::Waiters;
 use crate::driver::{Clock, Socket};
 use crate::memory::FrameMemory;
-use crate::mesh::{CommandPolicy, DownReason, LinkId, Loss, MeshSettings, Role};
+use crate::mesh::{CommandPolicy, DownReason, Loss, MeshSettings, Role};
+use crate::outbound::FollowUp;
 
 /// The value of `Shared::lost_shard` while no shard has been lost.
 const NO_SHARD: usize = usize::MAX;
@@ -32,8 +33,12 @@ pub(super) struct Shared<S> {
     /// The clock of the drivers.
     clock: Clock,
     pub(super) replica: ReplicaId,
+    /// The ID that every frame carries. A reload does not change it.
+    pub(super) cluster: ClusterId,
     /// Which commands each role may send. A reload does not change it.
     commands: CommandPolicy,
+    /// Whether `commands` forbids anything. It is checked for every frame.
+    restricts_commands: bool,
     roles: Roles,
     /// The embedder's allocator for received frames.
     memory: Option<Arc<dyn FrameMemory>>,
@@ -70,7 +75,9 @@ impl<S: Socket> Shared<S> {
             epoch,
             clock,
             replica: settings.endpoint.local().replica,
+            cluster: settings.endpoint.local().cluster,
             commands: settings.commands,
+            restricts_commands: settings.commands.is_restricted(),
             roles: Roles::new(&settings.mesh),
             memory,
             routes: Routes::new(),
@@ -130,11 +137,13 @@ impl<S: Socket> Shared<S> {
     }
 
     /// Returns whether the command policy forbids anything at all.
+    #[inline]
     pub(super) fn restricts_commands(&self) -> bool {
-        self.commands.is_restricted()
+        self.restricts_commands
     }
 
     /// Returns whether the role of `replica`, which may be this one, forbids it to send `command`.
+    #[inline]
     pub(super) fn forbids(&self, replica: ReplicaId, command: Command) -> bool {
         self.restricts_commands()
             && !self.roles.get(replica).is_some_and(|role| self.commands.permits(role, command))
@@ -241,6 +250,18 @@ impl<S: Socket> Shared<S> {
         }
     }
 
+    /// Gets a frame written that this thread has appended to the queue of `link`.
+    #[inline]
+    pub(super) fn after_append(&self, link: &SharedLink<S>, follow_up: FollowUp) {
+        if follow_up == FollowUp::WriteEarly && self.mailboxes.may_write_early(link.shard()) {
+            link.outbound.write_early();
+        }
+        // The flush also finishes an early write: it sends any rest, and notifies waiting senders.
+        if follow_up != FollowUp::None && link.owner.request_flush() {
+            self.send_flush(link);
+        }
+    }
+
     /// Must be called after this thread may have written on `link`.
     ///
     /// The owner may have tried to flush during that write and found the queue busy, so it must check again.
@@ -290,52 +311,6 @@ impl<S: Socket> Heartbeats for Shared<S> {
     fn ping_all(&self, now: Instant) {
         for link in self.routes.all() {
             self.ping(&link, now);
-        }
-    }
-}
-
-/// The link that accepts frames for each peer and lane.
-pub(super) struct Routes<S> {
-    table: RwLock<BTreeMap<PeerLane, Arc<SharedLink<S>>>>,
-    /// Tasks and threads that wait for a link to come up, or for the node to stop.
-    pub(super) link_waiters: Waiters,
-}
-
-impl<S: Socket> Routes<S> {
-    fn new() -> Self {
-        Self { table: RwLock::new(BTreeMap::new()), link_waiters: Waiters::default() }
-    }
-
-    pub(super) fn find(&self, target: PeerLane) -> Option<Arc<SharedLink<S>>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).get(&target).cloned()
-    }
-
-    pub(super) fn find_by_id(&self, id: LinkId) -> Option<Arc<SharedLink<S>>> {
-        self.all().into_iter().find(|link| link.id() == id)
-    }
-
-    pub(super) fn contains(&self, link: &SharedLink<S>) -> bool {
-        self.find(link.peer().into()).is_some_and(|routed| routed.id() == link.id())
-    }
-
-    pub(super) fn all(&self) -> Vec<Arc<SharedLink<S>>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
-    }
-
-    /// Routes to `link`, replacing any previous link. The caller wakes `link_waiters`.
-    pub(super) fn insert(&self, link: &Arc<SharedLink<S>>) {
-        self.table
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(link.peer().into(), Arc::clone(link));
-    }
-
-    /// Removes `link`, unless another link has already replaced it.
-    pub(super) fn remove(&self, link: &SharedLink<S>) {
-        let target = link.peer().into();
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
-        if table.get(&target).is_some_and(|routed| routed.id() == link.id()) {
-            table.remove(&target);
         }
     }
 }

@@ -253,11 +253,13 @@ pub(super) struct ReceiveCounters {
 }
 
 impl ReceiveCounters {
+    #[inline]
     pub(super) fn count_read(&self, bytes: usize) {
         self.bytes.store(self.bytes.load(Ordering::Relaxed) + bytes as u64, Ordering::Relaxed);
         self.reads.store(self.reads.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
+    #[inline]
     pub(super) fn count_frame(&self) {
         self.frames.store(self.frames.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }

@@ -1,5 +1,6 @@
 //! The sending codec of an established link, which queues frames and yields the bytes to write.
 
+mod early_write;
 mod error;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 mod hand_off;
@@ -25,6 +26,8 @@ pub use error::{SendCause, SendError};
 pub(crate) use hand_off::OutboundState;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub(crate) use sealer::SEALED_MAX;
+#[cfg(feature = "node")]
+pub(crate) use shared::FollowUp;
 pub use shared::{
     Flushed, NextWrite, OutboundStats, OwnerRequest, QueuedFrame, Sent, SharedOutbound, TakeOutboundError,
 };
@@ -157,6 +160,7 @@ impl Outbound {
     }
 
     /// Returns the peer's identity.
+    #[inline]
     pub fn peer(&self) -> &Peer {
         self.sending.peer()
     }
@@ -175,6 +179,7 @@ impl Outbound {
 
     /// Queues a frame. A body that is copied or refused stays in `body`, so that the caller can drop it
     /// outside a lock.
+    #[inline]
     fn enqueue(&mut self, header: &GenericHeader, body: &mut Bytes) -> Result<(), SendCause> {
         self.check(header, body.len())?;
         self.segments.push(header.bytes(), body);
@@ -246,10 +251,11 @@ impl Outbound {
     }
 
     fn push_control(&mut self, frame: &ControlFrame) {
-        self.segments.push(frame.header().bytes(), &mut Bytes::new());
+        self.segments.push_control(frame.header().bytes());
         self.count(frame.header().size.get());
     }
 
+    #[inline]
     fn count(&mut self, size: u32) {
         self.queued += u64::from(size);
         self.ever_queued += 1;
@@ -258,11 +264,13 @@ impl Outbound {
 
     /// Returns the number of frames that are not fully written. On a sealed link, bytes count as written once
     /// their whole record is.
+    #[inline]
     pub fn queued_frames(&self) -> usize {
         self.ends.len() - self.withdrawn
     }
 
     /// Returns the number of unwritten frame bytes.
+    #[inline]
     pub fn queued_bytes(&self) -> u64 {
         self.queued - self.written
     }
@@ -393,6 +401,10 @@ impl Outbound {
     /// Accounts for `len` written frame bytes, and returns the number of frames that this completes.
     fn count_written(&mut self, len: usize) -> usize {
         self.written += len as u64;
+        if self.withdrawn == 0 && self.is_empty() {
+            self.last_end = self.written;
+            return self.ends.drain(..).len();
+        }
         let mut completed = 0;
         while let Some(&end) = self.ends.front().filter(|&&end| end <= self.written) {
             self.ends.pop_front();

@@ -10,10 +10,13 @@ use crate::memory::SendBatch;
 
 /// Bodies up to this size are copied next to their header, which costs less than another slice in a vectored
 /// write. Larger bodies are held by reference.
-const COPY_MAX: usize = 1024;
+pub(super) const COPY_MAX: usize = 1024;
 
 /// The size of a staging chunk in bytes.
 const CHUNK_SIZE: usize = 64 * 1024;
+
+/// The size of the first chunk if a control frame needs it. An idle link sends only a ping and a pong.
+const CONTROL_CHUNK_SIZE: usize = 2 * HEADER_SIZE;
 
 /// The number of old chunks kept for reuse, which is half of a maximal write. Allocating new chunks for every
 /// write costs more than filling them, because the kernel zeroes fresh pages.
@@ -41,6 +44,7 @@ impl Segments {
 
     /// Appends a frame. A large body is moved out of `body`. A small one is copied, and left for the caller
     /// to drop.
+    #[inline]
     pub(super) fn push(&mut self, header: &[u8; HEADER_SIZE], body: &mut Bytes) {
         if body.len() <= COPY_MAX {
             self.stage(header, body);
@@ -48,6 +52,14 @@ impl Segments {
             self.stage(header, &[]);
             self.push_shared(mem::take(body));
         }
+    }
+
+    /// Appends a control frame. It does not allocate a full chunk on a link that has none.
+    pub(super) fn push_control(&mut self, header: &[u8; HEADER_SIZE]) {
+        if self.batch.staging.capacity() == 0 && self.chunks.is_empty() {
+            self.batch.staging = BytesMut::with_capacity(CONTROL_CHUNK_SIZE);
+        }
+        self.stage(header, &[]);
     }
 
     /// Appends a frame whose body consists of several fragments.

@@ -16,6 +16,7 @@ use replink_frame::{GenericHeader, GoodbyeReason, Version};
 use replink_handshake::Peer;
 use thiserror::Error;
 
+use super::early_write::EarlyWrite;
 use super::sealer::RecordWriter;
 use super::segments::Segments;
 use super::{FrameNumber, GatherWrite, Outbound, SendCause, SendError, write_once};
@@ -115,6 +116,7 @@ struct Queue {
     /// writes.
     front: Segments,
     writer_state: WriterState,
+    early_write: EarlyWrite,
     /// Whether the current writer is the holder of a batch from `lend`.
     lent: bool,
     /// Why the queue accepts no more frames, or `None` while it is open.
@@ -138,6 +140,17 @@ enum WriterState {
     Writing { flush_again: bool },
     /// The link would block. The owner continues when it is writable.
     Blocked,
+}
+
+/// What the caller of [`SharedOutbound::append`] must do to get its frame written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FollowUp {
+    /// Nothing. The frame is written when the current write ends or the link becomes writable.
+    None,
+    /// Ask the owner to flush.
+    Flush,
+    /// Ask the owner to flush, optionally after an [early write](super::early_write).
+    WriteEarly,
 }
 
 /// The reason why a writer stopped.
@@ -190,6 +203,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             outbound: OutboundSlot::new(outbound),
             front: Segments::default(),
             writer_state: WriterState::Idle,
+            early_write: EarlyWrite::default(),
             lent: false,
             end: None,
             has_goodbye: false,
@@ -314,7 +328,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     /// See [`SharedOutbound::send`].
     pub fn flush(&self) -> io::Result<Flushed> {
         let Some(queue) = self.lock_to_write()? else { return Ok(Flushed::Elsewhere) };
-        match self.write(queue).stop {
+        match self.write(queue, WRITES_PER_CALL_MAX).stop {
             Stop::Empty => Ok(Flushed::Empty),
             Stop::Blocked => Ok(Flushed::Blocked),
             Stop::More => Ok(Flushed::More),
@@ -398,7 +412,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             return Sent::Queued;
         }
         let end = queue.outbound.queued;
-        let outcome = self.write(queue);
+        let outcome = self.write(queue, WRITES_PER_CALL_MAX);
         match outcome.stop {
             Stop::Blocked => (self.notify_owner)(OwnerRequest::Writable),
             Stop::More => (self.notify_owner)(OwnerRequest::Flush),
@@ -407,8 +421,8 @@ impl<W: GatherWrite> SharedOutbound<W> {
         if outcome.stop != Stop::Ended && outcome.written >= end { Sent::Written } else { Sent::Queued }
     }
 
-    /// Acts as the writer for up to `WRITES_PER_CALL_MAX` writes. No other thread may be writing.
-    fn write<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> WriteOutcome {
+    /// Acts as the writer for up to `writes_max` writes. No other thread may be writing.
+    fn write<'a>(&'a self, mut queue: MutexGuard<'a, Queue>, writes_max: u32) -> WriteOutcome {
         let mut batch = mem::take(&mut queue.front);
         let mut sealing = queue.outbound.sealing.take();
         let mut writes = 0;
@@ -417,7 +431,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
                 queue.writer_state = WriterState::Idle;
                 break Stop::Empty;
             }
-            if writes == WRITES_PER_CALL_MAX {
+            if writes == writes_max {
                 queue.writer_state = WriterState::Idle;
                 break Stop::More;
             }
@@ -517,26 +531,40 @@ impl<W: GatherWrite> SharedOutbound<W> {
         self.queue_and(header, body.into(), |_| ())
     }
 
+    /// Like [`SharedOutbound::queue`], but runs no code of the application, so the caller may hold a lock.
+    /// The caller notifies the owner, and drops a body that was copied or refused.
+    #[cfg(feature = "node")]
+    #[inline]
+    pub(crate) fn append(&self, header: &GenericHeader, body: &mut Bytes) -> Result<FollowUp, SendCause> {
+        self.lock().append(header, body)
+    }
+
+    /// Writes once, unless the link is busy or a queued frame may be withdrawn. The caller must ask the owner
+    /// to flush afterwards.
+    #[cfg(feature = "node")]
+    pub(crate) fn write_early(&self) {
+        let queue = self.lock();
+        if queue.end.is_none() && queue.writer_state == WriterState::Idle && queue.early_write.is_allowed() {
+            self.write(queue, 1);
+        }
+    }
+
     /// Queues a frame, and calls `inspect` on the queue before releasing the lock.
     #[inline]
     fn queue_and<T>(
         &self,
         header: &GenericHeader,
         mut body: Bytes,
-        inspect: impl FnOnce(&Outbound) -> T,
+        inspect: impl FnOnce(&mut Queue) -> T,
     ) -> Result<T, SendError> {
         let mut queue = self.lock();
-        if let Some(end) = queue.end {
-            drop(queue);
-            return Err(SendError::new(*header, body, end.into()));
-        }
-        let queued = queue.outbound.enqueue(header, &mut body).map(|()| inspect(&queue.outbound));
-        let idle = queue.writer_state == WriterState::Idle;
+        let queued = queue.append(header, &mut body).map(|follow_up| (follow_up, inspect(&mut queue)));
         drop(queue);
-        if queued.is_ok() && idle {
+        let (follow_up, inspected) = queued.map_err(|cause| SendError::new(*header, body, cause))?;
+        if follow_up != FollowUp::None {
             (self.notify_owner)(OwnerRequest::Flush);
         }
-        queued.map_err(|cause| SendError::new(*header, body, cause))
+        Ok(inspected)
     }
 
     /// Like [`SharedOutbound::queue`], but returns a handle with which the frame can be
@@ -550,7 +578,10 @@ impl<W: GatherWrite> SharedOutbound<W> {
         header: &GenericHeader,
         body: impl Into<Bytes>,
     ) -> Result<QueuedFrame, SendError> {
-        let number = self.queue_and(header, body.into(), Outbound::last_number)?;
+        let number = self.queue_and(header, body.into(), |queue| {
+            queue.early_write.forbid();
+            queue.outbound.last_number()
+        })?;
         Ok(QueuedFrame { queue: self.id, number })
     }
 
@@ -660,6 +691,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             queue.front = segments;
             queue.outbound.sealing = sealing;
             queue.writer_state = WriterState::Idle;
+            queue.early_write = EarlyWrite::default();
             self.finish_close(queue);
             return Ok(NextWrite::Nothing(Flushed::Empty));
         }
@@ -700,6 +732,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
         if !queue.outbound.held().is_none_or(crate::Outbound::is_empty) {
             return Ok(NextWrite::Nothing(Flushed::More));
         }
+        queue.early_write = EarlyWrite::default();
         self.finish_close(queue);
         Ok(NextWrite::Nothing(Flushed::Empty))
     }
@@ -751,6 +784,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
 }
 
 impl<W> SharedOutbound<W> {
+    #[inline]
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -833,6 +867,22 @@ fn reject_zero(taken: usize) -> io::Result<usize> {
 }
 
 impl Queue {
+    /// Adds a frame. A body that is copied or refused stays in `body`.
+    #[inline]
+    fn append(&mut self, header: &GenericHeader, body: &mut Bytes) -> Result<FollowUp, SendCause> {
+        if let Some(end) = self.end {
+            return Err(end.into());
+        }
+        let body_len = body.len();
+        self.outbound.enqueue(header, body)?;
+        let is_due = self.early_write.count_frame(body_len);
+        Ok(match self.writer_state {
+            WriterState::Idle if is_due => FollowUp::WriteEarly,
+            WriterState::Idle => FollowUp::Flush,
+            WriterState::Writing { .. } | WriterState::Blocked => FollowUp::None,
+        })
+    }
+
     /// Moves the queued bytes into `batch` if it is empty. Returns whether there is anything to write.
     fn fill(&mut self, batch: &mut Segments, sealing: Option<&RecordWriter>) -> bool {
         if batch.is_empty() {
@@ -938,12 +988,14 @@ impl OutboundSlot {
 
 impl Deref for OutboundSlot {
     type Target = Outbound;
+    #[inline]
     fn deref(&self) -> &Outbound {
         self.0.as_ref().expect("callers check for a hand-off first")
     }
 }
 
 impl DerefMut for OutboundSlot {
+    #[inline]
     fn deref_mut(&mut self) -> &mut Outbound {
         self.0.as_mut().expect("callers check for a hand-off first")
     }

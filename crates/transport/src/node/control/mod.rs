@@ -76,6 +76,8 @@ pub(super) struct Control<D: Driver> {
     own_address: Option<OwnAddressWatch>,
     acks: AckMonitor,
     diagnostics: Diagnostics,
+    /// When the next tick is due. `Stale` if anything has happened since the last one, or the node is stopping.
+    next_tick: CachedTimeout,
 }
 
 /// What control starts with, besides the settings.
@@ -159,6 +161,7 @@ impl<D: Driver> Control<D> {
             acks: AckMonitor::default(),
             own_address,
             diagnostics,
+            next_tick: CachedTimeout::Stale,
             settings,
             shared,
         })
@@ -166,6 +169,7 @@ impl<D: Driver> Control<D> {
 
     /// Handles a driver completion that belongs to the listener or to a handshake.
     pub(super) fn handle_completion(&mut self, completion: Completion<D::Socket>, driver: &mut D) {
+        self.next_tick = CachedTimeout::Stale;
         let (handshakes, endpoint) = (&mut self.handshakes, &self.settings.endpoint);
         let outcome = match completion {
             Completion::Accepted { result, .. } => self.accept(result, driver),
@@ -184,6 +188,7 @@ impl<D: Driver> Control<D> {
 
     /// Handles a command from the mailbox.
     pub(super) fn handle_command(&mut self, command: ControlCommand<D::Socket>, driver: &mut D) {
+        self.next_tick = CachedTimeout::Stale;
         match command {
             ControlCommand::Report { link, report } => self.handle_report(link, report, driver),
             ControlCommand::Reload(settings) => self.reload(settings, driver),
@@ -194,10 +199,20 @@ impl<D: Driver> Control<D> {
         }
     }
 
+    /// Returns whether [`Control::tick`] may have work at `now`. Frames alone give it none.
+    #[inline]
+    pub(super) fn needs_tick(&self, now: Instant) -> bool {
+        match self.next_tick {
+            CachedTimeout::Stale => true,
+            CachedTimeout::Valid(due) => due.is_some_and(|due| due <= now),
+        }
+    }
+
     /// Runs the timers that are due and the actions that the mesh has queued.
     ///
     /// The shard must pass in all completions first, so that unread input is not mistaken for silence.
     pub(super) fn tick(&mut self, driver: &mut D) {
+        self.next_tick = CachedTimeout::Stale;
         self.start(driver);
         self.listener.arm(driver);
         let now = driver.now();
@@ -216,7 +231,7 @@ impl<D: Driver> Control<D> {
             self.addresses.look_up(self.shared.replica, now);
         }
         self.continue_hand_off(driver);
-        self.close_vanished_links(driver);
+        self.close_vanished_links(now, driver);
         let unauthenticated = || self.links.up().filter(|link| !link.is_authenticated()).count();
         self.diagnostics.remind_of_migration(self.settings.mesh.migrating, unauthenticated, now);
         self.run_mesh_actions(None, driver);
@@ -226,10 +241,22 @@ impl<D: Driver> Control<D> {
             self.stop(driver);
         }
         self.mesh.cache_timeout();
+        // A node that is stopping also waits for other threads, which wake the shard without a command.
+        if matches!(self.state, RunState::Running) {
+            self.next_tick = CachedTimeout::Valid(self.compute_timeout(now));
+        }
     }
 
     /// Returns when [`Control::tick`] next has work to do.
+    #[inline]
     pub(super) fn next_timeout(&self, now: Instant) -> Option<Instant> {
+        match self.next_tick {
+            CachedTimeout::Stale => self.compute_timeout(now),
+            CachedTimeout::Valid(due) => due,
+        }
+    }
+
+    fn compute_timeout(&self, now: Instant) -> Option<Instant> {
         let hand_off = match self.state {
             RunState::Stopped => return None,
             RunState::AwaitingHandshakes { deadline, .. } => Some(deadline),
@@ -258,6 +285,7 @@ impl<D: Driver> Control<D> {
 
     /// Releases everything that waits for control, because shard 0 is being dropped.
     pub(super) fn abort(&mut self) {
+        self.next_tick = CachedTimeout::Stale;
         if let RunState::AwaitingHandshakes { collector, .. } =
             mem::replace(&mut self.state, RunState::Stopped)
         {
@@ -268,6 +296,9 @@ impl<D: Driver> Control<D> {
 
     /// Panics if control's parts disagree with each other, or with the routes.
     pub(super) fn check_invariants(&self) {
+        if let CachedTimeout::Valid(due) = self.next_tick {
+            assert_eq!(due, self.compute_timeout(self.shared.instant(0)), "the cached tick is out of date");
+        }
         self.handshakes.check_invariants();
         self.links.check_invariants();
         let is_up = |id| self.links.up().any(|link| link.id() == id);
@@ -641,8 +672,7 @@ impl<D: Driver> Control<D> {
     }
 
     /// Closes the links without heartbeats whose peer has stopped acknowledging data.
-    fn close_vanished_links(&mut self, driver: &mut D) {
-        let now = driver.now();
+    fn close_vanished_links(&mut self, now: Instant, driver: &mut D) {
         let watched =
             self.links.up_entries_mut().filter(|entry| !self.settings.mesh.pings(entry.link.peer()));
         let watched = watched.map(|entry| (entry.link.id(), entry.link.socket(), &mut entry.acks));

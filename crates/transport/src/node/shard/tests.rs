@@ -237,6 +237,39 @@ fn the_driver_holds_no_batch_while_the_embedder_runs() {
     }
 }
 
+#[test]
+fn write_queued_leaves_no_work_for_a_poll() {
+    let (mut shard, link, _) = shard();
+    assert!(shard.poll(Some(Duration::ZERO)).unwrap().next().is_none());
+    link.outbound.queue(&prepare(), "").unwrap();
+    assert_eq!(shard.timeout(), Some(Duration::ZERO));
+    shard.write_queued();
+    assert_eq!((link.outbound.stats().written_frames, shard.timeout()), (1, None));
+}
+
+/// Control acts on some commands only in its next tick.
+#[test]
+fn write_queued_asks_for_a_poll_after_any_other_command() {
+    let (mut shard, _link, _) = shard();
+    assert!(shard.poll(Some(Duration::ZERO)).unwrap().next().is_none());
+    shard.handle().refresh_addresses();
+    shard.write_queued();
+    assert_eq!(shard.timeout(), Some(Duration::ZERO));
+    assert!(shard.poll(Some(Duration::ZERO)).unwrap().next().is_none());
+    assert_eq!(shard.timeout(), None);
+}
+
+/// C-1: the embedder runs after `write_queued` too.
+#[test]
+fn write_queued_leaves_no_batch_with_the_driver() {
+    let (mut shard, link, _) = shard();
+    shard.driver.refilled = Some(Arc::clone(&link));
+    link.outbound.queue(&prepare(), "").unwrap();
+    shard.write_queued();
+    assert!(!link.outbound.is_lent());
+    assert_eq!(shard.timeout(), Some(Duration::ZERO), "a frame remains");
+}
+
 /// C-3: the next link may deliver on another shard, and must not overtake this link's final event.
 #[test]
 fn down_seen_is_reported_only_after_the_embedder_takes_the_event() {

@@ -147,18 +147,6 @@ release-check: features msrv packages docs-rs
 workloads *options:
     cargo run --profile default-release -p replink-workloads -- {{options}}
 
-# Compare replink with raw TCP and other transports, pinned and unpinned. Takes 20 minutes, and writes tables and charts to `out`.
-bench-side-by-side out="target/side-by-side" seconds="0.5":
-    REPLINK_SECONDS={{seconds}} cargo bench -p replink-benches --features aws-lc --bench side_by_side -- --out "{{absolute_path(out)}}"
-
-# Print only the named sections of that comparison: just bench-section throughput pinned
-bench-section +sections:
-    cargo bench -p replink-benches --features aws-lc --bench side_by_side -- {{sections}}
-
-# Like bench-section, with mimalloc as the allocator.
-bench-section-mimalloc +sections:
-    cargo bench -p replink-benches --features aws-lc,mimalloc --bench side_by_side -- {{sections}}
-
 # Compare `replink bench` at a revision with the working tree, in alternating rounds: just bench-against main
 bench-against rev seconds="4" drivers="blocking,poll,io_uring":
     cargo run --release -p replink-benches --bin against -- {{rev}} --seconds {{seconds}} --drivers {{drivers}}

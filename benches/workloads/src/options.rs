@@ -44,7 +44,7 @@ pub(crate) struct Options {
     /// Sets replink's `driver`. The async API cannot use `io_uring`
     #[arg(long)]
     driver: Option<Driver>,
-    /// Sets replink's `busy_poll`, for example to 200us
+    /// Sets replink's `busy_poll`, for example to 200us. It has no effect on the async API
     #[arg(long, value_parser = parse_duration)]
     busy_poll: Option<Duration>,
     /// Another build of this program, whose shard API is measured as an extra contender

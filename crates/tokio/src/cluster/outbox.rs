@@ -122,6 +122,10 @@ impl Outbox {
         }
         fifo.cost += item.cost();
         if is_packed {
+            if fifo.pack.is_empty() {
+                // Packs tend to have the size of the last one. Growing step by step would copy them.
+                fifo.pack.reserve(fifo.last_pack_len.max(packed_len));
+            }
             fifo.pack_cost += item.cost();
             item.pack_into(&mut fifo.pack);
         } else {
@@ -222,6 +226,7 @@ struct Fifo {
     entries: VecDeque<Entry>,
     pack: BytesMut,
     pack_cost: u64,
+    last_pack_len: usize,
     /// The cost of all items, including those in `pack`. It is 0 only if the queue is empty.
     cost: u64,
 }
@@ -235,6 +240,7 @@ enum Entry {
 impl Fifo {
     fn close_pack(&mut self) {
         if !self.pack.is_empty() {
+            self.last_pack_len = self.pack.len();
             let (body, cost) = (self.pack.split().freeze(), std::mem::take(&mut self.pack_cost));
             self.entries.push_back(Entry::Pack { body, cost });
         }

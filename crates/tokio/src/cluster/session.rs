@@ -355,9 +355,14 @@ impl Session {
     /// Handles an item, and returns it if it is for the application's inbox.
     #[inline]
     pub(super) fn handle_item(&mut self, item: Item) -> Option<Arrival> {
-        if item.kind == Kind::Message {
-            return Some(Arrival { payload: item.payload, question: None });
+        match item.kind {
+            Kind::Message => Some(Arrival { payload: item.payload, question: None }),
+            Kind::Request | Kind::Reply => self.handle_marked(item),
         }
+    }
+
+    #[inline(never)] // Keeps the path of a message short.
+    fn handle_marked(&mut self, item: Item) -> Option<Arrival> {
         if self.outbox.support == PeerSupport::Unknown {
             self.outbox.support = PeerSupport::Plain; // M-2
         }

@@ -23,11 +23,6 @@ use super::session::Refusal;
 use super::wire::Kind;
 use super::{CodecError, ErrorKind, PeerError, ReconfigureError};
 
-/// The number of items after which a sender writes them itself, instead of leaving all to the cluster's task.
-/// The peer can then work on these while the sender produces more. It happens once per run of the task, so a
-/// one-way stream is still written in large batches.
-const EARLY_WRITE_ITEMS: usize = 32;
-
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -65,8 +60,8 @@ struct PeerSlot {
 
 struct PeerState {
     peer: Peer,
-    /// The number of changes since the task last flushed this peer. If it is not 0, a flush is scheduled.
-    unflushed: usize,
+    /// Whether the peer has been added to `Schedule::unflushed` since its last flush.
+    is_scheduled: bool,
     /// Whether a future waits on `PeerSlot::changed`.
     has_waiters: bool,
 }
@@ -124,7 +119,7 @@ impl Shared {
     fn slot(&self, id: ReplicaId) -> &PeerSlot {
         self.peers[usize::from(id.0)].get_or_init(|| {
             let peer = Peer::new(id, self.limits.receive_window, self.limits.bulk_in_flight);
-            let state = Mutex::new(PeerState { peer, unflushed: 0, has_waiters: false });
+            let state = Mutex::new(PeerState { peer, is_scheduled: false, has_waiters: false });
             Box::new(PeerSlot { state, changed: Notify::new() })
         })
     }
@@ -177,12 +172,7 @@ impl Shared {
         let mut state = lock(&self.slot(id).state);
         let result = enqueue(&mut state.peer);
         match result {
-            Ok(_) => {
-                if state.unflushed + 1 == EARLY_WRITE_ITEMS {
-                    state.peer.flush(Write::Now);
-                }
-                self.schedule_flush(id, state);
-            }
+            Ok(_) => self.schedule_flush(id, state),
             Err(ErrorKind::QueueFull) => state.has_waiters = true,
             Err(ErrorKind::PeerDown) => {
                 state.has_waiters = true;
@@ -219,7 +209,8 @@ impl Shared {
         mut enqueue: impl FnMut(&mut Peer) -> Result<T, ErrorKind>,
     ) -> Result<T, ErrorKind> {
         match self.try_enqueue(id, &mut enqueue) {
-            Err(ErrorKind::QueueFull) => self.retry_while(id, ErrorKind::QueueFull, enqueue).await,
+            // Boxing the rare wait keeps this future small, and callers move it for every message.
+            Err(ErrorKind::QueueFull) => Box::pin(self.retry_while(id, ErrorKind::QueueFull, enqueue)).await,
             result => result,
         }
     }
@@ -238,8 +229,7 @@ impl Shared {
 
     #[inline]
     fn schedule_flush(&self, id: ReplicaId, mut state: MutexGuard<'_, PeerState>) {
-        state.unflushed = state.unflushed.saturating_add(1);
-        if state.unflushed == 1 {
+        if !std::mem::replace(&mut state.is_scheduled, true) {
             drop(state);
             let mut schedule = lock(&self.schedule);
             schedule.unflushed.push(id);
@@ -269,7 +259,7 @@ impl Shared {
         let mut state = lock(&slot.state);
         change(&mut state.peer);
         state.peer.flush(write);
-        state.unflushed = 0;
+        state.is_scheduled = false;
         if std::mem::take(&mut state.has_waiters) {
             drop(state);
             slot.changed.notify_waiters();

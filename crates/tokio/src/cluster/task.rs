@@ -23,6 +23,10 @@ use crate::timer::Timer;
 /// The pause between polls during a hand-off. The shard cannot signal work then, because it always has events.
 const HAND_OFF_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+/// The bytes after which the task lets the application run. It then takes the payloads while they are in the cache,
+/// and the allocator reuses their memory. Reading a whole window at once took three times the CPU.
+const RECEIVE_BATCH_BYTES: usize = 64 * 1024;
+
 pub(super) struct Task {
     shared: Arc<Shared>,
     cluster: ClusterId,
@@ -79,8 +83,17 @@ impl Task {
             tokio::time::sleep(HAND_OFF_POLL_INTERVAL).await;
             return Ok(());
         }
-        while let Some(event) = events.next() {
+        let mut received = 0;
+        while received < RECEIVE_BATCH_BYTES
+            && let Some(event) = events.next()
+        {
+            if let Event::Frame { frame, .. } = &event {
+                received += frame.header().size.get() as usize;
+            }
             self.handle_event(event);
+        }
+        if received >= RECEIVE_BATCH_BYTES {
+            yield_to_ready_tasks().await;
         }
         Ok(())
     }
@@ -177,4 +190,17 @@ impl Drop for Task {
         let receiver = lock(&self.shared.inbox).close();
         receiver.into_iter().for_each(Waker::wake);
     }
+}
+
+/// Lets the tasks that are ready run first. Unlike tokio's `yield_now`, it does not wait for a poll of the sockets.
+async fn yield_to_ready_tasks() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }

@@ -1,6 +1,6 @@
 //! The frames that clusters exchange, as section 8 of the protocol defines them.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use replink_requests::{Commands, MARK_OFFSET};
 use replink_transport::frame::{ClusterId, Command, GenericHeader, HEADER_SIZE};
 use zerocopy::little_endian::{U32, U64};
@@ -165,11 +165,11 @@ impl Item {
     #[inline]
     pub(super) fn pack_into(&self, pack: &mut BytesMut) {
         let [low, middle, high, ..] = self.payload.len().to_le_bytes();
-        pack.put_slice(&[low, middle, high, self.kind as u8]);
+        pack.extend_from_slice(&[low, middle, high, self.kind as u8]);
         if self.kind != Kind::Message {
-            pack.put_slice(&self.mark);
+            pack.extend_from_slice(&self.mark);
         }
-        pack.put_slice(&self.payload);
+        pack.extend_from_slice(&self.payload);
     }
 
     /// Removes the first item from the body of a pack.

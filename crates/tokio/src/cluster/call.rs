@@ -54,6 +54,8 @@ impl<C: Codec> Call<C> {
 
     /// Sends the request, and lets the peer answer with [a stream of replies](super::Responder::stream).
     ///
+    /// Like a bulk transfer, the request uses the second lane if there is one, so it may overtake earlier messages.
+    ///
     /// # Errors
     ///
     /// Fails if the request cannot be queued within the time limit. Later errors come from the stream.

@@ -6,7 +6,7 @@
 
 use super::wire::Class;
 
-/// The credit that a sender may use for requests before it has heard from the peer.
+/// The credit that a sender may use before it has heard from the peer.
 pub(super) const INITIAL_CREDIT: u64 = 1 << 20;
 
 /// One of the three quantities that a receiver limits.
@@ -34,12 +34,22 @@ impl From<Class> for Window {
 pub(super) struct SendCredit {
     pub(super) sent: [u64; 3],
     pub(super) limits: [u64; 3],
+    /// The value of `sent` in the last status frame.
+    pub(super) announced: [u64; 3],
 }
 
 impl SendCredit {
     /// Returns whether another frame may be sent. That frame may cross the limit, so no item is too large.
     pub(super) fn is_open(&self, window: Window) -> bool {
         self.sent[window as usize] < self.limits[window as usize]
+    }
+
+    /// Returns whether a window has closed since the last status frame. The receiver then needs the totals, because
+    /// it has not counted any item that was discarded on the way.
+    pub(super) fn is_update_due(&self) -> bool {
+        let has_closed =
+            |window| !self.is_open(window) && self.sent[window as usize] != self.announced[window as usize];
+        has_closed(Window::Ordered) || has_closed(Window::Bulk)
     }
 
     pub(super) fn has_initial_credit(&self, window: Window) -> bool {

@@ -62,13 +62,16 @@ impl Inbox {
         if self.is_closed {
             return Err(delivery);
         }
-        if let Delivery::Down(peer) = delivery
-            && let Some(last) = self.deliveries.iter().rposition(|queued| queued.peer() == peer)
-            && matches!(self.deliveries[last], Delivery::Up(_))
-        {
-            // The application has not seen this link, and nothing arrived on it.
-            self.deliveries.remove(last);
-            return Ok(None);
+        if let Delivery::Down(peer) = delivery {
+            let mut newest =
+                self.deliveries.iter().enumerate().rev().filter(|(_, queued)| queued.peer() == peer);
+            if let (Some((up, Delivery::Up(_))), Some((_, Delivery::Down(_)))) =
+                (newest.next(), newest.next())
+            {
+                // Nothing arrived on this link, and the earlier `Down` already reports the loss.
+                self.deliveries.remove(up);
+                return Ok(None);
+            }
         }
         self.deliveries.push_back(delivery);
         Ok(self.receiver.take())
@@ -102,13 +105,14 @@ mod tests {
     #[test]
     fn flapping_link_does_not_grow_the_queue() {
         let mut inbox = Inbox::default();
-        inbox.push(Delivery::Down(ReplicaId(1))).unwrap();
         for _ in 0..100 {
             for delivery in [Delivery::Up, Delivery::Down] {
                 inbox.push(delivery(ReplicaId(1))).unwrap();
                 inbox.push(delivery(ReplicaId(2))).unwrap();
             }
         }
-        assert!(matches!(inbox.take_all().make_contiguous(), [Delivery::Down(ReplicaId(1))]));
+        let left = inbox.take_all();
+        assert_eq!(left.len(), 4);
+        assert!(matches!((&left[0], &left[2]), (Delivery::Up(ReplicaId(1)), Delivery::Down(ReplicaId(1)))));
     }
 }

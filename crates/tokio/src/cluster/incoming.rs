@@ -48,11 +48,11 @@ impl<C: Codec<Message: fmt::Debug, Request: fmt::Debug>> fmt::Debug for Received
 /// The messages, requests and link events that a [`Cluster`](super::Cluster) receives. It is also a [`Stream`].
 ///
 /// Each peer's items arrive between its [`PeerUp`](Received::PeerUp) and [`PeerDown`](Received::PeerDown), in
-/// the order in which it sent them. Only bulk transfers are unordered, and may also arrive outside that span.
+/// the order in which it sent them. Only bulk transfers and requests for a stream are unordered, and may also arrive outside that span.
 ///
-/// If the application falls behind, the peers' sends wait. Replies and heartbeats still arrive, so it is safe to
-/// await a request between two calls of `recv`. After `Incoming` is dropped, messages are discarded and requests
-/// are refused.
+/// If the application falls behind, the peers' sends wait, but replies and heartbeats still arrive. Do not await a
+/// request or a `send` in the task that calls `recv` if the peer does the same, because each would wait for the
+/// other. After `Incoming` is dropped, messages are discarded and requests are refused.
 pub struct Incoming<C: Codec = Raw> {
     guard: Arc<ShutdownOnDrop>,
     /// The rest of the current batch, and its sender.

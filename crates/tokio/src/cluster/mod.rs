@@ -27,6 +27,8 @@ mod wire;
 
 use std::any::Any;
 use std::marker::PhantomData;
+#[cfg(target_os = "linux")]
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -65,7 +67,7 @@ pub use responder::{ReplySender, Responder};
 /// # Delivery
 ///
 /// A peer receives messages and requests at most once, in the order in which they were queued. They are lost only
-/// if the link fails, which [`Received::PeerDown`] reports. Key rotations and hand-offs lose nothing. Nothing is
+/// if the link fails, which [`Received::PeerDown`] reports. A key rotation loses nothing. Nothing is
 /// queued for a peer that is down: resend what it lacks after [`Received::PeerUp`].
 ///
 /// Every queue is bounded, and each peer has its own. Every future is cancel-safe.
@@ -375,9 +377,9 @@ impl<C: Codec> Cluster<C> {
     /// it.**
     ///
     /// Unless the cluster is [paused](Self::pause) already, this first pauses it with half of `timeout` as the
-    /// grace period. Requests that are still in flight after the pause fail, and messages that still wait for a
-    /// slow peer are lost. Once the transfer has begun, it
-    /// continues even if the future is dropped.
+    /// grace period. Requests that are still in flight after the pause fail. Messages that still wait for a slow
+    /// peer are lost, and that peer sees a reconnect. Once polled, the hand-off continues even if the future is
+    /// dropped.
     ///
     /// # Errors
     ///
@@ -385,7 +387,18 @@ impl<C: Codec> Cluster<C> {
     #[cfg(target_os = "linux")]
     pub async fn hand_over(
         &self,
-        stream: std::os::unix::net::UnixStream,
+        stream: UnixStream,
+        timeout: Duration,
+    ) -> Result<HandedOver, HandOverError> {
+        let cluster = self.clone();
+        let task = tokio::spawn(async move { cluster.pause_and_transfer(stream, timeout).await });
+        task.await.unwrap_or(Err(HandOverError::Stopping))
+    }
+
+    #[cfg(target_os = "linux")]
+    async fn pause_and_transfer(
+        &self,
+        stream: UnixStream,
         timeout: Duration,
     ) -> Result<HandedOver, HandOverError> {
         let deadline = shared::deadline_after(timeout).into_std();
@@ -397,17 +410,18 @@ impl<C: Codec> Cluster<C> {
         }
         shared.flush_all(|peer| {
             peer.is_closed = true;
-            peer.sessions().for_each(|session| session.abort_requests(ErrorKind::Stopped));
+            peer.sessions().for_each(session::Session::abandon_for_hand_off);
         });
         let transfer = spawn_blocking(move || {
             let result = handle.hand_over(&stream, deadline);
             let keeps_running =
                 matches!(result, Err(HandOverError::NotBegun(_) | HandOverError::Listener(_)));
-            let next = if keeps_running { Phase::Running } else { Phase::Closing };
-            if shared.advance(|phase| (phase == Phase::HandingOff).then_some(next)) && keeps_running {
+            if keeps_running {
                 shared.flush_all(|peer| peer.is_closed = false);
                 shared.set_handing_off(false);
             }
+            let next = if keeps_running { Phase::Running } else { Phase::Closing };
+            shared.advance(|phase| (phase == Phase::HandingOff).then_some(next));
             result
         });
         transfer.await.unwrap_or(Err(HandOverError::Stopping))

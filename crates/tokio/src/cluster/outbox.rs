@@ -6,13 +6,10 @@ use bytes::{Bytes, BytesMut};
 use replink_transport::frame::{ClusterId, GenericHeader};
 
 use super::credit::{SendCredit, Window};
-use super::wire::{Class, Item, Kind, PACK_OVERHEAD, pack_header};
+use super::wire::{CHUNK_SIZE, Class, Item, Kind, PACK_OVERHEAD, pack_header};
 
 /// The largest payload that is copied into a pack. Above this, a header of its own adds little.
 const PACKED_PAYLOAD_MAX: usize = 4096;
-
-/// The largest body of a pack or a piece.
-pub(super) const CHUNK_SIZE: usize = 64 * 1024;
 
 /// One of an outbox's queues. Replies have their own, because they need no credit and must not wait for it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,10 +42,11 @@ impl Queue {
 pub(super) enum PeerSupport {
     /// The peer has sent nothing yet.
     Unknown,
-    /// Only plain requests and replies: the peer is not a cluster, or it is handing off to a program that may
-    /// not be one.
+    /// The peer is not a cluster, so it grants no credit and gets one item per frame.
     Plain,
-    /// Messages, packs, pieces and credit.
+    /// The peer is handing off to a program that may not be a cluster. Messages wait for that program's status.
+    HandingOff,
+    /// Packs, pieces and credit.
     Full,
 }
 
@@ -81,7 +79,7 @@ impl Outbox {
     pub(super) fn new(cluster: ClusterId, payload_max: usize, splits_bulk: bool) -> Self {
         Self {
             cluster,
-            chunk_size: CHUNK_SIZE.min(payload_max).max(1),
+            chunk_size: payload_max.clamp(1, CHUNK_SIZE),
             splits_bulk,
             queues: Default::default(),
             transfer: None,
@@ -89,6 +87,11 @@ impl Outbox {
             support: PeerSupport::Unknown,
             credit: SendCredit::default(),
         }
+    }
+
+    /// Applies the frame limit of a new link to items that are not yet packed or split.
+    pub(super) fn set_payload_max(&mut self, payload_max: usize) {
+        self.chunk_size = payload_max.clamp(1, CHUNK_SIZE);
     }
 
     /// Returns the total cost of the items in `queue`.
@@ -163,6 +166,11 @@ impl Outbox {
             return Ok(false);
         }
         let (fifo, is_full_peer) = (&mut self.queues[queue as usize], self.support == PeerSupport::Full);
+        let holds_messages = match self.support {
+            PeerSupport::Unknown => queue == Queue::Bulk, // It may need to go in pieces.
+            PeerSupport::HandingOff => true,
+            PeerSupport::Plain | PeerSupport::Full => false,
+        };
         if fifo.entries.is_empty() {
             fifo.close_pack();
         }
@@ -171,7 +179,7 @@ impl Outbox {
         }
         match &fifo.entries[0] {
             Entry::Pack { body, .. } => transmit(&pack_header(self.cluster, body.len()), body.clone())?,
-            Entry::Item(item) if item.kind == Kind::Message && !is_full_peer => return Ok(false),
+            Entry::Item(item) if item.kind == Kind::Message && holds_messages => return Ok(false),
             Entry::Item(_) if queue.class() == Class::Bulk && self.splits_bulk && is_full_peer => {
                 return self.transmit_piece(queue, 0, transmit);
             }
@@ -207,7 +215,7 @@ impl Outbox {
     fn has_credit(&self, queue: Queue) -> bool {
         queue.window().is_none_or(|window| match self.support {
             PeerSupport::Unknown => self.credit.has_initial_credit(window),
-            PeerSupport::Plain => true,
+            PeerSupport::Plain | PeerSupport::HandingOff => true,
             PeerSupport::Full => self.credit.is_open(window),
         })
     }
@@ -337,13 +345,13 @@ mod tests {
     }
 
     #[test]
-    fn plain_peer_gets_only_whole_requests() {
+    fn peer_that_is_handing_off_gets_only_whole_requests() {
         let mut outbox = outbox([0; 3]);
         outbox.push(Queue::Ordered, item(Command::REQUEST, 1));
         outbox.push(Queue::Ordered, item(Command::REQUEST, 2));
         outbox.push(Queue::Ordered, message(3));
         outbox.push(Queue::Bulk, item(Command::REQUEST, 2 * CHUNK_SIZE));
-        outbox.support = PeerSupport::Plain;
+        outbox.support = PeerSupport::HandingOff;
         assert_eq!(flush(&mut outbox), [("item", 1), ("item", 2), ("item", 2 * CHUNK_SIZE)]);
         assert!(!outbox.is_empty(), "the message waits");
     }

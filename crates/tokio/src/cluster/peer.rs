@@ -41,6 +41,8 @@ pub(super) struct Peer {
     has_used_bulk_lane: bool,
     /// Whether the node is closing or exporting its links, so that a new item could not be sent.
     pub(super) is_closed: bool,
+    /// Whether this process is about to hand off its links. New sessions inherit it.
+    is_handing_off: bool,
 }
 
 struct LaneState {
@@ -50,6 +52,8 @@ struct LaneState {
     next_links: Vec<(LinkId, Option<Box<dyn AnySender>>)>,
     /// Whether a protocol violation has been logged for this session.
     has_warned: bool,
+    /// Whether the current frame held a message beyond the peer's credit.
+    has_discarded_message: bool,
 }
 
 impl Peer {
@@ -59,8 +63,15 @@ impl Peer {
             credit: ReceiveCredit::new(receive_window, bulk_in_flight),
             next_links: Vec::new(),
             has_warned: false,
+            has_discarded_message: false,
         };
-        Self { id, lanes: std::array::from_fn(lane), has_used_bulk_lane: false, is_closed: false }
+        Self {
+            id,
+            lanes: std::array::from_fn(lane),
+            has_used_bulk_lane: false,
+            is_closed: false,
+            is_handing_off: false,
+        }
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -73,6 +84,12 @@ impl Peer {
 
     pub(super) fn sessions(&mut self) -> impl Iterator<Item = &mut Session> {
         self.lanes.iter_mut().filter_map(|lane| lane.session.as_deref_mut())
+    }
+
+    #[cfg(target_os = "linux")]
+    pub(super) fn set_handing_off(&mut self, is_handing_off: bool) {
+        self.is_handing_off = is_handing_off;
+        self.sessions().for_each(|session| session.set_handing_off(is_handing_off));
     }
 
     /// Returns the session for new items: on `lane` if that is up, and otherwise on the main lane.
@@ -141,19 +158,19 @@ impl Peer {
             state.next_links.push((link, sender));
             return;
         }
-        state.session =
-            Some(Box::new(Session::new(settings, Route::new(link, self.id, lane as u16), sender)));
+        let session = Session::new(settings, Route::new(link, self.id, lane as u16), sender);
+        state.session.insert(Box::new(session)).set_handing_off(self.is_handing_off);
         state.has_warned = false;
         if lane == Lane::Main {
             deliveries.push(Delivery::Up(self.id));
         }
     }
 
-    pub(super) fn handle_renewed(&mut self, lane: Lane, by: LinkId) {
+    pub(super) fn handle_renewed(&mut self, lane: Lane, by: LinkId, payload_max: usize) {
         let state = &mut self.lanes[lane as usize];
         if let Some(session) = &mut state.session {
             let position = state.next_links.iter().position(|(link, _)| *link == by);
-            session.renew(by, position.and_then(|position| state.next_links.remove(position).1));
+            session.renew(by, position.and_then(|position| state.next_links.remove(position).1), payload_max);
         }
     }
 
@@ -199,7 +216,14 @@ impl Peer {
             }
             Ok(Frame::Pack(mut body)) => {
                 let items = std::iter::from_fn(|| (!body.is_empty()).then(|| Item::unpack_from(&mut body)));
-                return deliveries.extend(state.receive((self.id, lane), Class::Ordered, items, context));
+                let mut batch = state.receive((self.id, lane), Class::Ordered, items, context);
+                if batch.cost < header.body_len() as u64 {
+                    // Much of the pack was discarded. Its buffer must not outlive it without being charged for.
+                    for arrival in &mut batch.arrivals {
+                        arrival.payload = Bytes::copy_from_slice(&arrival.payload);
+                    }
+                }
+                return self.deliver(batch, deliveries);
             }
             Ok(Frame::Item(class, item)) => Ok(Some((class, item))),
             Ok(Frame::Piece(class, piece)) => {
@@ -210,10 +234,20 @@ impl Peer {
         };
         match item {
             Ok(Some((class, item))) => {
-                deliveries.extend(state.receive((self.id, lane), class, [Ok(item)], context));
+                let batch = state.receive((self.id, lane), class, [Ok(item)], context);
+                self.deliver(batch, deliveries);
             }
             Ok(None) => {}
             Err(Malformed) => warn_once(&mut state.has_warned, self.id, "a malformed frame"),
+        }
+    }
+
+    fn deliver(&mut self, batch: Batch, deliveries: &mut Vec<Delivery>) {
+        if std::mem::take(&mut self.lanes[batch.lane as usize].has_discarded_message) {
+            self.report_loss(Lane::Main, deliveries);
+        }
+        if !batch.arrivals.is_empty() {
+            deliveries.push(Delivery::Batch(batch));
         }
     }
 
@@ -234,8 +268,9 @@ impl LaneState {
         class: Class,
         items: impl IntoIterator<Item = Result<Item, Malformed>>,
         context: &FrameContext<'_>,
-    ) -> Option<Delivery> {
-        let (session, window) = (self.session.as_mut()?, Window::from(class));
+    ) -> Batch {
+        let session = self.session.as_mut().expect("the caller has found the session");
+        let window = Window::from(class);
         let is_overrun = self.credit.is_overrun(window, session.payload_max());
         let (mut arrivals, mut received, mut queued) = (Vec::new(), 0, 0);
         for item in items {
@@ -256,6 +291,7 @@ impl LaneState {
                     session.refuse(*question, Refusal::Unavailable);
                 }
                 None if is_overrun => {
+                    self.has_discarded_message = true;
                     warn_once(&mut self.has_warned, peer, "a message beyond the peer's credit");
                 }
                 _ => {
@@ -266,7 +302,7 @@ impl LaneState {
         }
         self.credit.count_received(window, received);
         self.credit.count_queued(window, queued);
-        (queued > 0).then(|| Delivery::Batch(Batch { peer, lane, window, cost: queued, arrivals }))
+        Batch { peer, lane, window, cost: queued, arrivals }
     }
 
     fn end_session(&mut self, error: ErrorKind) {

@@ -17,8 +17,8 @@ use super::ErrorKind;
 use super::credit::{ReceiveCredit, Window};
 use super::inbox::Arrival;
 use super::node::{AnySender, Write};
-use super::outbox::{Blocked, CHUNK_SIZE, Outbox, PeerSupport, Queue};
-use super::wire::{Class, Item, Kind, Malformed, Piece, REQUEST_COMMANDS, Reassembly, Status};
+use super::outbox::{Blocked, Outbox, PeerSupport, Queue};
+use super::wire::{CHUNK_SIZE, Class, Item, Kind, Malformed, Piece, REQUEST_COMMANDS, Reassembly, Status};
 
 /// The number of requests that may await a reply on one session. Further requests wait.
 const PENDING_REQUESTS_MAX: usize = 4096;
@@ -86,7 +86,7 @@ pub(super) struct SessionSettings {
 
 pub(super) struct Session {
     settings: SessionSettings,
-    /// The route of the first link. The two tables know only this one, so renewals do not concern them.
+    /// The route of the first link. `requests` and `answers` always use it, so they need not handle renewals.
     route: Route,
     /// The current link.
     link: LinkId,
@@ -138,8 +138,9 @@ impl Session {
     }
 
     /// Continues on the link that has replaced the current one.
-    pub(super) fn renew(&mut self, link: LinkId, sender: Option<Box<dyn AnySender>>) {
-        (self.link, self.sender) = (link, sender);
+    pub(super) fn renew(&mut self, link: LinkId, sender: Option<Box<dyn AnySender>>, payload_max: usize) {
+        (self.link, self.sender, self.settings.payload_max) = (link, sender, payload_max);
+        self.outbox.set_payload_max(payload_max);
     }
 
     /// Returns whether nothing is queued and no request is in flight in either direction.
@@ -157,6 +158,16 @@ impl Session {
         }
     }
 
+    /// Gives up the work that a hand-off's grace period did not finish.
+    #[cfg(target_os = "linux")]
+    pub(super) fn abandon_for_hand_off(&mut self) {
+        if self.outbox.queued(Queue::Ordered) + self.outbox.queued(Queue::Bulk) > 0 {
+            // M-8: without the flag, the peer reports the successor's session as a reconnect.
+            self.set_handing_off(false);
+        }
+        self.abort_requests(ErrorKind::Stopped);
+    }
+
     /// Fails every request that awaits a reply, and aborts every streamed reply.
     pub(super) fn abort_requests(&mut self, error: ErrorKind) {
         self.requests.cancel_all().into_iter().for_each(|(_, waiter)| waiter.finish(Err(error)));
@@ -171,7 +182,7 @@ impl Session {
     /// If the link is [`Blocked`], its next event is `Drained`, `Renewed` or `Down`, and the caller tries again.
     pub(super) fn flush(&mut self, credit: &mut ReceiveCredit, write: Write) -> Result<(), Blocked> {
         self.requests.flush(enqueue_control(&mut self.outbox, Queue::Replies, self.settings.payload_max));
-        // M-1: the status goes first, so that the peer does not take this end for a plain one.
+        // M-1: the status goes first, because a request before it would tell the peer that this end is no cluster.
         self.flush_status(credit, write)?;
         let (was_ready, sender) = (self.is_ready_for_hand_off(), self.sender.as_deref());
         let flushed =
@@ -181,7 +192,8 @@ impl Session {
     }
 
     fn flush_status(&mut self, credit: &mut ReceiveCredit, write: Write) -> Result<(), Blocked> {
-        if self.is_status_due || (self.peer_status.is_some() && credit.is_update_due()) {
+        let needs_credit = self.outbox.support == PeerSupport::Full && self.outbox.credit.is_update_due();
+        if self.is_status_due || needs_credit || (self.peer_status.is_some() && credit.is_update_due()) {
             let status = Status {
                 session: self.settings.id,
                 echo: self.peer_status.map_or(0, |status| status.session),
@@ -192,6 +204,7 @@ impl Session {
             };
             transmit(self.sender.as_deref(), &status.header(self.settings.cluster), Bytes::new(), write)?;
             credit.mark_announced();
+            self.outbox.credit.announced = status.sent;
             self.is_status_due = false;
         }
         Ok(())
@@ -199,7 +212,7 @@ impl Session {
 
     /// M-8: returns whether the peer's successor will get only frames that it understands.
     fn is_ready_for_hand_off(&self) -> bool {
-        self.outbox.support == PeerSupport::Plain && !self.outbox.is_mid_transfer()
+        self.outbox.support == PeerSupport::HandingOff && !self.outbox.is_mid_transfer()
     }
 
     /// Checks that `queue` can take a payload of `len` bytes now.
@@ -336,7 +349,7 @@ impl Session {
         }
         credit.synchronize(status.sent);
         self.outbox.credit.limits = if status.echo == self.settings.id { status.limits } else { [0; 3] };
-        let support = if status.handing_off { PeerSupport::Plain } else { PeerSupport::Full };
+        let support = if status.handing_off { PeerSupport::HandingOff } else { PeerSupport::Full };
         self.is_status_due |= is_new_session || support != self.outbox.support;
         self.outbox.support = support;
         was_reset

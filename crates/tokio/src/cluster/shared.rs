@@ -315,6 +315,9 @@ impl Shared {
         ids.retain(|&id| id != self.replica);
         ids.sort_unstable();
         ids.dedup();
+        for &id in &ids {
+            self.slot(id); // Creates it, so that `update_all` covers the whole roster.
+        }
         *lock(&self.roster) = ids.into();
         self.update_all(|_| {}); // A future may be waiting for a peer that was removed.
     }
@@ -370,7 +373,7 @@ impl Shared {
     /// Tells every peer whether this process is about to hand off its links.
     #[cfg(target_os = "linux")]
     pub(super) fn set_handing_off(&self, is_handing_off: bool) {
-        self.update_all(|peer| peer.sessions().for_each(|session| session.set_handing_off(is_handing_off)));
+        self.update_all(|peer| peer.set_handing_off(is_handing_off));
     }
 
     /// Starts a graceful shutdown, or brings the deadline of one forward.

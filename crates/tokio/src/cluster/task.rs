@@ -20,10 +20,10 @@ use super::shared::{Phase, Shared, lock};
 use crate::AsyncShard;
 use crate::timer::Timer;
 
-/// The pause between polls during a hand-off. The shard cannot signal work then, because it always has events.
+/// The pause between polls during a hand-off. Frames are left untaken then, so the shard always reports work.
 const HAND_OFF_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The bytes after which the task lets the application run. It then takes the payloads while they are in the cache,
+/// The bytes after which the task lets the application run. The application then takes the payloads while they are in the cache,
 /// and the allocator reuses their memory. Reading a whole window at once took three times the CPU.
 const RECEIVE_BATCH_BYTES: usize = 64 * 1024;
 
@@ -142,9 +142,6 @@ impl Task {
                 let sender = self.shared.node.sender(up.link, id, up.peer.lane);
                 self.shared.flush(id, write, |peer| {
                     peer.handle_up((lane, up.link), sender, settings, &mut self.deliveries);
-                    if matches!(self.phase, Phase::Pausing(_)) {
-                        peer.sessions().for_each(|session| session.set_handing_off(true));
-                    }
                 });
             }
             Event::Down(down) => {
@@ -157,8 +154,8 @@ impl Task {
                 });
             }
             Event::Renewed { peer, lane, by, .. } => {
-                let lane = Lane::from_index(lane)?;
-                self.shared.flush(peer, write, |peer| peer.handle_renewed(lane, by));
+                let (lane, payload_max) = (Lane::from_index(lane)?, self.shared.payload_max());
+                self.shared.flush(peer, write, |peer| peer.handle_renewed(lane, by, payload_max));
             }
             Event::Drained { peer, .. } => self.shared.flush(peer, write, |_| {}),
             Event::Reloaded(_) => {

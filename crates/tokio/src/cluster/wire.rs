@@ -15,6 +15,9 @@ pub(super) const REQUEST_COMMANDS: Commands = Commands::new(Command::REQUEST, Co
 /// M-4: the credit that an item costs in addition to its payload. It covers the receiver's bookkeeping.
 const ITEM_COST: u64 = 64;
 
+/// The largest body of a pack (M-5). Pieces are sent in this size too.
+pub(super) const CHUNK_SIZE: usize = 64 * 1024;
+
 /// The size of the length and kind that precede an item in a pack.
 const PREFIX_SIZE: usize = 4;
 
@@ -274,6 +277,7 @@ impl Frame {
                 handing_off: fields.flags & HANDING_OFF != 0,
                 ready_for_hand_off: fields.flags & READY_FOR_HAND_OFF != 0,
             }),
+            (COMMAND, PACK) if body.len() > CHUNK_SIZE => return Err(Malformed),
             (COMMAND, PACK) => Self::Pack(body),
             (COMMAND, MESSAGE) => Self::Item(class, Item::message(body)),
             (COMMAND, PIECE) => {
@@ -369,6 +373,12 @@ mod tests {
             assert_eq!(Item::unpack_from(&mut pack.slice(..length)), Err(Malformed), "{length}");
         }
         assert_eq!(Item::unpack_from(&mut Bytes::from_static(&[0, 0, 0, 4])), Err(Malformed));
+    }
+
+    #[test]
+    fn oversized_pack_is_malformed() {
+        let decode = |len| Frame::decode(&pack_header(CLUSTER, len), vec![0; len].into());
+        assert!(matches!((decode(CHUNK_SIZE), decode(CHUNK_SIZE + 1)), (Ok(Frame::Pack(_)), Err(Malformed))));
     }
 
     #[test]

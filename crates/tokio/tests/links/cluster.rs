@@ -131,7 +131,8 @@ fn messages_and_requests_of_any_size_arrive_in_order() {
 fn small_messages_share_frames() {
     run(|| async {
         let [(a, _a), (b, mut incoming)] = pair("").await;
-        a.send(B, &Bytes::new()).await.unwrap();
+        // A bulk message waits until the sender knows that it may pack.
+        a.send_bulk(B, &Bytes::new()).await.unwrap();
         assert_eq!(message(&mut incoming).await, "");
         for number in 0..1000 {
             a.send(B, &numbered(number, 8)).await.unwrap();
@@ -421,7 +422,8 @@ fn key_rotation_loses_no_message_or_request() {
         let fixture = ClusterFixture::new(2, "");
         let with = |key, accepted: &str| {
             let auth = format!("shared_secret = \"{key}\"\naccept_secrets = [{accepted}]");
-            fixture.config(&auth, FAST_RECONNECT)
+            let limit = if key == NEW { "1MiB" } else { "2MiB" };
+            fixture.config(&auth, &format!("{FAST_RECONNECT}max_frame_size = \"{limit}\""))
         };
         let start = |id| Cluster::<Raw>::start(with(OLD, &format!("\"{NEW}\"")), options(&fixture, id));
         let ((a, _a), (b, mut incoming)) = (start(A).await.unwrap(), start(B).await.unwrap());
@@ -443,6 +445,8 @@ fn key_rotation_loses_no_message_or_request() {
         }
         responder.reply(&"after".into()).await.unwrap();
         assert_eq!(pending.await.unwrap().unwrap(), "after");
+        let error = a.send(B, &numbered(0, 1 << 20)).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::TooLarge, "the new link's limit applies");
     });
 }
 
@@ -520,16 +524,23 @@ fn command_policy_applies_to_packed_requests() {
     run(|| async {
         let fixture = ClusterFixture::new(2, "");
         let policy = CommandPolicy::default().deny(Role::Voter, Command::REQUEST);
-        let strict = ClusterOptions::from(NodeOptions::new(B).commands(policy)).listener(fixture.listener(1));
+        let strict = ClusterOptions::from(NodeOptions::new(B).commands(policy))
+            .listener(fixture.listener(1))
+            .receive_window(SMALL_WINDOW);
         let (a, _a) = Cluster::<Raw>::start(config(&fixture, ""), options(&fixture, A)).await.unwrap();
         let (b, mut incoming) = Cluster::<Raw>::start(config(&fixture, ""), strict).await.unwrap();
         a.wait_for_peer(B).await.unwrap();
         assert!(matches!(incoming.recv().await, Some(Received::PeerUp(A))));
         assert_eq!(b.request(A, &Bytes::new()).await.unwrap_err().kind(), ErrorKind::NotPermitted);
-        // Once a message has arrived, the sender knows that it may pack.
-        a.send(B, &"before".into()).await.unwrap();
+        // A bulk message waits until the sender knows that it may pack.
+        a.send_bulk(B, &"before".into()).await.unwrap();
         assert_eq!(message(&mut incoming).await, "before");
         assert!(a.request(B, &Bytes::new()).into_future().now_or_never().is_none());
+        // Discarded requests must not use up the window for good.
+        for _ in 0..40 {
+            assert!(a.request(B, &numbered(0, 4000)).into_future().now_or_never().is_none());
+        }
+        until(|| b.stats().links[0].received.bytes > SMALL_WINDOW).await;
         a.send(B, &"after".into()).await.unwrap();
         assert_eq!(message(&mut incoming).await, "after");
     });
@@ -577,8 +588,9 @@ fn peer_that_announces_nothing_gets_plain_requests() {
             Node::with_listener(config(&fixture, ""), NodeOptions::new(B), fixture.listener(1)).unwrap();
         let unknown = spawn_plain_peer(node);
         a.wait_for_peer(B).await.unwrap();
+        a.send(B, &"must not hold up the requests".into()).await.unwrap();
         assert_requests_are_echoed(&a).await;
-        assert_eq!(unknown.load(Ordering::Relaxed), 0);
+        assert_eq!(unknown.load(Ordering::Relaxed), 1);
     });
 }
 
@@ -670,6 +682,25 @@ mod hand_off {
     }
 
     #[test]
+    fn messages_lost_in_a_hand_off_are_reported_to_the_peer() {
+        run(|| async {
+            let (fixture, [(_a, mut slow), (old, _old)]) =
+                connected("", |options| options.receive_window(SMALL_WINDOW)).await;
+            while old.try_send(A, &numbered(0, 64 * 1024)).is_ok() {
+                yield_now().await;
+            }
+            old.pause(Duration::from_millis(20)).await;
+            let (ours, theirs) = UnixStream::pair().unwrap();
+            let successor =
+                Cluster::<Raw>::start(config(&fixture, ""), ClusterOptions::new(B).take_over(theirs, LONG));
+            let (handed, successor) = tokio::join!(old.hand_over(ours, LONG), successor);
+            let (_handed, _successor) = (handed.unwrap(), successor.unwrap());
+            while !matches!(slow.recv().await.unwrap(), Received::PeerDown(B)) {}
+            assert!(matches!(slow.recv().await, Some(Received::PeerUp(B))));
+        });
+    }
+
+    #[test]
     fn successor_may_be_a_plain_node() {
         run(|| async {
             let (fixture, [(a, _a), (old, incoming)]) = connected("", |options| options).await;
@@ -701,6 +732,12 @@ mod hand_off {
             assert!(timeout(Duration::from_millis(20), incoming.recv()).await.is_err());
             b.resume();
             assert_eq!(message(&mut incoming).await, "held");
+
+            // A hand-off whose future is dropped must not leave the cluster paused.
+            assert!(b.hand_over(UnixStream::pair().unwrap().0, LONG).now_or_never().is_none());
+            sleep(Duration::from_millis(20)).await;
+            a.send(B, &"not paused".into()).await.unwrap();
+            assert_eq!(message(&mut incoming).await, "not paused");
         });
     }
 

@@ -73,7 +73,9 @@ fn check_resolve_warns_of_a_listener_of_the_wrong_family() {
                 replink().args(["check", "--resolve", "--config"]).arg(cluster.config()).args(replica),
             );
             assert!(check.status.success(), "{}", check.stderr);
-            assert_eq!(check.stdout.contains("cluster.listen"), is_wrong, "{}", check.stdout);
+            // The list of origins always names the key.
+            let warns = check.stdout.replace("cluster.listen = line", "").contains("cluster.listen");
+            assert_eq!(warns, is_wrong, "{}", check.stdout);
             assert!(!is_wrong || check.stdout.starts_with("valid, with "), "{}", check.stdout);
         }
     }

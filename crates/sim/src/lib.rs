@@ -8,8 +8,6 @@ pub mod internals;
 mod process;
 mod random;
 mod simulation;
-#[cfg(test)]
-mod tests;
 
 pub use application::{Application, Context};
 pub use config::{address, test_config};

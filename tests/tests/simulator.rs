@@ -1,4 +1,6 @@
-//! Tests of the public API.
+//! Tests of the public API of `replink-sim`. They are here because that crate is optimized, and compiling the node
+//! into its own tests would take a minute.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +9,7 @@ use replink_transport::config::{Address, NodeConfig};
 use replink_transport::mesh::{Loss, Role};
 use replink_transport::{Command, DownReason, Event, GenericHeader, NodeOptions, ReplicaId};
 
-use crate::{Application, Context, Simulation, TimedOut, address, test_config};
+use replink_sim::{Application, Context, Simulation, TimedOut, address, test_config};
 
 const A: ReplicaId = ReplicaId(0);
 const B: ReplicaId = ReplicaId(1);
@@ -291,7 +293,7 @@ fn time_passes_exactly_as_asked() {
     assert_eq!(ticks[..], [0, 250, 500, 750].map(|offset| ticks[0] + millis(offset)));
 
     assert_eq!(sim.run_until(Duration::MAX, |_| true), Ok(()));
-    assert_eq!(sim.run_until(SECOND, |_| false), Err(TimedOut { seed: 1, timeout: SECOND }));
+    assert!(matches!(sim.run_until(SECOND, |_| false), Err(TimedOut { seed: 1, timeout: SECOND, .. })));
     assert_eq!((sim.elapsed(), sim.call(A, |_, cx| cx.now() - start)), (2 * SECOND, 2 * SECOND));
 }
 

@@ -2,15 +2,21 @@
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
 
 use replink_ops::{MetricsServer, Monitor, ReloadFailure, Reloader, RunningReloader, RunningServer, Systemd};
 use replink_transport::config::Address;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 
 use crate::roster::{self, Reload};
 use crate::settings::{ServeArguments, Settings};
 use crate::types::Raft;
-use crate::upgrade::retry_until_released;
+use crate::upgrade::{check_bind, retry_until_released};
+
+/// How long a successor waits for the metrics port. The predecessor closes it before it hands over the links,
+/// and Raft does not run during this wait.
+const PORT_RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The running services. Dropping this stops reloads and releases the metrics port.
 pub(crate) struct Operations {
@@ -76,11 +82,23 @@ impl MetricsAddress {
         Ok(Self { name: name.clone(), candidates: candidates.collect() })
     }
 
-    /// Opens the port. A successor waits until its predecessor has released it.
-    pub(crate) async fn bind(&self, is_successor: bool) -> Result<MetricsServer, String> {
-        let bind = async || MetricsServer::bind(&*self.candidates);
-        let server = if is_successor { retry_until_released(bind).await } else { bind().await };
-        server.map_err(|error| failure(&self.name, &error))
+    /// Opens the port.
+    pub(crate) fn bind(&self) -> Result<MetricsServer, String> {
+        MetricsServer::bind(&*self.candidates).map_err(|error| failure(&self.name, &error))
+    }
+
+    /// Fails if the port could not be opened even after a predecessor has released it.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        check_bind(MetricsServer::bind(&*self.candidates)).map_err(|error| failure(&self.name, &error))
+    }
+
+    /// Opens the port in a successor. A failure is only logged, because the predecessor has already stopped.
+    pub(crate) async fn take_over(&self) -> Option<MetricsServer> {
+        let retries = retry_until_released(async || MetricsServer::bind(&*self.candidates));
+        if let Ok(Ok(server)) = timeout(PORT_RELEASE_TIMEOUT, retries).await {
+            return Some(server);
+        }
+        self.bind().inspect_err(|error| tracing::warn!("{error}; running without metrics")).ok()
     }
 }
 

@@ -117,6 +117,11 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
         (settings.directory.clone(), settings.replica, arguments.take_over);
     storage::is_claimed(&directory, &checked.name, replica)?;
     drop(checked); // It holds the keys, which must not outlive a rotation.
+    if is_successor {
+        upgrade::check_bind(TcpListener::bind(settings.http).await)
+            .map_err(|error| format!("cannot serve HTTP on {}: {error}", settings.http))?;
+        metrics_address.as_ref().map(MetricsAddress::check).transpose()?;
+    }
 
     let mut predecessor = if is_successor { Some(upgrade::connect(&directory).await?) } else { None };
     let open = async || storage::open(&directory, Medium::Disk);
@@ -137,7 +142,8 @@ async fn run(arguments: ServeArguments) -> Result<(), Failure> {
     let listener = if is_successor { retry_until_released(listen).await? } else { listen().await? };
     let address = listener.local_addr()?;
     let metrics = match metrics_address {
-        Some(address) => Some(address.bind(is_successor).await?),
+        Some(address) if is_successor => address.take_over().await,
+        Some(address) => Some(address.bind()?),
         None => None,
     };
 

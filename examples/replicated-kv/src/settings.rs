@@ -1,6 +1,5 @@
 //! The store's own settings. They come from the command line, or else from `[store]` in the configuration file.
 
-use std::fmt::Display;
 use std::io::Read;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -8,8 +7,9 @@ use std::path::{Path, PathBuf};
 use replink_ops::parse_listen_address;
 use replink_transport::config::{Address, Config, open_file};
 use replink_transport::frame::ReplicaId;
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer};
+use serde::de::DeserializeOwned;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue, ValueDeserializer};
 use zeroize::Zeroizing;
 
 use crate::serve::{SNAPSHOT_ENTRIES, ServeOptions};
@@ -98,42 +98,64 @@ impl Settings {
     }
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields, expecting = "a table")]
+#[derive(Default)]
 struct StoreTable {
     http: Option<SocketAddr>,
     dir: Option<PathBuf>,
-    #[serde(deserialize_with = "listen_address")]
     metrics: Option<Address>,
     snapshot_entries: Option<u64>,
     watch: bool,
 }
 
 impl StoreTable {
+    /// Reads the table. The file may hold a secret, so an error has only a line number and a fixed hint.
     fn read(path: &Path) -> Result<Self, String> {
-        #[derive(Deserialize)]
-        struct File {
-            #[serde(default)]
-            store: StoreTable,
-        }
-
-        let failure = |problem: &dyn Display| format!("{}: {problem}", path.display());
-        // `[cluster]` may hold a secret, so wipe the text and quote none of its lines in an error.
+        // The text is wiped on drop, and the tree borrows from it. The parser makes unwiped copies only of
+        // strings that need decoding, and of a file with a syntax error, which `[cluster]`'s loader refuses first.
         let mut text = Zeroizing::new(String::new());
         open_file(path)
             .and_then(|mut file| file.read_to_string(&mut text))
-            .map_err(|error| failure(&error))?;
-        toml::from_str(&text).map(|file: File| file.store).map_err(|error| {
-            let offset = error.span().map_or(0, |span| span.start);
+            .map_err(|error| format!("{}: {error}", path.display()))?;
+        let failure = |offset: usize, hint: &str| {
             let line = 1 + text.bytes().take(offset).filter(|&byte| byte == b'\n').count();
-            failure(&format_args!("line {line}: {}", error.message()))
-        })
+            format!("{}: line {line}: {hint}", path.display())
+        };
+        let root = DeTable::parse(&text)
+            .map_err(|error| failure(error.span().map_or(0, |span| span.start), "invalid TOML"))?;
+        let mut table = Self::default();
+        let Some(store) = root.get_ref().get("store") else { return Ok(table) };
+        let DeValue::Table(entries) = store.get_ref() else {
+            return Err(failure(store.span().start, "store must be a table"));
+        };
+        for (key, value) in entries {
+            table.set(key.get_ref(), value).map_err(|hint| failure(key.span().start, hint))?;
+        }
+        Ok(table)
+    }
+
+    /// Sets one key, or returns the hint for it.
+    fn set(&mut self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<(), &'static str> {
+        match key {
+            "http" => self.http = Some(convert(value).ok_or("store.http must be IP:PORT, in quotes")?),
+            "dir" => self.dir = Some(convert(value).ok_or("store.dir must be a path, in quotes")?),
+            "metrics" => {
+                let address = value.get_ref().as_str().and_then(|text| parse_listen_address(text).ok());
+                self.metrics = Some(address.ok_or("store.metrics must be HOST:PORT or :PORT, in quotes")?);
+            }
+            "snapshot_entries" => {
+                self.snapshot_entries =
+                    Some(convert(value).ok_or("store.snapshot_entries must be a non-negative integer")?);
+            }
+            "watch" => self.watch = convert(value).ok_or("store.watch must be true or false")?,
+            _ => return Err("unknown key; [store] takes http, dir, metrics, snapshot_entries, watch"),
+        }
+        Ok(())
     }
 }
 
-fn listen_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Address>, D::Error> {
-    let address = parse_listen_address(&String::deserialize(deserializer)?);
-    address.map(Some).map_err(|error| D::Error::custom(format_args!("store.metrics {error}")))
+/// Deserializes `value`. The error is discarded, because it quotes the value.
+fn convert<T: DeserializeOwned>(value: &Spanned<DeValue<'_>>) -> Option<T> {
+    T::deserialize(ValueDeserializer::from(value.clone())).ok()
 }
 
 #[cfg(test)]
@@ -189,15 +211,25 @@ mod tests {
     }
 
     #[test]
+    fn errors_quote_nothing_from_the_file() {
+        let directory = TempDir::new().unwrap();
+        for store in ["watch = 'hunter2'", "snapshot_entries = 'hunter2'", r#""hunter2\u001b[2J" = 1"#] {
+            let error = load(&directory, store, ServeArguments::default()).unwrap_err();
+            assert!(error.contains("line 2: "), "{error:?}");
+            assert!(!error.contains("hunter2") && !error.contains('\x1b'), "{error:?}");
+        }
+    }
+
+    #[test]
     fn bad_settings_are_explained() {
         let directory = TempDir::new().unwrap();
         for (store, expected) in [
             ("dir = 'data'", "has no store.http; set it, or pass --http"),
             ("http = '127.0.0.1:80'", "has no store.dir; set it, or pass --dir"),
-            ("dir = 'data'\nhtp = '127.0.0.1:80'", "line 3: unknown field `htp`"),
-            ("http = 'nowhere'", "line 2: invalid socket address"),
+            ("dir = 'data'\nhtp = '127.0.0.1:80'", "line 3: unknown key; [store] takes http,"),
+            ("http = 'nowhere'", "line 2: store.http must be IP:PORT"),
             ("metrics = '9400'", "line 2: store.metrics must be HOST:PORT"),
-            ("snapshot_entries = -1", "line 2: invalid value"),
+            ("snapshot_entries = -1", "line 2: store.snapshot_entries must be"),
         ] {
             let error = load(&directory, store, ServeArguments::default()).unwrap_err();
             assert!(error.contains(expected), "{error}");

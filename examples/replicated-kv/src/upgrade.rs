@@ -120,6 +120,14 @@ fn check_connected(predecessor: &mut UnixStream) -> io::Result<()> {
     }
 }
 
+/// Checks a trial bind that precedes [`connect`]. A port in use is no error, because the predecessor may hold it.
+pub(crate) fn check_bind<T>(result: io::Result<T>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() != io::ErrorKind::AddrInUse => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Connects to the process running in `directory`, which makes that process stop and release its data.
 pub(crate) async fn connect(directory: &Path) -> io::Result<UnixStream> {
     let path = socket_path(directory);

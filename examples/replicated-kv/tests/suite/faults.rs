@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::Write;
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::thread;
@@ -340,4 +340,33 @@ fn leader_without_a_majority_reports_no_leader() {
     let response = request(cluster.http(leader), "PUT", "/kv/key", b"value", TIMEOUT).unwrap();
     assert!(response.head.contains(" 503 "), "{}", response.head);
     assert_eq!(last(&cluster), before, "the rejected write was appended to the log");
+}
+
+#[test]
+fn unusable_address_in_an_upgrade_does_not_stop_the_replica() {
+    let mut cluster = Cluster::start(1);
+    // No interface has this documentation address, so binding it fails.
+    let foreign = "192.0.2.1:9400";
+    for (http, metrics, expected) in
+        [("127.0.0.1:0", foreign, "cannot serve metrics"), (foreign, "127.0.0.1:0", "cannot serve HTTP")]
+    {
+        let refused = Command::new(env!("CARGO_BIN_EXE_replicated-kv"))
+            .args(["serve", "--take-over", "--until-stdin-ends", "--replica-id", "0"])
+            .args(["--http", http, "--metrics", metrics, "--config"])
+            .arg(cluster.config_path(0))
+            .arg("--dir")
+            .arg(cluster.directory.path().join("data-0"))
+            .output()
+            .unwrap();
+        let stderr = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && stderr.contains(expected), "{stderr}");
+        assert!(cluster.replica(0).is_running(), "{}", cluster.log(0));
+    }
+
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut config = fs::OpenOptions::new().append(true).open(cluster.config_path(0)).unwrap();
+    writeln!(config, "[store]\nmetrics = '{}'", taken.local_addr().unwrap()).unwrap();
+    cluster.upgrade(0);
+    assert_eq!(cluster.leader(), 0);
+    assert!(cluster.log(0).contains("running without metrics"), "{}", cluster.log(0));
 }

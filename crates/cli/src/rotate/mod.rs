@@ -188,6 +188,13 @@ impl Rotation {
                      the new key to a separate file.",
                 ));
             }
+            if replica.has_only_other_keys(file) {
+                return Err(Blocker::new(
+                    format!("replica {id} uses none of the keys in {}", file.path.display()),
+                    "Run this command with the same REPLINK_CLUSTER_* variables as the replica, because the key IDs \
+                     depend on them. If the file or a key has changed since the replica loaded it, restore it.",
+                ));
+            }
             if let Some(path) = replica.path_to(file) {
                 file.add_reader(path);
             }
@@ -398,12 +405,15 @@ impl Rotation {
             Ok(false) => "was not changed by this run. Check it before you restart the replica.",
             Err(problem) => return problem,
         };
-        // Other replicas that share the file may have loaded the step already. Bring them back in line with
-        // it.
-        let others =
-            self.members.iter().filter(|member| member.file == Some(file) && member.pending.is_none());
-        for replica in others.filter_map(|member| Replica::scrape(&member.url).ok()) {
-            if replica.stage(self.new) > self.files[file].stage() && !self.files[file].is_credential {
+        // Bring the file's replicas back in line with it.
+        for member in self.members.iter().filter(|member| member.file == Some(file)) {
+            let Ok(replica) = Replica::scrape(&member.url) else { continue };
+            // A replica that was signalled and did not refuse may load the step late, or under other key IDs.
+            let may_have_loaded = member.pending.is_some_and(|pending| {
+                pending.is_signalled && replica.failed_reloads() <= pending.failed_before
+            });
+            let is_ahead = replica.stage(self.new) > self.files[file].stage();
+            if (is_ahead || may_have_loaded) && !self.files[file].is_credential {
                 // A replica that cannot be signalled accepts both keys or the new one, and its links keep
                 // working.
                 let _ = replica.reload();

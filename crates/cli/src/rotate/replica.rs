@@ -53,6 +53,14 @@ impl Replica {
         self.metrics.keys.iter().any(|known| known.id == key)
     }
 
+    /// Returns whether the replica reports keys, but none that `file` has.
+    ///
+    /// One common key is enough, because an interrupted rotation can leave the file a step ahead.
+    pub(super) fn has_only_other_keys(&self, file: &ConfigFile) -> bool {
+        let mut keys = file.config.auth.keys.iter().flat_map(|ring| ring.ids());
+        !self.metrics.keys.is_empty() && !keys.any(|key| self.has_key(key))
+    }
+
     /// Returns the stage of the replica's active configuration.
     pub(super) fn stage(&self, new: KeyId) -> Stage {
         let (keys, new) = (&self.metrics.keys, new.to_string());

@@ -540,3 +540,20 @@ fn replicas_that_share_a_restored_file_return_to_it() {
     // Once for step 1, and once for its undo.
     (0..2).for_each(|_| drop(zero.event("reloaded")));
 }
+
+/// Key IDs depend on `app`, so without the replica's variable `rotate` would not recognize the reloaded keys.
+#[test]
+fn nothing_is_changed_without_the_variables_of_the_replica() {
+    const APP: (&str, &str) = ("REPLINK_CLUSTER_AUTH_APP", "billing");
+
+    let cluster = Cluster::of(free_addresses(1));
+    cluster.write_secret("new.key", OTHER_SECRET);
+    cluster.write_config(OLD, LINK);
+    let (config, metrics) = (cluster.config(), free_addresses(1)[0].to_string());
+    let _serve = Running::listening(serve_command(&config, 0).args(["--metrics", &metrics]).envs([APP]));
+    let before = fs::read_to_string(&config).unwrap();
+    let rotate = || rotation(&config, &cluster.path("new.key"), &metrics);
+    assert_code(&finish(&mut rotate()), 4, "nothing was changed: replica 0 uses none of the keys in");
+    assert_eq!(fs::read_to_string(&config).unwrap(), before);
+    assert_code(&finish(rotate().envs([APP])), 0, "done");
+}

@@ -293,3 +293,19 @@ fn watch_runs_until_interrupted() {
     assert!(watched.matches("\x1b[H").count() >= 2 && !watched.contains("\x1b[2J"), "{shown}");
     assert!(left.contains("PEER") && !left.contains("\x1b[H"), "{shown}");
 }
+
+#[test]
+fn rejected_dialer_does_not_hide_another_at_the_same_address() {
+    let cluster = Cluster::new("", "");
+    let metrics = free_addresses(1)[0];
+    let _serve = Running::serve(&cluster.config(), 2, &["--metrics", &metrics.to_string()]);
+    // Replica 0 uses up the reports of the address before replica 1 dials.
+    for replica in [0; 30].into_iter().chain([1]) {
+        let mut stream = connect(cluster.addresses[2]);
+        stream.write_all(&RawPeer::new(replica, OTHER_SECRET).hello()).unwrap();
+        read_frame(&mut stream);
+    }
+    json_when(metrics, |shown| {
+        (0..2).all(|peer| shown["links"][peer]["last_refusal"]["reason"] == "unknown_key")
+    });
+}

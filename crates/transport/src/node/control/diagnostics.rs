@@ -33,6 +33,10 @@ const UNKNOWN_REPORTS_MAX: usize = 20;
 /// bounded because any process on that machine can cause them.
 const ROSTER_REPORTS_MAX: u32 = 20;
 
+/// How often a configured peer's rejects are still reported once its address has used up
+/// [`ROSTER_REPORTS_MAX`]. Replicas can share an address, and a peer's status is built from these events.
+const PEER_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
 /// How long a link must stay up to end an outage. A link that gets a late reject (H-9) is briefly up on
 /// every attempt.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
@@ -43,6 +47,8 @@ const MIGRATION_REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Turns what happens in control into counters, log lines and events for shard 0's embedder.
 pub(super) struct Diagnostics {
     replica: ReplicaId,
+    /// The configured replicas other than this one.
+    peers: BTreeSet<ReplicaId>,
     counters: Arc<Counters>,
     events: VecDeque<Event<'static>>,
     refusals: RefusalLimiter,
@@ -67,6 +73,7 @@ impl Diagnostics {
     pub(super) fn new(replica: ReplicaId, counters: Arc<Counters>) -> Self {
         Self {
             replica,
+            peers: BTreeSet::new(),
             counters,
             events: VecDeque::new(),
             refusals: RefusalLimiter::default(),
@@ -74,6 +81,11 @@ impl Diagnostics {
             accept_errors: Warned::default(),
             migration: MigrationReminder::default(),
         }
+    }
+
+    /// Sets the configured peers, at startup and after each reload.
+    pub(super) fn set_peers(&mut self, settings: &MeshSettings) {
+        self.peers = settings.members.keys().copied().filter(|&id| id != self.replica).collect();
     }
 
     /// Returns the next event for the embedder.
@@ -190,7 +202,7 @@ impl Diagnostics {
         now: Instant,
     ) {
         self.counters.closed_unread.fetch_add(1, Ordering::Relaxed);
-        if self.count_reject(origin, refused.status(), RejectedBy::Us, now) {
+        if self.count_reject(origin, None, refused.status(), RejectedBy::Us, now) {
             self.emit_refusal(Refusal::unsigned(address, None, refused.status(), refused.to_string()));
         }
     }
@@ -216,7 +228,7 @@ impl Diagnostics {
         rejection: &Rejection,
         now: Instant,
     ) {
-        if self.count_reject(origin, rejection.status, RejectedBy::Us, now) {
+        if self.count_reject(origin, rejection.claimed, rejection.status, RejectedBy::Us, now) {
             self.emit_refusal(Refusal::by_us(address, rejection));
         }
     }
@@ -230,7 +242,7 @@ impl Diagnostics {
         status: Status,
         now: Instant,
     ) {
-        if self.count_reject(origin, status, RejectedBy::Us, now) {
+        if self.count_reject(origin, Some(peer), status, RejectedBy::Us, now) {
             let explanation = format!(
                 "refused an unauthenticated client that claims to be replica {peer}: {}",
                 status.advice()
@@ -252,7 +264,7 @@ impl Diagnostics {
             AcceptFailure::Rejected(rejection) => self.rejected(origin, address, &rejection, now),
             AcceptFailure::RejectedByPeer(reject) => {
                 let origin = if reject.authenticated { Origin::Replica(reject.from) } else { origin };
-                if self.count_reject(origin, reject.status, RejectedBy::Peer, now) {
+                if self.count_reject(origin, Some(reject.from), reject.status, RejectedBy::Peer, now) {
                     self.emit_refusal(Refusal::by_peer(address, reject, flags));
                 }
             }
@@ -359,9 +371,20 @@ impl Diagnostics {
     }
 
     /// Counts a rejected incoming handshake. Returns whether to report it.
-    fn count_reject(&mut self, origin: Origin, status: Status, by: RejectedBy, now: Instant) -> bool {
+    fn count_reject(
+        &mut self,
+        origin: Origin,
+        claimed: Option<ReplicaId>,
+        status: Status,
+        by: RejectedBy,
+        now: Instant,
+    ) -> bool {
         self.counters.count_handshake(status, by);
-        self.refusals.allow(origin, Cause::Rejected(status, by), now)
+        let cause = Cause::Rejected(status, by);
+        match claimed.filter(|peer| self.peers.contains(peer)) {
+            Some(peer) => self.refusals.allow_for_peer(origin, peer, cause, now),
+            None => self.refusals.allow(origin, cause, now),
+        }
     }
 
     /// Counts an incoming handshake that ended without a reject. Returns whether to report it.
@@ -411,6 +434,8 @@ struct RefusalLimiter {
     window_start: Option<Instant>,
     unknown: BTreeSet<(Source, Cause)>,
     roster: BTreeMap<IpAddr, u32>,
+    /// When each configured peer was last reported from a roster address.
+    peers: BTreeMap<ReplicaId, Instant>,
     replicas: BTreeSet<(ReplicaId, Cause)>,
     suppressed: u64,
 }
@@ -433,6 +458,18 @@ impl RefusalLimiter {
             }
         };
         self.suppressed += u64::from(!allowed);
+        allowed
+    }
+
+    /// Like [`Self::allow`], for a client that claims to be the configured `peer`.
+    fn allow_for_peer(&mut self, origin: Origin, peer: ReplicaId, cause: Cause, now: Instant) -> bool {
+        let Origin::Roster(address) = origin else { return self.allow(origin, cause, now) };
+        let is_spent = self.roster.get(&address.to_canonical()) == Some(&ROSTER_REPORTS_MAX);
+        let is_due = self.peers.get(&peer).is_none_or(|&last| now >= last + PEER_REPORT_INTERVAL);
+        let allowed = (is_spent && is_due) || self.allow(origin, cause, now);
+        if allowed {
+            self.peers.insert(peer, now);
+        }
         allowed
     }
 
@@ -604,6 +641,22 @@ mod tests {
         let reports = (0..1000).filter(|_| limiter.allow(replica, WRONG_KEY, now)).count();
         assert_eq!(reports, 1, "a replica is reported once per cause");
         assert!(limiter.allow(replica, Cause::Declined, now), "a different cause");
+    }
+
+    #[test]
+    fn peers_that_share_an_address_are_each_reported_at_intervals() {
+        let (mut limiter, start) = (RefusalLimiter::default(), Instant::now());
+        let mut reports = |origin, peer, now| {
+            (0..1000).filter(|_| limiter.allow_for_peer(origin, ReplicaId(peer), WRONG_KEY, now)).count()
+        };
+        let (roster, unknown) = (Origin::Roster(REPLICA), Origin::Unknown(Ipv4Addr::BROADCAST.into()));
+        assert_eq!(reports(roster, 0, start), ROSTER_REPORTS_MAX as usize);
+        assert_eq!(reports(unknown, 1, start), 1);
+        assert_eq!(reports(roster, 1, start), 1);
+        assert_eq!(reports(roster, 0, start + PEER_REPORT_INTERVAL / 2), 0);
+        let later = start + PEER_REPORT_INTERVAL;
+        assert_eq!(reports(unknown, 0, later), 0, "an unknown source gains nothing by its claim");
+        assert_eq!([0, 1].map(|peer| reports(roster, peer, later)), [1, 1]);
     }
 
     #[test]

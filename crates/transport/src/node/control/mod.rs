@@ -146,6 +146,7 @@ impl<D: Driver> Control<D> {
         });
         addresses.configure(&settings.config, own_address.is_some());
         let mut diagnostics = Diagnostics::new(shared.replica, Arc::clone(&shared.counters));
+        diagnostics.set_peers(&settings.mesh);
         for warning in warnings {
             diagnostics.warn(warning);
         }
@@ -802,6 +803,7 @@ impl<D: Driver> Control<D> {
         self.shared.set_settings(&settings);
         self.diagnostics.reloaded(previous.config.changed(&settings.config), is_configured);
         self.diagnostics.check_voters(&previous.mesh, &settings.mesh);
+        self.diagnostics.set_peers(&settings.mesh);
         self.watch_own_address(now);
         self.run_mesh_actions(None, driver);
     }

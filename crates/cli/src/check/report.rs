@@ -205,7 +205,8 @@ pub(super) fn text(report: &Value, is_colored: bool) -> Text {
         match section {
             Value::Object(fields) => {
                 lines.push(format!("[{name}]"));
-                for (key, value) in fields {
+                for (key, value) in fields.iter().filter(|(key, _)| !is_unused_deprecated(report, name, key))
+                {
                     lines.push(format!("  {key} = {}", scalar(value)));
                 }
                 if name == "origins" {
@@ -240,6 +241,13 @@ pub(super) fn text(report: &Value, is_colored: bool) -> Text {
         let line = Text::line(scalar(warning)).prefixed("warning: ");
         text.then(&if is_colored { line.highlight("warning:", Color::Yellow) } else { line })
     })
+}
+
+/// Returns whether `key` is a deprecated setting that the file does not set. Its default would mislead:
+/// `encryption` is `off` even if all links are sealed.
+fn is_unused_deprecated(report: &Value, section: &str, key: &str) -> bool {
+    matches!((section, key), ("link", "encryption" | "renew_after"))
+        && report["origins"].get(format!("cluster.link.{key}")).is_none()
 }
 
 fn scalar(value: &Value) -> String {

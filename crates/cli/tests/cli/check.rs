@@ -277,3 +277,14 @@ fn check_reads_a_servers_own_file_and_shows_where_each_value_came_from() {
     assert!(report["warnings"].to_string().contains("did you mean REPLINK_CLUSTER_LINK_SEALED?"), "{report}");
     assert!(run(&[own]).stdout.contains(&format!("  cluster.name = line {line}\n")));
 }
+
+#[test]
+fn check_prints_a_deprecated_key_only_if_the_file_sets_it() {
+    for (link, expected) in
+        [("", [false, false]), ("encryption = 'off'", [true, false]), ("renew_after = '0B'", [false, true])]
+    {
+        let shown = check(&Cluster::new("", link), &[]);
+        let printed = ["\n  encryption = off", "\n  renew_after = "].map(|line| shown.stdout.contains(line));
+        assert!(shown.status.success() && printed == expected, "{}{}", shown.stdout, shown.stderr);
+    }
+}

@@ -76,7 +76,8 @@ impl Watcher {
         let loaded_at = self.loaded_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut has_changed = false;
         for (path, &stamp) in &current {
-            // A file that the last load named for the first time has no record. Its own time must decide.
+            // A file that the last load named for the first time has no record. Compare its ctime with
+            // `loaded_at`.
             let as_loaded = || stamp.filter(|stamp| stamp.changed + FILE_CLOCK_LAG < loaded_at);
             has_changed |= *self.loaded.entry(path.clone()).or_insert_with(as_loaded) != stamp;
         }

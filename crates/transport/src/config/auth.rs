@@ -157,8 +157,9 @@ pub(super) fn read(
     sources: &dyn Sources,
 ) -> AuthDraft {
     let version = |key| auth.protected(key, read_version, |&new, old| new < old.unwrap_or(Version::V2));
-    // Migrating is a step up from a table that disables authentication.
-    let was_enabled = || auth.written_entry("enabled").and_then(|entry| entry.as_boolean()).unwrap_or(true);
+    // A variable may turn `migrating` on if the file has `enabled = false`.
+    let was_enabled =
+        || auth.entry_without_override("enabled").and_then(|entry| entry.as_boolean()).unwrap_or(true);
     let count = |key| auth.entry(key).and_then(|entry| entry.integer(&integer_hint(1, u32::MAX)));
     AuthDraft {
         app: read_app(auth),

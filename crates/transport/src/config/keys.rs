@@ -98,6 +98,12 @@ pub(super) fn settings() -> impl Iterator<Item = String> {
     settings_by_section().map(|(section, key)| format!("{}.{key}", section.path()))
 }
 
+/// Returns the full key of every deprecated setting.
+pub(super) fn deprecated_settings() -> impl Iterator<Item = String> {
+    ALL.into_iter()
+        .flat_map(|section| section.deprecated.iter().map(|key| format!("{}.{key}", section.path())))
+}
+
 /// Returns the table that has a setting called `key`.
 pub(super) fn home_of_setting(key: &str) -> Option<&'static Section> {
     settings_by_section().find(|&(_, setting)| setting == key).map(|(section, _)| section)

@@ -112,16 +112,16 @@ fn label(name: &str) -> String {
 }
 
 /// Wraps a value that has no position in a file.
-pub(super) fn unplaced<T>(value: T) -> Spanned<T> {
+pub(super) fn without_span<T>(value: T) -> Spanned<T> {
     Spanned::new(0..0, value)
 }
 
 fn string(text: &str) -> Spanned<DeValue<'static>> {
-    unplaced(DeValue::String(Cow::Owned(text.to_owned())))
+    without_span(DeValue::String(Cow::Owned(text.to_owned())))
 }
 
 /// Splits `text` at commas into an array of strings.
 pub(super) fn comma_list(text: &str) -> Spanned<DeValue<'static>> {
     let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-    unplaced(DeValue::Array(items.map(string).collect::<DeArray<'_>>()))
+    without_span(DeValue::Array(items.map(string).collect::<DeArray<'_>>()))
 }

@@ -164,7 +164,7 @@ impl<'a> Table<'a> {
 
     /// Returns the value of `key`, if present. An environment variable takes precedence.
     pub(super) fn entry(&self, key: &str) -> Option<Entry<'a>> {
-        self.variable_entry(key).or_else(|| self.written_entry(key))
+        self.variable_entry(key).or_else(|| self.entry_without_override(key))
     }
 
     /// Reads the security setting `key` with `read`, and reports a variable that weakens it.
@@ -176,7 +176,7 @@ impl<'a> Table<'a> {
         read: impl Fn(&Entry<'a>) -> Option<T>,
         weakens: impl FnOnce(&T, Option<T>) -> bool,
     ) -> Option<T> {
-        let written = self.written_entry(key);
+        let written = self.entry_without_override(key);
         let value = written.as_ref().and_then(&read);
         let Some(variable) = self.variable_entry(key) else { return value };
         let new = read(&variable)?;
@@ -200,7 +200,7 @@ impl<'a> Table<'a> {
     }
 
     /// Returns the value of `key` in the table itself, whether or not a variable overrides it.
-    pub(super) fn written_entry(&self, key: &str) -> Option<Entry<'a>> {
+    pub(super) fn entry_without_override(&self, key: &str) -> Option<Entry<'a>> {
         debug_assert!(self.section.accepts(key), "{key} is read but not known");
         let (name, value) = self.entries?.get_key_value(key)?;
         let line = self.collector.line_in_file(name.span().start);

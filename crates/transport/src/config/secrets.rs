@@ -118,7 +118,8 @@ pub(super) fn read(
     }
     let path = |key, hint| {
         // Unlike other keys, a source of the secret is never overridden.
-        if let (Some(variable), Some(written)) = (auth.variable_entry(key), auth.written_entry(key)) {
+        if let (Some(variable), Some(written)) = (auth.variable_entry(key), auth.entry_without_override(key))
+        {
             written.report(second_source(&format!("the {}", variable.key())), SECOND_SOURCE_HINT);
         }
         Some(PathBuf::from(auth.entry(key)?.string(hint)?))

@@ -14,7 +14,7 @@ use toml::de::{DeTable, DeValue};
 use zeroize::Zeroizing;
 
 use super::keys::{self, Section};
-use super::overrides::{ALLOW, comma_list, unplaced};
+use super::overrides::{ALLOW, comma_list, without_span};
 use super::reader::key_text;
 use super::{Config, ConfigErrors};
 
@@ -62,7 +62,7 @@ impl ClusterSettings {
     /// Returns the tree of a file that has these settings as its `[cluster]` table.
     pub(super) fn document(&self) -> DeTable<'_> {
         let mut root = DeTable::new();
-        root.insert(unplaced(Cow::Borrowed("cluster")), to_toml_table(&self.0, "cluster"));
+        root.insert(without_span(Cow::Borrowed("cluster")), to_toml_table(&self.0, "cluster"));
         root
     }
 }
@@ -89,7 +89,7 @@ impl fmt::Debug for ClusterSettings {
     }
 }
 
-/// The entries of a table. None is [`Value::Null`].
+/// The entries of a table. No entry is null.
 type Entries = BTreeMap<String, Value>;
 
 /// A deserialized value. Serialize or print only one that [`redact_table`] returned.
@@ -120,16 +120,16 @@ impl Value {
 
     /// Converts the value of the full `key`. Strings are borrowed, so that no secret is copied.
     fn to_toml(&self, key: &str) -> Spanned<DeValue<'_>> {
-        let string = |text| unplaced(DeValue::String(Cow::Borrowed(text)));
+        let string = |text| without_span(DeValue::String(Cow::Borrowed(text)));
         match self {
             // Only a list can contain a null. No list accepts an empty string.
             Self::Null => string(""),
-            Self::Boolean(value) => unplaced(DeValue::Boolean(*value)),
+            Self::Boolean(value) => without_span(DeValue::Boolean(*value)),
             Self::Number(text) => DeValue::parse(text).unwrap_or_else(|_| string("")),
             Self::String(text) if key == ALLOW => comma_list(text),
             Self::String(text) => string(text),
             Self::List(items) => {
-                unplaced(DeValue::Array(items.iter().map(|item| item.to_toml("")).collect()))
+                without_span(DeValue::Array(items.iter().map(|item| item.to_toml("")).collect()))
             }
             Self::Table(entries) => to_toml_table(entries, key),
         }
@@ -139,9 +139,9 @@ impl Value {
 fn to_toml_table<'a>(entries: &'a Entries, key: &str) -> Spanned<DeValue<'a>> {
     let mut table = DeTable::new();
     for (name, value) in entries {
-        table.insert(unplaced(Cow::Borrowed(name.as_str())), value.to_toml(&format!("{key}.{name}")));
+        table.insert(without_span(Cow::Borrowed(name.as_str())), value.to_toml(&format!("{key}.{name}")));
     }
-    unplaced(DeValue::Table(table))
+    without_span(DeValue::Table(table))
 }
 
 /// Stands in for a value that could be a secret.

@@ -25,7 +25,7 @@ pub(super) fn check(root: &DeTable<'_>, collector: &Collector<'_>) {
             collector.report(line, key_text(name), "is not a known key".to_owned(), hint);
             continue;
         }
-        match (name, value.get_ref()) {
+        match (name.to_ascii_lowercase().as_str(), value.get_ref()) {
             ("auth", DeValue::Table(table)) => check_table(name, table, &keys::AUTH, collector),
             ("link", DeValue::Table(table)) => check_table(name, table, &keys::LINK, collector),
             ("nodes", DeValue::Array(nodes)) => {
@@ -60,12 +60,15 @@ fn misspelled_table(name: &str, value: &DeValue<'_>) -> Option<&'static Section>
     sections.filter(|_| scalar_text(value).is_none()).find(|section| distance(&name, section.path()) <= 2)
 }
 
-/// Warns about each key of the top-level table `name` that `section` also has.
-fn check_table(name: &str, table: &DeTable<'_>, section: &Section, collector: &Collector<'_>) {
-    for pair in table.iter().filter(|(key, _)| section.accepts(key.get_ref())) {
-        let key = format!("{name}.{}", pair.0.get_ref());
+/// Warns about each key of the top-level table `name` that is a setting of `section` or of any other table.
+fn check_table(name: &str, table: &DeTable<'_>, section: &'static Section, collector: &Collector<'_>) {
+    for pair in table {
+        let setting: &str = pair.0.get_ref();
+        let home = if section.accepts(setting) { Some(section) } else { keys::home_of_setting(setting) };
+        let Some(home) = home else { continue };
+        let key = format!("{name}.{setting}");
         if !collector.is_own_key(&key) {
-            warn(key, pair, section, collector);
+            warn(key, pair, home, collector);
         }
     }
 }

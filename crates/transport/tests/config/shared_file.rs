@@ -53,6 +53,10 @@ fn a_setting_outside_the_cluster_table_causes_a_warning() {
     for (other, key, line, advice) in [
         ("[auth]\nusers = []\nallow = ['::1']", "auth.allow", 3, "move it to [cluster.auth]"),
         ("[link]\nsealed = 'required'", "link.sealed", 2, "move it to [cluster.link]"),
+        ("[auth]\nsealed = 'required'", "auth.sealed", 2, "move it to [cluster.link]"),
+        ("[link]\nallow = ['::1']", "link.allow", 2, "move it to [cluster.auth]"),
+        ("[Auth]\nallow = ['::1']", "Auth.allow", 2, "move it to [cluster.auth]"),
+        ("[LINK]\nlisten = '[::]:80'", "LINK.listen", 2, "move it to [cluster]"),
         ("sealed = 'required'", "sealed", 1, "move it to [cluster.link]"),
         ("listen = '[::]:80'", "listen", 1, "move it to [cluster]"),
         ("[[nodes]]\nid = 2\naddress = 'a:1'", "nodes", 1, "move it to [[cluster.nodes]]"),

@@ -185,7 +185,10 @@ fn a_leaked_key_is_retired() {
     let (_, transcript) = operator.transcript("replica 0").split_once("|| echo \"none\"\n").unwrap();
     assert!(transcript.starts_with("none\n"), "a link was not forward-secret: {transcript}");
     for last in [2, 3] {
-        assert!(transcript.contains(&format!(" \"address\":\"{}\"", operator.address(last))), "{transcript}");
+        assert!(
+            transcript.contains(&format!(" \"address\":\"{}\"", operator.address(last).ip())),
+            "{transcript}"
+        );
     }
     let (_, status) = transcript.split_once("$ replink status").unwrap();
     let new = key_ids(&operator, 3);

@@ -100,6 +100,8 @@ pub(super) struct Session {
     open_questions: usize,
     /// The last status from the peer.
     peer_status: Option<Status>,
+    /// Whether a small request or reply has been queued since the last flush.
+    is_caller_waiting: bool,
     /// Whether a status must be sent even if no limit has grown.
     is_status_due: bool,
     /// Whether this process is about to hand off its links (M-8).
@@ -119,6 +121,7 @@ impl Session {
             answers: Answers::new(REQUEST_COMMANDS, AnswerLimits::default()),
             open_questions: 0,
             peer_status: None,
+            is_caller_waiting: false,
             is_status_due: true,
             is_handing_off: false,
         }
@@ -151,6 +154,10 @@ impl Session {
         self.outbox.is_empty() && in_flight == 0 && !awaits_peer
     }
 
+    pub(super) fn is_caller_waiting(&self) -> bool {
+        self.is_caller_waiting
+    }
+
     pub(super) fn set_handing_off(&mut self, is_handing_off: bool) {
         (self.is_handing_off, self.is_status_due) = (is_handing_off, true);
         if let Some(status) = &mut self.peer_status {
@@ -181,6 +188,7 @@ impl Session {
     ///
     /// If the link is [`Blocked`], its next event is `Drained`, `Renewed` or `Down`, and the caller tries again.
     pub(super) fn flush(&mut self, credit: &mut ReceiveCredit, write: Write) -> Result<(), Blocked> {
+        self.is_caller_waiting = false;
         self.requests.flush(enqueue_control(&mut self.outbox, Queue::Replies, self.settings.payload_max));
         // M-1: the status goes first, because a request before it would tell the peer that this end is no cluster.
         self.flush_status(credit, write)?;
@@ -254,6 +262,7 @@ impl Session {
         match self.requests.start(self.route, &mut header, Terms::until(deadline).parts(window), taken) {
             Ok(request) => {
                 self.outbox.push(queue, Item::marked(&header, payload.clone()));
+                self.is_caller_waiting |= queue == Queue::Ordered && payload.len() <= CHUNK_SIZE;
                 Ok(request)
             }
             Err(too_many) => {
@@ -284,6 +293,7 @@ impl Session {
         self.check_capacity(queue, payload.len(), WhenFull::Wait)?;
         let question = question.take().expect("a request is answered only once");
         self.open_questions -= 1;
+        self.is_caller_waiting |= queue == Queue::Replies;
         let (header, enqueue) = (self.blank_header(), enqueue(&mut self.outbox, queue));
         let answered = self.answers.answer(question, header, payload.clone(), enqueue);
         debug_assert!(answered.is_ok(), "the outbox accepts every reply");

@@ -172,7 +172,14 @@ impl Shared {
         let mut state = lock(&self.slot(id).state);
         let result = enqueue(&mut state.peer);
         match result {
-            Ok(_) => self.schedule_flush(id, state),
+            Ok(_) => {
+                // The first request or reply does not wait for the task, which may be behind many others in the
+                // runtime's queue. Any that follow before the task runs are written together.
+                if !state.is_scheduled && state.peer.sessions().any(|session| session.is_caller_waiting()) {
+                    state.peer.flush(Write::Now);
+                }
+                self.schedule_flush(id, state);
+            }
             Err(ErrorKind::QueueFull) => state.has_waiters = true,
             Err(ErrorKind::PeerDown) => {
                 state.has_waiters = true;

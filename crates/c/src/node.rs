@@ -16,8 +16,12 @@ use crate::pointers;
 use crate::shard::ReplinkShard;
 use crate::status::{Failure, ReplinkStatus, c_string, guarded};
 
-/// A generous estimate of the memory that one shard allocates when it starts, in bytes.
-const SHARD_START_BYTES: usize = 128 * 1024;
+/// A generous estimate of the address space that one shard takes when it starts, in bytes. It includes the
+/// mappings and receive blocks of an `io_uring` driver.
+const SHARD_START_BYTES: usize = 1024 * 1024;
+
+/// The same for the rest of the node, which includes the stack of its keepalive thread.
+const NODE_START_BYTES: usize = 4 * 1024 * 1024;
 
 /// A node whose port is bound but which has not started.
 #[derive(Debug)]
@@ -178,7 +182,8 @@ pub unsafe extern "C" fn replink_node_start(
 /// large a count would abort the process. The trial allocation is never touched, and is freed at once.
 fn check_memory_for_shards(count: usize) -> Result<(), Failure> {
     let mut trial = Vec::<u8>::new();
-    let reserved = trial.try_reserve_exact(count.saturating_mul(SHARD_START_BYTES));
+    let reserved =
+        trial.try_reserve_exact(count.saturating_mul(SHARD_START_BYTES).saturating_add(NODE_START_BYTES));
     std::hint::black_box(&trial); // Keeps the optimizer from removing the allocation.
     reserved.map_err(|_| Failure::new(ReplinkStatus::System, format!("not enough memory for {count} shards")))
 }

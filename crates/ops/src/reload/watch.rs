@@ -27,10 +27,21 @@ impl Stamp {
     /// Returns `None` if `path` is missing or is not a regular file. A pipe cannot be read a second time.
     fn of(path: &Path) -> Option<Self> {
         let metadata = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
-        let seconds = metadata.ctime().try_into().unwrap_or_default();
-        let changed = Duration::new(seconds, metadata.ctime_nsec().try_into().unwrap_or_default());
+        let changed = ctime(&metadata);
         Some(Self { device: metadata.dev(), inode: metadata.ino(), len: metadata.len(), changed })
     }
+}
+
+fn ctime(metadata: &fs::Metadata) -> Duration {
+    let seconds = metadata.ctime().try_into().unwrap_or_default();
+    Duration::new(seconds, metadata.ctime_nsec().try_into().unwrap_or_default())
+}
+
+/// If `path` is a symbolic link, returns when it may last have been pointed at another file. That file can be
+/// older, but replacing the link, or Kubernetes' `..data` beside it, changes the directory.
+fn relinked(path: &Path) -> Option<Duration> {
+    let directory = path.is_symlink().then(|| path.with_file_name("."))?;
+    fs::metadata(directory).ok().as_ref().map(ctime)
 }
 
 type Stamps = BTreeMap<PathBuf, Option<Stamp>>;
@@ -78,7 +89,8 @@ impl Watcher {
         for (path, &stamp) in &current {
             // A file that the last load named for the first time has no record. Compare its ctime with
             // `loaded_at`.
-            let as_loaded = || stamp.filter(|stamp| stamp.changed + FILE_CLOCK_LAG < loaded_at);
+            let changed = |stamp: &Stamp| stamp.changed.max(relinked(path).unwrap_or_default());
+            let as_loaded = || stamp.filter(|stamp| changed(stamp) + FILE_CLOCK_LAG < loaded_at);
             has_changed |= *self.loaded.entry(path.clone()).or_insert_with(as_loaded) != stamp;
         }
         let is_settled = current == self.previous;
@@ -111,6 +123,18 @@ mod tests {
         assert_eq!(watcher.poll(paths()), Files::Changed);
         watcher.begin_load(paths());
         assert_eq!(watcher.poll(paths()), Files::Unchanged);
+    }
+
+    #[test]
+    fn link_that_is_pointed_at_an_older_file_before_the_first_poll_counts_as_changed() {
+        let directory = tempfile::tempdir().unwrap();
+        let link = directory.path().join("cluster.key");
+        fs::write(directory.path().join("older.key"), "secret").unwrap();
+        std::thread::sleep(3 * FILE_CLOCK_LAG);
+        let mut watcher = Watcher::new(SystemTime::now());
+        std::os::unix::fs::symlink("older.key", &link).unwrap();
+        assert_eq!(watcher.poll(vec![link.clone()]), Files::Changing);
+        assert_eq!(watcher.poll(vec![link]), Files::Changed);
     }
 
     #[test]

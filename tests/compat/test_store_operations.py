@@ -164,7 +164,7 @@ class StoreOperations(support.TestCase):
 
         valid = self.configs[1].read_text()
         self.configs[1].write_text(valid.replace("dir =", "dri ="))
-        self.assertIn("unknown field `dri`", self.exec_reload(1, replicas[1]))
+        self.assertIn("unknown key; [store] takes", self.exec_reload(1, replicas[1]))
         self.assertIn('replink_reloads_total{result="failed"} 1\n', self.page(1))
         self.configs[1].write_text(valid)
         self.assertEqual(self.exec_reload(1, replicas[1]), "READY=1\nSTATUS=")

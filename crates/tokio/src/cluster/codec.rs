@@ -8,7 +8,7 @@ use super::CodecError;
 ///
 /// Use [`Raw`] for bytes or `Postcard` for serde types, or implement this trait for another format. An error
 /// affects only the payload that caused it. The decoders get bytes from a peer, so they must not panic.
-#[expect(clippy::missing_errors_doc, reason = "the implementation decides what is an error")]
+#[expect(clippy::missing_errors_doc, reason = "each codec defines its own errors")]
 pub trait Codec: 'static {
     /// A one-way message.
     type Message;

@@ -24,7 +24,7 @@ use crate::timer::Timer;
 const HAND_OFF_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The bytes after which the task lets the application run. The application then takes the payloads while they are in the cache,
-/// and the allocator reuses their memory. Reading a whole window at once took three times the CPU.
+/// and the allocator reuses their memory. Reading a whole window at once takes three times the CPU.
 const RECEIVE_BATCH_BYTES: usize = 64 * 1024;
 
 pub(super) struct Task {

@@ -352,7 +352,7 @@ fn links_work_while_the_runtimes_clock_is_paused() {
     });
 }
 
-/// `AsyncShard` had no type parameter when it was released. This fails to compile if a program of that time would.
+/// Released programs name `AsyncShard` without a type parameter. This fails to compile if their uses of it would.
 #[test]
 fn released_signatures_hold_for_the_default_driver() {
     use replink_tokio::{AsyncShard, RuntimeDriver};

@@ -8,7 +8,7 @@ use super::segments::COPY_MAX;
 /// The number of small frames that are worth a write of their own.
 const FRAMES_MIN: u64 = 32;
 
-/// What has been queued on a link since its owner last found the queue empty.
+/// Tracks the frames queued on a link since the owning shard last found its send queue empty.
 ///
 /// An early write is due at most once in that time, so a long burst costs only one more system call.
 #[derive(Default)]

@@ -102,6 +102,9 @@ impl FlowControlQueue {
     /// Passes each frame to `send`, which returns whether to remove it. After a refusal, the link's other
     /// frames are skipped and stay pending.
     pub(super) fn flush(&mut self, mut send: impl FnMut(Route, Key, FlowControl) -> bool) {
+        if self.frames.is_empty() && self.late.is_empty() {
+            return;
+        }
         let mut full = None;
         self.frames.retain(|&(link, request), &mut (route, frame)| {
             let kept = full == Some(link) || !send(route, request, frame);

@@ -119,18 +119,18 @@ impl Outbox {
     pub(super) fn push(&mut self, queue: Queue, item: Item) {
         let (fifo, packed_len) = (&mut self.queues[queue as usize], item.payload.len() + PACK_OVERHEAD);
         let is_small = item.payload.len() <= PACKED_PAYLOAD_MAX && packed_len <= self.chunk_size;
-        let is_packed = is_small && queue.class() == Class::Ordered && self.support == PeerSupport::Full;
+        // The first item is not copied into a pack until a second one joins it, because it often stays alone.
+        let is_packed =
+            is_small && fifo.cost > 0 && queue.class() == Class::Ordered && self.support == PeerSupport::Full;
         if !is_packed || fifo.pack.len() + packed_len > self.chunk_size {
             fifo.close_pack();
         }
         fifo.cost += item.cost();
         if is_packed {
             if fifo.pack.is_empty() {
-                // Packs tend to have the size of the last one. Growing step by step would copy them.
-                fifo.pack.reserve(fifo.last_pack_len.max(packed_len));
+                fifo.open_pack(packed_len, self.chunk_size);
             }
-            fifo.pack_cost += item.cost();
-            item.pack_into(&mut fifo.pack);
+            fifo.add_to_pack(&item);
         } else {
             fifo.entries.push_back(Entry::Item(item));
         }
@@ -246,6 +246,24 @@ enum Entry {
 }
 
 impl Fifo {
+    /// Starts a pack that has space for `packed_len` more bytes. If the last entry is a small item, and the pack
+    /// stays within `chunk_size`, moves that item into it.
+    fn open_pack(&mut self, packed_len: usize, chunk_size: usize) {
+        // Packs tend to have the size of the last one. Growing step by step would copy them.
+        self.pack.reserve(self.last_pack_len.max(packed_len));
+        let fits = |len| len <= PACKED_PAYLOAD_MAX && len + PACK_OVERHEAD + packed_len <= chunk_size;
+        match self.entries.pop_back() {
+            Some(Entry::Item(last)) if fits(last.payload.len()) => self.add_to_pack(&last),
+            last => self.entries.extend(last),
+        }
+    }
+
+    #[inline]
+    fn add_to_pack(&mut self, item: &Item) {
+        self.pack_cost += item.cost();
+        item.pack_into(&mut self.pack);
+    }
+
     fn close_pack(&mut self) {
         if !self.pack.is_empty() {
             self.last_pack_len = self.pack.len();
@@ -325,13 +343,33 @@ mod tests {
     }
 
     #[test]
+    fn packing_does_not_change_the_credit_that_items_cost() {
+        let mut outbox = outbox([u64::MAX; 3]);
+        outbox.push(Queue::Ordered, message(10));
+        assert_eq!(flush(&mut outbox), [("item", 10)]);
+        outbox.push(Queue::Ordered, message(10));
+        outbox.push(Queue::Ordered, message(10));
+        assert_eq!(flush(&mut outbox), [("pack", 28)]);
+        assert_eq!(outbox.credit.sent, [3 * message(10).cost(), 0, 0]);
+    }
+
+    #[test]
+    fn first_item_is_not_packed_beyond_the_frame_limit() {
+        let mut outbox = outbox([u64::MAX; 3]);
+        outbox.set_payload_max(100);
+        outbox.push(Queue::Ordered, message(60));
+        outbox.push(Queue::Ordered, message(60));
+        assert_eq!(flush(&mut outbox), [("item", 60), ("pack", 64)]);
+    }
+
+    #[test]
     fn small_items_overtake_a_bulk_transfer() {
         let mut outbox = outbox([u64::MAX, u64::MAX, 100_000]);
         outbox.push(Queue::Bulk, message(3 * CHUNK_SIZE + 1));
         assert_eq!(flush(&mut outbox), [("piece", CHUNK_SIZE); 2]);
         outbox.push(Queue::Ordered, message(1));
         outbox.credit.limits[2] = u64::MAX;
-        assert_eq!(flush(&mut outbox), [("pack", 5), ("piece", CHUNK_SIZE), ("piece", 1)]);
+        assert_eq!(flush(&mut outbox), [("item", 1), ("piece", CHUNK_SIZE), ("piece", 1)]);
     }
 
     #[test]
@@ -341,7 +379,7 @@ mod tests {
         outbox.push(Queue::Bulk, message(2));
         outbox.push(Queue::Replies, item(Command::REPLY, 3));
         outbox.push(Queue::BulkReplies, item(Command::REPLY, 4));
-        assert_eq!(flush(&mut outbox), [("pack", 31), ("piece", 4)]);
+        assert_eq!(flush(&mut outbox), [("item", 3), ("piece", 4)]);
     }
 
     #[test]
@@ -362,6 +400,6 @@ mod tests {
         outbox.push(Queue::Ordered, message(1));
         assert_eq!(outbox.flush(&mut |_: &GenericHeader, _| Err(Blocked)), Err(Blocked));
         assert_eq!(outbox.credit.sent, [0; 3]);
-        assert_eq!(flush(&mut outbox), [("pack", 5)]);
+        assert_eq!(flush(&mut outbox), [("item", 1)]);
     }
 }

@@ -82,6 +82,12 @@ impl Peer {
         self.lanes.iter().filter_map(|lane| lane.session.as_ref()).all(|session| session.is_idle())
     }
 
+    /// Returns whether a small request or reply has been queued since the last flush.
+    #[inline]
+    pub(super) fn is_caller_waiting(&self) -> bool {
+        self.lanes.iter().filter_map(|lane| lane.session.as_ref()).any(|session| session.is_caller_waiting())
+    }
+
     pub(super) fn sessions(&mut self) -> impl Iterator<Item = &mut Session> {
         self.lanes.iter_mut().filter_map(|lane| lane.session.as_deref_mut())
     }

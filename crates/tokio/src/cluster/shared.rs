@@ -60,10 +60,20 @@ struct PeerSlot {
 
 struct PeerState {
     peer: Peer,
-    /// Whether the peer has been added to `Schedule::unflushed` since its last flush.
-    is_scheduled: bool,
-    /// Whether a future waits on `PeerSlot::changed`.
+    flush: FlushState,
+    /// Whether a future waits on `PeerSlot::changed`, or the task waits for the peer to become idle.
     has_waiters: bool,
+}
+
+/// What has happened to a peer since the task last flushed it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum FlushState {
+    Unchanged,
+    /// A caller has written one request or reply itself. Any that follow are left for the task, which writes them
+    /// together.
+    WrittenByCaller,
+    /// The peer is in `Schedule::unflushed`.
+    Scheduled,
 }
 
 /// The work that handles leave for the task.
@@ -119,7 +129,7 @@ impl Shared {
     fn slot(&self, id: ReplicaId) -> &PeerSlot {
         self.peers[usize::from(id.0)].get_or_init(|| {
             let peer = Peer::new(id, self.limits.receive_window, self.limits.bulk_in_flight);
-            let state = Mutex::new(PeerState { peer, is_scheduled: false, has_waiters: false });
+            let state = Mutex::new(PeerState { peer, flush: FlushState::Unchanged, has_waiters: false });
             Box::new(PeerSlot { state, changed: Notify::new() })
         })
     }
@@ -132,8 +142,14 @@ impl Shared {
         lock(&self.slot(id).state).peer.is_up()
     }
 
-    pub(super) fn is_idle(&self) -> bool {
-        self.slots().all(|(_, slot)| lock(&slot.state).peer.is_idle())
+    /// Returns whether all peers are idle. If not, the task is woken when the first busy peer changes.
+    pub(super) fn watch_idle(&self) -> bool {
+        self.slots().all(|(_, slot)| {
+            let mut state = lock(&slot.state);
+            let is_idle = state.peer.is_idle();
+            state.has_waiters |= !is_idle;
+            is_idle
+        })
     }
 
     /// Changes a peer, and schedules a flush. The flush also wakes the futures that wait for the peer.
@@ -172,14 +188,16 @@ impl Shared {
         let mut state = lock(&self.slot(id).state);
         let result = enqueue(&mut state.peer);
         match result {
-            Ok(_) => {
-                // The first request or reply does not wait for the task, which may be behind many others in the
-                // runtime's queue. Any that follow before the task runs are written together.
-                if !state.is_scheduled && state.peer.sessions().any(|session| session.is_caller_waiting()) {
-                    state.peer.flush(Write::Now);
+            // The first request or reply does not wait for the task, which may be behind many others in the
+            // runtime's queue.
+            Ok(_) if state.flush == FlushState::Unchanged && state.peer.is_caller_waiting() => {
+                state.peer.flush(Write::Now);
+                state.flush = FlushState::WrittenByCaller;
+                if state.has_waiters {
+                    self.schedule_flush(id, state);
                 }
-                self.schedule_flush(id, state);
             }
+            Ok(_) => self.schedule_flush(id, state),
             Err(ErrorKind::QueueFull) => state.has_waiters = true,
             Err(ErrorKind::PeerDown) => {
                 state.has_waiters = true;
@@ -236,7 +254,7 @@ impl Shared {
 
     #[inline]
     fn schedule_flush(&self, id: ReplicaId, mut state: MutexGuard<'_, PeerState>) {
-        if !std::mem::replace(&mut state.is_scheduled, true) {
+        if std::mem::replace(&mut state.flush, FlushState::Scheduled) != FlushState::Scheduled {
             drop(state);
             let mut schedule = lock(&self.schedule);
             schedule.unflushed.push(id);
@@ -266,7 +284,7 @@ impl Shared {
         let mut state = lock(&slot.state);
         change(&mut state.peer);
         state.peer.flush(write);
-        state.is_scheduled = false;
+        state.flush = FlushState::Unchanged;
         if std::mem::take(&mut state.has_waiters) {
             drop(state);
             slot.changed.notify_waiters();

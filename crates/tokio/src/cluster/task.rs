@@ -106,7 +106,8 @@ impl Task {
             Phase::Pausing(deadline) => (deadline, Phase::Paused),
             _ => return,
         };
-        let is_over = self.shared.is_idle() || self.grace_timer.poll_deadline(deadline, context).is_ready();
+        let is_over =
+            self.shared.watch_idle() || self.grace_timer.poll_deadline(deadline, context).is_ready();
         if is_over && self.shared.advance(|phase| (phase == self.phase).then_some(next)) {
             self.phase = next;
             if next == Phase::Closing {

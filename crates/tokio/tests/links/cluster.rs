@@ -146,6 +146,26 @@ fn small_messages_share_frames() {
 }
 
 #[test]
+fn first_request_is_written_at_once_and_the_rest_share_a_frame() {
+    run(|| async {
+        let [(a, _a), (_b, mut incoming)] = pair("").await;
+        // A bulk message waits until the sender knows that it may pack.
+        a.send_bulk(B, &Bytes::new()).await.unwrap();
+        assert_eq!(message(&mut incoming).await, "");
+        let frames = || a.stats().links[0].sent.written_frames;
+        let before = frames();
+        for number in 0..100 {
+            assert!(a.request(B, &numbered(number, 8)).into_future().now_or_never().is_none());
+            assert_eq!(frames(), before + 1, "the cluster's task has not run yet");
+        }
+        for number in 0..100 {
+            assert_eq!(request(&mut incoming).await.0, numbered(number, 8));
+        }
+        assert!(frames() < before + 20, "{} frames", frames() - before);
+    });
+}
+
+#[test]
 fn errors_name_the_cause_and_whether_the_request_may_have_arrived() {
     run(|| async {
         let fixture = ClusterFixture::new(3, "");
@@ -507,6 +527,27 @@ fn shutdown_finishes_work_in_flight_and_refuses_new_requests() {
 }
 
 #[test]
+fn last_reply_ends_the_grace_period() {
+    /// Lets every task that has been woken run, without waiting for a timer.
+    async fn settle() {
+        for _ in 0..100 {
+            yield_now().await;
+        }
+    }
+    run(|| async {
+        let [(a, _a), (b, mut incoming)] = pair("").await;
+        let pending = tokio::spawn(a.request(B, &Bytes::new()).into_future());
+        let (_, responder) = request(&mut incoming).await;
+        drop(b.shutdown(LONG));
+        settle().await;
+        responder.reply(&"last".into()).await.unwrap();
+        settle().await;
+        assert_eq!(b.try_send(A, &Bytes::new()).unwrap_err().kind(), ErrorKind::Stopped);
+        assert_eq!(pending.await.unwrap().unwrap(), "last");
+    });
+}
+
+#[test]
 fn dropping_the_handles_stops_the_cluster() {
     run(|| async {
         let [(a, mut incoming), (b, b_incoming)] = pair("").await;
@@ -535,13 +576,14 @@ fn command_policy_applies_to_packed_requests() {
         // A bulk message waits until the sender knows that it may pack.
         a.send_bulk(B, &"before".into()).await.unwrap();
         assert_eq!(message(&mut incoming).await, "before");
-        assert!(a.request(B, &Bytes::new()).into_future().now_or_never().is_none());
-        // Discarded requests must not use up the window for good.
+        // The requests join this message in a pack. Discarding them must not use up the window for good.
+        a.send(B, &"packed".into()).await.unwrap();
         for _ in 0..40 {
             assert!(a.request(B, &numbered(0, 4000)).into_future().now_or_never().is_none());
         }
         until(|| b.stats().links[0].received.bytes > SMALL_WINDOW).await;
         a.send(B, &"after".into()).await.unwrap();
+        assert_eq!(message(&mut incoming).await, "packed");
         assert_eq!(message(&mut incoming).await, "after");
     });
 }

@@ -5,8 +5,7 @@ use crate::leader::Leader;
 use crate::status::StatusObserver;
 use crate::types::Raft;
 
-/// Dispatches a peer's request to Raft, the leader or the status observer. Clones share their state.
-#[derive(Clone)]
+/// Dispatches a peer's request to Raft, the leader or the status observer.
 pub(crate) struct RequestHandler {
     pub(crate) raft: Raft,
     pub(crate) leader: Leader,
@@ -16,7 +15,10 @@ pub(crate) struct RequestHandler {
 impl RequestHandler {
     pub(super) async fn handle(&self, request: PeerRequest) -> PeerResponse {
         match request {
-            PeerRequest::Leader(operation) => PeerResponse::Leader(self.leader.execute(operation).await),
+            // Boxing this large future keeps the task of every other request small.
+            PeerRequest::Leader(operation) => {
+                PeerResponse::Leader(Box::pin(self.leader.execute(operation)).await)
+            }
             PeerRequest::Status => PeerResponse::Status(self.observer.own()),
             request => handle_raft_request(&self.raft, request).await,
         }

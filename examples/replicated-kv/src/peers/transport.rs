@@ -1,6 +1,7 @@
 //! Carries the RPCs over replink.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,10 +33,11 @@ impl Rpc for Peers {
 
 /// Runs each request on `handler` in its own task, until the cluster has stopped.
 pub(crate) async fn answer_requests(mut incoming: Incoming<StoreCodec>, handler: RequestHandler) {
+    let handler = Arc::new(handler);
     while let Some(received) = incoming.recv().await {
         match received {
             Received::Request(request, responder) => {
-                let handler = handler.clone();
+                let handler = Arc::clone(&handler);
                 tokio::spawn(async move {
                     let response = handler.handle(request).await;
                     if let Err(error) = responder.reply(&response).await {

@@ -6,10 +6,8 @@ use std::path::Path;
 use replink_transport::config::{Config, NodeConfig};
 use replink_transport::node::Handle;
 
-/// The two sources of the active configuration.
+/// Keeps the roster from the log in force.
 struct Membership {
-    /// The file, as last loaded.
-    file: Config,
     /// The members in the log, each a `NodeConfig::new(id, address, role)`.
     members: Vec<NodeConfig>,
 }
@@ -18,15 +16,13 @@ impl Membership {
     /// Applies a membership change from the log. Links to removed members close.
     fn apply(&mut self, handle: &Handle, members: Vec<NodeConfig>) -> Result<(), Box<dyn Error>> {
         self.members = members;
-        handle.reload(self.file.clone().with_nodes(self.members.clone())?)?;
+        handle.set_nodes(self.members.clone())?;
         Ok(())
     }
 
     /// Reloads the file, for example during a key rotation.
-    fn reload(&mut self, handle: &Handle, path: &Path) -> Result<(), Box<dyn Error>> {
-        let file = Config::load(path)?;
-        handle.reload(file.clone().with_nodes(self.members.clone())?)?;
-        self.file = file; // only once the node has accepted it
+    fn reload(&self, handle: &Handle, path: &Path) -> Result<(), Box<dyn Error>> {
+        handle.reload(Config::load(path)?.with_nodes(self.members.clone())?)?;
         Ok(())
     }
 }
@@ -87,7 +83,7 @@ mod tests {
             let node = Node::bind(config.clone(), NodeOptions::new(ReplicaId(0))).unwrap();
             let mut shard = node.into_shards(1).unwrap().remove(0);
             let handle = shard.handle();
-            let mut membership = Membership { members: config.nodes.clone(), file: config };
+            let mut membership = Membership { members: config.nodes };
 
             fs::write(&key, "the secret after, of 32 bytes or more").unwrap();
             membership.reload(&handle, &file).unwrap();

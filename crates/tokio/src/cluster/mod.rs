@@ -126,13 +126,11 @@ impl<C: Codec> Cluster<C> {
     ) -> Result<(Self, Incoming<C>), StartError> {
         let mut options = options.into();
         let random = replink_transport::incarnation().map_err(BindError::from)?;
-        let (origin, node_config, node_options) =
-            (std::mem::take(&mut options.origin), config.clone(), options.node.clone());
-        let node = spawn_blocking(move || origin.open(node_config, node_options))
-            .await
-            .map_err(io::Error::other)??;
+        let (origin, node_options) = (std::mem::take(&mut options.origin), options.node.clone());
+        let node =
+            spawn_blocking(move || origin.open(config, node_options)).await.map_err(io::Error::other)??;
         let shard = into_shards(node, 1)?.remove(0);
-        let (cluster, incoming, task) = Self::from_shard(shard, config, options, random);
+        let (cluster, incoming, task) = Self::from_shard(shard, options, random);
         tokio::spawn(task);
         Ok((cluster, incoming))
     }
@@ -141,12 +139,12 @@ impl<C: Codec> Cluster<C> {
     /// between the processes that run this replica.
     pub(crate) fn from_shard<D: Driver>(
         async_shard: AsyncShard<D>,
-        config: Config,
         options: ClusterOptions,
         random: u64,
     ) -> (Self, Incoming<C>, impl Future<Output = ()> + use<C, D>) {
-        let (handle, cluster_id) = (async_shard.handle(), config.cluster);
-        let shared = Arc::new(Shared::new(Box::new(handle), options.node.replica, config, options.limits));
+        let handle = async_shard.handle();
+        let cluster_id = handle.cluster();
+        let shared = Arc::new(Shared::new(Box::new(handle), options.node.replica, options.limits));
         let task = Task::new(Arc::clone(&shared), cluster_id, random, options.on_event);
         let guard = Arc::new(ShutdownOnDrop(Arc::clone(&shared)));
         (
@@ -299,8 +297,8 @@ impl<C: Codec> Cluster<C> {
 
     /// Returns the node's handle, for example for `replink-ops`. Returns `None` in a simulation.
     ///
-    /// Reload through [`Cluster::reload`] rather than the handle, or [`set_members`](Self::set_members) will
-    /// restore the previous configuration.
+    /// A reload through the handle applies the roster in its configuration. To keep the roster from
+    /// [`set_members`](Self::set_members), use [`Cluster::reload`].
     pub fn handle(&self) -> Option<&Handle> {
         (&*self.shared.node as &dyn Any).downcast_ref()
     }
@@ -313,7 +311,7 @@ impl<C: Codec> Cluster<C> {
     ///
     /// Returns the reason, and keeps the old configuration.
     pub fn reload(&self, config: Config) -> Result<(), ReconfigureError> {
-        self.shared.reconfigure(Some(config), None)
+        self.shared.reload(config)
     }
 
     /// Replaces the roster, for a server whose log defines the membership. Links to removed replicas close
@@ -323,7 +321,7 @@ impl<C: Codec> Cluster<C> {
     ///
     /// Returns the reason, and keeps the old roster.
     pub fn set_members(&self, members: impl IntoIterator<Item = NodeConfig>) -> Result<(), ReconfigureError> {
-        self.shared.reconfigure(None, Some(members.into_iter().collect()))
+        self.shared.set_members(members.into_iter().collect())
     }
 
     /// Finishes the work in flight for at most `grace`, closes the links, and waits until the cluster has stopped.

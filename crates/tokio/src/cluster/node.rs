@@ -5,6 +5,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
+use replink_transport::config::NodeConfig;
 use replink_transport::driver::Socket;
 use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::node::{Handle, LinkSender, NodeStats, ReloadError};
@@ -16,7 +17,9 @@ pub(super) trait AnyNode: Any + Send + Sync {
     fn sender(&self, link: LinkId, peer: ReplicaId, lane: u16) -> Option<Box<dyn AnySender>>;
     fn permits(&self, replica: ReplicaId, command: Command) -> bool;
     fn stats(&self) -> NodeStats;
+    fn config(&self) -> Config;
     fn reload(&self, config: Config) -> Result<(), ReloadError>;
+    fn set_nodes(&self, nodes: Vec<NodeConfig>) -> Result<(), ReloadError>;
     fn shutdown(&self);
 }
 
@@ -34,8 +37,16 @@ impl<S: Socket> AnyNode for Handle<S> {
         self.stats()
     }
 
+    fn config(&self) -> Config {
+        self.config()
+    }
+
     fn reload(&self, config: Config) -> Result<(), ReloadError> {
         self.reload(config)
+    }
+
+    fn set_nodes(&self, nodes: Vec<NodeConfig>) -> Result<(), ReloadError> {
+        self.set_nodes(nodes)
     }
 
     fn shutdown(&self) {

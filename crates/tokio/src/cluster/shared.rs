@@ -1,7 +1,7 @@
 //! The state that a cluster's handles and its task share.
 //!
 //! Each peer has its own lock, so a slow or busy peer holds up no other. No lock is held while another is taken,
-//! except that `membership` is taken before a peer's.
+//! except that `members` is taken before a peer's.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use replink_requests::Question;
-use replink_transport::config::{Config, NodeConfig};
+use replink_transport::config::{Config, NodeConfig, UnusableConfig};
 use replink_transport::frame::{HEADER_SIZE, ReplicaId};
+use replink_transport::node::ReloadError;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -83,14 +84,6 @@ struct Schedule {
     task: Option<Waker>,
 }
 
-/// The two sources of the active configuration.
-struct Membership {
-    /// The configuration that was last accepted.
-    config: Config,
-    /// The roster from `Cluster::set_members`, which overrides that of any reloaded configuration.
-    members: Option<Vec<NodeConfig>>,
-}
-
 pub(super) struct Shared {
     pub(super) node: Box<dyn AnyNode>,
     pub(super) replica: ReplicaId,
@@ -100,14 +93,15 @@ pub(super) struct Shared {
     peers: [OnceLock<Box<PeerSlot>>; 256],
     /// The other replicas in the roster, in ascending order.
     roster: Mutex<Arc<[ReplicaId]>>,
-    membership: Mutex<Membership>,
+    /// The roster from `Cluster::set_members`, which overrides that of any reloaded configuration.
+    members: Mutex<Option<Vec<NodeConfig>>>,
     schedule: Mutex<Schedule>,
     phase_changed: Notify,
 }
 
 impl Shared {
-    pub(super) fn new(node: Box<dyn AnyNode>, replica: ReplicaId, config: Config, limits: Limits) -> Self {
-        let ids: Vec<_> = config.nodes.iter().map(|node| node.id).collect();
+    pub(super) fn new(node: Box<dyn AnyNode>, replica: ReplicaId, limits: Limits) -> Self {
+        let ids = ids_of(&node.config().nodes);
         let shared = Self {
             node,
             replica,
@@ -115,7 +109,7 @@ impl Shared {
             inbox: Mutex::default(),
             peers: [const { OnceLock::new() }; 256],
             roster: Mutex::default(),
-            membership: Mutex::new(Membership { config, members: None }),
+            members: Mutex::default(),
             schedule: Mutex::new(Schedule { phase: Phase::Running, unflushed: Vec::new(), task: None }),
             phase_changed: Notify::new(),
         };
@@ -347,25 +341,30 @@ impl Shared {
         self.update_all(|_| {}); // A future may be waiting for a peer that was removed.
     }
 
+    /// Returns the largest payload that a new link carries.
     pub(super) fn payload_max(&self) -> usize {
-        (lock(&self.membership).config.link.max_frame_size as usize).saturating_sub(HEADER_SIZE)
+        (self.node.config().link.max_frame_size as usize).saturating_sub(HEADER_SIZE)
     }
 
-    /// Replaces the configuration, the members or both.
-    pub(super) fn reconfigure(
-        &self,
-        config: Option<Config>,
-        members: Option<Vec<NodeConfig>>,
-    ) -> Result<(), ReconfigureError> {
-        let mut membership = lock(&self.membership);
-        let mut config = config.unwrap_or_else(|| membership.config.clone());
-        let members = members.or_else(|| membership.members.clone());
-        if let Some(members) = &members {
+    pub(super) fn reload(&self, mut config: Config) -> Result<(), ReconfigureError> {
+        let members = lock(&self.members);
+        if let Some(members) = &*members {
             config = config.with_nodes(members.clone())?;
         }
-        self.node.reload(config.clone())?;
-        self.set_roster(config.nodes.iter().map(|node| node.id).collect());
-        *membership = Membership { config, members };
+        let ids = ids_of(&config.nodes);
+        self.node.reload(config)?;
+        self.set_roster(ids);
+        Ok(())
+    }
+
+    pub(super) fn set_members(&self, nodes: Vec<NodeConfig>) -> Result<(), ReconfigureError> {
+        let mut members = lock(&self.members);
+        self.node.set_nodes(nodes.clone()).map_err(|error| match error {
+            ReloadError::Config(UnusableConfig::Invalid(errors)) => ReconfigureError::Roster(errors),
+            error => ReconfigureError::Reload(error),
+        })?;
+        self.set_roster(ids_of(&nodes));
+        *members = Some(nodes);
         Ok(())
     }
 
@@ -415,6 +414,10 @@ impl Shared {
 /// Returns the time after `duration`. A duration that would overflow counts as a year.
 pub(super) fn deadline_after(duration: Duration) -> Instant {
     Instant::now() + duration.min(Duration::from_secs(365 * 24 * 60 * 60))
+}
+
+fn ids_of(nodes: &[NodeConfig]) -> Vec<ReplicaId> {
+    nodes.iter().map(|node| node.id).collect()
 }
 
 fn wake_task(mut schedule: MutexGuard<'_, Schedule>) {

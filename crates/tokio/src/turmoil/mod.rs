@@ -105,8 +105,8 @@ pub async fn start_cluster<C: Codec>(
             "a simulated cluster cannot use real sockets; remove `listener` or `take_over` from its options";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason).into());
     }
-    let (shard, random) = start(config.clone(), options.node.clone(), seed).await?;
-    let (cluster, incoming, task) = Cluster::from_shard(shard, config, options, random);
+    let (shard, random) = start(config, options.node.clone(), seed).await?;
+    let (cluster, incoming, task) = Cluster::from_shard(shard, options, random);
     tokio::spawn(task);
     Ok((cluster, incoming))
 }

@@ -509,6 +509,24 @@ fn members_change_and_outlast_a_reload() {
 }
 
 #[test]
+fn reload_through_the_handle_outlasts_a_membership_change() {
+    run(|| async {
+        let (fixture, [(a, mut incoming), _b, _c]) = connected("", |options| options).await;
+        let member = |id: ReplicaId| NodeConfig::new(id, fixture.address(id.0), Role::Voter);
+        let handle = a.handle().unwrap();
+        // The node has not applied the reload yet when the members change.
+        handle.reload(config(&fixture, "max_frame_size = \"1MiB\"")).unwrap();
+        a.set_members([A, B].map(member)).unwrap();
+        assert!(matches!(incoming.recv().await, Some(Received::PeerDown(C))));
+        assert_eq!(handle.config().link.max_frame_size, 1 << 20);
+        a.set_members([A, B, C].map(member)).unwrap();
+        assert!(matches!(incoming.recv().await, Some(Received::PeerUp(C))));
+        let error = a.try_send(C, &numbered(0, 1 << 20)).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::TooLarge, "the new link has the reloaded limit");
+    });
+}
+
+#[test]
 fn shutdown_finishes_work_in_flight_and_refuses_new_requests() {
     run(|| async {
         let [(a, mut a_incoming), (b, mut incoming)] = pair("").await;

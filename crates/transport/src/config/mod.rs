@@ -206,8 +206,9 @@ impl Config {
 
     /// Replaces [`Config::nodes`], for embedders that keep the membership in their own log.
     ///
-    /// [`Handle::reload`](crate::node::Handle::reload) applies the whole configuration, not only the roster.
-    /// Start from the most recently loaded one, or the reload will undo a key rotation.
+    /// Use this on a file that was just loaded. To change only the roster of a running node, call
+    /// [`Handle::set_nodes`](crate::node::Handle::set_nodes), because reloading an older configuration would undo a
+    /// key rotation.
     ///
     /// # Errors
     ///

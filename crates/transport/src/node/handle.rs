@@ -22,7 +22,7 @@ use super::settings::ReloadError;
 use super::shared::Shared;
 use super::stats::{LinkStats, NodeStats, PeerStats, ShardStats};
 use super::wait::{self, WaitError, WaiterId};
-use crate::config::Config;
+use crate::config::{Config, NodeConfig, UnusableConfig};
 use crate::driver::Socket;
 use crate::mesh::LinkId;
 use crate::outbound::FollowUp;
@@ -327,12 +327,28 @@ impl<S: Socket> Handle<S> {
     ///
     /// [`Event::Reloaded`]: super::Event::Reloaded
     pub fn reload(&self, config: Config) -> Result<(), ReloadError> {
-        if self.is_stopped() || self.shared.is_stopping() {
-            return Err(ReloadError::Stopping);
-        }
-        let settings = Arc::new(self.shared.settings().reloaded(config)?);
+        self.reload_with(|_| Ok(config))
+    }
+
+    /// Replaces only the roster, for an embedder that stores it in its log. Otherwise like [`Handle::reload`].
+    ///
+    /// The other settings are those of the last accepted reload, even if it is not in force yet. A membership
+    /// change therefore never undoes a key rotation.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ReloadError`] and keeps the old roster.
+    pub fn set_nodes(&self, nodes: impl IntoIterator<Item = NodeConfig>) -> Result<(), ReloadError> {
+        let nodes: Vec<_> = nodes.into_iter().collect(); // The caller's iterator must not run under the lock.
+        self.reload_with(|accepted| Ok(accepted.clone().with_nodes(nodes).map_err(UnusableConfig::from)?))
+    }
+
+    fn reload_with(
+        &self,
+        config: impl FnOnce(&Config) -> Result<Config, ReloadError>,
+    ) -> Result<(), ReloadError> {
+        let settings = self.shared.reload(config)?;
         SecurityStatus::of(&settings.config, Some(self.shared.replica)).log(self.shared.replica);
-        self.shared.mailboxes.send_to_control(ControlCommand::Reload(settings));
         Ok(())
     }
 

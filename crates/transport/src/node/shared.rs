@@ -16,8 +16,9 @@ use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::{self, Activity, Heartbeats, ShardClock};
 use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
 use super::routes::Routes;
-use super::settings::Settings;
+use super::settings::{ReloadError, Settings};
 use super::stats::{Counters, Tally};
+use crate::config::Config;
 use crate::driver::{Clock, Socket};
 use crate::memory::FrameMemory;
 use crate::mesh::{CommandPolicy, DownReason, Loss, MeshSettings, Role};
@@ -59,6 +60,8 @@ pub(super) struct Shared<S> {
     listener: Mutex<Option<TcpListener>>,
     /// The settings in force. Control replaces them on a reload.
     settings: Mutex<Arc<Settings>>,
+    /// The settings of the last reload that was accepted. Control may not have applied them yet.
+    accepted_settings: Mutex<Arc<Settings>>,
     /// The replicas that a reload has removed from the roster.
     removed: Mutex<BTreeSet<ReplicaId>>,
 }
@@ -71,6 +74,7 @@ impl<S: Socket> Shared<S> {
         epoch: Instant,
         clock: Clock,
     ) -> Self {
+        let settings = Arc::new(settings);
         Self {
             epoch,
             clock,
@@ -88,7 +92,8 @@ impl<S: Socket> Shared<S> {
             stopped: AtomicBool::new(false),
             lost_shard: AtomicUsize::new(NO_SHARD),
             listener: Mutex::new(None),
-            settings: Mutex::new(Arc::new(settings)),
+            settings: Mutex::new(Arc::clone(&settings)),
+            accepted_settings: Mutex::new(settings),
             removed: Mutex::default(),
             mailboxes,
         }
@@ -113,6 +118,21 @@ impl<S: Socket> Shared<S> {
 
     pub(super) fn settings(&self) -> Arc<Settings> {
         Arc::clone(&lock(&self.settings))
+    }
+
+    /// Derives new settings from the ones last accepted, and passes them to control. Reloads from several threads
+    /// take effect in the order in which they were accepted.
+    pub(super) fn reload(
+        &self,
+        config: impl FnOnce(&Config) -> Result<Config, ReloadError>,
+    ) -> Result<Arc<Settings>, ReloadError> {
+        if self.is_stopped() || self.is_stopping() {
+            return Err(ReloadError::Stopping);
+        }
+        let mut accepted = lock(&self.accepted_settings);
+        *accepted = Arc::new(accepted.reloaded(config(&accepted.config)?)?);
+        self.mailboxes.send_to_control(ControlCommand::Reload(Arc::clone(&accepted)));
+        Ok(Arc::clone(&accepted))
     }
 
     /// Publishes reloaded settings to all threads.

@@ -82,7 +82,7 @@ impl Peer {
         self.lanes.iter().filter_map(|lane| lane.session.as_ref()).all(|session| session.is_idle())
     }
 
-    /// Returns whether a small request or reply has been queued since the last flush.
+    /// Returns whether a request or reply that is not a bulk transfer has been queued since the last flush.
     #[inline]
     pub(super) fn is_caller_waiting(&self) -> bool {
         self.lanes.iter().filter_map(|lane| lane.session.as_ref()).any(|session| session.is_caller_waiting())

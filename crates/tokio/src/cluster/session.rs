@@ -100,7 +100,7 @@ pub(super) struct Session {
     open_questions: usize,
     /// The last status from the peer.
     peer_status: Option<Status>,
-    /// Whether a small request or reply has been queued since the last flush.
+    /// Whether a request or reply that is not a bulk transfer has been queued since the last flush.
     is_caller_waiting: bool,
     /// Whether a status must be sent even if no limit has grown.
     is_status_due: bool,
@@ -262,7 +262,7 @@ impl Session {
         match self.requests.start(self.route, &mut header, Terms::until(deadline).parts(window), taken) {
             Ok(request) => {
                 self.outbox.push(queue, Item::marked(&header, payload.clone()));
-                self.is_caller_waiting |= queue == Queue::Ordered && payload.len() <= CHUNK_SIZE;
+                self.is_caller_waiting |= queue == Queue::Ordered;
                 Ok(request)
             }
             Err(too_many) => {

@@ -63,7 +63,7 @@ impl Rpc for TcpPeers {
         request: &PeerRequest,
         time_limit: Duration,
     ) -> Result<PeerResponse, CallError> {
-        let body = postcard::to_stdvec(request).map_err(|_| CallError::NotSent)?;
+        let body = request.encode().map_err(|_| CallError::NotSent)?;
         let (responses, response) = oneshot::channel();
         let connection = self.connection(peer).ok_or(CallError::NotSent)?;
         connection.send((body, responses)).map_err(|_| CallError::NotSent)?;

@@ -49,7 +49,7 @@ impl Rpc for TonicPeers {
         request: &PeerRequest,
         time_limit: Duration,
     ) -> Result<PeerResponse, CallError> {
-        let body = postcard::to_stdvec(request).map_err(|_| CallError::NotSent)?;
+        let body = request.encode().map_err(|_| CallError::NotSent)?;
         let channel = self.0.get(&peer).ok_or(CallError::NotSent)?.clone();
         let call = async move {
             let mut client = tonic::client::Grpc::new(channel);

@@ -28,6 +28,15 @@ pub(crate) enum PeerRequest {
     Status,
 }
 
+impl PeerRequest {
+    /// Encodes the request. Its size is computed first, because a growing buffer would copy a batch of entries
+    /// several times.
+    pub(crate) fn encode(&self) -> postcard::Result<Vec<u8>> {
+        let size = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default())?;
+        postcard::to_extend(self, Vec::with_capacity(size))
+    }
+}
+
 /// An operation that only the leader can execute.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Operation {

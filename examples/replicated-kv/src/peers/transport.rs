@@ -71,7 +71,7 @@ impl Codec for StoreCodec {
     }
 
     fn encode_request(request: &PeerRequest) -> Result<Bytes, CodecError> {
-        postcard::to_stdvec(request).map(Bytes::from).map_err(CodecError::new)
+        request.encode().map(Bytes::from).map_err(CodecError::new)
     }
 
     fn decode_request(payload: Bytes) -> Result<PeerRequest, CodecError> {

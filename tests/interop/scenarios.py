@@ -169,10 +169,14 @@ def without_authentication(start):
 def migrating(start):
     """H-12: a migrating server dials with its key first, and reconnects without it only after a reject."""
     with start(auth="migrating = true") as serve:
-        dials(serve, Dialing(client(), SERVED, flags=BOTH), **flag_fields(BOTH)).leave()
+        # The link without a key goes first, because it would be refused while an authenticated one is still closing.
         sock = serve.connect()
         sock.sendall(Header(cluster=cluster_id(CLUSTER), command=14, replica=0).pack())
-        check_traffic(Link(sock, Dialing(client(), SERVED, version=1)))
+        keyless = Link(sock, Dialing(client(), SERVED, version=1))
+        check_traffic(keyless)
+        authenticated = dials(serve, Dialing(client(), SERVED, flags=BOTH), **flag_fields(BOTH))
+        keyless.ended()
+        authenticated.leave()
         with serve.accept() as sock:
             accepting = Accepting(client(2), read_exactly(sock, HEADER_BYTES))
             assert accepting.version == 2 and any(accepting.fields.nonce)

@@ -66,12 +66,12 @@ struct PeerState {
     has_waiters: bool,
 }
 
-/// What has happened to a peer since the task last flushed it.
+/// Decides whether the caller or the task writes a peer's next request or reply. The task resets it on each flush.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FlushState {
+    /// No flush is scheduled, so the caller writes the next request or reply at once.
     Unchanged,
-    /// A caller has written one request or reply itself. Any that follow are left for the task, which writes them
-    /// together.
+    /// A caller has written one request or reply. The task writes later ones together.
     WrittenByCaller,
     /// The peer is in `Schedule::unflushed`.
     Scheduled,

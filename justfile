@@ -88,7 +88,7 @@ public-api:
 
 # Measure the cost of connections that never authenticate. `nice` is the priority of the flooding threads.
 flood connections="10000" nice="19":
-    cargo run --release -p replink-tests --example flood -- {{connections}} {{nice}}
+    cargo run --profile dist -p replink-tests --example flood -- {{connections}} {{nice}}
 
 # Open and close links and failed handshakes, and compare memory and descriptors before and after.
 soak cycles="10000":
@@ -104,7 +104,7 @@ bench:
 
 # Test whether MAC comparisons take constant time. Needs an idle machine.
 timing filter="":
-    cargo run --release -p replink-benches --bin timing -- {{filter}}
+    cargo run --profile dist -p replink-benches --bin timing -- {{filter}}
 
 # Search a process's memory for secrets after everything that held one was dropped.
 memory:
@@ -121,7 +121,7 @@ store:
 
 # Compare the store's writes over replink, plain TCP and tonic, with the log in memory and on disk.
 store-bench rounds="5" seconds="1":
-    cargo run --release -p replicated-kv --features tonic -- bench --rounds {{rounds}} --seconds {{seconds}}
+    cargo run --profile dist -p replicated-kv --features tonic -- bench --rounds {{rounds}} --seconds {{seconds}}
 
 # Run the store under load with random faults, then check its history for linearizability.
 store-faults seconds="180" seed="1":
@@ -145,7 +145,7 @@ release-check: features msrv packages docs-rs
 
 # Compare replink with raw TCP, tokio-rustls and quinn, in 8 minutes. See --help, or try: just workloads quorum --rounds 5
 workloads *options:
-    cargo run --profile default-release -p replink-workloads -- {{options}}
+    cargo run --release -p replink-workloads -- {{options}}
 
 # Compare `replink bench` at a revision with the working tree, in alternating rounds: just bench-against main
 bench-against rev seconds="4" drivers="blocking,poll,io_uring":
@@ -153,8 +153,8 @@ bench-against rev seconds="4" drivers="blocking,poll,io_uring":
 
 # Count instructions per operation with valgrind, and fail above the budget.
 instructions:
-    cargo run --release --locked -p replink-benches --bin instructions -- check
+    cargo run --profile dist --locked -p replink-benches --bin instructions -- check
 
 # Update the instruction budget.
 instructions-update:
-    cargo run --release --locked -p replink-benches --bin instructions -- update
+    cargo run --profile dist --locked -p replink-benches --bin instructions -- update

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use crate::{Failure, progress};
 
-/// A release build of `replink`.
+/// A build of `replink` with the `dist` profile.
 #[derive(Debug)]
 pub(crate) struct Build {
     pub(crate) name: String,
@@ -44,14 +44,16 @@ impl Build {
 fn build(source: &Path, target: &Path) -> Result<PathBuf, Failure> {
     progress(&format!("building {}", source.display()));
     let built = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["build", "--release", "--locked", "--quiet", "-p", "replink", "--bin", "replink"])
+        .args(["build", "--profile", "dist", "--locked", "--quiet", "-p", "replink", "--bin", "replink"])
+        // Older revisions have no such profile. Their `release` has the same settings.
+        .args(["--config", "profile.dist.inherits = 'release'"])
         .arg("--target-dir")
         .arg(target)
         .current_dir(source)
         .stdout(Stdio::null())
         .status()?;
     if built.success() {
-        Ok(target.join("release/replink"))
+        Ok(target.join("dist/replink"))
     } else {
         Err(format!("failed to build {}", source.display()).into())
     }

@@ -26,6 +26,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped: its process or host is down, or its metrics are unreachable"
 
+      # Service discovery removes the target of a pod that has no address, so its `up` vanishes instead of
+      # becoming 0. Peers report a missing replica, but nobody is left to report the last one. After you retire
+      # a cluster or rename its job, silence this alert for a day.
+      - alert: ReplinkAllGone
+        expr: >
+          group by (job, namespace) (last_over_time(replink_build_info[1d]))
+          unless on (job, namespace) replink_build_info
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "no replica of job {{ $labels.job }} reports metrics: all are down, or service discovery has removed them"
+
       - alert: ReplinkNotReady
         expr: replink_ready == 0
         for: 30s

@@ -37,6 +37,23 @@ tests:
             exp_annotations:
               summary: "a cannot be scraped: its process or host is down, or its metrics are unreachable"
 
+  - name: a cluster whose targets all vanish fires and one whose pods are replaced does not
+    interval: 15s
+    input_series:
+      - {series: 'replink_build_info{job="pods", namespace="lost", instance="a"}', values: '1x10 stale'}
+      - {series: 'replink_build_info{job="pods", namespace="lost", instance="b"}', values: '1x10 stale'}
+      - {series: 'up{job="pods", namespace="lost", instance="not-a-replica"}', values: '1x240'}
+      - {series: 'replink_build_info{job="pods", namespace="moved", instance="c"}', values: '1x10 stale'}
+      - {series: 'replink_build_info{job="pods", namespace="moved", instance="d"}', values: '_x14 1x226'}
+    alert_rule_test:
+      - {alertname: ReplinkAllGone, eval_time: 4m, exp_alerts: []}
+      - alertname: ReplinkAllGone
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pods, namespace: lost}
+            exp_annotations:
+              summary: "no replica of job pods reports metrics: all are down, or service discovery has removed them"
+
   - name: an unauthenticated link fires immediately
     interval: 15s
     input_series:

@@ -4,12 +4,16 @@
 //! ticket, with or without a recomputed MAC, must get the documented result. A redeemed ticket must continue
 //! with the next control counter and record number.
 //!
-//! If the top bit of the first input byte is set, [`live_link`] instead hands off a whole link with its
-//! buffered data.
+//! If the top bit of the first input byte is set, `live_link` instead hands off a whole link with its
+//! buffered data, which needs Linux.
 
+#[cfg(target_os = "linux")]
 mod forgery;
+#[cfg(target_os = "linux")]
 mod live_link;
+#[cfg(target_os = "linux")]
 mod state;
+#[cfg(target_os = "linux")]
 mod transfer;
 
 use arbitrary::Unstructured;
@@ -112,6 +116,7 @@ pub fn run(data: &[u8]) -> Reached {
         _ => Pair::sealed(choice & 4 != 0),
     };
     if choice & 0x80 != 0 {
+        #[cfg(target_os = "linux")]
         live_link::play(&pair, input, &mut reached);
         return reached;
     }

@@ -4,6 +4,8 @@
 //! The seed decides the cluster's shape, the order in which shards are polled, every network delay, the
 //! faults and the attacks. The same seed always gives the same run. [`run`] runs one seed, and [`Rule`] lists
 //! what is checked.
+// The simulated replicas use the hand-off, which exists only on Linux.
+#![cfg(target_os = "linux")]
 #![allow(clippy::missing_panics_doc, clippy::unwrap_used, reason = "a run that panics has failed")]
 
 mod attacker;

@@ -1,5 +1,6 @@
 //! Runs the cluster simulation over many seeds. `Rule` lists what is checked, and a failure prints the
 //! command that replays it.
+#![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeSet;

@@ -12,7 +12,8 @@ fn frame_parse() {
 }
 
 macro_rules! reaches {
-    ($($target:ident: $($field:ident)+;)+) => {$(
+    ($($(#[$only:meta])? $target:ident: $($field:ident)+;)+) => {$(
+        $(#[$only])?
         #[test]
         fn $target() {
             for inputs in inputs(stringify!($target)) {
@@ -37,6 +38,7 @@ reaches! {
     sealed: frames controls by_codec cut_anywhere full_record tiny_record body_record beyond_body split_header
         split_frame stepped flipped dropped repeated swapped spliced garbled cut honest broken_tag broken_length
         frame_fault clear_reject forged_reject late inside short lent foreign;
+    #[cfg(target_os = "linux")]
     ticket: v1 unsealed sealed stepped redeemed re_signed last_number length format field key mac terms elsewhere
         handed_over handed_on with_control with_body with_unread with_unopened with_unsent with_waiting with_rest
         state_refused ticket_refused forged;

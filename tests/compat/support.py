@@ -3,10 +3,13 @@
 `.ci/compat` builds the released binaries and names their directories in the environment.
 """
 
+import atexit
+import contextlib
 import http.client
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import tempfile
@@ -20,23 +23,27 @@ ROOT = Path(__file__).resolve().parents[2]
 FIXTURES = Path(__file__).resolve().parent / "fixtures"
 FIRST = Path(os.environ["FIRST_RELEASE"])
 SECOND = Path(os.environ["SECOND_RELEASE"])
+THIRD = Path(os.environ["THIRD_RELEASE"])
 CURRENT = Path(os.environ["CURRENT_BUILD"])
 RELEASES = [FIRST, SECOND]
 
 # Only a broken build reaches this deadline.
 DEADLINE_SECONDS = 60
 
+# The programs have process groups of their own, which a signal to this one misses. `Process` kills them on exit.
+for signal_number in [signal.SIGTERM, signal.SIGHUP]:
+    signal.signal(signal_number, signal.default_int_handler)
 
-def run(*command: object, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [str(word) for word in command],
-        cwd=cwd,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE_SECONDS,
-        check=False,
-    )
+
+def run(*command: object) -> subprocess.CompletedProcess[str]:
+    """Runs a program to its end, and kills any process that it leaves behind."""
+    with tempfile.TemporaryDirectory() as directory:
+        process = Process(Path(directory), *command)
+        try:
+            code = process.wait()
+        finally:
+            process.kill()
+        return subprocess.CompletedProcess(process.child.args, code, process.stdout.read_text(), process.stderr.read_text())
 
 
 def wait_for(condition: Callable[[], Any], subject: str) -> Any:
@@ -86,15 +93,24 @@ def fields(value: Any) -> set[str]:
 
 
 class Process:
-    """A running program whose output goes to files."""
+    """A running program whose output goes to files, so that no read can block. It leads its own process group."""
 
-    def __init__(self, directory: Path, *command: object, environment: dict[str, str] | None = None) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *command: object,
+        environment: dict[str, str] | None = None,
+        stdin: int = subprocess.DEVNULL,
+    ) -> None:
         files = Path(tempfile.mkdtemp(dir=directory))
         self.stdout, self.stderr = files / "stdout", files / "stderr"
         with self.stdout.open("w") as stdout, self.stderr.open("w") as stderr:
             words = [str(word) for word in command]
             variables = os.environ | (environment or {})
-            self.child = subprocess.Popen(words, env=variables, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr)
+            self.child = subprocess.Popen(
+                words, env=variables, stdin=stdin, stdout=stdout, stderr=stderr, start_new_session=True
+            )
+        atexit.register(self.kill)
 
     def events(self) -> list[dict[str, Any]]:
         """Returns the complete lines that `replink serve --events json` has written."""
@@ -112,8 +128,11 @@ class Process:
         return self.wait()
 
     def kill(self) -> None:
-        self.child.kill()
-        self.child.wait()
+        """Kills the program and its descendants."""
+        atexit.unregister(self.kill)
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.child.pid, signal.SIGKILL)
+        self.wait()
 
 
 class TestCase(unittest.TestCase):
@@ -142,12 +161,13 @@ class TestCase(unittest.TestCase):
         path.chmod(0o600)
         return path
 
-    def write_config(self, addresses: list[str], name: str = "cluster", key: str = "a", link: str = "") -> Path:
+    def write_config(
+        self, addresses: list[str], name: str = "cluster", key: str = "a", link: str = "", auth: str = ""
+    ) -> Path:
         """Writes `name`.toml and its key file. The secret is `key`, repeated."""
         self.write_private(f"{name}.key", key.encode() * 64)
-        text = (
-            f'[cluster]\nname = "orders"\n[cluster.auth]\nshared_secret_file = "{name}.key"\n[cluster.link]\n{link}\n'
-        )
+        text = f'[cluster]\nname = "orders"\n[cluster.auth]\nshared_secret_file = "{name}.key"\n{auth}\n'
+        text += f"[cluster.link]\n{link}\n"
         for replica, address in enumerate(addresses):
             text += f'[[cluster.nodes]]\nid = {replica}\naddress = "{address}"\n'
         return self.write_private(f"{name}.toml", text.encode())

@@ -2,12 +2,11 @@
 
 import json
 import signal
-import subprocess
 from pathlib import Path
 from typing import Any
 
 import support
-from support import CURRENT, FIXTURES, SECOND, Process, fields, free_addresses, request, wait_for
+from support import CURRENT, FIXTURES, SECOND, Process, fields, free_addresses, request, run, wait_for
 
 # The contents of the data directory in the fixtures. Its README says how it was written.
 STORED = {f"key/{number}": f"value {number} ".encode() * number for number in range(1, 181) if number % 10}
@@ -61,7 +60,7 @@ class Store(support.TestCase):
         self.assert_kept(self.observe_routes(SECOND), self.observe_routes(CURRENT))
 
     def test_a_released_data_directory_opens_whole(self) -> None:
-        subprocess.run(["tar", "-xzf", FIXTURES / "343b9b0e/store.tar.gz", "-C", self.directory], check=True)
+        run("tar", "-xzf", FIXTURES / "343b9b0e/store.tar.gz", "-C", self.directory).check_returncode()
         http, new_http, new_address = free_addresses(3)
         config = self.directory / "store.toml"
         self.store(CURRENT, config, 0, http)

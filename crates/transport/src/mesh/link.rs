@@ -1,101 +1,123 @@
-//! The mesh's state for one link: liveness, pings, renewal timers and graceful close.
+//! The mesh's view of one link, and the phases that the link goes through.
+//!
+//! ```text
+//!  new          begin_close                     end
+//! -----> Up -------------------> Closing -----------------> Down
+//!        |                        |   ^                      ^
+//!        |        await_successor |   | begin_close, if      |
+//!        |                        v   | still sending        |
+//!        '-----------------> AwaitingSuccessor --------------'
+//!          await_successor                        end
+//! ```
+//!
+//! | Phase | This end sends | The peer's frames are delivered |
+//! |---|---|---|
+//! | `Up` | yes | yes |
+//! | `Closing` | no | yes |
+//! | `AwaitingSuccessor` | until its own goodbye | all have been |
+//! | `Down` | no | no |
+//!
+//! A link is *up* as long as this end sends on it. [`MeshLink::end`] leads to `Down` only from a graceful
+//! close whose connection is still open. Otherwise it leads to `Finished`, and the mesh removes the link at
+//! once. It removes a link that is `Down` when the connection ends or the close times out.
 
-use std::collections::VecDeque;
+use std::mem;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use replink_frame::{GoodbyeReason, Version};
+use replink_frame::{GoodbyeReason, ReplicaId, Version};
 use replink_handshake::{Authentication, Peer, Side};
 
+use super::close::{GracefulClose, down_reason};
+use super::liveness::{Liveness, OtherProcesses};
+use super::pings::{Pings, RoundTrip};
 use super::redial::Jitter;
-use super::{
-    ARRIVING_INTERVAL, DownReason, LANES_WAIT_MAX, MeshSettings, PINGS_UNDER_WAY_MAX, RETIRE_SPREAD,
-};
+use super::renewal::{Renewal, RenewalStep};
+use super::{DownReason, Loss, MeshSettings};
 
-/// The state of one established link. The link is *up* until `closing` is set.
-pub(super) struct LinkState {
-    pub(super) peer: Peer,
-    pub(super) address: SocketAddr,
-    since: Instant,
-    /// Whether the link was imported from another process. Its true age is then unknown, so it counts as old.
-    pub(super) imported: bool,
-    heard: Instant,
-    /// The latest time at which the peer was provably alive (C-1): the handshake, the import, or the time at
-    /// which the last answered ping was sent.
-    alive_at: Instant,
+/// One established link.
+pub(super) struct MeshLink {
+    peer: Peer,
+    address: SocketAddr,
+    phase: LinkPhase,
+    liveness: Liveness,
     pings: Pings,
-    /// The address of another process that was refused in favour of this link, and the time of the refusal.
-    /// It is reported as a duplicate once this link answers a ping sent after that time.
-    rival: Option<(SocketAddr, Instant)>,
-    /// The address of a link from another host that replaced this one, and when it did. If this link answers a
-    /// ping sent after that time, the two links belong to different processes.
-    replacement: Option<(SocketAddr, Instant)>,
-    /// Whether a frame is partly received.
-    arriving: bool,
-    /// When to act on a link whose key or terms are no longer accepted. The dialer renews the link; the
-    /// acceptor closes it.
-    pub(super) retire_at: Option<Instant>,
-    /// When the link's key or terms stopped being accepted.
-    pub(super) retired_since: Option<Instant>,
-    /// When to renew the link because of `link_max_age`.
-    pub(super) renew_at: Option<Instant>,
-    /// When to renew the link because this end now offers more protection, or because the peer's address
-    /// changed.
-    pub(super) upgrade_at: Option<Instant>,
-    /// Whether a successor is being established.
-    pub(super) renewing: bool,
-    /// The peer's goodbye, if it arrived before the successor did, and the deadline for that successor. The
-    /// link stays up for sending until then.
-    pub(super) peer_goodbye: Option<(GoodbyeReason, Instant)>,
-    /// Set when this end queues its goodbye.
-    pub(super) closing: Option<Closing>,
 }
 
-/// Round-trip times measured by a link's pings.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct RoundTrip {
-    /// The most recent sample.
-    pub last: Duration,
-    /// An exponential moving average in which each new sample has a weight of 1/8.
-    pub smoothed: Duration,
+enum LinkPhase {
+    /// Neither end has sent a goodbye.
+    Up(Renewal),
+    /// This end has sent its goodbye, and waits for the peer's.
+    Closing(GracefulClose),
+    /// The peer's goodbye has arrived, and a successor is expected but not up yet. The link will be reported
+    /// as renewed if the successor comes in time, and as down otherwise (D-13).
+    AwaitingSuccessor(LocalEnd),
+    /// `Down` or `Renewed` has been emitted. The connection stays open until this end's goodbye is written.
+    Down(GracefulClose),
+    /// `Down` or `Renewed` has been emitted, and the connection is gone.
+    Finished,
 }
 
-impl RoundTrip {
-    /// Creates the estimate from a first sample.
-    pub fn new(last: Duration) -> Self {
-        Self { last, smoothed: last }
+/// What this end does while it awaits a successor.
+enum LocalEnd {
+    /// It keeps sending until `deadline`, so that the embedder always has a link.
+    Sending { renewal: Renewal, peer_goodbye: GoodbyeReason, deadline: Instant },
+    /// It sent its goodbye first.
+    Closed(GracefulClose),
+    /// It sent its goodbye first, and the connection has ended since.
+    Disconnected(GracefulClose),
+}
+
+/// What the mesh must do because a timer of a link has expired.
+pub(super) enum LinkTimeout {
+    Ping,
+    /// Dial a successor.
+    Renew,
+    /// Begin a graceful close.
+    Goodbye(GoodbyeReason),
+    /// Close the connection and take the link down.
+    Abort(DownReason),
+    /// Take the link down. Its connection has already ended.
+    Down(DownReason),
+}
+
+impl LinkPhase {
+    /// Returns the renewal timers, which a link has as long as it is up.
+    fn renewal(&self) -> Option<&Renewal> {
+        match self {
+            Self::Up(renewal) | Self::AwaitingSuccessor(LocalEnd::Sending { renewal, .. }) => Some(renewal),
+            _ => None,
+        }
+    }
+
+    fn renewal_mut(&mut self) -> Option<&mut Renewal> {
+        match self {
+            Self::Up(renewal) | Self::AwaitingSuccessor(LocalEnd::Sending { renewal, .. }) => Some(renewal),
+            _ => None,
+        }
+    }
+
+    /// Returns the graceful close, which a link has from this end's goodbye on.
+    fn close(&self) -> Option<&GracefulClose> {
+        match self {
+            Self::Closing(close)
+            | Self::AwaitingSuccessor(LocalEnd::Closed(close) | LocalEnd::Disconnected(close))
+            | Self::Down(close) => Some(close),
+            _ => None,
+        }
+    }
+
+    fn close_mut(&mut self) -> Option<&mut GracefulClose> {
+        match self {
+            Self::Closing(close)
+            | Self::AwaitingSuccessor(LocalEnd::Closed(close) | LocalEnd::Disconnected(close))
+            | Self::Down(close) => Some(close),
+            _ => None,
+        }
     }
 }
 
-fn can_be_renewed(peer: &Peer) -> bool {
-    peer.side == Side::Dialer && peer.version == Version::V2
-}
-
-/// Returns when a link that came up at `since` is renewed for its age. Up to a tenth of the age is subtracted
-/// at random, so that links do not all renew at once.
-fn renew_at(peer: &Peer, settings: &MeshSettings, since: Instant, jitter: &mut Jitter) -> Option<Instant> {
-    let age = settings.link_max_age;
-    let spread = jitter.within(age / 10);
-    // Renew no more often than a flapping link is redialed.
-    let too_old = (can_be_renewed(peer) && !age.is_zero()).then(|| since + age.max(settings.stay_up_min()));
-    too_old.map(|at| at.checked_sub(spread).unwrap_or(at))
-}
-
-#[derive(Default)]
-struct Pings {
-    next: Option<Instant>,
-    /// Whether heartbeats are on. Otherwise pings are sent only while a frame is arriving.
-    heartbeats: bool,
-    /// The counters and send times of unanswered pings, oldest first.
-    in_flight: VecDeque<(u64, Instant)>,
-    round_trip: Option<RoundTrip>,
-    /// The shortest round trip seen. An attacker who delays pongs can inflate the other values, but not this
-    /// one.
-    shortest: Duration,
-}
-
-impl LinkState {
+impl MeshLink {
     pub(super) fn new(
         peer: Peer,
         address: SocketAddr,
@@ -103,46 +125,26 @@ impl LinkState {
         now: Instant,
         jitter: &mut Jitter,
     ) -> Self {
-        let next = settings.pings(&peer).then(|| now + settings.heartbeat_interval);
         Self {
             peer,
             address,
-            since: now,
-            imported: false,
-            heard: now,
-            alive_at: now,
-            pings: Pings { next, heartbeats: settings.pings(&peer), ..Pings::default() },
-            rival: None,
-            replacement: None,
-            arriving: false,
-            retire_at: None,
-            retired_since: None,
-            renew_at: renew_at(&peer, settings, now, jitter),
-            upgrade_at: None,
-            renewing: false,
-            peer_goodbye: None,
-            closing: None,
+            phase: LinkPhase::Up(Renewal::new(&peer, settings, now, jitter)),
+            liveness: Liveness::new(now),
+            pings: Pings::new(&peer, settings, now),
         }
     }
 
-    /// Whether this end can start a renewal now. Only the dialer can (H-1), and only in version 2, because
-    /// version 1 has no goodbye to mark the end of the old link (H-13).
-    pub(super) fn may_be_renewed(&self) -> bool {
-        can_be_renewed(&self.peer) && !self.renewing && self.is_up()
+    pub(super) fn peer(&self) -> &Peer {
+        &self.peer
     }
 
-    /// Returns the link's earliest deadline. The silence timeout still applies to a closing link that has a
-    /// successor, because the successor's frames are held until this link ends (C-3).
-    pub(super) fn due(&self, settings: &MeshSettings) -> Option<Instant> {
-        if let Some(closing) = &self.closing {
-            let silent_at = self.silent_at(settings).filter(|_| closing.blocks_successor());
-            return Some(silent_at.map_or(closing.until, |silent| silent.min(closing.until)));
-        }
-        let goodbye = self.peer_goodbye.map(|(_, until)| until);
-        [self.ping_at(), self.silent_at(settings), self.retire_at, self.renew_at, self.upgrade_at, goodbye]
-            .into_iter()
-            .flatten()
-            .min()
+    /// Returns the peer's id and the lane.
+    pub(super) fn lane_key(&self) -> (ReplicaId, u16) {
+        (self.peer.replica, self.peer.lane)
+    }
+
+    pub(super) fn address(&self) -> SocketAddr {
+        self.address
     }
 
     /// Whether the link can be closed gracefully. Version 1 has no goodbye (H-13). An unauthenticated link is
@@ -151,108 +153,142 @@ impl LinkState {
         self.peer.version == Version::V2 && self.peer.authentication != Authentication::Disabled
     }
 
-    /// Whether the link is not closing.
+    // The phase and its transitions.
+
+    /// Whether this end still sends on the link.
     pub(super) fn is_up(&self) -> bool {
-        self.closing.is_none()
+        self.phase.renewal().is_some()
     }
 
-    pub(super) fn heard(&mut self, now: Instant) {
-        self.heard = self.heard.max(now);
+    pub(super) fn awaits_successor(&self) -> bool {
+        matches!(self.phase, LinkPhase::AwaitingSuccessor(_))
     }
 
-    pub(super) fn silence(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.heard)
+    pub(super) fn is_finished(&self) -> bool {
+        matches!(self.phase, LinkPhase::Finished)
     }
 
-    /// Returns how long the link is known to have worked. With heartbeats, only the time until the peer was
-    /// last heard counts.
-    pub(super) fn up_for(&self, settings: &MeshSettings, now: Instant) -> Duration {
-        let until = if settings.pings(&self.peer) { self.heard } else { now };
-        until.saturating_duration_since(self.since)
+    /// Returns the reason in this end's goodbye, once it is queued.
+    pub(super) fn sent_goodbye(&self) -> Option<GoodbyeReason> {
+        self.phase.close().map(GracefulClose::goodbye)
     }
 
-    /// Whether this link wins against another authenticated process with the same replica id (C-1). Only
-    /// answered pings count. Other traffic, sealed or not, may have been delayed by an attacker since the
-    /// peer died.
-    pub(super) fn is_alive(&self, settings: &MeshSettings, now: Instant) -> bool {
-        let window = settings.alive_window() + self.pings.shortest.min(settings.heartbeat_timeout);
-        self.is_up() && settings.pings(&self.peer) && now.saturating_duration_since(self.alive_at) <= window
-    }
-
-    /// Returns when the link times out if nothing more is received.
-    pub(super) fn silent_at(&self, settings: &MeshSettings) -> Option<Instant> {
-        (settings.pings(&self.peer) && self.peer_goodbye.is_none())
-            .then(|| self.heard + settings.heartbeat_timeout)
-    }
-
-    pub(super) fn ping_at(&self) -> Option<Instant> {
-        self.pings.next
-    }
-
-    /// Returns whether a ping is due, and if so schedules the next one a full interval from `now`. With
-    /// heartbeats off, pings are due only while a frame is arriving (C-2).
-    pub(super) fn take_ping(&mut self, settings: &MeshSettings, now: Instant) -> bool {
-        let interval = self.ping_interval(settings);
-        // Ping slightly early to align the timers of many links, so that they wake shard 0 once instead of
-        // once each.
-        let soon = now + interval.unwrap_or_default() / 16;
-        let due = self.pings.next.is_some_and(|next| next <= soon);
-        if due {
-            self.pings.next = interval.map(|interval| now + interval);
-        }
-        due
-    }
-
-    /// Returns the time between pings, or `None` if the link is not pinged at present.
-    fn ping_interval(&self, settings: &MeshSettings) -> Option<Duration> {
-        match self.peer.version {
-            Version::V2 if self.peer_goodbye.is_some() => None, // the peer sends nothing after its goodbye
-            Version::V2 if settings.pings(&self.peer) => Some(settings.heartbeat_interval),
-            Version::V2 if self.arriving => Some(ARRIVING_INTERVAL),
+    /// Returns the reason in the peer's goodbye, if this end has yet to answer it.
+    pub(super) fn unanswered_goodbye(&self) -> Option<GoodbyeReason> {
+        match self.phase {
+            LinkPhase::AwaitingSuccessor(LocalEnd::Sending { peer_goodbye, .. }) => Some(peer_goodbye),
             _ => None,
         }
     }
 
-    /// Records whether a frame is partly received.
-    pub(super) fn set_arriving(&mut self, arriving: bool, settings: &MeshSettings, now: Instant) {
-        if std::mem::replace(&mut self.arriving, arriving) != arriving {
-            self.schedule_ping(settings, now);
-        }
+    /// Records that this end has queued its goodbye on a link that was up.
+    pub(super) fn begin_close(&mut self, goodbye: GoodbyeReason, settings: &MeshSettings, now: Instant) {
+        debug_assert!(self.is_up() && self.has_goodbye());
+        let mut close = GracefulClose::new(goodbye, now + settings.leave_max());
+        close.set_retired(settings.close_reason(&self.peer).is_some(), now);
+        self.phase = LinkPhase::Closing(close);
     }
 
-    /// Makes the next ping due within one current interval, or cancels it if there is no interval.
-    fn schedule_ping(&mut self, settings: &MeshSettings, now: Instant) {
-        let latest = self.ping_interval(settings).map(|interval| now + interval);
-        self.pings.next = latest.map(|latest| self.pings.next.map_or(latest, |next| next.min(latest)));
-    }
-
-    /// Applies a reduced `heartbeat_timeout` without timing out a quiet link on the spot. The link keeps its
-    /// old deadline or gets the full new timeout from `now`, whichever ends sooner.
-    pub(super) fn apply_shorter_timeout(
+    /// Records a goodbye from the peer after which a successor is expected, and starts the wait for it.
+    pub(super) fn await_successor(
         &mut self,
-        before: &MeshSettings,
+        peer_goodbye: GoodbyeReason,
         settings: &MeshSettings,
         now: Instant,
     ) {
-        let timeout = settings.heartbeat_timeout;
-        if timeout < before.heartbeat_timeout {
-            let silent_at = (self.heard + before.heartbeat_timeout).min(now + timeout);
-            self.heard = silent_at.checked_sub(timeout).map_or(self.heard, |heard| heard.max(self.heard));
+        // D-13: the dialer must give up before the acceptor does.
+        let deadline = match self.peer.side {
+            Side::Dialer => now + settings.leave_max() * 3 / 4,
+            Side::Acceptor => now + settings.leave_max(),
+        };
+        self.phase = match mem::replace(&mut self.phase, LinkPhase::Finished) {
+            LinkPhase::Up(mut renewal)
+            | LinkPhase::AwaitingSuccessor(LocalEnd::Sending { mut renewal, .. }) => {
+                renewal.handle_peer_goodbye();
+                LinkPhase::AwaitingSuccessor(LocalEnd::Sending { renewal, peer_goodbye, deadline })
+            }
+            LinkPhase::Closing(close) => LinkPhase::AwaitingSuccessor(LocalEnd::Closed(close)),
+            later => later,
+        };
+        if let Some(close) = self.phase.close_mut() {
+            close.set_deadline(deadline);
         }
     }
 
-    /// Marks the link as imported from another process.
-    pub(super) fn mark_imported(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
-        self.imported = true;
-        self.renew_soon(settings, now, jitter);
+    /// Records that the connection has ended, for `reason`. Returns the reason to take the link down with, or
+    /// `None` if the link is kept until its successor arrives.
+    pub(super) fn handle_disconnect(&mut self, reason: DownReason) -> Option<DownReason> {
+        match mem::replace(&mut self.phase, LinkPhase::Finished) {
+            LinkPhase::AwaitingSuccessor(LocalEnd::Closed(close) | LocalEnd::Disconnected(close)) => {
+                self.phase = LinkPhase::AwaitingSuccessor(LocalEnd::Disconnected(close));
+                None
+            }
+            other => {
+                self.phase = other;
+                let left = self.unanswered_goodbye().map(DownReason::Left);
+                Some(self.sent_goodbye().map(down_reason).or(left).unwrap_or(reason))
+            }
+        }
     }
 
-    fn renew_soon(&mut self, settings: &MeshSettings, now: Instant, jitter: &mut Jitter) {
-        let soon = now + settings.stay_up_min() + jitter.within(settings.link_max_age / 10);
-        self.renew_at = self.renew_at.map(|at| at.min(soon));
+    /// Stops delivery. Returns true the first time, when the caller must emit `Down` or `Renewed`.
+    pub(super) fn end(&mut self) -> bool {
+        let is_first = !matches!(self.phase, LinkPhase::Down(_) | LinkPhase::Finished);
+        self.phase = match mem::replace(&mut self.phase, LinkPhase::Finished) {
+            LinkPhase::Closing(close)
+            | LinkPhase::AwaitingSuccessor(LocalEnd::Closed(close))
+            | LinkPhase::Down(close) => LinkPhase::Down(close),
+            LinkPhase::Up(_)
+            | LinkPhase::AwaitingSuccessor(LocalEnd::Sending { .. } | LocalEnd::Disconnected(_))
+            | LinkPhase::Finished => LinkPhase::Finished,
+        };
+        is_first
     }
 
-    /// Adapts the ping and renewal timers to settings that have changed from `before`.
+    // Timers.
+
+    /// Returns the link's earliest deadline.
+    pub(super) fn due(&self, settings: &MeshSettings) -> Option<Instant> {
+        let silent_at = self.liveness.silent_at(&self.peer, settings);
+        let timers = match &self.phase {
+            LinkPhase::Up(renewal) => [renewal.due(), silent_at, self.pings.due()],
+            // The peer sends nothing after its goodbye, not even a pong.
+            LinkPhase::AwaitingSuccessor(LocalEnd::Sending { renewal, deadline, .. }) => {
+                [renewal.due(), Some(*deadline), None]
+            }
+            // Silence still counts, because the successor's frames are held until this link ends (C-3).
+            LinkPhase::Closing(close) if close.has_successor() => [Some(close.deadline()), silent_at, None],
+            other => [other.close().map(GracefulClose::deadline), None, None],
+        };
+        timers.into_iter().flatten().min()
+    }
+
+    /// Returns what to do about the most important timer that has expired.
+    pub(super) fn poll_timeout(&mut self, settings: &MeshSettings, now: Instant) -> Option<LinkTimeout> {
+        let is_due = self.due(settings).is_some_and(|due| due <= now);
+        match &mut self.phase {
+            LinkPhase::Up(renewal) => match renewal.poll_step(&self.peer, settings, now) {
+                Some(RenewalStep::Dial) => Some(LinkTimeout::Renew),
+                Some(RenewalStep::Retire) => Some(LinkTimeout::Goodbye(GoodbyeReason::KEY_RETIRED)),
+                None if self.liveness.silent_at(&self.peer, settings).is_some_and(|at| at <= now) => {
+                    Some(LinkTimeout::Abort(DownReason::Lost(Loss::Silent(self.liveness.silence(now)))))
+                }
+                None => self.pings.poll_due(&self.peer, settings, now).then_some(LinkTimeout::Ping),
+            },
+            LinkPhase::AwaitingSuccessor(LocalEnd::Sending { peer_goodbye, .. }) => {
+                is_due.then_some(LinkTimeout::Goodbye(*peer_goodbye))
+            }
+            LinkPhase::AwaitingSuccessor(LocalEnd::Disconnected(close)) => {
+                is_due.then(|| LinkTimeout::Down(down_reason(close.goodbye())))
+            }
+            LinkPhase::Closing(close)
+            | LinkPhase::AwaitingSuccessor(LocalEnd::Closed(close))
+            | LinkPhase::Down(close) => is_due.then(|| LinkTimeout::Abort(down_reason(close.goodbye()))),
+            LinkPhase::Finished => None,
+        }
+    }
+
+    /// Adapts all timers to settings that have changed from `before`.
     pub(super) fn reconfigure(
         &mut self,
         before: &MeshSettings,
@@ -260,148 +296,75 @@ impl LinkState {
         now: Instant,
         jitter: &mut Jitter,
     ) {
-        let pinged = std::mem::replace(&mut self.pings.heartbeats, settings.pings(&self.peer));
-        if !pinged && self.pings.heartbeats {
-            self.heard = now; // heartbeats were off, so earlier silence means nothing
-        }
-        self.schedule_ping(settings, now);
-        let age_max = |settings: &MeshSettings| (settings.link_max_age, settings.stay_up_min());
-        if age_max(before) != age_max(settings) && !self.renewing {
-            let due = renew_at(&self.peer, settings, self.since, jitter);
-            // Spread the renewals of links that are already overdue.
-            self.renew_at = due.map(|at| if at > now { at } else { now + jitter.within(RETIRE_SPREAD) });
-            if self.imported {
-                self.renew_soon(settings, now, jitter);
+        self.liveness.apply_shorter_timeout(before, settings, now);
+        if let Some(close) = self.phase.close_mut() {
+            close.set_retired(settings.close_reason(&self.peer).is_some(), now);
+        } else if let Some(renewal) = self.phase.renewal_mut() {
+            if !before.pings(&self.peer) && settings.pings(&self.peer) {
+                self.liveness.reset_silence(now);
             }
+            self.pings.reschedule(&self.peer, settings, now);
+            renewal.reconfigure(&self.peer, before, settings, now, jitter);
         }
     }
 
-    /// Extends `retire_at` because another link of the same peer came up. Lanes are renewed a few at a time,
-    /// so the remaining lanes get more time while there is progress, up to [`LANES_WAIT_MAX`].
-    pub(super) fn extend_retire_deadline(&mut self, settings: &MeshSettings, now: Instant) {
-        let grace = match self.peer.side {
-            Side::Acceptor => RETIRE_SPREAD,
-            Side::Dialer if self.renewing => settings.renew_max(),
-            Side::Dialer => return,
-        };
-        let until = self.retired_since.map(|since| (now + grace).min(since + LANES_WAIT_MAX));
-        self.retire_at = self.retire_at.map(|at| until.map_or(at, |until| until.max(at)));
+    // Liveness and pings.
+
+    /// Whether this link wins against another authenticated process with the same replica id (C-1).
+    pub(super) fn is_alive(&self, settings: &MeshSettings, now: Instant) -> bool {
+        let window =
+            settings.alive_window() + self.pings.shortest_round_trip().min(settings.heartbeat_timeout);
+        self.is_up() && settings.pings(&self.peer) && self.liveness.was_alive_within(window, now)
     }
 
-    /// Records the peer's goodbye and keeps the link up for sending until its successor arrives.
-    pub(super) fn await_successor(&mut self, reason: GoodbyeReason, settings: &MeshSettings, now: Instant) {
-        self.renewing = true;
-        // D-13: the dialer must give up before the acceptor does.
-        let grace = match self.peer.side {
-            Side::Dialer => settings.leave_max() * 3 / 4,
-            Side::Acceptor => settings.leave_max(),
-        };
-        self.peer_goodbye = Some((reason, now + grace));
-        (self.retire_at, self.renew_at, self.upgrade_at) = (None, None, None);
-        self.pings.next = None;
-    }
-
-    pub(super) fn pinged(&mut self, counter: u64, now: Instant) {
-        if self.pings.in_flight.len() == PINGS_UNDER_WAY_MAX {
-            self.pings.in_flight.pop_front();
-        }
-        self.pings.in_flight.push_back((counter, now));
-    }
-
-    pub(super) fn pong(&mut self, echo: u64, now: Instant) {
-        let in_flight = &mut self.pings.in_flight;
-        // Ignore an echo that matches no ping in flight.
-        let Some(index) = in_flight.iter().position(|&(counter, _)| counter == echo) else { return };
-        let (_, sent) = in_flight[index];
-        // A pong also settles earlier pings, whose pongs a slow peer may have dropped.
-        in_flight.drain(..=index);
-        self.heard(now);
-        self.alive_at = self.alive_at.max(sent); // C-1: the pong itself may have been delayed
-        let last = now.saturating_duration_since(sent);
-        let (smoothed, shortest) = match self.pings.round_trip {
-            Some(before) => {
-                ((before.smoothed.saturating_mul(7).saturating_add(last)) / 8, self.pings.shortest.min(last))
-            }
-            None => (last, last),
-        };
-        self.pings.shortest = shortest;
-        self.pings.round_trip = Some(RoundTrip { last, smoothed });
-    }
-
-    /// Records a process that was refused in favour of this link. It is not reported yet, because this link's
-    /// process may have just died.
-    ///
-    /// A rival whose handshake `began` before this link came up is ignored. It may be the dead predecessor,
-    /// whose last handshake frame arrived late.
-    pub(super) fn set_rival(&mut self, address: SocketAddr, began: Instant, now: Instant) {
-        if began >= self.since {
-            self.rival.get_or_insert((address, now));
-        }
-    }
-
-    /// Returns the rival's address once a pong has confirmed that both processes were alive.
-    pub(super) fn take_confirmed_rival(&mut self) -> Option<SocketAddr> {
-        let alive_at = self.alive_at;
-        self.rival.take_if(|&mut (_, since)| alive_at >= since).map(|(address, _)| address)
-    }
-
-    /// Records that a link from `address`, with the same incarnation, replaces this one.
-    pub(super) fn set_replacement(&mut self, address: SocketAddr, now: Instant) {
-        self.replacement = Some((address, now));
-    }
-
-    /// Returns the replacement's address once a pong has shown that this link's process did not open it.
-    pub(super) fn take_confirmed_replacement(&mut self) -> Option<SocketAddr> {
-        let alive_at = self.alive_at;
-        self.replacement.take_if(|&mut (_, since)| alive_at >= since).map(|(address, _)| address)
+    /// Whether the link has worked for [`MeshSettings::stay_up_min`].
+    pub(super) fn has_stayed_up(&self, settings: &MeshSettings, now: Instant) -> bool {
+        self.liveness.up_for(&self.peer, settings, now) >= settings.stay_up_min()
     }
 
     pub(super) fn round_trip(&self) -> Option<RoundTrip> {
-        self.pings.round_trip
-    }
-}
-
-/// The longest that a link may spend closing once the settings no longer accept it, even if it still carries
-/// traffic.
-const RETIRED_CLOSE_MAX: Duration = Duration::from_secs(60);
-
-/// The state of a graceful close (C-3), from this end's goodbye until the link is removed.
-pub(super) struct Closing {
-    /// When the connection is closed by force.
-    pub(super) until: Instant,
-    /// The upper bound on `until`, set while the settings no longer accept this link (D-14).
-    pub(super) retired_until: Option<Instant>,
-    /// The reason in this end's goodbye.
-    pub(super) goodbye: GoodbyeReason,
-    /// Whether a successor has come up.
-    pub(super) has_successor: bool,
-    /// The reason that `Down` will carry. `None` once `Down` or `Renewed` has been emitted.
-    pub(super) down: Option<DownReason>,
-    /// Whether the peer's goodbye has arrived and announced a successor that is not up yet.
-    pub(super) peer_finished: bool,
-    /// Whether the connection ended while the successor was awaited.
-    pub(super) connection_ended: bool,
-}
-
-impl Closing {
-    /// Whether a successor's frames are held until this link ends.
-    pub(super) fn blocks_successor(&self) -> bool {
-        self.has_successor && self.down.is_some()
+        self.pings.round_trip()
     }
 
-    /// Records whether the settings still accept this link. If they do not, the close is bounded, so that the
-    /// holder of a leaked key cannot keep the link open forever.
-    pub(super) fn set_retired(&mut self, is_retired: bool, now: Instant) {
-        if is_retired {
-            self.until = self.until.min(*self.retired_until.get_or_insert(now + RETIRED_CLOSE_MAX));
-        } else {
-            self.retired_until = None;
+    pub(super) fn handle_heard(&mut self, now: Instant) {
+        self.liveness.handle_heard(now);
+    }
+
+    pub(super) fn handle_ping_sent(&mut self, counter: u64, now: Instant) {
+        self.pings.handle_sent(counter, now);
+    }
+
+    pub(super) fn handle_pong(&mut self, echo: u64, now: Instant) -> OtherProcesses {
+        if let Some(sent) = self.pings.handle_pong(echo, now) {
+            self.liveness.handle_pong(sent, now);
         }
+        self.liveness.take_other_processes()
     }
 
-    /// Whether all frames are delivered and only the `Renewed` action, which names the successor, is
-    /// outstanding.
-    pub(super) fn awaits_successor(&self) -> bool {
-        self.peer_finished && self.down.is_some()
+    /// See [`Pings::set_arriving`].
+    pub(super) fn set_arriving(&mut self, arriving: bool, settings: &MeshSettings, now: Instant) {
+        self.pings.set_arriving(arriving, &self.peer, settings, now);
+    }
+
+    /// See [`Liveness::set_rival`].
+    pub(super) fn set_rival(&mut self, address: SocketAddr, began: Instant, now: Instant) {
+        self.liveness.set_rival(address, began, now);
+    }
+
+    /// See [`Liveness::set_replacement`].
+    pub(super) fn set_replacement(&mut self, address: SocketAddr, now: Instant) {
+        self.liveness.set_replacement(address, now);
+    }
+
+    // The parts that only some phases have.
+
+    /// Returns the renewal timers, if the link is up.
+    pub(super) fn renewal_mut(&mut self) -> Option<&mut Renewal> {
+        self.phase.renewal_mut()
+    }
+
+    /// Returns the graceful close, if this end has queued its goodbye.
+    pub(super) fn close_mut(&mut self) -> Option<&mut GracefulClose> {
+        self.phase.close_mut()
     }
 }

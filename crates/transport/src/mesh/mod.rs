@@ -33,9 +33,13 @@
 //! that removed the link.
 
 mod action;
+mod close;
 mod down;
 mod link;
+mod liveness;
+mod pings;
 mod redial;
+mod renewal;
 mod settings;
 mod warnings;
 
@@ -51,12 +55,15 @@ pub use action::{Action, LinkId, MeshWarning, Verdict};
 #[cfg(feature = "blocking")]
 pub(crate) use down::owed_for;
 pub use down::{DownReason, Loss};
-pub use link::RoundTrip;
+pub use pings::RoundTrip;
 pub use settings::{ALIVE_INTERVALS, CommandPolicy, MeshSettings, Role};
 pub(crate) use warnings::Warned;
 
-use link::{Closing, LinkState};
+use close::down_reason;
+use link::{LinkTimeout, MeshLink};
+use liveness::OtherProcesses;
 use redial::{Jitter, Redial, VerifiedRefusal};
+use renewal::Renewal;
 use warnings::{CloneDetector, LaneMonitor};
 
 /// The number of closing links per peer and lane at which further links are refused.
@@ -119,7 +126,7 @@ pub struct Mesh {
     settings: MeshSettings,
     /// The dial schedule of each peer and lane that this replica dials (H-1).
     redials: BTreeMap<(ReplicaId, u16), Redial>,
-    links: BTreeMap<LinkId, LinkState>,
+    links: BTreeMap<LinkId, MeshLink>,
     /// The missing protection that has already been reported for each peer.
     weaker: BTreeMap<ReplicaId, Flags>,
     clones: CloneDetector,
@@ -219,7 +226,7 @@ impl Mesh {
     /// Returns the link that is up to `peer` on `lane`.
     pub fn link(&self, peer: ReplicaId, lane: u16) -> Option<LinkId> {
         let mut up = self.up_links();
-        up.find(|(_, link)| link.peer.replica == peer && link.peer.lane == lane).map(|(id, _)| id)
+        up.find(|(_, link)| link.lane_key() == (peer, lane)).map(|(id, _)| id)
     }
 
     /// Returns whether `link` is closing gracefully ([C-3](crate::protocol#c-3)).
@@ -229,7 +236,7 @@ impl Mesh {
 
     /// Iterates over the links that are up, with their peers.
     pub fn links(&self) -> impl Iterator<Item = (LinkId, &Peer)> {
-        self.up_links().map(|(id, link)| (id, &link.peer))
+        self.up_links().map(|(id, link)| (id, link.peer()))
     }
 
     /// Returns the round-trip times of `link`, once a ping has been answered.
@@ -240,7 +247,7 @@ impl Mesh {
     /// Counts the links that are up and were authenticated with `key`. At zero the key is unused.
     pub fn key_in_use(&self, key: KeyId) -> usize {
         self.up_links()
-            .filter(|(_, link)| link.peer.authentication == Authentication::PreSharedKey(key))
+            .filter(|(_, link)| link.peer().authentication == Authentication::PreSharedKey(key))
             .count()
     }
 
@@ -248,7 +255,7 @@ impl Mesh {
     #[deprecated(note = "use `MeshSettings::permits`")]
     pub fn may_send(&self, link: LinkId, command: Command) -> bool {
         let link = self.links.get(&link).filter(|link| link.is_up());
-        link.is_some_and(|link| self.settings.permits(link.peer.replica, command))
+        link.is_some_and(|link| self.settings.permits(link.peer().replica, command))
     }
 
     /// Returns whether this replica's role permits `command`.
@@ -304,10 +311,7 @@ impl Mesh {
         // Each closing link holds a descriptor and a send queue. Without a limit, a peer that keeps
         // reconnecting and never answers a goodbye could exhaust both.
         let lane_key = (peer.replica, peer.lane);
-        let closing = self
-            .links
-            .values()
-            .filter(|link| !link.is_up() && (link.peer.replica, link.peer.lane) == lane_key);
+        let closing = self.links.values().filter(|link| !link.is_up() && link.lane_key() == lane_key);
         if closing.count() >= CLOSING_LINKS_MAX {
             return Verdict::Refuse { status: Status::BUSY, retry_after_ms: DRAINING_RETRY_MS };
         }
@@ -330,7 +334,7 @@ impl Mesh {
     /// If so, that link is pinged again. The duplicate is reported only after the pong,
     /// because a process that has just been killed may have answered the previous ping.
     fn has_live_rival(&mut self, peer: &Peer, address: SocketAddr, began: Instant, now: Instant) -> bool {
-        let is_rival = |link: &LinkState| is_other_process(link, peer) && link.is_alive(&self.settings, now);
+        let is_rival = |link: &MeshLink| is_other_process(link, peer) && link.is_alive(&self.settings, now);
         let Some(kept) = self.up_links().find(|(_, link)| is_rival(link)).map(|(id, _)| id) else {
             return false;
         };
@@ -344,10 +348,10 @@ impl Mesh {
     /// Returns the up links that a new link of `peer` replaces: the one on its lane, those of another process
     /// with the same id and, if `peer` is authenticated, any unauthenticated one (H-12).
     fn superseded_by(&self, peer: &Peer) -> Vec<LinkId> {
-        let is_replaced = |link: &LinkState| {
-            let same_replica = link.peer.replica == peer.replica;
-            let outranked = is_unauthenticated(&link.peer) && !is_unauthenticated(peer);
-            (same_replica && (link.peer.lane == peer.lane || outranked)) || is_other_process(link, peer)
+        let is_replaced = |link: &MeshLink| {
+            let same_replica = link.peer().replica == peer.replica;
+            let outranked = is_unauthenticated(link.peer()) && !is_unauthenticated(peer);
+            (same_replica && (link.peer().lane == peer.lane || outranked)) || is_other_process(link, peer)
         };
         self.up_links().filter(|(_, link)| is_replaced(link)).map(|(id, _)| id).collect()
     }
@@ -408,11 +412,10 @@ impl Mesh {
         // Do not drain the links of a dead process: the new link's frames would be held behind them.
         let others = self.links.iter().filter(|(_, link)| is_other_process(link, peer));
         for old in others.map(|(&id, _)| id).collect::<Vec<_>>() {
-            let down = DownReason::Superseded;
-            self.begin_close(old, GoodbyeReason::SUPERSEDED, Some(down), now, &mut jitter);
-            self.emit_down(old, down, now, &mut jitter); // for a link that was already closing
+            self.begin_close(old, GoodbyeReason::SUPERSEDED, Some(DownReason::Superseded), now, &mut jitter);
+            self.emit_closed(old, now, &mut jitter); // for a link that was already closing
         }
-        let has_goodbye = |id: &LinkId| self.links.get(id).is_some_and(LinkState::has_goodbye);
+        let has_goodbye = |id: &LinkId| self.links.get(id).is_some_and(MeshLink::has_goodbye);
         let (superseded, ended): (Vec<_>, Vec<_>) =
             self.superseded_by(peer).into_iter().partition(has_goodbye);
         for old in ended {
@@ -421,11 +424,11 @@ impl Mesh {
         }
         let reason =
             if self.stopping { Some(GoodbyeReason::SHUTDOWN) } else { self.settings.close_reason(peer) };
-        self.links.insert(link, LinkState::new(*peer, address, &self.settings, now, &mut jitter));
+        self.links.insert(link, MeshLink::new(*peer, address, &self.settings, now, &mut jitter));
         self.actions.push_back(Action::Up { link, peer: *peer, address });
         self.warn_if_weaker(peer, address);
-        for other in self.links.values_mut().filter(|other| other.peer.replica == replica && other.is_up()) {
-            other.extend_retire_deadline(&self.settings, now);
+        for (other, renewal) in renewals(&mut self.links).filter(|(other, _)| other.replica == replica) {
+            renewal.extend_retire_deadline(&other, &self.settings, now);
         }
         self.update_lane_count(replica, now);
         if let Some(redial) = self.redials.get_mut(&(replica, lane)) {
@@ -436,7 +439,7 @@ impl Mesh {
         // Close the old links only after the `Up`, so that the embedder always has a link to send on.
         for old in superseded {
             self.watch_for_clones(old, peer, address, now);
-            let peer_finished = self.links.get(&old).is_some_and(|old| old.peer_goodbye.is_some());
+            let peer_finished = self.links.get(&old).is_some_and(MeshLink::awaits_successor);
             self.begin_close(old, GoodbyeReason::SUPERSEDED, None, now, &mut jitter);
             if peer_finished {
                 self.emit_renewed(old, link, now); // the old link has nothing left to deliver
@@ -444,16 +447,18 @@ impl Mesh {
         }
         // A reload during the handshake applies to this link too.
         let is_outdated = self.offers_more_since.is_some_and(|since| began <= since);
-        if let Some(state) = self.links.get_mut(&link).filter(|state| is_outdated && state.may_be_renewed())
+        let mut renewal = self.links.get_mut(&link).and_then(MeshLink::renewal_mut);
+        if let Some(renewal) = &mut renewal
+            && is_outdated
             && self.settings.lacks(peer) != Flags::NONE
         {
-            state.upgrade_at = Some(now + jitter.within(RETIRE_SPREAD));
+            renewal.schedule_upgrade(peer, now, &mut jitter);
         }
-        match (reason, self.links.get_mut(&link)) {
+        match (reason, renewal) {
             // A reload retired the key during this renewal. Renew again, and keep this link up until its own
             // successor arrives.
-            (Some(GoodbyeReason::KEY_RETIRED), Some(state)) if renews && state.may_be_renewed() => {
-                state.retire_at = Some(now);
+            (Some(GoodbyeReason::KEY_RETIRED), Some(renewal)) if renews && renewal.can_start(peer) => {
+                renewal.retire(now);
             }
             (Some(reason), _) => self.close_gracefully(link, reason, now, &mut jitter),
             (None, _) => self.peer_is_back(replica, now),
@@ -468,10 +473,11 @@ impl Mesh {
     /// [`MeshWarning::Duplicate`].
     pub fn is_now_at(&mut self, peer: ReplicaId, places: &[SocketAddr], now: Instant, random: u64) {
         let mut jitter = Jitter::new(random);
-        let dialed_links =
-            self.links.values_mut().filter(|link| link.peer.replica == peer && link.may_be_renewed());
-        for link in dialed_links.filter(|link| !places.contains(&link.address)) {
-            link.upgrade_at.get_or_insert_with(|| now + jitter.within(RETIRE_SPREAD));
+        for link in self.links.values_mut().filter(|link| link.peer().replica == peer) {
+            let (peer, is_stale) = (*link.peer(), !places.contains(&link.address()));
+            if let Some(renewal) = link.renewal_mut().filter(|_| is_stale) {
+                renewal.schedule_upgrade(&peer, now, &mut jitter);
+            }
         }
     }
 
@@ -491,7 +497,7 @@ impl Mesh {
     /// another process.
     pub fn heard(&mut self, link: LinkId, now: Instant) {
         if let Some(state) = self.links.get_mut(&link) {
-            state.heard(now);
+            state.handle_heard(now);
             self.extend_close_deadline(link, now);
         }
     }
@@ -514,7 +520,7 @@ impl Mesh {
     /// Reports that a ping with this counter was sent.
     pub fn pinged(&mut self, link: LinkId, counter: u64, now: Instant) {
         if let Some(link) = self.links.get_mut(&link) {
-            link.pinged(counter, now);
+            link.handle_ping_sent(counter, now);
         }
     }
 
@@ -523,9 +529,8 @@ impl Mesh {
     /// ping is ignored.
     pub fn pong(&mut self, link: LinkId, echo: u64, now: Instant) {
         let Some(state) = self.links.get_mut(&link) else { return };
-        state.pong(echo, now);
-        let (peer, lane, address) = (state.peer.replica, state.peer.lane, state.address);
-        let (rival, replacement) = (state.take_confirmed_rival(), state.take_confirmed_replacement());
+        let OtherProcesses { rival, replacement } = state.handle_pong(echo, now);
+        let ((peer, lane), address) = (state.lane_key(), state.address());
         if let Some(refused) = rival {
             self.warn(MeshWarning::Duplicate { peer, kept: address, refused }, now);
         }
@@ -541,32 +546,27 @@ impl Mesh {
     /// Report [`Mesh::closed`] once that goodbye is written.
     pub fn goodbye(&mut self, link: LinkId, reason: GoodbyeReason, now: Instant, random: u64) {
         let Some(state) = self.links.get_mut(&link) else { return };
-        state.heard(now);
+        state.handle_heard(now);
         let mut jitter = Jitter::new(random);
-        let down = DownReason::Left(reason);
-        // A peer that retires every new link immediately must not trigger a renewal loop without backoff.
-        let stayed_up = state.imported || state.up_for(&self.settings, now) >= self.settings.stay_up_min();
-        let awaits_successor = match (reason, state.peer.side) {
-            _ if !state.is_up() => false,
-            // Keep sending on this link until its successor is up.
+        let (side, stayed_up) = (state.peer().side, state.has_stayed_up(&self.settings, now));
+        let Some(renewal) = state.renewal_mut() else {
+            return self.finish_close(link, reason, now, &mut jitter);
+        };
+        let expects_successor = match (reason, side) {
+            // A peer that retires every new link immediately must not trigger a renewal loop without backoff.
             (GoodbyeReason::KEY_RETIRED, Side::Dialer) => {
-                stayed_up && (state.renewing || self.renew(link, now))
+                (stayed_up || renewal.is_imported()) && (renewal.is_in_progress() || self.renew(link, now))
             }
             // The goodbye overtook the successor's handshake.
             (GoodbyeReason::SUPERSEDED, Side::Acceptor) => true,
-            (GoodbyeReason::SUPERSEDED, Side::Dialer) => state.renewing,
+            (GoodbyeReason::SUPERSEDED, Side::Dialer) => renewal.is_in_progress(),
             _ => false,
         };
-        if let Some(state) = self.links.get_mut(&link).filter(|_| awaits_successor) {
-            state.await_successor(reason, &self.settings, now);
-            return;
-        }
-        let Some(state) = self.links.get_mut(&link) else { return };
-        if state.is_up() {
-            // Echo the reason. After `KEY_RETIRED` the peer is still there and is redialed at once.
-            self.begin_close(link, reason, Some(down), now, &mut jitter);
+        if expects_successor {
+            self.await_successor(link, reason, now);
         } else {
-            self.finish_close(link, reason, now, &mut jitter);
+            // Echo the reason. After `KEY_RETIRED` the peer is still there and is redialed at once.
+            self.begin_close(link, reason, Some(DownReason::Left(reason)), now, &mut jitter);
         }
     }
 
@@ -576,9 +576,9 @@ impl Mesh {
     pub fn at_fault(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
         let Some(state) = self.links.get(&link) else { return };
         let mut jitter = Jitter::new(random);
-        let (peer, address) = (state.peer, state.address);
+        let (peer, address) = (*state.peer(), state.address());
         match reason.owed() {
-            _ if !state.is_up() => self.fail_closing(link, reason, now, &mut jitter),
+            _ if !state.is_up() => self.emit_down(link, reason, now, &mut jitter), // one goodbye is enough
             Some(owed) => self.begin_close(link, owed, Some(reason), now, &mut jitter),
             None => self.abort(link, reason, now, &mut jitter),
         }
@@ -588,12 +588,9 @@ impl Mesh {
     /// Reports that a link's connection has ended: without a goodbye from the peer, for `reason`, or at the
     /// end of a graceful close. Not needed after [`Action::Close`].
     pub fn closed(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
-        if self.keep_for_successor(link) {
-            return;
-        }
-        let Some(state) = self.links.get(&link) else { return };
-        let (peer, address, was_up) = (state.peer, state.address, state.is_up());
-        let reason = state.peer_goodbye.map_or(reason, |(goodbye, _)| DownReason::Left(goodbye));
+        let Some(state) = self.links.get_mut(&link) else { return };
+        let (peer, address, was_up) = (*state.peer(), state.address(), state.is_up());
+        let Some(reason) = state.handle_disconnect(reason) else { return };
         let mut jitter = Jitter::new(random);
         self.emit_down(link, reason, now, &mut jitter);
         self.remove_link(link, now);
@@ -649,9 +646,9 @@ impl Mesh {
     /// queued its own goodbye by then and sends no pong. A clone does not know about the new link, and answers.
     fn watch_for_clones(&mut self, old: LinkId, peer: &Peer, address: SocketAddr, now: Instant) {
         let Some(link) = self.links.get_mut(&old) else { return };
-        let is_renewal = peer.side == Side::Dialer || link.peer_goodbye.is_some();
-        let is_same_host = link.address.ip().to_canonical() == address.ip().to_canonical();
-        if is_renewal || is_same_host || is_unauthenticated(&link.peer) != is_unauthenticated(peer) {
+        let is_renewal = peer.side == Side::Dialer || link.awaits_successor();
+        let is_same_host = link.address().ip().to_canonical() == address.ip().to_canonical();
+        if is_renewal || is_same_host || is_unauthenticated(link.peer()) != is_unauthenticated(peer) {
             return;
         }
         if link.has_goodbye() {
@@ -659,7 +656,7 @@ impl Mesh {
             self.actions.push_back(Action::Ping { link: old });
         } else {
             // H-13: version 1 has no pings, but it has no renewals either.
-            let (lane_key, from) = ((link.peer.replica, link.peer.lane), link.address);
+            let (lane_key, from) = (link.lane_key(), link.address());
             self.record_takeover(lane_key, from, address, now);
         }
     }
@@ -705,8 +702,7 @@ impl Mesh {
     /// - All other links keep running, with the new intervals and command policy.
     pub fn reconfigure(&mut self, settings: MeshSettings, now: Instant, random: u64) {
         let mut jitter = Jitter::new(random);
-        let offers_more = !self.settings.flags.contains(settings.flags);
-        if offers_more {
+        if settings.offers_more_than(&self.settings) {
             self.offers_more_since = Some(now);
         }
         let before = mem::replace(&mut self.settings, settings);
@@ -723,32 +719,9 @@ impl Mesh {
         }
         let mut removed: Vec<LinkId> = Vec::new();
         for (&id, link) in &mut self.links {
-            link.apply_shorter_timeout(&before, &self.settings, now);
-            if let Some(closing) = &mut link.closing {
-                closing.set_retired(self.settings.close_reason(&link.peer).is_some(), now);
-                continue;
-            }
             link.reconfigure(&before, &self.settings, now, &mut jitter);
-            // The acceptor allows time for the dialer, which may get the same reload, to renew the link
-            // first.
-            let grace = match link.peer.side {
-                Side::Dialer if link.renewing => self.settings.renew_max(),
-                Side::Dialer => Duration::ZERO,
-                Side::Acceptor => RETIRE_SPREAD,
-            };
-            if self.settings.lacks(&link.peer) == Flags::NONE {
-                link.upgrade_at = None;
-            } else if offers_more && link.may_be_renewed() {
-                link.upgrade_at.get_or_insert_with(|| now + jitter.within(RETIRE_SPREAD));
-            }
-            match self.settings.close_reason(&link.peer) {
-                None => (link.retire_at, link.retired_since) = (None, None),
-                Some(GoodbyeReason::KEY_RETIRED) => {
-                    // A further reload does not postpone the deadline.
-                    link.retire_at.get_or_insert_with(|| now + grace + jitter.within(RETIRE_SPREAD));
-                    link.retired_since.get_or_insert(now);
-                }
-                Some(_) => removed.push(id),
+            if link.is_up() && !self.settings.has_place(link.peer().replica, link.peer().lane) {
+                removed.push(id);
             }
         }
         for id in removed {
@@ -780,13 +753,13 @@ impl Mesh {
         self.stopping = true;
         self.redials.clear();
         let up: Vec<_> =
-            self.up_links().map(|(id, link)| (id, self.settings.close_reason(&link.peer))).collect();
+            self.up_links().map(|(id, link)| (id, self.settings.close_reason(link.peer()))).collect();
         let mut handed_off = 0;
         for (id, retired) in up {
             if let Some(reason) = retired {
                 // After `KEY_RETIRED` the dialer would keep the link until a successor is up, but this
                 // process admits no more links.
-                let is_accepted = self.links.get(&id).is_some_and(|link| link.peer.side == Side::Acceptor);
+                let is_accepted = self.links.get(&id).is_some_and(|link| link.peer().side == Side::Acceptor);
                 let reason = match reason {
                     GoodbyeReason::KEY_RETIRED if is_accepted => GoodbyeReason::SHUTDOWN,
                     reason => reason,
@@ -797,13 +770,12 @@ impl Mesh {
             handed_off += 1;
             self.actions.push_back(Action::HandOver { link: id });
             self.emit_down(id, DownReason::HandedOver, now, &mut Jitter::new(0));
-            self.remove_link(id, now);
         }
         // The new process reads no frames until this one has finished, so the exported links are silent in
         // the meantime. Closing links must therefore end before the peers time out the exported ones.
         if let Some(silence) = self.settings.hand_over_silence() {
-            for closing in self.links.values_mut().filter_map(|link| link.closing.as_mut()) {
-                closing.until = closing.until.min(now + silence);
+            for close in self.links.values_mut().filter_map(MeshLink::close_mut) {
+                close.shorten(now + silence);
             }
         }
         self.stop_awaiting_successors(now, &mut Jitter::new(0));
@@ -814,20 +786,19 @@ impl Mesh {
     /// process offers, as after a reload. If `link_max_age` is set it is renewed soon, because its age is
     /// unknown.
     pub fn taken_over(&mut self, link: LinkId, now: Instant, random: u64) {
-        let (jitter, settings) = (&mut Jitter::new(random), &self.settings);
         let Some(state) = self.links.get_mut(&link) else { return };
-        if settings.lacks(&state.peer) != Flags::NONE && state.may_be_renewed() {
-            state.upgrade_at = Some(now + jitter.within(RETIRE_SPREAD));
+        let peer = *state.peer();
+        if let Some(renewal) = state.renewal_mut() {
+            renewal.handle_import(&peer, &self.settings, now, &mut Jitter::new(random));
         }
-        state.mark_imported(settings, now, jitter);
     }
 
     /// Starts a graceful close of an up link (C-3). Its lane is free immediately, but it delivers frames
     /// until the peer's goodbye and only then goes down.
     fn close_gracefully(&mut self, id: LinkId, reason: GoodbyeReason, now: Instant, jitter: &mut Jitter) {
         // If the peer's goodbye has already arrived, there is nothing left to deliver.
-        let goodbye = self.links.get(&id).and_then(|link| link.peer_goodbye);
-        self.begin_close(id, reason, goodbye.map(|(goodbye, _)| DownReason::Left(goodbye)), now, jitter);
+        let goodbye = self.links.get(&id).and_then(MeshLink::unanswered_goodbye);
+        self.begin_close(id, reason, goodbye.map(DownReason::Left), now, jitter);
     }
 
     /// Queues a goodbye on a link, unless it is already closing. With `down`, the link goes down now for that
@@ -841,30 +812,17 @@ impl Mesh {
         jitter: &mut Jitter,
     ) {
         let Some(link) = self.links.get(&id).filter(|link| link.is_up()) else { return };
-        let final_reason = match reason {
-            GoodbyeReason::SUPERSEDED => DownReason::Superseded,
-            _ => DownReason::Ended(reason),
-        };
-        let peer = link.peer.replica;
+        let peer = link.peer().replica;
         if !link.has_goodbye() {
-            return self.abort(id, down.unwrap_or(final_reason), now, jitter); // H-13
+            return self.abort(id, down.unwrap_or(down_reason(reason)), now, jitter); // H-13
         }
         self.actions.push_back(Action::Goodbye { link: id, reason });
-        match down {
-            Some(down) => self.emit_down(id, down, now, jitter),
-            None => self.schedule_redial(id, now, jitter),
-        }
+        self.schedule_redial(id, now, jitter);
         if let Some(link) = self.links.get_mut(&id) {
-            let closing = link.closing.insert(Closing {
-                until: now + self.settings.leave_max(),
-                retired_until: None,
-                goodbye: reason,
-                has_successor: reason == GoodbyeReason::SUPERSEDED,
-                down: down.is_none().then_some(final_reason),
-                peer_finished: false,
-                connection_ended: false,
-            });
-            closing.set_retired(self.settings.close_reason(&link.peer).is_some(), now);
+            link.begin_close(reason, &self.settings, now);
+        }
+        if let Some(down) = down {
+            self.emit_down(id, down, now, jitter);
         }
         if reason == GoodbyeReason::KEY_RETIRED {
             self.expedite_redial(id, now);
@@ -878,26 +836,23 @@ impl Mesh {
     /// down, so both ends must reach the same outcome. The dialer knows which it is, and the reason in its
     /// goodbye decides (D-13).
     fn finish_close(&mut self, id: LinkId, reason: GoodbyeReason, now: Instant, jitter: &mut Jitter) {
-        let Some(link) = self.links.get(&id) else { return };
-        debug_assert!(!link.is_up(), "{id} is not closing");
-        let Some(closing) = &link.closing else { return };
-        let (replica, lane, side) = (link.peer.replica, link.peer.lane, link.peer.side);
-        let dialer_reason = if side == Side::Dialer { closing.goodbye } else { reason };
+        let Some(link) = self.links.get_mut(&id) else { return };
+        let ((replica, lane), side) = (link.lane_key(), link.peer().side);
+        let Some(close) = link.close_mut() else { return debug_assert!(false, "{id} is not closing") };
+        let dialer_reason = if side == Side::Dialer { close.goodbye() } else { reason };
         // A dialer says `SUPERSEDED` only once it has the successor, so only an acceptor can still be waiting
         // for one.
-        let expects_successor = !closing.has_successor && !self.stopping;
-        match self.link(replica, lane) {
-            _ if dialer_reason != GoodbyeReason::SUPERSEDED => {
-                self.emit_down(id, DownReason::Left(reason), now, jitter);
-            }
-            Some(by) => self.emit_renewed(id, by, now),
-            None if expects_successor => {
-                let until = now + self.settings.leave_max();
-                if let Some(closing) = self.links.get_mut(&id).and_then(|link| link.closing.as_mut()) {
-                    (closing.peer_finished, closing.until) = (true, until);
-                }
-            }
-            None => self.emit_down(id, DownReason::Left(reason), now, jitter),
+        let expects_successor = !close.has_successor() && !self.stopping;
+        match (dialer_reason, self.link(replica, lane)) {
+            (GoodbyeReason::SUPERSEDED, Some(by)) => self.emit_renewed(id, by, now),
+            (GoodbyeReason::SUPERSEDED, None) if expects_successor => self.await_successor(id, reason, now),
+            _ => self.emit_closed(id, now, jitter),
+        }
+    }
+
+    fn await_successor(&mut self, id: LinkId, peer_goodbye: GoodbyeReason, now: Instant) {
+        if let Some(link) = self.links.get_mut(&id) {
+            link.await_successor(peer_goodbye, &self.settings, now);
         }
     }
 
@@ -908,20 +863,19 @@ impl Mesh {
         if self.stopping {
             return; // at shutdown all links close at once, which would make the scan below quadratic
         }
+        let Some(link) = self.links.get_mut(&id) else { return };
         // For the same reason, skip the scan for links without a successor.
-        let has_successor =
-            |link: &LinkState| link.closing.as_ref().is_some_and(|closing| closing.has_successor);
-        let Some(link) = self.links.get(&id).filter(|link| has_successor(link)) else { return };
-        let lane_key = (link.peer.replica, link.peer.lane);
+        if !link.close_mut().is_some_and(|close| close.has_successor()) {
+            return;
+        }
+        let lane_key = link.lane_key();
         let mut newer = self.links.range(id..).skip(1).map(|(_, link)| link);
-        let is_newest = !newer.any(|link| !link.is_up() && (link.peer.replica, link.peer.lane) == lane_key);
+        let is_newest = !newer.any(|link| !link.is_up() && link.lane_key() == lane_key);
         if !is_newest || self.link(lane_key.0, lane_key.1).is_none() {
             return;
         }
-        let until = at + self.settings.leave_max();
-        if let Some(closing) = self.links.get_mut(&id).and_then(|link| link.closing.as_mut()) {
-            let until = closing.retired_until.map_or(until, |at_most| until.min(at_most));
-            closing.until = closing.until.max(until);
+        if let Some(close) = self.links.get_mut(&id).and_then(MeshLink::close_mut) {
+            close.extend(at + self.settings.leave_max());
         }
     }
 
@@ -929,12 +883,10 @@ impl Mesh {
     fn assign_successor(&mut self, next: LinkId, peer: &Peer, now: Instant) {
         let lane_key = (peer.replica, peer.lane);
         let mut awaited = Vec::new();
-        for (&id, link) in
-            self.links.iter_mut().filter(|(_, link)| (link.peer.replica, link.peer.lane) == lane_key)
-        {
-            if let Some(closing) = &mut link.closing {
-                closing.has_successor = true;
-                awaited.extend(closing.awaits_successor().then_some(id));
+        for (&id, link) in self.links.iter_mut().filter(|(_, link)| link.lane_key() == lane_key) {
+            if let Some(close) = link.close_mut() {
+                close.handle_successor();
+                awaited.extend(link.awaits_successor().then_some(id));
             }
         }
         for id in awaited {
@@ -944,64 +896,38 @@ impl Mesh {
 
     /// Emits `Renewed` for a fully delivered link, unless its end has already been emitted.
     fn emit_renewed(&mut self, id: LinkId, by: LinkId, now: Instant) {
-        debug_assert!(self.links.get(&by).is_some_and(LinkState::is_up), "the successor of {id} is not up");
-        let Some((peer, lane, _)) = self.take_end_report(id, DownReason::Superseded) else { return };
-        self.actions.push_back(Action::Renewed { link: id, peer, lane, by });
-        self.remove_if_ended(id, now);
-    }
-
-    /// Handles the end of a link's connection. Returns true if the link must be kept until its announced
-    /// successor arrives.
-    fn keep_for_successor(&mut self, id: LinkId) -> bool {
-        let closing = self.links.get_mut(&id).and_then(|link| link.closing.as_mut());
-        let Some(closing) = closing.filter(|closing| closing.awaits_successor()) else { return false };
-        closing.connection_ended = true;
-        true
+        debug_assert!(self.links.get(&by).is_some_and(MeshLink::is_up), "the successor of {id} is not up");
+        self.end_link(id, now, |peer, lane| Action::Renewed { link: id, peer, lane, by });
     }
 
     /// Takes down the links that are waiting for a successor, since none will be admitted any more.
     fn stop_awaiting_successors(&mut self, now: Instant, jitter: &mut Jitter) {
-        let links = self
-            .links
-            .iter()
-            .filter(|(_, link)| link.closing.as_ref().is_some_and(Closing::awaits_successor));
+        let links = self.links.iter().filter(|(_, link)| link.awaits_successor());
         for id in links.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.emit_down(id, DownReason::Superseded, now, jitter);
+            self.emit_closed(id, now, jitter);
         }
     }
 
-    /// Emits `Down`, unless the link's end has already been emitted. A closing link reports the reason stored
-    /// when the close began instead of `reason`.
+    /// Emits `Down`, unless the link's end has already been emitted.
     fn emit_down(&mut self, id: LinkId, reason: DownReason, now: Instant, jitter: &mut Jitter) {
-        let Some((peer, lane, reason)) = self.take_end_report(id, reason) else { return };
-        self.actions.push_back(Action::Down { link: id, peer, lane, reason });
         self.schedule_redial(id, now, jitter);
-        self.remove_if_ended(id, now);
+        self.end_link(id, now, |peer, lane| Action::Down { link: id, peer, lane, reason });
     }
 
-    /// Takes down a closing link whose peer is at fault. This end's goodbye is already queued, so no second
-    /// one is sent.
-    fn fail_closing(&mut self, id: LinkId, reason: DownReason, now: Instant, jitter: &mut Jitter) {
-        if let Some(closing) = self.links.get_mut(&id).and_then(|link| link.closing.as_mut()) {
-            closing.down = closing.down.map(|_| reason);
+    /// Like [`Self::emit_down`] for a closing link, with the reason for which this end closed it.
+    fn emit_closed(&mut self, id: LinkId, now: Instant, jitter: &mut Jitter) {
+        if let Some(goodbye) = self.links.get(&id).and_then(MeshLink::sent_goodbye) {
+            self.emit_down(id, down_reason(goodbye), now, jitter);
         }
-        self.emit_down(id, reason, now, jitter);
     }
 
-    /// Returns the peer, lane and reason for a link's `Down` or `Renewed`, or `None` if one of them has
-    /// already been emitted.
-    fn take_end_report(&mut self, id: LinkId, reason: DownReason) -> Option<(ReplicaId, u16, DownReason)> {
-        let link = self.links.get_mut(&id)?;
-        let reason = match &mut link.closing {
-            None => reason,
-            Some(closing) => closing.down.take()?,
-        };
-        Some((link.peer.replica, link.peer.lane, reason))
-    }
-
-    fn remove_if_ended(&mut self, id: LinkId, now: Instant) {
-        let closing = self.links.get(&id).and_then(|link| link.closing.as_ref());
-        if closing.is_some_and(|closing| closing.connection_ended) {
+    /// Emits the `report` of a link's end, at most once. Removes the link unless it is closing gracefully.
+    fn end_link(&mut self, id: LinkId, now: Instant, report: impl FnOnce(ReplicaId, u16) -> Action) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        if link.end() {
+            self.actions.push_back(report(link.peer().replica, link.peer().lane));
+        }
+        if link.is_finished() {
             self.remove_link(id, now);
         }
     }
@@ -1015,7 +941,7 @@ impl Mesh {
         let mut lanes_up = BTreeSet::new();
         let mut first_up = BTreeMap::new();
         for (id, link) in self.up_links() {
-            let peer = &link.peer;
+            let peer = link.peer();
             assert!(!self.stopping, "{id} is up although the mesh is stopping");
             assert!(
                 self.settings.has_place(peer.replica, peer.lane),
@@ -1030,17 +956,16 @@ impl Mesh {
             );
         }
         for (id, link) in &self.links {
-            let Some(closing) = &link.closing else { continue };
-            assert!(link.has_goodbye(), "{id} is closing gracefully but cannot send a goodbye");
+            assert!(!link.is_finished(), "{id} has finished but was not removed");
             assert!(
-                !closing.connection_ended || closing.awaits_successor(),
-                "{id} has outlived its connection without awaiting a successor"
+                link.is_up() || link.has_goodbye(),
+                "{id} is closing gracefully but cannot send a goodbye"
             );
         }
         let mut unauthenticated = BTreeMap::new();
         for (id, link) in &self.links {
-            let this = is_unauthenticated(&link.peer);
-            let others = *unauthenticated.entry(link.peer.replica).or_insert(this);
+            let this = is_unauthenticated(link.peer());
+            let others = *unauthenticated.entry(link.peer().replica).or_insert(this);
             assert!(this == others, "the replica of {id} has links with and without authentication"); // H-12
         }
         for (&(peer, lane), redial) in &self.redials {
@@ -1049,14 +974,14 @@ impl Mesh {
             if let Some(id) = redial.link() {
                 let link = self.links.get(&id).filter(|link| link.is_up());
                 assert!(
-                    link.is_some_and(|link| (link.peer.replica, link.peer.lane) == (peer, lane)),
+                    link.is_some_and(|link| link.lane_key() == (peer, lane)),
                     "lane {lane} of replica {peer} is not redialed although {id} is no longer up"
                 );
             }
         }
     }
 
-    fn up_links(&self) -> impl Iterator<Item = (LinkId, &LinkState)> {
+    fn up_links(&self) -> impl Iterator<Item = (LinkId, &MeshLink)> {
         self.links.iter().filter(|(_, link)| link.is_up()).map(|(&id, link)| (id, link))
     }
 
@@ -1073,33 +998,13 @@ impl Mesh {
 
     fn handle_link_timeout(&mut self, id: LinkId, now: Instant, jitter: &mut Jitter) {
         let Some(link) = self.links.get_mut(&id) else { return };
-        if !link.is_up() {
-            let connection_ended = link.closing.as_ref().is_some_and(|closing| closing.connection_ended);
-            match link.due(&self.settings).filter(|&due| due <= now) {
-                Some(_) if connection_ended => self.emit_down(id, DownReason::Lost(Loss::Ended), now, jitter),
-                Some(_) => self.abort(id, DownReason::Lost(Loss::Ended), now, jitter),
-                None => {}
-            }
-            return;
-        }
-        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        let until = link.peer_goodbye.map(|(_, until)| until);
-        if is_due(link.retire_at) && link.may_be_renewed() {
-            link.retire_at = Some(now + self.settings.renew_max()); // close the link then if the renewal fails
-            self.renew(id, now);
-        } else if is_due(link.retire_at) || is_due(until) {
-            let goodbye = link.peer_goodbye.map_or(GoodbyeReason::KEY_RETIRED, |(goodbye, _)| goodbye);
-            self.close_gracefully(id, goodbye, now, jitter);
-        } else if is_due(link.renew_at) || is_due(link.upgrade_at) {
-            (link.renew_at, link.upgrade_at) = (None, None);
-            // Give this renewal as much time as one for a retired key.
-            link.retire_at = link.retire_at.map(|at| at.max(now + self.settings.renew_max()));
-            self.renew(id, now);
-        } else if link.silent_at(&self.settings).is_some_and(|at| at <= now) {
-            let silence = link.silence(now);
-            self.abort(id, DownReason::Lost(Loss::Silent(silence)), now, jitter);
-        } else if link.take_ping(&self.settings, now) {
-            self.actions.push_back(Action::Ping { link: id });
+        match link.poll_timeout(&self.settings, now) {
+            Some(LinkTimeout::Ping) => self.actions.push_back(Action::Ping { link: id }),
+            Some(LinkTimeout::Renew) => _ = self.renew(id, now),
+            Some(LinkTimeout::Goodbye(reason)) => self.close_gracefully(id, reason, now, jitter),
+            Some(LinkTimeout::Abort(reason)) => self.abort(id, reason, now, jitter),
+            Some(LinkTimeout::Down(reason)) => self.emit_down(id, reason, now, jitter),
+            None => {}
         }
     }
 
@@ -1121,8 +1026,8 @@ impl Mesh {
         if peer >= self.local || self.stopping || !self.settings.members.contains_key(&peer) {
             return self.lanes.forget(peer);
         }
-        let peer_links = || self.up_links().filter(|(_, link)| link.peer.replica == peer);
-        let up = if peer_links().any(|(_, link)| link.peer.version == Version::V1) {
+        let peer_links = || self.up_links().filter(|(_, link)| link.peer().replica == peer);
+        let up = if peer_links().any(|(_, link)| link.peer().version == Version::V1) {
             self.settings.lanes // H-13: a version 1 peer has only one link
         } else {
             u16::try_from(peer_links().count()).unwrap_or(u16::MAX)
@@ -1139,10 +1044,16 @@ impl Mesh {
     /// Schedules the dial of a successor for a link, which stays up meanwhile. Returns false if the link
     /// cannot be renewed.
     fn renew(&mut self, id: LinkId, now: Instant) -> bool {
-        let Some(link) = self.links.get_mut(&id).filter(|link| link.may_be_renewed()) else { return false };
-        let redial = self.redials.get_mut(&(link.peer.replica, link.peer.lane));
-        link.renewing = redial.is_some_and(|redial| redial.is_up(id) && redial.renew(now));
-        link.renewing
+        let Some(link) = self.links.get_mut(&id) else { return false };
+        let (peer, redial) = (*link.peer(), self.redials.get_mut(&link.lane_key()));
+        let Some(renewal) = link.renewal_mut().filter(|renewal| renewal.can_start(&peer)) else {
+            return false;
+        };
+        let is_scheduled = redial.is_some_and(|redial| redial.is_up(id) && redial.renew(now));
+        if is_scheduled {
+            renewal.start();
+        }
+        is_scheduled
     }
 
     /// Closes a link's connection immediately, takes the link down and removes it.
@@ -1155,16 +1066,16 @@ impl Mesh {
     /// Removes a link whose end has been emitted.
     fn remove_link(&mut self, id: LinkId, now: Instant) {
         if let Some(link) = self.links.remove(&id) {
-            self.update_lane_count(link.peer.replica, now);
+            self.update_lane_count(link.peer().replica, now);
         }
     }
 
     /// Schedules a redial, with backoff, if `id` is the up link of a lane that this replica dials.
     fn schedule_redial(&mut self, id: LinkId, now: Instant, jitter: &mut Jitter) {
         let Some(link) = self.links.get(&id).filter(|link| link.is_up()) else { return };
-        let redial = self.redials.get_mut(&(link.peer.replica, link.peer.lane));
+        let redial = self.redials.get_mut(&link.lane_key());
         if let Some(redial) = redial.filter(|redial| redial.is_up(id)) {
-            if link.up_for(&self.settings, now) >= self.settings.stay_up_min() {
+            if link.has_stayed_up(&self.settings, now) {
                 redial.reset_backoff();
             }
             redial.back_off(now, jitter);
@@ -1174,7 +1085,7 @@ impl Mesh {
     /// Cuts short the backoff on the lane of link `id`.
     fn expedite_redial(&mut self, id: LinkId, now: Instant) {
         let Some(link) = self.links.get(&id) else { return };
-        if let Some(redial) = self.redials.get_mut(&(link.peer.replica, link.peer.lane)) {
+        if let Some(redial) = self.redials.get_mut(&link.lane_key()) {
             redial.expedite(now);
         }
     }
@@ -1190,20 +1101,25 @@ impl std::fmt::Debug for Mesh {
     }
 }
 
+/// Iterates over the renewal timers of the links that are up, with their peers.
+fn renewals(links: &mut BTreeMap<LinkId, MeshLink>) -> impl Iterator<Item = (Peer, &mut Renewal)> {
+    links.values_mut().filter_map(|link| Some((*link.peer(), link.renewal_mut()?)))
+}
+
 fn is_unauthenticated(peer: &Peer) -> bool {
     peer.authentication == Authentication::Disabled
 }
 
-fn is_authenticated_link_of(link: &LinkState, peer: &Peer) -> bool {
-    link.peer.replica == peer.replica && !is_unauthenticated(&link.peer)
+fn is_authenticated_link_of(link: &MeshLink, peer: &Peer) -> bool {
+    link.peer().replica == peer.replica && !is_unauthenticated(link.peer())
 }
 
 /// Whether `link` belongs to the same replica as `peer` but to a different process.
-fn is_other_process(link: &LinkState, peer: &Peer) -> bool {
+fn is_other_process(link: &MeshLink, peer: &Peer) -> bool {
     let incarnation = |peer: &Peer| match peer.authentication {
         Authentication::PreSharedKey(_) if peer.incarnation != 0 => Some(peer.incarnation),
         _ => None,
     };
-    let known = incarnation(&link.peer).zip(incarnation(peer));
-    link.peer.replica == peer.replica && known.is_some_and(|(old, new)| old != new)
+    let known = incarnation(link.peer()).zip(incarnation(peer));
+    link.peer().replica == peer.replica && known.is_some_and(|(old, new)| old != new)
 }

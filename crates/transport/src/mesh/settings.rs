@@ -109,6 +109,11 @@ impl MeshSettings {
         MissingProtection::of(self.flags, peer).map_or(Flags::NONE, MissingProtection::flags)
     }
 
+    /// Whether these settings offer a flag that `before` did not.
+    pub(super) fn offers_more_than(&self, before: &Self) -> bool {
+        !before.flags.contains(self.flags)
+    }
+
     /// Returns [`ALIVE_INTERVALS`] heartbeat intervals. A peer is provably alive if it answered a ping sent
     /// within this window plus one round trip ([C-1](crate::protocol#c-1)). With heartbeats off the window is
     /// zero and no peer qualifies.

@@ -110,6 +110,7 @@ fn link(link: &LinkConfig) -> String {
         ("receive_buffer_size", link.receive_buffer_size),
     ];
     fields.extend(socket_options.into_iter().filter_map(|(name, size)| Some((name, json!(size?)))));
+    fields.extend(link.bulk_rate.map(|rate| ("bulk_rate", json!(rate))));
     object(&fields)
 }
 

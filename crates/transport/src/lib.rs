@@ -77,6 +77,8 @@ pub mod exchange;
 pub mod gate;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 pub mod hand_off;
+#[doc(hidden)]
+pub mod internals;
 pub mod memory;
 pub mod mesh;
 #[cfg(feature = "node")]

@@ -79,6 +79,7 @@ fn link(config: &Config) -> Value {
         "send_queue_frames": link.send_queue_frames,
         "send_queue_bytes": size_text(link.send_queue_bytes),
         "tcp_notsent_lowat": link.tcp_notsent_lowat.map(|size| size_text(size.into())),
+        "bulk_rate": link.bulk_rate.map(|rate| format!("{}/s", size_text(rate))),
         "send_buffer_size": link.send_buffer_size.map(|size| size_text(size.into())),
         "receive_buffer_size": link.receive_buffer_size.map(|size| size_text(size.into())),
         "heartbeat_interval": duration_text(link.heartbeat_interval),

@@ -162,6 +162,7 @@ impl ConfigBuilder {
         max_frame_size: u32,
         send_queue_frames: u32,
         send_queue_bytes: u64,
+        bulk_rate: u64,
         tcp_notsent_lowat: u32,
         send_buffer_size: u32,
         receive_buffer_size: u32,

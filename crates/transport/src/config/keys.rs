@@ -66,6 +66,7 @@ pub(super) static LINK: Section = Section {
         "max_frame_size",
         "send_queue_frames",
         "send_queue_bytes",
+        "bulk_rate",
         "tcp_notsent_lowat",
         "send_buffer_size",
         "receive_buffer_size",

@@ -36,6 +36,9 @@ pub struct LinkConfig {
     pub send_queue_frames: u32,
     /// The capacity of each link's send queue in bytes. At least `max_frame_size`.
     pub send_queue_bytes: u64,
+    /// The bytes per second of all bulk transfers and streams that the message layer sends, or `None` for no limit.
+    /// At least 1 KiB.
+    pub bulk_rate: Option<u64>,
     /// See [`SocketOptions::tcp_notsent_lowat`]. From 1 KiB to 1 GiB.
     pub tcp_notsent_lowat: Option<u32>,
     /// See [`SocketOptions::send_buffer_size`]. From 1 KiB to 1 GiB.
@@ -182,6 +185,7 @@ impl Default for LinkConfig {
             max_frame_size: limits.frame_size,
             send_queue_frames: limits.queue_frames,
             send_queue_bytes: limits.queue_bytes,
+            bulk_rate: None,
             tcp_notsent_lowat: None,
             send_buffer_size: None,
             receive_buffer_size: None,
@@ -207,6 +211,7 @@ pub(super) struct LinkDraft {
     pub(super) max_frame_size: Option<u32>,
     pub(super) send_queue_frames: Option<u32>,
     pub(super) send_queue_bytes: Option<u64>,
+    pub(super) bulk_rate: Option<u64>,
     pub(super) tcp_notsent_lowat: Option<u32>,
     pub(super) send_buffer_size: Option<u32>,
     pub(super) receive_buffer_size: Option<u32>,
@@ -250,6 +255,7 @@ impl LinkDraft {
             send_queue_bytes: self
                 .send_queue_bytes
                 .unwrap_or(default.send_queue_bytes.max(max_frame_size.into())),
+            bulk_rate: self.bulk_rate,
             tcp_notsent_lowat: self.tcp_notsent_lowat,
             send_buffer_size: self.send_buffer_size,
             receive_buffer_size: self.receive_buffer_size,
@@ -286,6 +292,10 @@ const SOCKET_SIZES: RangeInclusive<u32> = 1 << 10..=1 << 30;
 const SOCKET_SIZE_HINT: &str =
     "must be a size from \"1KiB\" to \"1GiB\"; leave the key out to let the system choose";
 
+const BULK_RATE_MIN: u64 = 1024;
+const BULK_RATE_HINT: &str =
+    "must be at least 1 KiB per second, such as \"50MiB/s\"; remove the key for no limit";
+
 /// Reads `[cluster.link]`. An invalid value is reported and treated as absent.
 pub(super) fn read(link: &Table<'_>) -> LinkDraft {
     let hint = "must be \"off\", \"optional\" or \"required\"";
@@ -299,6 +309,7 @@ pub(super) fn read(link: &Table<'_>) -> LinkDraft {
     let size = |key| link.entry(key)?.quantity(units::SIZE_HINT, units::size);
     let small_size = |text: &str| u32::try_from(units::size(text)?).map_err(|_| UnitError::Invalid);
     let socket_size = |key| link.entry(key)?.quantity(SOCKET_SIZE_HINT, small_size);
+    let bulk_rate = |text: &str| units::size(text.strip_suffix("/s").unwrap_or(text));
     let driver = "must be \"auto\", \"io_uring\" or \"poll\"";
     let mut draft = LinkDraft {
         sealed: policy("sealed"),
@@ -313,6 +324,7 @@ pub(super) fn read(link: &Table<'_>) -> LinkDraft {
             .entry("send_queue_frames")
             .and_then(|entry| entry.integer(&integer_hint(1, u32::MAX))),
         send_queue_bytes: size("send_queue_bytes"),
+        bulk_rate: link.entry("bulk_rate").and_then(|entry| entry.quantity(BULK_RATE_HINT, bulk_rate)),
         tcp_notsent_lowat: socket_size("tcp_notsent_lowat"),
         send_buffer_size: socket_size("send_buffer_size"),
         receive_buffer_size: socket_size("receive_buffer_size"),
@@ -350,6 +362,9 @@ pub(super) fn check(config: &LinkConfig, auth: &AuthConfig, reporter: &Reporter<
         );
     }
     check_count(&link, "send_queue_frames", config.send_queue_frames);
+    if let Some(rate) = config.bulk_rate.filter(|&rate| rate < BULK_RATE_MIN) {
+        link.invalid_string("bulk_rate", &units::size_text(rate), BULK_RATE_HINT);
+    }
     for (key, size) in config.socket_sizes() {
         if let Some(size) = size.filter(|size| !SOCKET_SIZES.contains(size)) {
             link.invalid_string(key, &units::size_text(size.into()), SOCKET_SIZE_HINT);

@@ -288,6 +288,7 @@ impl Config {
             ("cluster.link.max_frame_size", link.max_frame_size != new_link.max_frame_size),
             ("cluster.link.send_queue_frames", link.send_queue_frames != new_link.send_queue_frames),
             ("cluster.link.send_queue_bytes", link.send_queue_bytes != new_link.send_queue_bytes),
+            ("cluster.link.bulk_rate", link.bulk_rate != new_link.bulk_rate),
             ("cluster.link.tcp_notsent_lowat", link.tcp_notsent_lowat != new_link.tcp_notsent_lowat),
             ("cluster.link.send_buffer_size", link.send_buffer_size != new_link.send_buffer_size),
             ("cluster.link.receive_buffer_size", link.receive_buffer_size != new_link.receive_buffer_size),

@@ -19,7 +19,7 @@ use super::link::SharedLink;
 use super::mailbox::{ControlCommand, ShardCommand};
 use super::routes::RouteTable;
 use super::settings::ReloadError;
-use super::shared::Shared;
+use super::shared::{Shared, lock};
 use super::stats::{LinkStats, NodeStats, PeerStats, ShardStats};
 use super::wait::{self, WaitError, WaiterId};
 use crate::config::{Config, NodeConfig, UnusableConfig};
@@ -264,15 +264,21 @@ impl<S: Socket> Handle<S> {
     /// Returns a snapshot of the node and its links.
     pub fn stats(&self) -> NodeStats {
         let now = self.shared.now();
-        let link_stats = |link: &Arc<SharedLink<S>>| LinkStats {
-            link: link.id(),
-            peer: *link.peer(),
-            address: link.address,
-            shard: link.shard(),
-            up_for: now.saturating_duration_since(link.up_since),
-            received: link.received.stats(),
-            sent: link.outbound.stats(),
-            round_trip: link.round_trip(),
+        let link_stats = |link: &Arc<SharedLink<S>>| {
+            let (mut sent, waiting) = (link.outbound.stats(), *lock(&link.waiting));
+            sent.queued_frames += waiting.items;
+            sent.queued_bytes += waiting.bytes;
+            LinkStats {
+                link: link.id(),
+                peer: *link.peer(),
+                address: link.address,
+                shard: link.shard(),
+                up_for: now.saturating_duration_since(link.up_since),
+                received: link.received.stats(),
+                sent,
+                waits_for_credit: waiting.lacks_credit,
+                round_trip: link.round_trip(),
+            }
         };
         // Under this lock each link is either routed or in the totals, never both or neither.
         let (links, ended): (Vec<_>, _) = {

@@ -42,6 +42,7 @@ use super::stats::ReceiveCounters;
 use super::wait::Waiters;
 use crate::codec::OwnerRequest;
 use crate::driver::{Registration, Socket};
+use crate::internals::Waiting;
 use crate::mesh::{DownReason, LinkId, Loss, PINGS_UNDER_WAY_MAX, RoundTrip};
 use crate::{Inbound, Outbound, OutboundLimits, SendCause, SharedOutbound, sync};
 
@@ -80,6 +81,9 @@ pub(super) struct SharedLink<S> {
     pub(super) address: SocketAddr,
     /// The send queue, which also holds the socket.
     pub(super) outbound: SharedOutbound<S>,
+    pub(super) max_frame_size: u32,
+    /// The items that the message layer has not passed to the send queue yet.
+    pub(super) waiting: Mutex<Waiting>,
     pub(super) owner: Arc<LinkOwner>,
     pub(super) activity: Activity,
     pub(super) up_since: Instant,
@@ -345,6 +349,8 @@ impl<S: Socket> OwnedLink<S> {
         };
         let shared = Arc::new(SharedLink {
             address,
+            max_frame_size: outbound.max_frame_size(),
+            waiting: Mutex::default(),
             outbound: SharedOutbound::new(outbound, socket, request_flush),
             owner,
             activity,

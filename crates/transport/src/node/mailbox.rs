@@ -13,6 +13,7 @@ use std::task;
 use replink_frame::{GoodbyeReason, ReplicaId};
 
 use super::collector::{Collector, PendingLink};
+use super::lane::PeerLane;
 use super::link::{Ending, LinkOwner, OwnedLink, SharedLink};
 use super::settings::Settings;
 use crate::config::Address;
@@ -54,6 +55,8 @@ pub(super) enum ControlCommand<S> {
     Report { link: LinkId, report: LinkReport },
     /// Apply new settings.
     Reload(Arc<Settings>),
+    /// The message layer has nothing more to deliver on this lane to a removed member.
+    Release(PeerLane),
     /// Resolve all host names again.
     RefreshAddresses,
     /// Handle the result of a DNS lookup.

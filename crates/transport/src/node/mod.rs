@@ -48,6 +48,7 @@ mod event;
 mod hand_off;
 mod handle;
 mod lane;
+mod layer;
 mod limits;
 mod link;
 mod liveness;

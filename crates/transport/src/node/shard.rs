@@ -95,6 +95,8 @@ pub struct Shard<D: Driver = SystemDriver> {
     after_events: VecDeque<AfterEvents<D::Socket>>,
     /// Messages from this shard to itself. They bypass the mailbox.
     local: VecDeque<Message<D::Socket>>,
+    /// Control's completions from [`Shard::poll_writes`], which wait for the next poll.
+    postponed: VecDeque<Completion<D::Socket>>,
     /// Reused to take messages from the mailbox without allocating.
     message_buffer: Vec<Message<D::Socket>>,
     /// Reused to take tokens from the driver without allocating.
@@ -152,6 +154,7 @@ impl<D: Driver> Shard<D> {
             events: VecDeque::new(),
             after_events: VecDeque::new(),
             local: VecDeque::new(),
+            postponed: VecDeque::new(),
             message_buffer: Vec::new(),
             token_buffer: Vec::new(),
             now: 0,
@@ -203,6 +206,44 @@ impl<D: Driver> Shard<D> {
         self.start_writes();
         self.embedder_runs_next = true;
         self.handle_completions();
+    }
+
+    /// Continues to write the links' queues, and does nothing else: no link comes up, is renewed or times out.
+    ///
+    /// This is for a message layer that has paused before a hand-off.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Shard::poll`].
+    #[doc(hidden)]
+    pub fn poll_writes(&mut self) -> io::Result<()> {
+        self.driver.wait(Some(Duration::ZERO), &mut self.token_buffer)?;
+        self.note_input(self.shared.nanos(self.driver.now()));
+        (self.needs_poll, self.embedder_runs_next) = (true, true);
+        for _ in 0..COMPLETIONS_PER_POLL {
+            match self.driver.next() {
+                None => break,
+                Some(completion) if self.links.index_of(LinkId(completion.token().0)).is_some() => {
+                    self.handle_completion(completion);
+                }
+                Some(completion) => self.postponed.push_back(completion),
+            }
+        }
+        let links: Vec<_> = self.links.iter().map(|link| link.shared.id()).collect();
+        links.into_iter().for_each(|id| self.flush(id));
+        Ok(())
+    }
+
+    /// Returns how often an outer event loop must poll an idle shard, so that it does not count as stalled.
+    #[doc(hidden)]
+    pub fn idle_poll_interval(&self) -> Duration {
+        self.shared.idle_poll_interval()
+    }
+
+    /// Returns a number from the driver's generator, which a simulation seeds.
+    #[doc(hidden)]
+    pub fn random(&mut self) -> u64 {
+        self.driver.random()
     }
 
     /// Returns how long an outer event loop may wait on the file descriptor before it must poll the shard.
@@ -307,6 +348,9 @@ impl<D: Driver> Shard<D> {
             self.shared.mailboxes.allow_early_writes(self.index, false);
         }
         self.embedder_runs_next = false;
+        while let Some(completion) = self.postponed.pop_front() {
+            self.handle_completion(completion);
+        }
         // Flushes are submitted together with the wait. Any other message may have follow-up work.
         self.needs_poll |= self.handle_messages();
         // Sends may have completed at once. Keep writing for as long as the sockets accept data.
@@ -339,21 +383,26 @@ impl<D: Driver> Shard<D> {
             None => self.time_until_work(now),
         };
         self.clear_spurious_readiness();
-        let clock = &self.shared.clocks[self.index];
-        let wait = clock.begin_wait(self.now, self.shared.nanos(now));
+        let wait = self.shared.clocks[self.index].begin_wait(self.now, self.shared.nanos(now));
         let mut result = self.driver.wait(timeout, &mut self.token_buffer);
         for _ in 0..wait.catch_up_polls() {
             result = result.and_then(|()| self.driver.wait(Some(Duration::ZERO), &mut self.token_buffer));
         }
         let ended = self.driver.now();
         self.now = self.shared.nanos(ended);
+        self.note_input(wait.earliest_arrival(self.now));
+        self.shared.clocks[self.index].end_wait(wait, timeout, self.now);
+        result.map(|()| ended)
+    }
+
+    /// Records that the links in `token_buffer` have had input since the given time.
+    #[inline]
+    fn note_input(&mut self, since: u64) {
         for token in self.token_buffer.drain(..) {
             if let Some(link) = self.links.get_mut(LinkId(token.0)) {
-                link.shared.activity.input_pending(wait.earliest_arrival(self.now));
+                link.shared.activity.input_pending(since);
             }
         }
-        clock.end_wait(wait, timeout, self.now);
-        result.map(|()| ended)
     }
 
     /// Restarts the silence timer of links that the driver reported as readable but that had no data.
@@ -556,8 +605,7 @@ impl<D: Driver> Shard<D> {
         }
         match link.inbound.find() {
             Ok(Some(Found::Frame(command))) if link.state.is_delivering() => {
-                if self.shared.restricts_commands()
-                    && self.shared.forbids(link.shared.peer().replica, command)
+                if self.shared.restricts_commands() && self.shared.denies(link.shared.peer().replica, command)
                 {
                     return self.fault(index, DownReason::Denied(command));
                 }
@@ -814,8 +862,10 @@ impl<D: Driver> Shard<D> {
     /// Gives a link to the hand-off, with all input not yet yielded and all frames not yet written.
     fn export(&mut self, shared: Arc<SharedLink<D::Socket>>, pending: PendingLink<D::Socket>) {
         let id = shared.id();
-        // A link cannot be exported if it has ended, has discarded input, or has lost a buffer.
-        let mut link = self.remove(id).filter(|link| !link.state.is_faulted());
+        // A link cannot be exported if it has ended, has discarded input, or has lost a buffer. The message layer
+        // also withholds a link whose peer could not learn of a loss in any other way.
+        let mut link =
+            self.remove(id).filter(|link| !link.state.is_faulted() && self.shared.layer.may_export(id));
         let exportable = link.as_mut().is_some_and(|link| self.deregister(link));
         let outbound = match link {
             Some(mut link) if exportable => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::mem;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use replink_frame::{ClusterId, Command, ReplicaId};
 
 use super::lane::PeerLane;
+use super::layer::LayerState;
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
 use super::liveness::{self, Activity, Heartbeats, ShardClock};
 use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
@@ -41,6 +42,8 @@ pub(super) struct Shared<S> {
     /// Whether `commands` forbids anything. It is checked for every frame.
     restricts_commands: bool,
     roles: Roles,
+    /// See [`Shared::idle_poll_interval`]. In nanoseconds.
+    idle_poll_interval: AtomicU64,
     /// The embedder's allocator for received frames.
     memory: Option<Arc<dyn FrameMemory>>,
     pub(super) mailboxes: Arc<Mailboxes<S>>,
@@ -64,6 +67,7 @@ pub(super) struct Shared<S> {
     accepted_settings: Mutex<Arc<Settings>>,
     /// The replicas that a reload has removed from the roster.
     removed: Mutex<BTreeSet<ReplicaId>>,
+    pub(super) layer: LayerState,
 }
 
 impl<S: Socket> Shared<S> {
@@ -83,6 +87,7 @@ impl<S: Socket> Shared<S> {
             commands: settings.commands,
             restricts_commands: settings.commands.is_restricted(),
             roles: Roles::new(&settings.mesh),
+            idle_poll_interval: idle_poll_nanos(&settings.mesh).into(),
             memory,
             routes: Routes::new(),
             clocks: (0..mailboxes.shard_count()).map(|_| ShardClock::default()).collect(),
@@ -95,6 +100,7 @@ impl<S: Socket> Shared<S> {
             settings: Mutex::new(Arc::clone(&settings)),
             accepted_settings: Mutex::new(settings),
             removed: Mutex::default(),
+            layer: LayerState::default(),
             mailboxes,
         }
     }
@@ -120,6 +126,11 @@ impl<S: Socket> Shared<S> {
         Arc::clone(&lock(&self.settings))
     }
 
+    /// Returns the settings of the last reload that was accepted.
+    pub(super) fn accepted_settings(&self) -> Arc<Settings> {
+        Arc::clone(&lock(&self.accepted_settings))
+    }
+
     /// Derives new settings from the ones last accepted, and passes them to control. Reloads from several threads
     /// take effect in the order in which they were accepted.
     pub(super) fn reload(
@@ -131,6 +142,7 @@ impl<S: Socket> Shared<S> {
         }
         let mut accepted = lock(&self.accepted_settings);
         *accepted = Arc::new(accepted.reloaded(config(&accepted.config)?)?);
+        self.layer.settings_changed();
         self.mailboxes.send_to_control(ControlCommand::Reload(Arc::clone(&accepted)));
         Ok(Arc::clone(&accepted))
     }
@@ -139,11 +151,18 @@ impl<S: Socket> Shared<S> {
     pub(super) fn set_settings(&self, settings: &Arc<Settings>) {
         let previous = mem::replace(&mut *lock(&self.settings), Arc::clone(settings));
         self.roles.update(&settings.mesh);
+        self.idle_poll_interval.store(idle_poll_nanos(&settings.mesh), Ordering::Relaxed);
         let mut removed = lock(&self.removed);
         removed.extend(previous.mesh.members.keys());
         removed.retain(|replica| !settings.mesh.members.contains_key(replica));
         drop(removed);
         self.routes.link_waiters.wake(); // Some may wait for a removed replica.
+    }
+
+    /// Returns a quarter of the time after which a shard that is not polled counts as stalled.
+    #[inline]
+    pub(super) fn idle_poll_interval(&self) -> Duration {
+        Duration::from_nanos(self.idle_poll_interval.load(Ordering::Relaxed))
     }
 
     /// Returns whether a reload has removed `replica` from the roster.
@@ -167,6 +186,12 @@ impl<S: Socket> Shared<S> {
     pub(super) fn forbids(&self, replica: ReplicaId, command: Command) -> bool {
         self.restricts_commands()
             && !self.roles.get(replica).is_some_and(|role| self.commands.permits(role, command))
+    }
+
+    /// Like [`Shared::forbids`], but leaves the message layer's command to that layer.
+    #[inline]
+    pub(super) fn denies(&self, replica: ReplicaId, command: Command) -> bool {
+        self.forbids(replica, command) && !self.layer.checks(command)
     }
 
     // The duplicate listener.
@@ -217,11 +242,14 @@ impl<S: Socket> Shared<S> {
     pub(super) fn shard_lost(&self, shard: usize) {
         let is_first =
             self.lost_shard.compare_exchange(NO_SHARD, shard, Ordering::AcqRel, Ordering::Acquire).is_ok();
-        if thread::panicking() || is_first && !self.shutdown_requested.load(Ordering::Acquire) {
+        let replica = self.replica;
+        if thread::panicking() {
+            tracing::error!(%replica, shard, "a shard was dropped by a panic; this replica is closing its links");
+        } else if is_first && !self.shutdown_requested.load(Ordering::Acquire) {
             tracing::error!(
-                replica = %self.replica,
+                %replica,
                 shard,
-                "a shard was dropped by a panic or before the node was shut down; this replica is closing its links"
+                "a shard was dropped before the node was shut down; this replica is closing its links"
             );
         }
         self.begin_stopping();
@@ -291,6 +319,13 @@ impl<S: Socket> Shared<S> {
             link.capacity_waiters.wake();
         }
         if link.drain_requested.load(Ordering::Acquire) && link.owner.request_flush() {
+            self.send_flush(link);
+        }
+    }
+
+    /// Asks the owner of `link` to write its queue.
+    pub(super) fn request_flush(&self, link: &SharedLink<S>) {
+        if link.owner.request_flush() {
             self.send_flush(link);
         }
     }
@@ -371,7 +406,12 @@ impl Roles {
     }
 }
 
+/// The stall limit of the health checks equals the time limit of a graceful close.
+fn idle_poll_nanos(settings: &MeshSettings) -> u64 {
+    liveness::as_nanos(settings.leave_max() / 4)
+}
+
 /// Locks `mutex` even if it is poisoned. No update under these locks can be left half done.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

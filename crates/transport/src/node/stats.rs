@@ -60,7 +60,7 @@ pub struct NodeStats {
     pub peers: Vec<PeerStats>,
     /// One entry for each shard, by index.
     pub shards: Vec<ShardStats>,
-    /// Frames refused because a send queue was full.
+    /// Frames, messages and requests that were refused because a send queue was full.
     pub backpressure: u64,
     /// The durations of handshakes that produced a link, from the first connect or from the accept.
     pub handshake_times: Histogram,
@@ -178,8 +178,11 @@ pub struct LinkStats {
     pub up_for: Duration,
     /// The received traffic.
     pub received: InboundStats,
-    /// The sent traffic and the size of the send queue.
+    /// The sent traffic and the size of the send queue. That size includes the items that wait in the message
+    /// layer, each as one frame.
     pub sent: OutboundStats,
+    /// Whether items wait in the message layer because the peer has not taken earlier ones.
+    pub waits_for_credit: bool,
     /// The round-trip time, once a ping has been answered.
     pub round_trip: Option<RoundTrip>,
 }
@@ -195,6 +198,7 @@ impl LinkStats {
             up_for: Duration::ZERO,
             received: InboundStats::default(),
             sent: OutboundStats::default(),
+            waits_for_credit: false,
             round_trip: None,
         }
     }

@@ -165,6 +165,11 @@ impl Outbound {
         self.sending.peer()
     }
 
+    #[cfg(feature = "node")]
+    pub(crate) fn max_frame_size(&self) -> u32 {
+        self.limits.frame_size
+    }
+
     /// Queues a frame. The header is sent unchanged, so the caller must set `size`, `cluster` and any
     /// checksums, and leave `reserved_frame` zero.
     ///

@@ -539,6 +539,15 @@ impl<W: GatherWrite> SharedOutbound<W> {
         self.lock().append(header, body)
     }
 
+    /// Writes the queue like [`SharedOutbound::send`], without adding a frame.
+    #[cfg(feature = "node")]
+    pub(crate) fn write_queued(&self) {
+        let queue = self.lock();
+        if queue.end.is_none() {
+            self.write_if_idle(queue);
+        }
+    }
+
     /// Writes once, unless the link is busy or a queued frame may be withdrawn. The caller must ask the owner
     /// to flush afterwards.
     #[cfg(feature = "node")]

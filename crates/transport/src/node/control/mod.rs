@@ -1,17 +1,19 @@
 //! Control: the part of shard 0 that accepts connections, dials peers, and brings links up and down.
 //!
 //! The [`Mesh`] decides which links should exist. [`Control`] feeds it, carries out its actions, and connects
-//! it to five parts that each own their state and know nothing of each other:
+//! it to six parts that each own their state and know nothing of each other:
 //!
 //! - [`Listener`] accepts connections.
 //! - [`Handshakes`] turns connections and dials into authenticated sockets.
 //! - [`LinkTable`] tracks each link until it has finished.
+//! - [`Departures`] keeps the links of removed members up for the message layer.
 //! - [`AddressBook`] resolves the names of peers.
 //! - [`Diagnostics`] counts, logs and emits events.
 //!
 //! Control never reads from a link. It talks to the owning shard through the mailboxes, even when that is
 //! shard 0, so that its commands stay in order with links that other shards send there.
 
+mod departures;
 mod diagnostics;
 mod handshakes;
 mod links;
@@ -43,6 +45,7 @@ use crate::driver::{Completion, Driver, Socket};
 use crate::exchange::{AcceptFailure, DialFailure};
 use crate::gate::Terms;
 use crate::mesh::{Action, DownReason, LinkId, Loss, Mesh, MeshSettings, Verdict};
+use departures::Departures;
 use diagnostics::{Diagnostics, Origin};
 use handshakes::{Connection, Handshakes, Outcome, PendingReject};
 use links::{LinkCommand, LinkEntry, LinkTable};
@@ -71,6 +74,7 @@ pub(super) struct Control<D: Driver> {
     listener: Listener<D>,
     handshakes: Handshakes<D::Socket>,
     links: LinkTable<D::Socket>,
+    departures: Departures,
     addresses: AddressBook,
     /// `None` on custom drivers, whose listener has no known address.
     own_address: Option<OwnAddressWatch>,
@@ -158,6 +162,7 @@ impl<D: Driver> Control<D> {
             mesh: ScheduledMesh::new(Mesh::new(shared.replica, settings.mesh.clone(), driver.now())),
             handshakes: Handshakes::new(Terms::from(&settings.config.auth), addresses.peer_ips()),
             links: LinkTable::new(),
+            departures: Departures::default(),
             addresses,
             acks: AckMonitor::default(),
             own_address,
@@ -193,6 +198,7 @@ impl<D: Driver> Control<D> {
         match command {
             ControlCommand::Report { link, report } => self.handle_report(link, report, driver),
             ControlCommand::Reload(settings) => self.reload(settings, driver),
+            ControlCommand::Release(target) => self.departures.release(target),
             ControlCommand::RefreshAddresses => self.addresses.look_up_all(driver.now()),
             ControlCommand::Resolved(resolution) => self.handle_resolution(*resolution, driver),
             ControlCommand::Shutdown => self.shut_down(driver),
@@ -230,6 +236,9 @@ impl<D: Driver> Control<D> {
         }
         if self.own_address.as_mut().is_some_and(|watch| watch.poll_lookup(now)) {
             self.addresses.look_up(self.shared.replica, now);
+        }
+        if self.departures.poll_ended(self.mesh.links().map(|(_, peer)| peer.into()), now) {
+            self.mesh.reconfigure(self.departures.add_to(&self.settings.mesh), now, driver.random());
         }
         self.continue_hand_off(driver);
         self.close_vanished_links(now, driver);
@@ -271,6 +280,7 @@ impl<D: Driver> Control<D> {
             self.listener.next_timeout(),
             self.handshakes.next_timeout(),
             self.links.next_timeout(),
+            self.departures.next_timeout(),
             self.own_address.as_ref().and_then(OwnAddressWatch::next_timeout),
             self.acks.next_timeout(),
             self.diagnostics.next_timeout(),
@@ -368,6 +378,9 @@ impl<D: Driver> Control<D> {
         // supersede the one that the successor has.
         if self.state.is_stopping_or_stopped() {
             return;
+        }
+        if self.departures.contains(target.peer) {
+            return self.mesh.dial_failed(target.peer, target.lane, None, driver.now(), driver.random());
         }
         let addresses = self.addresses.addresses(target.peer).to_vec();
         let timeout = self.settings.config.auth.handshake_timeout;
@@ -790,16 +803,26 @@ impl<D: Driver> Control<D> {
             self.apply_address_change(driver);
         }
         self.addresses.look_up_all(now);
-        self.mesh.reconfigure(settings.mesh.clone(), now, driver.random());
+        if let Some(grace) = self.shared.layer.removal_grace() {
+            self.departures.reconfigure(&previous.mesh, &settings.mesh, now + grace);
+            // Only shard 0 emits `Reloaded`, but the layer on every shard must see the new roster.
+            (1..self.shared.mailboxes.shard_count()).for_each(|shard| self.shared.mailboxes.wake(shard));
+        }
+        self.mesh.reconfigure(self.departures.add_to(&settings.mesh), now, driver.random());
         self.renew_links_to_stale_addresses(driver);
         // Heartbeats may have been turned off. Partial frames (C-2) and unacknowledged data then matter.
         self.sync_all_activity(now);
         for link in self.links.up().filter(|link| !settings.mesh.pings(link.peer())) {
             self.acks.watch(link.socket(), now);
         }
-        // The mesh has forgotten these dials. If the peer were added again, two would run at once.
+        // If the peer were added again, two dials would run at once. The mesh has forgotten these, unless the peer
+        // is departing.
         let is_configured = |target: PeerLane| settings.mesh.has_place(target.peer, target.lane);
-        self.handshakes.cancel_dials(|target, _| !is_configured(target));
+        for PeerLane { peer, lane } in self.handshakes.cancel_dials(|target, _| !is_configured(target)) {
+            if self.departures.contains(peer) {
+                self.mesh.dial_failed(peer, lane, None, now, driver.random());
+            }
+        }
         self.shared.set_settings(&settings);
         self.diagnostics.reloaded(previous.config.changed(&settings.config), is_configured);
         self.diagnostics.check_voters(&previous.mesh, &settings.mesh);

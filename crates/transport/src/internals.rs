@@ -1,0 +1,114 @@
+//! The interface between a node and the message layer in `replink-requests`. It may change in any release.
+//!
+//! No method blocks, and only [`LinkQueue::write`] encrypts or writes. The layer can therefore call the others
+//! while its caller holds a lock.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use replink_frame::{ClusterId, Command, GenericHeader, ReplicaId};
+
+use crate::SendError;
+use crate::mesh::{LinkId, Role};
+
+/// The node beneath a message layer.
+pub trait Host: Send + Sync {
+    /// Returns this node's replica ID.
+    fn replica(&self) -> ReplicaId;
+
+    /// Returns the cluster ID that every frame carries.
+    fn cluster(&self) -> ClusterId;
+
+    /// Returns the time on the node's clock.
+    fn now(&self) -> Instant;
+
+    /// Returns whether the command policy lets `replica`, which may be this one, send `command`.
+    fn permits(&self, replica: ReplicaId, command: Command) -> bool;
+
+    /// Returns the send queue of `link`, unless the link has ended or been replaced.
+    fn link(&self, link: LinkId) -> Option<Arc<dyn LinkQueue>>;
+
+    /// Returns whether any link accepts frames.
+    fn has_links(&self) -> bool;
+
+    /// Returns the settings of the last accepted reload.
+    fn settings(&self) -> HostSettings;
+
+    /// Returns a number that changes whenever [`Host::settings`] may have.
+    fn settings_version(&self) -> u64;
+
+    /// Reserves a period of `length` in the node's schedule for bulk traffic. Returns its start, which is
+    /// `earliest` or later. Periods never overlap, whichever shard reserves them.
+    fn reserve_bulk_slot(&self, earliest: Instant, length: Duration) -> Instant;
+
+    /// Counts an item that was refused because its queue was full.
+    fn count_backpressure(&self);
+
+    /// Lets the node close a lane to a removed member before the grace period is over.
+    fn release(&self, peer: ReplicaId, lane: u16);
+
+    /// Makes a hand-off pass on only `links`, and close all others.
+    fn restrict_hand_off(&self, links: Vec<LinkId>);
+
+    /// Starts to close all links gracefully.
+    fn shutdown(&self);
+
+    /// Returns whether a shutdown has begun, or a hand-off has found its successor.
+    fn is_stopping(&self) -> bool;
+}
+
+/// The part of a node's configuration that concerns the message layer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "tests construct it")]
+pub struct HostSettings {
+    /// The roster, including this replica, in ascending order.
+    pub members: Vec<(ReplicaId, Role)>,
+    /// The largest body that a new link carries.
+    pub payload_max: usize,
+    /// The limit on bulk traffic, in bytes per second.
+    pub bulk_rate: Option<u64>,
+}
+
+/// The send queue of one link.
+pub trait LinkQueue: Send + Sync {
+    /// Returns the link's lane.
+    fn lane(&self) -> u16;
+
+    /// Returns the largest body that the link carries, in either direction.
+    fn payload_max(&self) -> usize;
+
+    /// Returns the round trip of the last heartbeat.
+    fn round_trip(&self) -> Option<Duration>;
+
+    /// Adds a frame. It is written after the next [`LinkQueue::write`] or [`LinkQueue::request_write`].
+    ///
+    /// # Errors
+    ///
+    /// Returns a frame that the link refuses. After backpressure, the link's shard emits `Drained`.
+    fn append(&self, header: &GenericHeader, body: Bytes) -> Result<(), SendError>;
+
+    /// Returns the bytes that are not written yet. If there are any, the link's shard emits `Drained` later.
+    fn backlog(&self) -> u64;
+
+    /// Writes the queued frames on this thread, as far as the socket accepts them.
+    fn write(&self);
+
+    /// Asks the link's shard to write the queued frames when it is next polled.
+    fn request_write(&self);
+
+    /// Publishes the size of the layer's own queues for this link, for the node's statistics.
+    fn set_waiting(&self, waiting: Waiting);
+}
+
+/// The items that a message layer has accepted for a link, and not yet passed to it.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "the layer constructs it")]
+pub struct Waiting {
+    /// The number of items.
+    pub items: usize,
+    /// Their size.
+    pub bytes: u64,
+    /// Whether any of them waits because the peer has granted no credit for it.
+    pub lacks_credit: bool,
+}

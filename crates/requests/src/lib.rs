@@ -109,13 +109,19 @@
 //!
 //! Hand the links off soon afterwards. If a whole window of parts reaches the old process in between, the new
 //! one never sees that stream, and the responder keeps it until the link goes down.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
 mod answers;
 mod commands;
 mod error;
+#[doc(hidden)]
+pub mod internals;
 mod mark;
+#[cfg(feature = "node")]
+mod messenger;
+mod peer_error;
 mod requests;
 mod route;
 
@@ -125,7 +131,12 @@ pub use answers::{
 };
 pub use commands::Commands;
 pub use error::{Stray, Unsent};
+#[doc(inline)]
+pub use internals::Class;
 pub use mark::MARK_OFFSET;
+#[cfg(feature = "node")]
+pub use messenger::{Messenger, OpenRequest, Received};
+pub use peer_error::{ErrorKind, PeerError};
 pub use requests::{Reply, RequestId, RequestStats, Requests, Terms, TooMany};
 pub use route::Route;
 

@@ -45,20 +45,30 @@ pub(crate) const PART: u8 = 1;
 pub(crate) const LAST: u8 = 2;
 pub(crate) const REFUSED: u8 = 3;
 
-const BYTES: usize = 24;
+pub(crate) const BYTES: usize = 24;
 
 impl Mark {
     pub(crate) fn write(self, header: &mut GenericHeader) {
-        let mark = &mut header.reserved_command[MARK_OFFSET..];
+        header.reserved_command[MARK_OFFSET..].copy_from_slice(&self.to_bytes());
+    }
+
+    #[inline]
+    pub(crate) fn to_bytes(self) -> [u8; BYTES] {
+        let mut mark = [0; BYTES];
         mark[..8].copy_from_slice(&self.key.life.to_le_bytes());
         mark[8..16].copy_from_slice(&self.key.number.to_le_bytes());
         mark[16..20].copy_from_slice(&self.value.to_le_bytes());
         mark[20..].copy_from_slice(&[self.kind, 0, 0, 0]);
+        mark
+    }
+
+    pub(crate) fn read(header: &GenericHeader) -> Option<Self> {
+        Self::from_bytes(header.reserved_command.last_chunk()?)
     }
 
     /// Returns `None` if the padding bytes are not zero.
-    pub(crate) fn read(header: &GenericHeader) -> Option<Self> {
-        let mark: &[u8; BYTES] = header.reserved_command.last_chunk()?;
+    #[inline]
+    pub(crate) fn from_bytes(mark: &[u8; BYTES]) -> Option<Self> {
         let (life, rest) = mark.split_first_chunk()?;
         let (number, rest) = rest.split_first_chunk()?;
         let (value, rest) = rest.split_first_chunk()?;

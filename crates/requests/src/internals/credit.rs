@@ -1,0 +1,236 @@
+//! Flow control between two sessions (M-4).
+//!
+//! A receiver never stops reading a link, because replies to its own requests arrive there too. It limits the
+//! sender with credit instead. Both ends count the same running totals, and the receiver announces the total
+//! at which the sender must stop.
+
+use std::ops::{Index, IndexMut};
+use std::time::{Duration, Instant};
+
+use super::item::Class;
+use super::options::{Options, URGENT_WINDOW};
+use super::window::Window;
+
+/// The credit that a sender may use while the peer sends no status (M-2).
+pub(super) const INITIAL_CREDIT: u64 = 1 << 20;
+
+/// One of the four quantities that a receiver limits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Account {
+    /// Ordered messages and requests that the application has not taken. `Bulk` and `Urgent` are alike.
+    Ordered = 0,
+    Bulk = 1,
+    /// Pieces on their way to the receiver. A small message waits behind at most this much.
+    Pieces = 2,
+    Urgent = 3,
+}
+
+impl Account {
+    pub(super) const ALL: [Self; 4] = [Self::Ordered, Self::Bulk, Self::Pieces, Self::Urgent];
+}
+
+impl From<Class> for Account {
+    #[inline]
+    fn from(class: Class) -> Self {
+        match class {
+            Class::Ordered => Self::Ordered,
+            Class::Bulk => Self::Bulk,
+            Class::Urgent => Self::Urgent,
+        }
+    }
+}
+
+/// One number of bytes for each [`Account`].
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) struct Totals(pub(super) [u64; 4]);
+
+impl Index<Account> for Totals {
+    type Output = u64;
+
+    #[inline]
+    fn index(&self, account: Account) -> &u64 {
+        &self.0[account as usize]
+    }
+}
+
+impl IndexMut<Account> for Totals {
+    #[inline]
+    fn index_mut(&mut self, account: Account) -> &mut u64 {
+        &mut self.0[account as usize]
+    }
+}
+
+/// The sender's totals.
+#[derive(Debug, Default)]
+pub(super) struct SendCredit {
+    pub(super) sent: Totals,
+    pub(super) limits: Totals,
+    /// The value of `sent` in the last status.
+    pub(super) announced: Totals,
+}
+
+impl SendCredit {
+    /// Returns whether another frame may be sent. That frame may cross the limit, so no item is too large.
+    #[inline]
+    pub(super) fn is_open(&self, account: Account) -> bool {
+        self.sent[account] < self.limits[account]
+    }
+
+    /// Returns whether a window has closed since the last status (M-1). A receiver without the extension then needs
+    /// the totals, because it does not count the items that it discards.
+    pub(super) fn has_run_out(&self) -> bool {
+        let has_closed = |account| !self.is_open(account) && self.sent[account] != self.announced[account];
+        has_closed(Account::Ordered) || has_closed(Account::Bulk)
+    }
+}
+
+/// The receiver's totals. They outlive a session, so that reconnecting does not give a peer more credit.
+#[derive(Debug)]
+pub(super) struct ReceiveCredit {
+    windows: [Window; 4],
+    /// The smallest and the largest size of each window.
+    bounds: [(u64, u64); 4],
+    received: Totals,
+    /// The cost of the items that wait for the application.
+    queued: Totals,
+    /// The limits in the last status.
+    announced: Totals,
+}
+
+impl ReceiveCredit {
+    pub(super) fn new(options: &Options) -> Self {
+        let items = options.receive_window_bounds();
+        let bounds = [items, items, options.piece_window_bounds(), (URGENT_WINDOW, URGENT_WINDOW)];
+        Self {
+            windows: bounds.map(|(min, _)| Window::new(min)),
+            bounds,
+            received: Totals::default(),
+            queued: Totals::default(),
+            announced: Totals::default(),
+        }
+    }
+
+    pub(super) fn received(&self) -> Totals {
+        self.received
+    }
+
+    pub(super) fn queued(&self) -> Totals {
+        self.queued
+    }
+
+    /// Adopts the totals of a sender whose earlier frames this end has not counted.
+    pub(super) fn synchronize(&mut self, sent: Totals) {
+        (self.received, self.announced) = (sent, Totals::default());
+    }
+
+    #[inline]
+    pub(super) fn count_received(&mut self, account: Account, cost: u64) {
+        self.received[account] = self.received[account].saturating_add(cost);
+    }
+
+    /// Counts a piece, which is consumed as it arrives.
+    pub(super) fn count_piece(&mut self, cost: u64) {
+        self.count_received(Account::Pieces, cost);
+        self.windows[Account::Pieces as usize].consume(cost);
+    }
+
+    #[inline]
+    pub(super) fn count_queued(&mut self, account: Account, cost: u64) {
+        self.queued[account] += cost;
+    }
+
+    /// Counts an item that the application has taken. Returns whether the sender is now due a status.
+    #[inline]
+    pub(super) fn count_taken(&mut self, account: Account, cost: u64) -> bool {
+        self.queued[account] -= cost;
+        self.windows[account as usize].consume(cost);
+        self.has_grown(account)
+    }
+
+    /// Returns whether more is queued than a sender that obeys its limits can cause.
+    pub(super) fn is_overrun(&self, account: Account, payload_max: usize) -> bool {
+        let (_, window_max) = self.bounds[account as usize];
+        self.queued[account] > window_max.saturating_add(INITIAL_CREDIT + payload_max as u64)
+    }
+
+    /// Returns the credit that the sender has left, once it has the last status.
+    pub(super) fn outstanding(&self, account: Account) -> u64 {
+        self.announced[account].saturating_sub(self.received[account])
+    }
+
+    pub(super) fn window(&self, account: Account) -> u64 {
+        self.windows[account as usize].size()
+    }
+
+    pub(super) fn is_update_due(&self) -> bool {
+        Account::ALL.into_iter().any(|account| self.has_grown(account))
+    }
+
+    /// Tunes the windows, and returns the limits for a status.
+    pub(super) fn announce(&mut self, round_trip: Option<Duration>, now: Instant) -> Totals {
+        for account in Account::ALL {
+            if let Some(round_trip) = round_trip.filter(|_| self.has_grown(account)) {
+                let index = account as usize;
+                self.windows[index].tune(self.bounds[index], self.queued[account], round_trip, now);
+            }
+            self.announced[account] = self.announced[account].max(self.limit(account));
+        }
+        self.announced
+    }
+
+    /// Returns whether a limit has grown by a quarter of its window since it was announced.
+    #[inline]
+    fn has_grown(&self, account: Account) -> bool {
+        self.limit(account).saturating_sub(self.announced[account]) > self.window(account) / 4
+    }
+
+    #[inline]
+    fn limit(&self, account: Account) -> u64 {
+        self.received[account].saturating_add(self.window(account)).saturating_sub(self.queued[account])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn credit() -> ReceiveCredit {
+        ReceiveCredit::new(&Options {
+            receive_window: Some(1000),
+            bulk_in_flight: Some(100),
+            ..Options::default()
+        })
+    }
+
+    fn limits(credit: &mut ReceiveCredit) -> [u64; 4] {
+        credit.announce(None, Instant::now()).0
+    }
+
+    #[test]
+    fn credit_returns_when_the_application_takes_items() {
+        let mut credit = credit();
+        limits(&mut credit);
+        credit.count_received(Account::Ordered, 1000);
+        credit.count_queued(Account::Ordered, 1000);
+        assert!(!credit.count_taken(Account::Ordered, 250));
+        assert!(credit.count_taken(Account::Ordered, 1));
+        assert_eq!(limits(&mut credit), [1251, 1000, 100, URGENT_WINDOW]);
+    }
+
+    #[test]
+    fn new_session_gets_no_credit_for_items_that_are_still_queued() {
+        let mut credit = credit();
+        credit.count_received(Account::Bulk, 1200);
+        credit.count_queued(Account::Bulk, 1200);
+        credit.synchronize(Totals::default());
+        assert_eq!(limits(&mut credit), [1000, 0, 100, URGENT_WINDOW]);
+    }
+
+    #[test]
+    fn totals_from_the_peer_do_not_overflow() {
+        let mut credit = credit();
+        credit.synchronize(Totals([u64::MAX; 4]));
+        credit.count_piece(1);
+        assert_eq!(limits(&mut credit), [u64::MAX; 4]);
+    }
+}

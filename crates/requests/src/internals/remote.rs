@@ -1,0 +1,121 @@
+//! [`Remote`]: what one session knows about the other end (M-2).
+
+use std::time::{Duration, Instant};
+
+use super::wire::{Extension, Status};
+
+/// How long a session waits for the peer's first status before it sends without one.
+const STATUS_WAIT: Duration = Duration::from_secs(1);
+
+/// The frames that the peer understands, and the credit that applies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Support {
+    /// The first status may still come. Messages wait for it, and requests use the initial credit.
+    Awaited,
+    /// Like `Awaited`, but the peer has sent statuses on an earlier link, so requests wait too.
+    Expected,
+    /// The peer has sent nothing in time. The initial credit applies.
+    Silent,
+    /// The peer has only `Requests` and `Answers`. It grants no credit, and gets one item per frame.
+    Plain,
+    /// The peer is handing off to a program that may be `Plain`. Messages wait for that program's status.
+    HandingOff,
+    /// Packs, pieces and credit.
+    Basic,
+    /// All of section 8.
+    Extended,
+}
+
+impl Support {
+    /// Returns whether the peer grants credit, and understands packs and pieces.
+    #[inline]
+    pub(super) fn has_credit(self) -> bool {
+        matches!(self, Self::Basic | Self::Extended)
+    }
+
+    #[inline]
+    pub(super) fn awaits_status(self) -> bool {
+        matches!(self, Self::Awaited | Self::Expected)
+    }
+}
+
+/// What preceded a session on its lane.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum History {
+    /// Nothing, or a session without a status from the peer.
+    Unknown,
+    /// A session in the process that handed the link to this one.
+    Inherited,
+    /// A session in which the peer sent a status.
+    Statuses,
+}
+
+#[derive(Debug)]
+pub(super) enum Remote {
+    Awaited {
+        history: History,
+        until: Instant,
+    },
+    Silent,
+    Plain,
+    /// The peer's last status.
+    Known(Status),
+}
+
+impl Remote {
+    pub(super) fn new(history: History, now: Instant) -> Self {
+        Self::Awaited { history, until: now + STATUS_WAIT }
+    }
+
+    #[inline]
+    pub(super) fn status(&self) -> Option<&Status> {
+        match self {
+            Self::Known(status) => Some(status),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn extension(&self) -> Option<&Extension> {
+        self.status()?.extension.as_ref()
+    }
+
+    #[inline]
+    pub(super) fn support(&self) -> Support {
+        match self {
+            Self::Awaited { history: History::Statuses, .. } => Support::Expected,
+            Self::Awaited { .. } => Support::Awaited,
+            Self::Silent => Support::Silent,
+            Self::Plain => Support::Plain,
+            Self::Known(status) if status.handing_off => Support::HandingOff,
+            Self::Known(status) if status.extension.is_some() => Support::Extended,
+            Self::Known(_) => Support::Basic,
+        }
+    }
+
+    /// Handles a request or reply. On an inherited link, those precede the status of any peer (M-8).
+    #[inline]
+    pub(super) fn handle_marked_item(&mut self) {
+        if matches!(self, Self::Silent | Self::Awaited { history: History::Unknown | History::Statuses, .. })
+        {
+            *self = Self::Plain;
+        }
+    }
+
+    /// Forgets that the peer was ready for a hand-off, because that hand-off was called off.
+    pub(super) fn forget_readiness(&mut self) {
+        if let Self::Known(status) = self {
+            status.ready_for_hand_off = false;
+        }
+    }
+
+    /// Stops waiting for the first status if the time is up. Otherwise returns when it will be.
+    #[inline]
+    pub(super) fn poll_timeout(&mut self, now: Instant) -> Option<Instant> {
+        let Self::Awaited { until, .. } = *self else { return None };
+        if until <= now {
+            *self = Self::Silent;
+        }
+        (until > now).then_some(until)
+    }
+}

@@ -1,0 +1,382 @@
+//! [`Streams`]: the streamed replies and request bodies of one peer, in both directions (M-12).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::task::{Poll, ready};
+use std::time::Instant;
+
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
+
+use super::context::{Context, Token};
+use super::item::{Item, Tag, cost_of};
+use super::lanes::{Lanes, Turn};
+use super::outbox::QueueId;
+use super::window::Window;
+use crate::mark::Key;
+use crate::{ErrorKind, PeerError};
+
+/// The window with which a stream starts, in bytes.
+pub(super) const STREAM_WINDOW: u64 = 256 * 1024;
+
+/// The window in parts, for a responder without the extension.
+pub(super) const PART_WINDOW: u32 = 8;
+
+/// What a stream carries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Content {
+    /// A reply, with a window in bytes.
+    Reply,
+    /// A reply, with a window in parts.
+    ReplyByParts,
+    /// The body of a request.
+    Body,
+}
+
+impl Content {
+    fn cost(self, payload_len: usize) -> u64 {
+        if self == Self::ReplyByParts { 1 } else { cost_of(payload_len) }
+    }
+}
+
+/// Identifies a stream on the wire.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Address {
+    pub(super) lane: u16,
+    pub(super) key: Key,
+}
+
+#[derive(Debug)]
+struct Reader {
+    address: Address,
+    content: Content,
+    parts: VecDeque<Bytes>,
+    next_index: u32,
+    /// How the stream has ended. The application gets this after the parts.
+    end: Option<Result<(), PeerError>>,
+    window: Window,
+    /// Running totals of cost. The writer starts a part only while `received` is below `granted`.
+    received: u64,
+    consumed: u64,
+    granted: u64,
+}
+
+impl Reader {
+    /// Returns the part of the peer's budget for growth that this stream has.
+    fn growth(&self) -> u64 {
+        self.window.size().saturating_sub(STREAM_WINDOW)
+    }
+
+    fn is_grant_due(&self) -> bool {
+        (self.consumed + self.window.size()).saturating_sub(self.granted) > self.window.size() / 4
+    }
+
+    /// Returns the item that lets the writer fill the window.
+    fn grant(&mut self) -> Item {
+        let more = u32::try_from((self.consumed + self.window.size()).saturating_sub(self.granted))
+            .unwrap_or(u32::MAX);
+        self.granted += u64::from(more);
+        #[expect(clippy::cast_possible_truncation, reason = "the total wraps around on the wire")]
+        let (tag, value) = match self.content {
+            Content::Reply => (Tag::Grant, more),
+            Content::ReplyByParts => (Tag::PartsRead, self.consumed as u32),
+            Content::Body => (Tag::BodyGrant, more),
+        };
+        Item::signal(tag, self.address.key, value)
+    }
+}
+
+#[derive(Debug)]
+struct Writer {
+    address: Address,
+    content: Content,
+    next_index: u32,
+    /// Running totals of cost.
+    sent: u64,
+    limit: u64,
+    /// The value of the last `PartsRead`.
+    parts_read: u32,
+    /// `Ok` once the last part is queued, or the reason why no more parts are taken.
+    end: Option<Result<(), ErrorKind>>,
+}
+
+/// Each stream has the token of its request, and stays until the application closes it.
+#[derive(Debug, Default)]
+pub(super) struct Streams {
+    readers: FxHashMap<Token, Reader>,
+    writers: FxHashMap<Token, Writer>,
+    /// The streams that belong to the peer's requests: readers of bodies, and writers of replies.
+    served: BTreeMap<Address, Token>,
+    /// The sum of [`Reader::growth`].
+    growth: u64,
+}
+
+impl Streams {
+    // Opening and closing.
+
+    /// Opens the reader for a streamed reply. The request implies the first window.
+    pub(super) fn read_reply(&mut self, call: Token, address: Address) {
+        self.insert_reader(call, address, Content::Reply).granted = STREAM_WINDOW;
+    }
+
+    /// Gives the reader of a request that went to a responder without the extension a window in parts.
+    pub(super) fn window_by_parts(&mut self, call: Token) {
+        if let Some(reader) = self.readers.get_mut(&call) {
+            self.growth -= reader.growth();
+            (reader.content, reader.granted) = (Content::ReplyByParts, PART_WINDOW.into());
+            reader.window = Window::new(reader.granted);
+        }
+    }
+
+    /// Opens the reader for the body of a peer's request, and lets the peer start.
+    pub(super) fn read_body(
+        &mut self,
+        request: Token,
+        address: Address,
+        lanes: &mut Lanes,
+        cx: &mut Context,
+    ) {
+        self.served.insert(address, request);
+        let grant = self.insert_reader(request, address, Content::Body).grant();
+        lanes.signal(address.lane, QueueId::Control, grant, cx);
+    }
+
+    fn insert_reader(&mut self, token: Token, address: Address, content: Content) -> &mut Reader {
+        self.readers.entry(token).or_insert(Reader {
+            address,
+            content,
+            parts: VecDeque::new(),
+            next_index: 0,
+            end: None,
+            window: Window::new(STREAM_WINDOW),
+            received: 0,
+            consumed: 0,
+            granted: 0,
+        })
+    }
+
+    /// Opens a writer whose first window is `limit`.
+    pub(super) fn write(&mut self, token: Token, address: Address, content: Content, limit: u64) {
+        if content != Content::Body {
+            self.served.insert(address, token);
+        }
+        self.writers.insert(
+            token,
+            Writer { address, content, next_index: 0, sent: 0, limit, parts_read: 0, end: None },
+        );
+    }
+
+    /// Returns the stream of the peer's request at `address`.
+    pub(super) fn served(&self, address: Address) -> Option<Token> {
+        self.served.get(&address).copied()
+    }
+
+    pub(super) fn served_len(&self) -> usize {
+        self.served.len()
+    }
+
+    /// Ends a reader, unless it has ended. Returns whether its writer is known to have begun.
+    pub(super) fn end_reader(&mut self, token: Token, end: Result<(), PeerError>, cx: &mut Context) -> bool {
+        let Some(reader) = self.readers.get_mut(&token).filter(|reader| reader.end.is_none()) else {
+            return false;
+        };
+        reader.end = Some(end);
+        cx.ready.push(token);
+        reader.next_index > 0 || reader.content == Content::Body
+    }
+
+    /// Ends a writer, unless it has ended. Returns whether the reader may be waiting for its parts.
+    pub(super) fn end_writer(&mut self, token: Token, error: ErrorKind, cx: &mut Context) -> bool {
+        let Some(writer) = self.writers.get_mut(&token).filter(|writer| writer.end.is_none()) else {
+            return false;
+        };
+        writer.end = Some(Err(error));
+        cx.ready.push(token);
+        writer.limit > 0
+    }
+
+    /// Forgets a stream that the application has dropped, and tells the peer if it belongs to the peer's request.
+    pub(super) fn close(&mut self, token: Token, lanes: &mut Lanes, cx: &mut Context) {
+        self.abort_served(token, ErrorKind::Dropped, lanes, cx);
+        let reader = self.readers.remove(&token).inspect(|reader| self.growth -= reader.growth());
+        let address =
+            reader.map(|reader| reader.address).or(self.writers.remove(&token).map(|writer| writer.address));
+        if let Some(address) = address.filter(|&address| self.served(address) == Some(token)) {
+            self.served.remove(&address);
+        }
+    }
+
+    /// Ends the stream of a peer's request with `error`, and tells the peer.
+    fn abort_served(&mut self, token: Token, error: ErrorKind, lanes: &mut Lanes, cx: &mut Context) {
+        if let Some(&Reader { address, content: Content::Body, .. }) = self.readers.get(&token)
+            && self.end_reader(token, Err(PeerError::unanswered(token.peer(), error)), cx)
+        {
+            lanes.signal(address.lane, QueueId::Control, Item::signal(Tag::BodyStop, address.key, 0), cx);
+        }
+        if let Some(writer) = self.writers.get(&token).filter(|writer| writer.content != Content::Body) {
+            let address = writer.address;
+            if self.end_writer(token, error, cx) {
+                // The refusal follows the parts, so that the caller gets them first.
+                lanes.signal(address.lane, QueueId::Parts, Item::signal(Tag::Refusal, address.key, 0), cx);
+            }
+        }
+    }
+
+    /// Ends the streams of the peer's requests on `lane`, and tells the peer if the lane has a session.
+    pub(super) fn abort_all_served(
+        &mut self,
+        lane: u16,
+        error: ErrorKind,
+        lanes: &mut Lanes,
+        cx: &mut Context,
+    ) {
+        let range = Address { lane, key: Key::FIRST }..=Address { lane, key: Key::LAST };
+        let served: Vec<_> = self.served.range(range).map(|(&address, &token)| (address, token)).collect();
+        for (address, token) in served {
+            self.abort_served(token, error, lanes, cx);
+            self.served.remove(&address);
+        }
+    }
+
+    // Reading.
+
+    /// Adds a part or, with `None`, only checks the index of a last part without a payload. Returns `false` if the
+    /// part is out of order or beyond the window, or the stream has ended.
+    pub(super) fn handle_part(
+        &mut self,
+        token: Token,
+        index: u32,
+        payload: Option<Bytes>,
+        cx: &mut Context,
+    ) -> bool {
+        let Some(reader) = self.readers.get_mut(&token).filter(|reader| reader.end.is_none()) else {
+            return false;
+        };
+        if index != reader.next_index || reader.received >= reader.granted {
+            return false;
+        }
+        reader.next_index = index.wrapping_add(1);
+        if let Some(payload) = payload {
+            reader.received += reader.content.cost(payload.len());
+            reader.parts.push_back(payload);
+            if reader.parts.len() == 1 {
+                cx.ready.push(token);
+            }
+        }
+        true
+    }
+
+    /// Takes the next part, or returns how the stream has ended. The flag says whether a grant was queued.
+    pub(super) fn poll_part(
+        &mut self,
+        token: Token,
+        lanes: &mut Lanes,
+        cx: &mut Context,
+        now: Instant,
+    ) -> (Poll<Result<Option<Bytes>, PeerError>>, bool) {
+        let Some(reader) = self.readers.get_mut(&token) else {
+            return (Poll::Ready(Err(PeerError::unanswered(token.peer(), ErrorKind::PeerDown))), false);
+        };
+        let Some(part) = reader.parts.pop_front() else {
+            return (reader.end.clone().map_or(Poll::Pending, |end| Poll::Ready(end.map(|()| None))), false);
+        };
+        let cost = reader.content.cost(part.len());
+        reader.consumed += cost;
+        reader.window.consume(cost);
+        // After its last part, the sender of a body takes grants as signs of progress.
+        let needs_grants =
+            reader.end.as_ref().is_none_or(|end| end.is_ok() && reader.content == Content::Body);
+        let is_grant_due = needs_grants && reader.is_grant_due();
+        if is_grant_due {
+            if reader.content != Content::ReplyByParts {
+                self.growth -= reader.growth();
+                let max = STREAM_WINDOW.saturating_add(cx.options.window_max.saturating_sub(self.growth));
+                reader.window.grow_to(max.min(2 * cost)); // The writer can then send one part while one is read.
+                if let Some(round_trip) =
+                    lanes.session(reader.address.lane).and_then(|session| session.round_trip())
+                {
+                    let (size, backlog) = (reader.window.size(), reader.received - reader.consumed);
+                    reader.window.tune((size, max), backlog, round_trip, now);
+                }
+                self.growth += reader.growth();
+            }
+            lanes.signal(reader.address.lane, QueueId::Control, reader.grant(), cx);
+        }
+        (Poll::Ready(Ok(Some(part))), is_grant_due)
+    }
+
+    // Writing.
+
+    /// Handles a `Grant`, a `BodyGrant` or a `PartsRead`.
+    pub(super) fn handle_grant(&mut self, token: Token, item: &Item, cx: &mut Context) {
+        let Some(writer) = self.writers.get_mut(&token) else { return };
+        let more = match (item.tag, writer.content) {
+            (Tag::Grant, Content::Reply) | (Tag::BodyGrant, Content::Body) => item.value,
+            (Tag::PartsRead, Content::ReplyByParts) => {
+                item.value.wrapping_sub(std::mem::replace(&mut writer.parts_read, item.value))
+            }
+            _ => return,
+        };
+        if writer.sent >= writer.limit {
+            cx.ready.push(token);
+        }
+        writer.limit = writer.limit.saturating_add(more.into());
+    }
+
+    /// Queues a part or, with `None`, the end of the stream. Ending it again does nothing.
+    pub(super) fn poll_write(
+        &mut self,
+        token: Token,
+        payload: Option<&Bytes>,
+        turn: &mut Turn,
+        lanes: &mut Lanes,
+        cx: &mut Context,
+    ) -> Poll<Result<(), ErrorKind>> {
+        let writer = self.writers.get_mut(&token).ok_or(ErrorKind::StreamClosed)?;
+        match writer.end {
+            None => {}
+            Some(Ok(())) if payload.is_some() => return Poll::Ready(Err(ErrorKind::StreamClosed)),
+            Some(end) => return Poll::Ready(end),
+        }
+        if writer.sent >= writer.limit {
+            turn.0 = Some(token);
+            return Poll::Pending;
+        }
+        let tag = match (writer.content, payload) {
+            (Content::Body, Some(_)) => Tag::BodyPart,
+            (Content::Body, None) => Tag::LastBodyPart,
+            (_, Some(_)) => Tag::Part,
+            (_, None) => Tag::LastPart,
+        };
+        let (Address { lane, key }, value, len) =
+            (writer.address, writer.next_index, payload.map_or(0, Bytes::len));
+        let item = || Item { tag, key, value, payload: payload.cloned().unwrap_or_default() };
+        ready!(lanes.offer((lane, QueueId::Parts), len, item, Some(turn), cx))?;
+        writer.next_index = value.wrapping_add(1);
+        writer.sent += writer.content.cost(len);
+        writer.end = payload.is_none().then_some(Ok(()));
+        Poll::Ready(Ok(()))
+    }
+
+    // Inspection.
+
+    /// Returns whether a reply is still being written.
+    pub(super) fn is_replying(&self) -> bool {
+        self.writers.values().any(|writer| writer.end.is_none() && writer.content != Content::Body)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.readers.len() + self.writers.len()
+    }
+
+    /// Returns the size of the parts that the application has not read.
+    pub(super) fn buffered(&self) -> u64 {
+        self.readers.values().flat_map(|reader| &reader.parts).map(|part| cost_of(part.len())).sum()
+    }
+
+    pub(super) fn check_invariants(&self, cx: &Context) {
+        assert_eq!(self.growth, self.readers.values().map(Reader::growth).sum::<u64>());
+        assert!(self.growth <= cx.options.window_max, "the streams of a peer share one budget");
+        let exists = |token| self.readers.contains_key(token) || self.writers.contains_key(token);
+        assert!(self.served.values().all(exists), "only open streams are indexed");
+    }
+}

@@ -26,7 +26,7 @@ const SAMPLE_COUNT: u64 = 8;
 const CHUNK: usize = 256 << 10;
 
 /// How long to wait for the relayed connections to close after the replicas have exited.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const HEADERS: &str = "frame headers";
 const CONTENT: &str = "content of the file";

@@ -28,7 +28,7 @@ use crate::{keygen, signals};
 pub(super) const NAME: &str = "demo";
 
 /// How long a replica may take to exit after SIGTERM.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Cluster {
     executable: PathBuf,
@@ -178,7 +178,8 @@ impl Cluster {
             .args(arguments)
             .env("REPLINK_LOG", std::env::var("REPLINK_LOG").unwrap_or_else(|_| "error".to_owned()))
             .env_remove(replink_transport::config::SECRET_VARIABLE)
-            .stdin(Stdio::null())
+            // The replica exits when this pipe closes, which happens however the demo ends.
+            .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .map_err(failed("start"))?;
@@ -251,7 +252,7 @@ impl Cluster {
     }
 }
 
-/// Kills any remaining child, so that no process outlives the demo.
+/// Kills any remaining child before the directory is removed.
 impl Drop for Cluster {
     fn drop(&mut self) {
         for child in self.children.values_mut() {

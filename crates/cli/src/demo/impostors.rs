@@ -17,7 +17,7 @@ use super::error::DemoError;
 use super::protocol::RELEASE;
 use crate::keygen;
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Connects each impostor to replica 1. Returns one line per rejection, or an error if an impostor was not
 /// rejected as expected.

@@ -14,7 +14,7 @@ use crate::output::{self, Text};
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait, after one replica reports a failure, to learn that another one has died.
-const EXIT_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until every backup has acknowledged the whole file.
 pub(super) fn watch(cluster: &mut Cluster, size: u64) -> Result<(), DemoError> {

@@ -14,9 +14,12 @@ use crate::arguments::DemoReplicaOptions;
 use crate::configuration;
 use crate::exit::{fail, fail_with};
 use crate::signals::Signals;
-use parent::{failed, report};
+use parent::{exit_with_parent, failed, report};
 
 pub(crate) fn run(options: &DemoReplicaOptions) -> ExitCode {
+    if let Err(error) = exit_with_parent() {
+        return fail(format_args!("can't watch the demo's process: {error}"));
+    }
     // No overrides: the environment may be set up for a real cluster.
     let config = match Config::load(&options.config) {
         Ok(config) => config,

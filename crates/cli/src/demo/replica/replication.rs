@@ -10,7 +10,7 @@ use serde_json::json;
 use super::parent::report;
 
 /// How long the primary waits for all backups to connect.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// The interval between progress reports.
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);

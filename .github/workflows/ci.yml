@@ -28,7 +28,7 @@ jobs:
       - run: rustup toolchain install # Installs the version in rust-toolchain.toml.
       - run: .ci/run
 
-  # Builds the published crates natively, and runs the tests that need nothing from Linux.
+  # Builds what `cargo test` builds, and runs the tests that need nothing from Linux. `.ci/platforms` reads these commands.
   macos:
     runs-on: macos-15
     timeout-minutes: 30
@@ -38,6 +38,7 @@ jobs:
           persist-credentials: false
       - run: rustup toolchain install
       - run: cargo build --locked
+      - run: cargo test --locked --no-run
       - run: cargo test --locked -p replink-frame -p replink-handshake -p replink-tests --lib --test handshake --test codecs
 
   msrv:
@@ -61,7 +62,7 @@ jobs:
       - run: rustup toolchain install
       - run: .ci/packages
       - run: rustup toolchain install --profile minimal nightly
-      - run: RUSTDOCFLAGS="--cfg docsrs -D warnings" cargo +nightly doc --locked --no-deps --all-features $(.ci/published)
+      - run: .ci/published | RUSTDOCFLAGS="--cfg docsrs -D warnings" xargs cargo +nightly doc --locked --no-deps --all-features
 
   # Runs weekly and on request. A crash fails the job, and its input is uploaded.
   fuzz:

@@ -145,7 +145,7 @@ release-check: features msrv packages docs-rs
 
 # Compare replink with raw TCP, tokio-rustls and quinn, in 8 minutes. See --help, or try: just workloads quorum --rounds 5
 workloads *options:
-    cargo run --release -p replink-workloads -- {{options}}
+    cargo run --profile default-release -p replink-workloads -- {{options}}
 
 # Compare `replink bench` at a revision with the working tree, in alternating rounds: just bench-against main
 bench-against rev seconds="4" drivers="blocking,poll,io_uring":

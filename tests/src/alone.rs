@@ -6,6 +6,7 @@ use std::{env, fs, thread};
 
 use socket2::{Domain, Socket, Type};
 
+use crate::children::Guard;
 use crate::skip::{pass_on, skipped};
 
 /// Holds the test's name in a child process that runs only that test.
@@ -41,7 +42,7 @@ pub fn alone(files: Option<u32>, test: impl FnOnce()) {
 pub fn in_own_network(test: impl FnOnce()) {
     const LOOPBACK_UP: [&str; 5] = ["ip", "link", "set", "lo", "up"];
     if is_child() {
-        assert!(Command::new(LOOPBACK_UP[0]).args(&LOOPBACK_UP[1..]).status().unwrap().success());
+        assert!(Command::new(LOOPBACK_UP[0]).args(&LOOPBACK_UP[1..]).status_guarded().unwrap().success());
         return test();
     }
     let network = || {
@@ -49,7 +50,7 @@ pub fn in_own_network(test: impl FnOnce()) {
         unshare.args(["--map-root-user", "--net", "--mount"]).env(OWN_NETWORK, "1");
         unshare
     };
-    if !network().args(LOOPBACK_UP).output().is_ok_and(|output| output.status.success()) {
+    if !network().args(LOOPBACK_UP).output_guarded().is_ok_and(|output| output.status.success()) {
         return skipped("cannot create a network namespace (needs unshare and ip)");
     }
     run_child(network());
@@ -84,7 +85,7 @@ fn run_child(mut command: Command) {
         .args([name, "--exact", "--include-ignored", "--test-threads=1", "--nocapture"])
         .env(VARIABLE, name)
         .stdin(Stdio::null())
-        .output()
+        .output_guarded()
         .unwrap();
     let [out, error] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
     assert!(output.status.success(), "{name} failed in its child process:\n{out}{error}");

@@ -4,6 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::children::Guard;
 use crate::skip::skipped;
 
 /// The language of a test program.
@@ -56,7 +57,7 @@ impl Language {
             }
         };
         command.args(["-lpthread", "-ldl", "-lm", "-o"]).arg(program);
-        let output = match command.output() {
+        let output = match command.output_guarded() {
             Ok(output) => output,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 skipped(format_args!("cannot compile {}: {compiler} is not installed", source.display()));

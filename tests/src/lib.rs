@@ -3,6 +3,7 @@
 
 pub mod alone;
 pub mod c_programs;
+pub mod children;
 pub mod drivers;
 pub mod fixtures;
 pub mod forge;

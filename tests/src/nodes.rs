@@ -28,6 +28,11 @@ const POLL: Duration = Duration::from_millis(1);
 /// `[cluster.link]` settings for fast reconnects.
 pub const FAST_RECONNECT: &str = "reconnect_min = \"5ms\"\nreconnect_max = \"50ms\"\n";
 
+/// Returns `[cluster.link]` settings for heartbeats, with the times in milliseconds.
+pub fn heartbeats(interval: u32, timeout: u32) -> String {
+    format!("heartbeat_interval = \"{interval}ms\"\nheartbeat_timeout = \"{timeout}ms\"\n")
+}
+
 /// The network of a test cluster: one bound loopback listener per replica, and configurations that use them.
 ///
 /// The listeners outlive the nodes, so a replica can restart without losing its port.

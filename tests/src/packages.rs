@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use crate::children::Guard;
+
 use serde_json::Value;
 
 /// Returns the root directory of the workspace.
@@ -63,7 +65,7 @@ pub fn cargo(arguments: &[&str]) -> Output {
 ///
 /// If it fails.
 pub fn run(command: &mut Command) -> Output {
-    let output = command.current_dir(root()).output().unwrap();
+    let output = command.current_dir(root()).output_guarded().unwrap();
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     output
 }

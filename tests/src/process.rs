@@ -1,25 +1,37 @@
-//! A guard for child processes, and process statistics from `/proc`. The statistics are `None` without
-//! `/proc`.
+//! Process statistics from `/proc`. They are `None` without `/proc`.
 
 use std::fs;
-use std::process::Child;
-
-/// A child process that is killed on drop, so that it cannot outlive its test.
-#[derive(Debug)]
-#[expect(clippy::exhaustive_structs, reason = "tests construct it directly")]
-pub struct Started(pub Child);
-
-impl Drop for Started {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Returns the number of file descriptors that this process has open.
 pub fn open_files() -> Option<usize> {
     // Exclude the descriptor that `read_dir` itself opens.
     Some(fs::read_dir("/proc/self/fd").ok()?.count() - 1)
+}
+
+/// Returns the PID and the command line of each child of `parent`, or nothing without `/proc`.
+pub fn children_of(parent: u32) -> Vec<(u32, Vec<String>)> {
+    let read = |entry: fs::DirEntry| {
+        let id = entry.file_name().to_str()?.parse().ok()?;
+        if stat(id)?.get(1)?.parse() != Ok(parent) {
+            return None;
+        }
+        let line = fs::read(format!("/proc/{id}/cmdline")).ok()?;
+        Some((id, String::from_utf8_lossy(&line).split('\0').map(str::to_owned).collect()))
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect()
+}
+
+/// Returns whether a process exists and is not a zombie.
+pub fn is_running(process: u32) -> bool {
+    stat(process).is_some_and(|fields| fields[0] != "Z")
+}
+
+/// Returns the fields of `/proc/PID/stat` that follow the command name. The first two are the state and the
+/// parent's PID.
+fn stat(process: u32) -> Option<Vec<String>> {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // The command name is in parentheses and may contain any character.
+    Some(stat.rsplit_once(')')?.1.split_whitespace().map(str::to_owned).collect())
 }
 
 /// Returns the current and the peak resident memory of a process, in bytes.
@@ -34,9 +46,7 @@ pub fn memory(process: u32) -> Option<(u64, u64)> {
 
 /// Returns the user and system CPU time of a process, in hundredths of a second.
 pub fn processor_time(process: u32) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The command name is in parentheses and may contain any character.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let fields = stat(process)?;
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }
 

@@ -8,9 +8,9 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Instant;
 
+use crate::children::{Guard, Guarded};
 use crate::free_addresses::free_addresses;
 use crate::packages::root;
-use crate::process::Started;
 use crate::watchdog::test_deadline;
 
 /// Returns the tutorial's code blocks in this language.
@@ -61,8 +61,7 @@ impl Project {
         let (output, terminal) = std::io::pipe().unwrap();
         let mut command = Command::new(&self.program);
         command.arg(argument).current_dir(&self.directory).stdin(Stdio::piped());
-        let process =
-            Started(command.stdout(terminal.try_clone().unwrap()).stderr(terminal).spawn().unwrap());
+        let process = command.stdout(terminal.try_clone().unwrap()).stderr(terminal).spawn_guarded().unwrap();
         let (sender, lines) = channel();
         thread::spawn(move || {
             BufReader::new(output).lines().try_for_each(|line| sender.send(line.ok()?).ok())
@@ -74,7 +73,7 @@ impl Project {
 /// A running replica of the tutorial's program. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Replica {
-    process: Started,
+    process: Guarded,
     /// Its stdout and stderr.
     lines: Receiver<String>,
 }
@@ -82,12 +81,12 @@ pub struct Replica {
 impl Replica {
     /// Types a line.
     pub fn enter(&mut self, line: &str) {
-        writeln!(self.process.0.stdin.as_mut().unwrap(), "{line}").unwrap();
+        writeln!(self.process.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
     /// Ends the input, like Ctrl-D.
     pub fn end_input(&mut self) {
-        drop(self.process.0.stdin.take());
+        drop(self.process.stdin.take());
     }
 
     /// Reads the output until a line contains `text`.
@@ -105,8 +104,8 @@ impl Replica {
     /// Waits until the process exits, and returns whether it succeeded.
     pub fn succeeds(mut self) -> bool {
         crate::shard_threads::wait_until("the program has exited", || {
-            self.process.0.try_wait().unwrap().is_some()
+            self.process.try_wait().unwrap().is_some()
         });
-        self.process.0.wait().unwrap().success()
+        self.process.wait().unwrap().success()
     }
 }

@@ -19,7 +19,7 @@ use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while, prepare, start_all,
 };
 use replink_tests::skip::skipped;
-use replink_tests::watchdog::TEST_TIME_MAX;
+use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
 use replink_transport::config::DriverChoice;
 use replink_transport::driver::SystemDriver;
 use replink_transport::memory::BLOCK_SIZE;
@@ -265,7 +265,7 @@ fn idle_links_need_about_as_much_memory_with_io_uring_as_with_poll() {
 fn peak_memory_of_idle_links(driver: &str) -> isize {
     const LINKS: u16 = 100;
     let fixture = ClusterFixture::new(2, "");
-    let heartbeats = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"60s\"";
+    let heartbeats = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"2h\"";
     let link = format!("{FAST_RECONNECT}{heartbeats}\nlanes = {LINKS}\ndriver = \"{driver}\"\n");
     let before = HELD.get();
     let mut replicas = [0, 1].map(|id| {
@@ -304,7 +304,7 @@ fn peak_memory_of_idle_links(driver: &str) -> isize {
 #[test]
 fn answering_pings_retains_no_memory() {
     let fixture = ClusterFixture::new(2, "");
-    let silent = format!("{FAST_RECONNECT}heartbeat_interval = \"20s\"\nheartbeat_timeout = \"60s\"\n");
+    let silent = format!("{FAST_RECONNECT}heartbeat_interval = \"1h\"\nheartbeat_timeout = \"2h\"\n");
     let options = NodeOptions::new(ReplicaId(1));
     let mut replicas = [Replica::start(&fixture, fixture.config(AUTH, &silent), options, 1)];
     let endpoint = fixture.endpoint(0, 9);
@@ -327,44 +327,48 @@ fn answering_pings_retains_no_memory() {
 /// reported to shard 0.
 #[test]
 fn messages_for_a_busy_shard_do_not_accumulate() {
-    const PONGS: u64 = 50_000;
-    let fixture = ClusterFixture::new(2, "");
-    let options = NodeOptions::new(ReplicaId(1)).placement(Placement::Function(Arc::new(|_| 1)));
-    let mut replicas = [Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 2)];
-    let endpoint = fixture.endpoint(0, 9);
-    let (mut sender, _receiver) = poll_while(&mut replicas, || fixture.dial(&endpoint, 1, 5).unwrap());
-    poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() == 1);
-    let handle = replicas[0].handle();
-    let (before, deadline) = (HELD.get(), Instant::now() + TEST_TIME_MAX);
-    thread::scope(|scope| {
-        scope.spawn(move || (1..=PONGS).for_each(|echo| sender.pong(echo).unwrap()));
-        while handle.stats().links[0].received.bytes < PONGS * 256 {
-            assert!(Instant::now() < deadline, "timed out waiting for the pongs");
-            replicas[0].poll_shard(1, Duration::from_millis(1));
-        }
+    with_watchdog(|| {
+        const PONGS: u64 = 50_000;
+        let fixture = ClusterFixture::new(2, "");
+        let options = NodeOptions::new(ReplicaId(1)).placement(Placement::Function(Arc::new(|_| 1)));
+        let mut replicas = [Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, 2)];
+        let endpoint = fixture.endpoint(0, 9);
+        let (mut sender, _receiver) = poll_while(&mut replicas, || fixture.dial(&endpoint, 1, 5).unwrap());
+        poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() == 1);
+        let handle = replicas[0].handle();
+        let (before, deadline) = (HELD.get(), Instant::now() + TEST_TIME_MAX);
+        thread::scope(|scope| {
+            scope.spawn(move || (1..=PONGS).for_each(|echo| sender.pong(echo).unwrap()));
+            while handle.stats().links[0].received.bytes < PONGS * 256 {
+                assert!(Instant::now() < deadline, "timed out waiting for the pongs");
+                replicas[0].poll_shard(1, Duration::from_millis(1));
+            }
+        });
+        assert!(HELD.get() - before < 1 << 20, "{} bytes are held", HELD.get() - before);
     });
-    assert!(HELD.get() - before < 1 << 20, "{} bytes are held", HELD.get() - before);
 }
 
 /// The receive block of a closed link is reused by the next link.
 #[test]
 fn new_links_reuse_the_memory_of_closed_links() {
-    let fixture = ClusterFixture::new(2, "");
-    let (config, options) = (fixture.config(AUTH, FAST_RECONNECT), NodeOptions::new(ReplicaId(1)));
-    let mut replicas = vec![Replica::start(&fixture, config, options, 1)];
-    let mut connect_and_close = |times: Range<usize>| {
-        for before in times {
-            thread::scope(|scope| {
-                let dialing = scope.spawn(|| fixture.dial(&fixture.endpoint(0, 9), 1, 5));
-                poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() > before);
-                drop(dialing.join().unwrap().unwrap());
-                poll_until(&mut replicas, "the link is down", |all| all[0].downs().count() > before);
-            });
-        }
-    };
-    connect_and_close(0..4);
-    let counted = counted(|| connect_and_close(4..20));
-    assert!(counted.largest < BLOCK_SIZE, "{counted:?}");
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let (config, options) = (fixture.config(AUTH, FAST_RECONNECT), NodeOptions::new(ReplicaId(1)));
+        let mut replicas = vec![Replica::start(&fixture, config, options, 1)];
+        let mut connect_and_close = |times: Range<usize>| {
+            for before in times {
+                thread::scope(|scope| {
+                    let dialing = scope.spawn(|| fixture.dial(&fixture.endpoint(0, 9), 1, 5));
+                    poll_until(&mut replicas, "the link is up", |all| all[0].ups().count() > before);
+                    drop(dialing.join().unwrap().unwrap());
+                    poll_until(&mut replicas, "the link is down", |all| all[0].downs().count() > before);
+                });
+            }
+        };
+        connect_and_close(0..4);
+        let counted = counted(|| connect_and_close(4..20));
+        assert!(counted.largest < BLOCK_SIZE, "{counted:?}");
+    });
 }
 
 #[test]
@@ -487,11 +491,12 @@ fn large_bodies_are_sent_without_copying() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn nodes_that_send_and_receive_allocate_nothing() {
     for (shards, body_len) in [(1, 0), (1, 700), (2, 700), (1, 60_000), (1, 255 * 1024), (1, 1_000_000)] {
         let fixture = ClusterFixture::new(2, "");
         // Make heartbeats rare, so that only data frames are counted.
-        let heartbeats = "heartbeat_interval = \"60s\"\nheartbeat_timeout = \"120s\"";
+        let heartbeats = "heartbeat_interval = \"1h\"\nheartbeat_timeout = \"2h\"";
         let link = format!("{FAST_RECONNECT}{heartbeats}\n");
         let mut replicas = start_all(&fixture, AUTH, &link, shards);
         poll_until(&mut replicas, "the link is up", |all| all.iter().all(|one| one.ups().count() == 1));

@@ -37,7 +37,10 @@ fn main() {
     );
     let mut shell = std::process::Command::new("/bin/sh");
     shell.args(["-c", &prepare, "sh"]).arg(folder.path()).arg(std::env::current_exe().unwrap());
-    assert!(shell.status().unwrap().success(), "the child process that holds the secret failed");
+    assert!(
+        replink_tests::children::Guard::status_guarded(&mut shell).unwrap().success(),
+        "the child process that holds the secret failed"
+    );
 }
 
 /// Checks that the secret is gone from the environment block and the stack too, so no child can inherit it.

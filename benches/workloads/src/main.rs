@@ -29,6 +29,7 @@ use crate::options::Options;
 fn main() -> Result<()> {
     let options = Options::parse();
     if let Some(job) = &options.job {
+        rounds::exit_with_parent()?;
         let job = serde_json::from_str(job).context("invalid job")?;
         println!("{}", serde_json::to_string(&window::run(job)?)?);
     } else {

@@ -1,17 +1,32 @@
 //! Runs the windows in child processes, round by round.
 
 use std::env;
+use std::os::unix::process::parent_id;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{self, Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::prctl::set_pdeathsig;
+use nix::sys::signal::Signal;
 
 use crate::job::{Contender, Driver, Job, Outcome, Tuning, Workload};
 use crate::options::Options;
 
 /// A window is repeated if other processes took more than this share of one core.
 const INTERFERENCE_MAX: f64 = 0.15;
+
+/// Tells a window the process ID of its parent.
+const PARENT_VARIABLE: &str = "REPLINK_WORKLOADS_PARENT";
+
+/// Has the kernel kill this window when its parent dies. A thread that waits for a pipe to close would keep
+/// the window from creating a user namespace.
+pub(crate) fn exit_with_parent() -> Result<()> {
+    set_pdeathsig(Signal::SIGKILL)?;
+    let parent = env::var(PARENT_VARIABLE).ok();
+    ensure!(parent.is_none_or(|parent| parent == parent_id().to_string()), "the parent process has exited");
+    Ok(())
+}
 
 /// The windows of one contender on one workload.
 #[derive(Debug)]
@@ -27,6 +42,7 @@ impl Series {
     fn spawn(&self) -> Result<Child> {
         let mut command = Command::new(&self.program);
         command.arg("--job").arg(serde_json::to_string(&self.job)?).stdout(Stdio::piped());
+        command.env(PARENT_VARIABLE, process::id().to_string());
         command.spawn().with_context(|| format!("cannot run {}", self.program.display()))
     }
 

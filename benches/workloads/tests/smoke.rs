@@ -4,12 +4,16 @@
 use std::io::{Write, stderr};
 use std::process::{Command, Output};
 
+use replink_tests::children::Guard;
+use replink_tests::process::{children_of, is_running};
+use replink_tests::shard_threads::wait_until;
+
 const PROGRAM: &str = env!("CARGO_BIN_EXE_workloads");
 
 const ALL: &str = "async,shard,shard-batched,rustls,rustls-tuned,quinn,tcp";
 
 fn run(arguments: &[&str]) -> Output {
-    Command::new(PROGRAM).args(arguments).output().unwrap()
+    Command::new(PROGRAM).args(arguments).output_guarded().unwrap()
 }
 
 /// Runs one short round, and returns the report.
@@ -77,4 +81,13 @@ fn invalid_options_are_refused() {
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn windows_end_when_the_parent_is_killed() {
+    let mut parent = Command::new(PROGRAM).args(["idle", "--idle=1h"]).spawn_guarded().unwrap();
+    wait_until("a window has started", || !children_of(parent.id()).is_empty());
+    let windows = children_of(parent.id());
+    parent.kill().unwrap();
+    wait_until("the windows have ended", || windows.iter().all(|(window, _)| !is_running(*window)));
 }

@@ -252,6 +252,7 @@ mod tests {
     use std::sync::Arc;
     use std::thread;
 
+    use replink_tests::watchdog::with_watchdog;
     use replink_transport::frame::Version;
     use replink_transport::handshake::{
         App, Availability, ControlMessage, Key, KeyRing, Local, Secret, cluster_id,
@@ -274,62 +275,67 @@ mod tests {
     /// replica's address, whether it accepts or rejects.
     #[test]
     fn probe_skips_an_unrelated_server_and_tries_the_next_address() {
-        for (availability, result) in
-            [(Availability::Open, "up"), (Availability::Draining { retry_after_ms: 1 }, "rejected")]
-        {
-            let [other, replica] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-            let addresses = [&other, &replica].map(|listener| listener.local_addr().unwrap());
-            let deadline = Instant::now() + Duration::from_secs(20);
-            thread::scope(|scope| {
-                scope.spawn(|| {
-                    let mut stream = other.accept().unwrap().0;
-                    stream.read_exact(&mut [0; 256]).unwrap();
-                    let _ = stream.write_all(&b"HTTP/1.1 400 Bad Request\r\n\r\n".repeat(10));
-                });
-                scope.spawn(|| {
-                    let link = Link::new(replica.accept().unwrap().0).unwrap();
-                    let Ok(link) = blocking::accept(link, &endpoint(1), availability, deadline) else {
-                        return;
-                    };
-                    let (mut sender, mut receiver) =
-                        blocking::open(link, endpoint(1).outbound_limits()).unwrap();
-                    while let Ok(received) = receiver.receive() {
-                        if let Some(Received::Control(ControlMessage::Ping { counter })) = received {
-                            sender.pong(counter).unwrap();
+        with_watchdog(|| {
+            for (availability, result) in
+                [(Availability::Open, "up"), (Availability::Draining { retry_after_ms: 1 }, "rejected")]
+            {
+                let [other, replica] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+                let addresses = [&other, &replica].map(|listener| listener.local_addr().unwrap());
+                let deadline = Instant::now() + Duration::from_secs(120);
+                thread::scope(|scope| {
+                    scope.spawn(|| {
+                        let mut stream = other.accept().unwrap().0;
+                        stream.read_exact(&mut [0; 256]).unwrap();
+                        let _ = stream.write_all(&b"HTTP/1.1 400 Bad Request\r\n\r\n".repeat(10));
+                    });
+                    scope.spawn(|| {
+                        let link = Link::new(replica.accept().unwrap().0).unwrap();
+                        let Ok(link) = blocking::accept(link, &endpoint(1), availability, deadline) else {
+                            return;
+                        };
+                        let (mut sender, mut receiver) =
+                            blocking::open(link, endpoint(1).outbound_limits()).unwrap();
+                        while let Ok(received) = receiver.receive() {
+                            if let Some(Received::Control(ControlMessage::Ping { counter })) = received {
+                                sender.pong(counter).unwrap();
+                            }
                         }
-                    }
+                    });
+                    let (outcome, address) = probe(&endpoint(0), ReplicaId(1), &addresses, deadline);
+                    let report = outcome.report(ReplicaId(1), address);
+                    assert_eq!(report["result"], result, "{report}");
+                    assert_eq!(report["address"], addresses[1].to_string());
                 });
-                let (outcome, address) = probe(&endpoint(0), ReplicaId(1), &addresses, deadline);
-                let report = outcome.report(ReplicaId(1), address);
-                assert_eq!(report["result"], result, "{report}");
-                assert_eq!(report["address"], addresses[1].to_string());
-            });
-        }
+            }
+        });
     }
 
     /// A reply in another protocol must not be reported as a rejection.
     #[test]
     fn unrelated_server_is_reported_as_not_a_replica() {
-        let answers = [b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n".to_vec(), vec![b'x'; 4096]];
-        for answer in answers {
-            let other = TcpListener::bind("127.0.0.1:0").unwrap();
-            let address = other.local_addr().unwrap();
-            let server = thread::spawn(move || {
-                let mut stream = other.accept().unwrap().0;
-                stream.read_exact(&mut [0; 256]).unwrap();
-                stream.write_all(&answer).unwrap();
-                let _ = stream.shutdown(std::net::Shutdown::Write); // the probe may have closed already
-                let _ = stream.read(&mut [0]);
-            });
-            let deadline = Instant::now() + Duration::from_secs(20);
-            let (outcome, address) = probe(&endpoint(0), ReplicaId(1), &[address], deadline);
-            let report = outcome.report(ReplicaId(1), address);
-            assert_eq!(
-                (&report["result"], &report["reason"]),
-                (&"unreachable".into(), &"not_a_replica".into())
-            );
-            assert_eq!(outcome.exit_code(), ExitCode::from(UNREACHABLE));
-            server.join().unwrap();
-        }
+        with_watchdog(|| {
+            let answers =
+                [b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n".to_vec(), vec![b'x'; 4096]];
+            for answer in answers {
+                let other = TcpListener::bind("127.0.0.1:0").unwrap();
+                let address = other.local_addr().unwrap();
+                let server = thread::spawn(move || {
+                    let mut stream = other.accept().unwrap().0;
+                    stream.read_exact(&mut [0; 256]).unwrap();
+                    stream.write_all(&answer).unwrap();
+                    let _ = stream.shutdown(std::net::Shutdown::Write); // the probe may have closed already
+                    let _ = stream.read(&mut [0]);
+                });
+                let deadline = Instant::now() + Duration::from_secs(120);
+                let (outcome, address) = probe(&endpoint(0), ReplicaId(1), &[address], deadline);
+                let report = outcome.report(ReplicaId(1), address);
+                assert_eq!(
+                    (&report["result"], &report["reason"]),
+                    (&"unreachable".into(), &"not_a_replica".into())
+                );
+                assert_eq!(outcome.exit_code(), ExitCode::from(UNREACHABLE));
+                server.join().unwrap();
+            }
+        });
     }
 }

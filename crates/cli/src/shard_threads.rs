@@ -98,6 +98,7 @@ mod tests {
     use std::net::TcpListener;
     use std::process::{Command, Stdio};
 
+    use replink_tests::children::{Guard, Guarded};
     use replink_transport::config::Config;
     use replink_transport::frame::ReplicaId;
     use replink_transport::handshake::Secret;
@@ -108,7 +109,7 @@ mod tests {
     use crate::log::{self, LevelFilter};
 
     /// The deadline for any wait in these tests.
-    const TIMEOUT: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(120);
 
     /// The number of lines logged before the panic: enough to fill a pipe.
     const LINES: usize = 2000;
@@ -139,11 +140,11 @@ mod tests {
         std::process::exit(7);
     }
 
-    fn spawn_panicking_child(stderr: Stdio) -> std::process::Child {
+    fn spawn_panicking_child(stderr: Stdio) -> Guarded {
         let mut test = Command::new(std::env::current_exe().unwrap());
         test.args(["--exact", "shard_threads::tests::panics", "--ignored", "--nocapture"]);
         test.env_remove("REPLINK_LOG").env_remove("RUST_LOG").stdin(Stdio::null()).stdout(Stdio::null());
-        test.stderr(stderr).spawn().unwrap()
+        test.stderr(stderr).spawn_guarded().unwrap()
     }
 
     #[test]

@@ -169,7 +169,7 @@ mod tests {
     fn abstract_socket_address_is_supported() {
         let name = format!("@replink-systemd-{}", process::id());
         let manager = UnixDatagram::bind_addr(&address(OsStr::new(&name)).unwrap()).unwrap();
-        manager.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        manager.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         Systemd(Some(Arc::new(connect(OsStr::new(&name)).unwrap()))).stopping();
         let mut message = [0; 64];
         let length = manager.recv(&mut message).unwrap();
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn successor_claims_the_unit_and_feeds_the_watchdog() {
         let (systemd, manager) = UnixDatagram::pair().unwrap();
-        manager.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        manager.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         let mut shard = lone_shard();
         Systemd(Some(Arc::new(systemd))).take_over(&shard.handle()).unwrap();
         let mut messages = Vec::new();
@@ -200,12 +200,12 @@ mod tests {
     #[test]
     fn stalled_shard_stops_the_watchdog_keepalives() {
         let (systemd, manager) = UnixDatagram::pair().unwrap();
-        manager.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        manager.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         let systemd = Systemd(Some(Arc::new(systemd)));
         let mut shard = lone_shard();
         let handle = shard.handle();
         thread::spawn(move || systemd.feed_watchdog(LONE_TIMEOUT / 20, &handle));
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(120);
         let receive = || {
             let mut message = [0; 256];
             loop {

@@ -102,6 +102,11 @@ mod socket_options;
 mod sync;
 #[cfg(any(feature = "sockets", all(feature = "config", target_os = "linux")))]
 mod sys;
+// `replink-tests` depends on this crate with all its features, so the unit tests include only this file of it.
+#[cfg(test)]
+#[path = "../../../tests/src/watchdog.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the file is also a module of `replink-tests`")]
+mod watchdog;
 
 /// The sans-I/O codecs of an established link.
 ///

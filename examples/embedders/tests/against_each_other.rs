@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use embedders::answer;
+use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
-use replink_tests::process::Started;
 use replink_tests::shard_threads::{ShardThreads, wait_until};
 use replink_transport::config::Config;
 use replink_transport::frame::ReplicaId;
@@ -33,7 +33,7 @@ const EMBEDDERS: [(&str, &str); 4] = [
 const PREPARES: usize = 3000;
 
 /// A deadline that only a broken build misses.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
 fn every_embedder_replicates_to_all_others() {
@@ -60,7 +60,7 @@ fn replicate(sealed: &str, one_restarts: bool) {
         let start = |id: usize, more: &[&str]| {
             let mut command = Command::new(EMBEDDERS[id].1);
             command.arg(&config).arg(id.to_string()).args(more).stdin(Stdio::null()).stdout(Stdio::piped());
-            Started(command.spawn().unwrap())
+            command.spawn_guarded().unwrap()
         };
         let restarted = (sender + 1) % EMBEDDERS.len();
         let before = one_restarts.then(|| run_silent(&config, restarted));
@@ -134,7 +134,7 @@ fn slow_peer_does_not_delay_the_others() {
         let _blocked = work.lock().unwrap();
         let mut command = Command::new(program);
         command.arg(&config).args([sender.to_string(), MANY.to_string()]).stdin(Stdio::null());
-        let _sender_process = Started(command.spawn().unwrap());
+        let _sender_process = command.spawn_guarded().unwrap();
         one.recv_timeout(TIMEOUT).unwrap();
         let _fast = run(&config, (sender + 2) % EMBEDDERS.len(), move |handle, event| {
             let Event::Frame { link, peer, lane, frame } = event else { return };

@@ -9,8 +9,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command as Program, Stdio};
 
+use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
-use replink_tests::process::Started;
 use replink_tests::shard_threads::ShardThreads;
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::config::Config;
@@ -52,9 +52,9 @@ fn documented_programs_link_with_a_peer() {
     for (_, name, path, expected) in PROGRAMS {
         let folder = tempfile::tempdir().unwrap();
         let _peer = start_peer(folder.path());
-        let program = Program::new(path).current_dir(folder.path()).stdout(Stdio::piped()).spawn();
-        let mut program = Started(program.unwrap());
-        let lines = BufReader::new(program.0.stdout.take().unwrap()).lines();
+        let program = Program::new(path).current_dir(folder.path()).stdout(Stdio::piped()).spawn_guarded();
+        let mut program = program.unwrap();
+        let lines = BufReader::new(program.stdout.take().unwrap()).lines();
         with_watchdog(move || {
             let mut output = Vec::new();
             for line in lines {

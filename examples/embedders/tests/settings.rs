@@ -6,6 +6,7 @@ use std::process::Command;
 
 use figment::Figment;
 use figment::providers::{Env, Format, Serialized, Toml};
+use replink_tests::children::Guard;
 use replink_transport::config::{ClusterSettings, Config, Origin, SecretSource, SystemSources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -60,7 +61,7 @@ fn figment_layers_the_environment_over_a_file() {
     if std::env::var_os(VARIABLES[0].0).is_none() {
         let mut child = Command::new(std::env::current_exe().unwrap());
         child.args(["--exact", "figment_layers_the_environment_over_a_file"]).envs(VARIABLES);
-        let output = String::from_utf8(child.output().unwrap().stdout).unwrap();
+        let output = String::from_utf8(child.output_guarded().unwrap().stdout).unwrap();
         return assert!(output.contains("ok. 1 passed"), "{output}");
     }
     let figment = Figment::from(Serialized::defaults(Server::default()))

@@ -7,11 +7,12 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Child, Command as Process, Stdio};
+use std::process::{Command as Process, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::nodes::prepare;
 use replink_tests::packages::root;
@@ -22,11 +23,11 @@ use replink_transport::hand_off::Successor;
 use replink_transport::node::{Event, Node, NodeOptions};
 
 /// A replica process, killed on drop.
-struct Replica(Child);
+struct Replica(Guarded);
 
 impl Replica {
     fn start(folder: &Path, takes_over: bool) -> Self {
-        Self(Self::command(folder, takes_over).spawn().unwrap())
+        Self(Self::command(folder, takes_over).spawn_guarded().unwrap())
     }
 
     /// Builds the command that the manual gives for the first process, or for its successor.
@@ -54,13 +55,6 @@ impl Replica {
 
     fn is_running(&mut self) -> bool {
         self.0.try_wait().unwrap().is_none()
-    }
-}
-
-impl Drop for Replica {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -100,7 +94,7 @@ fn lost_links_are_reported() {
         let node = Node::with_listener(config, NodeOptions::new(ReplicaId(0)), listener).unwrap();
         let mut shard = node.into_shards(1).unwrap().remove(0);
         let mut running = Replica::command(folder.path(), false);
-        let mut running = Replica(running.stderr(Stdio::piped()).spawn().unwrap());
+        let mut running = Replica(running.stderr(Stdio::piped()).spawn_guarded().unwrap());
         running.wait_until_running();
         let (handle, mut has_answered) = (shard.handle(), false);
         while !has_answered {
@@ -165,7 +159,7 @@ fn the_peer_does_not_notice_three_upgrades() {
         let (mut sent, mut acknowledged, mut ups, mut upgrades) = (0u32, 0u32, 0, 0);
         let (mut chain, mut expected) = ([0u8; 32], std::collections::VecDeque::new());
         let mut enough = 2000;
-        let deadline = Instant::now() + Duration::from_secs(40);
+        let deadline = Instant::now() + Duration::from_secs(200);
         while upgrades < 3 || acknowledged < sent || sent < enough {
             assert!(
                 Instant::now() < deadline,

@@ -48,7 +48,8 @@ const SANS_IO: [&str; 2] = [
 /// The `cargo test` arguments that select the tests of the sans-I/O code, and the replay of the fuzz corpora.
 const TESTS: [&str; 2] = [
     "-p replink-frame -p replink-handshake -p replink-transport -p replink-tests -p replink-simulation --lib \
-     --test mesh --test config --test handshake --test codecs --test sockets --test memory --test seeds",
+     --test mesh --test config --test handshake --test codecs --test sockets --test memory --test seeds \
+     --config tests/simulation/optimized.toml",
     "-p replink-fuzz --test replay",
 ];
 

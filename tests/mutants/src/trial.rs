@@ -140,6 +140,8 @@ impl TestProgram {
     fn command(&self, arguments: &[&str], at_most: Duration) -> Command {
         let mut command = Command::new("timeout");
         command.arg("--kill-after=1").arg(at_most.as_secs().to_string()).arg(&self.path).args(arguments);
+        // The slow tests detect mutants too.
+        command.arg("--include-ignored");
         // Limit the simulation: 2,000 seeds would exceed the timeout.
         command.env("REPLINK_SEEDS", "200").current_dir(&self.package_folder);
         command

@@ -19,8 +19,8 @@ const SEEDS: &str = "REPLINK_SEEDS";
 /// Set to print the trace hash of each seed. A refactoring must leave the sorted output unchanged.
 const HASHES: &str = "REPLINK_HASHES";
 
-/// The number of seeds when `REPLINK_SEEDS` is unset.
-const DEFAULT_SEEDS: u64 = 200;
+/// The number of seeds when `REPLINK_SEEDS` is unset. A seed takes about a second without `optimized.toml`.
+const DEFAULT_SEEDS: u64 = 12;
 
 /// A run that starts at seed 0 and has at least this many seeds must produce every label in [`TO_MEET`].
 const COVERAGE_SEEDS: u64 = 2_000;
@@ -181,6 +181,7 @@ fn the_same_seed_gives_the_same_run() {
 
 /// Each deliberate defect is detected, and is reported under the rule that it breaks.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn every_defect_is_found_by_its_rule() {
     let defects = Mutex::new(Defect::ALL.into_iter());
     let found = Mutex::new(Vec::new());

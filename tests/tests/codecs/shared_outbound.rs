@@ -17,6 +17,7 @@ use replink_handshake::{ControlMessage, Receiving};
 use replink_tests::fixtures::local;
 use replink_tests::frames::{Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, plain, wire};
 use replink_tests::random::{Random, for_each_seed};
+use replink_tests::watchdog::with_watchdog;
 use replink_transport::codec::{NextWrite, OwnerRequest};
 use replink_transport::memory::SendBatch;
 use replink_transport::{
@@ -25,7 +26,7 @@ use replink_transport::{
 };
 
 /// The limit for every wait. A passing test never reaches it.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn share<W: GatherWrite>(
     kind: LinkKind,
@@ -130,45 +131,48 @@ fn send_with_retries<W: GatherWrite>(
 
 #[test]
 fn many_threads_send_on_a_socket_with_short_writes() {
-    const SENDERS: u8 = 4;
-    for_each_seed(20, |random| {
-        let (writable, is_writable) = mpsc::channel();
-        let socket = Mutex::new((Random::new(random.number()), Vec::new()));
-        let limits = OutboundLimits { queue_frames: 50, ..LARGE_LIMITS };
-        let (outbound, inbound, requests) =
-            share(LinkKind::V2, limits, FlakySocket { state: socket, writable });
-        let frames = u32::try_from(random.between(50, 150)).unwrap();
-        thread::scope(|scope| {
-            let mut senders = Vec::new();
-            for sender in 0..SENDERS {
-                let (outbound, mut random) = (&outbound, Random::new(random.number()));
-                senders.push(scope.spawn(move || {
-                    for sequence in 0..frames {
-                        let len = random.pick(&[0, 5, 300, 4096, 4097, 20_000]);
-                        send_with_retries(outbound, &numbered(sender, sequence, len), &mut 0);
-                        if random.once_in(20) {
-                            outbound.pong(1);
+    with_watchdog(|| {
+        const SENDERS: u8 = 4;
+        for_each_seed(20, |random| {
+            let (writable, is_writable) = mpsc::channel();
+            let socket = Mutex::new((Random::new(random.number()), Vec::new()));
+            let limits = OutboundLimits { queue_frames: 50, ..LARGE_LIMITS };
+            let (outbound, inbound, requests) =
+                share(LinkKind::V2, limits, FlakySocket { state: socket, writable });
+            let frames = u32::try_from(random.between(50, 150)).unwrap();
+            thread::scope(|scope| {
+                let mut senders = Vec::new();
+                for sender in 0..SENDERS {
+                    let (outbound, mut random) = (&outbound, Random::new(random.number()));
+                    senders.push(scope.spawn(move || {
+                        for sequence in 0..frames {
+                            let len = random.pick(&[0, 5, 300, 4096, 4097, 20_000]);
+                            send_with_retries(outbound, &numbered(sender, sequence, len), &mut 0);
+                            if random.once_in(20) {
+                                outbound.pong(1);
+                            }
                         }
-                    }
-                }));
-            }
-            // Act as the owner: flush after each writability event and each request from a sender.
-            while senders.iter().any(|sender| !sender.is_finished()) || outbound.stats().queued_frames > 0 {
-                let flush_requested = requests.try_iter().any(|request| request == OwnerRequest::Flush);
-                let writable = is_writable.try_recv().is_ok();
-                if flush_requested || writable {
-                    while outbound.flush().unwrap() == Flushed::More {}
+                    }));
                 }
-                thread::yield_now();
-            }
+                // Act as the owner: flush after each writability event and each request from a sender.
+                while senders.iter().any(|sender| !sender.is_finished()) || outbound.stats().queued_frames > 0
+                {
+                    let flush_requested = requests.try_iter().any(|request| request == OwnerRequest::Flush);
+                    let writable = is_writable.try_recv().is_ok();
+                    if flush_requested || writable {
+                        while outbound.flush().unwrap() == Flushed::More {}
+                    }
+                    thread::yield_now();
+                }
+            });
+            let mut checker = Checker::new(inbound, usize::from(SENDERS));
+            let stats = outbound.stats();
+            let (_, written) = &*outbound.writer().state.lock().unwrap();
+            checker.take(written);
+            assert_eq!(checker.next, [frames; SENDERS as usize]);
+            assert_eq!(stats.written_frames, u64::from(frames) * 4 + checker.control.len() as u64);
+            assert_eq!(stats.written_bytes, written.len() as u64);
         });
-        let mut checker = Checker::new(inbound, usize::from(SENDERS));
-        let stats = outbound.stats();
-        let (_, written) = &*outbound.writer().state.lock().unwrap();
-        checker.take(written);
-        assert_eq!(checker.next, [frames; SENDERS as usize]);
-        assert_eq!(stats.written_frames, u64::from(frames) * 4 + checker.control.len() as u64);
-        assert_eq!(stats.written_bytes, written.len() as u64);
     });
 }
 
@@ -205,37 +209,39 @@ impl GatherWrite for PausedSocket {
 
 #[test]
 fn senders_do_not_wait_for_a_write_in_progress() {
-    let (socket, has_begun, release) = PausedSocket::new();
-    let (outbound, _, requests) = share(LinkKind::V2, LARGE_LIMITS, socket);
-    thread::scope(|scope| {
-        let (header, body) = plain(5, 1);
-        let outbound = &outbound;
-        let first = scope.spawn({
-            let body = body.clone();
-            move || outbound.send(&header, body).unwrap()
-        });
-        has_begun.recv_timeout(TIMEOUT).unwrap();
-        // The first write stays in progress until all these senders have returned.
-        let senders: Vec<_> = (0..8)
-            .map(|_| {
+    with_watchdog(|| {
+        let (socket, has_begun, release) = PausedSocket::new();
+        let (outbound, _, requests) = share(LinkKind::V2, LARGE_LIMITS, socket);
+        thread::scope(|scope| {
+            let (header, body) = plain(5, 1);
+            let outbound = &outbound;
+            let first = scope.spawn({
                 let body = body.clone();
-                scope.spawn(move || {
-                    for _ in 0..100 {
-                        assert_eq!(outbound.send(&header, body.clone()).unwrap(), Sent::Queued);
-                    }
+                move || outbound.send(&header, body).unwrap()
+            });
+            has_begun.recv_timeout(TIMEOUT).unwrap();
+            // The first write stays in progress until all these senders have returned.
+            let senders: Vec<_> = (0..8)
+                .map(|_| {
+                    let body = body.clone();
+                    scope.spawn(move || {
+                        for _ in 0..100 {
+                            assert_eq!(outbound.send(&header, body.clone()).unwrap(), Sent::Queued);
+                        }
+                    })
                 })
-            })
-            .collect();
-        for sender in senders {
-            sender.join().unwrap();
-        }
-        assert_eq!(outbound.flush().unwrap(), Flushed::Elsewhere);
-        drop(release);
-        assert_eq!(first.join().unwrap(), Sent::Written);
+                .collect();
+            for sender in senders {
+                sender.join().unwrap();
+            }
+            assert_eq!(outbound.flush().unwrap(), Flushed::Elsewhere);
+            drop(release);
+            assert_eq!(first.join().unwrap(), Sent::Written);
+        });
+        let stats = outbound.stats();
+        assert_eq!((stats.written_frames, stats.queued_frames, stats.writes), (801, 0, 2));
+        assert!(requests.try_recv().is_err(), "nothing is left for the owner");
     });
-    let stats = outbound.stats();
-    assert_eq!((stats.written_frames, stats.queued_frames, stats.writes), (801, 0, 2));
-    assert!(requests.try_recv().is_err(), "nothing is left for the owner");
 }
 
 #[test]
@@ -497,72 +503,76 @@ fn failed_link_reports_its_error_and_returns_frames() {
 
 #[test]
 fn writer_that_overreports_causes_a_panic_and_ends_the_link() {
-    let (outbound, requests) = scripted(LinkKind::V2, vec![Ok(1000)]);
-    let (header, body) = plain(5, 1);
-    let panicked = thread::scope(|scope| scope.spawn(|| outbound.send(&header, body.clone())).join());
-    assert!(panicked.is_err());
-    assert_eq!(requests.try_iter().collect::<Vec<_>>(), [OwnerRequest::Close]);
-    assert_eq!(cause(outbound.send(&header, body)), SendCause::Failed(io::ErrorKind::Other));
+    with_watchdog(|| {
+        let (outbound, requests) = scripted(LinkKind::V2, vec![Ok(1000)]);
+        let (header, body) = plain(5, 1);
+        let panicked = thread::scope(|scope| scope.spawn(|| outbound.send(&header, body.clone())).join());
+        assert!(panicked.is_err());
+        assert_eq!(requests.try_iter().collect::<Vec<_>>(), [OwnerRequest::Close]);
+        assert_eq!(cause(outbound.send(&header, body)), SendCause::Failed(io::ErrorKind::Other));
+    });
 }
 
 #[test]
 fn many_threads_to_a_slow_reader_over_tcp() {
-    const SENDERS: u8 = 4;
-    const FRAMES: u32 = 1500;
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    let (peer, _) = listener.accept().unwrap();
-    socket2::SockRef::from(&stream).set_send_buffer_size(16 * 1024).unwrap();
-    stream.set_nonblocking(true).unwrap();
-    let link = Link::new(stream).unwrap();
-    let limits = OutboundLimits { queue_frames: 64, queue_bytes: 256 * 1024, ..LARGE_LIMITS };
-    let (outbound, inbound, requests) = share(LinkKind::V2, limits, link);
-    let (refused, was_refused) = mpsc::channel();
-    let most = thread::scope(|scope| {
-        for sender in 0..SENDERS {
-            let (outbound, refused) = (&outbound, refused.clone());
-            scope.spawn(move || {
-                for sequence in 0..FRAMES {
-                    let len = if sequence % 50 == 0 { 50_000 } else { 1000 };
-                    let mut refusals = 0;
-                    let frame = numbered(sender, sequence, len);
-                    if let Err(error) = outbound.send(&frame.0, frame.1.clone()) {
-                        assert!(matches!(error.cause(), SendCause::Backpressure { .. }), "{error}");
-                        let _ = refused.send(());
-                        send_with_retries(outbound, &frame, &mut refusals);
+    with_watchdog(|| {
+        const SENDERS: u8 = 4;
+        const FRAMES: u32 = 1500;
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (peer, _) = listener.accept().unwrap();
+        socket2::SockRef::from(&stream).set_send_buffer_size(16 * 1024).unwrap();
+        stream.set_nonblocking(true).unwrap();
+        let link = Link::new(stream).unwrap();
+        let limits = OutboundLimits { queue_frames: 64, queue_bytes: 256 * 1024, ..LARGE_LIMITS };
+        let (outbound, inbound, requests) = share(LinkKind::V2, limits, link);
+        let (refused, was_refused) = mpsc::channel();
+        let most = thread::scope(|scope| {
+            for sender in 0..SENDERS {
+                let (outbound, refused) = (&outbound, refused.clone());
+                scope.spawn(move || {
+                    for sequence in 0..FRAMES {
+                        let len = if sequence % 50 == 0 { 50_000 } else { 1000 };
+                        let mut refusals = 0;
+                        let frame = numbered(sender, sequence, len);
+                        if let Err(error) = outbound.send(&frame.0, frame.1.clone()) {
+                            assert!(matches!(error.cause(), SendCause::Backpressure { .. }), "{error}");
+                            let _ = refused.send(());
+                            send_with_retries(outbound, &frame, &mut refusals);
+                        }
                     }
-                }
-            });
-        }
-        let reader = scope.spawn(move || {
-            // Start reading only after a sender has hit backpressure.
-            was_refused.recv_timeout(TIMEOUT).unwrap();
-            let mut checker = Checker::new(inbound, usize::from(SENDERS));
-            let mut buffer = vec![0; 30_000];
-            while checker.next.iter().any(|&next| next < FRAMES) || checker.control.is_empty() {
-                let len = io::Read::read(&mut &peer, &mut buffer).unwrap();
-                assert!(len > 0);
-                checker.take(&buffer[..len]);
+                });
             }
-            assert_eq!(checker.control, [ControlMessage::Goodbye(GoodbyeReason::SHUTDOWN)]);
+            let reader = scope.spawn(move || {
+                // Start reading only after a sender has hit backpressure.
+                was_refused.recv_timeout(TIMEOUT).unwrap();
+                let mut checker = Checker::new(inbound, usize::from(SENDERS));
+                let mut buffer = vec![0; 30_000];
+                while checker.next.iter().any(|&next| next < FRAMES) || checker.control.is_empty() {
+                    let len = io::Read::read(&mut &peer, &mut buffer).unwrap();
+                    assert!(len > 0);
+                    checker.take(&buffer[..len]);
+                }
+                assert_eq!(checker.control, [ControlMessage::Goodbye(GoodbyeReason::SHUTDOWN)]);
+            });
+            // Act as the owner. A real owner would wait for writability; this one retries in a loop.
+            let mut most = 0;
+            let all = u64::from(SENDERS) * u64::from(FRAMES);
+            while outbound.stats().written_frames < all {
+                most = most.max(outbound.stats().queued_bytes);
+                outbound.flush().unwrap();
+                thread::yield_now();
+            }
+            outbound.goodbye(GoodbyeReason::SHUTDOWN);
+            while outbound.flush().unwrap() != Flushed::Empty {}
+            reader.join().unwrap();
+            most
         });
-        // Act as the owner. A real owner would wait for writability; this one retries in a loop.
-        let mut most = 0;
-        let all = u64::from(SENDERS) * u64::from(FRAMES);
-        while outbound.stats().written_frames < all {
-            most = most.max(outbound.stats().queued_bytes);
-            outbound.flush().unwrap();
-            thread::yield_now();
-        }
-        outbound.goodbye(GoodbyeReason::SHUTDOWN);
-        while outbound.flush().unwrap() != Flushed::Empty {}
-        reader.join().unwrap();
-        most
+        assert!(most <= limits.queue_bytes);
+        assert!(requests.try_iter().any(|request| request == OwnerRequest::Writable));
+        let stats = outbound.stats();
+        assert_eq!(stats.written_frames, 6001);
     });
-    assert!(most <= limits.queue_bytes);
-    assert!(requests.try_iter().any(|request| request == OwnerRequest::Writable));
-    let stats = outbound.stats();
-    assert_eq!(stats.written_frames, 6001);
 }
 
 /// A socket that accepts everything and queues another frame during each write, including a thread's last

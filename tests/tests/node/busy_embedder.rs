@@ -13,19 +13,17 @@ use replink_frame::ReplicaId;
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{
-    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, poll_while, prepare,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, heartbeats, poll_until, poll_while, prepare,
 };
-use replink_tests::watchdog::with_watchdog;
+use replink_tests::watchdog::{TEST_TIME_MAX, with_growing_times, with_watchdog};
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{Event, Node, NodeOptions, Placement};
 
-const HEARTBEATS: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"800ms\"\n";
-
-/// Runs an embedder that blocks for two seconds on each frame, until it has received two. Returns the reasons
-/// of the link-down events seen by its peer and by the embedder.
-fn work_on_a_frame(busy_max: Duration) -> [Vec<DownReason>; 2] {
+/// Runs an embedder that blocks for 2 × `scale` seconds on each frame, until it has received two. Returns the
+/// reasons of the link-down events seen by its peer and by the embedder.
+fn work_on_a_frame(busy_max: Duration, scale: u32) -> [Vec<DownReason>; 2] {
     let fixture = ClusterFixture::new(2, "");
-    let link = format!("{FAST_RECONNECT}{HEARTBEATS}lanes = 4\n");
+    let link = format!("{FAST_RECONNECT}{}lanes = 4\n", heartbeats(50, 800 * scale));
     let options = NodeOptions::new(ReplicaId(1)).busy_max(busy_max);
     let node = Node::with_listener(fixture.config(AUTH, &link), options, fixture.listener(1)).unwrap();
     let mut shards = drivers::shards(node, 1);
@@ -37,7 +35,7 @@ fn work_on_a_frame(busy_max: Duration) -> [Vec<DownReason>; 2] {
                 match event {
                     Event::Frame { .. } => {
                         frames += 1;
-                        thread::sleep(Duration::from_secs(2)); // simulated work
+                        thread::sleep(Duration::from_secs(2) * scale); // simulated work
                     }
                     Event::Down(down) => downs.push(down.reason),
                     _ => {}
@@ -54,7 +52,8 @@ fn work_on_a_frame(busy_max: Duration) -> [Vec<DownReason>; 2] {
         // Send one frame at the start. After the first stall, keep sending until one arrives on whichever
         // link is up.
         if last.is_none_or(|last: Instant| {
-            began.elapsed() > Duration::from_millis(2300) && last.elapsed() > Duration::from_millis(50)
+            began.elapsed() > Duration::from_millis(2300) * scale
+                && last.elapsed() > Duration::from_millis(50)
         }) {
             let _ = peer[0].handle().send(ReplicaId(1), &prepare(1, 0), Bytes::new());
             last = Some(Instant::now());
@@ -67,21 +66,17 @@ fn work_on_a_frame(busy_max: Duration) -> [Vec<DownReason>; 2] {
 
 #[test]
 fn stall_within_busy_max_keeps_the_links() {
-    with_watchdog(|| {
+    with_growing_times(|scale| {
         let silent = |reason: &DownReason| matches!(reason, DownReason::Lost(Loss::Silent(_)));
-        // On a loaded machine a keepalive can really be late, so allow up to four attempts.
-        let mut seen = Vec::new();
-        while seen.last().is_none_or(|downs: &[Vec<DownReason>; 2]| downs.iter().flatten().any(silent)) {
-            assert!(seen.len() < 4, "{seen:?}");
-            seen.push(work_on_a_frame(Duration::from_secs(30)));
-        }
+        let downs = work_on_a_frame(TEST_TIME_MAX, scale);
+        assert!(!downs.iter().flatten().any(silent), "{downs:?}");
     });
 }
 
 #[test]
 fn stall_beyond_busy_max_loses_the_link() {
-    with_watchdog(|| {
-        let [downs, _] = work_on_a_frame(Duration::from_millis(200));
+    with_growing_times(|scale| {
+        let [downs, _] = work_on_a_frame(Duration::from_millis(200), scale);
         assert!(matches!(downs[..], [DownReason::Lost(Loss::Silent(_)), ..]), "{downs:?}");
     });
 }
@@ -90,22 +85,23 @@ fn stall_beyond_busy_max_loses_the_link() {
 /// stall, during which the peer may have sent data.
 #[test]
 fn reported_silence_excludes_time_without_polling() {
-    with_watchdog(|| {
+    with_growing_times(|scale| {
         let fixture = ClusterFixture::new(2, "");
         let options = NodeOptions::new(ReplicaId(1)).placement(Placement::Function(Arc::new(|_| 1)));
-        let mut node = [Replica::start(&fixture, fixture.config(AUTH, HEARTBEATS), options, 2)];
+        let mut node =
+            [Replica::start(&fixture, fixture.config(AUTH, &heartbeats(50, 800 * scale)), options, 2)];
         let began = Instant::now();
         let _silent = poll_while(&mut node, || fixture.dial(&fixture.endpoint(0, 6), 1, 1).unwrap());
         poll_until(&mut node, "the link is up", |node| node[0].links() == 1);
         // Shard 0 does not time out a link until the owning shard has polled it.
         let up = Instant::now();
-        while up.elapsed() < Duration::from_secs(1) {
+        while up.elapsed() < Duration::from_secs(1) * scale {
             node[0].poll_shard(0, Duration::from_millis(5));
         }
         node[0].poll_shard(0, Duration::ZERO);
         node[0].poll_shard(1, Duration::ZERO);
         let observed_for = began.elapsed();
-        thread::sleep(Duration::from_secs(1)); // simulated work
+        thread::sleep(Duration::from_secs(1) * scale); // simulated work
         node[0].poll_shard(0, Duration::ZERO);
         poll_until(&mut node, "the link has timed out", |node| node[0].downs().count() == 1);
         let reason = node[0].downs().next().unwrap().reason;
@@ -120,11 +116,11 @@ fn reported_silence_excludes_time_without_polling() {
 /// has answered every ping meanwhile (C-1), so it keeps its link.
 #[test]
 fn responsive_peer_is_not_replaced_while_the_embedder_stalls() {
-    with_watchdog(|| {
+    with_growing_times(|scale| {
         let fixture = ClusterFixture::new(2, "");
         // Each handshake step waits for a whole stall, so the newcomer needs a long timeout to finish.
-        let auth = format!("{AUTH}\nhandshake_timeout = \"30s\"");
-        let config = || fixture.config(&auth, "heartbeat_interval = \"500ms\"\n");
+        let auth = format!("{AUTH}\nhandshake_timeout = \"1h\"");
+        let config = || fixture.config(&auth, &heartbeats(500 * scale, 5000 * scale));
         let elsewhere = Placement::Function(Arc::new(|_| 1));
         let options = NodeOptions::new(ReplicaId(1)).placement(elsewhere);
         let node = Node::with_listener(config(), options, fixture.listener(1)).unwrap();
@@ -151,9 +147,11 @@ fn responsive_peer_is_not_replaced_while_the_embedder_stalls() {
             while handle.stats().links.is_empty() {
                 work(Duration::from_millis(1));
             }
-            work(Duration::from_millis(1500));
+            work(Duration::from_millis(1500) * scale);
             let dialing = scope.spawn(|| fixture.dial(&another, 1, 1));
-            while !work(Duration::from_millis(1500)) && handle.stats().links[0].peer.incarnation != 6 {}
+            while !work(Duration::from_millis(1500) * scale) && handle.stats().links[0].peer.incarnation != 6
+            {
+            }
             done.store(true, Ordering::Relaxed);
             drop(dialing.join().unwrap());
         });

@@ -6,7 +6,7 @@ use replink_tests::fixtures::SECRET;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, poll_until, poll_while};
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
-use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
+use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_growing_times, with_watchdog};
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, RejectedBy};
 use replink_transport::{InboundError, Link, blocking};
@@ -75,8 +75,13 @@ fn dialer_recovers_after_each_bad_acceptor() {
             assert_eq!(node[0].links(), 0, "{what}");
             assert_connects(&fixture, &mut node);
         }
-        // A silent acceptor: the handshake times out, and the next attempt succeeds.
-        let (fixture, mut node) = start_dialer("handshake_timeout = \"1s\"");
+    });
+}
+
+#[test]
+fn dial_to_a_silent_acceptor_times_out_and_is_repeated() {
+    with_growing_times(|scale| {
+        let (fixture, mut node) = start_dialer(&format!("handshake_timeout = \"{scale}s\""));
         let mut silent = poll_while(&mut node, || accept(&fixture));
         assert!(poll_while(&mut node, || {
             silent.read();

@@ -127,7 +127,7 @@ fn shard_descriptor_is_readable_only_when_there_is_work() {
             }
             // Loopback delivery is not always immediate.
             let mut poll = outer_poll(&replicas[0]);
-            wait_for(&mut poll.0, &mut poll.1, Some(Duration::from_secs(20)));
+            wait_for(&mut poll.0, &mut poll.1, Some(Duration::from_secs(120)));
             assert!(readable(&replicas[0]), "after {what}");
             poll_until(&mut replicas[..1], "the shard is idle again", |one| !readable(&one[0]));
         }

@@ -10,7 +10,7 @@ use replink_tests::nodes::{
     ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, poll_while, start_all,
 };
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
-use replink_tests::watchdog::with_watchdog;
+use replink_tests::watchdog::{with_growing_times, with_watchdog};
 use replink_transport::exchange::DialFailure;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::{NodeOptions, RejectedBy};
@@ -116,14 +116,14 @@ fn dialer_is_rejected_with_a_retry_delay_during_shutdown() {
 
 #[test]
 fn silent_partial_and_slow_handshakes_time_out() {
-    with_watchdog(|| {
-        let (fixture, mut node) = start_acceptor("handshake_timeout = \"1s\"");
+    with_growing_times(|scale| {
+        let (fixture, mut node) = start_acceptor(&format!("handshake_timeout = \"{scale}s\""));
         let hello = RawPeer::new(0, SECRET).hello();
         let mut silent = fixture.raw(2, 2);
         let mut half = fixture.raw(2, 3);
         half.send(&hello[..128]);
         let mut dripping = fixture.raw(2, 4);
-        let dripped = poll_while(&mut node, || dripping.drip(&hello, Duration::from_millis(100)));
+        let dripped = poll_while(&mut node, || dripping.drip(&hello, Duration::from_millis(100) * scale));
         assert!(dripped < hello.len(), "the timeout must cover the whole handshake");
         assert!(is_over(&mut node, &mut silent) && is_over(&mut node, &mut half));
         // A client that stalls after the Challenge.
@@ -215,8 +215,9 @@ fn node_still_serves_after_each_bad_dialer() {
 
 #[test]
 fn flood_leaves_no_pending_handshakes_and_is_fully_counted() {
-    with_watchdog(|| {
-        let (fixture, mut node) = start_acceptor("max_pending = 32\nhandshake_timeout = \"1s\"");
+    with_growing_times(|scale| {
+        let (fixture, mut node) =
+            start_acceptor(&format!("max_pending = 32\nhandshake_timeout = \"{scale}s\""));
         let hello = RawPeer::new(0, SECRET).hello();
         let kinds: [&[u8]; 4] = [b"", &[0xa5; 600], &hello[..128], &hello];
         let flood = 400;
@@ -273,7 +274,10 @@ fn all_lanes_come_up_without_a_refusal() {
     with_watchdog(|| {
         for lanes in [17, 64] {
             let fixture = ClusterFixture::new(3, "");
-            let mut replicas = start_all(&fixture, AUTH, &format!("{FAST_RECONNECT}lanes = {lanes}"), 1);
+            // One thread runs hundreds of handshakes at once, and none may time out.
+            let auth = format!("{AUTH}\nhandshake_timeout = \"1h\"");
+            let link = format!("{FAST_RECONNECT}heartbeat_interval = \"0s\"\nlanes = {lanes}");
+            let mut replicas = start_all(&fixture, &auth, &link, 1);
             poll_until(&mut replicas, "all lanes are up", |all| {
                 all.iter().all(|one| one.links() == 2 * lanes)
             });

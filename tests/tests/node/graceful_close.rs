@@ -4,8 +4,10 @@ use bytes::Bytes;
 use replink_frame::{Command, GoodbyeReason, ReplicaId, Status};
 use replink_handshake::ControlMessage;
 use replink_tests::links::{AUTH, receive, receive_control};
-use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, poll_while, prepare};
-use replink_tests::watchdog::with_watchdog;
+use replink_tests::nodes::{
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, heartbeats, poll_until, poll_while, prepare,
+};
+use replink_tests::watchdog::{with_growing_times, with_watchdog};
 use replink_transport::SendCause;
 use replink_transport::blocking::LinkEnd;
 use replink_transport::mesh::{CommandPolicy, DownReason, Loss, Role};
@@ -116,11 +118,10 @@ fn node_flushes_its_queue_before_answering_a_goodbye() {
 /// stopping node kept accepting, each redial would appear as another link that comes up and is lost.
 #[test]
 fn stopping_node_does_not_accept_unauthenticated_peers() {
-    with_watchdog(|| {
+    with_growing_times(|scale| {
         let mut fixture = ClusterFixture::new(3, "");
         let start = |id, auth: &str| {
-            let link =
-                format!("{FAST_RECONNECT}heartbeat_interval = \"250ms\"\nheartbeat_timeout = \"1s\"\n");
+            let link = format!("{FAST_RECONNECT}{}", heartbeats(250, 1000 * scale));
             Replica::start(&fixture, fixture.config(auth, &link), NodeOptions::new(ReplicaId(id)), 1)
         };
         let mut replicas = [start(1, "enabled = false"), start(2, &format!("{AUTH}\nmigrating = true"))];

@@ -16,10 +16,11 @@ use replink_tests::alone::alone;
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::{AUTH, receive, shake_hands};
 use replink_tests::nodes::{
-    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, poll_while, prepare, replaced,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, heartbeats, poll_until, poll_while, prepare,
+    replaced,
 };
 use replink_tests::raw_peer::RawPeer;
-use replink_tests::watchdog::{test_deadline, with_watchdog};
+use replink_tests::watchdog::{test_deadline, with_growing_times, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::config::{Address, Config};
 use replink_transport::hand_off::{HandOffError, Predecessor, RefusalCode};
@@ -180,9 +181,11 @@ fn upgrade_first(replicas: &mut [Replica], config: Config) {
 /// One shard is not polled during the hand-off. Only its link is lost.
 #[test]
 fn late_shard_loses_only_its_own_links() {
-    with_watchdog(|| {
+    with_growing_times(|scale| {
         let fixture = ClusterFixture::new(3, "");
-        let config = || fixture.config(AUTH, FAST_RECONNECT);
+        // The heartbeat timeout decides when a shard is late.
+        let link = format!("{FAST_RECONNECT}{}", heartbeats(1000 * scale, 5000 * scale));
+        let config = || fixture.config(AUTH, &link);
         let options = |id| NodeOptions::new(ReplicaId(id)).placement(Placement::ByPeer);
         let mut replicas: Vec<_> = [(0, 2), (1, 1), (2, 1)]
             .map(|(id, shards)| Replica::start(&fixture, config(), options(id), shards))

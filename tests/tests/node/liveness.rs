@@ -8,9 +8,9 @@ use replink_frame::ReplicaId;
 use replink_handshake::ControlMessage;
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{ClusterFixture, Replica, poll_until, poll_while, prepare};
+use replink_tests::nodes::{ClusterFixture, Replica, heartbeats, poll_until, poll_while, prepare};
 use replink_tests::raw_peer::{RawPeer, at, command, put};
-use replink_tests::watchdog::with_watchdog;
+use replink_tests::watchdog::{with_growing_times, with_watchdog};
 use replink_transport::Received;
 use replink_transport::mesh::{DownReason, Loss};
 use replink_transport::node::NodeOptions;
@@ -18,24 +18,23 @@ use socket2::SockRef;
 
 use crate::mesh::{acceptor, dialed, dialed_by_hand};
 
-const HEARTBEATS: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"300ms\"\n";
-
 /// Slowly sends the bytes of a record or header that never completes, as an on-path attacker without a key
 /// could.
 struct Drip {
     rest: std::vec::IntoIter<u8>,
+    pause: Duration,
     last: Instant,
 }
 
 impl Drip {
-    fn new() -> Self {
+    fn new(scale: u32) -> Self {
         let mut bytes = vec![0; 250];
         bytes[2] = 1; // makes the first bytes a valid record length
-        Self { rest: bytes.into_iter(), last: Instant::now() }
+        Self { rest: bytes.into_iter(), pause: Duration::from_millis(8) * scale, last: Instant::now() }
     }
 
     fn send_if_due(&mut self, stream: &mut impl Write) {
-        if self.last.elapsed() >= Duration::from_millis(8) {
+        if self.last.elapsed() >= self.pause {
             self.last = Instant::now();
             let byte = self.rest.next().expect("ran out of bytes to drip");
             stream.write_all(&[byte]).unwrap();
@@ -45,10 +44,11 @@ impl Drip {
 
 #[test]
 fn unauthenticated_bytes_do_not_keep_a_sealed_link_alive() {
-    with_watchdog(|| {
-        let (fixture, mut node) = acceptor(&format!("{HEARTBEATS}sealed = \"required\"\n"));
+    with_growing_times(|scale| {
+        let (fixture, mut node) =
+            acceptor(&format!("{}sealed = \"required\"\n", heartbeats(50, 300 * scale)));
         let (sender, _receiver) = dialed(&fixture, &mut node, 5);
-        let mut drip = Drip::new();
+        let mut drip = Drip::new(scale);
         poll_until(&mut node, "the link has timed out", |node| {
             drip.send_if_due(&mut sender.link().stream());
             node[0].downs().count() == 1
@@ -61,13 +61,13 @@ fn unauthenticated_bytes_do_not_keep_a_sealed_link_alive() {
 /// On an unsealed link any byte counts, because a large frame may take longer than the timeout.
 #[test]
 fn any_bytes_keep_an_unsealed_link_alive() {
-    with_watchdog(|| {
-        let (fixture, mut node) = acceptor(&format!("{HEARTBEATS}sealed = \"off\"\n"));
+    with_growing_times(|scale| {
+        let (fixture, mut node) = acceptor(&format!("{}sealed = \"off\"\n", heartbeats(50, 300 * scale)));
         let (sender, _receiver) = dialed(&fixture, &mut node, 5);
-        let (mut drip, began) = (Drip::new(), Instant::now());
+        let (mut drip, began) = (Drip::new(scale), Instant::now());
         poll_until(&mut node, "three timeouts have passed", |_| {
             drip.send_if_due(&mut sender.link().stream());
-            began.elapsed() > Duration::from_millis(900)
+            began.elapsed() > Duration::from_millis(900) * scale
         });
         assert_eq!((node[0].links(), node[0].downs().count()), (1, 0));
     });
@@ -78,10 +78,10 @@ fn any_bytes_keep_an_unsealed_link_alive() {
 /// host alone.
 #[test]
 fn a_peer_that_does_not_read_keeps_its_link() {
-    with_watchdog(|| {
+    with_growing_times(|scale| {
         for (auth, version) in [("", 2), ("min_version = 1\nversion = 1\n", 1)] {
             let fixture = ClusterFixture::new(2, "");
-            let config = fixture.config(&format!("{AUTH}\n{auth}"), HEARTBEATS);
+            let config = fixture.config(&format!("{AUTH}\n{auth}"), &heartbeats(50, 300 * scale));
             let endpoint = config.endpoint(ReplicaId(0), 7, 5).unwrap();
             let mut node = [Replica::start(&fixture, config, NodeOptions::new(ReplicaId(1)), 1)];
             let (mut sender, _unread) = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
@@ -94,7 +94,7 @@ fn a_peer_that_does_not_read_keeps_its_link() {
                 if sent.is_err() && !std::mem::replace(&mut full, true) {
                     began = Instant::now();
                 }
-                full && began.elapsed() > Duration::from_millis(1500)
+                full && began.elapsed() > Duration::from_millis(1500) * scale
             });
             assert_eq!((node[0].links(), node[0].downs().count()), (1, 0), "version {version}");
         }
@@ -105,9 +105,9 @@ fn a_peer_that_does_not_read_keeps_its_link() {
 /// and pongs for old pings. The restarted replica must still be admitted at once.
 #[test]
 fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
-    with_watchdog(|| {
+    with_growing_times(|scale| {
         for sealed in ["required", "off"] {
-            let link = format!("heartbeat_interval = \"50ms\"\nsealed = \"{sealed}\"\n");
+            let link = format!("heartbeat_interval = \"{}ms\"\nsealed = \"{sealed}\"\n", 50 * scale);
             let (fixture, mut node) = acceptor(&link);
             let (mut sender, mut receiver) = dialed(&fixture, &mut node, 5);
             receiver.set_timeout(Some(Duration::from_millis(1))).unwrap();
@@ -119,12 +119,12 @@ fn delayed_traffic_does_not_lock_out_a_restarted_replica() {
                 }
                 // While the replica is alive, it answers at once. After that, pongs lag by eight pings and
                 // frames keep flowing.
-                let living = began.elapsed() < Duration::from_millis(200);
+                let living = began.elapsed() < Duration::from_millis(200) * scale;
                 if pings.len() > if living { 0 } else { 8 } {
                     sender.pong(pings.remove(0)).unwrap();
                 }
                 sender.send(&prepare(1, 0), Bytes::new()).unwrap();
-                began.elapsed() > Duration::from_millis(900)
+                began.elapsed() > Duration::from_millis(900) * scale
             });
             assert_eq!(
                 (node[0].links(), node[0].downs().count()),
@@ -154,8 +154,8 @@ fn node_without_heartbeats_pings_while_a_frame_arrives() {
         // Send a header without its body.
         let mut frame = peer.frame(command::PREPARE);
         put(&mut frame, at::SIZE, &100_256u32.to_le_bytes());
-        link.send(&frame);
         let began = Instant::now();
+        link.send(&frame);
         for _ in 0..3 {
             assert_eq!(poll_while(&mut node, || link.read())[at::COMMAND], command::PING);
         }

@@ -10,10 +10,10 @@ use replink_handshake::{ControlMessage, Side};
 use replink_tests::fixtures::SECRET;
 use replink_tests::links::{AUTH, receive, receive_control};
 use replink_tests::nodes::{
-    ClusterFixture, FAST_RECONNECT, Replica, Seen, poll_until, poll_while, prepare, start_all,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, heartbeats, poll_until, poll_while, prepare, start_all,
 };
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command};
-use replink_tests::watchdog::with_watchdog;
+use replink_tests::watchdog::{with_growing_times, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::mesh;
 use replink_transport::mesh::{CommandPolicy, DownReason, Loss, MeshWarning};
@@ -159,8 +159,8 @@ fn duplicate_replica_is_rejected_while_the_first_is_alive() {
 
 #[test]
 fn peer_that_stops_answering_times_out() {
-    with_watchdog(|| {
-        let (fixture, mut node) = acceptor("heartbeat_interval = \"20ms\"\nheartbeat_timeout = \"1500ms\"\n");
+    with_growing_times(|scale| {
+        let (fixture, mut node) = acceptor(&heartbeats(20, 1500 * scale));
         let (mut link, session) = dialed_by_hand(&fixture, &mut node);
         // The link stays up while the peer answers pings.
         let peer = RawPeer::new(0, SECRET);
@@ -177,7 +177,7 @@ fn peer_that_stops_answering_times_out() {
         poll_until(&mut node, "the link has timed out", |node| node[0].downs().count() == 1);
         let reason = node[0].downs().next().unwrap().reason;
         let DownReason::Lost(Loss::Silent(silence)) = reason else { panic!("{reason:?}") };
-        assert!(silence >= Duration::from_millis(1500), "{silence:?}");
+        assert!(silence >= Duration::from_millis(1500) * scale, "{silence:?}");
         assert!(reason.to_string().contains("nothing was heard"), "{reason}");
         assert!(poll_while(&mut node, || {
             while link.try_read().is_ok() {}
@@ -218,7 +218,7 @@ fn down_reason_distinguishes_a_goodbye_from_a_loss() {
 fn two_nodes_measure_their_round_trip() {
     with_watchdog(|| {
         let fixture = ClusterFixture::new(2, "");
-        let link = format!("{FAST_RECONNECT}heartbeat_interval = \"10ms\"\nheartbeat_timeout = \"10s\"\n");
+        let link = format!("{FAST_RECONNECT}heartbeat_interval = \"10ms\"\nheartbeat_timeout = \"1h\"\n");
         let mut replicas = start_all(&fixture, AUTH, &link, 2);
         poll_until(&mut replicas, "both have measured", |all| {
             all.iter().all(|one| one.handle().stats().links.iter().any(|link| link.round_trip.is_some()))

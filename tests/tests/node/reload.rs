@@ -10,9 +10,10 @@ use replink_frame::{Flags, GoodbyeReason, ReplicaId};
 use replink_handshake::{Authentication, ControlMessage};
 use replink_tests::links::{AUTH, receive, receive_control};
 use replink_tests::nodes::{
-    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, poll_until, poll_while, prepare, replaced,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, heartbeats, poll_until, poll_while, prepare,
+    replaced,
 };
-use replink_tests::watchdog::with_watchdog;
+use replink_tests::watchdog::{with_growing_times, with_watchdog};
 use replink_transport::SendCause;
 use replink_transport::config::Address;
 use replink_transport::mesh::{DownReason, MeshWarning};
@@ -107,13 +108,12 @@ fn two_step_key_rotation_loses_no_accepted_frame() {
 
 /// The peer reads so slowly that draining the queue takes longer than the time limit for a graceful close.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_rotation_loses_nothing_of_a_long_queue() {
     const LARGE: u32 = 80;
-    with_watchdog(|| {
-        const LEAVE_MAX: Duration = Duration::from_secs(1);
-        let link = format!(
-            "{FAST_RECONNECT}heartbeat_interval = \"200ms\"\nheartbeat_timeout = \"{LEAVE_MAX:?}\"\n"
-        );
+    with_growing_times(|scale| {
+        let leave_max = Duration::from_secs(1) * scale;
+        let link = format!("{FAST_RECONNECT}{}", heartbeats(200 * scale, 1000 * scale));
         let (fixture, mut replicas) = connected(1, "");
         reload_with(&fixture, &mut replicas, (BOTH, &link));
         let body = Bytes::from(vec![7; 1 << 20]);
@@ -126,13 +126,13 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
         // The kernel decides how much each poll reads, and gives slow readers small windows. So bound this
         // phase by time.
         let (mut next_poll, mut sent) = (Instant::now(), LARGE);
-        let slowly_until = next_poll + 2 * LEAVE_MAX;
+        let slowly_until = next_poll + 2 * leave_max;
         while Instant::now() < slowly_until {
             replicas[0].poll(Duration::from_millis(1));
             replicas[2].poll(Duration::from_millis(1));
             if Instant::now() >= next_poll {
                 replicas[1].poll(Duration::ZERO);
-                next_poll = Instant::now() + Duration::from_millis(150);
+                next_poll = Instant::now() + Duration::from_millis(150) * scale;
                 // Once the new link is up, these frames use it, and are delivered after everything on the old
                 // link.
                 replicas[0].handle().send(ReplicaId(1), &prepare(sent, 0), Bytes::new()).unwrap();
@@ -157,8 +157,8 @@ fn a_rotation_loses_nothing_of_a_long_queue() {
 fn successive_renewals_are_reported_in_order() {
     const LARGE: u32 = 110;
     const LAST: &str = "shared_secret = \"one more secret, which is long enough\"";
-    with_watchdog(|| {
-        let link = format!("{FAST_RECONNECT}heartbeat_timeout = \"20s\"\n");
+    with_growing_times(|scale| {
+        let link = format!("{FAST_RECONNECT}heartbeat_timeout = \"{}s\"\n", 20 * scale);
         let (fixture, mut replicas) = connected(1, "");
         reload_with(&fixture, &mut replicas, (BOTH, &link));
         let body = Bytes::from(vec![7; 1 << 20]);
@@ -176,7 +176,7 @@ fn successive_renewals_are_reported_in_order() {
             };
             while !replicas.iter().all(done) {
                 replicas[1].poll(Duration::ZERO);
-                let next = Instant::now() + Duration::from_millis(300);
+                let next = Instant::now() + Duration::from_millis(300) * scale;
                 while Instant::now() < next {
                     replicas[0].poll(Duration::from_millis(1));
                     replicas[2].poll(Duration::from_millis(1));

@@ -4,6 +4,7 @@ use replink_tests::alone::alone;
 use replink_tests::soak::Soak;
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn soak_of_links_and_failed_handshakes_leaks_nothing() {
     alone(None, || {
         let mut soak = Soak::new();

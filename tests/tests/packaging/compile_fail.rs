@@ -10,6 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use replink_tests::children::Guard;
 use replink_tests::packages::{cargo, root};
 use replink_tests::snapshot;
 use serde_json::Value;
@@ -48,7 +49,7 @@ fn errors(program: &Path, libraries: &[String]) -> String {
         "--out-dir",
         env!("CARGO_TARGET_TMPDIR"),
     ]);
-    let output = rustc.args(libraries).arg(program).current_dir(root()).output().unwrap();
+    let output = rustc.args(libraries).arg(program).current_dir(root()).output_guarded().unwrap();
     let mut errors = String::new();
     for error in messages(&output.stderr).filter(|message| message["level"] == "error") {
         // The final summary error has no span, so this skips it.

@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
+use replink_tests::children::Guard;
+
 /// All dependencies of the sans-I/O build, including transitive ones. Justify any addition in
 /// `docs/internals/decisions.md`.
 const SANS_IO_DEPENDENCIES: [&str; 26] = [
@@ -44,7 +46,7 @@ fn cargo(package: &str, arguments: &[&str]) -> Output {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(root).args(arguments).args(["-p", package, "--no-default-features"]);
-    let output = cargo.args(["--offline", "--locked"]).output().unwrap();
+    let output = cargo.args(["--offline", "--locked"]).output_guarded().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     output
 }

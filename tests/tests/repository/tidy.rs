@@ -11,6 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use replink_tests::children::Guard;
 use replink_tests::rules;
 use replink_tests::skip::skipped;
 
@@ -204,7 +205,7 @@ fn cycle_detection_works() {
 /// Catches profiles, databases and executables that were committed by accident.
 #[test]
 fn committed_files_are_text_except_corpora_fixtures_and_images() {
-    let listed = Command::new("git").arg("-C").arg(root()).args(["ls-files", "-z"]).output();
+    let listed = Command::new("git").arg("-C").arg(root()).args(["ls-files", "-z"]).output_guarded();
     let Ok(listed) = listed.map(|output| String::from_utf8(output.stdout).unwrap()) else {
         skipped("git is not available");
         return;

@@ -17,7 +17,7 @@ use replink_tests::links::{
 };
 use replink_tests::random::Random;
 use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command, put};
-use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
+use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_growing_times, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::exchange::{AcceptFailure, DialFailure, LINGER_BYTES_MAX, Step, StreamError};
 use replink_transport::{Endpoint, InboundError, Link};
@@ -52,8 +52,8 @@ impl Target {
     }
 
     /// Starts a server with a short handshake timeout, for tests that wait for it to expire.
-    fn with_short_timeout() -> Self {
-        let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(1));
+    fn with_short_timeout(scale: u32) -> Self {
+        let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(1) * scale);
         Self { server, honest: endpoint(0, AUTH) }
     }
 
@@ -148,8 +148,8 @@ fn well_behaved_raw_dialer_is_accepted() {
 
 #[test]
 fn incomplete_hello_reports_close_or_timeout() {
-    with_watchdog(|| {
-        let target = Target::with_short_timeout();
+    with_growing_times(|scale| {
+        let target = Target::with_short_timeout(scale);
         let hello = insider().hello();
         for sent in [0, 1, 255] {
             // The peer closes the connection.
@@ -187,8 +187,8 @@ fn incomplete_hello_reports_close_or_timeout() {
 
 #[test]
 fn incomplete_finish_reports_close_or_timeout() {
-    with_watchdog(|| {
-        let target = Target::with_short_timeout();
+    with_growing_times(|scale| {
+        let target = Target::with_short_timeout(scale);
         let peer = insider();
         for sent in [0, 1, 255] {
             let begin = |link: &mut RawLink| {
@@ -235,10 +235,10 @@ fn acceptor_stops_waiting_for_a_rejected_peer_to_close() {
 
 #[test]
 fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
-    with_watchdog(|| {
-        let target = Target::with_short_timeout();
+    with_growing_times(|scale| {
+        let target = Target::with_short_timeout(scale);
         let peer = insider();
-        let failure = target.refuses(|link| assert!(link.drip(&peer.hello(), DRIP_PAUSE) < 256));
+        let failure = target.refuses(|link| assert!(link.drip(&peer.hello(), DRIP_PAUSE * scale) < 256));
         assert!(matches!(
             failure,
             AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received: 1..=254 })
@@ -247,9 +247,9 @@ fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
         // The deadline also covers the Finish.
         let failure = target.refuses(|link| {
             let hello = peer.hello();
-            link.drip(&hello[..1], DRIP_PAUSE);
+            link.drip(&hello[..1], DRIP_PAUSE * scale);
             link.send(&hello[1..]);
-            assert!(link.drip(&[0; 256], DRIP_PAUSE) < 256);
+            assert!(link.drip(&[0; 256], DRIP_PAUSE * scale) < 256);
         });
         assert!(matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { step: Step::Finish, .. })));
     });

@@ -120,7 +120,7 @@ fn a_dialer_tries_its_keys_until_one_is_known() {
         let ring = format!(
             "{OTHER}\naccept_secrets = [\"a third secret, that is long enough too\", \"a secret for tests, 32 bytes or more\"]"
         );
-        let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(20));
+        let server = Server::start(endpoint(ACCEPTOR, AUTH), TEST_TIME_MAX / 2);
         let dialer = endpoint(0, &ring);
         assert_eq!(dialer.key_count(ReplicaId(ACCEPTOR)), 3);
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
@@ -146,7 +146,7 @@ fn a_dialer_tries_its_keys_until_one_is_known() {
 #[test]
 fn connect_tries_each_address_in_order() {
     with_watchdog(|| {
-        let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(20));
+        let server = Server::start(endpoint(ACCEPTOR, AUTH), TEST_TIME_MAX / 2);
         // The listener is dropped at once, so this port refuses connections.
         let closed_port = listen().local_addr().unwrap();
         let dialer = endpoint(0, AUTH);
@@ -198,7 +198,7 @@ fn next_address_is_tried_after_any_unauthenticated_failure() {
     ];
     with_watchdog(move || {
         for other_service in other_services {
-            let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(20));
+            let server = Server::start(endpoint(ACCEPTOR, AUTH), TEST_TIME_MAX / 2);
             let listener = listen();
             let first = listener.local_addr().unwrap();
             let occupied = thread::spawn(move || {
@@ -592,7 +592,7 @@ fn nonblocking_socket_is_switched_to_blocking() {
 fn a_silent_address_leaves_time_for_the_next() {
     use socket2::{Domain, Socket, Type};
     with_watchdog(|| {
-        let server = Server::start(endpoint(ACCEPTOR, AUTH), Duration::from_secs(20));
+        let server = Server::start(endpoint(ACCEPTOR, AUTH), TEST_TIME_MAX / 2);
         // A listener with a full backlog ignores new connection attempts.
         let silent = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         silent.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();

@@ -9,6 +9,7 @@ use std::thread;
 use bytes::Bytes;
 use replink_frame::{Command, Flags, GenericHeader, GoodbyeReason, HEADER_SIZE, ReplicaId};
 use replink_handshake::{Authenticated, Authentication, ControlMessage};
+use replink_tests::children::Guard;
 use replink_tests::links::{
     AUTH, Got, config_with, endpoint_with, listen, read_from, receive, shake_hands, write_to,
 };
@@ -707,7 +708,7 @@ fn link_is_handed_off_to_another_process() {
             .args(["--exact", "hand_off::successor_process", "--nocapture"])
             .env(SOCKET_VARIABLE, &path)
             .stdout(Stdio::null())
-            .spawn()
+            .spawn_guarded()
             .unwrap();
         let (stream, _) = listener.accept().unwrap();
         let mut predecessor = Predecessor::begin(&stream, &pair.node, test_deadline()).unwrap();

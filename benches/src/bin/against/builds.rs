@@ -3,6 +3,9 @@
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use replink_tests::children::Guard;
 
 use crate::{Failure, progress};
 
@@ -51,7 +54,8 @@ fn build(source: &Path, target: &Path) -> Result<PathBuf, Failure> {
         .arg(target)
         .current_dir(source)
         .stdout(Stdio::null())
-        .status()?;
+        .spawn_guarded_for(Duration::MAX)?
+        .wait()?;
     if built.success() {
         Ok(target.join("dist/replink"))
     } else {

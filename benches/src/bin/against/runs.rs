@@ -1,10 +1,11 @@
 //! Runs `replink bench` once and parses its JSON output.
 
 use std::io::Read as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use replink_tests::children::{Guard, Guarded};
 use serde_json::Value;
 
 use crate::Failure;
@@ -23,8 +24,11 @@ pub(crate) fn run(build: &Build, driver: &str, seconds: f64, both_pin: bool) -> 
         command.arg("--unpinned");
     }
     let before = Usage::now()?;
-    let printed = finish(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?, seconds)
-        .map_err(|failure| format!("{}: {failure}", build.name))?;
+    let printed = finish(
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn_guarded_for(Duration::MAX)?,
+        seconds,
+    )
+    .map_err(|failure| format!("{}: {failure}", build.name))?;
     let used = Usage::now()?.cpu_seconds_per_gigabyte_since(&before);
     let mut figures = parse(&printed)?;
     figures.extend(used.map(|value| Figure { name: WHOLE.to_owned(), unit: "CPU s/GB".to_owned(), value }));
@@ -33,7 +37,7 @@ pub(crate) fn run(build: &Build, driver: &str, seconds: f64, both_pin: bool) -> 
 
 /// Waits for the child and returns its stdout, or its stderr as the error. The output fits in the pipe
 /// buffer, so it can be read after the child exits.
-fn finish(child: Child, seconds: f64) -> Result<String, Failure> {
+fn finish(child: Guarded, seconds: f64) -> Result<String, Failure> {
     let mut child = child;
     let timeout = Duration::from_secs_f64(4.0 * seconds) + GRACE;
     let began = Instant::now();
@@ -41,8 +45,6 @@ fn finish(child: Child, seconds: f64) -> Result<String, Failure> {
         match child.try_wait()? {
             Some(status) => break status,
             None if began.elapsed() > timeout => {
-                child.kill()?;
-                child.wait()?;
                 return Err(format!("timed out after {timeout:?}").into());
             }
             None => thread::sleep(Duration::from_millis(20)),
@@ -97,7 +99,7 @@ mod tests {
         let shell = |script: &str| {
             let mut command = Command::new("sh");
             command.args(["-c", script]).stdout(Stdio::piped()).stderr(Stdio::piped());
-            finish(command.spawn().unwrap(), 1.0)
+            finish(command.spawn_guarded().unwrap(), 1.0)
         };
         assert_eq!(shell("echo figures; echo noise >&2").unwrap(), "figures\n");
         assert_eq!(shell("echo figures; echo no driver >&2; exit 1").unwrap_err().to_string(), "no driver");

@@ -5,6 +5,8 @@ use std::io;
 use std::process::{Command, Output, Stdio};
 use std::thread;
 
+use replink_tests::children::Guard;
+
 use crate::operations::TIMES;
 
 /// The argument that makes this program print its machine class.
@@ -60,7 +62,7 @@ fn valgrind(options: &[&str], arguments: &[&str]) -> io::Result<Output> {
         .envs(kept)
         .env("GLIBC_TUNABLES", TUNABLES)
         .stdin(Stdio::null())
-        .output()?;
+        .output_guarded()?;
     if output.status.success() {
         Ok(output)
     } else {

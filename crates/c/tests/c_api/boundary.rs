@@ -248,7 +248,7 @@ fn reduced_protection_is_logged() {
     let peers = peers.node(ReplicaId(1), address).build();
     let peer = Node::with_listener(peers.unwrap(), NodeOptions::new(ReplicaId(1)), listener).unwrap();
     let mut peer = peer.into_shards(1).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(120);
     let is_logged = || LINES.lock().unwrap().iter().any(|line| line.contains("not sealed"));
     while !is_logged() {
         assert!(Instant::now() < deadline, "no warning: {:?}", LINES.lock().unwrap());
@@ -304,7 +304,7 @@ fn denied_command_from_a_standby_closes_the_link() {
         replink_config_free(config);
         assert_eq!(replink_node_start(node, 1, &raw mut shard), ReplinkStatus::Ok);
     }
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(120);
     let mut sent = 0;
     while received.down.is_none() {
         assert!(Instant::now() < deadline, "the link was not closed");

@@ -4,9 +4,10 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use replink_tests::c_programs::{Language, Linked};
+use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::watchdog::with_watchdog;
 use tempfile::TempDir;
@@ -34,30 +35,21 @@ fn cluster_with(auth: &str) -> TempDir {
 }
 
 /// A child process that is killed on drop.
-struct Running(Option<Child>);
+struct Running(Guarded);
 
 impl Running {
     fn start(program: &Path, folder: &Path, arguments: &[&str]) -> Self {
         let mut command = Command::new(program);
         command.arg(folder.join("cluster.toml")).args(arguments).stdin(Stdio::null());
-        Self(Some(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()))
+        Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn_guarded().unwrap())
     }
 
     /// Waits for a successful exit and returns stdout.
-    fn finish(mut self) -> String {
-        let output = self.0.take().unwrap().wait_with_output().unwrap();
+    fn finish(self) -> String {
+        let output = self.0.wait_with_output().unwrap();
         let [out, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
         assert!(output.status.success(), "{:?}\n{out}\n{error}", output.status);
         out
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.0 {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
 
@@ -97,6 +89,7 @@ fn c_and_cpp_interoperate_when_linked_dynamically() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn c_and_cpp_interoperate_when_linked_statically() {
     with_watchdog(|| against_each_other(Linked::Statically));
 }
@@ -129,7 +122,7 @@ fn warnings_go_to_stderr_without_a_log_callback() {
         let folder = cluster_with("enabled = false");
         let Some(example) = example(folder.path()) else { return };
         let mut running = Running::start(&example, folder.path(), &["1"]);
-        let stderr = running.0.as_mut().unwrap().stderr.take().unwrap();
+        let stderr = running.0.stderr.take().unwrap();
         let is_warned =
             |line: &String| line.starts_with("replink: warning: ") && line.contains("authentication");
         assert!(BufReader::new(stderr).lines().map_while(Result::ok).any(|line| is_warned(&line)));

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
+use replink_tests::children::Guard;
 use replink_tests::skip::skipped;
 
 use crate::support::cluster::Cluster;
@@ -17,7 +18,8 @@ fn in_namespace(script: &str) -> Option<String> {
     command.args(["--map-root-user", "--net", "--pid", "--fork", "--kill-child", "sh", "-c"]);
     command.arg(format!("ip link set lo up || exit 99\n{script}"));
     command.arg(env!("CARGO_BIN_EXE_replink")).arg(cluster.config());
-    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().ok()?;
+    let child =
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn_guarded().ok()?;
     let ended = Running::new(child).finish();
     if ended.status.code() == Some(99) || ended.stderr.starts_with("unshare:") {
         return None;
@@ -38,7 +40,7 @@ fn wildcard_address_is_reachable_by_default_with_and_without_ipv6() {
             let script = format!(
                 "{setup} || exit 99
                  \"$0\" serve --config \"$1\" --replica-id 0 --metrics '{address}' > /dev/null &
-                 for _ in $(seq 200); do \"$0\" status 2> /dev/null && break; sleep 0.1; done
+                 until \"$0\" status 2> /dev/null; do sleep 0.1; done
                  \"$0\" status --metrics '{address}'"
             );
             let Some(stdout) = in_namespace(&script) else { return skipped("no network namespace") };

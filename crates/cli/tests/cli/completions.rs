@@ -5,12 +5,14 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use crate::support::process::{finish, replink};
+use replink_tests::children::Guard;
 use replink_tests::skip::skipped;
 
 /// Runs `program` on `file`. Reports a skip and returns `None` if it is not installed.
 fn run(program: &str, arguments: &[&str], file: &Path) -> Option<Output> {
     let mut command = Command::new(program);
-    let output = command.args(arguments).arg(file).env("LC_ALL", "C.UTF-8").stdin(Stdio::null()).output();
+    let output =
+        command.args(arguments).arg(file).env("LC_ALL", "C.UTF-8").stdin(Stdio::null()).output_guarded();
     if output.is_err() {
         skipped(format_args!("{program} is not installed"));
     }

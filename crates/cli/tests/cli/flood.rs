@@ -47,7 +47,7 @@ fn resource_usage(process: u32) -> Option<(usize, usize)> {
 #[test]
 fn flood_does_not_disrupt_links_metrics_or_logs() {
     // The flood comes from 127.0.0.10 and up, which are not in the roster.
-    let cluster = Cluster::new("", "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"60s\"");
+    let cluster = Cluster::new("", "heartbeat_interval = \"1s\"\nheartbeat_timeout = \"1h\"");
     let metrics = free_addresses(1)[0];
     let mut command = serve_command(&cluster.config(), 1);
     let mut serve = Running::listening(command.args(["--metrics", &metrics.to_string()]));

@@ -8,6 +8,8 @@ mod c_programs;
 mod check;
 mod completions;
 mod demo;
+#[cfg(target_os = "linux")]
+mod demo_signals;
 mod flood;
 mod metrics;
 mod migration;

@@ -12,6 +12,7 @@ use crate::support::cluster::Cluster;
 use crate::support::peer::{self, connect, read_frame};
 use crate::support::process::{Running, TEST_TIMEOUT, serve_command};
 use crate::support::scrape::{Samples, http};
+use replink_tests::children::Guard;
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::raw_peer::{RawPeer, command};
@@ -36,7 +37,7 @@ fn health_check_answers_when_descriptors_are_exhausted() {
     let limit = open().into_iter().max().unwrap() + 1;
     let limited = std::process::Command::new("prlimit")
         .args(["--pid", &process.to_string(), &format!("--nofile={limit}:")])
-        .status();
+        .status_guarded();
     assert!(limited.unwrap().success());
     // Use up the remaining descriptors with handshakes that outlast the test.
     let (mut idle, begun) = (Vec::new(), Instant::now());
@@ -71,7 +72,7 @@ fn replica_does_not_start_without_a_working_health_check() {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
-            .spawn()
+            .spawn_guarded()
             .unwrap();
         let mut first = String::new();
         BufReader::new(serve.stdout.take().unwrap()).read_line(&mut first).unwrap();

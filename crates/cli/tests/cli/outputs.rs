@@ -6,7 +6,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Lines};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
+use std::process::{ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,13 +17,14 @@ use crate::support::process::{Running, TEST_TIMEOUT, finish, replink, serve_comm
 use crate::support::scrape::Samples;
 use crate::support::terminal::Terminal;
 use nix::sys::fanotify::{EventFFlags, Fanotify, InitFlags, MarkFlags, MaskFlags};
+use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::skip::skipped;
 use serde_json::Value;
 
 /// Replica 1, with stdout and stderr chosen by the test. Killed on drop.
 struct Serve {
-    child: Child,
+    child: Guarded,
     metrics: SocketAddr,
 }
 
@@ -35,7 +36,7 @@ impl Serve {
             .env("REPLINK_LOG", "trace")
             .stdout(stdout)
             .stderr(stderr)
-            .spawn()
+            .spawn_guarded()
             .unwrap();
         let deadline = Instant::now() + TEST_TIMEOUT;
         while std::net::TcpStream::connect(metrics).is_err() {
@@ -71,13 +72,6 @@ impl Serve {
             assert!(asked.elapsed() < TEST_TIMEOUT, "still running after SIGTERM");
             thread::sleep(Duration::from_millis(5));
         }
-    }
-}
-
-impl Drop for Serve {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -117,6 +111,7 @@ fn full_or_closed_output_is_counted_and_not_fatal() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn unread_output_blocks_neither_links_nor_signals() {
     let cluster = Cluster::new("", "");
     let mut serve = Serve::start(&cluster, Stdio::piped(), Stdio::piped());
@@ -164,7 +159,7 @@ fn logs_can_be_json_and_an_invalid_level_is_an_error() {
         .env("REPLINK_LOG", "debug")
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn()
+        .spawn_guarded()
         .unwrap();
     let mut running = Running::new(child);
     running.event("listening");
@@ -225,7 +220,8 @@ fn commands_fail_when_stdout_cannot_be_written() {
     ];
     for arguments in commands {
         for output in [full(), gone()] {
-            let child = replink().args(arguments).stdout(output).stderr(Stdio::piped()).spawn().unwrap();
+            let child =
+                replink().args(arguments).stdout(output).stderr(Stdio::piped()).spawn_guarded().unwrap();
             let ended = child.wait_with_output().unwrap();
             let stderr = String::from_utf8_lossy(&ended.stderr);
             assert_eq!(ended.status.code(), Some(1), "{arguments:?}: {stderr}");
@@ -234,7 +230,8 @@ fn commands_fail_when_stdout_cannot_be_written() {
         }
     }
     // The exit code is the same when the error message cannot be written.
-    let status = replink().arg("check").args(["--config", "nowhere"]).stderr(full()).status().unwrap();
+    let status =
+        replink().arg("check").args(["--config", "nowhere"]).stderr(full()).status_guarded().unwrap();
     assert_eq!(status.code(), Some(1));
 }
 
@@ -282,7 +279,7 @@ fn log_on_a_terminal(cluster: &Cluster, no_color: Option<&str>) -> String {
     if let Some(value) = no_color {
         command.env("NO_COLOR", value);
     }
-    let mut child = command.spawn().unwrap();
+    let mut child = command.spawn_guarded().unwrap();
     // Close our copy of the child's end, so that reading ends when the child exits.
     drop(command);
     let mut started = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -354,7 +351,7 @@ fn without_a_name_server(cluster: &Cluster, named: u8) -> Option<(Serve, Lines<B
     assert_ne!(with_name, toml);
     std::fs::write(cluster.config(), with_name).unwrap();
     let resolver = cluster.path("resolv.conf");
-    // A lookup takes 150 s to fail, far longer than `TEST_TIMEOUT`.
+    // A lookup takes 150 s to fail, which is longer than `TEST_TIMEOUT`.
     std::fs::write(&resolver, "nameserver 192.0.2.1\noptions timeout:30 attempts:5\n").unwrap();
     // Queries go to a MAC address that no interface has, so they vanish without an error.
     let script = "ip link set lo up && ip link add swallow type veth peer name nobody && \
@@ -370,7 +367,7 @@ fn without_a_name_server(cluster: &Cluster, named: u8) -> Option<(Serve, Lines<B
         .env_remove("RES_OPTIONS")
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
-        .spawn()
+        .spawn_guarded()
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     if lines.next().and_then(Result::ok).as_deref() != Some("prepared") {

@@ -1,7 +1,7 @@
 //! Tests `replink probe` with version 1 peers, policy mismatches, migration and slow DNS.
 
 use std::fs;
-use std::net::UdpSocket;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread;
@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};
+use replink_tests::children::Guard;
 use replink_tests::skip::skipped;
+use replink_tests::watchdog::with_growing_times;
 use serde_json::Value;
 
 /// The DNS server's delay, which exceeds the handshake timeout.
@@ -31,14 +33,14 @@ fn answer(query: &[u8], address: [u8; 4]) -> Vec<u8> {
 }
 
 /// Starts a DNS server that answers every name with `address`, after a delay.
-fn slow_name_server(server: UdpSocket, address: [u8; 4]) {
+fn slow_name_server(server: UdpSocket, address: [u8; 4], delay: Duration) {
     let server = Arc::new(server);
     thread::spawn(move || {
         let mut query = [0; 512];
         while let Ok((len, from)) = server.recv_from(&mut query) {
             let (server, answer) = (Arc::clone(&server), answer(&query[..len], address));
             thread::spawn(move || {
-                thread::sleep(ANSWERS_AFTER);
+                thread::sleep(delay);
                 let _ = server.send_to(&answer, from);
             });
         }
@@ -99,38 +101,45 @@ fn probe_explains_that_a_migrating_replica_would_fall_back() {
 /// Runs the probe in a private mount namespace, with its own `/etc/resolv.conf`.
 #[test]
 fn dns_delay_does_not_count_towards_the_handshake() {
-    let Ok(server) = UdpSocket::bind("127.0.26.3:53") else {
-        return skipped("cannot bind port 53 on loopback");
-    };
-    let cluster = Cluster::at([127, 0, 26, 3].into(), "handshake_timeout = \"1s\"", "");
-    slow_name_server(server, [127, 0, 26, 3]);
-    let _serve = Running::serve(&cluster.config(), 1, &[]);
-    let named = fs::read_to_string(cluster.config()).unwrap();
-    let port = cluster.addresses[1].port();
-    let named = named.replace(&cluster.addresses[1].to_string(), &format!("replica-1.example:{port}"));
-    assert!(named.contains("replica-1.example"));
-    cluster.write_secret("named.toml", named.as_bytes());
-    let resolver = cluster.path("resolv.conf");
-    fs::write(&resolver, "nameserver 127.0.26.3\n").unwrap();
+    with_growing_times(|scale| {
+        // The server of an earlier attempt keeps its address.
+        let ip = Ipv4Addr::new(127, 0, 26, scale.try_into().unwrap());
+        let Ok(server) = UdpSocket::bind((ip, 53)) else {
+            return skipped("cannot bind port 53 on loopback");
+        };
+        let cluster = Cluster::at(ip, &format!("handshake_timeout = \"{scale}s\""), "");
+        slow_name_server(server, ip.octets(), ANSWERS_AFTER * scale);
+        let _serve = Running::serve(&cluster.config(), 1, &[]);
+        let named = fs::read_to_string(cluster.config()).unwrap();
+        let port = cluster.addresses[1].port();
+        let named = named.replace(&cluster.addresses[1].to_string(), &format!("replica-1.example:{port}"));
+        assert!(named.contains("replica-1.example"));
+        cluster.write_secret("named.toml", named.as_bytes());
+        let resolver = cluster.path("resolv.conf");
+        fs::write(&resolver, format!("nameserver {ip}\noptions timeout:30\n")).unwrap();
 
-    let script = "mount --bind \"$1\" /etc/resolv.conf || exit 99; shift; exec \"$@\"";
-    let mut probe = Command::new("unshare");
-    probe.args(["--mount", "sh", "-c", script, "sh"]).arg(resolver).arg(env!("CARGO_BIN_EXE_replink"));
-    probe.args(["probe", "--json", "--replica-id", "0", "--peer", "1", "--config"]);
-    probe.arg(cluster.path("named.toml")).env_remove("RES_OPTIONS").stdin(Stdio::null());
-    let started = Instant::now();
-    let Ok(probe) = probe.output() else { return skipped("unshare is not installed") };
-    let total = started.elapsed();
-    let stderr = String::from_utf8_lossy(&probe.stderr);
-    if probe.status.code() == Some(99) || stderr.starts_with("unshare:") {
-        return skipped(format_args!("cannot bind-mount a file (unshare, mount): {stderr}"));
-    }
-    assert_eq!(probe.status.code(), Some(0), "{stderr}{}", String::from_utf8_lossy(&probe.stdout));
-    let report: Value = serde_json::from_slice(&probe.stdout).unwrap();
-    assert_eq!(
-        (&report["result"], &report["address"]),
-        (&"up".into(), &cluster.addresses[1].to_string().into())
-    );
-    let handshake = Duration::from_secs_f64(report["handshake_ms"].as_f64().unwrap() / 1000.0);
-    assert!(handshake + ANSWERS_AFTER <= total, "{handshake:?} of {total:?} includes the DNS lookup");
+        let script = "mount --bind \"$1\" /etc/resolv.conf || exit 99; shift; exec \"$@\"";
+        let mut probe = Command::new("unshare");
+        probe.args(["--mount", "sh", "-c", script, "sh"]).arg(resolver).arg(env!("CARGO_BIN_EXE_replink"));
+        probe.args(["probe", "--json", "--replica-id", "0", "--peer", "1", "--config"]);
+        probe.arg(cluster.path("named.toml")).env_remove("RES_OPTIONS").stdin(Stdio::null());
+        let started = Instant::now();
+        let Ok(probe) = probe.output_guarded() else { return skipped("unshare is not installed") };
+        let total = started.elapsed();
+        let stderr = String::from_utf8_lossy(&probe.stderr);
+        if probe.status.code() == Some(99) || stderr.starts_with("unshare:") {
+            return skipped(format_args!("cannot bind-mount a file (unshare, mount): {stderr}"));
+        }
+        assert_eq!(probe.status.code(), Some(0), "{stderr}{}", String::from_utf8_lossy(&probe.stdout));
+        let report: Value = serde_json::from_slice(&probe.stdout).unwrap();
+        assert_eq!(
+            (&report["result"], &report["address"]),
+            (&"up".into(), &cluster.addresses[1].to_string().into())
+        );
+        let handshake = Duration::from_secs_f64(report["handshake_ms"].as_f64().unwrap() / 1000.0);
+        assert!(
+            handshake + ANSWERS_AFTER * scale <= total,
+            "{handshake:?} of {total:?} includes the DNS lookup"
+        );
+    });
 }

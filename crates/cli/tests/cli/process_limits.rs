@@ -5,15 +5,17 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use replink_tests::children::{Guard, Guarded};
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::skip::skipped;
 
 use crate::support::cluster::Cluster;
+use crate::support::peer;
 use crate::support::process::{Running, TEST_TIMEOUT, replink, serve_command};
 
 fn kill(signal: &str, pid: &str) {
@@ -21,7 +23,7 @@ fn kill(signal: &str, pid: &str) {
 }
 
 /// Returns the exit code of `child`, or kills it and returns `None` if it is still running after `timeout`.
-fn exit_code_within(child: &mut Child, timeout: Duration) -> Option<i32> {
+fn exit_code_within(child: &mut Guarded, timeout: Duration) -> Option<i32> {
     let deadline = Instant::now() + timeout;
     while child.try_wait().unwrap().is_none() && Instant::now() < deadline {
         thread::sleep(Duration::from_millis(10));
@@ -38,7 +40,7 @@ fn one_shot_commands_end_on_a_signal_as_process_1() {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         command
     };
-    if !unshare().arg("true").status().is_ok_and(|status| status.success()) {
+    if !unshare().arg("true").status_guarded().is_ok_and(|status| status.success()) {
         return skipped("no PID namespace");
     }
     let cluster = Cluster::new("", "");
@@ -54,8 +56,9 @@ fn one_shot_commands_end_on_a_signal_as_process_1() {
         &["rotate", "--config", config, "--new-key", key, "--metrics", &address],
     ] {
         for (signal, code) in [("-INT", 130), ("-TERM", 143)] {
-            let mut child = unshare().arg(env!("CARGO_BIN_EXE_replink")).args(arguments).spawn().unwrap();
-            let _connection = silent.accept().unwrap();
+            let mut child =
+                unshare().arg(env!("CARGO_BIN_EXE_replink")).args(arguments).spawn_guarded().unwrap();
+            let _connection = peer::accept(&silent);
             let pid = fs::read_to_string(format!("/proc/{0}/task/{0}/children", child.id())).unwrap();
             kill(signal, pid.trim());
             assert_eq!(exit_code_within(&mut child, TEST_TIMEOUT), Some(code), "{arguments:?} {signal}");
@@ -72,10 +75,10 @@ fn watch_ends_on_a_signal_while_stdout_is_full() {
     let listener = TcpListener::bind(free_addresses(1)[0]).unwrap();
     let mut command = replink();
     command.args(["status", "--watch", "--metrics", &listener.local_addr().unwrap().to_string()]);
-    let mut child = command.stdout(OwnedFd::from(stdout)).spawn().unwrap();
+    let mut child = command.stdout(OwnedFd::from(stdout)).spawn_guarded().unwrap();
     // By the second scrape, the result of the first is stuck in a write.
     for _ in 0..2 {
-        let _ = listener.accept().unwrap().0.read(&mut [0; 4096]);
+        let _ = peer::accept(&listener).read(&mut [0; 4096]);
     }
     kill("-TERM", &child.id().to_string());
     assert_eq!(exit_code_within(&mut child, TEST_TIMEOUT), Some(143));

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use replink_tests::children::Guard;
 use replink_transport::config::SECRET_VARIABLE;
 
 /// The script generates a key, writes a configuration and checks it.
@@ -18,7 +19,7 @@ fn readme_quick_start_works() {
     let path = format!("{}:{}", command.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut shell = Command::new("sh");
     shell.args(["-euc", cluster]).env("PATH", path).env_remove(SECRET_VARIABLE).stdin(Stdio::null());
-    let shown = shell.current_dir(folder.path()).output().unwrap();
+    let shown = shell.current_dir(folder.path()).output_guarded().unwrap();
     assert!(shown.status.success(), "{}", String::from_utf8_lossy(&shown.stderr));
     assert!(String::from_utf8(shown.stdout).unwrap().contains("orders"));
 }

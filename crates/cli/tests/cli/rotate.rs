@@ -16,9 +16,11 @@ use crate::support::embedder::{follow_configuration, serve_metrics, serve_page};
 use crate::support::load::Load;
 use crate::support::process::{Finished, Running, TEST_TIMEOUT, finish, replink, serve_command};
 use replink_ops::{MetricsServer, Monitor, Reloader};
+use replink_tests::children::Guard;
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::shard_threads::ShardThreads;
+use replink_tests::watchdog::with_growing_times;
 use replink_transport::config::Config;
 use replink_transport::frame::{KeyId, ReplicaId};
 use replink_transport::node::{Node, NodeOptions};
@@ -127,7 +129,7 @@ fn commands_on_several_machines_wait_for_each_other() {
     let loaded = LoadedCluster::start();
     let start = |replicas: &[u8]| {
         let mut command = loaded.rotate(replicas);
-        Running::new(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+        Running::new(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn_guarded().unwrap())
     };
     let commands = [start(&[2]), start(&[3, 0]), start(&[1])];
     for command in commands {
@@ -157,7 +159,7 @@ fn interrupted_rotation_can_be_resumed() {
     );
     // A killed command leaves no partly written file.
     let mut command = loaded.rotate(&[1, 2, 3]);
-    let mut killed = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut killed = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn_guarded().unwrap();
     let deadline = Instant::now() + TEST_TIMEOUT;
     while !fs::read_to_string(&moved).unwrap().contains("new.key") {
         assert!(Instant::now() < deadline, "step 1 is not done");
@@ -204,7 +206,7 @@ fn systemd_credentials_are_rotated_by_restarts() {
     let mut command = replink();
     command.arg("rotate").arg("--config").arg(&config).arg("--new-key").arg(cluster.path("keys/new.key"));
     command.arg("--metrics").args(metrics.iter().map(ToString::to_string));
-    let mut rotation = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut rotation = command.stdout(Stdio::piped()).spawn_guarded().unwrap();
     let lines = BufReader::new(rotation.stdout.take().unwrap()).lines().map(Result::unwrap);
     let (mut restarts, mut settings) = (Vec::new(), Vec::new());
     for line in lines {
@@ -233,30 +235,32 @@ fn systemd_credentials_are_rotated_by_restarts() {
 
 #[test]
 fn nothing_is_changed_while_a_replica_is_unreachable() {
-    let mut loaded = LoadedCluster::start();
-    let texts =
-        |loaded: &LoadedCluster| [0, 1, 2, 3].map(|replica| fs::read(loaded.config(replica)).unwrap());
-    let before = texts(&loaded);
-    drop(loaded.serves.pop());
-    let stopped = finish(&mut loaded.rotate(&[0, 1, 2, 3]));
-    assert_code(
-        &stopped,
-        4,
-        &format!("nothing was changed: can't query the replica at {}", loaded.metrics[3]),
-    );
-    assert_code(&stopped, 4, GONE);
-    assert_eq!(texts(&loaded), before);
+    with_growing_times(|scale| {
+        let mut loaded = LoadedCluster::start();
+        let texts =
+            |loaded: &LoadedCluster| [0, 1, 2, 3].map(|replica| fs::read(loaded.config(replica)).unwrap());
+        let before = texts(&loaded);
+        drop(loaded.serves.pop());
+        let stopped = finish(&mut loaded.rotate(&[0, 1, 2, 3]));
+        assert_code(
+            &stopped,
+            4,
+            &format!("nothing was changed: can't query the replica at {}", loaded.metrics[3]),
+        );
+        assert_code(&stopped, 4, GONE);
+        assert_eq!(texts(&loaded), before);
 
-    // A replica missing from `--metrics` might still need the old key, so that key stays accepted.
-    let mut command = replink();
-    command.arg("rotate").arg("--new-key").arg(loaded.cluster.path("new.key"));
-    command.arg("--config").arg(loaded.config(1)).args(["--wait", "1", "--metrics"]);
-    let stopped = finish(command.arg(loaded.metrics[1].to_string()));
-    assert_code(&stopped, 4, "whether replica 0, 2, 3 offers the new key");
-    assert_code(&stopped, 4, GONE);
-    assert!(
-        fs::read_to_string(loaded.config(1)).unwrap().contains("accept_secret_files = [\"cluster.key\"]")
-    );
+        // A replica missing from `--metrics` might still need the old key, so that key stays accepted.
+        let mut command = replink();
+        command.arg("rotate").arg("--new-key").arg(loaded.cluster.path("new.key"));
+        command.arg("--config").arg(loaded.config(1)).args(["--wait", &scale.to_string(), "--metrics"]);
+        let stopped = finish(command.arg(loaded.metrics[1].to_string()));
+        assert_code(&stopped, 4, "whether replica 0, 2, 3 offers the new key");
+        assert_code(&stopped, 4, GONE);
+        assert!(
+            fs::read_to_string(loaded.config(1)).unwrap().contains("accept_secret_files = [\"cluster.key\"]")
+        );
+    });
 }
 
 #[test]
@@ -356,7 +360,7 @@ fn only_a_replica_is_sent_a_signal() {
     cluster.write_secret("new.key", OTHER_SECRET);
     cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
     let (config, metrics) = (cluster.config(), free_addresses(1)[0]);
-    let mut bystander = Command::new("sleep").arg("60").spawn().unwrap();
+    let mut bystander = Command::new("sleep").arg("3600").spawn_guarded().unwrap();
     let stat = fs::read_to_string(format!("/proc/{}/stat", bystander.id())).unwrap();
     let ticks: f64 = stat.rsplit(") ").next().unwrap().split(' ').nth(19).unwrap().parse().unwrap();
     let boot = fs::read_to_string("/proc/stat").unwrap();

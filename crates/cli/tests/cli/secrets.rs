@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 
 use crate::support::cluster::Cluster;
 use crate::support::process::{Finished, Running, finish, replink, serve_command};
+use replink_tests::children::Guard;
 use replink_tests::fixtures::SECRET;
 use replink_tests::skip::skipped;
 use serde_json::Value;
@@ -105,7 +106,7 @@ fn dumps_core(cluster: &Cluster, allow: Option<&str>) -> bool {
     serve.current_dir(cluster.path("")).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     serve.env_remove("REPLINK_CORE_DUMPS");
     serve.envs(allow.map(|value| ("REPLINK_CORE_DUMPS", value)));
-    let mut serve = Running::new(serve.spawn().unwrap());
+    let mut serve = Running::new(serve.spawn_guarded().unwrap());
     serve.event("listening");
     serve.signal("ABRT");
     let status = serve.finish().status;

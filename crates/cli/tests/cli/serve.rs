@@ -11,6 +11,7 @@ use crate::support::process::{Running, finish, replink, serve_command};
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::nodes::connect_from;
 use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command};
+use replink_tests::watchdog::with_growing_times;
 use replink_transport::frame::{Command, GenericHeader, GoodbyeReason, ReplicaId, Status};
 use replink_transport::handshake::cluster_id;
 use serde_json::Value;
@@ -227,14 +228,16 @@ fn client_beyond_the_slots_of_its_address_is_closed_unread() {
 
 #[test]
 fn slow_or_silent_client_is_closed_at_the_handshake_deadline() {
-    let cluster = Cluster::new("handshake_timeout = \"2s\"", "");
-    let _serve = Running::serve(&cluster.config(), 1, &[]);
-    let [mut silent, mut dripping] = [(); 2].map(|()| RawLink(connect_from(9, cluster.addresses[1])));
-    // Further bytes do not extend the deadline. Sending all of them would take 25 s.
-    let hello = replica(0, 2).hello();
-    assert!(dripping.drip(&hello, Duration::from_millis(100)) < hello.len());
-    assert!(silent.is_over());
-    peer::dial(cluster.addresses[1], 0, 2).exchange_prepare(1, b"still serving");
+    with_growing_times(|scale| {
+        let cluster = Cluster::new(&format!("handshake_timeout = \"{}s\"", 2 * scale), "");
+        let _serve = Running::serve(&cluster.config(), 1, &[]);
+        let [mut silent, mut dripping] = [(); 2].map(|()| RawLink(connect_from(9, cluster.addresses[1])));
+        // Further bytes do not extend the deadline. Sending all of them would take twelve timeouts.
+        let hello = replica(0, 2).hello();
+        assert!(dripping.drip(&hello, Duration::from_millis(100) * scale) < hello.len());
+        assert!(silent.is_over());
+        peer::dial(cluster.addresses[1], 0, 2).exchange_prepare(1, b"still serving");
+    });
 }
 
 #[test]
@@ -375,27 +378,29 @@ fn two_replicas_connect() {
 /// a peer silent.
 #[test]
 fn paused_replica_keeps_its_links() {
-    let cluster = Cluster::new("", "");
-    for driver in ["poll", "auto"] {
-        let config = |replica, timeout| {
-            let link = format!(
-                "driver = \"{driver}\"\nheartbeat_interval = \"200ms\"\nheartbeat_timeout = \"{timeout}\""
-            );
-            let auth = "shared_secret_file = \"cluster.key\"";
-            Running::serve(&cluster.write_config_of(replica, auth, &link), replica, &[])
-        };
-        let mut both = [config(0, "2s"), config(1, "20s")];
-        for serve in &mut both {
-            serve.event("up");
+    with_growing_times(|scale| {
+        let cluster = Cluster::new("", "");
+        for driver in ["poll", "auto"] {
+            let config = |replica, timeout: u32| {
+                let link = format!(
+                    "driver = \"{driver}\"\nheartbeat_interval = \"200ms\"\nheartbeat_timeout = \"{timeout}s\""
+                );
+                let auth = "shared_secret_file = \"cluster.key\"";
+                Running::serve(&cluster.write_config_of(replica, auth, &link), replica, &[])
+            };
+            let mut both = [config(0, 2 * scale), config(1, 3600)];
+            for serve in &mut both {
+                serve.event("up");
+            }
+            both[0].signal("STOP");
+            thread::sleep(Duration::from_millis(2700) * scale); // longer than replica 0's heartbeat timeout
+            both[0].signal("CONT");
+            thread::sleep(Duration::from_millis(500));
+            for serve in &mut both {
+                assert_eq!(serve.count("down", |_| true), 0, "{driver}: {:?}", serve.all());
+            }
         }
-        both[0].signal("STOP");
-        thread::sleep(Duration::from_millis(2700)); // longer than replica 0's heartbeat timeout
-        both[0].signal("CONT");
-        thread::sleep(Duration::from_millis(500));
-        for serve in &mut both {
-            assert_eq!(serve.count("down", |_| true), 0, "{driver}: {:?}", serve.all());
-        }
-    }
+    });
 }
 
 #[test]

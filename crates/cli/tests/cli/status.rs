@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
+use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -11,6 +12,7 @@ use crate::support::cluster::Cluster;
 use crate::support::peer::{connect, read_frame};
 use crate::support::process::{Running, TEST_TIMEOUT, finish, replink};
 use crate::support::terminal::Terminal;
+use replink_tests::children::Guard;
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::raw_peer::RawPeer;
@@ -130,18 +132,11 @@ fn server_that_is_not_a_replica_is_reported() {
     let page = |head: &'static str, body: &'static str| {
         answering(move |stream| write!(stream, "HTTP/1.1 {head}\r\nConnection: close\r\n\r\n{body}"))
     };
-    let endless = answering(|stream| {
-        write!(stream, "HTTP/1.1 200 OK\r\n\r\n")?;
-        loop {
-            stream.write_all(&[b'#'; 8192])?;
-        }
-    });
     for (address, problem) in [
         (page("404 Not Found", ""), "/metrics is 404"),
         (page("200 OK", "<html>"), "line 1 is not in the text format"),
         (page("200 OK", "up 1\n"), "there is no replink_build_info"),
         (answering(|stream| stream.write_all(b"SSH-2.0\r\n")), "not a replica's metrics"),
-        (endless, "64 MiB"),
         (
             answering(|_| {
                 thread::sleep(TEST_TIMEOUT);
@@ -157,6 +152,27 @@ fn server_that_is_not_a_replica_is_reported() {
         let json: Value = serde_json::from_str(&json.stdout).unwrap();
         assert_eq!(json["answered"], false, "{json}");
     }
+}
+
+#[test]
+fn endless_page_is_cut_off() {
+    let (report, written) = channel();
+    let endless = answering(move |stream| {
+        write!(stream, "HTTP/1.1 200 OK\r\n\r\n")?;
+        let mebibyte = vec![b'#'; 1 << 20];
+        report.send((0..).take_while(|_| stream.write_all(&mebibyte).is_ok()).count()).unwrap();
+        Ok(())
+    });
+    let found = finish(&mut status(endless));
+    assert_eq!(found.status.code(), Some(3), "{}", found.stderr);
+    // A slow machine reaches the time limit before the size limit.
+    assert!(
+        ["64 MiB", "no answer within 5s"].iter().any(|limit| found.stderr.contains(limit)),
+        "{}",
+        found.stderr
+    );
+    let written = written.recv_timeout(TEST_TIMEOUT).unwrap();
+    assert!(written < 128, "{written} MiB is more than the limit and the socket buffers");
 }
 
 /// Embedders may format their metrics differently. Control characters in labels must not reach the terminal.
@@ -201,7 +217,7 @@ fn terminal_output_is_colored_and_fits_the_width() {
         if let Some(value) = no_color {
             command.env("NO_COLOR", value);
         }
-        let mut child = command.stdout(terminal.stdio()).spawn().unwrap();
+        let mut child = command.stdout(terminal.stdio()).spawn_guarded().unwrap();
         drop(command);
         let shown = terminal.read_to_end();
         assert!(child.wait().unwrap().success());
@@ -216,7 +232,7 @@ fn terminal_output_is_colored_and_fits_the_width() {
 fn shown_on(columns: u16, metrics: SocketAddr) -> String {
     let terminal = Terminal::new(columns);
     let mut command = status(metrics);
-    let mut child = command.stdout(terminal.stdio()).spawn().unwrap();
+    let mut child = command.stdout(terminal.stdio()).spawn_guarded().unwrap();
     drop(command);
     let shown = terminal.read_to_end();
     assert!(child.wait().unwrap().success());
@@ -259,14 +275,15 @@ fn without_colors(text: &str) -> String {
 fn watch_runs_until_interrupted() {
     let cluster = Cluster::new("", "");
     let metrics = free_addresses(1)[0];
-    let watch =
-        |stdout: Stdio| status(metrics).arg("--watch").stdout(stdout).stderr(Stdio::piped()).spawn().unwrap();
+    let watch = |stdout: Stdio| {
+        status(metrics).arg("--watch").stdout(stdout).stderr(Stdio::piped()).spawn_guarded().unwrap()
+    };
     // No replica is running yet. The command reports that and keeps polling.
     let mut child = status(metrics)
         .args(["--watch", "--json"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn()
+        .spawn_guarded()
         .map(Running::new)
         .unwrap();
     child.line_where("failure", |line| line["answered"] == false);

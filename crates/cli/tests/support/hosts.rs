@@ -6,10 +6,11 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use replink_tests::children::{Guard, Guarded};
 use replink_tests::skip::skipped;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
@@ -44,8 +45,11 @@ impl Router {
 
     /// Adds a host at 10.0.0.`last`.
     pub fn host(&self, last: u8) -> Host {
-        let holder =
-            Command::new("unshare").args(["--net", "sleep", "600"]).stdin(Stdio::null()).spawn().unwrap();
+        let holder = Command::new("unshare")
+            .args(["--net", "sleep", "600"])
+            .stdin(Stdio::null())
+            .spawn_guarded()
+            .unwrap();
         let host = Host {
             holder,
             port: format!("port{last}"),
@@ -93,7 +97,7 @@ impl Router {
     fn try_filter(&self, chains: &str) -> Result<(), String> {
         let mut nft = Command::new("nft");
         nft.args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = nft.spawn().map_err(|error| format!("nft can't be run: {error}"))?;
+        let mut child = nft.spawn_guarded().map_err(|error| format!("nft can't be run: {error}"))?;
         // Create the table first, because deleting a missing table is an error.
         let table = self.table;
         let rules = format!("table {table} {{}}\ndelete table {table}\ntable {table} {{\n{chains}\n}}\n");
@@ -109,7 +113,7 @@ impl Router {
 /// A network namespace connected to the router by a veth pair. Dropping it removes both.
 pub struct Host {
     /// A sleeping process that keeps the namespace alive.
-    holder: Child,
+    holder: Guarded,
     /// The name of the router's end of the veth pair.
     pub port: String,
     router: Ipv4Addr,
@@ -137,7 +141,7 @@ impl Host {
 
     /// Runs `ip` on this host.
     fn ip(&self, arguments: &str) {
-        let on_host = self.command(Command::new("ip").args(arguments.split(' '))).status();
+        let on_host = self.command(Command::new("ip").args(arguments.split(' '))).status_guarded();
         assert!(on_host.unwrap().success(), "{arguments}");
     }
 
@@ -180,7 +184,7 @@ impl Host {
     pub fn throttle(&self, megabits: u32) -> bool {
         let mut limit = Command::new("tc");
         limit.args(["qdisc", "add", "dev", &self.port, "root", "tbf", "burst", "64kb", "latency", "50ms"]);
-        limit.args(["rate", &format!("{megabits}mbit")]).status().is_ok_and(|status| status.success())
+        limit.args(["rate", &format!("{megabits}mbit")]).status_guarded().is_ok_and(|status| status.success())
     }
 
     /// Sets the MTU for traffic to this host.
@@ -193,12 +197,10 @@ impl Drop for Host {
     fn drop(&mut self) {
         // The kernel destroys namespaces asynchronously, and a new host may need this interface name at once.
         ip(&format!("link delete dev {}", self.port));
-        let _ = self.holder.kill();
-        let _ = self.holder.wait();
     }
 }
 
 /// Runs `ip` in the test's own namespace and returns whether it succeeded.
 pub fn ip(arguments: &str) -> bool {
-    Command::new("ip").args(arguments.split(' ')).status().is_ok_and(|status| status.success())
+    Command::new("ip").args(arguments.split(' ')).status_guarded().is_ok_and(|status| status.success())
 }

@@ -7,6 +7,8 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use replink_tests::children::Guard;
+
 use super::cluster::Cluster;
 use super::hosts::TEST_ADDRESS;
 
@@ -32,7 +34,8 @@ impl NameServer {
         fs::write(cluster.config(), toml.replacen("[cluster]\n", &listen, 1)).unwrap();
         let settings = cluster.path("resolv.conf");
         fs::write(&settings, format!("nameserver {TEST_ADDRESS}\noptions timeout:1 attempts:1\n")).unwrap();
-        let mount = Command::new("mount").arg("--bind").arg(&settings).arg("/etc/resolv.conf").status();
+        let mount =
+            Command::new("mount").arg("--bind").arg(&settings).arg("/etc/resolv.conf").status_guarded();
         assert!(mount.unwrap().success());
         let socket = UdpSocket::bind((TEST_ADDRESS, 53)).unwrap();
         let names: Names = Arc::new(Mutex::new(Some(names)));

@@ -6,13 +6,13 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::ops::RangeBounds;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Instant;
 
+use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
 use replink_transport::config::SECRET_VARIABLE;
 
@@ -226,8 +226,8 @@ impl Operator {
 
 /// A shell that exits at the first failed command.
 struct Shell {
-    /// Not reaped until its process group has been killed, so that the group id cannot be reused.
-    child: Child,
+    /// Dropping it also kills the replicas that the shell started.
+    _child: Guarded,
     stdin: ChildStdin,
     lines: Receiver<String>,
     transcript: String,
@@ -243,8 +243,8 @@ impl Shell {
             .env_remove(SECRET_VARIABLE)
             .env_remove("REPLINK_LOG")
             .env_remove("RUST_LOG");
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
-        let mut child = command.spawn().unwrap();
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.spawn_guarded().unwrap();
         let mut stdin = child.stdin.take().unwrap();
         stdin.write_all(b"exec 2>&1\nset -eu\n").unwrap();
         let (sender, lines) = channel();
@@ -254,7 +254,7 @@ impl Shell {
                 let _ = sender.send(line);
             }
         });
-        Self { child, stdin, lines, transcript: String::new() }
+        Self { _child: child, stdin, lines, transcript: String::new() }
     }
 
     fn run(&mut self, script: &str) {
@@ -280,13 +280,5 @@ impl Shell {
                 Err(error) => panic!("a step failed or timed out ({error}):\n{}", self.transcript),
             }
         }
-    }
-}
-
-impl Drop for Shell {
-    fn drop(&mut self) {
-        // Kill the shell and the replicas that it started.
-        let _ = Command::new("kill").args(["-KILL", "--", &format!("-{}", self.child.id())]).status();
-        let _ = self.child.wait();
     }
 }

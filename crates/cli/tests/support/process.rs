@@ -2,17 +2,19 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use replink_tests::children::{Guard, Guarded};
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
+use replink_tests::watchdog::TEST_TIME_MAX;
 use serde_json::Value;
 
 /// The deadline for a wait in a test. Anything that takes longer is considered stuck.
-pub const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(TEST_TIME_MAX.as_secs() / 2);
 
 pub fn replink() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_replink"));
@@ -40,13 +42,14 @@ pub struct Finished {
 
 /// Runs a command to completion.
 pub fn finish(command: &mut Command) -> Finished {
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn_guarded().unwrap();
     Running::new(child).finish()
 }
 
-/// A child process whose output is collected in the background. Dropping it kills the process.
+/// A child process whose output is collected in the background. Dropping it kills the process and its
+/// descendants.
 pub struct Running {
-    child: Child,
+    child: Guarded,
     stdout: Receiver<String>,
     stderr: Option<thread::JoinHandle<String>>,
     /// Holding this lock pauses the thread that reads stdout.
@@ -62,13 +65,13 @@ impl Running {
 
     /// Spawns a command that prints JSON events, and waits for its `listening` event.
     pub fn listening(command: &mut Command) -> Self {
-        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn_guarded().unwrap();
         let mut serve = Self::new(child);
         serve.event("listening");
         serve
     }
 
-    pub fn new(mut child: Child) -> Self {
+    pub fn new(mut child: Guarded) -> Self {
         let (sender, stdout) = channel();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let reader = Arc::new(Mutex::new(()));
@@ -147,18 +150,9 @@ impl Running {
 
     /// Waits for the process to exit and returns its output.
     pub fn finish(mut self) -> Finished {
-        let deadline = Instant::now() + TEST_TIMEOUT * 3;
-        let status = loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                break status;
-            }
-            if Instant::now() > deadline {
-                let stderr = self.kill();
-                panic!("did not end; stdout {:#?}, stderr {stderr}", self.seen);
-            }
-            thread::sleep(Duration::from_millis(5));
-        };
-        let stderr = self.stderr.take().map(|log| log.join().unwrap()).unwrap_or_default();
+        let status = self.wait();
+        // A descendant may still hold the pipes.
+        let stderr = self.kill();
         let mut lines = std::mem::take(&mut self.seen);
         lines.extend(self.stdout.iter());
         // No secret may be printed, at any log level.
@@ -169,23 +163,23 @@ impl Running {
     }
 
     /// Waits for the process to exit, and keeps its events available.
-    pub fn wait(&mut self) {
-        let deadline = Instant::now() + TEST_TIMEOUT;
-        while self.child.try_wait().unwrap().is_none() {
-            assert!(Instant::now() < deadline, "did not end; stdout {:#?}", self.seen);
+    pub fn wait(&mut self) -> ExitStatus {
+        let deadline = Instant::now() + TEST_TIME_MAX;
+        loop {
+            if let Some(status) = self.child.try_wait().unwrap() {
+                return status;
+            }
+            if Instant::now() > deadline {
+                let stderr = self.kill();
+                panic!("did not end; stdout {:#?}, stderr {stderr}", self.all());
+            }
             thread::sleep(Duration::from_millis(5));
         }
     }
 
+    /// Kills the process and its descendants, and returns their stderr.
     fn kill(&mut self) -> String {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.kill_all();
         self.stderr.take().map(|stderr| stderr.join().unwrap()).unwrap_or_default()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.kill();
     }
 }

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::packages::root;
 use replink_tests::skip::skipped;
@@ -47,7 +48,7 @@ impl Prometheus {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            .spawn();
+            .spawn_guarded();
         let process = match started {
             Ok(child) => Running::new(child),
             Err(error) => {

@@ -4,10 +4,11 @@
 use std::env;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use replink_tests::children::{Guard, Guarded};
 use replink_tests::raw_peer::{RawPeer, at, command};
 use replink_transport::frame::Status;
 use replink_transport::handshake::cluster_id;
@@ -115,7 +116,7 @@ impl Tampering {
 
 /// The test's handle to the proxy process.
 pub struct Proxy {
-    child: Child,
+    _child: Guarded,
     control: BufReader<TcpStream>,
     /// The address that the proxy listens on.
     pub address: SocketAddr,
@@ -130,10 +131,10 @@ impl Proxy {
             .env(VARIABLE, format!("{} {target}", listener.local_addr().unwrap()))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .spawn()
+            .spawn_guarded()
             .unwrap();
         let control = BufReader::new(peer::accept(&listener));
-        let mut proxy = Self { child, control, address: target };
+        let mut proxy = Self { _child: child, control, address: target };
         proxy.address = proxy.next_line().parse().unwrap();
         proxy
     }
@@ -160,13 +161,6 @@ impl Proxy {
         let mut line = String::new();
         self.control.read_line(&mut line).unwrap();
         line.trim_end().to_owned()
-    }
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -1,8 +1,9 @@
 //! Seccomp filters like those that systemd and container engines apply.
 
-use std::process::{Child, Command};
+use std::process::Command;
 use std::thread;
 
+use replink_tests::children::{Guard, Guarded};
 use seccompiler::{BpfProgram, compile_from_json};
 use serde_json::json;
 
@@ -24,11 +25,11 @@ impl Sandbox {
     }
 
     /// Spawns a process under the filter.
-    pub fn spawn(&self, command: &mut Command) -> Child {
+    pub fn spawn(&self, command: &mut Command) -> Guarded {
         // A filter applies to the calling thread and its children, so use a temporary thread.
         let start = || {
             seccompiler::apply_filter(&self.0).unwrap();
-            command.spawn().unwrap()
+            command.spawn_guarded().unwrap()
         };
         thread::scope(|scope| scope.spawn(start).join().unwrap())
     }

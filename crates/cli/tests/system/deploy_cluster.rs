@@ -10,6 +10,7 @@ use crate::support::process::{Running, finish, replink};
 use crate::support::prometheus::Prometheus;
 use crate::support::unit;
 use replink_tests::alone::in_own_network;
+use replink_tests::children::Guard;
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::packages::root;
 use serde_json::Value;
@@ -51,7 +52,7 @@ fn deploy(router: &Router) {
     for host in &hosts {
         let mut load = Command::new("nft");
         // Without nft, the test runs with no firewall.
-        let _ = host.command(load.arg("-f").arg(root().join("deploy/firewall/replink.nft"))).status();
+        let _ = host.command(load.arg("-f").arg(root().join("deploy/firewall/replink.nft"))).status_guarded();
     }
     let mut replicas: Vec<_> = (0..3).map(|replica| start(&hosts, replica, &cluster)).collect();
     replicas.iter_mut().for_each(linked);

@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, replink};
 use crate::support::sandbox::Sandbox;
+use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::packages::{root, run};
 use replink_tests::skip::skipped;
@@ -120,7 +121,7 @@ fn binary_runs_in_a_minimal_container() {
     for file in ["cluster.toml", "cluster.key"] {
         fs::copy(cluster.path(file), image.join("etc/replink").join(file)).unwrap();
     }
-    let tried = enter(&image).arg("--version").output();
+    let tried = enter(&image).arg("--version").output_guarded();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
         return skipped(format_args!("cannot create a container: {tried:?}"));
     }

@@ -11,6 +11,7 @@ use crate::support::cluster::Cluster;
 use crate::support::hosts::{Host, Router, ip};
 use crate::support::process::{Running, TEST_TIMEOUT, finish, replink, serve_command};
 use replink_tests::alone::in_own_network;
+use replink_tests::children::Guard;
 use replink_tests::packages::root;
 use replink_tests::skip::skipped;
 
@@ -21,7 +22,7 @@ fn rules(name: &str) -> PathBuf {
 #[test]
 fn nftables_admits_replicas_and_drops_unlisted_hosts() {
     in_own_network(|| {
-        let checked = Command::new("nft").args(["-c", "-f"]).arg(rules("replink.nft")).output();
+        let checked = Command::new("nft").args(["-c", "-f"]).arg(rules("replink.nft")).output_guarded();
         match checked {
             Ok(output) => assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr)),
             Err(error) => return skipped(format_args!("nft can't be run here: {error}")),
@@ -58,7 +59,10 @@ fn assert_unlisted_host_is_blocked(router: &Router) {
     let mut load = Command::new("nft");
     load.arg("-f").arg(rules("replink.nft"));
     for _ in 0..2 {
-        assert!(one.command(&load).status().unwrap().success(), "loading the rules must be repeatable");
+        assert!(
+            one.command(&load).status_guarded().unwrap().success(),
+            "loading the rules must be repeatable"
+        );
     }
     configure("handshake_timeout = \"500ms\"");
     assert_eq!(probe(&unlisted), (Some(3), "timed_out".to_owned()));
@@ -86,7 +90,7 @@ fn firewalld_accepts_the_rules() {
         unshare.args(["--map-root-user", command]);
         unshare
     };
-    let tried = as_root("firewall-offline-cmd").arg("--version").output();
+    let tried = as_root("firewall-offline-cmd").arg("--version").output_guarded();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
         return skipped(format_args!("firewalld is unavailable: {tried:?}"));
     }
@@ -96,7 +100,7 @@ fn firewalld_accepts_the_rules() {
     fs::write(path("firewall-cmd"), stand_in).unwrap();
     fs::set_permissions(path("firewall-cmd"), PermissionsExt::from_mode(0o755)).unwrap();
     let search = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
-    let output = as_root("sh").arg(rules("firewalld.sh")).env("PATH", search).output().unwrap();
+    let output = as_root("sh").arg(rules("firewalld.sh")).env("PATH", search).output_guarded().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let zone = fs::read_to_string(path("zones/public.xml")).unwrap();
     for (port, count) in [("7400", 3), ("9400", 4)] {
@@ -114,7 +118,9 @@ fn nftables_admits_listed_ipv6_addresses_only() {
     in_own_network(|| {
         let Some(router) = Router::new() else { return };
         let host = router.host(2);
-        let run = |command: &mut Command| host.command(command).status().is_ok_and(|status| status.success());
+        let run = |command: &mut Command| {
+            host.command(command).status_guarded().is_ok_and(|status| status.success())
+        };
         if !run(Command::new("nft").arg("--version"))
             || !run(Command::new("ip").args("address add 2001:db8::2/64 dev eth0 nodad".split(' ')))
         {

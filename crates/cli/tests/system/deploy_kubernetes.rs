@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};
 use crate::support::scrape::http;
+use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::packages::root;
 use replink_tests::skip::skipped;
@@ -43,7 +44,7 @@ fn validator() -> Result<PathBuf, String> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kubernetes-validate");
     let command = folder.join("bin/kubernetes-validate");
     let run = |command: &mut Command| -> Result<Output, String> {
-        let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
+        let output = command.output_guarded().map_err(|error| format!("{command:?}: {error}"))?;
         let problem = || format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr));
         if output.status.success() { Ok(output) } else { Err(problem()) }
     };
@@ -64,7 +65,7 @@ fn manifests_match_the_published_schemas() {
     };
     for version in KUBERNETES {
         let mut validate = Command::new(&validator);
-        let output = validate.args(["--strict", "-k", version]).args(manifests()).output().unwrap();
+        let output = validate.args(["--strict", "-k", version]).args(manifests()).output_guarded().unwrap();
         let [out, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
         assert!(output.status.success(), "{version}: {out}{error}");
     }

@@ -8,19 +8,21 @@ use crate::support::cluster::Cluster;
 use crate::support::process::Running;
 use crate::support::sandbox::Sandbox;
 use crate::support::unit::{self, Manager};
+use replink_tests::children::Guard;
 use replink_tests::fixtures::SECRET;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::skip::skipped;
 
 /// Runs `systemd-analyze` and returns its success and output, or `None` if it is not installed.
 fn analyze(arguments: &[&str]) -> Option<(bool, String)> {
-    let output = match Command::new("systemd-analyze").args(arguments).env("SYSTEMD_COLORS", "0").output() {
-        Ok(output) => output,
-        Err(error) => {
-            skipped(format_args!("systemd-analyze can't be run here: {error}"));
-            return None;
-        }
-    };
+    let output =
+        match Command::new("systemd-analyze").args(arguments).env("SYSTEMD_COLORS", "0").output_guarded() {
+            Ok(output) => output,
+            Err(error) => {
+                skipped(format_args!("systemd-analyze can't be run here: {error}"));
+                return None;
+            }
+        };
     let text = [output.stdout, output.stderr].concat();
     Some((output.status.success(), String::from_utf8(text).unwrap()))
 }
@@ -92,7 +94,7 @@ fn service_notifies_systemd_of_its_state() {
             assert!(calls.contains(&"recvmsg") && !calls.contains(&"setuid"), "{calls:?}");
             Sandbox::allowing(&calls).spawn(&mut command)
         }
-        None => command.spawn().unwrap(),
+        None => command.spawn_guarded().unwrap(),
     };
     let mut serve = Running::new(child);
     serve.event("listening");

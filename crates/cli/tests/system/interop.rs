@@ -4,6 +4,7 @@
 use std::process::{Command, Stdio};
 
 use crate::support::process::finish;
+use replink_tests::children::Guard;
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::skip::skipped;
 
@@ -14,7 +15,11 @@ const RECENT: &str = "import sys; sys.exit(sys.version_info < (3, 8))";
 
 #[test]
 fn independent_python_client_interoperates() {
-    if !Command::new("python3").args(["-c", RECENT]).output().is_ok_and(|output| output.status.success()) {
+    if !Command::new("python3")
+        .args(["-c", RECENT])
+        .output_guarded()
+        .is_ok_and(|output| output.status.success())
+    {
         return skipped("needs Python 3.8 or later");
     }
     let loopback = free_addresses(1)[0].ip().to_string();

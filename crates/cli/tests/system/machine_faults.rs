@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use replink_tests::children::Guard;
+
 use crate::support::deployment::{Deployment, Plan, SERVED, TARGET, TARGET_LINKS, assert_logged, in_network};
 use crate::support::load::Shape;
 use crate::support::process::Running;
@@ -17,7 +19,10 @@ const ALL_BUT_ONE: [(u8, u8); 5] = [(0, 1), (0, 3), (1, 2), (1, 3), (2, 3)];
 /// Changes a resource limit of a running replica.
 fn limit(replica: &Running, what: &str) {
     let mut prlimit = Command::new("prlimit");
-    assert!(prlimit.args(["--pid", &replica.id().to_string(), what]).status().unwrap().success(), "{what}");
+    assert!(
+        prlimit.args(["--pid", &replica.id().to_string(), what]).status_guarded().unwrap().success(),
+        "{what}"
+    );
 }
 
 #[test]
@@ -91,14 +96,15 @@ fn full_log_disk_does_not_affect_links() {
         let disk = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", "size=64k", "disk"]).arg(disk.path());
-        assert!(mount.status().unwrap().success());
+        assert!(mount.status_guarded().unwrap().success());
         let (log, filling) = (disk.path().join("log"), disk.path().join("filling"));
         let start = |id, command: &mut Command| {
             if id != TARGET {
                 return Running::listening(command);
             }
             let log = File::options().create(true).append(true).open(&log).unwrap();
-            let child = command.env("REPLINK_LOG", "trace").stderr(log).stdout(Stdio::piped()).spawn();
+            let child =
+                command.env("REPLINK_LOG", "trace").stderr(log).stdout(Stdio::piped()).spawn_guarded();
             Running::new(child.unwrap())
         };
         let mut cluster = Deployment::start(router, &Plan { start: &start, ..Plan::default() });
@@ -115,7 +121,7 @@ fn full_log_disk_does_not_affect_links() {
             fs::read_to_string(&log).unwrap().contains("log lines were dropped")
         });
         cluster.end(&[]);
-        assert!(Command::new("umount").arg(disk.path()).status().unwrap().success());
+        assert!(Command::new("umount").arg(disk.path()).status_guarded().unwrap().success());
     });
 }
 

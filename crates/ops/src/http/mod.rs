@@ -199,7 +199,7 @@ mod tests {
 
     fn get(address: SocketAddr, page: &str) -> String {
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         write!(stream, "GET {page} HTTP/1.1\r\n\r\n").unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
@@ -214,7 +214,7 @@ mod tests {
             MetricsServer::bind("127.0.0.1:0").unwrap().start(&Monitor::new(shard.handle())).unwrap();
         let address = server.local_address();
         for _ in 0..2 {
-            let deadline = Instant::now() + Duration::from_secs(20);
+            let deadline = Instant::now() + Duration::from_secs(120);
             loop {
                 while shard.poll(Some(Duration::ZERO)).unwrap().next().is_some() {}
                 let answer = get(address, "/healthz");

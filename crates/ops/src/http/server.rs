@@ -227,7 +227,7 @@ mod tests {
 
     fn connect(address: SocketAddr) -> Stream {
         let stream = Stream::connect(address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         stream
     }
 
@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn idle_connections_are_evicted_and_do_not_block_a_scrape() {
         let (address, _stop) = start_server();
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(120);
         // Repeat if a stalled machine lets the idle connections time out before the scrape has finished.
         let mut idle = loop {
             let idle: Vec<_> = (0..CONNECTIONS_MAX + 100).map(|_| connect(address)).collect();

@@ -12,7 +12,7 @@ use replink_ops::prometheus_client::registry::Registry;
 use replink_ops::{Kind, MetricsServer, Value, healthy, ready};
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::shard_threads::wait_until;
-use replink_tests::watchdog::TEST_TIME_MAX;
+use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
 
 use crate::server::Cluster;
 
@@ -92,19 +92,21 @@ fn readiness_and_failures_follow_the_links_and_the_roster() {
 
 #[test]
 fn successor_gets_the_port_once_the_predecessor_drops_its_server() {
-    let cluster = Cluster::new(1);
-    let (server, address) = (cluster.start(0), free_addresses(1)[0]);
-    let predecessor = MetricsServer::bind(address).unwrap().start(&server.monitor).unwrap();
-    assert!(get(address, "/readyz").starts_with("HTTP/1.1 200"));
-    let taken = MetricsServer::bind_when_released(address, Duration::from_millis(20)).unwrap_err();
-    assert_eq!(taken.kind(), ErrorKind::AddrInUse);
+    with_watchdog(|| {
+        let cluster = Cluster::new(1);
+        let (server, address) = (cluster.start(0), free_addresses(1)[0]);
+        let predecessor = MetricsServer::bind(address).unwrap().start(&server.monitor).unwrap();
+        assert!(get(address, "/readyz").starts_with("HTTP/1.1 200"));
+        let taken = MetricsServer::bind_when_released(address, Duration::from_millis(20)).unwrap_err();
+        assert_eq!(taken.kind(), ErrorKind::AddrInUse);
 
-    let successor = thread::spawn(move || MetricsServer::bind_when_released(address, TEST_TIME_MAX));
-    drop(predecessor);
-    let successor = successor.join().unwrap().unwrap().with_registry(own_registry());
-    let _successor = successor.start(&server.monitor).unwrap();
-    let page = get(address, "/metrics");
-    assert!(page.contains("\norders_total 7\n") && page.contains("\nreplink_ready 1\n"), "{page}");
+        let successor = thread::spawn(move || MetricsServer::bind_when_released(address, TEST_TIME_MAX));
+        drop(predecessor);
+        let successor = successor.join().unwrap().unwrap().with_registry(own_registry());
+        let _successor = successor.start(&server.monitor).unwrap();
+        let page = get(address, "/metrics");
+        assert!(page.contains("\norders_total 7\n") && page.contains("\nreplink_ready 1\n"), "{page}");
+    });
 }
 
 #[test]

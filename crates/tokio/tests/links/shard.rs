@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use replink_tests::links::AUTH;
-use replink_tests::nodes::{ClusterFixture, prepare};
-use replink_tests::watchdog::with_watchdog;
+use replink_tests::nodes::{ClusterFixture, heartbeats, prepare};
+use replink_tests::watchdog::{with_growing_times, with_watchdog};
 use replink_tokio::{AsyncShard, into_shards};
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Event, Handle, Node, NodeOptions};
@@ -251,12 +251,13 @@ fn sending_resumes_when_the_socket_becomes_writable() {
 /// While the thread is blocked the runtime polls no sockets, so it has not yet seen the peer's pings.
 #[test]
 fn blocked_runtime_does_not_time_out_its_peer() {
-    const LINK: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"400ms\"\n";
-    const PEER_LINK: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"60s\"\n";
-    with_watchdog(|| {
+    const PEER_LINK: &str = "heartbeat_interval = \"50ms\"\nheartbeat_timeout = \"1h\"\n";
+    with_growing_times(|scale| {
         let fixture = ClusterFixture::new(2, "");
-        let (zero, one) =
-            (shards(&fixture, 0, 1, LINK).remove(0), shards(&fixture, 1, 1, PEER_LINK).remove(0));
+        let (zero, one) = (
+            shards(&fixture, 0, 1, &heartbeats(50, 400 * scale)).remove(0),
+            shards(&fixture, 1, 1, PEER_LINK).remove(0),
+        );
         let (over, is_over) = tokio::sync::oneshot::channel::<()>();
         let peer = thread::spawn(move || {
             runtime().block_on(async {
@@ -269,7 +270,7 @@ fn blocked_runtime_does_not_time_out_its_peer() {
             assert_eq!(seen.recv().await, Some(Seen::Up));
             for _ in 0..3 {
                 // The shard's task is woken first, so it runs before the runtime polls any socket.
-                thread::sleep(Duration::from_millis(700));
+                thread::sleep(Duration::from_millis(700) * scale);
                 queue(&handle, 1, 0);
                 yield_now().await;
             }

@@ -16,9 +16,10 @@ use super::poll::PollDriver;
 use super::{Completion, Driver, Registration, SystemDriver, Table, Token};
 use crate::Link;
 use crate::memory::{BLOCK_SIZE, ReceiveMemory, SendBatch};
+use crate::watchdog::with_watchdog;
 
 /// The timeout after which a test fails. A passing test never waits this long.
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(120);
 
 const LISTENER: Token = Token(0);
 
@@ -43,7 +44,7 @@ fn on_every_driver(test: fn(Rig)) {
     for (name, driver) in drivers {
         let rig = Rig { name, driver, arrived: Vec::new(), next_token: 1 };
         let thread = thread::Builder::new().name(name.to_owned()).spawn(move || test(rig)).unwrap();
-        assert!(thread.join().is_ok(), "failed with {name}");
+        assert!(with_watchdog(|| thread.join().is_ok()), "failed with {name}");
     }
 }
 
@@ -1277,17 +1278,19 @@ fn dropped_driver_releases_the_socket_of_a_blocked_send() {
 #[cfg(all(feature = "io-uring", target_os = "linux", target_pointer_width = "64"))]
 #[test]
 fn ring_belongs_to_the_first_thread_that_waits() {
-    let Ok(mut driver) = IoUringDriver::new(Duration::ZERO) else { return };
-    driver.waker()();
-    driver.wait(None, &mut Vec::new()).unwrap();
-    thread::spawn(move || {
-        // A wait that needs no system call succeeds on any thread.
-        driver.wait(Some(Duration::ZERO), &mut Vec::new()).unwrap();
-        let error = driver.wait(None, &mut Vec::new()).unwrap_err();
-        assert!(error.to_string().contains("polled it first"), "{error}");
-    })
-    .join()
-    .unwrap();
+    with_watchdog(|| {
+        let Ok(mut driver) = IoUringDriver::new(Duration::ZERO) else { return };
+        driver.waker()();
+        driver.wait(None, &mut Vec::new()).unwrap();
+        thread::spawn(move || {
+            // A wait that needs no system call succeeds on any thread.
+            driver.wait(Some(Duration::ZERO), &mut Vec::new()).unwrap();
+            let error = driver.wait(None, &mut Vec::new()).unwrap_err();
+            assert!(error.to_string().contains("polled it first"), "{error}");
+        })
+        .join()
+        .unwrap();
+    });
 }
 
 /// Acts like an application's event loop, which waits on the descriptor unless the driver is busy.

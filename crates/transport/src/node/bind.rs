@@ -78,6 +78,7 @@ fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::watchdog::with_watchdog;
 
     #[test]
     fn the_ipv6_wildcard_falls_back_to_ipv4_only_without_ipv6() {
@@ -89,18 +90,20 @@ mod tests {
 
     #[test]
     fn a_port_in_use_is_retried_for_a_limited_time() {
-        let held = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = held.local_addr().unwrap();
-        thread::scope(|scope| {
-            let opening = scope.spawn(|| bind(&[address], ReplicaId(0)));
-            thread::sleep(Duration::from_millis(200));
-            drop(held);
-            assert_eq!(opening.join().unwrap().unwrap().local_addr().unwrap(), address);
+        with_watchdog(|| {
+            let held = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = held.local_addr().unwrap();
+            thread::scope(|scope| {
+                let opening = scope.spawn(|| bind(&[address], ReplicaId(0)));
+                thread::sleep(Duration::from_millis(200));
+                drop(held);
+                assert_eq!(opening.join().unwrap().unwrap().local_addr().unwrap(), address);
+            });
+            let _held = TcpListener::bind(address).unwrap();
+            let began = Instant::now();
+            assert_eq!(bind(&[address], ReplicaId(0)).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+            assert!(began.elapsed() >= IN_USE_MAX);
         });
-        let _held = TcpListener::bind(address).unwrap();
-        let began = Instant::now();
-        assert_eq!(bind(&[address], ReplicaId(0)).unwrap_err().kind(), io::ErrorKind::AddrInUse);
-        assert!(began.elapsed() >= IN_USE_MAX);
     }
 
     #[test]

@@ -31,6 +31,7 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+    use crate::watchdog::with_watchdog;
 
     /// Returns the signal mask of the calling thread.
     fn blocked() -> u64 {
@@ -41,11 +42,13 @@ mod tests {
 
     #[test]
     fn spawned_thread_blocks_signals_and_the_callers_mask_is_restored() {
-        let before = blocked();
-        let (sender, receiver) = mpsc::channel();
-        start_thread("test", move || sender.send(blocked()).unwrap()).unwrap();
-        let terminate = 1 << (libc::SIGTERM - 1);
-        assert_eq!((receiver.recv().unwrap() & terminate, before & terminate), (terminate, 0));
-        assert_eq!(blocked(), before);
+        with_watchdog(|| {
+            let before = blocked();
+            let (sender, receiver) = mpsc::channel();
+            start_thread("test", move || sender.send(blocked()).unwrap()).unwrap();
+            let terminate = 1 << (libc::SIGTERM - 1);
+            assert_eq!((receiver.recv().unwrap() & terminate, before & terminate), (terminate, 0));
+            assert_eq!(blocked(), before);
+        });
     }
 }

@@ -14,7 +14,7 @@ use replink_transport::config::{Config, Outline, SecretRemark, open_file};
 use replink_transport::security::SecurityStatus;
 
 /// Turns a blocking read into a test failure.
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Runs `work` on another thread, and panics if it does not finish by [`DEADLINE`].
 fn with_deadline<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

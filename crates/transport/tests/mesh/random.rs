@@ -22,6 +22,7 @@ fn recovery(settings: &MeshSettings) -> Duration {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_cluster_recovers_from_random_faults() {
     for seed in 0..RUNS {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed))) {

@@ -20,7 +20,7 @@ use super::snapshot::SnapshotReader;
 use super::{LOG, LogStore, Medium, STATE, StateMachine, claim, is_claimed, open};
 use crate::types::{Entry, StorageError, TypeConfig, Vote, Write};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Builder(Medium);
 

@@ -7,10 +7,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use replink_tests::children::{Guard, Guarded};
+use replink_tests::watchdog::with_watchdog;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -21,7 +23,7 @@ use super::{Response, request, wait_for};
 const PORT: u16 = 7400;
 
 /// The deadline for anything that is expected to happen.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cluster with its own range of loopback addresses.
 pub(crate) struct Cluster {
@@ -40,7 +42,7 @@ pub(crate) struct Cluster {
 pub(crate) struct Replica {
     pub(crate) id: u8,
     pub(crate) http: SocketAddr,
-    child: Option<Child>,
+    child: Option<Guarded>,
 }
 
 impl Replica {
@@ -50,10 +52,7 @@ impl Replica {
 
     /// Kills the process if it is running.
     pub(crate) fn end(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.child = None;
     }
 }
 
@@ -284,7 +283,7 @@ impl Cluster {
     }
 }
 
-fn spawn(directory: &Path, config: &Path, id: u8, more: &[&str]) -> (Child, SocketAddr) {
+fn spawn(directory: &Path, config: &Path, id: u8, more: &[&str]) -> (Guarded, SocketAddr) {
     let log = directory.join(format!("replica-{id}.log"));
     let log = File::options().create(true).append(true).open(log).unwrap();
     let mut child = Command::new(env!("CARGO_BIN_EXE_replicated-kv"))
@@ -307,10 +306,11 @@ fn spawn(directory: &Path, config: &Path, id: u8, more: &[&str]) -> (Child, Sock
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(log)
-        .spawn()
+        // `just store-faults` runs for as long as its caller wants.
+        .spawn_guarded_for(Duration::MAX)
         .unwrap();
-    let mut line = String::new();
-    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let line = with_watchdog(move || lines.next().map(Result::unwrap).unwrap_or_default());
     let http = url(&line, id).unwrap_or_else(|| {
         let log = fs::read_to_string(directory.join(format!("replica-{id}.log"))).unwrap_or_default();
         panic!("replica {id} did not start: {line:?}\n{log}")

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use replink_tests::children::Guard;
 use rustix::process::Signal;
 
 use super::{Cluster, Load, TIMEOUT, exclusive, request, wait_for};
@@ -155,7 +156,7 @@ fn upgrade_all() -> (Observation, Observation) {
         .arg(wrong)
         .arg("--dir")
         .arg(cluster.directory.path().join("data-0"))
-        .output()
+        .output_guarded()
         .unwrap();
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("cluster.name"));
     for id in 0..3 {
@@ -356,7 +357,7 @@ fn unusable_address_in_an_upgrade_does_not_stop_the_replica() {
             .arg(cluster.config_path(0))
             .arg("--dir")
             .arg(cluster.directory.path().join("data-0"))
-            .output()
+            .output_guarded()
             .unwrap();
         let stderr = String::from_utf8_lossy(&refused.stderr);
         assert!(!refused.status.success() && stderr.contains(expected), "{stderr}");

@@ -6,15 +6,15 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
+use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
-use replink_tests::process::Started;
 use tempfile::TempDir;
 
 use super::{TIMEOUT, exclusive, request, url, wait_for};
 
 /// A cluster of one replica that takes a snapshot every 20 entries.
 struct Replica {
-    process: Started,
+    process: Guarded,
     http: SocketAddr,
     directory: TempDir,
 }
@@ -38,9 +38,9 @@ impl Replica {
         );
         let mut shell = Command::new("sh");
         shell.args(["-c", &script, env!("CARGO_BIN_EXE_replicated-kv")]).current_dir(directory.path());
-        let mut process = Started(shell.stdout(Stdio::piped()).spawn().unwrap());
+        let mut process = shell.stdout(Stdio::piped()).spawn_guarded().unwrap();
         let mut line = String::new();
-        BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
         Self { process, http: url(&line, 0).expect("an HTTP address"), directory }
     }
 
@@ -62,7 +62,7 @@ impl Replica {
 
     fn wait_until_new_clients_are_served(&mut self) {
         wait_for("a write on a new connection", TIMEOUT, || {
-            assert_eq!(self.process.0.try_wait().unwrap(), None, "the replica exited");
+            assert_eq!(self.process.try_wait().unwrap(), None, "the replica exited");
             request(self.http, "PUT", "/kv/new", b"1", TIMEOUT).ok().filter(|response| response.status == 204)
         });
     }

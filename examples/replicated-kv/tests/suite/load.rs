@@ -7,7 +7,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::{
-    Action, Cluster, Failure, History, Operation, Outcome, Response, Verdict, check, request, wait_for,
+    Action, Cluster, Failure, History, Operation, Outcome, Response, TIMEOUT, Verdict, check, request,
+    wait_for,
 };
 
 const CLIENTS: u64 = 8;
@@ -53,9 +54,7 @@ impl Load {
     /// Waits until `count` writes that started after this call have been acknowledged.
     pub(crate) fn wait_for_writes(&self, count: usize) {
         let now = Instant::now();
-        wait_for("acknowledged writes", Duration::from_secs(30), || {
-            (self.history.written_since(now) >= count).then_some(())
-        });
+        wait_for("acknowledged writes", TIMEOUT, || (self.history.written_since(now) >= count).then_some(()));
     }
 
     /// Stops the clients, reads every key at every replica, and asserts that the history is linearizable.
@@ -67,7 +66,7 @@ impl Load {
         }
         for key in 0..KEYS {
             for &address in &cluster.addresses() {
-                let read = wait_for("a final read", Duration::from_secs(20), || {
+                let read = wait_for("a final read", TIMEOUT, || {
                     perform(address, key, Action::Get).filter(|read| read.outcome != Outcome::Unknown)
                 });
                 self.history.add(read);

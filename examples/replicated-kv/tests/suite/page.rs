@@ -3,6 +3,7 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use replink_tests::children::Guard;
 use replink_tests::skip::skipped;
 use tempfile::TempDir;
 
@@ -11,7 +12,7 @@ use super::{Cluster, TIMEOUT, exclusive, request, wait_for};
 /// The names under which Chromium may be installed.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
-const BROWSER_TIMEOUT: Duration = Duration::from_secs(60);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Returns the page's DOM after five seconds of virtual time, or `None` if no browser is installed.
 fn browse(url: &str) -> Option<String> {
@@ -27,7 +28,7 @@ fn browse(url: &str) -> Option<String> {
             .stdin(Stdio::null())
             .stdout(output.try_clone().unwrap())
             .stderr(Stdio::null())
-            .spawn();
+            .spawn_guarded();
         let Ok(mut child) = started else { continue };
         wait_for("the browser", BROWSER_TIMEOUT, || child.try_wait().unwrap());
         let mut output = output;

@@ -4,11 +4,12 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use replink_tests::process::Started;
+use replink_tests::children::{Guard, Guarded};
+use replink_tests::process::{children_of, is_running};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -17,7 +18,7 @@ use super::{Cluster, Response, TIMEOUT, exclusive, request, request_with_host, u
 
 /// A running `replicated-kv local` and the HTTP addresses of its replicas.
 struct Local {
-    child: Child,
+    child: Guarded,
     http: Vec<SocketAddr>,
 }
 
@@ -32,7 +33,7 @@ impl Local {
     }
 
     fn run(command: &mut Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = command.stdout(Stdio::piped()).spawn_guarded().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let lines: Vec<String> = lines.by_ref().take(3).collect();
         let http = (0..3).map(|id| lines.iter().find_map(|line| url(line, id)).expect("an HTTP address"));
@@ -40,7 +41,7 @@ impl Local {
     }
 
     fn send(&self, replica: usize, method: &str, path: &str, body: &[u8]) -> Response {
-        request(self.http[replica], method, path, body, Duration::from_secs(20)).unwrap()
+        request(self.http[replica], method, path, body, Duration::from_secs(120)).unwrap()
     }
 
     fn signal(&self, signal: Signal) {
@@ -50,15 +51,9 @@ impl Local {
 
     /// Kills the process of replica `id`.
     fn kill(&self, id: u8) {
-        let (parent, replica) = (format!("\nPPid:\t{}\n", self.child.id()), format!("--replica-id\0{id}\0"));
-        let is_it = |pid: &i32| {
-            let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
-            read("status").contains(&parent) && read("cmdline").contains(&replica)
-        };
-        let mut all =
-            fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        kill_process(Pid::from_raw(all.find(is_it).expect("the replica is running")).unwrap(), Signal::KILL)
-            .unwrap();
+        let is_it = |words: &[String]| words.windows(2).any(|pair| pair == ["--replica-id", &id.to_string()]);
+        let (pid, _) = children_of(self.child.id()).into_iter().find(|(_, words)| is_it(words)).unwrap();
+        kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
     }
 
     /// Sends SIGINT, as Ctrl-C does, and waits for a clean exit.
@@ -73,13 +68,6 @@ impl Local {
         for &http in &self.http {
             assert!(request(http, "GET", "/kv", b"", TIMEOUT).is_err(), "a replica outlived the command");
         }
-    }
-}
-
-impl Drop for Local {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -221,10 +209,11 @@ fn killed_replicas_of_local_can_be_restarted() {
         if id == 2 {
             assert!(lines.any(|line| line.contains("keeps running until interrupted")));
         }
-        let again = Command::new("sh").args(["-c", &format!("exec {again}")]).stdout(Stdio::piped()).spawn();
-        let mut again = Started(again.unwrap());
+        let again =
+            Command::new("sh").args(["-c", &format!("exec {again}")]).stdout(Stdio::piped()).spawn_guarded();
+        let mut again = again.unwrap();
         let mut line = String::new();
-        BufReader::new(again.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        BufReader::new(again.stdout.take().unwrap()).read_line(&mut line).unwrap();
         local.http[usize::from(id)] = url(&line, id).expect("an HTTP address");
         started.push(again);
     }
@@ -248,6 +237,19 @@ fn local_deletes_its_key_when_the_terminal_closes() {
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 1);
     local.end(Signal::HUP);
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn replicas_exit_when_local_is_killed() {
+    let _exclusive = exclusive();
+    let directory = TempDir::new().unwrap();
+    let local = Local::start(Some(directory.path()));
+    let replicas = children_of(local.child.id());
+    assert_eq!(replicas.len(), 3);
+    local.signal(Signal::KILL);
+    wait_for("the replicas to exit", TIMEOUT, || {
+        replicas.iter().all(|(pid, _)| !is_running(*pid)).then_some(())
+    });
 }
 
 /// A majority is killed and later restarted.

@@ -276,6 +276,7 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::watchdog::with_watchdog;
 
     fn entry() -> (Entry, [SocketAddr; 3]) {
         let addresses = [1, 2, 3].map(|last| SocketAddr::from(([10, 0, 0, last], 7401)));
@@ -284,22 +285,24 @@ mod tests {
 
     #[test]
     fn lookups_beyond_the_pool_wait_instead_of_starting_threads() {
-        let (release, released) = std::sync::mpsc::channel::<()>();
-        let released = Mutex::new(released);
-        let resolver = threaded_resolver(2, move |_| {
-            let _ = released.lock().unwrap().recv();
-            Ok(Vec::new())
+        with_watchdog(|| {
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            let released = Mutex::new(released);
+            let resolver = threaded_resolver(2, move |_| {
+                let _ = released.lock().unwrap().recv();
+                Ok(Vec::new())
+            });
+            let (answered, answers) = std::sync::mpsc::channel();
+            for _ in 0..50 {
+                let answered = answered.clone();
+                let answer = Box::new(move |_| answered.send(std::thread::current().id()).unwrap());
+                resolver(&entry().0.configured, answer).unwrap();
+            }
+            drop((release, answered));
+            let threads: Vec<_> = answers.iter().collect();
+            assert_eq!(threads.len(), 50, "every lookup is answered");
+            assert!(threads.iter().collect::<std::collections::HashSet<_>>().len() <= 2);
         });
-        let (answered, answers) = std::sync::mpsc::channel();
-        for _ in 0..50 {
-            let answered = answered.clone();
-            let answer = Box::new(move |_| answered.send(std::thread::current().id()).unwrap());
-            resolver(&entry().0.configured, answer).unwrap();
-        }
-        drop((release, answered));
-        let threads: Vec<_> = answers.iter().collect();
-        assert_eq!(threads.len(), 50, "every lookup is answered");
-        assert!(threads.iter().collect::<std::collections::HashSet<_>>().len() <= 2);
     }
 
     #[test]

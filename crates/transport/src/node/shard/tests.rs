@@ -29,6 +29,7 @@ use crate::node::shared::Shared;
 use crate::node::stats::Tally;
 use crate::node::tests::config;
 use crate::node::wait::WaitError;
+use crate::watchdog::with_watchdog;
 use crate::{EntropyError, GatherWrite, Inbound, Outbound, OutboundLimits, SendCause};
 
 const LIMITS: OutboundLimits = OutboundLimits { frame_size: 4096, queue_frames: 8, queue_bytes: 32_768 };
@@ -152,25 +153,27 @@ fn shard() -> (Shard<InstantDriver>, Arc<SharedLink<FullSocket>>, Arc<[Barrier; 
 /// Another thread is writing when the export is requested. Its frame is not written, so it must be exported.
 #[test]
 fn an_export_waits_for_a_write_in_progress() {
-    let (mut shard, link, barriers) = shard();
-    let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
-    collector.expect(1);
-    let sending = Arc::clone(&link);
-    let sender = thread::spawn(move || sending.outbound.send(&prepare(), "").unwrap());
-    barriers[0].wait();
-    shard.handle_command(ShardCommand::Export {
-        link: Arc::clone(&link),
-        pending: PendingLink::new(&collector),
+    with_watchdog(|| {
+        let (mut shard, link, barriers) = shard();
+        let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
+        collector.expect(1);
+        let sending = Arc::clone(&link);
+        let sender = thread::spawn(move || sending.outbound.send(&prepare(), "").unwrap());
+        barriers[0].wait();
+        shard.handle_command(ShardCommand::Export {
+            link: Arc::clone(&link),
+            pending: PendingLink::new(&collector),
+        });
+        assert!(!collector.is_complete());
+        barriers[1].wait();
+        sender.join().unwrap();
+        for _ in 0..3 {
+            let _ = shard.poll(Some(Duration::ZERO)).unwrap();
+        }
+        let exported = collector.take();
+        assert_eq!(exported.iter().map(|link| link.outbound.queued_frames()).collect::<Vec<_>>(), [1]);
+        assert_eq!(link.outbound.ended(), Some(SendCause::HandedOff));
     });
-    assert!(!collector.is_complete());
-    barriers[1].wait();
-    sender.join().unwrap();
-    for _ in 0..3 {
-        let _ = shard.poll(Some(Duration::ZERO)).unwrap();
-    }
-    let exported = collector.take();
-    assert_eq!(exported.iter().map(|link| link.outbound.queued_frames()).collect::<Vec<_>>(), [1]);
-    assert_eq!(link.outbound.ended(), Some(SendCause::HandedOff));
 }
 
 struct WakeCounter(AtomicU32);
@@ -347,7 +350,7 @@ fn a_waker_may_read_statistics() {
         shard.shared.retire(&link, &mut Tally::default(), || {});
         done.send(asking.1.load(Ordering::Relaxed))
     });
-    assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(1), "the waker deadlocked");
+    assert_eq!(is_done.recv_timeout(Duration::from_secs(120)), Ok(1), "the waker deadlocked");
 }
 
 /// A waker that requests `Drained`, as another sender might at that moment.
@@ -380,17 +383,20 @@ impl task::Wake for GoodbyeSender {
 /// Another thread queues a goodbye just after the owner found the queue empty, and the socket is full.
 #[test]
 fn the_write_half_stays_open_until_the_goodbye_is_written() {
-    let (mut shard, link, barriers) = shard();
-    link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::new(GoodbyeSender(Arc::clone(&link)))));
-    let socket = thread::spawn(move || {
-        for barrier in barriers.iter() {
-            barrier.wait();
-        }
+    with_watchdog(|| {
+        let (mut shard, link, barriers) = shard();
+        link.capacity_waiters
+            .register(&mut None, &task::Waker::from(Arc::new(GoodbyeSender(Arc::clone(&link)))));
+        let socket = thread::spawn(move || {
+            for barrier in barriers.iter() {
+                barrier.wait();
+            }
+        });
+        shard.flush(link.id());
+        socket.join().unwrap();
+        assert!(!link.outbound.is_empty(), "the goodbye is still queued");
+        assert!(!shard.links.get_mut(link.id()).unwrap().write_closed, "the goodbye could never be written");
     });
-    shard.flush(link.id());
-    socket.join().unwrap();
-    assert!(!link.outbound.is_empty(), "the goodbye is still queued");
-    assert!(!shard.links.get_mut(link.id()).unwrap().write_closed, "the goodbye could never be written");
 }
 
 /// Makes a write on `link` fail without the shard noticing.
@@ -516,20 +522,22 @@ fn a_link_with_a_lost_buffer_is_neither_moved_nor_exported() {
 /// `Down` waits until the result of the write in progress is known.
 #[test]
 fn a_write_that_fails_during_an_export_is_reported_as_a_loss() {
-    let (mut shard, link, barriers) = shard();
-    link.outbound.queue(&prepare(), "").unwrap();
-    let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
-    drop(barriers);
-    let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
-    collector.expect(1);
-    let id = link.id();
-    shard.links.get_mut(id).unwrap().state.begin_export();
-    shard.handle_command(ShardCommand::Down { link: Arc::clone(&link), end: Ending::HandOff });
-    link.outbound.take_back(batch, Err(io::ErrorKind::ConnectionReset.into()));
-    shard
-        .local
-        .push_front(Message::Shard(ShardCommand::Export { link, pending: PendingLink::new(&collector) }));
-    let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
-    let Some(Event::Down(down)) = events.next() else { panic!("expected `Down`") };
-    assert_eq!((down.reason, down.undelivered), (DownReason::Lost(Loss::Reset), 1));
+    with_watchdog(|| {
+        let (mut shard, link, barriers) = shard();
+        link.outbound.queue(&prepare(), "").unwrap();
+        let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
+        drop(barriers);
+        let collector = Arc::new(Collector::new(Arc::new(|| {}), None));
+        collector.expect(1);
+        let id = link.id();
+        shard.links.get_mut(id).unwrap().state.begin_export();
+        shard.handle_command(ShardCommand::Down { link: Arc::clone(&link), end: Ending::HandOff });
+        link.outbound.take_back(batch, Err(io::ErrorKind::ConnectionReset.into()));
+        shard
+            .local
+            .push_front(Message::Shard(ShardCommand::Export { link, pending: PendingLink::new(&collector) }));
+        let mut events = shard.poll(Some(Duration::ZERO)).unwrap();
+        let Some(Event::Down(down)) = events.next() else { panic!("expected `Down`") };
+        assert_eq!((down.reason, down.undelivered), (DownReason::Lost(Loss::Reset), 1));
+    });
 }

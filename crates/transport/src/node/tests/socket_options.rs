@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use replink_frame::ReplicaId;
 use socket2::SockRef;
 
-use super::{TEST_TIME_MAX, config, listen};
+use super::{DEADLINE, config, listen};
 use crate::config::{Config, DriverChoice};
 use crate::driver::{Completion, Driver, SystemDriver, Token};
 use crate::node::{Node, NodeOptions, ReloadError, Shard};
+use crate::watchdog::with_watchdog;
 
 /// The low-water mark, and the sizes of the send and receive buffers. All are below the kernel's default limits.
 type Sizes = [u32; 3];
@@ -57,7 +58,7 @@ fn link_sizes(shard: &Shard) -> Option<Sizes> {
 fn poll_until(shards: &mut [Shard], done: impl Fn(&Shard) -> bool) {
     let began = Instant::now();
     while !shards.iter().all(&done) {
-        assert!(began.elapsed() < TEST_TIME_MAX, "timed out");
+        assert!(began.elapsed() < DEADLINE, "timed out");
         for shard in &mut *shards {
             let mut events = shard.poll(Some(Duration::from_millis(1))).unwrap();
             while events.next().is_some() {}
@@ -76,7 +77,7 @@ fn drivers_set_the_options_before_a_connection_exists() {
         let _dialing = driver.connect(Token(2), listener.local_addr().unwrap(), None).unwrap();
         let (mut found, began) = (Vec::new(), Instant::now());
         while found.len() < 2 {
-            assert!(began.elapsed() < TEST_TIME_MAX, "timed out");
+            assert!(began.elapsed() < DEADLINE, "timed out");
             driver.wait(Some(Duration::from_millis(10)), &mut Vec::new()).unwrap();
             found.extend(std::iter::from_fn(|| driver.next()).map(|completion| match completion {
                 Completion::Accepted { result, .. } => result.unwrap().0,
@@ -108,42 +109,46 @@ fn a_reload_changes_the_options_of_live_links_but_cannot_unset_them() {
 #[cfg(feature = "hand-off")]
 #[test]
 fn a_successor_applies_its_own_options_to_inherited_links() {
-    let (config, mut shards) = linked("auto", None);
-    assert_eq!(link_sizes(&shards[0]).map(|[low_water, ..]| low_water), Some(0), "unset by default");
-    let (handle, deadline) = (shards[0].handle(), Instant::now() + TEST_TIME_MAX);
-    let (ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
-    let node = std::thread::scope(|scope| {
-        scope.spawn(|| handle.hand_over(&ours, deadline).unwrap());
-        let options = NodeOptions::new(ReplicaId(0));
-        let successor = scope.spawn(|| Node::take_over(tuned(config, FIRST), options, &theirs, deadline));
-        poll_until(&mut shards[..1], |_| successor.is_finished());
-        successor.join().unwrap().unwrap()
+    with_watchdog(|| {
+        let (config, mut shards) = linked("auto", None);
+        assert_eq!(link_sizes(&shards[0]).map(|[low_water, ..]| low_water), Some(0), "unset by default");
+        let (handle, deadline) = (shards[0].handle(), Instant::now() + DEADLINE);
+        let (ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
+        let node = std::thread::scope(|scope| {
+            scope.spawn(|| handle.hand_over(&ours, deadline).unwrap());
+            let options = NodeOptions::new(ReplicaId(0));
+            let successor = scope.spawn(|| Node::take_over(tuned(config, FIRST), options, &theirs, deadline));
+            poll_until(&mut shards[..1], |_| successor.is_finished());
+            successor.join().unwrap().unwrap()
+        });
+        assert_eq!(node.taken_over(), 1);
+        // The peer is not polled, so no new link can replace the inherited one.
+        let mut successor = node.into_shards(1).unwrap();
+        poll_until(&mut successor, |shard| link_sizes(shard).is_some());
+        assert_eq!(link_sizes(&successor[0]), Some(FIRST));
     });
-    assert_eq!(node.taken_over(), 1);
-    // The peer is not polled, so no new link can replace the inherited one.
-    let mut successor = node.into_shards(1).unwrap();
-    poll_until(&mut successor, |shard| link_sizes(shard).is_some());
-    assert_eq!(link_sizes(&successor[0]), Some(FIRST));
 }
 
 #[cfg(feature = "blocking")]
 #[test]
 fn the_blocking_driver_sets_the_options_at_both_ends() {
-    use replink_handshake::{Availability, DialTarget};
+    with_watchdog(|| {
+        use replink_handshake::{Availability, DialTarget};
 
-    use crate::{Link, blocking};
+        use crate::{Link, blocking};
 
-    let endpoint = |id, sizes| tuned(config("auto"), sizes).endpoint(ReplicaId(id), None, 7).unwrap();
-    let (listener, deadline) = (listen(), Instant::now() + TEST_TIME_MAX);
-    let addresses = [listener.local_addr().unwrap()];
-    std::thread::scope(|scope| {
-        let accepted = scope.spawn(|| {
-            let link = Link::new(listener.accept().unwrap().0).unwrap();
-            blocking::accept(link, &endpoint(1, SECOND), Availability::Open, deadline).unwrap()
+        let endpoint = |id, sizes| tuned(config("auto"), sizes).endpoint(ReplicaId(id), None, 7).unwrap();
+        let (listener, deadline) = (listen(), Instant::now() + DEADLINE);
+        let addresses = [listener.local_addr().unwrap()];
+        std::thread::scope(|scope| {
+            let accepted = scope.spawn(|| {
+                let link = Link::new(listener.accept().unwrap().0).unwrap();
+                blocking::accept(link, &endpoint(1, SECOND), Availability::Open, deadline).unwrap()
+            });
+            let dialed =
+                blocking::connect(&endpoint(0, FIRST), DialTarget::new(ReplicaId(1)), &addresses, deadline);
+            assert_eq!(read_back(dialed.unwrap().link()), FIRST);
+            assert_eq!(read_back(accepted.join().unwrap().link()), SECOND);
         });
-        let dialed =
-            blocking::connect(&endpoint(0, FIRST), DialTarget::new(ReplicaId(1)), &addresses, deadline);
-        assert_eq!(read_back(dialed.unwrap().link()), FIRST);
-        assert_eq!(read_back(accepted.join().unwrap().link()), SECOND);
     });
 }

@@ -77,14 +77,14 @@ fn replicate(sealed: &str, one_restarts: bool) {
         }
         let deadline = Instant::now() + TIMEOUT;
         let status = loop {
-            if let Some(status) = sender_process.0.try_wait().unwrap() {
+            if let Some(status) = sender_process.try_wait().unwrap() {
                 break status;
             }
             assert!(Instant::now() < deadline, "{name} did not finish");
             thread::sleep(Duration::from_millis(10));
         };
         let mut output = String::new();
-        sender_process.0.stdout.take().unwrap().read_to_string(&mut output).unwrap();
+        sender_process.stdout.take().unwrap().read_to_string(&mut output).unwrap();
         assert!(status.success(), "{name}: {status}");
         assert_eq!(output, format!("{} answers\n", PREPARES * others.len()), "{name}");
     }

@@ -25,6 +25,8 @@ mod health;
 #[cfg(feature = "http")]
 mod http;
 mod monitor;
+#[cfg(feature = "systemd")]
+mod notify_socket;
 mod observer;
 mod process;
 #[cfg(feature = "prometheus")]

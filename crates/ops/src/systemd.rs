@@ -14,22 +14,32 @@ use replink_transport::node::Handle;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::healthy;
+use crate::notify_socket::NotifySocket;
 use crate::text::printable_line;
 
 /// How often a successor feeds the watchdog if its environment does not give the timeout.
 const SUCCESSOR_WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long to wait for a busy manager to take `MAINPID=`. Without it, the unit ends when the predecessor exits.
+const MAIN_PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a busy manager may delay a shutdown.
+const STOPPING_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The notification socket of the service manager. Outside a `Type=notify` unit, every method does nothing.
 ///
 /// Call [`Self::start`] once the server is ready, and [`Self::stopping`] when it begins to shut down.
+///
+/// If the manager is too busy to read, a thread delivers the notifications later, in order. Only the methods
+/// that precede an exit wait for that.
 #[derive(Clone, Debug)]
-pub struct Systemd(Option<Arc<UnixDatagram>>);
+pub struct Systemd(Option<Arc<NotifySocket>>);
 
 impl Systemd {
     /// Connects to `NOTIFY_SOCKET`. A failure is only logged, because the replica works without it.
     pub fn from_environment() -> Self {
         let Some(path) = env::var_os("NOTIFY_SOCKET") else { return Self(None) };
-        let connected = connect(&path).map(Arc::new);
+        let connected = connect(&path).map(NotifySocket::new);
         if let Err(error) = &connected {
             tracing::warn!("can't notify the service manager at NOTIFY_SOCKET {}: {error}", path.display());
         }
@@ -69,9 +79,10 @@ impl Systemd {
     }
 
     /// Makes `pid` the unit's main process. A predecessor that knows its successor's ID can call this before
-    /// it exits, and need not wait for [`Self::take_over`].
+    /// it exits, and need not wait for [`Self::take_over`]. Waits up to 10 seconds for a busy manager.
     pub fn set_main_process(&self, pid: u32) {
         self.notify(&format!("MAINPID={pid}"));
+        self.flush(MAIN_PROCESS_TIMEOUT);
     }
 
     /// Reports that a reload has begun. Follow it with [`Self::ready`] or [`Self::not_reloaded`]. A `Reloader`
@@ -89,13 +100,15 @@ impl Systemd {
     }
 
     /// Reports that a reload failed. The status text is the only way for `systemctl` to show the `problem`.
+    /// It is cut to fit systemd's limit of 4096 bytes.
     pub fn not_reloaded(&self, problem: &str) {
         self.notify(&format!("READY=1\nSTATUS={}", printable_line(problem)));
     }
 
-    /// Reports that shutdown has begun.
+    /// Reports that shutdown has begun. Waits up to a second for a busy manager.
     pub fn stopping(&self) {
         self.notify("STOPPING=1");
+        self.flush(STOPPING_TIMEOUT);
     }
 
     fn start_watchdog(&self, interval: Duration, handle: &Handle) -> io::Result<()> {
@@ -122,10 +135,14 @@ impl Systemd {
     }
 
     fn notify(&self, state: &str) {
-        if let Some(socket) = &self.0
-            && let Err(error) = socket.send(state.as_bytes())
-        {
-            tracing::warn!("can't send {state:?} to the service manager: {error}");
+        if let Some(socket) = &self.0 {
+            socket.send(state);
+        }
+    }
+
+    fn flush(&self, timeout: Duration) {
+        if let Some(socket) = &self.0 {
+            socket.flush(timeout);
         }
     }
 }
@@ -133,8 +150,6 @@ impl Systemd {
 fn connect(path: &OsStr) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::unbound()?;
     socket.connect_addr(&address(path)?)?;
-    // A service manager that does not read must not block the replica.
-    socket.set_nonblocking(true)?;
     Ok(socket)
 }
 
@@ -170,10 +185,50 @@ mod tests {
         let name = format!("@replink-systemd-{}", process::id());
         let manager = UnixDatagram::bind_addr(&address(OsStr::new(&name)).unwrap()).unwrap();
         manager.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
-        Systemd(Some(Arc::new(connect(OsStr::new(&name)).unwrap()))).stopping();
+        Systemd(Some(NotifySocket::new(connect(OsStr::new(&name)).unwrap()))).stopping();
         let mut message = [0; 64];
         let length = manager.recv(&mut message).unwrap();
         assert_eq!(&message[..length], b"STOPPING=1");
+    }
+
+    /// Returns a connected manager, and a function that reads its next notification.
+    fn manager() -> (Systemd, impl Fn() -> String) {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
+        let manager = UnixDatagram::bind(&path).unwrap();
+        manager.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
+        let receive = move || {
+            let mut message = vec![0; 1 << 16];
+            let length = manager.recv(&mut message).unwrap();
+            String::from_utf8(message[..length].to_vec()).unwrap()
+        };
+        (Systemd(Some(NotifySocket::new(connect(path.as_os_str()).unwrap()))), receive)
+    }
+
+    #[test]
+    fn long_status_is_cut_to_what_systemd_accepts() {
+        let (systemd, receive) = manager();
+        for start in ["", "a", "ab"] {
+            systemd.not_reloaded(&format!("{start}{}", "€".repeat(2000)));
+            let message = receive();
+            assert!((4090..=4096).contains(&message.len()), "{} bytes", message.len());
+            assert!(message.starts_with("READY=1\nSTATUS=") && message.ends_with("€..."), "{message}");
+        }
+    }
+
+    #[test]
+    fn busy_manager_gets_every_notification_in_order() {
+        let (systemd, receive) = manager();
+        // More than a socket holds, both in number and in bytes.
+        let problems: Vec<_> = (0..200).map(|count| format!("{count:4000}")).collect();
+        for _ in 0..2 {
+            for problem in &problems {
+                systemd.not_reloaded(problem);
+            }
+            for problem in &problems {
+                assert_eq!(receive(), format!("READY=1\nSTATUS={problem}"));
+            }
+        }
     }
 
     #[test]
@@ -181,7 +236,7 @@ mod tests {
         let (systemd, manager) = UnixDatagram::pair().unwrap();
         manager.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         let mut shard = lone_shard();
-        Systemd(Some(Arc::new(systemd))).take_over(&shard.handle()).unwrap();
+        Systemd(Some(NotifySocket::new(systemd))).take_over(&shard.handle()).unwrap();
         let mut messages = Vec::new();
         let has = |messages: &[String], start| messages.iter().any(|message| message.starts_with(start));
         while !(has(&messages, "READY=1") && has(&messages, "WATCHDOG=1")) {
@@ -201,7 +256,7 @@ mod tests {
     fn stalled_shard_stops_the_watchdog_keepalives() {
         let (systemd, manager) = UnixDatagram::pair().unwrap();
         manager.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
-        let systemd = Systemd(Some(Arc::new(systemd)));
+        let systemd = Systemd(Some(NotifySocket::new(systemd)));
         let mut shard = lone_shard();
         let handle = shard.handle();
         thread::spawn(move || systemd.feed_watchdog(LONE_TIMEOUT / 20, &handle));

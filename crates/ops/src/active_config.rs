@@ -15,6 +15,8 @@ use crate::health::Criteria;
 pub(crate) struct ActiveConfig {
     /// The absolute path of the file that SIGHUP reloads, if there is one.
     pub(crate) file: Option<PathBuf>,
+    /// The identity of the process that reloads `file`.
+    pub(crate) identity: Option<String>,
     /// The result of [`configuration_hash`].
     pub(crate) hash: String,
     pub(crate) criteria: Criteria,

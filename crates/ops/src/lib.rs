@@ -46,7 +46,7 @@ pub use http::{InvalidListenAddress, MetricsServer, RunningServer, parse_listen_
 pub use monitor::Monitor;
 pub use observer::Observer;
 #[cfg(target_os = "linux")]
-pub use process::reloads_on_sighup;
+pub use process::{reloads_on_sighup, reloads_on_sighup_by_identity};
 /// The version of `prometheus-client` that [`Monitor::register`] works with.
 #[cfg(feature = "prometheus")]
 pub use prometheus_client;

@@ -55,12 +55,20 @@ struct Reloads {
     loaded_at: SystemTime,
     /// The file that SIGHUP reloads. `None` unless a reloader handles that signal.
     sighup_file: Option<PathBuf>,
+    /// The identity of this process, while there is a `sighup_file`.
+    identity: Option<String>,
 }
 
 impl Monitor {
     /// Creates a monitor for the node behind `handle`.
     pub fn new(handle: Handle) -> Self {
-        let reloads = Reloads { succeeded: 0, failed: 0, loaded_at: SystemTime::now(), sighup_file: None };
+        let reloads = Reloads {
+            succeeded: 0,
+            failed: 0,
+            loaded_at: SystemTime::now(),
+            sighup_file: None,
+            identity: None,
+        };
         Self {
             handle,
             observer: Observer::default(),
@@ -79,8 +87,7 @@ impl Monitor {
     /// Sets whether to include the standard `process_*` metrics, which exist on Linux only. The default is
     /// `true`.
     ///
-    /// Turn them off if the server already exports them, because Prometheus refuses duplicates. `replink
-    /// rotate` needs `process_start_time_seconds` from one source or the other.
+    /// Turn them off if the server already exports them, because Prometheus refuses duplicates.
     pub fn with_process_metrics(self, is_included: bool) -> Self {
         Self { has_process_metrics: is_included, ..self }
     }
@@ -134,7 +141,9 @@ impl Monitor {
     /// Sets the file in `replink_reload_info`, which invites `replink rotate` to send SIGHUP.
     #[cfg(feature = "reload")]
     pub(crate) fn set_sighup_file(&self, file: Option<PathBuf>) {
-        self.reloads().sighup_file = file;
+        let identity = file.as_ref().and_then(|_| crate::process::own_identity());
+        let mut reloads = self.reloads();
+        (reloads.sighup_file, reloads.identity) = (file, identity);
     }
 
     pub(crate) fn families(&self) -> Vec<Family> {
@@ -146,6 +155,7 @@ impl Monitor {
             replica,
             active: ActiveConfig {
                 file: reloads.sighup_file,
+                identity: reloads.identity,
                 hash: configuration_hash(&config),
                 criteria: Criteria::new(&config, replica),
                 reloads: (reloads.succeeded, reloads.failed),

@@ -1,9 +1,9 @@
-//! The `process_*` metrics, named as in the official Prometheus clients, and the check that identifies a
-//! replica's process by them. Both are available on Linux only.
+//! The `process_*` metrics, named as in the official Prometheus clients, and the checks that identify a
+//! replica's process by its metrics. Both are available on Linux only.
 
 #[cfg(target_os = "linux")]
 use std::{
-    io,
+    fs, io,
     os::fd::{AsFd, OwnedFd},
     sync::{Mutex, PoisonError},
 };
@@ -14,13 +14,19 @@ use crate::family::{Page, single};
 #[cfg(any(target_os = "linux", feature = "reload"))]
 pub(crate) const SIGHUP_THREAD: &str = "replink-sighup";
 
-/// Returns whether process `pid` on this machine started at `start_time` and reloads replink's configuration
-/// on SIGHUP.
+/// Returns whether process `pid` on this machine has `identity` and reloads replink's configuration on SIGHUP.
 ///
 /// This is for tools such as `replink rotate`, which take both values from a metrics page
-/// (`replink_reload_info` and `process_start_time_seconds`). On another machine or in a container, the same ID
-/// is an unrelated process. SIGHUP kills most programs, so a forged page must not be able to choose who
-/// receives it.
+/// (`replink_reload_info` and `replink_process_info`). On another machine or in a container, the same ID is an
+/// unrelated process. SIGHUP kills most programs, so a forged page must not be able to choose who receives it.
+#[cfg(target_os = "linux")]
+pub fn reloads_on_sighup_by_identity(pid: i32, identity: &str) -> bool {
+    let Ok(process) = procfs::process::Process::new(pid) else { return false };
+    identity_of(&process).is_some_and(|found| found == identity) && handles_sighup(&process)
+}
+
+/// Like [`reloads_on_sighup_by_identity`], for a page without `replink_process_info`. `start_time` is its
+/// `process_start_time_seconds`, which no longer matches once the system clock has been stepped.
 #[cfg(target_os = "linux")]
 pub fn reloads_on_sighup(pid: i32, start_time: f64) -> bool {
     /// Start times are relative to the boot time, which the kernel reports only to the second.
@@ -28,11 +34,41 @@ pub fn reloads_on_sighup(pid: i32, start_time: f64) -> bool {
 
     let Ok(process) = procfs::process::Process::new(pid) else { return false };
     let started = process.stat().ok().and_then(|stat| started_seconds(&stat));
+    started.is_some_and(|started| (started - start_time).abs() < TOLERANCE_SECONDS)
+        && handles_sighup(&process)
+}
+
+#[cfg(target_os = "linux")]
+fn handles_sighup(process: &procfs::process::Process) -> bool {
     let mut threads = process.tasks().into_iter().flatten().filter_map(|task| task.ok()?.stat().ok());
     // Earlier releases of `replink serve` have no such thread.
     let is_serve = process.cmdline().is_ok_and(|words| words.get(1).is_some_and(|word| word == "serve"));
-    started.is_some_and(|started| (started - start_time).abs() < TOLERANCE_SECONDS)
-        && (is_serve || threads.any(|thread| thread.comm == SIGHUP_THREAD))
+    is_serve || threads.any(|thread| thread.comm == SIGHUP_THREAD)
+}
+
+/// Returns a name for `process` that no process on another machine, in another container or at another time has.
+///
+/// None of its inputs depends on the wall clock. Other releases compute it too, so it must not change.
+#[cfg(target_os = "linux")]
+fn identity_of(process: &procfs::process::Process) -> Option<String> {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    // The ID is one of the caller's namespace. That of another user's process would not be readable.
+    let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
+    let ticks_since_boot = process.stat().ok()?.starttime;
+    let inputs = format!("{} {} {} {ticks_since_boot}", boot.trim(), namespace.display(), process.pid);
+    Some(blake3::hash(inputs.as_bytes()).to_hex()[..16].to_owned())
+}
+
+/// Returns the identity of this process, or `None` if /proc is unavailable.
+#[cfg(all(target_os = "linux", feature = "reload"))]
+pub(crate) fn own_identity() -> Option<String> {
+    identity_of(&procfs::process::Process::myself().ok()?)
+}
+
+/// Returns `None`: there is no /proc to read on this platform.
+#[cfg(all(not(target_os = "linux"), feature = "reload"))]
+pub(crate) fn own_identity() -> Option<String> {
+    None
 }
 
 /// Returns a process's start time in seconds since the Unix epoch.

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use crate::scrape::ReplicaMetrics;
+
 /// A process on this machine. The pidfd keeps referring to it even if its process ID is reused.
 pub(super) struct Process {
     #[cfg(target_os = "linux")]
@@ -10,13 +12,18 @@ pub(super) struct Process {
 
 #[cfg(target_os = "linux")]
 impl Process {
-    /// Returns process `pid` if it started at `start_time` and is a replica that reloads on SIGHUP.
-    pub(super) fn find(pid: i32, start_time: f64) -> Option<Self> {
+    /// Returns the process that `metrics` describe, if it runs on this machine and reloads on SIGHUP.
+    pub(super) fn find(metrics: &ReplicaMetrics) -> Option<Self> {
         use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
+        let pid = metrics.pid?;
         // `Pid::from_raw` requires a positive value.
         let pidfd = pidfd_open(Pid::from_raw(pid.max(0))?, PidfdFlags::empty()).ok()?;
-        replink_ops::reloads_on_sighup(pid, start_time).then_some(Self { pidfd })
+        let is_replica = match &metrics.identity {
+            Some(identity) => replink_ops::reloads_on_sighup_by_identity(pid, identity),
+            None => replink_ops::reloads_on_sighup(pid, metrics.start_time?),
+        };
+        is_replica.then_some(Self { pidfd })
     }
 
     pub(super) fn send_sighup(&self) -> io::Result<()> {
@@ -28,7 +35,7 @@ impl Process {
 /// Without /proc a process cannot be verified, so the operator reloads the replica by hand.
 #[cfg(not(target_os = "linux"))]
 impl Process {
-    pub(super) fn find(_pid: i32, _start_time: f64) -> Option<Self> {
+    pub(super) fn find(_metrics: &ReplicaMetrics) -> Option<Self> {
         None
     }
 

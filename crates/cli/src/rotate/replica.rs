@@ -130,6 +130,6 @@ impl Replica {
     }
 
     fn process(&self) -> Option<Process> {
-        Process::find(self.metrics.pid?, self.metrics.start_time?)
+        Process::find(&self.metrics)
     }
 }

@@ -49,6 +49,8 @@ pub(crate) struct ReplicaMetrics {
     pub(crate) keys: Vec<Key>,
     pub(crate) failed_reloads: Option<u64>,
     pub(crate) pid: Option<i32>,
+    /// What tells the process from others with its ID. Earlier releases report only `start_time`.
+    pub(crate) identity: Option<String>,
     /// The start of the process, in seconds since the Unix epoch.
     pub(crate) start_time: Option<f64>,
     /// The file that the process reloads on SIGHUP.
@@ -119,6 +121,7 @@ impl Collector {
             "replink_healthy" => metrics.healthy = boolean(value),
             "replink_ready" => metrics.ready = boolean(value),
             "replink_links" => metrics.link_count = count(value),
+            "replink_process_info" => metrics.identity = label(sample, "identity"),
             "process_start_time_seconds" => metrics.start_time = Some(value),
             "replink_reloads_total" if sample.label("result") == Some("failed") => {
                 metrics.failed_reloads = count(value);

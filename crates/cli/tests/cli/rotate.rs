@@ -15,11 +15,13 @@ use crate::support::cluster::Cluster;
 use crate::support::embedder::{follow_configuration, serve_metrics, serve_page};
 use crate::support::load::Load;
 use crate::support::process::{Finished, Running, TEST_TIMEOUT, finish, replink, serve_command};
+use crate::support::scrape::http;
 use replink_ops::{MetricsServer, Monitor, Reloader};
 use replink_tests::children::Guard;
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::shard_threads::ShardThreads;
+use replink_tests::shard_threads::wait_until;
 use replink_tests::watchdog::with_growing_times;
 use replink_transport::config::Config;
 use replink_transport::frame::{KeyId, ReplicaId};
@@ -351,6 +353,38 @@ fn embedder_of_the_ops_crate_is_found_and_reloaded() {
         assert_code(&rotated, 0, "replica 0: reloaded");
         assert_code(&rotated, 0, "done: the new key is the only one");
     });
+}
+
+/// A step of the clock moves the boot time, and with it the start time that other processes compute.
+#[test]
+#[cfg(target_os = "linux")]
+fn replica_is_recognized_by_its_identity_and_not_by_its_start_time() {
+    for (from, to, code) in [
+        ("\nprocess_start_time_seconds ", "\nprocess_start_time_seconds 1", 0),
+        ("identity=\"", "identity=\"other", 4),
+        // The page of an earlier release.
+        ("replink_process_info", "unknown_info", 0),
+    ] {
+        let cluster = Cluster::of(free_addresses(1));
+        cluster.write_secret("new.key", OTHER_SECRET);
+        cluster.write_config("shared_secret_file = \"cluster.key\"", LINK);
+        let [real, altered] = free_addresses(2)[..] else { unreachable!() };
+        let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &real.to_string()]);
+        let page = move || {
+            let answer = http(real, "GET /metrics HTTP/1.1\r\nHost: replink\r\n\r\n");
+            answer.split_once("\r\n\r\n").unwrap().1.to_owned()
+        };
+        wait_until("the page has the text to alter", || page().contains(from));
+        serve_page(altered, move || page().replace(from, to));
+        let mut command = replink();
+        command.arg("rotate").arg("--config").arg(cluster.config());
+        command.arg("--new-key").arg(cluster.path("new.key")).args(["--metrics", &altered.to_string()]);
+        if code == 0 {
+            assert_code(&finish(&mut command), code, "replica 0: reloaded");
+        } else {
+            assert_code(&finish(command.args(["--wait", "0.5"])), code, "does not offer the new key yet");
+        }
+    }
 }
 
 /// SIGHUP terminates most programs, so a PID from a metrics page must be verified first.

@@ -89,6 +89,8 @@ impl Snapshot {
             (vec![("pid", pid), ("config", file.to_string_lossy().into_owned())], 1_u64)
         });
         page.gauge("replink_reload_info", "The process ID, and the file that it reloads on SIGHUP.", file);
+        let identity = active.identity.clone().map(|identity| (vec![("identity", identity)], 1_u64));
+        page.gauge("replink_process_info", "Tells this process from others with the same ID.", identity);
         let (ok, failed) = active.reloads;
         let reloads = [("ok", ok), ("failed", failed)];
         page.counter(

@@ -85,6 +85,7 @@ fn snapshot(stats: NodeStats) -> Snapshot {
         now: began + Duration::from_millis(2500),
         active: ActiveConfig {
             file: Some("/etc/replink/a \"b\".toml".into()),
+            identity: Some("fedcba9876543210".to_owned()),
             hash: "0123456789abcdef".to_owned(),
             criteria: Criteria { heartbeat_timeout: Duration::from_secs(5), is_voter: true },
             reloads: (4, 2),
@@ -103,6 +104,7 @@ fn every_statistic_appears_exactly_once() {
     let reload = format!(r#"replink_reload_info{{pid="{pid}",config="/etc/replink/a \"b\".toml"}} 1"#);
     for line in [
         reload.as_str(),
+        "replink_process_info{identity=\"fedcba9876543210\"} 1",
         concat!("replink_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\",replica=\"1\"} 1"),
         "replink_links 1",
         "replink_healthy 1",

@@ -30,9 +30,16 @@ impl Names {
         self.0.iter().find(|(known, _)| known == name).and_then(|(_, found)| found.clone().ok())
     }
 
-    /// Returns a warning for each name that did not resolve.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+    /// Returns a warning for each name that did not resolve. `listen` is the address that the replica binds.
+    pub(super) fn warnings(&self, listen: Option<&Address>) -> impl Iterator<Item = String> {
         let errors = self.0.iter().filter_map(|(name, found)| Some((name, found.as_ref().err()?)));
-        errors.map(|(name, error)| format!("{name} can't be resolved: {error}"))
+        errors.map(move |(name, error)| {
+            let warning = format!("{name} can't be resolved: {error}");
+            if listen != Some(name) {
+                return warning;
+            }
+            let port = name.port();
+            format!("{warning}; to start before the name resolves, set cluster.listen = \"[::]:{port}\"")
+        })
     }
 }

@@ -175,7 +175,8 @@ fn warnings(
     let mut warnings: Vec<_> = status.warnings().iter().map(ToString::to_string).collect();
     if let Some(names) = names {
         warnings.extend(listen_warning(config, replica, names));
-        warnings.extend(names.warnings());
+        let listen = replica.and_then(|replica| config.listen_address(replica)).or(config.listen.as_ref());
+        warnings.extend(names.warnings(listen));
     }
     if config.can_seal() {
         warnings.extend(cipher.warning().map(|slow| slow.to_string()));

@@ -423,6 +423,24 @@ fn invalid_arguments_prevent_startup() {
 }
 
 #[test]
+fn own_name_that_does_not_resolve_points_to_the_listen_address() {
+    replink_tests::alone::in_own_network(|| {
+        let cluster = Cluster::new("", "");
+        let text = std::fs::read_to_string(cluster.config()).unwrap();
+        let text = text.replace(&cluster.addresses[0].to_string(), "db-0.invalid:7400");
+        std::fs::write(cluster.config(), text).unwrap();
+        let hint = "set cluster.listen = \"[::]:7400\"";
+        let serve = finish(&mut serve_command(&cluster.config(), 0));
+        assert!(serve.status.code() == Some(3) && serve.stderr.contains(hint), "{}", serve.stderr);
+        for (replica, is_own_name) in [("0", true), ("1", false)] {
+            let arguments = ["check", "--resolve", "--replica-id", replica, "--config"];
+            let check = finish(replink().args(arguments).arg(cluster.config()));
+            assert_eq!(check.stdout.contains(hint), is_own_name, "{}", check.stdout);
+        }
+    });
+}
+
+#[test]
 fn port_in_use_has_its_own_exit_code() {
     let cluster = Cluster::new("", "");
     let _other = peer::listen(cluster.addresses[1]);

@@ -1,11 +1,13 @@
 //! Opens the listening socket.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use replink_frame::ReplicaId;
+
+use crate::config::Address;
 
 /// How long to retry a port that is in use. A killed process may hold it briefly, because the kernel tears
 /// down its `io_uring` asynchronously.
@@ -16,6 +18,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The listen backlog, the same as that of [`TcpListener::bind`].
 const BACKLOG: i32 = 128;
+
+/// Resolves the address to listen on. The error names the remedy, because a replica's own name often appears in
+/// DNS only once it listens, as for a pod behind a headless service.
+pub(super) fn resolve(listen: &Address) -> io::Result<Vec<SocketAddr>> {
+    listen.to_socket_addrs().map(Iterator::collect).map_err(|error| {
+        let port = listen.port();
+        let hint = format!("to start before the name resolves, set cluster.listen = \"[::]:{port}\"");
+        io::Error::new(error.kind(), format!("{error}; {hint}"))
+    })
+}
 
 /// Binds the first usable one of `addresses`.
 pub(super) fn bind(addresses: &[SocketAddr], replica: ReplicaId) -> io::Result<TcpListener> {

@@ -75,7 +75,7 @@ mod wait;
 
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -262,7 +262,7 @@ impl Node {
         let listen = settings.config.listen_address(replica);
         let listen = listen.ok_or_else(|| UnusableConfig::from(EndpointError::UnknownReplica(replica)))?;
         let failed = |source| BindError::Listen { address: listen.to_string(), source };
-        let found: Vec<SocketAddr> = listen.to_socket_addrs().map_err(failed)?.collect();
+        let found = bind::resolve(listen).map_err(failed)?;
         for warning in SecurityStatus::of_own_name(&settings.config, listen, &found) {
             tracing::warn!(%replica, "{warning}");
         }

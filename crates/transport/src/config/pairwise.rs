@@ -192,7 +192,9 @@ impl PairFile {
             let problem = "begins with a byte order mark (BOM)";
             return Err(vec![line_error(Some(1), problem, "save it as UTF-8 without a BOM")]);
         }
-        let mut lines = (1..).zip(text.lines()).filter(|(_, line)| {
+        // A line ends with LF, CR LF or CR.
+        let lines = text.lines().flat_map(|line| line.split('\r'));
+        let mut lines = (1..).zip(lines).filter(|(_, line)| {
             let line = line.trim_start();
             !line.is_empty() && !line.starts_with('#')
         });
@@ -232,20 +234,21 @@ fn read_header(line: Option<(u32, &str)>, app: &App) -> Result<ReplicaId, LineEr
     let named =
         line.and_then(|(_, text)| text.trim_start().strip_prefix(HEADER_PREFIX)?.split_once(HEADER_APP));
     let read = named.and_then(|(replica, found)| Some((read_replica(replica)?, found)));
-    // The app's own name may end in a space, so only what follows the name is trimmed.
-    let is_our_app =
-        |found: &str| found.strip_prefix(app.as_str()).is_some_and(|rest| rest.trim().is_empty());
-    match read {
-        None => {
-            let damage = line.and_then(|(number, text)| paste_damage(number, text));
-            Err(damage.unwrap_or_else(|| line_error(number, "has no valid header", hint)))
-        }
-        Some((_, found)) if !is_our_app(found) => {
-            let problem = format!("has pair secrets for an app other than {}", quoted(app.as_str()));
-            Err(line_error(number, problem, "the header must name the app in cluster.auth.app"))
-        }
-        Some((replica, _)) => Ok(replica),
+    let Some((replica, found)) = read else {
+        let damage = line.and_then(|(number, text)| paste_damage(number, text));
+        return Err(damage.unwrap_or_else(|| line_error(number, "has no valid header", hint)));
+    };
+    // The app's own name may contain a # or end in a space, so only what follows the name is examined.
+    let rest = found.strip_prefix(app.as_str());
+    let is_comment = |rest: &str| rest.starts_with([' ', '\t']) && rest.trim_start().starts_with('#');
+    if rest.is_some_and(|rest| rest.trim().is_empty() || is_comment(rest)) {
+        return Ok(replica);
     }
+    let damage = number.zip(rest).and_then(|(number, rest)| paste_damage(number, rest));
+    Err(damage.unwrap_or_else(|| {
+        let problem = format!("has pair secrets for an app other than {}", quoted(app.as_str()));
+        line_error(number, problem, "the header must name the app in cluster.auth.app")
+    }))
 }
 
 /// Explains an invalid line by what copying it from a web page or a chat has added, if anything.

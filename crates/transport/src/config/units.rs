@@ -44,6 +44,7 @@ pub(super) enum UnitError {
     MinutesOrMonths,
     DecimalOrBinary,
     FractionOfMicrosecond,
+    FractionOfByte,
 }
 
 impl UnitError {
@@ -57,6 +58,7 @@ impl UnitError {
             Self::MinutesOrMonths => ", where M could mean minutes (m) or months",
             Self::DecimalOrBinary => ", whose unit could be decimal (such as MB) or binary (such as MiB)",
             Self::FractionOfMicrosecond => ", which is not a whole number of microseconds",
+            Self::FractionOfByte => ", which is not a whole number of bytes",
         }
     }
 }
@@ -64,7 +66,7 @@ impl UnitError {
 /// Parses a duration such as `5s`, `1.5 Minutes` or `1m30s`. The caller checks its range.
 pub(super) fn duration(text: &str) -> Result<Duration, UnitError> {
     let terms = terms(text)?;
-    let mut total = Duration::ZERO;
+    let mut nanos = 0_u128;
     for (number, unit) in &terms {
         let lowercase = unit.to_lowercase();
         let unit = match (*unit, lowercase.as_str()) {
@@ -78,14 +80,31 @@ pub(super) fn duration(text: &str) -> Result<Duration, UnitError> {
             (_, "nanosecond" | "nanoseconds") => "ns",
             (_, unit) => unit,
         };
-        let term = humantime::parse_duration(&format!("{number}{unit}")).ok();
-        total = term.and_then(|term| total.checked_add(term)).ok_or(UnitError::Invalid)?;
+        // `humantime` supplies only the unit, because it refuses a fraction of an hour that is not whole seconds.
+        let unit = humantime::parse_duration(&format!("1{unit}")).map_err(|_| UnitError::Invalid)?;
+        nanos = nanos.checked_add(multiply(number, unit)?).ok_or(UnitError::Invalid)?;
     }
     // `duration_text` must be able to show the exact value.
-    if !total.subsec_nanos().is_multiple_of(1000) {
+    if !nanos.is_multiple_of(1000) {
         return Err(UnitError::FractionOfMicrosecond);
     }
-    u64::try_from(total.as_micros()).map(Duration::from_micros).map_err(|_| UnitError::Invalid)
+    u64::try_from(nanos / 1000).map(Duration::from_micros).map_err(|_| UnitError::Invalid)
+}
+
+/// Multiplies `unit` by a decimal `number` without rounding, and returns the nanoseconds.
+fn multiply(number: &str, unit: Duration) -> Result<u128, UnitError> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let whole = whole.parse::<u128>().ok().and_then(|whole| whole.checked_mul(unit.as_nanos()));
+    // Going from the last digit to the first keeps the value below `unit`, however many digits there are.
+    let mut part = 0;
+    let mut is_exact = true;
+    for digit in fraction.chars().rev() {
+        let tenfold = part + u128::from(digit.to_digit(10).ok_or(UnitError::Invalid)?) * unit.as_nanos();
+        is_exact &= tenfold.is_multiple_of(10);
+        part = tenfold / 10;
+    }
+    let nanos = whole.and_then(|whole| whole.checked_add(part)).ok_or(UnitError::Invalid)?;
+    if is_exact { Ok(nanos) } else { Err(UnitError::FractionOfMicrosecond) }
 }
 
 /// Parses a size such as `64MiB`, `1.5 GB` or `65536` into bytes.
@@ -109,7 +128,7 @@ pub(super) fn size(text: &str) -> Result<u64, UnitError> {
         let has_fraction =
             number.split_once('.').is_some_and(|(_, digits)| digits.bytes().any(|digit| digit != b'0'));
         if unit == "B" && has_fraction {
-            return Err(UnitError::Invalid);
+            return Err(UnitError::FractionOfByte);
         }
         let term = parse_size::parse_size(format!("{number}{unit}")).ok();
         term.and_then(|term| total.checked_add(term)).ok_or(UnitError::Invalid)

@@ -28,6 +28,7 @@ fn durations_take_spaces_unit_names_fractions_and_several_terms() {
     same("'90s'", &["'1m30s'", "'1 min 30 secs'", "'1M30S'", "'1.5m'", "'0.025h'", "'90.0s'"]);
     same("'500ms'", &["'0.5s'", "'.5s'", "'500 MS'", "'500 milliseconds'", "'500000000ns'"]);
     same("'50us'", &["'50\u{B5}s'", "'50\u{3BC}s'", "'50 microseconds'", "'0.05ms'"]);
+    same("'1198800ms'", &["'0.333h'", "'0.013875d'", "'0.33300000000000000000000000h'"]);
     same("'24h'", &["'1d'", "'1 day'", "'24 hours'"]);
     same("'0s'", &["0", "0.0", "'0'"]);
 }
@@ -76,6 +77,9 @@ fn an_ambiguous_value_is_refused_with_its_cause() {
         ("link_max_age", "'1,500ms'", "comma"),
         ("link_max_age", "'1 5s'", "space between digits"),
         ("link_max_age", "'500ns'", "whole number of microseconds"),
+        ("link_max_age", "'0.3333333333333333h'", "whole number of microseconds"),
+        ("link_max_age", "'1.5ns'", "whole number of microseconds"),
+        ("max_frame_size", "'1000.5B'", "whole number of bytes"),
         ("max_frame_size", "'64M'", "decimal (such as MB) or binary"),
         ("max_frame_size", "'1,5MB'", "comma"),
         ("max_frame_size", "'6 4MB'", "space between digits"),
@@ -99,6 +103,22 @@ fn a_pair_file_may_have_blanks_around_its_lines() {
     };
     for (before, after) in [("", " "), ("", " \t\r"), ("  ", "")] {
         assert_eq!(load(before, after).changed(&load("", "")), [""; 0]);
+    }
+}
+
+#[test]
+fn a_pair_file_may_have_any_line_ends() {
+    let load = |end: &str, after_app: &str, peer: &str| {
+        let (header, secret) = ("pair secrets of replica 0, app replink", "5e".repeat(32));
+        let file = format!("{header}{after_app}{end}# peers{end}{peer} {secret}{end}");
+        Fake::default().file("/k", file.as_bytes()).parse(&text("", "pairwise = '/k'", "", ""))
+    };
+    for end in ["\n", "\r\n", "\r"] {
+        assert_eq!(load(end, " # ours", "1").unwrap().changed(&load("\n", "", "1").unwrap()), [""; 0]);
+        let errors = load(end, "", "one").unwrap_err().to_string();
+        assert!(errors.starts_with("/k:3: "), "{errors}");
+        let errors = load(end, "\u{200B}", "1").unwrap_err().to_string();
+        assert!(errors.starts_with("/k:1: contains an invisible character"), "{errors}");
     }
 }
 

@@ -260,6 +260,7 @@ impl ConfigDraft {
             deprecations,
             load_warnings: Vec::new(),
             origins: BTreeMap::new(),
+            host_name: None,
         })
     }
 }

@@ -174,11 +174,12 @@ impl<'a> ConfigLoader<'a> {
         directory: &Path,
     ) -> Option<Config> {
         let cluster = read_cluster(root)?;
+        let name = read_name(&cluster);
+        let (replica_id, host_name) =
+            cluster.entry("replica_id").and_then(|entry| host_name::read_id(&entry, self.sources)).unzip();
         let draft = ConfigDraft {
-            name: read_name(&cluster),
-            replica_id: cluster
-                .entry("replica_id")
-                .and_then(|entry| host_name::read_id(&entry, self.sources)),
+            name,
+            replica_id,
             listen: cluster.entry("listen").and_then(|entry| address::read(&entry)),
             source: cluster
                 .entry("source")
@@ -196,6 +197,7 @@ impl<'a> ConfigLoader<'a> {
             path: file.map(|file| file.path.to_owned()),
             origins: origins(root, &config),
             load_warnings: root.collector().take_warnings(),
+            host_name: host_name.flatten(),
             ..config
         })
     }

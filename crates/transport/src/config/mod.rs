@@ -41,6 +41,7 @@ use std::time::Duration;
 use replink_frame::{ClusterId, KeyId, ReplicaId, Version};
 use replink_handshake::{App, Local, Roster, cluster_id};
 
+pub(crate) use self::host_name::host_disagrees;
 use self::nodes::{Members, NodeDraft};
 use self::reader::{Collector, Reporter};
 use crate::mesh::{CommandPolicy, MeshSettings};
@@ -129,6 +130,8 @@ pub struct Config {
     /// Where each value was set when it was loaded, by its full key, such as `cluster.link.lanes`. A key that
     /// is absent has its default. Empty for a configuration from a [`ConfigBuilder`].
     pub origins: BTreeMap<String, Origin>,
+    /// The host name that `replica_id` was taken from, if any.
+    pub(crate) host_name: Option<String>,
 }
 
 impl Config {

@@ -70,6 +70,7 @@ impl Overrides {
         overrides.unknown.retain(|name| {
             name.starts_with(PREFIX) && name != SECRET_VARIABLE && !known().any(|(known, _)| known == *name)
         });
+        remove_service_links(&mut overrides.unknown);
         overrides.unknown.sort_unstable();
         overrides
     }
@@ -95,6 +96,18 @@ impl Overrides {
 fn known() -> impl Iterator<Item = (String, String)> {
     let keys = keys::settings().filter(|key| !EXCLUDED.contains(&key.as_str()));
     keys.map(|key| (format!("REPLINK_{}", key.replace('.', "_").to_ascii_uppercase()), key))
+}
+
+/// Removes the variables that Kubernetes sets in every pod for a Service such as `replink-cluster`. Each Service
+/// has a `_SERVICE_HOST`, so a lone `REPLINK_CLUSTER_PORT` is the operator's and stays.
+fn remove_service_links(names: &mut Vec<String>) {
+    let services: Vec<String> =
+        names.iter().filter_map(|name| name.strip_suffix("_SERVICE_HOST")).map(str::to_owned).collect();
+    let is_link = |suffix: &str| {
+        ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT"].contains(&suffix)
+            || ["_SERVICE_PORT_", "_PORT_"].iter().any(|start| suffix.starts_with(start))
+    };
+    names.retain(|name| !services.iter().filter_map(|service| name.strip_prefix(service)).any(is_link));
 }
 
 /// Returns the known variable that `name` misspells, or names without its table.

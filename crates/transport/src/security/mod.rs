@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use replink_frame::{KeyId, ReplicaId, Version};
 
-use crate::config::{Address, Config, Policy, SecretRemark, TextFlaw};
+use crate::config::{Address, Config, Policy, SecretRemark, TextFlaw, host_disagrees, replica_id_of_host};
 pub use warning::SecurityWarning;
 
 /// The warnings that an operator should review, most serious first. Empty if there are none.
@@ -45,6 +45,7 @@ impl SecurityStatus {
         if config.can_seal() && link.forward_secrecy == Policy::Off {
             warnings.push(SecurityWarning::SealedNotForwardSecret);
         }
+        warnings.extend(host_name_warning(config, replica));
         warnings.extend(config.load_warnings.iter().cloned().map(SecurityWarning::Ignored));
         warnings.extend(other_remarks);
         for (key, name) in [("cluster.name", config.name.as_str()), ("cluster.auth.app", auth.app.as_str())] {
@@ -106,6 +107,18 @@ impl SecurityStatus {
     pub fn warnings(&self) -> &[SecurityWarning] {
         &self.warnings
     }
+}
+
+/// Warns if `replica_id = "hostname"` chose another machine's entry, unless `replica` overrides that choice.
+fn host_name_warning(config: &Config, replica: Option<ReplicaId>) -> Option<SecurityWarning> {
+    let host_name = config.host_name.as_ref()?;
+    let chosen = config.node(replica_id_of_host(host_name)?)?;
+    let is_used = replica.or(config.replica_id) == Some(chosen.id);
+    (is_used && host_disagrees(host_name, chosen, &config.nodes)).then(|| SecurityWarning::HostNameMismatch {
+        host_name: host_name.clone(),
+        replica: chosen.id,
+        address: chosen.address.clone(),
+    })
 }
 
 /// Warns if `cluster.releases` excludes this node's own release, or cannot be enforced for every peer.

@@ -101,6 +101,15 @@ pub enum SecurityWarning {
     },
     /// A key or an environment variable was ignored, although it seems to be meant for replink.
     Ignored(LoadWarning),
+    /// `replica_id = "hostname"` selects a roster entry that seems to be another machine's.
+    HostNameMismatch {
+        /// This machine's host name.
+        host_name: String,
+        /// The id at the end of the host name.
+        replica: ReplicaId,
+        /// That replica's address in `cluster.nodes`.
+        address: Address,
+    },
 }
 
 impl fmt::Display for SecurityWarning {
@@ -178,6 +187,11 @@ impl fmt::Display for SecurityWarning {
                 f,
                 "{key} {flaw}, and replicas connect only if it matches byte for byte; correct it, unless it is \
                  the same on all replicas"
+            ),
+            Self::HostNameMismatch { host_name, replica, address } => write!(
+                f,
+                "the host name {host_name:?} makes this replica {replica}, whose address {address} seems to be \
+                 another machine's; number cluster.nodes like the hosts, or set cluster.replica_id to a number"
             ),
             Self::Deprecated(deprecation) => deprecation.fmt(f),
             Self::Ignored(warning) => warning.fmt(f),

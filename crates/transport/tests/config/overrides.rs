@@ -142,6 +142,55 @@ fn an_unknown_variable_causes_a_warning_without_its_value() {
 }
 
 #[test]
+fn the_variables_of_a_kubernetes_service_cause_no_warning() {
+    let links = ["SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_PEERS", "PORT", "PORT_7400_TCP_ADDR"];
+    let count = |variables: &[String]| {
+        let variables: Vec<_> = variables.iter().map(String::as_str).collect();
+        warnings(&load_with(&variables, "", "").unwrap()).len()
+    };
+    // The services `replink-cluster` and `replink-cluster-metrics`.
+    for service in ["", "METRICS_"] {
+        let mut variables = links.map(|link| format!("{service}{link}=1")).to_vec();
+        assert_eq!(count(&variables), 0);
+        assert_eq!(count(&variables[3..4]), 1, "a lone port is not from Kubernetes");
+        variables.push("SEALED=required".to_owned());
+        assert_eq!(count(&variables), 1);
+    }
+}
+
+#[test]
+fn a_host_name_that_disagrees_with_its_roster_entry_causes_a_warning() {
+    // Each host name selects the second address.
+    for (host_name, first, second, disagrees) in [
+        ("db-2", "db-1.db", "db-2.db", false),
+        ("DB-2.example", "db-1", "db-2", false),
+        ("db-2", "10.0.0.1", "10.0.0.9", false),
+        ("db-2", "public-1.example", "public-2.example", false),
+        ("db-2", "proxy-1.example", "proxy-1.example", false),
+        ("ip-10-0-7-2", "10.0.7.1", "10.0.7.2", false),
+        ("ip-10-0-7-2", "10-0-7-1.pod", "10-0-7-2.pod", false),
+        ("db-2", "db-0.db", "db-1.db", true),
+        ("db-2", "db-2.db", "10.0.0.9", true),
+        ("ip-10-0-7-2", "10.0.7.2", "10.0.8.5", true),
+        ("ip-10-0-7-2.internal", "10.0.5.1", "10.0.6.2", true),
+        ("ip-10-0-7-2", "db-1.db", "db-2.db", true),
+    ] {
+        let sources = Fake { host_name: Some(host_name), ..environment(&[]) };
+        let warnings_with = |replica_id| {
+            let file = format!(
+                "[cluster]\nname = 'orders'\nreplica_id = {replica_id}\nauth = {{ {KEY_FILE} }}\n\
+                 nodes = [{{ id = 1, address = '{first}:1' }}, {{ id = 2, address = '{second}:2' }}]"
+            );
+            warnings(&load(&sources, &file).unwrap())
+        };
+        let found = warnings_with("'hostname'");
+        assert_eq!(found.len(), usize::from(disagrees), "{host_name} as {second}: {found:?}");
+        assert!(found.iter().all(|warning| warning.contains(host_name) && warning.contains(second)));
+        assert_eq!(warnings_with("2"), [""; 0]);
+    }
+}
+
+#[test]
 fn the_replica_id_can_come_from_the_host_name() {
     let on_host = |host_name, variables: &[&str], line| {
         load(&Fake { host_name, ..environment(variables) }, &text(line, KEY_FILE, "", ""))

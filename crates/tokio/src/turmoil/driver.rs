@@ -1,6 +1,6 @@
 //! The [`Driver`] that connects a shard to turmoil.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -44,6 +44,8 @@ pub struct TurmoilDriver {
     completed: VecDeque<Completion<TurmoilSocket>>,
     /// The connections with a pending receive, in the order in which they are served.
     receives: VecDeque<Receive>,
+    /// The hosts that left a connect unanswered until the node gave it up. See [`TurmoilDriver::start_connect`].
+    unanswered: BTreeSet<IpAddr>,
     spare_block: Option<Block>,
     wakeup: Arc<Wakeup>,
     random: Xoshiro256PlusPlus,
@@ -53,9 +55,24 @@ type Operation<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
 
 /// A registered socket and its pending accept, connect or send.
 enum Registered {
-    Listening { listener: Arc<TcpListener>, quota: usize, accept: Option<Operation<(TcpStream, SocketAddr)>> },
-    Connecting { peer: SocketAddr, connect: Operation<TcpStream> },
-    Connected { socket: TurmoilSocket, sending: Option<SendBatch> },
+    Listening {
+        listener: Arc<TcpListener>,
+        quota: usize,
+        accept: Option<Operation<(TcpStream, SocketAddr)>>,
+    },
+    /// Waiting for the peer's host to refuse `probe`, before the real connect.
+    Probing {
+        peer: SocketAddr,
+        probe: Operation<TcpStream>,
+    },
+    Connecting {
+        peer: SocketAddr,
+        connect: Operation<TcpStream>,
+    },
+    Connected {
+        socket: TurmoilSocket,
+        sending: Option<SendBatch>,
+    },
 }
 
 /// A pending [`Driver::receive`].
@@ -79,6 +96,7 @@ impl TurmoilDriver {
             departures: Arc::default(),
             completed: VecDeque::new(),
             receives: VecDeque::new(),
+            unanswered: BTreeSet::new(),
             spare_block: None,
             wakeup: Arc::new(Wakeup { woken: AtomicBool::new(false), ready_queue }),
             random,
@@ -93,11 +111,30 @@ impl TurmoilDriver {
         Registration::new(token, &self.departures)
     }
 
+    /// Starts to connect to `peer`, or first to probe its host if that has stopped answering.
+    ///
+    /// Turmoil's `hold` keeps every SYN, even of a connect that was dropped. `release` delivers them all at once,
+    /// and turmoil panics if they overflow the listener's backlog. The probe goes to port 0, where nothing
+    /// listens, so the redials of a long outage never reach that backlog.
+    fn start_connect(&self, peer: SocketAddr) -> Registered {
+        if self.unanswered.contains(&peer.ip()) {
+            Registered::Probing { peer, probe: Box::pin(TcpStream::connect((peer.ip(), 0))) }
+        } else {
+            Registered::Connecting { peer, connect: Box::pin(TcpStream::connect(peer)) }
+        }
+    }
+
     /// Unregisters a socket, and returns the buffers of its operations.
     fn remove(&mut self, token: Token) -> Released {
         let mut released = Released::default();
-        if let Some(Registered::Connected { sending, .. }) = self.registered.remove(&token) {
-            released.sent = sending.map(|batch| (batch, Ok(0)));
+        match self.registered.remove(&token) {
+            Some(Registered::Connected { sending, .. }) => {
+                released.sent = sending.map(|batch| (batch, Ok(0)));
+            }
+            Some(Registered::Connecting { peer, .. }) => {
+                self.unanswered.insert(peer.ip());
+            }
+            _ => {}
         }
         if let Some(index) = self.receives.iter().position(|receive| receive.token == token) {
             let memory = self.receives.remove(index).and_then(|receive| receive.memory);
@@ -137,6 +174,13 @@ impl TurmoilDriver {
                         result.map(|(stream, peer)| (TurmoilSocket::new(stream, peer, &waker), peer));
                     self.completed.push_back(Completion::Accepted { token, result });
                 }
+            }
+            Some(Registered::Probing { peer, probe }) => {
+                let Poll::Ready(_refused) = probe.as_mut().poll(&mut context) else { return };
+                let peer = *peer;
+                self.unanswered.remove(&peer.ip());
+                self.registered.insert(token, self.start_connect(peer));
+                self.advance(token);
             }
             Some(Registered::Connecting { peer, connect }) => {
                 let Poll::Ready(result) = connect.as_mut().poll(&mut context) else { return };
@@ -219,7 +263,8 @@ impl Driver for TurmoilDriver {
     }
 
     fn connect(&mut self, token: Token, peer: SocketAddr, _: Option<IpAddr>) -> io::Result<Registration> {
-        Ok(self.insert(token, Registered::Connecting { peer, connect: Box::pin(TcpStream::connect(peer)) }))
+        self.unregister_departed(); // The previous connect may be among them.
+        Ok(self.insert(token, self.start_connect(peer)))
     }
 
     fn register(&mut self, token: Token, socket: &TurmoilSocket) -> io::Result<Registration> {

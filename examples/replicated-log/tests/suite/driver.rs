@@ -164,6 +164,25 @@ fn held_link_pushes_back_and_then_delivers_everything() {
 }
 
 #[test]
+fn links_come_back_after_a_hold_that_outlasts_many_redials() {
+    // `repair` leaves the held segments where they are.
+    for end in [Sim::release, Sim::repair] {
+        let mut builder = Builder::new();
+        builder.rng_seed(7).simulation_duration(Duration::from_secs(3600));
+        let mut replicas = Replicas::connected_on(&mut builder, NAMES, 7, "");
+        replicas.sim.hold("alpha", "gamma");
+        replicas.sim.hold("beta", "gamma");
+        while replicas.sim.elapsed() < Duration::from_secs(300) {
+            replicas.sim.step().unwrap();
+        }
+        assert!(replicas.handle(2).stats().links.is_empty());
+        end(&replicas.sim, "alpha", "gamma");
+        end(&replicas.sim, "beta", "gamma");
+        replicas.run_until("the links are back", Replicas::is_connected);
+    }
+}
+
+#[test]
 fn partition_ends_the_link_and_repair_brings_it_back() {
     let mut replicas = Replicas::connected(3, "");
     replicas.sim.partition("alpha", "beta");

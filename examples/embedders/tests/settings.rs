@@ -82,6 +82,57 @@ fn config_rs_layers_the_environment_over_a_file() {
     }
 }
 
+/// Returns the settings that figment makes of `variables`, and those of config-rs with and without type guessing.
+fn from_variables(variables: &[(String, String)]) -> [ClusterSettings; 3] {
+    // This is how figment's `Env` treats each variable.
+    let figment = variables.iter().fold(Figment::new(), |figment, (name, value)| {
+        figment
+            .merge((name.to_lowercase().replace("__", "."), value.parse::<figment::value::Value>().unwrap()))
+    });
+    let config_rs = |guesses_types| {
+        let environment = config::Environment::default().separator("__").try_parsing(guesses_types);
+        let environment = environment.source(Some(variables.iter().cloned().collect()));
+        config::Config::builder().add_source(environment).build().unwrap().try_deserialize().unwrap()
+    };
+    [figment.extract().unwrap(), config_rs(false), config_rs(true)]
+}
+
+#[test]
+fn variables_alone_can_set_lists_the_roster_and_numeric_names() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let directory = tempfile::tempdir().unwrap();
+    for name in ["1", "2", "b.key"] {
+        let path = directory.path().join(name);
+        std::fs::write(&path, format!("{SECRET}{name}")).unwrap();
+        std::fs::set_permissions(path, PermissionsExt::from_mode(0o600)).unwrap();
+    }
+    let secret = format!("{SECRET},with a comma");
+    for (lists, keys) in [
+        (&[("ACCEPT_SECRET_FILES", "2"), ("ACCEPT_SECRETS", secret.as_str())][..], 3),
+        (&[("ACCEPT_SECRET_FILES", "2,b.key"), ("ACCEPT_SECRETS", "")], 3),
+        (&[("ACCEPT_SECRET_FILES__0", "b.key"), ("ACCEPT_SECRETS__0", SECRET), ("ALLOW__0", "::1")], 3),
+        (&[("ACCEPT_SECRET_FILES", "")], 1),
+    ] {
+        let auth = [("APP", "true"), ("SHARED_SECRET_FILE", "1")].iter().chain(lists);
+        let mut variables: Vec<_> =
+            auth.map(|&(name, value)| (format!("AUTH__{name}"), value.into())).collect();
+        variables.push(("NAME".to_owned(), "2024".to_owned()));
+        for id in 0..12 {
+            variables.push((format!("NODES__{id}__ID"), id.to_string()));
+            variables.push((format!("NODES__{id}__ADDRESS"), format!("10.0.0.{id}:7400")));
+        }
+        for settings in from_variables(&variables) {
+            let config = Config::loader().build(&settings, directory.path()).unwrap();
+            assert_eq!((config.name.as_str(), config.auth.app.as_str()), ("2024", "true"));
+            assert!(config.nodes.iter().map(|node| node.id.0).eq(0..12));
+            assert_eq!(config.auth.keys.unwrap().ids().count(), keys, "{lists:?}");
+            let shown = format!("{settings:?}");
+            assert!(shown.contains("10.0.0.11:7400") && !shown.contains("horse"), "{shown}");
+        }
+    }
+}
+
 #[test]
 fn settings_get_the_errors_of_a_file() {
     let auth = "min_version = 3\nalow = []\naccept_secrets = ['short', 7]\nhandshake_timeout = 1.5";

@@ -10,6 +10,7 @@ use std::sync::mpsc;
 use std::time::{Duration, SystemTime};
 use std::{fmt, io, thread};
 
+use replink_transport::config::Origin;
 use replink_transport::node::Handle;
 
 use self::trigger::{Requests, Trigger, Wake};
@@ -117,7 +118,7 @@ impl Reloader {
     }
 
     /// Names the configuration file, for a server that parses the file itself. The default is
-    /// [`Config::path`](replink_transport::config::Config::path).
+    /// [`Config::path`](replink_transport::config::Config::path), which `ConfigLoader::build_for_file` sets too.
     pub fn with_file(self, path: impl Into<PathBuf>) -> Self {
         Self { file: Some(path.into()), ..self }
     }
@@ -155,6 +156,13 @@ impl Reloader {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
         }
         let (trigger, requests) = self.channel.map_or_else(trigger::pair, Ok)?;
+        let is_from_settings = config.origins.values().any(|origin| *origin == Origin::Settings);
+        if trigger.handles_sighup() && file.is_none() && is_from_settings {
+            tracing::warn!(
+                "replink rotate cannot reload this server, because its configuration file is unknown; build the \
+                 cluster settings with ConfigLoader::build_for_file"
+            );
+        }
         requests.set_timeout(self.is_watching.then_some(self.poll_interval))?;
         let worker = Worker {
             monitor: monitor.clone(),

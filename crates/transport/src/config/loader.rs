@@ -109,7 +109,8 @@ impl<'a> ConfigLoader<'a> {
         self.parse_with(sources::as_text(path, &bytes)?, path, |root| self.read_outline(root))
     }
 
-    /// Validates deserialized `settings` and loads their secrets. Relative paths start at `directory`.
+    /// Validates deserialized `settings` and loads their secrets. Relative paths start at `directory`. For
+    /// settings that came from a file, use [`Self::build_for_file`].
     ///
     /// # Errors
     ///
@@ -128,12 +129,31 @@ impl<'a> ConfigLoader<'a> {
         collector.finish(config)
     }
 
+    /// Like [`Self::build`], for `settings` that the server read from the file at `path`, perhaps with other
+    /// layers on top. The file is not read again.
+    ///
+    /// Relative paths start at the file's directory, as they do for `replink check`. [`Config::path`] is set,
+    /// which tells the `Reloader` of `replink-ops` what to watch, and `replink rotate` what to edit.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::build`].
+    #[cfg(feature = "serde")]
+    pub fn build_for_file(
+        &self,
+        settings: &ClusterSettings,
+        path: impl AsRef<Path>,
+    ) -> Result<Config, ConfigErrors> {
+        let path = path.as_ref();
+        Ok(Config { path: Some(path.to_owned()), ..self.build(settings, directory_of(path))? })
+    }
+
     fn overrides(&self) -> Overrides {
         if self.has_overrides { Overrides::read(self.sources) } else { Overrides::default() }
     }
 
     fn parse_config(&self, text: &str, path: &Path, access: Option<Access>) -> Result<Config, ConfigErrors> {
-        let (file, directory) = (ConfigFile { path, access }, path.parent().unwrap_or(Path::new("")));
+        let (file, directory) = (ConfigFile { path, access }, directory_of(path));
         self.parse_with(text, path, |root| self.read_config(root, Some(&file), directory))
     }
 
@@ -230,6 +250,11 @@ impl fmt::Debug for ConfigLoader<'_> {
             .field("has_overrides", &self.has_overrides)
             .finish_non_exhaustive()
     }
+}
+
+/// Returns the directory at which the relative paths in the file at `path` start.
+fn directory_of(path: &Path) -> &Path {
+    path.parent().unwrap_or(Path::new(""))
 }
 
 /// Returns the `[cluster]` table, or reports that it is missing.

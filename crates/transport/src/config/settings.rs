@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt;
+use std::{fmt, mem};
 
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, Serializer};
@@ -37,8 +37,19 @@ use super::{Config, ConfigErrors};
 /// }
 /// ```
 ///
-/// Numbers and booleans may be strings, as they are in environment variables, and `allow` may be one string
-/// with commas. A null counts as absent.
+/// If the settings come from a file, use [`ConfigLoader::build_for_file`](super::ConfigLoader::build_for_file)
+/// instead, so that the server and the CLI find the same key files.
+///
+/// # Environment variables
+///
+/// These forms are accepted too, because layers of environment variables produce them:
+///
+/// - A number or a boolean may be a string. A null counts as absent.
+/// - A list may be a single value. `allow` and `accept_secret_files` may be one string with commas.
+/// - A list may be a table with numbers as keys, as from `NODES__0__ID`. The numbers give only the order, and
+///   errors count the entries from 0. figment and config-rs replace the whole list of a lower layer.
+/// - A name or a path may be a number or a boolean. A library that guesses types reads `007` as `7`, so quote
+///   such a value. A secret must be a string.
 ///
 /// # Secrets
 ///
@@ -70,7 +81,10 @@ impl ClusterSettings {
 impl<'de> Deserialize<'de> for ClusterSettings {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match Value::deserialize(deserializer)? {
-            Value::Table(entries) => Ok(Self(entries)),
+            Value::Table(mut entries) => {
+                restore_types(&mut entries, "cluster");
+                Ok(Self(entries))
+            }
             Value::Null => Ok(Self::default()),
             _ => Err(de::Error::custom("the cluster settings must be a table")),
         }
@@ -89,6 +103,39 @@ impl fmt::Debug for ClusterSettings {
     }
 }
 
+const NODES: &str = "cluster.nodes";
+const ACCEPT_SECRETS: &str = "cluster.auth.accept_secrets";
+const ACCEPT_SECRET_FILES: &str = "cluster.auth.accept_secret_files";
+
+/// The keys whose values are lists.
+const LISTS: [&str; 4] = [NODES, ALLOW, ACCEPT_SECRETS, ACCEPT_SECRET_FILES];
+
+/// The keys whose values, or their items, are free text and not secret.
+const TEXTS: [&str; 5] = [
+    "cluster.name",
+    "cluster.auth.app",
+    "cluster.auth.shared_secret_file",
+    "cluster.auth.pairwise",
+    ACCEPT_SECRET_FILES,
+];
+
+/// Gives the values in the table with the full key `table` the types that a file would give them. An environment
+/// variable has no type, so the deserializer had to guess.
+fn restore_types(entries: &mut Entries, table: &str) {
+    for (name, value) in entries {
+        let key = format!("{table}.{name}");
+        if LISTS.contains(&key.as_str()) {
+            *value = mem::replace(value, Value::Null).into_list(&key);
+        }
+        if TEXTS.contains(&key.as_str()) {
+            value.convert_to_text();
+        }
+        if let Value::Table(entries) = value {
+            restore_types(entries, &key);
+        }
+    }
+}
+
 /// The entries of a table. No entry is null.
 type Entries = BTreeMap<String, Value>;
 
@@ -97,8 +144,8 @@ type Entries = BTreeMap<String, Value>;
 enum Value {
     Null,
     Boolean(bool),
-    /// A number as TOML spells it. It is not turned into a string, because a deserializer that guesses types
-    /// may already have changed a name or a secret that consists of digits.
+    /// A number as TOML spells it. It never becomes a secret, because a deserializer that guesses types may
+    /// already have dropped some of its digits.
     Number(Zeroizing<String>),
     String(Zeroizing<String>),
     List(Vec<Value>),
@@ -118,6 +165,34 @@ impl Value {
         !matches!(self, Self::List(_) | Self::Table(_))
     }
 
+    /// Converts the value of the list `key` to a list. [`Self::to_toml`] splits a string with commas.
+    fn into_list(self, key: &str) -> Self {
+        match self {
+            Self::Table(entries) if entries.keys().all(|index| index.parse::<usize>().is_ok()) => {
+                let mut items: Vec<_> = entries.into_iter().collect();
+                items.sort_by_key(|(index, _)| index.parse::<usize>().ok());
+                Self::List(items.into_iter().map(|(_, item)| item).collect())
+            }
+            Self::Table(_) if key == NODES => Self::List(vec![self]),
+            // A secret may contain commas.
+            Self::String(text) if key == ACCEPT_SECRETS => {
+                Self::List(if text.is_empty() { Vec::new() } else { vec![Self::String(text)] })
+            }
+            Self::Number(_) | Self::Boolean(_) if key != NODES => Self::List(vec![self]),
+            other => other,
+        }
+    }
+
+    /// Replaces a number or a boolean, or each of them in a list, with its text.
+    fn convert_to_text(&mut self) {
+        match self {
+            Self::Boolean(value) => *self = Self::string(value.to_string()),
+            Self::Number(text) => *self = Self::String(mem::take(text)),
+            Self::List(items) => items.iter_mut().for_each(Self::convert_to_text),
+            Self::Null | Self::String(_) | Self::Table(_) => {}
+        }
+    }
+
     /// Converts the value of the full `key`. Strings are borrowed, so that no secret is copied.
     fn to_toml(&self, key: &str) -> Spanned<DeValue<'_>> {
         let string = |text| without_span(DeValue::String(Cow::Borrowed(text)));
@@ -126,7 +201,7 @@ impl Value {
             Self::Null => string(""),
             Self::Boolean(value) => without_span(DeValue::Boolean(*value)),
             Self::Number(text) => DeValue::parse(text).unwrap_or_else(|_| string("")),
-            Self::String(text) if key == ALLOW => comma_list(text),
+            Self::String(text) if key == ALLOW || key == ACCEPT_SECRET_FILES => comma_list(text),
             Self::String(text) => string(text),
             Self::List(items) => {
                 without_span(DeValue::Array(items.iter().map(|item| item.to_toml("")).collect()))

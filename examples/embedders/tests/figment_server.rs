@@ -1,0 +1,76 @@
+//! Runs the CLI against two replicas of `figment-server`.
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use replink_tests::children::Guard;
+use replink_tests::fixtures::{OTHER_SECRET, SECRET};
+use replink_tests::free_addresses::free_addresses;
+use replink_tests::packages::cargo;
+use replink_tests::shard_threads::wait_until;
+use serde_json::Value;
+
+/// Runs `command`, which must succeed, and returns its output.
+fn run(command: &mut Command) -> String {
+    let output = command.output_guarded().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Builds the CLI and returns its path. Selecting its tests reuses the build of a plain `cargo test`.
+fn build_cli() -> PathBuf {
+    let built = cargo(&["test", "--no-run", "--locked", "--test", "cli", "--message-format", "json"]);
+    let output = String::from_utf8(built.stdout).unwrap();
+    let messages = output.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let mut programs = messages.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
+    programs.find(|program| program.ends_with("replink")).unwrap()
+}
+
+fn write_private(path: &Path, content: &[u8]) {
+    fs::write(path, content).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
+}
+
+#[test]
+fn check_and_rotate_work_from_outside_the_directory_of_the_file() {
+    let (cli, directory, addresses) = (build_cli(), tempfile::tempdir().unwrap(), free_addresses(4));
+    let etc = directory.path().join("etc");
+    fs::create_dir(&etc).unwrap();
+    write_private(&etc.join("old.key"), SECRET);
+    write_private(&etc.join("new.key"), OTHER_SECRET);
+    let text = format!(
+        "[cluster]\nname = 'orders'\nnodes = [{{ id = 0, address = '{}' }}, {{ id = 1, address = '{}' }}]\n\
+         [cluster.auth]\nshared_secret_file = 'old.key'\n",
+        addresses[0], addresses[1]
+    );
+    write_private(&etc.join("server.toml"), text.as_bytes());
+    let replink = |arguments: &str| {
+        let mut command = Command::new(&cli);
+        command.args(arguments.split(' ')).current_dir(&directory);
+        command
+    };
+    run(&mut replink("check --config etc/server.toml"));
+
+    let metrics = [addresses[2], addresses[3]].map(|address| address.to_string());
+    let mut servers = [0, 1].map(|id| {
+        let mut server = Command::new(env!("CARGO_BIN_EXE_figment-server"));
+        server.env("ORDERS_CLUSTER__REPLICA_ID", id.to_string()).env("ORDERS_METRICS", &metrics[id]);
+        server.arg("etc/server.toml").current_dir(&directory).spawn_guarded().unwrap()
+    });
+    for (server, address) in servers.iter_mut().zip(&metrics) {
+        wait_until("the server is ready", || {
+            assert_eq!(server.try_wait().unwrap(), None, "the server refused a file that passed the check");
+            replink(&format!("status --metrics {address}")).output_guarded().unwrap().status.success()
+        });
+    }
+
+    let rotate = "rotate --config etc/server.toml --new-key etc/new.key --wait 120 --metrics";
+    let report = run(replink(rotate).args(&metrics));
+    for line in ["replica 0: reloaded", "replica 1: reloaded", "done: the new key is the only one"] {
+        assert!(report.contains(line), "{report}");
+    }
+}

@@ -28,12 +28,15 @@ pub mod turmoil;
 
 #[cfg(feature = "stream")]
 pub use acceptor::{Acceptor, Admission};
+#[cfg(feature = "cbor")]
+pub use cluster::Cbor;
 #[cfg(feature = "postcard")]
 pub use cluster::Postcard;
 #[cfg(feature = "cluster")]
 pub use cluster::{
-    Call, Cluster, ClusterOptions, Codec, CodecError, ErrorKind, Incoming, PeerError, PeerInfo, Raw,
-    Received, ReconfigureError, Replies, ReplySender, ReplyStream, Responder, StartError,
+    Body, BodySender, Call, Cluster, ClusterOptions, Codec, CodecError, ErrorKind, Incoming, NoMajority,
+    PeerError, PeerInfo, Raw, Received, ReconfigureError, Replies, ReplySender, ReplyStream, Responder,
+    StartError, Undelivered,
 };
 #[cfg(feature = "stream")]
 pub use endpoint::StreamEndpoint;

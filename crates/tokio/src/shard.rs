@@ -20,9 +20,6 @@ use crate::timer::Timer;
 /// The number of consecutive polls after which a busy shard yields to other tasks.
 const POLLS_BEFORE_YIELD: u32 = 8;
 
-/// The upper bound of a single sleep.
-const SLEEP_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-
 /// The driver of an [`AsyncShard`]: non-blocking system calls, with readiness from the runtime.
 pub type RuntimeDriver = PollDriver<RuntimePoller>;
 
@@ -74,12 +71,14 @@ pub struct AsyncShard<D: Driver = RuntimeDriver> {
     ready_queue: Arc<ReadyQueue>,
     timer: Timer,
     consecutive_polls: u32,
+    /// When the current wait for work began.
+    idle_since: Option<Instant>,
 }
 
 impl<D: Driver> AsyncShard<D> {
     /// Wraps a shard whose driver never blocks, and wakes the task of `ready_queue` when it has work.
     pub(crate) fn new(shard: Shard<D>, ready_queue: Arc<ReadyQueue>) -> Self {
-        Self { shard, ready_queue, timer: Timer::default(), consecutive_polls: 0 }
+        Self { shard, ready_queue, timer: Timer::default(), consecutive_polls: 0, idle_since: None }
     }
 
     /// Waits for work, performs it, and returns the resulting events. Events that the caller does not take
@@ -96,6 +95,7 @@ impl<D: Driver> AsyncShard<D> {
     /// Panics outside a runtime, or if the runtime lacks I/O (`enable_io`) or a timer (`enable_time`).
     pub async fn poll(&mut self) -> io::Result<Events<'_, D>> {
         poll_fn(|context| self.poll_due(context)).await;
+        self.idle_since = None;
         self.shard.poll(Some(Duration::ZERO))
     }
 
@@ -130,6 +130,12 @@ impl<D: Driver> AsyncShard<D> {
         &self.shard
     }
 
+    /// Continues to write the links' queues, without reading.
+    #[cfg(feature = "cluster")]
+    pub(crate) fn poll_writes(&mut self) -> io::Result<()> {
+        self.shard.poll_writes()
+    }
+
     /// Waits until the shard has work.
     fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.shard.write_queued();
@@ -141,10 +147,10 @@ impl<D: Driver> AsyncShard<D> {
         }
         self.consecutive_polls = 0;
         self.shard.wake_when_told(context.waker());
-        match timeout {
-            Some(timeout) => self.timer.poll(Instant::now() + timeout.min(SLEEP_MAX), context),
-            None => Poll::Pending,
-        }
+        // The health checks can tell an idle shard from a blocked one only if it is polled now and then.
+        let now = Instant::now();
+        let idle_until = *self.idle_since.get_or_insert(now) + self.shard.idle_poll_interval();
+        self.timer.poll(timeout.map_or(idle_until, |timeout| idle_until.min(now + timeout)), context)
     }
 
     /// Lets a busy shard continue, but yields every [`POLLS_BEFORE_YIELD`] polls, because it may never be idle.

@@ -14,7 +14,7 @@ pub(crate) struct Timer(Option<Pin<Box<Sleep>>>);
 impl Timer {
     /// Like [`Timer::poll`], but reads the clock first. A tokio timer stays pending while the task is out of
     /// cooperative budget, which constant traffic can use up on every poll.
-    #[cfg(any(feature = "cluster", feature = "stream"))]
+    #[cfg(feature = "stream")]
     pub(crate) fn poll_deadline(&mut self, due: Instant, context: &mut Context<'_>) -> Poll<()> {
         if Instant::now() >= due { Poll::Ready(()) } else { self.poll(due, context) }
     }

@@ -271,6 +271,13 @@ impl Layer {
         self.cx.timeout
     }
 
+    /// Returns whether an immediate flush or any of the next three methods has work.
+    #[inline]
+    pub fn has_outputs(&self) -> bool {
+        let Context { unwritten, ready, has_changed, .. } = &self.cx;
+        self.needs_immediate_flush() || !unwritten.is_empty() || !ready.is_empty() || *has_changed
+    }
+
     /// Takes the links that have new frames.
     #[inline]
     pub fn poll_unwritten(&mut self) -> impl ExactSizeIterator<Item = Arc<dyn LinkQueue>> + '_ {
@@ -313,6 +320,15 @@ impl Layer {
         self.after_offer(id, offered.unwrap_or_else(|kind| Poll::Ready(Err(kind))))
     }
 
+    /// Queues a message without waiting.
+    #[inline]
+    pub fn try_send(&mut self, id: ReplicaId, class: Class, mut payload: Bytes) -> Result<(), PeerError> {
+        match self.poll_send(id, class, &mut payload, None) {
+            Poll::Ready(result) => result,
+            Poll::Pending => Err(PeerError::undelivered(id, ErrorKind::QueueFull)),
+        }
+    }
+
     /// Queues a message for every peer in the roster without waiting. Returns the errors.
     #[inline]
     pub fn broadcast(&mut self, class: Class, payload: &Bytes) -> Vec<PeerError> {
@@ -320,7 +336,7 @@ impl Layer {
         for index in 0..self.cx.settings.members.len() {
             let (id, _) = self.cx.settings.members[index];
             if id != self.cx.replica
-                && let Poll::Ready(Err(error)) = self.poll_send(id, class, &mut payload.clone(), None)
+                && let Err(error) = self.try_send(id, class, payload.clone())
             {
                 errors.push(error);
             }

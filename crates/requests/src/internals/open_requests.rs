@@ -156,7 +156,7 @@ impl OpenRequests {
         let broken = || Err(PeerError::unanswered(token.peer(), ErrorKind::Dropped));
         match item.tag {
             Tag::Grant | Tag::PartsRead => streams.handle_grant(token, &item, cx),
-            Tag::Stop => drop(streams.end_writer(token, ErrorKind::StreamClosed, cx)),
+            Tag::Stop => _ = streams.end_writer(token, ErrorKind::StreamClosed, cx),
             Tag::BodyPart | Tag::LastBodyPart => {
                 let is_last = item.tag == Tag::LastBodyPart;
                 let payload = Some(item.payload).filter(|payload| !is_last || !payload.is_empty());
@@ -166,7 +166,7 @@ impl OpenRequests {
                     streams.end_reader(token, Ok(()), cx);
                 }
             }
-            Tag::BodyAbort => drop(streams.end_reader(token, broken(), cx)),
+            Tag::BodyAbort => _ = streams.end_reader(token, broken(), cx),
             _ => {}
         }
     }

@@ -1,20 +1,23 @@
 //! The receiving half of a cluster.
 
+use std::fmt;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::{fmt, vec};
 
 use futures_core::Stream;
+use replink_requests::internals::{Delivery, Phase, Reason};
 use replink_transport::frame::ReplicaId;
 use tokio::task::coop;
 
-use super::inbox::{Arrival, Delivery};
-use super::session::Refusal;
-use super::shared::{ShutdownOnDrop, lock};
+use super::shared::ShutdownOnDrop;
 use super::{Codec, PeerError, Raw, Responder};
+
+/// The number of items that cost one unit of the task's cooperative budget. Yielding after every 128 small messages
+/// would cost more than handling them.
+const ITEMS_PER_BUDGET_UNIT: u8 = 8;
 
 /// An item from [`Incoming::recv`].
 #[non_exhaustive]
@@ -25,7 +28,8 @@ pub enum Received<C: Codec = Raw> {
     Request(C::Request, Responder<C>),
     /// A link to the peer is up. It may have restarted, or missed messages while it was down.
     PeerUp(ReplicaId),
-    /// The link to the peer is down. Messages in either direction may have been lost.
+    /// The link to the peer is down, or messages were lost for another reason, which the log names. Messages in
+    /// either direction may have been lost. The peer gets this item too.
     PeerDown(ReplicaId),
     /// A message or request could not be decoded. The link stays up, and a requester gets an error.
     Undecodable(PeerError),
@@ -48,23 +52,22 @@ impl<C: Codec<Message: fmt::Debug, Request: fmt::Debug>> fmt::Debug for Received
 /// The messages, requests and link events that a [`Cluster`](super::Cluster) receives. It is also a [`Stream`].
 ///
 /// Each peer's items arrive between its [`PeerUp`](Received::PeerUp) and [`PeerDown`](Received::PeerDown), in
-/// the order in which it sent them. Only bulk transfers and requests for a stream are unordered, and may also arrive outside that span.
+/// the order in which it sent them. Urgent items overtake the others. Bulk transfers and requests with a stream are
+/// unordered, and may also arrive outside that span. The peers take turns, so one peer's backlog delays no other.
 ///
 /// If the application falls behind, the peers' sends wait, but replies and heartbeats still arrive. Do not await a
 /// request or a `send` in the task that calls `recv` if the peer does the same, because each would wait for the
 /// other. After `Incoming` is dropped, messages are discarded and requests are refused.
 pub struct Incoming<C: Codec = Raw> {
     guard: Arc<ShutdownOnDrop>,
-    /// The rest of the current batch, and its sender.
-    arrivals: vec::IntoIter<Arrival>,
-    peer: ReplicaId,
+    /// The number of items that may be taken before the next unit of budget is used.
+    prepaid: u8,
     codec: PhantomData<fn() -> C>,
 }
 
 impl<C: Codec> Incoming<C> {
     pub(super) fn new(guard: Arc<ShutdownOnDrop>) -> Self {
-        let peer = guard.0.replica;
-        Self { guard, arrivals: vec::IntoIter::default(), peer, codec: PhantomData }
+        Self { guard, prepaid: 0, codec: PhantomData }
     }
 
     /// Waits for the next item. Returns `None` once the cluster has stopped and all items have been taken.
@@ -77,42 +80,45 @@ impl<C: Codec> Incoming<C> {
     /// Polls for the next item. See [`Incoming::recv`].
     #[inline]
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Received<C>>> {
-        loop {
-            if let Some(arrival) = self.arrivals.next() {
-                return Poll::Ready(Some(self.decode(arrival)));
+        let budget = if self.prepaid == 0 { Some(ready!(coop::poll_proceed(context))) } else { None };
+        let delivery = ready!(self.guard.0.with(|state| match state.layer.poll_delivery() {
+            None if state.layer.phase() != Phase::Stopped => {
+                state.receiver = Some(context.waker().clone());
+                Poll::Pending
             }
-            let budget = ready!(coop::poll_proceed(context));
-            let delivery = ready!(lock(&self.guard.0.inbox).poll_pop(context));
+            delivery => Poll::Ready(delivery),
+        }));
+        if let Some(budget) = budget {
             budget.made_progress();
-            match delivery {
-                Some(Delivery::Batch(batch)) => {
-                    self.guard.0.release(&batch);
-                    (self.peer, self.arrivals) = (batch.peer, batch.arrivals.into_iter());
-                }
-                Some(Delivery::Up(peer)) => return Poll::Ready(Some(Received::PeerUp(peer))),
-                Some(Delivery::Down(peer)) => return Poll::Ready(Some(Received::PeerDown(peer))),
-                None => return Poll::Ready(None),
-            }
+            self.prepaid = ITEMS_PER_BUDGET_UNIT;
         }
+        self.prepaid -= 1;
+        Poll::Ready(delivery.map(|delivery| self.decode(delivery)))
     }
 
     #[inline]
-    fn decode(&self, Arrival { payload, question }: Arrival) -> Received<C> {
-        let decoded = match question {
-            None => C::decode_message(payload).map(|message| Received::Message(self.peer, message)),
-            Some(question) => {
+    fn decode(&self, delivery: Delivery) -> Received<C> {
+        let shared = &self.guard.0;
+        let undecodable = |peer, error| Received::Undecodable(shared.decode_error(peer, error));
+        match delivery {
+            Delivery::Message(peer, payload) => match C::decode_message(payload) {
+                Ok(message) => Received::Message(peer, message),
+                Err(error) => undecodable(peer, error),
+            },
+            Delivery::Request(request, mode, payload) => {
                 // Create the responder first, so that the peer gets an answer even if the codec panics.
-                let responder = Responder::new(Arc::clone(&self.guard.0), *question);
+                let responder = Responder::new(Arc::clone(shared), request, mode);
                 match C::decode_request(payload) {
-                    Ok(request) => Ok(Received::Request(request, responder)),
+                    Ok(request) => Received::Request(request, responder),
                     Err(error) => {
-                        responder.refuse(Refusal::BadRequest);
-                        Err(error)
+                        responder.refuse(Reason::BadRequest);
+                        undecodable(request.peer(), error)
                     }
                 }
             }
-        };
-        decoded.unwrap_or_else(|error| Received::Undecodable(PeerError::decode(self.peer, error)))
+            Delivery::Up(peer) => Received::PeerUp(peer),
+            Delivery::Down(peer) => Received::PeerDown(peer),
+        }
     }
 }
 
@@ -126,17 +132,7 @@ impl<C: Codec> Stream for Incoming<C> {
 
 impl<C: Codec> Drop for Incoming<C> {
     fn drop(&mut self) {
-        let shared = &self.guard.0;
-        let deliveries = {
-            let mut inbox = lock(&shared.inbox);
-            inbox.close();
-            inbox.take_all()
-        };
-        let questions = self.arrivals.by_ref().filter_map(|arrival| arrival.question);
-        questions.for_each(|question| shared.refuse(*question, Refusal::Unavailable));
-        for delivery in deliveries {
-            shared.discard(delivery);
-        }
+        self.guard.0.with(|state| state.layer.close_inbox());
     }
 }
 

@@ -1,76 +1,85 @@
 //! The async API: messages and requests between replicas, on a node that runs as a tokio task.
 //!
 //! ```text
-//! Cluster, Call, Responder ─► Outbox ─► link ─► Task ─► Inbox ─► Incoming
-//!                               ▲                 │
-//!                               └──── credit ─────┘
+//! Cluster, Call, Responder, Incoming ◄──► Shared (the Layer, under one lock) ◄──► Task ◄──► shard
 //! ```
 //!
-//! The application's handles add items to the outbox of a peer's `Session`. The `Task` turns them into frames,
-//! polls the shard, and puts received items into the `Inbox` or passes replies to their futures.
+//! The protocol is `replink_requests::internals::Layer`. This module adds only what that state machine lacks: a lock,
+//! wakers, a clock, the codecs, and the task that polls the shard.
 
 mod call;
 mod codec;
-mod credit;
 mod error;
-mod inbox;
+mod executor;
 mod incoming;
 mod node;
 mod options;
-mod outbox;
-mod peer;
+mod origin;
+mod parts;
+mod replies;
 mod responder;
-mod session;
 mod shared;
+mod streams;
 mod task;
-mod wire;
 
-use std::any::Any;
+use std::fmt;
 use std::marker::PhantomData;
-#[cfg(target_os = "linux")]
-use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
-use std::{fmt, io};
+#[cfg(target_os = "linux")]
+use std::{io, os::unix::net::UnixStream, time::Instant};
 
 use bytes::Bytes;
+use replink_requests::Class;
+#[cfg(target_os = "linux")]
+use replink_requests::internals::deadline_after;
+use replink_requests::internals::{COMMAND, Layer, Phase};
 use replink_transport::config::{Config, NodeConfig};
 use replink_transport::driver::Driver;
 use replink_transport::frame::ReplicaId;
+use replink_transport::mesh::Role;
 use replink_transport::node::{BindError, Handle, NodeStats};
 #[cfg(target_os = "linux")]
 use replink_transport::node::{HandOverError, HandedOver};
-use tokio::task::spawn_blocking;
 
 use crate::{AsyncShard, into_shards};
-use outbox::Queue;
-use peer::{Lane, Peer};
-use session::WhenFull;
-use shared::{Phase, Shared, ShutdownOnDrop};
+use executor::Executor;
+use node::ClusterNode;
+use shared::{Clock, Shared, ShutdownOnDrop, yield_on_error};
 use task::Task;
-use wire::Kind;
 
-pub use call::{Call, Replies, ReplyStream};
+pub use call::Call;
+#[cfg(feature = "cbor")]
+pub use codec::Cbor;
 #[cfg(feature = "postcard")]
 pub use codec::Postcard;
 pub use codec::{Codec, Raw};
-pub use error::{CodecError, ErrorKind, PeerError, ReconfigureError, StartError};
+pub use error::{CodecError, ReconfigureError, StartError};
 pub use incoming::{Incoming, Received};
 pub use options::ClusterOptions;
-pub use responder::{ReplySender, Responder};
+pub use replies::{NoMajority, Replies};
+pub use replink_requests::{ErrorKind, PeerError};
+pub use responder::Responder;
+pub use streams::{Body, BodySender, ReplySender, ReplyStream};
+
+/// The longest time that a hand-off waits for congested links to take the items that were accepted during the pause.
+#[cfg(target_os = "linux")]
+const HAND_OFF_FLUSH_MAX: Duration = Duration::from_secs(2);
 
 /// This replica's connection to the others. Clones refer to the same replica, and work in any task.
 ///
-/// The [`Codec`] sets the types of messages, requests and replies: [`Raw`] for bytes, or `Postcard` for serde
-/// types.
+/// The [`Codec`] sets the types of messages, requests and replies: [`Raw`] for bytes, or `Cbor` or `Postcard` for
+/// serde types.
 ///
 /// # Delivery
 ///
-/// A peer receives messages and requests at most once, in the order in which they were queued. They are lost only
-/// if the link fails, which [`Received::PeerDown`] reports. A key rotation loses nothing. Nothing is
-/// queued for a peer that is down: resend what it lacks after [`Received::PeerUp`].
+/// A peer receives messages and requests at most once, in the order in which they were queued. If a message is
+/// lost, usually because the link has failed, both ends get [`Received::PeerDown`]. A key rotation loses nothing.
+/// Nothing is queued for a peer that is down: resend what it lacks after [`Received::PeerUp`].
 ///
-/// Every queue is bounded, and each peer has its own. Every future is cancel-safe.
+/// Every queue is bounded, and each peer has its own. Senders that wait are served in the order of their arrival.
+/// Every future is cancel-safe.
 ///
 /// # Examples
 ///
@@ -104,6 +113,19 @@ pub struct PeerInfo {
     pub id: ReplicaId,
     /// Whether a link to the peer is up.
     pub is_up: bool,
+    /// Whether the peer votes. Only voters count towards a [majority](Replies::majority).
+    pub role: Role,
+}
+
+/// What a drain may not have delivered to one peer, from [`Cluster::undelivered`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Undelivered {
+    /// The peer's replica ID.
+    pub peer: ReplicaId,
+    /// The number of accepted messages, requests, replies and parts that the peer has not confirmed. Some of them
+    /// may have arrived.
+    pub items: u64,
 }
 
 impl<C: Codec> Cluster<C> {
@@ -126,12 +148,12 @@ impl<C: Codec> Cluster<C> {
     ) -> Result<(Self, Incoming<C>), StartError> {
         let mut options = options.into();
         let random = replink_transport::incarnation().map_err(BindError::from)?;
-        let (origin, node_options) = (std::mem::take(&mut options.origin), options.node.clone());
-        let node =
-            spawn_blocking(move || origin.open(config, node_options)).await.map_err(io::Error::other)??;
+        let executor =
+            if options.has_own_thread { Executor::thread().await } else { Executor::current_runtime() }?;
+        let node = std::mem::take(&mut options.origin).open(config, options.node.clone()).await?;
         let shard = into_shards(node, 1)?.remove(0);
         let (cluster, incoming, task) = Self::from_shard(shard, options, random);
-        tokio::spawn(task);
+        executor.spawn(task);
         Ok((cluster, incoming))
     }
 
@@ -143,15 +165,14 @@ impl<C: Codec> Cluster<C> {
         random: u64,
     ) -> (Self, Incoming<C>, impl Future<Output = ()> + use<C, D>) {
         let handle = async_shard.handle();
-        let cluster_id = handle.cluster();
-        let shared = Arc::new(Shared::new(Box::new(handle), options.node.replica, options.limits));
-        let task = Task::new(Arc::clone(&shared), cluster_id, random, options.on_event);
+        let clock = if options.has_own_thread { Clock::System } else { Clock::Runtime };
+        let host = handle.attach_layer(COMMAND, options.layer.removal_grace);
+        let layer = Layer::new(host, options.layer, 0, random, clock.now());
+        let shared =
+            Arc::new(Shared::new(Box::new(ClusterNode::new(handle)), layer, options.request_timeout, clock));
+        let task = Task::new(async_shard, Arc::clone(&shared), options.on_event);
         let guard = Arc::new(ShutdownOnDrop(Arc::clone(&shared)));
-        (
-            Self { shared, guard: Arc::clone(&guard), codec: PhantomData },
-            Incoming::new(guard),
-            task.run(async_shard),
-        )
+        (Self { shared, guard: Arc::clone(&guard), codec: PhantomData }, Incoming::new(guard), task.run())
     }
 
     /// Sends a message, waiting while the peer's queue is full. Success means that the message is queued; use a
@@ -168,13 +189,14 @@ impl<C: Codec> Cluster<C> {
         peer: ReplicaId,
         message: &C::Message,
     ) -> impl Future<Output = Result<(), PeerError>> + Send + use<'_, C> {
-        self.send_on(Queue::Ordered, peer, C::encode_message(message))
+        self.send_as(Class::Ordered, peer, C::encode_message(message))
     }
 
     /// Sends a large message without delaying small ones. Otherwise like [`send`](Self::send).
     ///
     /// Bulk transfers are not ordered, either among themselves or with other messages. They use the second lane if
     /// `cluster.link.lanes` is at least 2, and otherwise go in pieces, between which small messages can pass.
+    /// `cluster.link.bulk_rate` limits their rate.
     ///
     /// # Errors
     ///
@@ -184,19 +206,42 @@ impl<C: Codec> Cluster<C> {
         peer: ReplicaId,
         message: &C::Message,
     ) -> impl Future<Output = Result<(), PeerError>> + Send + use<'_, C> {
-        self.send_on(Queue::Bulk, peer, C::encode_message(message))
+        self.send_as(Class::Bulk, peer, C::encode_message(message))
+    }
+
+    /// Sends a vote or a heartbeat of at most 16 KiB ahead of other traffic. Otherwise like [`send`](Self::send).
+    ///
+    /// Urgent items overtake queued ones at both ends, and keep their order among themselves. They have a window of
+    /// their own, so they arrive even if the peer has stopped taking others. A peer with an earlier release
+    /// receives them as ordinary items.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`send`](Self::send).
+    pub fn send_urgent(
+        &self,
+        peer: ReplicaId,
+        message: &C::Message,
+    ) -> impl Future<Output = Result<(), PeerError>> + Send + use<'_, C> {
+        self.send_as(Class::Urgent, peer, C::encode_message(message))
     }
 
     #[inline]
-    async fn send_on(
+    async fn send_as(
         &self,
-        queue: Queue,
+        class: Class,
         peer: ReplicaId,
         encoded: Result<Bytes, CodecError>,
     ) -> Result<(), PeerError> {
-        let mut payload = self.shared.prepare(peer, Kind::Message, encoded)?;
-        let sent = self.shared.enqueue(peer, |peer| peer.send(queue, &mut payload, WhenFull::Wait));
-        sent.await.map_err(|kind| PeerError::undelivered(peer, kind))
+        let sent = match encoded {
+            Ok(mut payload) => {
+                self.shared
+                    .enqueue(|layer, turn| layer.poll_send(peer, class, &mut payload, Some(turn)))
+                    .await
+            }
+            Err(error) => Err(error.for_peer(peer, ErrorKind::Encode)),
+        };
+        yield_on_error(sent).await
     }
 
     /// Sends a message without waiting.
@@ -206,27 +251,30 @@ impl<C: Codec> Cluster<C> {
     /// The errors of [`send`](Self::send), or [`ErrorKind::QueueFull`] if 8 MiB already wait for the peer.
     #[inline]
     pub fn try_send(&self, peer: ReplicaId, message: &C::Message) -> Result<(), PeerError> {
-        self.try_send_encoded(peer, C::encode_message(message))
-    }
-
-    #[inline]
-    fn try_send_encoded(&self, peer: ReplicaId, encoded: Result<Bytes, CodecError>) -> Result<(), PeerError> {
-        let mut payload = self.shared.prepare(peer, Kind::Message, encoded)?;
-        let sent =
-            self.shared.try_enqueue(peer, |peer| peer.send(Queue::Ordered, &mut payload, WhenFull::Fail));
-        sent.map_err(|kind| PeerError::undelivered(peer, kind))
+        let payload = C::encode_message(message).map_err(|error| error.for_peer(peer, ErrorKind::Encode))?;
+        self.shared.with(|state| state.layer.try_send(peer, Class::Ordered, payload))
     }
 
     /// Sends a message to every peer in the roster without waiting, so a slow peer holds up no other.
     ///
     /// Returns the [`try_send`](Self::try_send) error of each peer that will not get the message.
     pub fn broadcast(&self, message: &C::Message) -> Vec<PeerError> {
-        let encoded = C::encode_message(message);
-        self.shared
-            .roster()
-            .iter()
-            .filter_map(|&peer| self.try_send_encoded(peer, encoded.clone()).err())
-            .collect()
+        self.broadcast_as(Class::Ordered, message)
+    }
+
+    /// Like [`broadcast`](Self::broadcast), for an [urgent](Self::send_urgent) message.
+    pub fn broadcast_urgent(&self, message: &C::Message) -> Vec<PeerError> {
+        self.broadcast_as(Class::Urgent, message)
+    }
+
+    #[inline]
+    fn broadcast_as(&self, class: Class, message: &C::Message) -> Vec<PeerError> {
+        match C::encode_message(message) {
+            Ok(payload) => self.shared.with(|state| state.layer.broadcast(class, &payload)),
+            Err(error) => {
+                self.peers().iter().map(|peer| error.clone().for_peer(peer.id, ErrorKind::Encode)).collect()
+            }
+        }
     }
 
     /// Creates a request. Await it to send it and get the reply.
@@ -243,30 +291,21 @@ impl<C: Codec> Cluster<C> {
     /// # }
     /// ```
     pub fn request(&self, peer: ReplicaId, request: &C::Request) -> Call<C> {
-        self.call(peer, C::encode_request(request))
+        Call::new(Arc::clone(&self.shared), peer, C::encode_request(request))
     }
 
-    /// Sends a request to every peer in the roster, and yields the results as they arrive.
+    /// Sends a request to every peer in the roster, standbys included, and yields the results as they arrive. To
+    /// commit, wait for a [majority](Replies::majority) of the voters:
     ///
     /// ```no_run
     /// # use replink_tokio::{Bytes, Cluster};
-    /// /// Returns whether a majority, counting this replica, has stored the entry.
+    /// /// Returns whether a majority of the voters, counting this replica, has stored the entry.
     /// async fn replicate(cluster: &Cluster, entry: &Bytes) -> bool {
-    ///     let mut missing = cluster.peers().len().div_ceil(2);
-    ///     let mut replies = cluster.request_all(entry);
-    ///     while missing > 0 && let Some((_peer, reply)) = replies.next().await {
-    ///         missing -= usize::from(reply.is_ok());
-    ///     }
-    ///     missing == 0
+    ///     cluster.request_all(entry).majority(|_peer, reply| reply == "stored").await.is_ok()
     /// }
     /// ```
     pub fn request_all(&self, request: &C::Request) -> Replies<C> {
-        let encoded = C::encode_request(request);
-        Replies::new(self.shared.roster().iter().map(|&peer| self.call(peer, encoded.clone())).collect())
-    }
-
-    fn call(&self, peer: ReplicaId, encoded: Result<Bytes, CodecError>) -> Call<C> {
-        Call::new(Arc::clone(&self.shared), peer, self.shared.prepare(peer, Kind::Request, encoded))
+        Replies::new(Arc::clone(&self.shared), C::encode_request(request))
     }
 
     /// Returns this replica's ID.
@@ -276,7 +315,13 @@ impl<C: Codec> Cluster<C> {
 
     /// Returns the other replicas in the roster, in the order of their IDs.
     pub fn peers(&self) -> Vec<PeerInfo> {
-        self.shared.roster().iter().map(|&id| PeerInfo { id, is_up: self.shared.is_up(id) }).collect()
+        self.shared.with(|state| {
+            state
+                .layer
+                .members()
+                .map(|(id, role)| PeerInfo { id, is_up: state.layer.is_up(id), role })
+                .collect()
+        })
     }
 
     /// Waits until a link to `peer` is up.
@@ -285,9 +330,7 @@ impl<C: Codec> Cluster<C> {
     ///
     /// Fails if the peer is not in the roster or the cluster stops.
     pub async fn wait_for_peer(&self, peer: ReplicaId) -> Result<(), PeerError> {
-        let is_up = |peer: &mut Peer| peer.session_for(Lane::Main).map(drop);
-        let waited = self.shared.retry_while(peer, ErrorKind::PeerDown, is_up).await;
-        waited.map_err(|kind| PeerError::undelivered(peer, kind))
+        self.shared.wait_until(|layer| layer.poll_up(peer)).await
     }
 
     /// Returns a snapshot of the node and its links.
@@ -300,7 +343,7 @@ impl<C: Codec> Cluster<C> {
     /// A reload through the handle applies the roster in its configuration. To keep the roster from
     /// [`set_members`](Self::set_members), use [`Cluster::reload`].
     pub fn handle(&self) -> Option<&Handle> {
-        (&*self.shared.node as &dyn Any).downcast_ref()
+        self.shared.node.handle().downcast_ref()
     }
 
     /// Replaces the configuration, for example to rotate a key. See [`Handle::reload`].
@@ -311,23 +354,32 @@ impl<C: Codec> Cluster<C> {
     ///
     /// Returns the reason, and keeps the old configuration.
     pub fn reload(&self, config: Config) -> Result<(), ReconfigureError> {
-        self.shared.reload(config)
+        self.shared.node.reload(config).inspect(|()| self.shared.with_time(Layer::refresh))
     }
 
-    /// Replaces the roster, for a server whose log defines the membership. Links to removed replicas close
-    /// gracefully, and new ones are dialed. The roster stays in force across [reloads](Self::reload).
+    /// Replaces the roster, for a server whose log defines the membership. New members are dialed. The roster stays
+    /// in force across [reloads](Self::reload).
+    ///
+    /// A removed member still gets what was accepted for it, and the replies to its open requests, for up to
+    /// [`removal_grace`](ClusterOptions::removal_grace). Its new messages and requests are refused meanwhile. Then
+    /// its links close. The same holds for a member that a reload removes.
     ///
     /// # Errors
     ///
     /// Returns the reason, and keeps the old roster.
     pub fn set_members(&self, members: impl IntoIterator<Item = NodeConfig>) -> Result<(), ReconfigureError> {
-        self.shared.set_members(members.into_iter().collect())
+        self.shared
+            .node
+            .set_members(members.into_iter().collect())
+            .inspect(|()| self.shared.with_time(Layer::refresh))
     }
 
-    /// Finishes the work in flight for at most `grace`, closes the links, and waits until the cluster has stopped.
+    /// Drains for at most `grace`, closes the links, and waits until the cluster has stopped.
     ///
-    /// New requests from peers are refused, but this replica can still send. Keep handling [`Incoming`] meanwhile:
-    /// the requests in it count as in flight. Closing the links takes at most [`Handle::leave_max`] more.
+    /// The cluster has drained when no request is in flight, and the peers have received everything that was
+    /// accepted for them. [`undelivered`](Self::undelivered) reports the rest. New requests from peers are refused,
+    /// but this replica can still send until nothing is left to do. Keep handling [`Incoming`] meanwhile: the
+    /// requests in it count as in flight. Closing the links takes at most [`Handle::leave_max`] more.
     ///
     /// The shutdown starts when this is called, and continues if the future is dropped.
     pub fn shutdown(&self, grace: Duration) -> impl Future<Output = ()> + Send + use<'_, C> {
@@ -337,11 +389,27 @@ impl<C: Codec> Cluster<C> {
 
     /// Waits until the cluster has shut down, handed off or failed.
     pub async fn stopped(&self) {
-        self.shared.wait_for_phase(|phase| phase == Phase::Stopped).await;
+        self.wait_for_phase(|phase| phase == Phase::Stopped).await;
     }
 
-    /// Prepares for [`hand_over`](Self::hand_over): finishes the work in flight for at most `grace`, and then
-    /// stops reading the links.
+    async fn wait_for_phase(&self, is_reached: impl Fn(Phase) -> bool) {
+        self.shared
+            .wait_until(|layer| if is_reached(layer.phase()) { Poll::Ready(()) } else { Poll::Pending })
+            .await;
+    }
+
+    /// Returns the peers that may lack something after the last drain: a shutdown, a pause, a hand-off, or their
+    /// removal. It is empty if everything was delivered. During a drain, it shows what is still to be done.
+    ///
+    /// A peer with an earlier release confirms nothing. An item for it counts as delivered once the socket has taken it.
+    pub fn undelivered(&self) -> Vec<Undelivered> {
+        self.shared.with(|state| {
+            state.layer.undelivered().map(|(peer, items)| Undelivered { peer, items }).collect()
+        })
+    }
+
+    /// Prepares for [`hand_over`](Self::hand_over): drains for at most `grace`, as a [shutdown](Self::shutdown)
+    /// does, and then stops reading the links. This replica can still send and reply.
     ///
     /// Everything that arrives afterwards is left for the successor, so this is the time to pass on the
     /// application's state. Items that are already in [`Incoming`] belong to this process. Heartbeats continue for
@@ -351,23 +419,14 @@ impl<C: Codec> Cluster<C> {
     /// future does not end it.
     #[cfg(target_os = "linux")]
     pub async fn pause(&self, grace: Duration) {
-        if self.shared.phase() == Phase::Running {
-            self.shared.set_handing_off(true);
-        }
-        let pausing = Phase::Pausing(shared::deadline_after(grace));
-        self.shared.advance(|phase| (phase == Phase::Running).then_some(pausing));
-        self.shared.wait_for_phase(|phase| !matches!(phase, Phase::Pausing(_))).await;
+        self.shared.with_time(|layer, now| layer.pause(deadline_after(now, grace), now));
+        self.wait_for_phase(|phase| !matches!(phase, Phase::Pausing(_))).await;
     }
 
     /// Ends a [pause](Self::pause), for example because the successor has failed to start.
     #[cfg(target_os = "linux")]
     pub fn resume(&self) {
-        if self
-            .shared
-            .advance(|phase| matches!(phase, Phase::Pausing(_) | Phase::Paused).then_some(Phase::Running))
-        {
-            self.shared.set_handing_off(false);
-        }
+        self.shared.with_time(Layer::resume);
     }
 
     /// Passes the listener and the links to the process that starts with [`ClusterOptions::take_over`] at the other
@@ -376,12 +435,13 @@ impl<C: Codec> Cluster<C> {
     ///
     /// Unless the cluster is [paused](Self::pause) already, this first pauses it with half of `timeout` as the
     /// grace period. Requests that are still in flight after the pause fail. Messages that still wait for a slow
-    /// peer are lost, and that peer sees a reconnect. Once polled, the hand-off continues even if the future is
-    /// dropped.
+    /// peer are lost: that peer sees a reconnect, and [`undelivered`](Self::undelivered) counts them. Once polled, the
+    /// hand-off continues even if the future is dropped.
     ///
     /// # Errors
     ///
-    /// Each [`HandOverError`] says whether this replica keeps running. If so, it has resumed.
+    /// Each [`HandOverError`] says whether this replica keeps running. If so, it has resumed, or has begun a
+    /// shutdown that was requested meanwhile.
     #[cfg(target_os = "linux")]
     pub async fn hand_over(
         &self,
@@ -399,27 +459,20 @@ impl<C: Codec> Cluster<C> {
         stream: UnixStream,
         timeout: Duration,
     ) -> Result<HandedOver, HandOverError> {
-        let deadline = shared::deadline_after(timeout).into_std();
+        let deadline = deadline_after(Instant::now(), timeout);
         let unsupported = || HandOverError::Listener(io::ErrorKind::Unsupported.into());
         let (handle, shared) = (self.handle().ok_or_else(unsupported)?.clone(), Arc::clone(&self.shared));
         self.pause(timeout / 2).await;
-        if !shared.advance(|phase| (phase == Phase::Paused).then_some(Phase::HandingOff)) {
+        if !shared.with_time(Layer::begin_hand_off) {
             return Err(HandOverError::Stopping);
         }
-        shared.flush_all(|peer| {
-            peer.is_closed = true;
-            peer.sessions().for_each(session::Session::abandon_for_hand_off);
-        });
-        let transfer = spawn_blocking(move || {
-            let result = handle.hand_over(&stream, deadline);
-            let keeps_running =
-                matches!(result, Err(HandOverError::NotBegun(_) | HandOverError::Listener(_)));
-            if keeps_running {
-                shared.flush_all(|peer| peer.is_closed = false);
-                shared.set_handing_off(false);
+        let transfer = tokio::task::spawn_blocking(move || {
+            let flush_deadline = Instant::now() + HAND_OFF_FLUSH_MAX.min(timeout / 4);
+            while shared.with(|state| state.layer.is_writing()) && Instant::now() < flush_deadline {
+                std::thread::sleep(Duration::from_millis(1));
             }
-            let next = if keeps_running { Phase::Running } else { Phase::Closing };
-            shared.advance(|phase| (phase == Phase::HandingOff).then_some(next));
+            let result = handle.hand_over(&stream, deadline);
+            shared.with_time(Layer::end_hand_off);
             result
         });
         transfer.await.unwrap_or(Err(HandOverError::Stopping))

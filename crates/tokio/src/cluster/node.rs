@@ -3,76 +3,65 @@
 //! This lets a [`Cluster`](super::Cluster) have the same type on real sockets and in a simulation.
 
 use std::any::Any;
+use std::sync::Mutex;
 
-use bytes::Bytes;
-use replink_transport::config::NodeConfig;
+use replink_transport::config::{Config, NodeConfig, UnusableConfig};
 use replink_transport::driver::Socket;
-use replink_transport::frame::{Command, GenericHeader, ReplicaId};
-use replink_transport::node::{Handle, LinkSender, NodeStats, ReloadError};
-use replink_transport::{Config, LinkId, SendError};
+use replink_transport::node::{Handle, NodeStats, ReloadError};
 
-/// The methods of [`Handle`] that a cluster uses.
-pub(super) trait AnyNode: Any + Send + Sync {
-    /// Returns a sender for `link`, unless it has ended or been replaced already.
-    fn sender(&self, link: LinkId, peer: ReplicaId, lane: u16) -> Option<Box<dyn AnySender>>;
-    fn permits(&self, replica: ReplicaId, command: Command) -> bool;
+use super::ReconfigureError;
+use super::shared::lock;
+
+/// The methods of a node that a cluster uses besides those of the message layer.
+pub(super) trait AnyNode: Send + Sync {
+    /// Returns the node's `Handle`.
+    fn handle(&self) -> &dyn Any;
     fn stats(&self) -> NodeStats;
-    fn config(&self) -> Config;
-    fn reload(&self, config: Config) -> Result<(), ReloadError>;
-    fn set_nodes(&self, nodes: Vec<NodeConfig>) -> Result<(), ReloadError>;
+    fn reload(&self, config: Config) -> Result<(), ReconfigureError>;
+    fn set_members(&self, nodes: Vec<NodeConfig>) -> Result<(), ReconfigureError>;
     fn shutdown(&self);
 }
 
-impl<S: Socket> AnyNode for Handle<S> {
-    fn sender(&self, link: LinkId, peer: ReplicaId, lane: u16) -> Option<Box<dyn AnySender>> {
-        let sender = self.sender(peer, lane).filter(|sender| sender.link() == link)?;
-        Some(Box::new(sender))
-    }
+pub(super) struct ClusterNode<S> {
+    handle: Handle<S>,
+    /// The roster from `Cluster::set_members`, which overrides that of any reloaded configuration.
+    members: Mutex<Option<Vec<NodeConfig>>>,
+}
 
-    fn permits(&self, replica: ReplicaId, command: Command) -> bool {
-        self.permits(replica, command)
+impl<S> ClusterNode<S> {
+    pub(super) fn new(handle: Handle<S>) -> Self {
+        Self { handle, members: Mutex::default() }
+    }
+}
+
+impl<S: Socket> AnyNode for ClusterNode<S> {
+    fn handle(&self) -> &dyn Any {
+        &self.handle
     }
 
     fn stats(&self) -> NodeStats {
-        self.stats()
+        self.handle.stats()
     }
 
-    fn config(&self) -> Config {
-        self.config()
+    fn reload(&self, mut config: Config) -> Result<(), ReconfigureError> {
+        let members = lock(&self.members);
+        if let Some(members) = &*members {
+            config = config.with_nodes(members.clone())?;
+        }
+        Ok(self.handle.reload(config)?)
     }
 
-    fn reload(&self, config: Config) -> Result<(), ReloadError> {
-        self.reload(config)
-    }
-
-    fn set_nodes(&self, nodes: Vec<NodeConfig>) -> Result<(), ReloadError> {
-        self.set_nodes(nodes)
+    fn set_members(&self, nodes: Vec<NodeConfig>) -> Result<(), ReconfigureError> {
+        let mut members = lock(&self.members);
+        self.handle.set_nodes(nodes.clone()).map_err(|error| match error {
+            ReloadError::Config(UnusableConfig::Invalid(errors)) => ReconfigureError::Roster(errors),
+            error => ReconfigureError::Reload(error),
+        })?;
+        *members = Some(nodes);
+        Ok(())
     }
 
     fn shutdown(&self) {
-        self.shutdown();
-    }
-}
-
-/// When a frame is written to the socket.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Write {
-    /// By the caller.
-    Now,
-    /// By the shard, when it is next polled.
-    OnNextPoll,
-}
-
-/// The methods of [`LinkSender`] that a cluster uses.
-pub(super) trait AnySender: Send {
-    fn transmit(&self, header: &GenericHeader, body: Bytes, write: Write) -> Result<(), SendError>;
-}
-
-impl<S: Socket> AnySender for LinkSender<S> {
-    fn transmit(&self, header: &GenericHeader, body: Bytes, write: Write) -> Result<(), SendError> {
-        match write {
-            Write::Now => self.send(header, body).map(drop),
-            Write::OnNextPoll => self.queue(header, body),
-        }
+        self.handle.shutdown();
     }
 }

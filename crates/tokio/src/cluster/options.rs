@@ -6,10 +6,11 @@ use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use replink_requests::internals::Options;
 use replink_transport::frame::ReplicaId;
-use replink_transport::{Config, Event, Node, NodeOptions};
+use replink_transport::{Event, NodeOptions};
 
-use super::StartError;
+use super::origin::Origin;
 
 pub(super) type EventHook = Box<dyn FnMut(&Event<'_>) + Send>;
 
@@ -25,39 +26,10 @@ pub(super) type EventHook = Box<dyn FnMut(&Event<'_>) + Send>;
 pub struct ClusterOptions {
     pub(crate) node: NodeOptions,
     pub(super) origin: Origin,
-    pub(super) limits: Limits,
-    pub(super) on_event: Option<EventHook>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
+    pub(super) layer: Options,
     pub(super) request_timeout: Duration,
-    pub(super) receive_window: u64,
-    pub(super) bulk_in_flight: u64,
-}
-
-/// Where the node gets its listener.
-#[derive(Debug, Default)]
-pub(super) enum Origin {
-    #[default]
-    Bind,
-    Listener(TcpListener),
-    #[cfg(target_os = "linux")]
-    Predecessor(UnixStream, Duration),
-}
-
-impl Origin {
-    /// Creates the node. This may block.
-    pub(super) fn open(self, config: Config, options: NodeOptions) -> Result<Node, StartError> {
-        Ok(match self {
-            Self::Bind => Node::bind(config, options)?,
-            Self::Listener(listener) => Node::with_listener(config, options, listener)?,
-            #[cfg(target_os = "linux")]
-            Self::Predecessor(stream, timeout) => {
-                Node::take_over(config, options, &stream, super::shared::deadline_after(timeout).into_std())?
-            }
-        })
-    }
+    pub(super) has_own_thread: bool,
+    pub(super) on_event: Option<EventHook>,
 }
 
 impl ClusterOptions {
@@ -66,49 +38,86 @@ impl ClusterOptions {
         NodeOptions::new(replica).into()
     }
 
-    /// Returns whether the options supply a listener or a predecessor.
+    /// Returns whether the options need a real socket or thread.
     #[cfg(feature = "turmoil")]
-    pub(crate) fn has_real_sockets(&self) -> bool {
-        !matches!(self.origin, Origin::Bind)
+    pub(crate) fn needs_real_system(&self) -> bool {
+        self.has_own_thread || !matches!(self.origin, Origin::Bind)
     }
 
     /// Sets the time limit of requests that set none of their own. The default is 10 seconds.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
-        self.limits.request_timeout = timeout;
+        self.request_timeout = timeout;
         self
     }
 
-    /// Sets how many bytes of messages and requests each peer may send ahead of [`Incoming::recv`]. Bulk transfers
-    /// have a second window of the same size. The default is 8 MiB.
+    /// Fixes how many bytes of messages and requests each peer may send ahead of [`Incoming::recv`]. Bulk transfers
+    /// have a second window of the same size. A peer's throughput is at most one window per round trip.
     ///
-    /// A peer's throughput is at most one window per round trip.
+    /// By default the windows start at 8 MiB, and grow up to [`window_max`](Self::window_max) if the path needs it.
     ///
     /// [`Incoming::recv`]: super::Incoming::recv
     pub fn receive_window(mut self, bytes: u64) -> Self {
-        self.limits.receive_window = bytes.max(1);
+        self.layer.receive_window = Some(bytes);
         self
     }
 
-    /// Sets how many bytes of bulk transfers each peer may have on their way to this replica, if they share one
-    /// lane with small messages. The default is 512 KiB.
+    /// Fixes how many bytes of bulk transfers and streams each peer may have on their way to this replica, if they
+    /// share one lane with small messages. A small message waits behind at most this much.
     ///
-    /// A small message waits behind at most this much, and bulk throughput is at most this much per round trip.
-    /// Where round trips are long, configure a second lane instead of raising it.
+    /// By default this starts at 512 KiB, and grows to twice bandwidth × round-trip time.
     pub fn bulk_in_flight(mut self, bytes: u64) -> Self {
-        self.limits.bulk_in_flight = bytes.max(1);
+        self.layer.bulk_in_flight = Some(bytes);
         self
+    }
+
+    /// Sets the size up to which a window grows on a long, fast path while the application keeps up. The default is
+    /// 64 MiB.
+    ///
+    /// This bounds the memory for each peer. Its unread messages, its unread bulk transfers and all its unread
+    /// streams each take at most this much. Every open stream adds 256 KiB, and each window may be exceeded by one
+    /// payload.
+    pub fn window_max(mut self, bytes: u64) -> Self {
+        self.layer.window_max = bytes;
+        self
+    }
+
+    /// Sets how many of this replica's requests to one peer may have a stream at the same time. Further ones wait.
+    /// The default is 64, which is also the most that a peer with an earlier release gets.
+    pub fn streams_max(mut self, streams: usize) -> Self {
+        self.layer.streams_max = streams.max(1);
+        self
+    }
+
+    /// Sets how long the links of a removed member stay up, to deliver what was accepted for it and to answer its
+    /// open requests. The default is 5 seconds. See [`Cluster::set_members`](super::Cluster::set_members).
+    pub fn removal_grace(mut self, grace: Duration) -> Self {
+        self.layer.removal_grace = grace;
+        self
+    }
+
+    /// Runs the cluster's task on a thread of its own, instead of in the caller's runtime.
+    ///
+    /// Use this if tasks that send or receive sometimes block their worker, for example in `fsync`. tokio runs a
+    /// task on the worker that has woken it, so the whole replica can stall behind such a task although other
+    /// workers are idle. The price is a switch between threads for each batch of messages.
+    pub fn own_thread(self) -> Self {
+        Self { has_own_thread: true, ..self }
     }
 
     /// Uses an open listener, such as one from a supervisor, instead of the configured address.
     pub fn listener(self, listener: TcpListener) -> Self {
-        Self { origin: Origin::Listener(listener), ..self }
+        let layer = Options { is_successor: false, ..self.layer };
+        Self { origin: Origin::Listener(listener), layer, ..self }
     }
 
     /// Takes the listener and the links from the process that calls
     /// [`Cluster::hand_over`](super::Cluster::hand_over) at the other end of `stream`, within `timeout`.
+    ///
+    /// If the start fails or is cancelled before the transfer of the links has begun, that process keeps running.
     #[cfg(target_os = "linux")]
     pub fn take_over(self, stream: UnixStream, timeout: Duration) -> Self {
-        Self { origin: Origin::Predecessor(stream, timeout), ..self }
+        let layer = Options { is_successor: true, ..self.layer };
+        Self { origin: Origin::Predecessor(stream, timeout), layer, ..self }
     }
 
     /// Calls `hook` with every event of the node, for metrics or logs. It runs on the cluster's task, so it must
@@ -126,12 +135,14 @@ impl From<ReplicaId> for ClusterOptions {
 
 impl From<NodeOptions> for ClusterOptions {
     fn from(node: NodeOptions) -> Self {
-        let limits = Limits {
+        Self {
+            node,
+            origin: Origin::Bind,
+            layer: Options::default(),
             request_timeout: Duration::from_secs(10),
-            receive_window: 8 << 20,
-            bulk_in_flight: 512 << 10,
-        };
-        Self { node, origin: Origin::Bind, limits, on_event: None }
+            has_own_thread: false,
+            on_event: None,
+        }
     }
 }
 
@@ -140,7 +151,9 @@ impl fmt::Debug for ClusterOptions {
         f.debug_struct("ClusterOptions")
             .field("node", &self.node)
             .field("origin", &self.origin)
-            .field("limits", &self.limits)
+            .field("layer", &self.layer)
+            .field("request_timeout", &self.request_timeout)
+            .field("has_own_thread", &self.has_own_thread)
             .finish_non_exhaustive()
     }
 }

@@ -1,43 +1,66 @@
-//! Answering a request, with one reply or a stream of them.
+//! [`Responder`]: answering a request.
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
-use replink_requests::{Question, Route, StreamId};
+use replink_requests::internals::{Mode, Reason, Token};
 use replink_transport::frame::ReplicaId;
 
-use super::session::Refusal;
-use super::shared::Shared;
-use super::wire::Kind;
-use super::{Codec, PeerError, Raw};
+use super::call::Exchange;
+use super::parts::PartReader;
+use super::shared::{Shared, yield_on_error};
+use super::{Body, Codec, ErrorKind, PeerError, Raw, ReplySender};
 
 /// The right to answer one request. It can be moved to another task.
 ///
-/// If it is dropped without a reply, the requester gets [`ErrorKind::Dropped`](super::ErrorKind::Dropped).
+/// If it is dropped without a reply, the requester gets [`ErrorKind::Dropped`].
 #[must_use = "the requester is waiting for a reply"]
 pub struct Responder<C: Codec = Raw> {
     shared: Arc<Shared>,
-    route: Route,
-    /// `None` once the request has been answered.
-    question: Option<Question>,
+    request: Token,
+    /// `Push` becomes `Single` when the body is taken.
+    mode: Mode,
+    /// What to tell the requester when this is dropped. `None` once the reply has begun.
+    refusal: Option<Reason>,
     codec: PhantomData<fn() -> C>,
 }
 
 impl<C: Codec> Responder<C> {
-    pub(super) fn new(shared: Arc<Shared>, question: Question) -> Self {
-        Self { shared, route: question.route(), question: Some(question), codec: PhantomData }
+    pub(super) fn new(shared: Arc<Shared>, request: Token, mode: Mode) -> Self {
+        Self { shared, request, mode, refusal: Some(Reason::Dropped), codec: PhantomData }
     }
 
     /// Returns the replica that sent the request.
     pub fn peer(&self) -> ReplicaId {
-        self.route.peer
+        self.request.peer()
+    }
+
+    /// Returns how long the requester will still wait, so that work whose result comes too late can be skipped.
+    ///
+    /// The value may be too high, by the time that the request spent in the network. Zero therefore means that the
+    /// requester has given up. A requester that has its quorum may still rely on the request's effect, though.
+    /// For a stream, this is the time until the first part. Returns `None` if the requester did not say, as during
+    /// this replica's hand-off or if it runs an earlier release.
+    pub fn remaining(&self) -> Option<Duration> {
+        self.shared.with_time(|layer, now| layer.remaining(self.request, now))
     }
 
     /// Returns whether the requester used [`Call::stream`](super::Call::stream).
     pub fn accepts_stream(&self) -> bool {
-        self.question.as_ref().is_some_and(|question| question.window() > 0)
+        self.mode == Mode::Stream
+    }
+
+    /// Takes the body, if the requester used [`Call::push`](super::Call::push). The requester starts to send it only
+    /// now. Reply after reading it.
+    pub fn body(&mut self) -> Option<Body> {
+        if self.mode != Mode::Push {
+            return None;
+        }
+        self.mode = Mode::Single;
+        let opened = self.shared.with(|state| state.layer.read_body(self.request));
+        Some(Body::new(PartReader::new(self.exchange(), opened)))
     }
 
     /// Sends the reply. A reply above 64 KiB is sent as a bulk transfer.
@@ -49,12 +72,20 @@ impl<C: Codec> Responder<C> {
     ///
     /// Fails if the link has gone down since the request arrived, or if the reply cannot be sent at all.
     pub fn reply(mut self, reply: &C::Reply) -> impl Future<Output = Result<(), PeerError>> + Send + use<C> {
-        let payload = self.shared.prepare(self.peer(), Kind::Reply, C::encode_reply(reply));
+        let encoded = C::encode_reply(reply);
         async move {
-            let (payload, Self { shared, route, question, .. }) = (payload?, &mut self);
-            let replied =
-                shared.enqueue(route.peer, |peer| peer.session_of(*route)?.reply(question, &payload));
-            replied.await.map_err(|kind| PeerError::undelivered(route.peer, kind))
+            let request = self.request;
+            let replied = match encoded {
+                Ok(mut payload) => {
+                    self.shared
+                        .enqueue(|layer, turn| layer.poll_reply(request, &mut payload, Some(turn)))
+                        .await
+                }
+                Err(error) => Err(error.for_peer(self.peer(), ErrorKind::Encode)),
+            };
+            self.refusal.take_if(|_| replied.is_ok());
+            drop(self);
+            yield_on_error(replied).await
         }
     }
 
@@ -62,26 +93,27 @@ impl<C: Codec> Responder<C> {
     ///
     /// # Errors
     ///
-    /// Fails if the link has gone down, if the requester does not [accept a stream](Self::accepts_stream), or if
-    /// it already has 64 streams open on this link. The request is then dropped.
+    /// Fails if the link has gone down, or if the requester does not [accept a stream](Self::accepts_stream). The
+    /// request is then dropped.
     pub fn stream(mut self) -> Result<ReplySender<C>, PeerError> {
-        let Self { shared, route, question, .. } = &mut self;
-        let started = shared.update(route.peer, |peer| peer.session_of(*route)?.start_stream(question));
-        let (route, stream) = (*route, started.map_err(|kind| PeerError::undelivered(route.peer, kind))?);
-        Ok(ReplySender { shared: Arc::clone(&self.shared), route, stream, codec: PhantomData })
+        self.shared.with(|state| state.layer.stream_reply(self.request))?;
+        self.refusal = None;
+        Ok(ReplySender::new(self.exchange()))
     }
 
-    pub(super) fn refuse(mut self, reason: Refusal) {
-        if let Some(question) = self.question.take() {
-            self.shared.refuse(question, reason);
-        }
+    pub(super) fn refuse(mut self, reason: Reason) {
+        self.refusal = Some(reason);
+    }
+
+    fn exchange(&self) -> Exchange {
+        Exchange::new(Arc::clone(&self.shared), self.request)
     }
 }
 
 impl<C: Codec> Drop for Responder<C> {
     fn drop(&mut self) {
-        if let Some(question) = self.question.take() {
-            self.shared.refuse(question, Refusal::Dropped);
+        if let Some(reason) = self.refusal {
+            self.shared.with(|state| state.layer.refuse(self.request, reason));
         }
     }
 }
@@ -89,65 +121,5 @@ impl<C: Codec> Drop for Responder<C> {
 impl<C: Codec> fmt::Debug for Responder<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Responder").field("peer", &self.peer()).finish_non_exhaustive()
-    }
-}
-
-/// The sending end of a streamed reply. See [`Responder::stream`].
-///
-/// If it is dropped before [`finish`](Self::finish), the requester's stream ends with
-/// [`ErrorKind::Dropped`](super::ErrorKind::Dropped).
-#[must_use = "the requester is waiting for the rest of the reply"]
-pub struct ReplySender<C: Codec = Raw> {
-    shared: Arc<Shared>,
-    route: Route,
-    stream: StreamId,
-    codec: PhantomData<fn() -> C>,
-}
-
-impl<C: Codec> ReplySender<C> {
-    /// Sends the next part. This waits while the requester has 8 parts that it has not read.
-    ///
-    /// This method is cancel-safe: the part is sent only if the future completes.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the link has gone down, if the requester has dropped its stream, or if the part cannot be sent at
-    /// all.
-    pub fn send(
-        &mut self,
-        part: &C::Reply,
-    ) -> impl Future<Output = Result<(), PeerError>> + Send + use<'_, C> {
-        let payload = self.shared.prepare(self.route.peer, Kind::Reply, C::encode_reply(part));
-        async move { self.send_part(Some(&payload?)).await }
-    }
-
-    /// Ends the reply.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the link has gone down or the requester has dropped its stream.
-    pub async fn finish(self) -> Result<(), PeerError> {
-        self.send_part(None).await
-    }
-
-    async fn send_part(&self, payload: Option<&Bytes>) -> Result<(), PeerError> {
-        let Self { shared, route, stream, .. } = self;
-        let sent = shared.enqueue(route.peer, |peer| peer.session_of(*route)?.send_part(*stream, payload));
-        sent.await.map_err(|kind| PeerError::undelivered(route.peer, kind))
-    }
-}
-
-impl<C: Codec> Drop for ReplySender<C> {
-    fn drop(&mut self) {
-        // This does nothing if the stream or its session has ended.
-        let Self { shared, route, stream, .. } = self;
-        let _ = shared
-            .update(route.peer, |peer| peer.session_of(*route).map(|session| session.abort_stream(*stream)));
-    }
-}
-
-impl<C: Codec> fmt::Debug for ReplySender<C> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReplySender").field("peer", &self.route.peer).finish_non_exhaustive()
     }
 }

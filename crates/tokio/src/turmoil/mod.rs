@@ -89,7 +89,7 @@ pub use socket::TurmoilSocket;
 /// # Errors
 ///
 /// Fails if the configuration is invalid, if the port is in use, or if the caller is not a turmoil host or
-/// client. Also fails if `options` supply a listener or a predecessor, because those are real sockets.
+/// client. Also fails if `options` supply a listener or a predecessor, or ask for a thread.
 ///
 /// # Panics
 ///
@@ -100,9 +100,8 @@ pub async fn start_cluster<C: Codec>(
     seed: u64,
 ) -> Result<(Cluster<C>, Incoming<C>), StartError> {
     let options = options.into();
-    if options.has_real_sockets() {
-        let reason =
-            "a simulated cluster cannot use real sockets; remove `listener` or `take_over` from its options";
+    if options.needs_real_system() {
+        let reason = "a simulated cluster cannot use real sockets or threads; remove `listener`, `take_over` or `own_thread` from its options";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, reason).into());
     }
     let (shard, random) = start(config, options.node.clone(), seed).await?;

@@ -327,11 +327,7 @@ impl Node {
     /// `"io_uring"`, which cannot use an external poller.
     pub fn into_shards_by<P: Poller>(self, pollers: Vec<P>) -> io::Result<Vec<Shard<PollDriver<P>>>> {
         let link = &self.settings.config.link;
-        if link.driver == DriverChoice::IoUring {
-            let reason = "cluster.link.driver is \"io_uring\", but this program's async runtime polls the links; \
-                          set it to \"auto\" or \"poll\"";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
-        }
+        Self::check_external_poller(&self.settings.config)?;
         let replica = self.settings.endpoint.local().replica;
         if !link.busy_poll.is_zero() {
             tracing::warn!(%replica, "cluster.link.busy_poll has no effect: this program's async runtime polls the links");
@@ -339,6 +335,21 @@ impl Node {
         tracing::info!(%replica, driver = "runtime", shards = pollers.len(), "starting");
         // The runtime's threads exist already.
         self.start(pollers.into_iter().map(PollDriver::on).collect(), 0)
+    }
+
+    /// Checks that [`Node::into_shards_by`] will accept `config`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `cluster.link.driver` is `"io_uring"`.
+    #[doc(hidden)]
+    pub fn check_external_poller(config: &Config) -> io::Result<()> {
+        if config.link.driver == DriverChoice::IoUring {
+            let reason = "cluster.link.driver is \"io_uring\", but this program's async runtime polls the links; \
+                          set it to \"auto\" or \"poll\"";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
+        }
+        Ok(())
     }
 
     /// Starts the node with one shard for each of the given drivers.

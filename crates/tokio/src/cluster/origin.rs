@@ -1,0 +1,61 @@
+//! [`Origin`]: where a cluster's node gets its listener, and how that node is opened.
+
+use std::io;
+use std::net::TcpListener;
+#[cfg(target_os = "linux")]
+use std::{net::Shutdown, os::unix::net::UnixStream, time::Duration, time::Instant};
+
+use replink_transport::{Config, Node, NodeOptions};
+use tokio::task::spawn_blocking;
+
+use super::StartError;
+
+#[derive(Debug, Default)]
+pub(super) enum Origin {
+    #[default]
+    Bind,
+    Listener(TcpListener),
+    #[cfg(target_os = "linux")]
+    Predecessor(UnixStream, Duration),
+}
+
+impl Origin {
+    /// Creates the node, on a thread that may block. If the future is dropped, a take-over is broken off.
+    pub(super) async fn open(self, config: Config, options: NodeOptions) -> Result<Node, StartError> {
+        // A successor must not find this out when it already has the links.
+        Node::check_external_poller(&config)?;
+        match self {
+            Self::Bind => blocking(move || Ok(Node::bind(config, options)?)).await,
+            Self::Listener(listener) => {
+                blocking(move || Ok(Node::with_listener(config, options, listener)?)).await
+            }
+            #[cfg(target_os = "linux")]
+            Self::Predecessor(stream, timeout) => {
+                let deadline = replink_requests::internals::deadline_after(Instant::now(), timeout);
+                let mut guard = BreakOffOnDrop(Some(stream.try_clone()?));
+                let node = blocking(move || Ok(Node::take_over(config, options, &stream, deadline)?)).await;
+                guard.0 = None;
+                node
+            }
+        }
+    }
+}
+
+async fn blocking(
+    open: impl FnOnce() -> Result<Node, StartError> + Send + 'static,
+) -> Result<Node, StartError> {
+    spawn_blocking(open).await.map_err(io::Error::other)?
+}
+
+/// Ends a hand-off whose successor has given up, so that the predecessor keeps its links.
+#[cfg(target_os = "linux")]
+struct BreakOffOnDrop(Option<UnixStream>);
+
+#[cfg(target_os = "linux")]
+impl Drop for BreakOffOnDrop {
+    fn drop(&mut self) {
+        if let Some(stream) = &self.0 {
+            let _ = stream.shutdown(Shutdown::Both); // It fails only if the predecessor has closed it.
+        }
+    }
+}

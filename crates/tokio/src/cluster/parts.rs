@@ -1,0 +1,156 @@
+//! [`PartReader`] and [`PartWriter`]: the two ends of any stream, as parts or as bytes.
+
+use std::io;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use replink_requests::internals::Turn;
+use tokio::io::ReadBuf;
+use tokio::task::coop;
+
+use super::call::Exchange;
+use super::shared::yield_on_error;
+use super::{ErrorKind, PeerError};
+
+/// The largest part that one `AsyncWrite` call makes.
+const WRITE_MAX: usize = 64 * 1024;
+
+pub(super) struct PartReader {
+    pub(super) exchange: Exchange,
+    /// The rest of a part that `AsyncRead` has begun.
+    rest: Bytes,
+    /// How the stream has ended, and whether `poll_part` has returned that.
+    end: Option<(Result<(), PeerError>, bool)>,
+}
+
+impl PartReader {
+    /// Creates the reader of a stream, which may have failed to open.
+    pub(super) fn new(exchange: Exchange, opened: Result<(), PeerError>) -> Self {
+        Self { exchange, rest: Bytes::new(), end: opened.is_err().then_some((opened, false)) }
+    }
+
+    /// Returns the next part. An error is returned once, and `None` after it.
+    pub(super) fn poll_part(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, PeerError>>> {
+        let budget = ready!(coop::poll_proceed(context));
+        let part = if self.rest.is_empty() {
+            ready!(self.poll_layer(context))
+        } else {
+            Some(std::mem::take(&mut self.rest))
+        };
+        budget.made_progress();
+        Poll::Ready(part.map(Ok).or_else(|| {
+            let (end, was_returned) = self.end.as_mut()?;
+            end.clone().err().filter(|_| !std::mem::replace(was_returned, true)).map(Err)
+        }))
+    }
+
+    /// Implements `AsyncRead`. An incomplete stream keeps failing, so that it never looks like the end of a file.
+    pub(super) fn poll_read(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        while self.rest.is_empty() && buffer.remaining() > 0 {
+            match ready!(self.poll_part(context)) {
+                Some(Ok(part)) => self.rest = part,
+                Some(Err(_)) | None => {
+                    return Poll::Ready(self.end.clone().map_or(Ok(()), |(end, _)| end.map_err(io_error)));
+                }
+            }
+        }
+        buffer.put_slice(&self.rest.split_to(self.rest.len().min(buffer.remaining())));
+        Poll::Ready(Ok(()))
+    }
+
+    /// Takes a part from the layer, or records the end of the stream.
+    fn poll_layer(&mut self, context: &Context<'_>) -> Poll<Option<Bytes>> {
+        if self.end.is_some() {
+            return Poll::Ready(None);
+        }
+        let Exchange { shared, token, .. } = &self.exchange;
+        let now = shared.clock.now();
+        let read = ready!(shared.with(|state| {
+            let read = state.layer.poll_read(*token, now);
+            state.wait_if_pending(read, *token, context)
+        }));
+        if let Ok(Some(part)) = read {
+            return Poll::Ready(Some(part));
+        }
+        self.end = Some((read.map(drop), false));
+        self.exchange.close();
+        Poll::Ready(None)
+    }
+}
+
+pub(super) struct PartWriter {
+    pub(super) exchange: Exchange,
+    /// The place in line of an `AsyncWrite` call.
+    turn: Turn,
+}
+
+impl PartWriter {
+    pub(super) fn new(exchange: Exchange) -> Self {
+        Self { exchange, turn: Turn::default() }
+    }
+
+    /// Queues a part or, with `None`, the end of the stream.
+    pub(super) async fn write(&mut self, part: Option<&Bytes>) -> Result<(), PeerError> {
+        self.leave();
+        let Exchange { shared, token, .. } = &self.exchange;
+        let written =
+            shared.enqueue(|layer, turn| layer.poll_write(*token, part, turn, shared.clock.now())).await;
+        yield_on_error(written).await
+    }
+
+    /// Implements `AsyncWrite::poll_write`.
+    pub(super) fn poll_write(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if bytes.is_empty() {
+            return Poll::Ready(Ok(0));
+        }
+        let Exchange { shared, token, .. } = &self.exchange;
+        let payload_max = shared.with(|state| state.layer.payload_max(token.peer()));
+        let part = Bytes::copy_from_slice(&bytes[..bytes.len().min(payload_max.clamp(1, WRITE_MAX))]);
+        self.poll_part(context, Some(&part)).map_ok(|()| part.len())
+    }
+
+    /// Queues a part or the end for `AsyncWrite`.
+    pub(super) fn poll_part(
+        &mut self,
+        context: &mut Context<'_>,
+        part: Option<&Bytes>,
+    ) -> Poll<io::Result<()>> {
+        let budget = ready!(coop::poll_proceed(context));
+        let Exchange { shared, token, .. } = &self.exchange;
+        let now = shared.clock.now();
+        let written = ready!(
+            shared
+                .poll_turn(&mut self.turn, context, |layer, turn| layer.poll_write(*token, part, turn, now))
+        );
+        budget.made_progress();
+        Poll::Ready(written.map_err(io_error))
+    }
+
+    fn leave(&mut self) {
+        if self.turn.token().is_some() {
+            self.exchange.shared.with(|state| state.leave(&mut self.turn));
+        }
+    }
+}
+
+impl Drop for PartWriter {
+    fn drop(&mut self) {
+        self.leave();
+    }
+}
+
+/// Wraps `error`, which `io::Error::downcast` returns again.
+fn io_error(error: PeerError) -> io::Error {
+    let kind = match error.kind() {
+        ErrorKind::Timeout => io::ErrorKind::TimedOut,
+        ErrorKind::StreamClosed => io::ErrorKind::BrokenPipe,
+        ErrorKind::PeerDown => io::ErrorKind::ConnectionReset,
+        ErrorKind::Dropped | ErrorKind::Stopped => io::ErrorKind::ConnectionAborted,
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, error)
+}

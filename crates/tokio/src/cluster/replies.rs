@@ -1,0 +1,235 @@
+//! [`Replies`]: sending one request to all peers, and waiting for a majority.
+
+use std::error::Error;
+use std::fmt;
+use std::future::poll_fn;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_core::Stream;
+use replink_requests::Class;
+use replink_requests::internals::{CallOptions, Mode, Token};
+use replink_transport::frame::ReplicaId;
+use replink_transport::mesh::Role;
+use smallvec::SmallVec;
+use tokio::task::coop;
+
+use super::shared::{Shared, State};
+use super::{Codec, CodecError, ErrorKind, PeerError, Raw};
+
+/// One result for each peer, as they arrive. See [`Cluster::request_all`](super::Cluster::request_all).
+/// It is also a [`Stream`].
+///
+/// The requests are sent when this is first polled. Dropping it cancels those that are left, so stop reading once
+/// you have a quorum. The other peers still receive the request, unless their queue had no capacity for it.
+#[must_use = "the requests are sent only when this is polled"]
+pub struct Replies<C: Codec = Raw> {
+    shared: Arc<Shared>,
+    /// `None` once the requests have been sent.
+    payload: Option<Result<Bytes, CodecError>>,
+    /// `notifies` holds the one token that every reply makes ready.
+    options: CallOptions,
+    /// The peers whose result has not been returned.
+    left: Vec<Recipient>,
+    /// The number of voters when the requests were sent, and whether this replica was one of them.
+    voters: usize,
+    is_voter: bool,
+    codec: PhantomData<fn() -> C>,
+}
+
+struct Recipient {
+    peer: ReplicaId,
+    role: Role,
+    call: Result<Token, PeerError>,
+}
+
+impl<C: Codec> Unpin for Replies<C> {}
+
+impl<C: Codec> Replies<C> {
+    pub(super) fn new(shared: Arc<Shared>, payload: Result<Bytes, CodecError>) -> Self {
+        let timeout = shared.request_timeout;
+        let options =
+            CallOptions { class: Class::Ordered, mode: Mode::Single, timeout, waits: true, notifies: None };
+        Self {
+            shared,
+            payload: Some(payload),
+            options,
+            left: Vec::new(),
+            voters: 0,
+            is_voter: false,
+            codec: PhantomData,
+        }
+    }
+
+    /// Sets the time limit of each request. It has no effect once the requests have been sent.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.options.timeout = timeout;
+        self
+    }
+
+    /// Sends the requests as [urgent](super::Call::urgent). It has no effect once they have been sent.
+    pub fn urgent(mut self) -> Self {
+        self.options.class = Class::Urgent;
+        self
+    }
+
+    /// Waits for the next peer's reply or error. Returns `None` after the last. This method is cancel-safe.
+    pub async fn next(&mut self) -> Option<(ReplicaId, Result<C::Reply, PeerError>)> {
+        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// Waits until a majority of the voters has agreed, and returns the replies that `agrees` has accepted.
+    ///
+    /// This replica counts as agreeing if it is a voter. Standbys get the request too, but their replies are ignored.
+    /// The voters are those of the roster when the requests are sent. Call this instead of [`next`](Self::next): a
+    /// voter whose result has been taken does not count as agreeing.
+    ///
+    /// ```no_run
+    /// # use replink_tokio::{Bytes, Cluster, NoMajority};
+    /// async fn replicate(cluster: &Cluster, entry: &Bytes) -> Result<(), NoMajority> {
+    ///     cluster.request_all(entry).majority(|_peer, reply| reply == "stored").await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails as soon as so many voters have failed or disagreed that a majority is impossible.
+    pub async fn majority(
+        mut self,
+        mut agrees: impl FnMut(ReplicaId, &C::Reply) -> bool,
+    ) -> Result<Vec<(ReplicaId, C::Reply)>, NoMajority> {
+        coop::consume_budget().await;
+        self.send();
+        let (voters, own_vote) = (self.voters, usize::from(self.is_voter));
+        let (mut agreed, mut errors) = (Vec::new(), Vec::new());
+        while own_vote + agreed.len() <= voters / 2 {
+            let undecided = self.left.iter().filter(|recipient| recipient.role == Role::Voter).count();
+            if own_vote + agreed.len() + undecided <= voters / 2 {
+                return Err(NoMajority { agreed: own_vote + agreed.len(), voters, errors });
+            }
+            match poll_fn(|context| self.poll_result(context)).await {
+                Some((peer, Role::Voter, Ok(reply))) if agrees(peer, &reply) => agreed.push((peer, reply)),
+                Some((_, Role::Voter, Err(error))) => errors.push(error),
+                _ => {}
+            }
+        }
+        Ok(agreed)
+    }
+
+    /// Sends the requests, unless that has been done.
+    #[inline]
+    fn send(&mut self) {
+        let Some(payload) = self.payload.take() else { return };
+        let Self { shared, options, left, voters, is_voter, .. } = self;
+        let now = shared.clock.now();
+        shared.with(|State { layer, .. }| {
+            options.notifies = Some(layer.group_token());
+            let members: SmallVec<[_; 16]> = layer.members().collect();
+            left.extend(members.into_iter().map(|(peer, role)| {
+                let payload = payload.clone().map_err(|error| error.for_peer(peer, ErrorKind::Encode));
+                Recipient {
+                    peer,
+                    role,
+                    call: payload.and_then(|payload| layer.request(peer, payload, options, now)),
+                }
+            }));
+            *is_voter = layer.local().1 == Role::Voter;
+        });
+        *voters =
+            usize::from(*is_voter) + left.iter().filter(|recipient| recipient.role == Role::Voter).count();
+    }
+
+    #[inline]
+    fn poll_result(&mut self, context: &Context<'_>) -> Poll<Option<Answer<C>>> {
+        self.send();
+        let Some(group) = self.options.notifies.filter(|_| !self.left.is_empty()) else {
+            return Poll::Ready(None);
+        };
+        let (index, result) = ready!(self.shared.with(|state| {
+            let ended = self.left.iter().enumerate().find_map(|(index, recipient)| match &recipient.call {
+                Ok(call) => Some((index, state.layer.take_reply(*call)?)),
+                Err(error) => Some((index, Err(error.clone()))),
+            });
+            state.wait_if_pending(ended.map_or(Poll::Pending, Poll::Ready), group, context)
+        }));
+        let Recipient { peer, role, .. } = self.left.remove(index);
+        let decode =
+            |payload| C::decode_reply(payload).map_err(|error| self.shared.decode_error(peer, error));
+        Poll::Ready(Some((peer, role, result.and_then(decode))))
+    }
+}
+
+/// A peer, its role, and its result.
+type Answer<C> = (ReplicaId, Role, Result<<C as Codec>::Reply, PeerError>);
+
+impl<C: Codec> Stream for Replies<C> {
+    type Item = (ReplicaId, Result<C::Reply, PeerError>);
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        this.send(); // The first poll sends even if the task is out of budget.
+        let budget = ready!(coop::poll_proceed(context));
+        let answer = ready!(this.poll_result(context));
+        budget.made_progress();
+        Poll::Ready(answer.map(|(peer, _, result)| (peer, result)))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        let unsent = self.payload.as_ref().map(|_| self.shared.with(|state| state.layer.members().count()));
+        let left = unsent.unwrap_or(self.left.len());
+        (left, Some(left))
+    }
+}
+
+impl<C: Codec> Drop for Replies<C> {
+    fn drop(&mut self) {
+        if let Some(group) = self.options.notifies {
+            self.shared.with(|state| {
+                state.stop_waiting(group);
+                self.left
+                    .drain(..)
+                    .filter_map(|recipient| recipient.call.ok())
+                    .for_each(|call| state.layer.close(call));
+            });
+        }
+    }
+}
+
+impl<C: Codec> fmt::Debug for Replies<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replies").field("left", &self.size_hint().0).finish_non_exhaustive()
+    }
+}
+
+/// The error of [`Replies::majority`].
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct NoMajority {
+    /// The number of voters that had agreed, including this replica if it is one.
+    pub agreed: usize,
+    /// The number of voters in the roster.
+    pub voters: usize,
+    /// The errors of the voters that had failed. A voter that disagreed has none.
+    pub errors: Vec<PeerError>,
+}
+
+impl fmt::Display for NoMajority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "no majority: {} of {} voters agreed", self.agreed, self.voters)?;
+        self.errors.iter().try_for_each(|error| write!(f, "; {error}"))
+    }
+}
+
+/// Prints the message, because `main` shows a returned error with `Debug`.
+impl fmt::Debug for NoMajority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl Error for NoMajority {}

@@ -208,6 +208,18 @@ impl Calls {
         }
     }
 
+    pub(super) fn is_accepted(&self, token: Token) -> bool {
+        self.table.get(&token).is_some_and(|call| matches!(call.stage, Stage::Accepted))
+    }
+
+    /// Fails a call whose request was accepted, and then removed from its queue.
+    pub(super) fn fail_unsent(&mut self, token: Token, kind: ErrorKind, around: &mut Around<'_>) {
+        if let Some(call) = self.table.get_mut(&token) {
+            call.stage = Stage::InLine(token); // The request has not left this replica.
+        }
+        self.end(token, Err(kind), around);
+    }
+
     // The application.
 
     /// Returns whether the request has been queued, or the error with which it ended before that.

@@ -156,6 +156,21 @@ impl Outbox {
         self.queues.iter_mut().for_each(|queue| queue.clear(cx));
     }
 
+    /// Removes a request that is first in its queue and exceeds `payload_max`, if `fails` ends its call.
+    pub(super) fn remove_oversized_request(
+        &mut self,
+        payload_max: usize,
+        mut fails: impl FnMut(Token) -> bool,
+    ) -> bool {
+        let transfer = self.transfer.map(|(id, _)| id);
+        let found = [QueueId::Urgent, QueueId::Ordered, QueueId::Bulk].into_iter().find(|&id| {
+            let first = self[id].items().front().filter(|first| first.item.payload.len() > payload_max);
+            let call = first.and_then(|first| Token::from_number(first.item.key.number));
+            transfer != Some(id) && call.is_some_and(&mut fails)
+        });
+        found.is_some_and(|id| self[id].pop().is_some())
+    }
+
     /// Returns the next frame that does not wait for a congested link.
     pub(super) fn poll_priority(
         &mut self,
@@ -298,7 +313,9 @@ impl Outbox {
                 Support::Extended | Support::Basic => self.credit.is_open(account),
                 Support::HandingOff => !needs_layer,
                 Support::Expected => false,
-                Support::Awaited => !needs_layer && has_initial_credit,
+                Support::Awaited => {
+                    !needs_layer && has_initial_credit && item.payload.len() <= PACKED_PAYLOAD_MAX
+                }
                 Support::Silent => has_initial_credit,
                 Support::Plain => true,
             }

@@ -427,10 +427,17 @@ impl Peer {
     fn flush_lanes(&mut self, cx: &mut Context, now: Instant) {
         loop {
             for position in 0..self.lanes.all().len() {
-                if let Err(loss) = self.flush_lane(position, cx, now) {
-                    self.lose(self.lanes.all()[position].index, loss, cx, now);
-                    let flushed = self.flush_lane(position, cx, now);
-                    debug_assert!(flushed.is_ok(), "a new session has only statuses to send: {flushed:?}");
+                while let Err(loss) = self.flush_lane(position, cx, now) {
+                    let lane = self.lanes.all()[position].index;
+                    if !self.fail_oversized_request(lane, cx) {
+                        self.lose(lane, loss, cx, now);
+                        let flushed = self.flush_lane(position, cx, now);
+                        debug_assert!(
+                            flushed.is_ok(),
+                            "a new session has only statuses to send: {flushed:?}"
+                        );
+                        break;
+                    }
                 }
             }
             if !self.admit_waiters(cx, now) {
@@ -450,6 +457,19 @@ impl Peer {
         let flushed = session.flush(credit, (&mut self.pacer, splits_bulk, refusing), cx, now);
         session.outbox.windowed_by_parts.drain(..).for_each(|call| self.streams.window_by_parts(call));
         flushed
+    }
+
+    /// Fails a queued request that the peer has turned out not to accept, if its caller still waits. That error is
+    /// the report, so the session continues. Returns whether there was one.
+    fn fail_oversized_request(&mut self, lane: u16, cx: &mut Context) -> bool {
+        let (Some(session), mut failed) = (self.lanes.session_mut(lane), None) else { return false };
+        let is_awaited = |call| {
+            failed = Some(call).filter(|&call| self.calls.is_accepted(call));
+            failed.is_some()
+        };
+        session.outbox.remove_oversized_request(session.payload_max(), is_awaited);
+        let (calls, _, mut around) = self.split(cx);
+        failed.inspect(|&call| calls.fail_unsent(call, ErrorKind::TooLarge, &mut around)).is_some()
     }
 
     /// Moves the lines of all queues forward. Returns whether there may be new items to send.

@@ -71,8 +71,9 @@ impl Gate {
     /// for any other item.
     #[inline]
     pub(super) fn holds(self, cost: u64, request: Option<&Item>) -> bool {
-        let has_stream = || request.is_some_and(|request| request.tag != Tag::TimedRequest);
-        self.awaits_status && (cost > cost_of(PACKED_PAYLOAD_MAX) || has_stream())
+        // A request without a stream waits in the queue instead, because it can still fail alone there.
+        self.awaits_status
+            && request.map_or(cost > cost_of(PACKED_PAYLOAD_MAX), |request| request.tag != Tag::TimedRequest)
     }
 
     /// Fails if the peer is known not to accept `request`.

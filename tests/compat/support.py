@@ -1,6 +1,7 @@
 """Processes, configurations and comparisons that the compatibility tests share.
 
-`.ci/compat` builds the released binaries and names their directories in the environment.
+`.ci/compat` builds the released binaries and names their directories in the environment. Each release passed these
+tests against the earlier ones. A test that observes the same behaviour in any release therefore needs only the latest.
 """
 
 import atexit
@@ -25,7 +26,7 @@ FIRST = Path(os.environ["FIRST_RELEASE"])
 SECOND = Path(os.environ["SECOND_RELEASE"])
 THIRD = Path(os.environ["THIRD_RELEASE"])
 CURRENT = Path(os.environ["CURRENT_BUILD"])
-RELEASES = [FIRST, SECOND]
+RELEASES = [FIRST, SECOND, THIRD]
 
 # Only a broken build reaches this deadline.
 DEADLINE_SECONDS = 60
@@ -43,7 +44,9 @@ def run(*command: object) -> subprocess.CompletedProcess[str]:
             code = process.wait()
         finally:
             process.kill()
-        return subprocess.CompletedProcess(process.child.args, code, process.stdout.read_text(), process.stderr.read_text())
+        return subprocess.CompletedProcess(
+            process.child.args, code, process.stdout.read_text(), process.stderr.read_text()
+        )
 
 
 def wait_for(condition: Callable[[], Any], subject: str) -> Any:
@@ -75,6 +78,20 @@ def request(address: str, method: str, path: str, body: bytes | None = None) -> 
         return response.status, response.read()
     finally:
         connection.close()
+
+
+def exported_metrics(address: str) -> set[str]:
+    """Returns the name, type and labels of every metric. First waits for those that need a measured round trip."""
+
+    def page() -> str:
+        return request(address, "GET", "/metrics")[1].decode()
+
+    wait_for(lambda: "\nreplink_link_round_trip_seconds{" in page(), "a measured round trip")
+    text = page()
+    found = set(re.findall(r"^# TYPE .*", text, re.MULTILINE))
+    for name, labels in re.findall(r"^(\w+)(\{.*\})? ", text, re.MULTILINE):
+        found.update([f"metric {name}", *(f"metric {name} has {label}" for label in re.findall(r'(\w+)="', labels))])
+    return found
 
 
 def leaves(value: Any, path: str = "") -> set[tuple[str, Any]]:

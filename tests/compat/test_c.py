@@ -4,9 +4,9 @@ import re
 from pathlib import Path
 
 import support
-from support import CURRENT, ROOT, SECOND, free_addresses, run
+from support import CURRENT, ROOT, THIRD, free_addresses, run
 
-RELEASED = SECOND / "source/crates/c"
+RELEASED = THIRD / "source/crates/c"
 INCLUDE = ROOT / "crates/c/include"
 
 

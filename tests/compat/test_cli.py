@@ -8,12 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import support
-from support import CURRENT, FIRST, RELEASES, ROOT, SECOND, fields, free_addresses, request, run
+from support import CURRENT, FIRST, RELEASES, ROOT, SECOND, THIRD, fields, free_addresses, request, run
 
 TEST_MODULES = {"tests", "documented", "manual_tests"}
-
-# The two releases contradict each other here, and the second one counts. The changelog lists these under "Upgrading".
-CHANGED_IN_SECOND = {"a shutdown is reported as shutdown", "serve on a port in use exits with 1"}
 
 
 def documented_options(program: Path, *command: str) -> Iterator[list[str]]:
@@ -48,7 +45,9 @@ def string_literals(checkout: Path, *patterns: str) -> set[str]:
 
 class Options(support.TestCase):
     def test_every_subcommand_flag_and_value_is_accepted(self) -> None:
-        for program in [FIRST / "replink", SECOND / "replink", SECOND / "replicated-kv"]:
+        # The help of a later release omits deprecated flags, so every release counts.
+        stores = [release / "replicated-kv" for release in [SECOND, THIRD]]
+        for program in [release / "replink" for release in RELEASES] + stores:
             lines = list(documented_options(program))
             self.assertGreater(len(lines), 10)
             for line in lines:
@@ -59,15 +58,15 @@ class Options(support.TestCase):
 
     def test_every_documented_word_is_still_in_the_source(self) -> None:
         """Covers the events, reasons, statuses and warning kinds that are too rare for the scenario below."""
-        released = SECOND / "source"
-        manual = "".join(page.read_text() for page in (released / "docs").glob("*.md"))
-        words = string_literals(released, "crates/*/src/**/*.rs") & set(re.findall(r"`\"?(\w+)\"?`", manual))
-        self.assertGreater(len(words), 100)
-        self.assert_kept(words, string_literals(ROOT, "crates/*/src/**/*.rs"))
+        for released in [SECOND / "source", THIRD / "source"]:
+            manual = "".join(page.read_text() for page in (released / "docs").glob("*.md"))
+            words = string_literals(released, "crates/*/src/**/*.rs") & set(re.findall(r"`\"?(\w+)\"?`", manual))
+            self.assertGreater(len(words), 100)
+            self.assert_kept(words, string_literals(ROOT, "crates/*/src/**/*.rs"))
 
 
 class Scenario(support.TestCase):
-    def observe(self, build: Path, release: Path) -> set[str]:
+    def observe(self, build: Path) -> set[str]:
         """Takes two replicas through a link, a refusal, a reload and a shutdown. Returns what a script could rely on."""
         seen: set[str] = set()
 
@@ -102,25 +101,19 @@ class Scenario(support.TestCase):
         command("probe", *probe, config)
         dialer = self.serve(build, config, 0)
         dialer.event("up")
-        support.wait_for(lambda: request(metrics, "GET", "/metrics")[0] == 200, "the metrics")
 
-        paths = ["/metrics"]
-        if release != FIRST:
-            paths += ["/healthz", "/readyz"]
-            support.wait_for(lambda: request(metrics, "GET", "/readyz")[0] == 200, "readiness")
-            command("status", "status", "--json", "--expect", "ready", "--metrics", metrics)
-            command("status of a closed port", "status", "--metrics", unused)
-            rotate = ["rotate", "--wait", 1, "--new-key", self.directory / "wrong.key", "--metrics", unused, "--config"]
-            command("rotate of a broken file", *rotate, broken)
-            command("rotate without a replica", *rotate, self.write_config(replicas, name="copy"))
+        support.wait_for(lambda: request(metrics, "GET", "/readyz")[0] == 200, "readiness")
+        command("status", "status", "--json", "--expect", "ready", "--metrics", metrics)
+        command("status of a closed port", "status", "--metrics", unused)
+        rotate = ["rotate", "--wait", 1, "--new-key", self.directory / "wrong.key", "--metrics", unused, "--config"]
+        command("rotate of a broken file", *rotate, broken)
+        command("rotate without a replica", *rotate, self.write_config(replicas, name="copy"))
+        paths = ["/metrics", "/healthz", "/readyz"]
         seen.update(f"{path} answers {request(metrics, 'GET', path)[0]}" for path in paths)
 
         acceptor.child.send_signal(signal.SIGHUP)
         acceptor.event("reloaded")
-        page = request(metrics, "GET", "/metrics")[1].decode()
-        seen.update(re.findall(r"^# TYPE .*", page, re.MULTILINE))
-        for name, labels in re.findall(r"^(\w+)(\{.*\})? ", page, re.MULTILINE):
-            seen.update([f"metric {name}", *(f"metric {name} has {label}" for label in re.findall(r'(\w+)="', labels))])
+        seen.update(support.exported_metrics(metrics))
 
         seen.add(f"serve exits with {acceptor.stop()}")
         seen.add(f"a shutdown is reported as {dialer.event('down')['reason']}")
@@ -131,9 +124,7 @@ class Scenario(support.TestCase):
         return seen
 
     def test_exit_codes_json_fields_events_and_metrics_are_kept(self) -> None:
-        for release in RELEASES:
-            with self.subTest(release=release.name):
-                self.assert_kept(self.observe(release, release) - CHANGED_IN_SECOND, self.observe(CURRENT, release))
+        self.assert_kept(self.observe(THIRD), self.observe(CURRENT))
 
 
 class Links(support.TestCase):
@@ -147,8 +138,8 @@ class Links(support.TestCase):
         self.assertIn(replicas[1].event("down")["reason"], ["goodbye_shutdown", "shutdown"])
         return [up["sealed"] for up in ups]
 
-    def test_the_second_release_forms_a_sealed_link_in_both_roles(self) -> None:
-        for builds in [(SECOND, CURRENT), (CURRENT, SECOND)]:
+    def test_the_later_releases_form_a_sealed_link_in_both_roles(self) -> None:
+        for builds in [(SECOND, CURRENT), (CURRENT, SECOND), (THIRD, CURRENT), (CURRENT, THIRD)]:
             self.assertEqual(self.link(builds, "required"), [True, True])
 
     def test_the_first_release_forms_an_unsealed_link_in_both_roles(self) -> None:

@@ -339,13 +339,17 @@ class HandOffs(ClusterTest):
         def send() -> None:
             requests.append(peer.begin("send-concurrently", "request:100", "bulk-request:200000"))
             peer.run("send", *BURST)
+            chain[-1].run("unstall")
 
         for program in [NEW, OLD]:
             chain[-1].run("send", "request:8")
+            # The pause finds the peer with packs that wait for credit.
+            chain[-1].run("stall")
+            peer.run("send", *BURST, *BURST)
             chain.append(self.hand_off(chain[-1], program, 0, send))
             peer.finish(requests[-1])
             self.assert_delivered([peer], chain)
-        self.assertEqual(first.lines("received"), [])
+            self.assertIn(peer.lines("sent-unordered")[-1], chain[-1].lines("received"))
         self.assert_delivered(chain, [peer])
         self.assert_never_down(peer, chain[-1])
 

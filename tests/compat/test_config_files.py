@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import support
-from support import CURRENT, FIRST, FIXTURES, SECOND, leaves, run
+from support import CURRENT, FIXTURES, RELEASES, THIRD, leaves, run
 
 
 class ConfigFiles(support.TestCase):
@@ -18,18 +18,20 @@ class ConfigFiles(support.TestCase):
         return {leaf for leaf in leaves(json.loads(result.stdout)) if not leaf[0].startswith(prose)}
 
     def test_every_fixture_loads_with_the_same_values(self) -> None:
-        for release in [FIRST, SECOND]:
+        for release in RELEASES:
             files = (FIXTURES / release.name).iterdir()
             copies = [self.write_private(file.name, file.read_bytes()) for file in files]
             for config in (copy for copy in copies if copy.suffix == ".toml"):
                 with self.subTest(release=release.name, config=config.name):
-                    self.assert_kept(self.effective_settings(release, config), self.effective_settings(CURRENT, config))
+                    released = self.effective_settings(release, config) | self.effective_settings(THIRD, config)
+                    self.assert_kept(released, self.effective_settings(CURRENT, config))
 
     def test_the_fixtures_set_every_documented_key(self) -> None:
-        for release in [FIRST, SECOND]:
+        fixtures = ""
+        for release in RELEASES:
             reference = (release / "source/docs/configuration.md").read_text()
-            tables = re.findall(r"^\| key \| type.*\n((?:\|.*\n)+)", reference, re.MULTILINE)
-            fixtures = "".join(file.read_text() for file in (FIXTURES / release.name).glob("*.toml"))
+            tables = re.findall(r"^\| (?:key \| type|Key \| Default).*\n((?:\|.*\n)+)", reference, re.MULTILINE)
+            fixtures += "".join(file.read_text() for file in (FIXTURES / release.name).glob("*.toml"))
             self.assert_kept(
                 set(re.findall(r"^\| `(\w+)`", "".join(tables), re.MULTILINE)),
                 set(re.findall(r"^(\w+) = ", fixtures, re.MULTILINE)),

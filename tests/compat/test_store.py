@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Any
 
 import support
-from support import CURRENT, FIXTURES, SECOND, Process, fields, free_addresses, request, run, wait_for
+from support import CURRENT, FIXTURES, SECOND, THIRD, Process, fields, free_addresses, request, run, wait_for
 
 # The contents of the data directory in the fixtures. Its README says how it was written.
 STORED = {f"key/{number}": f"value {number} ".encode() * number for number in range(1, 181) if number % 10}
 
 
-class Store(support.TestCase):
+class StoreTest(support.TestCase):
     def store(self, build: Path, config: Path, replica: int, http: str, *more: str) -> Process:
         data = self.directory / f"{config.stem}-{replica}"
         arguments = ["--config", config, "--replica-id", replica, "--http", http, "--dir", data, *more]
@@ -44,22 +44,24 @@ class Store(support.TestCase):
 
         wait_for(leads, f"{http} to lead")
 
-    def observe_routes(self, build: Path) -> set[object]:
-        *replicas, http, other_http = free_addresses(4)
+
+class Store(StoreTest):
+    def observe(self, build: Path) -> set[object]:
+        *replicas, http, other_http, metrics = free_addresses(5)
         config = self.write_config(replicas, name=build.name)
-        self.store(build, config, 0, http)
+        self.store(build, config, 0, http, "--metrics", metrics)
         self.store(build, config, 1, other_http)
         self.put(http, "a/b", b"value")
         paths = ["/", "/kv", "/kv/", "/kv/a/b", "/kv/absent", "/cluster", "/cluster/replicas", "/cluster/replicas/x"]
         calls = [(method, path) for path in paths for method in ["GET", "PUT", "POST", "DELETE"]]
         statuses = [(method, path, request(http, method, path, b"{}")[0]) for method, path in calls]
         routes = {status for status in statuses if status[2] != 405}
-        return {*routes, *fields(json.loads(request(http, "GET", "/cluster")[1]))}
+        return {*routes, *fields(json.loads(request(http, "GET", "/cluster")[1])), *support.exported_metrics(metrics)}
 
-    def test_every_route_and_json_field_is_kept(self) -> None:
-        self.assert_kept(self.observe_routes(SECOND), self.observe_routes(CURRENT))
+    def test_every_route_json_field_and_metric_is_kept(self) -> None:
+        self.assert_kept(self.observe(THIRD), self.observe(CURRENT))
 
-    def test_a_released_data_directory_opens_whole(self) -> None:
+    def test_the_data_directory_of_the_second_release_opens_whole(self) -> None:
         run("tar", "-xzf", FIXTURES / "343b9b0e/store.tar.gz", "-C", self.directory).check_returncode()
         http, new_http, new_address = free_addresses(3)
         config = self.directory / "store.toml"
@@ -72,6 +74,27 @@ class Store(support.TestCase):
         body = json.dumps({"id": 1, "address": new_address}).encode()
         wait_for(lambda: request(http, "POST", "/cluster/replicas", body)[0] == 204, "the new replica")
         self.assertEqual(self.contents(new_http), STORED)
+
+    def test_the_data_directory_and_settings_of_the_third_release_work_after_a_crash(self) -> None:
+        address, http, metrics = free_addresses(3)
+        settings = f'http = "{http}"\ndir = "data"\nmetrics = "{metrics}"\nsnapshot_entries = 42\nwatch = true\n'
+        config = self.write_config([address])
+        config.write_text(f"{config.read_text()}[store]\n{settings}")
+        arguments = ["serve", "--config", config, "--replica-id", 0]
+        released = self.start(THIRD / "replicated-kv", *arguments)
+        for key, value in STORED.items():
+            self.put(http, key, value)
+        wait_for((self.directory / "data/snapshot").exists, "a snapshot")
+        released.kill()
+        self.start(CURRENT / "replicated-kv", *arguments)
+        self.assertEqual(self.contents(http), STORED)
+        self.assertEqual(request(metrics, "GET", "/healthz")[0], 200)
+
+
+class BesideTheSecondRelease(StoreTest):
+    """That store speaks only plain requests and replies."""
+
+    RELEASE = SECOND
 
     def check_mixed_cluster(self, founder: Path, joiner: Path, lanes: int) -> None:
         addresses, link = free_addresses(4), f"lanes = {lanes}"
@@ -103,20 +126,20 @@ class Store(support.TestCase):
                 self.assertEqual(self.contents(http), written)
 
     def test_todays_store_joins_the_released_one(self) -> None:
-        self.check_mixed_cluster(SECOND, CURRENT, lanes=2)
+        self.check_mixed_cluster(self.RELEASE, CURRENT, lanes=2)
 
     def test_the_released_store_joins_todays(self) -> None:
-        self.check_mixed_cluster(CURRENT, SECOND, lanes=2)
+        self.check_mixed_cluster(CURRENT, self.RELEASE, lanes=2)
 
     def test_the_released_store_joins_todays_on_a_single_lane(self) -> None:
-        self.check_mixed_cluster(CURRENT, SECOND, lanes=1)
+        self.check_mixed_cluster(CURRENT, self.RELEASE, lanes=1)
 
     def test_hot_upgrade_from_the_released_store_and_back(self) -> None:
         addresses = free_addresses(6)
         config, https = self.write_config(addresses[:3]), addresses[3:]
-        running = [self.store(SECOND, config, replica, http) for replica, http in enumerate(https)]
+        running = [self.store(self.RELEASE, config, replica, http) for replica, http in enumerate(https)]
         written = {}
-        for build in [CURRENT, SECOND]:
+        for build in [CURRENT, self.RELEASE]:
             for replica, http in enumerate(https):
                 key = f"before-{len(written)}"
                 written[key] = key.encode() * 10_000
@@ -127,3 +150,9 @@ class Store(support.TestCase):
                 for any_http in https:
                     self.assertEqual(self.contents(any_http), written)
                 self.assertIsNone(successor.child.poll(), successor.stderr.read_text())
+
+
+class BesideTheThirdRelease(BesideTheSecondRelease):
+    """That store runs on a `Cluster`."""
+
+    RELEASE = THIRD

@@ -13,8 +13,8 @@ from pathlib import Path
 import support
 from support import CURRENT, DEADLINE_SECONDS, ROOT, Process, free_addresses, request, run, wait_for
 
-# The labels that Prometheus adds to every series.
-TARGET_LABELS = {"instance", "job"}
+# The labels that Prometheus adds to every series. It adds `namespace` only on Kubernetes.
+TARGET_LABELS = {"instance", "job", "namespace"}
 
 
 def unit_setting(name: str) -> str:

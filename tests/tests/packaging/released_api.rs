@@ -8,15 +8,12 @@ use std::process::Command;
 
 use replink_tests::packages::{root, run};
 
-const RELEASE: &str = "343b9b0e";
+/// The latest release. It passed this check against the one before it, so its listing covers that one too.
+const RELEASE: &str = "268c8e3b";
 
 /// The old and new names of renamed types. The old name must still be exported.
 const RENAMED: [(&str, &str); 3] =
     [("Attention", "OwnerRequest"), ("Lack", "MissingProtection"), ("Loan", "NextWrite")];
-
-/// A type that has gained a parameter with a default. A listing shows only the generic signatures, so the test
-/// `released_signatures_hold_for_the_default_driver` of `replink-tokio` checks its members instead.
-const GENERALIZED: &str = "AsyncShard";
 
 /// Panics if `current`, the listing of `package`, breaks a program written against [`RELEASE`].
 pub(crate) fn check(package: &str, current: &str) {
@@ -36,7 +33,7 @@ fn breaks(released: &str, current: &str) -> Vec<String> {
     let (before, now) = (signatures(released), signatures(current));
     let mut breaks = Vec::new();
 
-    for line in before.iter().filter(|line| !line.contains(GENERALIZED)) {
+    for line in &before {
         // Dropping `#[non_exhaustive]` or making a function `const` only allows more.
         let relaxed = [line.replace("#[non_exhaustive] ", ""), line.replace("pub fn ", "pub const fn ")];
         if !now.contains(line) && !relaxed.iter().any(|line| now.contains(line)) {

@@ -10,6 +10,7 @@ mod event_loop;
 mod fd_exhaustion;
 mod gate;
 mod graceful_close;
+#[cfg(target_os = "linux")]
 mod hand_off;
 mod key_migration;
 mod link_moves;

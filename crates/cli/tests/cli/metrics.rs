@@ -1,7 +1,10 @@
 //! Tests the metrics and health endpoints of `replink serve --metrics`.
 #![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
+#[cfg(target_os = "linux")]
+use std::io::{BufRead, BufReader};
+#[cfg(target_os = "linux")]
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,8 +13,11 @@ use std::time::Instant;
 
 use crate::support::cluster::Cluster;
 use crate::support::peer::{self, connect, read_frame};
-use crate::support::process::{Running, TEST_TIMEOUT, serve_command};
+#[cfg(target_os = "linux")]
+use crate::support::process::serve_command;
+use crate::support::process::{Running, TEST_TIMEOUT};
 use crate::support::scrape::{Samples, http};
+#[cfg(target_os = "linux")]
 use replink_tests::children::Guard;
 use replink_tests::fixtures::OTHER_SECRET;
 use replink_tests::free_addresses::free_addresses;

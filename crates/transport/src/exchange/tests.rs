@@ -164,7 +164,7 @@ fn answer(acceptor: &Endpoint, availability: Availability, hello: &[u8], now: In
 }
 
 /// Returns the dialer's session of an established link.
-#[cfg(all(feature = "hand-off", target_os = "linux"))]
+#[cfg(any(all(feature = "node", not(loom)), all(feature = "hand-off", target_os = "linux")))]
 pub(crate) fn session() -> replink_handshake::Session {
     let now = Instant::now();
     let mut dialing = dial(&endpoint(DIALER), 1, now);

@@ -55,5 +55,8 @@ pub use replink_transport as transport;
 #[cfg(feature = "config")]
 #[doc(no_inline)]
 pub use replink_transport::Config;
+#[cfg(feature = "cluster")]
+#[doc(no_inline)]
+pub use replink_transport::mesh::Role;
 #[doc(no_inline)]
 pub use replink_transport::{Bytes, ReplicaId};

@@ -329,7 +329,7 @@ impl Calls {
                 around.streams.handle_grant(token, &item, around.cx);
             }
             (Tag::BodyStop, Mode::Push) => {
-                drop(around.streams.end_writer(token, ErrorKind::StreamClosed, around.cx))
+                around.streams.end_writer(token, ErrorKind::StreamClosed, around.cx);
             }
             // The responder streams a reply that the caller did not ask for.
             (Tag::Part | Tag::LastPart, _) => {

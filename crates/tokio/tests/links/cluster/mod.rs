@@ -1,5 +1,10 @@
 //! Tests of the async API on real sockets.
 
+mod codecs;
+mod losses;
+mod priorities;
+mod pushes;
+
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -377,7 +382,9 @@ fn bulk_uses_the_second_lane() {
 fn streamed_reply_follows_the_reader() {
     for link in ["", TWO_LANES] {
         run(move || async move {
-            let [(a, _a), (_b, mut incoming)] = pair(link).await;
+            // On a busy machine, the round trip is long enough for the window to grow.
+            let (_fixture, [(a, _a), (_b, mut incoming)]) =
+                connected(link, |options| options.window_max(SMALL_WINDOW)).await;
             let lens = |number: usize| [100_000, 8][number % 2];
             let mut parts = a.request(B, &Bytes::new()).stream().await.unwrap();
             let (_, responder) = request(&mut incoming).await;

@@ -1,0 +1,127 @@
+//! Tests of urgent items, fair delivery, deadlines, majorities and the cluster's own thread.
+
+use std::sync::mpsc;
+
+use super::*;
+
+#[test]
+fn urgent_request_is_answered_next_while_the_ordinary_window_is_full() {
+    run(|| async {
+        let (_fixture, [(a, _a), (b, mut incoming)]) =
+            connected("", |options| options.receive_window(SMALL_WINDOW)).await;
+        while a.try_send(B, &numbered(0, 30_000)).is_ok() {
+            yield_now().await;
+        }
+        until(|| a.stats().links[0].waits_for_credit && b.stats().links[0].received.bytes > SMALL_WINDOW)
+            .await;
+        let before = b.stats().links[0].received.bytes;
+        assert!(a.broadcast_urgent(&"heartbeat".into()).is_empty());
+        let vote = tokio::spawn(a.request(B, &numbered(1, 16 * 1024)).urgent().into_future());
+        until(|| b.stats().links[0].received.bytes > before + 16 * 1024).await;
+        // Those bytes may have been the rest of the window, so ordinary messages may still come first.
+        let mut ordinary = 0;
+        while message(&mut incoming).await != "heartbeat" {
+            ordinary += 1;
+        }
+        assert!(ordinary <= 3, "{ordinary} of the queued messages came first");
+        let responder = loop {
+            if let Some(Received::Request(_, responder)) = incoming.recv().await {
+                break responder;
+            }
+        };
+        responder.reply(&"granted".into()).await.unwrap();
+        assert_eq!(vote.await.unwrap().unwrap(), "granted");
+        let error = a.send_urgent(B, &numbered(0, 16 * 1024 + 1)).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::TooLarge);
+    });
+}
+
+#[test]
+fn backlog_of_one_peer_does_not_delay_another() {
+    run(|| async {
+        let (_fixture, [(a, _a), (b, _b), (_c, mut incoming)]) = connected("", |options| options).await;
+        for number in 0..1000 {
+            a.send(C, &numbered(number, 8)).await.unwrap();
+        }
+        b.send(C, &"from the other peer".into()).await.unwrap();
+        // A drain ends only when the peer has everything.
+        tokio::join!(a.shutdown(LONG), b.shutdown(LONG));
+        let first_two = [message(&mut incoming).await, message(&mut incoming).await];
+        assert!(first_two.contains(&"from the other peer".into()));
+    });
+}
+
+#[test]
+fn responder_knows_how_long_its_caller_waits() {
+    run(|| async {
+        let [(a, _a), (_b, mut incoming)] = pair("").await;
+        a.send(B, &Bytes::new()).await.unwrap(); // It arrives only after the peer's status.
+        message(&mut incoming).await;
+        let _patient = tokio::spawn(a.request(B, &Bytes::new()).into_future());
+        let remaining = request(&mut incoming).await.1.remaining().unwrap();
+        assert!((LONG / 2..=LONG).contains(&remaining), "{remaining:?}");
+
+        a.request(B, &"expired".into()).timeout(Duration::from_millis(10)).await.unwrap_err();
+        let (payload, responder) = request(&mut incoming).await;
+        assert_eq!(payload, "expired");
+        until(|| responder.remaining() == Some(Duration::ZERO)).await;
+    });
+}
+
+#[test]
+fn majority_counts_only_voters_that_agree() {
+    run(|| async {
+        let fixture = ClusterFixture::new(5, "");
+        let config =
+            fixture.roster(AUTH, FAST_RECONNECT, |id| Some(if id >= 3 { "role = \"standby\"" } else { "" }));
+        let mut replicas = Vec::new();
+        for id in (0..5).map(ReplicaId) {
+            replicas.push(Cluster::<Raw>::start(config.clone(), options(&fixture, id)).await.unwrap());
+        }
+        let [(a, _a), (_b, b), (c, mut silent), (standby, d), (_e, e)] = replicas.try_into().unwrap();
+        [b, d, e].into_iter().for_each(|incoming| drop(tokio::spawn(echo(incoming))));
+        until(|| [&a, &standby].iter().all(|cluster| cluster.peers().iter().all(|peer| peer.is_up))).await;
+        let roles: Vec<_> = a.peers().iter().map(|peer| peer.role).collect();
+        assert_eq!(roles, [Role::Voter, Role::Voter, Role::Standby, Role::Standby]);
+
+        let entry = Bytes::from("entry");
+        assert_eq!(a.request_all(&entry).majority(|_, _| true).await.unwrap(), [(B, entry.clone())]);
+
+        // Both standbys agree, but the last voter is undecided until it fails.
+        let decide = async {
+            let mut responders = Vec::new();
+            while responders.len() < 2 {
+                if let Some(Received::Request(_, responder)) = silent.recv().await {
+                    responders.push(responder);
+                }
+            }
+        };
+        let error = tokio::join!(a.request_all(&entry).majority(|peer, _| peer != B), decide).0.unwrap_err();
+        assert_eq!((error.agreed, error.voters, error.errors[0].peer()), (1, 3, C));
+
+        // A standby has no vote of its own. With one voter down and one disagreeing, it need not wait for the third.
+        c.shutdown(Duration::ZERO).await;
+        let error = standby.request_all(&entry).majority(|_, _| false).await.unwrap_err();
+        assert_eq!((error.agreed, error.errors.len()), (0, 1));
+    });
+}
+
+#[test]
+fn cluster_on_its_own_thread_runs_while_the_runtime_is_blocked() {
+    run(|| async {
+        let (_fixture, [(a, _a), (_b, mut incoming)]) = connected("", ClusterOptions::own_thread).await;
+        let (arrived, gate) = mpsc::channel();
+        let receiver = std::thread::spawn(move || {
+            Builder::new_current_thread().build().unwrap().block_on(async {
+                for number in 0..3 {
+                    assert_eq!(message(&mut incoming).await, numbered(number, 8));
+                }
+            });
+            arrived.send(()).unwrap();
+        });
+        (0..3).for_each(|number| a.try_send(B, &numbered(number, 8)).unwrap());
+        gate.recv().unwrap(); // This blocks the only thread of the runtime.
+        receiver.join().unwrap();
+        a.shutdown(LONG).await;
+    });
+}

@@ -6,7 +6,7 @@ use std::error::Error;
 use std::io::{stderr, stdin};
 use std::time::Duration;
 
-use replink_tokio::{Cluster, Config, ErrorKind, Incoming, Postcard, Received, ReplicaId};
+use replink_tokio::{Cbor, Cluster, Config, ErrorKind, Incoming, Received, ReplicaId, Role};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::{Receiver, channel};
 
@@ -27,7 +27,7 @@ pub enum Fetched {
     UnknownLog,
 }
 
-type Log = Postcard<(), Fetch, Fetched>;
+type Log = Cbor<(), Fetch, Fetched>;
 type Result = std::result::Result<(), Box<dyn Error>>;
 
 async fn follow(cluster: &Cluster<Log>, print: impl Fn(String)) -> Result {
@@ -57,7 +57,7 @@ async fn lead(
     mut input: Receiver<String>,
     print: impl Fn(String),
 ) -> Result {
-    let followers_needed = cluster.peers().len().div_ceil(2);
+    let voters: Vec<_> = cluster.peers().into_iter().filter(|peer| peer.role == Role::Voter).collect();
     let (mut log, mut committed, mut reading) = (Vec::new(), 0, true);
     // For each follower: the length of its log, and its unanswered request.
     let mut followers = BTreeMap::new();
@@ -83,10 +83,10 @@ async fn lead(
                 _ = to.reply(&Fetched::Entries(entries)).await; // If it is lost, the follower asks again.
             }
         }
-        while let Some(entry) = log.get(committed)
-            && followers.values().filter(|(stored, _)| *stored > committed).count() >= followers_needed
-        {
-            print(format!("committed {committed}: {entry}"));
+        let stored = voters.iter().filter_map(|voter| Some(followers.get(&voter.id)?.0));
+        let has_majority = |n| stored.clone().filter(|&len| len > n).count() >= voters.len().div_ceil(2);
+        while committed < log.len() && has_majority(committed) {
+            print(format!("committed {committed}: {}", log[committed]));
             committed += 1;
         }
     }

@@ -34,6 +34,10 @@ fn health_check_answers_when_descriptors_are_exhausted() {
     serve.signal("HUP");
     serve.event("reloaded");
     let process = serve.id();
+    // A replica is not dumpable, so only root may list its descriptors.
+    if std::fs::read_dir(format!("/proc/{process}/fd")).is_err() {
+        return replink_tests::skip::skipped("cannot inspect the replica's process");
+    }
     let open = || -> Vec<usize> {
         let entries = std::fs::read_dir(format!("/proc/{process}/fd")).unwrap();
         let numbers = entries.map(|entry| entry.unwrap().file_name().to_str().unwrap().parse().unwrap());

@@ -160,7 +160,7 @@ fn endless_page_is_cut_off() {
     let endless = answering(move |stream| {
         write!(stream, "HTTP/1.1 200 OK\r\n\r\n")?;
         let mebibyte = vec![b'#'; 1 << 20];
-        report.send((0..).take_while(|_| stream.write_all(&mebibyte).is_ok()).count()).unwrap();
+        report.send((0..usize::MAX).take_while(|_| stream.write_all(&mebibyte).is_ok()).count()).unwrap();
         Ok(())
     });
     let found = finish(&mut status(endless));

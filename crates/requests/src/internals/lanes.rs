@@ -199,7 +199,7 @@ impl Lanes {
         if len > gate.payload_max {
             return Poll::Ready(Err(ErrorKind::TooLarge));
         }
-        let Some(Turn(turn)) = turn else {
+        let Some(turn) = turn.map(|Turn(turn)| turn) else {
             if queue.refuses() {
                 cx.host.count_backpressure();
                 return Poll::Ready(Err(ErrorKind::QueueFull));
@@ -211,7 +211,7 @@ impl Lanes {
             Some((token, true)) => queue.fill(token, take().into()),
             Some((_, false)) => return Poll::Pending,
             None if queue.has_capacity() && !gate.holds(cost_of(len), None) => {
-                queue.push(take().into(), peer, cx)
+                queue.push(take().into(), peer, cx);
             }
             None => {
                 queue.wait(*turn.insert(cx.token(peer)), cost_of(len));

@@ -67,6 +67,7 @@ use item::{Item, Kind, cost_of};
 use options::URGENT_PAYLOAD_MAX;
 use outbox::QueueId;
 use peer::Peer;
+use session::Session;
 
 pub use calls::{CallOptions, Mode, deadline_after};
 pub use context::Token;
@@ -520,9 +521,10 @@ impl Layer {
         if let Some(error) = peer.calls.error(stream) {
             return Poll::Ready(Err(error));
         }
-        let written = match cx.phase.accepts_replies() {
-            true => peer.streams.poll_write(stream, part, turn, &mut peer.lanes, cx),
-            false => Poll::Ready(Err(ErrorKind::Stopped)),
+        let written = if cx.phase.accepts_replies() {
+            peer.streams.poll_write(stream, part, turn, &mut peer.lanes, cx)
+        } else {
+            Poll::Ready(Err(ErrorKind::Stopped))
         };
         let is_body = peer.calls.set_waiting(stream, written.is_pending(), cx, now);
         // The peer may have the request of a body, and may have answered it.
@@ -570,7 +572,7 @@ impl Layer {
     /// of them later.
     pub fn is_writing(&self) -> bool {
         let mut sessions = self.peers.iter().flatten().flat_map(|slot| slot.peer.lanes.sessions());
-        sessions.any(|session| session.is_writing())
+        sessions.any(Session::is_writing)
     }
 
     /// Handles the return of the node's hand-off. If it found no successor, the layer continues.
@@ -593,7 +595,6 @@ impl Layer {
         let Self { cx, peers, .. } = self;
         let mut peers = peers.iter_mut().flatten().map(|slot| &mut slot.peer);
         match cx.phase {
-            Phase::Running => None,
             Phase::Pausing(_) | Phase::Paused | Phase::HandingOff { .. } if cx.host.is_stopping() => {
                 Some(Phase::Exporting)
             }
@@ -620,7 +621,7 @@ impl Layer {
         }
         match phase {
             Phase::Pausing(_) | Phase::Draining(_) | Phase::Confirming(_) => {
-                self.change_all(|peer, _| peer.begin_drain())
+                self.change_all(|peer, _| peer.begin_drain());
             }
             Phase::Exporting => {
                 let mut links = Vec::new();
@@ -680,7 +681,7 @@ impl Layer {
     /// Returns the largest payload that `peer` accepts in a stream.
     pub fn payload_max(&self, id: ReplicaId) -> usize {
         let sessions = self.slot(id).into_iter().flat_map(|slot| slot.peer.lanes.sessions());
-        sessions.map(|session| session.payload_max()).min().unwrap_or(self.cx.settings.payload_max)
+        sessions.map(Session::payload_max).min().unwrap_or(self.cx.settings.payload_max)
     }
 
     /// Returns the peers to which the last drain has not delivered everything for certain, with the number of items.

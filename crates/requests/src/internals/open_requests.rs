@@ -184,7 +184,9 @@ impl OpenRequests {
     pub(super) fn refuse_all(&mut self, reason: Reason, lanes: &mut Lanes, cx: &mut Context) {
         let mut tokens: Vec<_> = self.0.keys().copied().collect();
         tokens.sort_unstable();
-        tokens.into_iter().for_each(|token| self.refuse(token, reason, lanes, cx));
+        for token in tokens {
+            self.refuse(token, reason, lanes, cx);
+        }
     }
 
     pub(super) fn len(&self) -> usize {

@@ -245,19 +245,18 @@ impl Outbox {
 
     /// Returns the next frame of the two bulk queues, which take turns item by item.
     fn poll_bulk(&mut self, framing: &mut Framing<'_>, cx: &mut Context) -> Result<Option<Outgoing>, Loss> {
-        let (id, offset) = match self.transfer {
-            Some(transfer) => transfer,
-            None => {
-                let [first, second] = if self.prefers_bulk {
-                    [QueueId::Bulk, QueueId::Parts]
-                } else {
-                    [QueueId::Parts, QueueId::Bulk]
-                };
-                match (self.is_first_sendable(first, framing)?, self.is_first_sendable(second, framing)?) {
-                    (true, _) => (first, 0),
-                    (_, true) => (second, 0),
-                    _ => return Ok(None),
-                }
+        let (id, offset) = if let Some(transfer) = self.transfer {
+            transfer
+        } else {
+            let [first, second] = if self.prefers_bulk {
+                [QueueId::Bulk, QueueId::Parts]
+            } else {
+                [QueueId::Parts, QueueId::Bulk]
+            };
+            match (self.is_first_sendable(first, framing)?, self.is_first_sendable(second, framing)?) {
+                (true, _) => (first, 0),
+                (_, true) => (second, 0),
+                _ => return Ok(None),
             }
         };
         let in_pieces = self.transfer.is_some() || framing.splits_bulk && framing.support.has_credit();

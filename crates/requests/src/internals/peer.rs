@@ -483,7 +483,9 @@ impl Peer {
             }
         }
         let (calls, _, mut around) = self.split(cx);
-        turns.into_iter().for_each(|(call, result)| calls.handle_turn(call, result, &mut around));
+        for (call, result) in turns {
+            calls.handle_turn(call, result, &mut around);
+        }
         calls.has_waiters() && calls.fill_slots(&mut around) || has_moved
     }
 

@@ -240,7 +240,9 @@ impl Queue {
             ahead += cost;
         }
         let (count, has_lost_places) = (self.items.len(), !gone.is_empty());
-        gone.into_iter().for_each(|turn| self.leave(turn));
+        for turn in gone {
+            self.leave(turn);
+        }
         self.move_accepted();
         if self.has_refused && self.accepted().1 < QUEUE_MAX / 2 {
             self.has_refused = false;

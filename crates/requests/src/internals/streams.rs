@@ -11,6 +11,7 @@ use super::context::{Context, Token};
 use super::item::{Item, Tag, cost_of};
 use super::lanes::{Lanes, Turn};
 use super::outbox::QueueId;
+use super::session::Session;
 use super::window::Window;
 use crate::mark::Key;
 use crate::{ErrorKind, PeerError};
@@ -291,9 +292,7 @@ impl Streams {
                 self.growth -= reader.growth();
                 let max = STREAM_WINDOW.saturating_add(cx.options.window_max.saturating_sub(self.growth));
                 reader.window.grow_to(max.min(2 * cost)); // The writer can then send one part while one is read.
-                if let Some(round_trip) =
-                    lanes.session(reader.address.lane).and_then(|session| session.round_trip())
-                {
+                if let Some(round_trip) = lanes.session(reader.address.lane).and_then(Session::round_trip) {
                     let (size, backlog) = (reader.window.size(), reader.received - reader.consumed);
                     reader.window.tune((size, max), backlog, round_trip, now);
                 }

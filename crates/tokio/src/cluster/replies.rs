@@ -82,7 +82,7 @@ impl<C: Codec> Replies<C> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    /// Waits until a majority of the voters has agreed, and returns the replies that `agrees` has accepted.
+    /// Waits until a majority of the voters has agreed, and returns the replies for which `accepts` returned `true`.
     ///
     /// This replica counts as agreeing if it is a voter. Standbys get the request too, but their replies are ignored.
     /// The voters are those of the roster when the requests are sent. Call this instead of [`next`](Self::next): a
@@ -101,7 +101,7 @@ impl<C: Codec> Replies<C> {
     /// Fails as soon as so many voters have failed or disagreed that a majority is impossible.
     pub async fn majority(
         mut self,
-        mut agrees: impl FnMut(ReplicaId, &C::Reply) -> bool,
+        mut accepts: impl FnMut(ReplicaId, &C::Reply) -> bool,
     ) -> Result<Vec<(ReplicaId, C::Reply)>, NoMajority> {
         coop::consume_budget().await;
         self.send();
@@ -113,7 +113,7 @@ impl<C: Codec> Replies<C> {
                 return Err(NoMajority { agreed: own_vote + agreed.len(), voters, errors });
             }
             match poll_fn(|context| self.poll_result(context)).await {
-                Some((peer, Role::Voter, Ok(reply))) if agrees(peer, &reply) => agreed.push((peer, reply)),
+                Some((peer, Role::Voter, Ok(reply))) if accepts(peer, &reply) => agreed.push((peer, reply)),
                 Some((_, Role::Voter, Err(error))) => errors.push(error),
                 _ => {}
             }

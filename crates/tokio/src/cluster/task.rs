@@ -40,9 +40,9 @@ struct Flusher {
 }
 
 impl<D: Driver> Task<D> {
-    pub(super) fn new(shard: AsyncShard<D>, shared: Arc<Shared>, on_event: Option<EventHook>) -> Self {
+    pub(super) fn new(node: AsyncShard<D>, shared: Arc<Shared>, on_event: Option<EventHook>) -> Self {
         Self {
-            shard: Some(shard),
+            shard: Some(node),
             flusher: Flusher { shared, timer: Timer::default(), phase: Phase::Running },
             on_event,
         }
@@ -81,7 +81,7 @@ async fn step<D: Driver>(
         flusher.flush_for(PAUSED_POLL_INTERVAL).await;
         return Ok(());
     }
-    let (shared, mut now, mut received) = (&flusher.shared, None, 0);
+    let (mut now, mut received) = (None, 0);
     while received < RECEIVE_BATCH_BYTES
         && let Some(event) = events.next()
     {
@@ -91,8 +91,8 @@ async fn step<D: Driver>(
         if let Some(hook) = hook {
             hook(&event);
         }
-        let now = *now.get_or_insert_with(|| shared.clock.now());
-        shared.with(|state| {
+        let now = *now.get_or_insert_with(|| flusher.shared.clock.now());
+        flusher.shared.with(|state| {
             state.task = None; // The next step flushes anyway.
             state.layer.handle_event(event, now)
         });

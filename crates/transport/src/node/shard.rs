@@ -230,7 +230,9 @@ impl<D: Driver> Shard<D> {
             }
         }
         let links: Vec<_> = self.links.iter().map(|link| link.shared.id()).collect();
-        links.into_iter().for_each(|id| self.flush(id));
+        for id in links {
+            self.flush(id);
+        }
         Ok(())
     }
 

@@ -102,7 +102,7 @@ fn replica_survives_running_out_of_descriptors() {
     let mut replica = Replica::start("ulimit -n 128");
     let mut client = replica.connect();
     write_values(&mut client, 1);
-    let pid = Some(Pid::from_child(&replica.process.0));
+    let pid = Some(Pid::from_child(&replica.process));
     let limit = prlimit(pid, Resource::Nofile, Rlimit { current: Some(3), maximum: Some(128) }).unwrap();
     let _waiting = replica.connect();
     replica.wait_for_log("cannot accept an HTTP connection");

@@ -5,7 +5,6 @@ mod busy_embedder;
 mod cluster;
 mod diagnostics;
 mod dialer;
-mod early_writes;
 mod event_loop;
 mod fd_exhaustion;
 mod gate;

@@ -96,12 +96,8 @@ impl<S: Socket> Handle<S> {
     /// next polled. An earlier [`Handle::send`] on that link writes them too. For many small frames this is
     /// much faster than one system call each.
     ///
-    /// The call never blocks, but it may write. If the shard's last poll yielded a frame, and its own thread
-    /// then queues 32 frames with bodies of at most 1 KiB on a link, those frames are written at once. The
-    /// peer can then work on them while the caller produces more. This happens at most once per link and
-    /// poll, only on shards with at most 16 links, and never while a
-    /// [withdrawable](LinkSender::queue_withdrawable) frame is queued on the link. Like any queued frame, the
-    /// frame can be written at any time, so make durable whatever it promises before queueing it.
+    /// The call never blocks. The frame can be written at any time after it, so make durable whatever the frame
+    /// promises before queueing it.
     ///
     /// `to` is a [`ReplicaId`], a replica and a lane, or [`To::back`] for a reply.
     ///
@@ -422,7 +418,7 @@ impl<S: Socket> Handle<S> {
             Ok(FollowUp::Flush) if link.owner.is_flush_requested() => {}
             Ok(follow_up) => {
                 let link = Arc::clone(link);
-                drop(routes); // What follows may write, or run a waker.
+                drop(routes); // What follows may run a waker.
                 shared.after_append(&link, follow_up);
             }
         }

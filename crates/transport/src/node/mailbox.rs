@@ -19,7 +19,7 @@ use super::settings::Settings;
 use crate::config::Address;
 use crate::driver::Waker;
 use crate::mesh::{DownReason, LinkId};
-use crate::sync::{AtomicBool, AtomicUsize, Mutex, MutexGuard, current_thread};
+use crate::sync::{AtomicUsize, Mutex, MutexGuard, current_thread};
 
 /// An entry in a shard's mailbox. Both kinds share one queue so that they keep their order.
 pub(super) enum Message<S> {
@@ -121,8 +121,6 @@ struct Mailbox<S> {
     queue: Mutex<Queue<S>>,
     /// The thread that last polled the shard.
     polling_thread: AtomicUsize,
-    /// Whether `polling_thread` may write early on the shard's links.
-    early_writes: AtomicBool,
     /// Interrupts the shard's wait in its driver.
     waker: Waker,
 }
@@ -149,7 +147,6 @@ impl<S> Mailboxes<S> {
                 task: None,
             }),
             polling_thread: AtomicUsize::new(0),
-            early_writes: AtomicBool::new(false),
             waker,
         };
         Self(wakers.into_iter().map(mailbox).collect())
@@ -226,17 +223,6 @@ impl<S> Mailboxes<S> {
     /// Records that the calling thread polls `shard`.
     pub(super) fn set_polling_thread(&self, shard: usize) {
         self.0[shard].polling_thread.store(current_thread(), Ordering::Relaxed);
-    }
-
-    /// Sets whether the thread that polls `shard` may write early on that shard's links.
-    pub(super) fn allow_early_writes(&self, shard: usize, allowed: bool) {
-        self.0[shard].early_writes.store(allowed, Ordering::Relaxed);
-    }
-
-    /// Returns whether the calling thread may write early on the links of `shard`.
-    pub(super) fn may_write_early(&self, shard: usize) -> bool {
-        let Mailbox { polling_thread, early_writes, .. } = &self.0[shard];
-        early_writes.load(Ordering::Relaxed) && polling_thread.load(Ordering::Relaxed) == current_thread()
     }
 
     /// Records that the thread of `shard` is about to block outside the shard.

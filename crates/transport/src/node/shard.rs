@@ -45,10 +45,6 @@ const RECEIVES_PER_POLL: u32 = 64;
 /// threads queue frames.
 const COMPLETIONS_PER_POLL: u32 = 256;
 
-/// The most links with which a shard writes early. With more, its writes are already spread out in time, and
-/// another system call per link would only cost.
-const EARLY_WRITE_LINKS_MAX: usize = 16;
-
 /// One thread's share of a [`Node`](super::Node). It owns some of the links and yields their events.
 ///
 /// Shard 0 also accepts connections and dials peers. A shard starts no thread and only makes progress inside
@@ -95,8 +91,9 @@ pub struct Shard<D: Driver = SystemDriver> {
     after_events: VecDeque<AfterEvents<D::Socket>>,
     /// Messages from this shard to itself. They bypass the mailbox.
     local: VecDeque<Message<D::Socket>>,
-    /// Control's completions from [`Shard::poll_writes`], which wait for the next poll.
-    postponed: VecDeque<Completion<D::Socket>>,
+    /// Control's completions from [`Shard::poll_writes`], which wait for the next poll. The boxes keep the shard
+    /// `Unpin` with any socket.
+    postponed: VecDeque<Box<Completion<D::Socket>>>,
     /// Reused to take messages from the mailbox without allocating.
     message_buffer: Vec<Message<D::Socket>>,
     /// Reused to take tokens from the driver without allocating.
@@ -105,8 +102,6 @@ pub struct Shard<D: Driver = SystemDriver> {
     now: u64,
     /// Whether the embedder runs before the driver's next wait. See [`Shard::flush`].
     embedder_runs_next: bool,
-    /// Whether a frame has been yielded since the last poll. Frames queued after that are likely responses.
-    has_yielded_frame: bool,
     /// Whether a command has been handled whose follow-up work is left to the rest of a poll.
     needs_poll: bool,
     /// Sends on this shard's default lane.
@@ -159,7 +154,6 @@ impl<D: Driver> Shard<D> {
             token_buffer: Vec::new(),
             now: 0,
             embedder_runs_next: false,
-            has_yielded_frame: false,
             needs_poll: false,
             handle: Handle::new(Arc::clone(&shared), lane),
             stopped: false,
@@ -226,7 +220,7 @@ impl<D: Driver> Shard<D> {
                 Some(completion) if self.links.index_of(LinkId(completion.token().0)).is_some() => {
                     self.handle_completion(completion);
                 }
-                Some(completion) => self.postponed.push_back(completion),
+                Some(completion) => self.postponed.push_back(Box::new(completion)),
             }
         }
         let links: Vec<_> = self.links.iter().map(|link| link.shared.id()).collect();
@@ -346,12 +340,9 @@ impl<D: Driver> Shard<D> {
     #[inline]
     fn start_writes(&mut self) {
         self.shared.mailboxes.set_polling_thread(self.index);
-        if mem::take(&mut self.has_yielded_frame) {
-            self.shared.mailboxes.allow_early_writes(self.index, false);
-        }
         self.embedder_runs_next = false;
         while let Some(completion) = self.postponed.pop_front() {
-            self.handle_completion(completion);
+            self.handle_completion(*completion);
         }
         // Flushes are submitted together with the wait. Any other message may have follow-up work.
         self.needs_poll |= self.handle_messages();
@@ -1070,11 +1061,6 @@ impl<D: Driver> Events<'_, D> {
                 return None;
             }
         };
-        if !shard.has_yielded_frame {
-            shard.has_yielded_frame = true;
-            let has_few_links = shard.links.indices.len() <= EARLY_WRITE_LINKS_MAX;
-            shard.shared.mailboxes.allow_early_writes(shard.index, has_few_links);
-        }
         let OwnedLink { shared, inbound, .. } = &mut shard.links[index];
         let PeerLane { peer, lane } = shared.peer().into();
         let Some(Received::Frame(frame)) = inbound.take() else {

@@ -301,11 +301,7 @@ impl<S: Socket> Shared<S> {
     /// Gets a frame written that this thread has appended to the queue of `link`.
     #[inline]
     pub(super) fn after_append(&self, link: &SharedLink<S>, follow_up: FollowUp) {
-        if follow_up == FollowUp::WriteEarly && self.mailboxes.may_write_early(link.shard()) {
-            link.outbound.write_early();
-        }
-        // The flush also finishes an early write: it sends any rest, and notifies waiting senders.
-        if follow_up != FollowUp::None && link.owner.request_flush() {
+        if follow_up == FollowUp::Flush && link.owner.request_flush() {
             self.send_flush(link);
         }
     }

@@ -1,6 +1,5 @@
 //! The sending codec of an established link, which queues frames and yields the bytes to write.
 
-mod early_write;
 mod error;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 mod hand_off;

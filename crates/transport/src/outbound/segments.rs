@@ -10,7 +10,7 @@ use crate::memory::SendBatch;
 
 /// Bodies up to this size are copied next to their header, which costs less than another slice in a vectored
 /// write. Larger bodies are held by reference.
-pub(super) const COPY_MAX: usize = 1024;
+const COPY_MAX: usize = 1024;
 
 /// The size of a staging chunk in bytes.
 const CHUNK_SIZE: usize = 64 * 1024;

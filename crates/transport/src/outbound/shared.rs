@@ -16,7 +16,6 @@ use replink_frame::{GenericHeader, GoodbyeReason, Version};
 use replink_handshake::Peer;
 use thiserror::Error;
 
-use super::early_write::EarlyWrite;
 use super::sealer::RecordWriter;
 use super::segments::Segments;
 use super::{FrameNumber, GatherWrite, Outbound, SendCause, SendError, write_once};
@@ -116,7 +115,6 @@ struct Queue {
     /// writes.
     front: Segments,
     writer_state: WriterState,
-    early_write: EarlyWrite,
     /// Whether the current writer is the holder of a batch from `lend`.
     lent: bool,
     /// Why the queue accepts no more frames, or `None` while it is open.
@@ -149,8 +147,6 @@ pub(crate) enum FollowUp {
     None,
     /// Ask the owner to flush.
     Flush,
-    /// Ask the owner to flush, optionally after an [early write](super::early_write).
-    WriteEarly,
 }
 
 /// The reason why a writer stopped.
@@ -203,7 +199,6 @@ impl<W: GatherWrite> SharedOutbound<W> {
             outbound: OutboundSlot::new(outbound),
             front: Segments::default(),
             writer_state: WriterState::Idle,
-            early_write: EarlyWrite::default(),
             lent: false,
             end: None,
             has_goodbye: false,
@@ -328,7 +323,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
     /// See [`SharedOutbound::send`].
     pub fn flush(&self) -> io::Result<Flushed> {
         let Some(queue) = self.lock_to_write()? else { return Ok(Flushed::Elsewhere) };
-        match self.write(queue, WRITES_PER_CALL_MAX).stop {
+        match self.write(queue).stop {
             Stop::Empty => Ok(Flushed::Empty),
             Stop::Blocked => Ok(Flushed::Blocked),
             Stop::More => Ok(Flushed::More),
@@ -412,7 +407,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
             return Sent::Queued;
         }
         let end = queue.outbound.queued;
-        let outcome = self.write(queue, WRITES_PER_CALL_MAX);
+        let outcome = self.write(queue);
         match outcome.stop {
             Stop::Blocked => (self.notify_owner)(OwnerRequest::Writable),
             Stop::More => (self.notify_owner)(OwnerRequest::Flush),
@@ -421,8 +416,8 @@ impl<W: GatherWrite> SharedOutbound<W> {
         if outcome.stop != Stop::Ended && outcome.written >= end { Sent::Written } else { Sent::Queued }
     }
 
-    /// Acts as the writer for up to `writes_max` writes. No other thread may be writing.
-    fn write<'a>(&'a self, mut queue: MutexGuard<'a, Queue>, writes_max: u32) -> WriteOutcome {
+    /// Acts as the writer for up to [`WRITES_PER_CALL_MAX`] writes. No other thread may be writing.
+    fn write<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> WriteOutcome {
         let mut batch = mem::take(&mut queue.front);
         let mut sealing = queue.outbound.sealing.take();
         let mut writes = 0;
@@ -431,7 +426,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
                 queue.writer_state = WriterState::Idle;
                 break Stop::Empty;
             }
-            if writes == writes_max {
+            if writes == WRITES_PER_CALL_MAX {
                 queue.writer_state = WriterState::Idle;
                 break Stop::More;
             }
@@ -548,16 +543,6 @@ impl<W: GatherWrite> SharedOutbound<W> {
         }
     }
 
-    /// Writes once, unless the link is busy or a queued frame may be withdrawn. The caller must ask the owner
-    /// to flush afterwards.
-    #[cfg(feature = "node")]
-    pub(crate) fn write_early(&self) {
-        let queue = self.lock();
-        if queue.end.is_none() && queue.writer_state == WriterState::Idle && queue.early_write.is_allowed() {
-            self.write(queue, 1);
-        }
-    }
-
     /// Queues a frame, and calls `inspect` on the queue before releasing the lock.
     #[inline]
     fn queue_and<T>(
@@ -587,10 +572,7 @@ impl<W: GatherWrite> SharedOutbound<W> {
         header: &GenericHeader,
         body: impl Into<Bytes>,
     ) -> Result<QueuedFrame, SendError> {
-        let number = self.queue_and(header, body.into(), |queue| {
-            queue.early_write.forbid();
-            queue.outbound.last_number()
-        })?;
+        let number = self.queue_and(header, body.into(), |queue| queue.outbound.last_number())?;
         Ok(QueuedFrame { queue: self.id, number })
     }
 
@@ -700,7 +682,6 @@ impl<W: GatherWrite> SharedOutbound<W> {
             queue.front = segments;
             queue.outbound.sealing = sealing;
             queue.writer_state = WriterState::Idle;
-            queue.early_write = EarlyWrite::default();
             self.finish_close(queue);
             return Ok(NextWrite::Nothing(Flushed::Empty));
         }
@@ -741,7 +722,6 @@ impl<W: GatherWrite> SharedOutbound<W> {
         if !queue.outbound.held().is_none_or(crate::Outbound::is_empty) {
             return Ok(NextWrite::Nothing(Flushed::More));
         }
-        queue.early_write = EarlyWrite::default();
         self.finish_close(queue);
         Ok(NextWrite::Nothing(Flushed::Empty))
     }
@@ -882,11 +862,8 @@ impl Queue {
         if let Some(end) = self.end {
             return Err(end.into());
         }
-        let body_len = body.len();
         self.outbound.enqueue(header, body)?;
-        let is_due = self.early_write.count_frame(body_len);
         Ok(match self.writer_state {
-            WriterState::Idle if is_due => FollowUp::WriteEarly,
             WriterState::Idle => FollowUp::Flush,
             WriterState::Writing { .. } | WriterState::Blocked => FollowUp::None,
         })

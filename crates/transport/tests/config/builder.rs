@@ -423,3 +423,19 @@ fn socket_sizes_are_unset_by_default_and_limited() {
         }
     }
 }
+
+#[test]
+fn the_bulk_rate_is_unset_by_default_and_has_a_minimum() {
+    let parse = |link: &str| Fake::default().variable(SECRET.as_bytes()).parse(&text("", "", link, ""));
+    assert_eq!(parse("").unwrap().link.bulk_rate, None);
+    let built = nodes().bulk_rate(50 << 20).shared_secret(secret()).build().unwrap();
+    for rate in ["'50MiB/s'", "'50MiB'", "52428800"] {
+        let config = parse(&format!("bulk_rate = {rate}")).unwrap();
+        assert_eq!(config.link, built.link, "{rate}");
+        assert_eq!(config.changed(&parse("").unwrap()).len(), 1);
+    }
+    for rate in ["0", "1023", "-1", "'50MiB/min'"] {
+        let errors = parse(&format!("bulk_rate = {rate}")).unwrap_err().to_string();
+        assert!(errors.contains(":7: cluster.link.bulk_rate: "), "{errors}");
+    }
+}

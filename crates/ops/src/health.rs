@@ -38,7 +38,8 @@ pub struct NotReady {
 ///
 /// # Errors
 ///
-/// Fails if a shard is stalled. Such a shard answers no pings, so its peers drop their links.
+/// Fails if a shard is stalled, which includes a paused `Cluster`. Such a shard delivers nothing, although it keeps its
+/// links for up to `NodeOptions::busy_max`.
 pub fn healthy(handle: &Handle) -> Result<(), Unhealthy> {
     Criteria::new(&handle.config(), handle.replica()).healthy(&handle.stats())
 }

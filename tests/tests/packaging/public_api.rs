@@ -46,6 +46,7 @@ fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
     }
     let rustdoc = rustdoc();
     let target = metadata(&["--no-deps"])["target_directory"].as_str().unwrap().to_owned();
+    let mut listings = Vec::new();
     for package in published().into_iter().filter(Published::is_library) {
         let name = &package.name;
         let mut cargo = Command::new(env!("CARGO"));
@@ -57,10 +58,11 @@ fn the_public_api_matches_its_snapshot_and_keeps_every_released_item() {
         let lines = api.items().map(|item| format!("{item}\n"));
         let lines = lines.filter(|line| !OMITTED.iter().any(|omitted| line.contains(omitted)));
         let listing: String = lines.collect();
-        released_api::check(name, &listing);
         snapshot::check(&format!("public-api/{name}.txt"), &listing);
         check_rules(name, &serde_json::from_slice(&fs::read(json).unwrap()).unwrap());
+        listings.push((package.name, listing));
     }
+    released_api::check(&listings);
 }
 
 /// Checks that every protocol rule cited in public documentation is a link to the rule.

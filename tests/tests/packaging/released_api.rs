@@ -15,17 +15,32 @@ const RELEASE: &str = "268c8e3b";
 const RENAMED: [(&str, &str); 3] =
     [("Attention", "OwnerRequest"), ("Lack", "MissingProtection"), ("Loan", "NextWrite")];
 
-/// Panics if `current`, the listing of `package`, breaks a program written against [`RELEASE`].
-pub(crate) fn check(package: &str, current: &str) {
+/// Panics if `listings`, each with the name of its package, break a program written against [`RELEASE`].
+pub(crate) fn check(listings: &[(String, String)]) {
     let git = |arguments: &[&str]| {
         String::from_utf8(run(Command::new("git").current_dir(root()).args(arguments)).stdout).unwrap()
     };
-    let file = format!("tests/snapshots/public-api/{package}.txt");
-    if git(&["ls-tree", RELEASE, &file]).is_empty() {
-        return; // The package is newer than the release.
+    let all: String = listings.iter().map(|(_, listing)| listing.as_str()).collect();
+    let mut found = Vec::new();
+    for (package, listing) in listings {
+        let file = format!("tests/snapshots/public-api/{package}.txt");
+        if git(&["ls-tree", RELEASE, &file]).is_empty() {
+            continue; // The package is newer than the release.
+        }
+        let released = git(&["show", &format!("{RELEASE}:{file}")]);
+        let breaks = breaks(&released, &with_reexported_items(listing, &all));
+        found.extend(breaks.iter().map(|line| format!("{package}: {line}")));
     }
-    let breaks = breaks(&git(&["show", &format!("{RELEASE}:{file}")]), current);
-    assert!(breaks.is_empty(), "{package} breaks the API of {RELEASE}:\n{}", breaks.join("\n"));
+    assert!(found.is_empty(), "the API of {RELEASE} is broken:\n{}", found.join("\n"));
+}
+
+/// Adds the lines of `all` that mention a type which `listing` re-exports. A listing only names such a type.
+fn with_reexported_items(listing: &str, all: &str) -> String {
+    let reexported: BTreeSet<&str> =
+        listing.lines().filter_map(|line| line.strip_prefix("pub use ")).map(without_modules).collect();
+    let mentions =
+        |line: &&str| line.split(|c| !is_in_path(c) || c == ':').any(|name| reexported.contains(name));
+    listing.lines().chain(all.lines().filter(mentions)).flat_map(|line| [line, "\n"]).collect()
 }
 
 fn breaks(released: &str, current: &str) -> Vec<String> {
@@ -55,8 +70,9 @@ fn breaks(released: &str, current: &str) -> Vec<String> {
 /// Returns `line` without module paths, and with renamed types under their new names.
 fn signature(line: &str) -> String {
     let current_name = |name| RENAMED.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| *new);
-    // Callers cannot tell a tuple struct with one private field from any other struct with private fields.
-    let line = line.strip_suffix("(_)").filter(|line| line.contains("pub struct ")).unwrap_or(line);
+    // Callers cannot tell a tuple struct whose fields are private from any other struct with private fields.
+    let named = line.strip_suffix("(_)").or(line.strip_suffix("(_, _)"));
+    let line = named.filter(|line| line.contains("pub struct ")).unwrap_or(line);
     let pieces = line.split_inclusive(|c| !is_in_path(c)).map(|piece| {
         let path = piece.trim_end_matches(|c| !is_in_path(c));
         let names: Vec<&str> = without_modules(path).split("::").map(current_name).collect();
@@ -85,6 +101,18 @@ fn without_modules(mut path: &str) -> &str {
 
 fn is_in_path(c: char) -> bool {
     c.is_alphanumeric() || c == '_' || c == ':'
+}
+
+#[test]
+fn a_type_may_move_to_another_crate_if_it_is_reexported_unchanged() {
+    let released = "pub enum replink_x::Kind\npub replink_x::Kind::A\n";
+    let moved = released.replace("_x", "_y");
+    assert_eq!(breaks(released, &with_reexported_items("pub use replink_x::Kind\n", &moved)), [""; 0]);
+    assert_eq!(
+        breaks(released, &with_reexported_items("pub use replink_x::Kind\n", "pub enum replink_y::Kind\n")),
+        ["removed or changed: pub Kind::A"]
+    );
+    assert_eq!(breaks(released, &with_reexported_items("", &moved)).len(), 3);
 }
 
 #[test]

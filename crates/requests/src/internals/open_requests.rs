@@ -20,7 +20,7 @@ use crate::{ErrorKind, PeerError};
 /// abandoned some.
 const SERVED_STREAMS_MAX: usize = 4 * PENDING_REQUESTS_MAX;
 
-/// Why a request gets no reply. The values are the codes of M-7.
+/// Why a request gets no reply. The values are the codes on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
     /// The application has dropped the request.

@@ -15,6 +15,9 @@ const RELEASE: &str = "268c8e3b";
 const RENAMED: [(&str, &str); 3] =
     [("Attention", "OwnerRequest"), ("Lack", "MissingProtection"), ("Loan", "NextWrite")];
 
+/// Parts of lines that a program cannot depend on: the absence of an auto trait, an unstable one, and a destructor.
+const UNUSABLE: [&str; 5] = ["impl !", "> !", " Freeze for ", " Drop for ", "::drop(&mut self)"];
+
 /// Panics if `listings`, each with the name of its package, break a program written against [`RELEASE`].
 pub(crate) fn check(listings: &[(String, String)]) {
     let git = |arguments: &[&str]| {
@@ -34,13 +37,17 @@ pub(crate) fn check(listings: &[(String, String)]) {
     assert!(found.is_empty(), "the API of {RELEASE} is broken:\n{}", found.join("\n"));
 }
 
-/// Adds the lines of `all` that mention a type which `listing` re-exports. A listing only names such a type.
+/// Adds the lines of `all` that describe a type which `listing` re-exports. A listing only names such a type.
 fn with_reexported_items(listing: &str, all: &str) -> String {
     let reexported: BTreeSet<&str> =
         listing.lines().filter_map(|line| line.strip_prefix("pub use ")).map(without_modules).collect();
-    let mentions =
-        |line: &&str| line.split(|c| !is_in_path(c) || c == ':').any(|name| reexported.contains(name));
-    listing.lines().chain(all.lines().filter(mentions)).flat_map(|line| [line, "\n"]).collect()
+    let describes = |line: &&str| {
+        let line = signature(line);
+        reexported
+            .iter()
+            .any(|name| line.ends_with(&format!(" {name}")) || line.contains(&format!(" {name}::")))
+    };
+    listing.lines().chain(all.lines().filter(describes)).flat_map(|line| [line, "\n"]).collect()
 }
 
 fn breaks(released: &str, current: &str) -> Vec<String> {
@@ -48,9 +55,11 @@ fn breaks(released: &str, current: &str) -> Vec<String> {
     let (before, now) = (signatures(released), signatures(current));
     let mut breaks = Vec::new();
 
-    for line in &before {
-        // Dropping `#[non_exhaustive]` or making a function `const` only allows more.
-        let relaxed = [line.replace("#[non_exhaustive] ", ""), line.replace("pub fn ", "pub const fn ")];
+    for line in before.iter().filter(|line| !UNUSABLE.iter().any(|part| line.contains(part))) {
+        // Dropping `#[non_exhaustive]` or a `where` clause, or making a function `const`, only allows more.
+        let unbounded = line.split(" where ").next().unwrap().to_owned();
+        let relaxed =
+            [line.replace("#[non_exhaustive] ", ""), unbounded, line.replace("pub fn ", "pub const fn ")];
         if !now.contains(line) && !relaxed.iter().any(|line| now.contains(line)) {
             breaks.push(format!("removed or changed: {line}"));
         }

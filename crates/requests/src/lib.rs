@@ -1,9 +1,17 @@
-//! Request/reply bookkeeping over replica links: matching replies to requests, deadlines, link failures, and
-//! large answers in parts.
+//! Messages, requests and broadcasts over replica links, for servers that run their own event loop. On tokio, use
+//! `replink_tokio::Cluster`, which is built on this crate.
 //!
-//! The crate does no I/O and uses no clock or threads; frames, links and times are arguments. It works with a
-//! [`Node`](https://docs.rs/replink-transport/latest/replink_transport/node/struct.Node.html) and with bare
-//! codecs in any runtime.
+//! # The messenger
+//!
+//! Enable the feature `node`, and give each shard a [`Messenger`]. The shard's loop feeds it with events, and takes
+//! messages, requests and replies from it. It has flow control and timeouts, reports every loss, and speaks the same
+//! wire as `Cluster`.
+//!
+//! # The tables
+//!
+//! The rest of this page describes two tables that match replies to requests. Use them for links without a node, for
+//! requests with your own commands and header fields, or to stream an answer. They do no I/O and use no clock or
+//! threads; frames, links and times are arguments.
 //!
 //! | Role | Type | Inputs |
 //! |---|---|---|
@@ -14,7 +22,7 @@
 //! [`MARK_OFFSET`] in `reserved_command` that identify the request. The body and the other application fields
 //! of the header are untouched.
 //!
-//! # Guarantees
+//! ## Guarantees
 //!
 //! - An answer reaches its own request or none. It must arrive on the request's link, or that link's renewal,
 //!   and name the requesting table. Answers to requests from before a restart or a link failure are dropped.
@@ -23,7 +31,7 @@
 //! - Memory is bounded on both sides.
 //! - The answers on one link are sent in the order in which they were given, even under backpressure.
 //!
-//! # Sending a request
+//! ## Sending a request
 //!
 //! Call [`start`](Requests::start), then send the frame, and [`cancel`](Requests::cancel) if sending fails.
 //! This order is safe against a concurrent link failure: a request started before the `Down` event fails with
@@ -82,7 +90,7 @@
 //! # fn main() {}
 //! ```
 //!
-//! # Large answers
+//! ## Large answers
 //!
 //! An answer that exceeds one frame, or would delay other traffic, is sent as a *stream* of parts. Request it
 //! on a separate lane (`handle.sender(peer, 1)`) with a window ([`Terms::parts`]). The responder keeps no
@@ -96,7 +104,7 @@
 //! An incomplete stream is always reported: by the link going down, by [`Reply::Refused`], or by
 //! [`Reply::Broken`] if parts are missing.
 //!
-//! # Hot upgrades
+//! ## Hot upgrades
 //!
 //! A process that takes over links starts with empty tables, and its [`Requests`] has a new `life`. Finish
 //! outstanding work before the hand-off:
@@ -109,6 +117,10 @@
 //!
 //! Hand the links off soon afterwards. If a whole window of parts reaches the old process in between, the new
 //! one never sees that stream, and the responder keeps it until the link goes down.
+#![cfg_attr(
+    not(feature = "node"),
+    doc = "\n[`Messenger`]: https://docs.rs/replink-requests/latest/replink_requests/struct.Messenger.html"
+)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
@@ -116,11 +128,13 @@
 mod answers;
 mod commands;
 mod error;
+#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod internals;
 mod mark;
 #[cfg(feature = "node")]
 mod messenger;
+#[cfg(feature = "node")]
 mod peer_error;
 mod requests;
 mod route;
@@ -131,16 +145,18 @@ pub use answers::{
 };
 pub use commands::Commands;
 pub use error::{Stray, Unsent};
+#[cfg(feature = "node")]
 #[doc(inline)]
 pub use internals::Class;
 pub use mark::MARK_OFFSET;
 #[cfg(feature = "node")]
 pub use messenger::{Messenger, OpenRequest, Received};
+#[cfg(feature = "node")]
 pub use peer_error::{ErrorKind, PeerError};
 pub use requests::{Reply, RequestId, RequestStats, Requests, Terms, TooMany};
 pub use route::Route;
 
-/// Runs the README's example as a doctest.
+/// Runs the README's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

@@ -21,6 +21,9 @@ use crate::{PeerError, RequestId};
 /// Create one for each shard that has links. It serves the links that its shard owns, and takes no lock of its own.
 /// It sends on the shard's [default lane](Shard::lane). A link that moves between shards counts as a reconnect.
 ///
+/// It has no streams. A caller that asks for a streamed reply gets one part, and a request with a streamed body fails
+/// with `BadRequest`.
+///
 /// ```no_run
 /// use replink_requests::{Messenger, Received};
 /// use replink_transport::Shard;
@@ -108,12 +111,19 @@ impl Messenger {
                 return Some(Received::Reply(RequestId(token.number()), result));
             }
         }
-        Some(match self.layer.poll_delivery()? {
-            Delivery::Message(peer, payload) => Received::Message(peer, payload),
-            Delivery::Request(token, _, payload) => Received::Request(payload, OpenRequest(token)),
-            Delivery::Up(peer) => Received::PeerUp(peer),
-            Delivery::Down(peer) => Received::PeerDown(peer),
-        })
+        loop {
+            return Some(match self.layer.poll_delivery()? {
+                Delivery::Message(peer, payload) => Received::Message(peer, payload),
+                // A reply would tell the caller that its body has been read.
+                Delivery::Request(token, Mode::Push, _) => {
+                    self.layer.refuse(token, Reason::BadRequest);
+                    continue;
+                }
+                Delivery::Request(token, _, payload) => Received::Request(payload, OpenRequest(token)),
+                Delivery::Up(peer) => Received::PeerUp(peer),
+                Delivery::Down(peer) => Received::PeerDown(peer),
+            });
+        }
     }
 
     /// Passes the queued items to the shard, and runs the timers. Call this before each poll of the shard.
@@ -136,10 +146,11 @@ impl Messenger {
     /// # Errors
     ///
     /// Fails if the peer is down or not in the roster, or if the message cannot be sent at all. If 8 MiB of its
-    /// class already wait for the peer, it fails with `QueueFull`, and [`Received::Drained`] follows.
+    /// class already wait for the peer, it fails with `QueueFull`, and [`Received::Drained`] or
+    /// [`Received::PeerDown`] follows.
     #[inline]
-    pub fn send(&mut self, peer: ReplicaId, class: Class, mut message: Bytes) -> Result<(), PeerError> {
-        without_turn(self.layer.poll_send(peer, class, &mut message, None))
+    pub fn send(&mut self, peer: ReplicaId, class: Class, message: Bytes) -> Result<(), PeerError> {
+        self.layer.try_send(peer, class, message)
     }
 
     /// Queues a message for every peer in the roster. Returns the error of each peer that will not get it.
@@ -188,7 +199,8 @@ impl Messenger {
 
     /// Delivers what this messenger has accepted, for at most `grace`, and then shuts the whole node down.
     ///
-    /// Keep running the loop until the shard has stopped. The links of other shards close without such a drain.
+    /// Keep running the loop until the shard has stopped. The links of other shards close without such a drain, as
+    /// soon as this messenger has finished. Call this only on a shard that has links.
     pub fn shutdown(&mut self, grace: Duration) {
         let now = self.layer.node_time();
         self.layer.shutdown(deadline_after(now, grace), now);

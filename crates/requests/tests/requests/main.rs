@@ -3,6 +3,7 @@
 
 mod answers;
 mod both_ends;
+mod messenger;
 mod model;
 mod nodes;
 mod requests;

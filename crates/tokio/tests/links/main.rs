@@ -4,6 +4,7 @@
 mod cluster;
 mod deadlines;
 mod framed_link;
+mod messenger;
 mod shard;
 mod streams;
 mod support;

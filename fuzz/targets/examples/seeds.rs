@@ -18,6 +18,8 @@ mod inbound;
 mod pair_file;
 #[path = "seeds/sealed.rs"]
 mod sealed;
+#[path = "seeds/session.rs"]
+mod session;
 #[path = "seeds/ticket.rs"]
 mod ticket;
 
@@ -29,7 +31,7 @@ fn main() {
 }
 
 /// Returns the name and seeds of every target.
-pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 10] {
+pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 11] {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let vectors: Vec<Value> = ["handshake_v1.json", "handshake_v2.json"]
         .iter()
@@ -50,6 +52,7 @@ pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 10] {
         ("ticket", ticket::seeds()),
         ("config", config::seeds()),
         ("pair_file", pair_file::seeds()),
+        ("session", session::seeds()),
     ]
 }
 

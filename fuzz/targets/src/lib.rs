@@ -26,6 +26,7 @@ pub mod patch;
 pub mod records;
 pub mod remac;
 pub mod sealed;
+pub mod session;
 pub mod ticket;
 pub mod wire;
 pub mod writer;

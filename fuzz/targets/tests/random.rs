@@ -26,7 +26,7 @@ const LEN_MAX: usize = 2048;
 
 type Target = (&'static str, fn(&[u8]));
 
-const TARGETS: [Target; 10] = [
+const TARGETS: [Target; 11] = [
     ("frame_parse", |input| _ = replink_fuzz::frame_parse::run(input)),
     ("acceptor", |input| _ = replink_fuzz::acceptor::run(input)),
     ("dialer", |input| _ = replink_fuzz::dialer::run(input)),
@@ -37,6 +37,7 @@ const TARGETS: [Target; 10] = [
     ("ticket", |input| _ = replink_fuzz::ticket::run(input)),
     ("config", |input| _ = replink_fuzz::config::run(input)),
     ("pair_file", |input| _ = replink_fuzz::pair_file::run(input)),
+    ("session", |input| _ = replink_fuzz::session::run(input)),
 ];
 
 #[test]

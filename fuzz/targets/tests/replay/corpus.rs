@@ -45,4 +45,6 @@ reaches! {
         state_refused ticket_refused forged;
     config: valid inline files environment disabled errors secrets_in_errors;
     pair_file: valid several unused joining unfit header lines of_two_pairs too_many;
+    session: messages requests replies timeouts parts_read parts_written queue_full waits losses packs_sent
+        pieces_sent renewals released exported shutdowns;
 }

@@ -137,13 +137,22 @@ groups:
           summary: "{{ $labels.instance }} is using more than 80% of its file descriptor limit"
 
       # Half of the default send_queue_frames and send_queue_bytes. Large frames reach the byte limit long
-      # before the frame limit.
+      # before the frame limit. A waiting message counts as a frame. The message layer queues only 8 MiB per
+      # class, so the next two rules cover large messages.
       - alert: ReplinkSlowPeer
         expr: replink_link_queue_frames > 512 or replink_link_queue_bytes > 67108864
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "replica {{ $labels.peer }} is reading more slowly than {{ $labels.instance }} is sending"
+
+      # A sender that waits leaves only 256 KiB in the queue and is never refused, so no other rule sees it.
+      - alert: ReplinkSlowApplication
+        expr: replink_link_waits_for_credit == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the application on replica {{ $labels.peer }} is not taking the messages of {{ $labels.instance }}, or takes them too slowly"
 
       - alert: ReplinkBackpressure
         expr: rate(replink_backpressure_total[5m]) > 0

@@ -217,6 +217,21 @@ tests:
       - {alertname: ReplinkWeakerLink, eval_time: 30m30s, exp_alerts: []}
       - {alertname: ReplinkRefused, eval_time: 25m45s, exp_alerts: []}
 
+  - name: a peer that grants no credit for five minutes fires, and short waits do not
+    interval: 15s
+    input_series:
+      - {series: 'replink_link_waits_for_credit{instance="a", peer="1", lane="0"}', values: '1x40'}
+      - {series: 'replink_link_waits_for_credit{instance="a", peer="2", lane="0"}', values: '1x12 0 1x12 0 1x12'}
+      - {series: 'replink_link_waits_for_credit{instance="a", peer="3", lane="0"}', values: '0x40'}
+    alert_rule_test:
+      - {alertname: ReplinkSlowApplication, eval_time: 4m, exp_alerts: []}
+      - alertname: ReplinkSlowApplication
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, peer: "1", lane: "0"}
+            exp_annotations:
+              summary: the application on replica 1 is not taking the messages of a, or takes them too slowly
+
   - name: queues that stay half full for a minute fire, by frames or by bytes
     interval: 15s
     input_series:

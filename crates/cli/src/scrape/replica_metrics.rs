@@ -70,6 +70,8 @@ pub(crate) struct Link {
     pub(crate) key_id: Option<String>,
     pub(crate) queue_frames: Option<u64>,
     pub(crate) queue_bytes: Option<u64>,
+    /// Whether messages wait because the peer's application has not taken earlier ones.
+    pub(crate) waits_for_credit: Option<bool>,
     /// How the previous link to this peer on this lane ended.
     pub(crate) last_down: Option<Failure>,
     /// Whether the page has `replink_peer_up` for this link. Samples of other links are discarded at the end.
@@ -162,6 +164,7 @@ impl Collector {
             "replink_link_round_trip_seconds" => |link, sample| link.round_trip = duration(sample.value),
             "replink_link_queue_frames" => |link, sample| link.queue_frames = count(sample.value),
             "replink_link_queue_bytes" => |link, sample| link.queue_bytes = count(sample.value),
+            "replink_link_waits_for_credit" => |link, sample| link.waits_for_credit = boolean(sample.value),
             "replink_peer_last_down_seconds" => {
                 |link, sample| link.last_down = latest(link.last_down.take(), sample)
             }

@@ -51,6 +51,7 @@ impl Json<'_> {
             "key_id": link.key_id,
             "queue_frames": link.queue_frames,
             "queue_bytes": link.queue_bytes,
+            "waits_for_credit": link.waits_for_credit,
             "last_refusal": self.metrics.last_refusals.get(&link.peer).map(failure),
             "last_down": link.last_down.as_ref().map(failure),
         })

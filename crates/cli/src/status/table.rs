@@ -175,7 +175,12 @@ fn row(link: &Link, last_refusal: Option<&Failure>) -> Vec<Cell> {
         optional(link.round_trip.map(|time| format!("{:.2} ms", time.as_secs_f64() * 1e3))),
         if is_unsealed { optional(sealed).fg(Color::Yellow) } else { optional(sealed) },
         optional(link.key_id.clone()),
-        optional(link.queue_frames.map(|frames| queue(frames, link.queue_bytes))),
+        match link.queue_frames.map(|frames| queue(frames, link.queue_bytes)) {
+            Some(queue) if link.waits_for_credit == Some(true) => {
+                cell(format!("{queue}, no credit"), Some(Color::Yellow))
+            }
+            queue => optional(queue),
+        },
         optional(last_refusal.map(refusal)),
     ]
 }

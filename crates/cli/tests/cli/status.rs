@@ -265,6 +265,28 @@ fn no_word_is_broken_in_a_terminal_of_80_columns() {
     }
 }
 
+#[test]
+fn a_queue_that_waits_for_credit_is_marked() {
+    let mut page = "replink_build_info{replica=\"0\"} 1\n".to_owned();
+    for (peer, waits) in [(1, "1"), (2, "0"), (3, "NaN")] {
+        let link = format!("{{peer=\"{peer}\",lane=\"0\"}}");
+        page = format!(
+            "{page}replink_peer_up{link} 1\nreplink_link_queue_frames{link} {peer}\n\
+             replink_link_queue_bytes{link} 2048\nreplink_link_waits_for_credit{link} {waits}\n"
+        );
+    }
+    let metrics = || {
+        let page = page.clone();
+        answering(move |stream| write!(stream, "HTTP/1.1 200 OK\r\n\r\n{page}"))
+    };
+    let shown = shown_on(160, metrics());
+    assert!(shown.contains("1 (2 KiB), no credit") && shown.matches("credit").count() == 1, "{shown}");
+    let output = status(metrics()).arg("--json").output_guarded().unwrap();
+    let json: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let waits = [0, 1, 2].map(|index| json["links"][index]["waits_for_credit"].as_bool());
+    assert_eq!(waits, [Some(true), Some(false), None]);
+}
+
 fn without_colors(text: &str) -> String {
     let mut parts = text.split('\x1b');
     let first = parts.next().unwrap().to_owned();

@@ -219,7 +219,7 @@ impl Snapshot {
             ("replink_writes_total", "Writes to all links.", sent.writes),
             (
                 "replink_backpressure_total",
-                "Frames returned to the sender because a send queue was full.",
+                "Frames, messages and requests refused because a send queue was full.",
                 stats.backpressure,
             ),
         ] {
@@ -303,12 +303,19 @@ fn links(page: &mut Page, links: &[LinkStats]) {
     let mut gauge = |name, help, value: fn(&LinkStats) -> u64| {
         page.gauge(name, help, links.iter().map(|link| (labels(link), value(link))));
     };
-    gauge("replink_link_queue_frames", "Queued frames that are not fully written.", |link| {
+    gauge("replink_link_queue_frames", "Queued frames and messages that are not fully written.", |link| {
         link.sent.queued_frames as u64
     });
-    gauge("replink_link_queue_bytes", "Queued bytes that are not yet written.", |link| {
-        link.sent.queued_bytes
-    });
+    gauge(
+        "replink_link_queue_bytes",
+        "Bytes of queued frames and messages that are not yet written.",
+        |link| link.sent.queued_bytes,
+    );
+    gauge(
+        "replink_link_waits_for_credit",
+        "1 if messages wait because the peer's application has not taken earlier ones.",
+        |link| link.waits_for_credit.into(),
+    );
     gauge("replink_link_shard", "The shard that owns the link.", |link| link.shard as u64);
 
     let up = links.iter().map(|link| (labels(link), link.up_for.as_secs_f64()));

@@ -39,6 +39,7 @@ fn stats() -> NodeStats {
     (link.received.bytes, link.received.frames, link.received.reads) = (100, 10, 5);
     (link.sent.written_bytes, link.sent.written_frames, link.sent.writes) = (200, 20, 4);
     (link.sent.queued_frames, link.sent.queued_bytes) = (6, 600);
+    link.waits_for_credit = true;
     let mut round_trip = RoundTrip::new(Duration::from_micros(250));
     round_trip.smoothed = Duration::from_millis(2);
     link.round_trip = Some(round_trip);
@@ -175,6 +176,7 @@ fn every_statistic_appears_exactly_once() {
         "replink_link_writes_total{peer=\"2\",lane=\"1\"} 4",
         "replink_link_queue_frames{peer=\"2\",lane=\"1\"} 6",
         "replink_link_queue_bytes{peer=\"2\",lane=\"1\"} 600",
+        "replink_link_waits_for_credit{peer=\"2\",lane=\"1\"} 1",
         "replink_link_shard{peer=\"2\",lane=\"1\"} 3",
         "replink_link_up_seconds{peer=\"2\",lane=\"1\"} 1.5",
         "replink_link_round_trip_seconds{peer=\"2\",lane=\"1\"} 0.00025",

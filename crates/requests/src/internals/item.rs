@@ -62,7 +62,7 @@ pub(super) enum Tag {
     LastPart,
     /// The value is the reason.
     Refusal,
-    /// This and the next two are requests whose value is the caller's remaining time, in milliseconds.
+    /// This and the next two are requests whose value is the caller's remaining time in milliseconds, or `u32::MAX`.
     TimedRequest,
     /// The caller accepts a streamed reply, with a window in bytes.
     StreamRequest,

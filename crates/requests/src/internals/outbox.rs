@@ -331,10 +331,14 @@ impl Outbox {
         match deadline {
             None => {}
             // M-13: the time is rounded up, so that the responder never gives up before the caller.
-            Some(deadline) if framing.support == Support::Extended || item.tag == Tag::PushRequest => {
+            Some(deadline) if framing.support == Support::Extended && item.tag == Tag::TimedRequest => {
                 let remaining =
                     deadline.saturating_duration_since(framing.now).as_nanos().div_ceil(1_000_000);
                 item.value = u32::try_from(remaining).unwrap_or(u32::MAX);
+            }
+            // The time limit of a stream starts again with each wait, so the caller cannot say when it gives up.
+            Some(_) if framing.support == Support::Extended || item.tag == Tag::PushRequest => {
+                item.value = u32::MAX;
             }
             Some(_) if item.tag == Tag::StreamRequest => {
                 self.windowed_by_parts.extend(Token::from_number(item.key.number));

@@ -78,6 +78,9 @@ pub(super) struct Outbox {
     /// Whether `Bulk` goes before `Parts` next time.
     prefers_bulk: bool,
     pub(super) credit: SendCredit,
+    /// Whether this end is handing off too, and the peer has the extension. If both ends kept their messages for the
+    /// other's successor, neither would ever drain (M-8).
+    pub(super) cannot_await_successor: bool,
     /// The number of counted items that have become frames (M-9).
     pub(super) items_sent: u64,
     /// The requests for a stream that went out with a window in parts. The peer's `Streams` takes them.
@@ -295,7 +298,10 @@ impl Outbox {
             return Err(Loss::TooLarge { len: item.payload.len(), payload_max: framing.payload_max });
         }
         let is_sendable = self.may_send(id, item, framing.support);
-        if is_sendable && item.tag == Tag::PushRequest && framing.support != Support::Extended {
+        if is_sendable
+            && item.tag == Tag::PushRequest
+            && !matches!(framing.support, Support::Extended | Support::HandingOff)
+        {
             return Err(Loss::Downgraded);
         }
         Ok(is_sendable)
@@ -310,7 +316,9 @@ impl Outbox {
         !item.tag.costs_credit()
             || match support {
                 Support::Extended | Support::Basic => self.credit.is_open(account),
-                Support::HandingOff => !needs_layer,
+                Support::HandingOff => {
+                    !needs_layer || self.cannot_await_successor && self.credit.is_open(account)
+                }
                 Support::Expected => false,
                 Support::Awaited => {
                     !needs_layer && has_initial_credit && item.payload.len() <= PACKED_PAYLOAD_MAX

@@ -258,6 +258,7 @@ impl Session {
         if self.outbox.is_empty() {
             return Ok(());
         }
+        self.outbox.cannot_await_successor = cx.phase.is_handing_off() && self.remote.extension().is_some();
         let mut framing = Framing {
             support: self.remote.support(),
             payload_max: self.payload_max(),

@@ -19,7 +19,7 @@ use replink_transport::node::Relay;
 use super::attacker::{Attacker, Capabilities};
 use super::defects::Defect;
 use super::duplicates::REPORTED_WITHIN;
-use super::faults::{FAULT_LATENESS, Recovery, host_pairs};
+use super::faults::{self, FAULT_LATENESS, Recovery};
 use super::hand_off::{PendingHandOff, TRANSFER_MAX};
 use super::hooks::StateExt;
 use super::intruder::Intruder;
@@ -597,7 +597,7 @@ impl Cluster {
         match self.random.below(30) {
             0 | 1 => self.spike(until),
             2..=4 => self.partition(host, until),
-            5 | 6 => self.cut(),
+            5 | 6 => faults::cut(&self.network, &mut self.random),
             7 => self.crash(host, false)?,
             8 => self.crash(host, true)?,
             9 => self.shut_down(host),
@@ -629,36 +629,18 @@ impl Cluster {
         Ok(())
     }
 
-    fn record_fault(&mut self, what: &'static str) {
-        let mut state = self.network.lock();
-        state.trace.count(what);
-        state.note(format_args!("fault: {what}"));
+    fn record_fault(&self, what: &'static str) {
+        faults::record(&self.network, what);
     }
 
     fn spike(&mut self, until: u64) {
-        self.record_fault("delays");
-        self.network.lock().conditions.delay = (10 * MILLISECOND, 400 * MILLISECOND);
+        faults::spike(&self.network);
         self.recoveries.push((until, Recovery::Delay));
     }
 
     fn partition(&mut self, host: HostId, until: u64) {
-        let (name, pairs): (_, Vec<_>) = match self.random.below(3) {
-            0 => ("partition: one pair", host_pairs(host).into_iter().take(2).collect()),
-            1 => ("partition: one replica", host_pairs(host)),
-            _ => ("partition: one direction", host_pairs(host).into_iter().take(1).collect()),
-        };
-        self.record_fault(name);
-        self.network.lock().conditions.blocked.extend(pairs.iter().copied());
+        let pairs = faults::partition(&self.network, &mut self.random, host);
         self.recoveries.push((until, Recovery::Unblock(pairs)));
-    }
-
-    fn cut(&mut self) {
-        let established = self.network.lock().established();
-        if !established.is_empty() {
-            self.record_fault("reset");
-            let which = established[self.random.below(established.len())];
-            self.network.lock().cut(which);
-        }
     }
 
     fn crash(&mut self, host: HostId, silently: bool) -> Result<(), Broken> {

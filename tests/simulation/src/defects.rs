@@ -1,6 +1,7 @@
 //! Deliberate defects that test the checks themselves. They are injected around the production code, never
 //! into it, and each must be reported under the rule that it breaks.
 
+use super::Scenario;
 use super::rules::Rule;
 
 /// A bug that the simulation can imitate.
@@ -60,11 +61,39 @@ pub enum Defect {
     UnsentUnreported,
     /// The counters omit links that have ended.
     EndedUncounted,
+    /// A message is delivered to the application twice.
+    MessageDeliveredTwice,
+    /// `PeerDown` is not delivered.
+    PeerDownUnreported,
+    /// A renewal ends the session.
+    RenewalIsLoss,
+    /// A request gets the reply to another.
+    RepliesMixedUp,
+    /// The layer's timers fire late.
+    TimersLate,
+    /// A stream that fails appears complete.
+    BrokenStreamEnds,
+    /// Every failed request is said not to have arrived.
+    ArrivalDenied,
+    /// A shutdown ignores its grace period.
+    DrainCutShort,
+    /// `undelivered()` is always zero.
+    UndeliveredUnreported,
+    /// A responder that waits is not woken.
+    WakeUpLost,
+    /// A receiver grants far more credit than configured.
+    WindowUnbounded,
+    /// A request stays in its table after its stream has ended.
+    CallsNeverClosed,
+    /// `bulk_rate` has no effect.
+    RateIgnored,
+    /// A responder is told half the time that it has.
+    RemainingHalved,
 }
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 41] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -92,7 +121,26 @@ impl Defect {
         Self::LossUnreported,
         Self::UnsentUnreported,
         Self::EndedUncounted,
+        Self::MessageDeliveredTwice,
+        Self::PeerDownUnreported,
+        Self::RenewalIsLoss,
+        Self::RepliesMixedUp,
+        Self::TimersLate,
+        Self::BrokenStreamEnds,
+        Self::ArrivalDenied,
+        Self::DrainCutShort,
+        Self::UndeliveredUnreported,
+        Self::WakeUpLost,
+        Self::WindowUnbounded,
+        Self::CallsNeverClosed,
+        Self::RateIgnored,
+        Self::RemainingHalved,
     ];
+
+    /// Returns the scenario that can have this defect.
+    pub fn scenario(self) -> Scenario {
+        if self.breaks() < Rule::Order { Scenario::Links } else { Scenario::Messages }
+    }
 
     /// Returns the rule that this defect breaks.
     pub fn breaks(self) -> Rule {
@@ -117,6 +165,17 @@ impl Defect {
             Self::DrainedUnreported => Rule::Drained,
             Self::LossUnreported | Self::UnsentUnreported => Rule::Losses,
             Self::EndedUncounted => Rule::Counters,
+            Self::MessageDeliveredTwice => Rule::Order,
+            Self::PeerDownUnreported => Rule::Silent,
+            Self::RenewalIsLoss => Rule::Calm,
+            Self::RepliesMixedUp | Self::TimersLate | Self::BrokenStreamEnds => Rule::Requests,
+            Self::ArrivalDenied => Rule::Arrival,
+            Self::DrainCutShort | Self::UndeliveredUnreported => Rule::Drains,
+            Self::WakeUpLost => Rule::Waiters,
+            Self::WindowUnbounded => Rule::Memory,
+            Self::CallsNeverClosed => Rule::Rest,
+            Self::RateIgnored => Rule::Rate,
+            Self::RemainingHalved => Rule::Remaining,
         }
     }
 }

@@ -85,7 +85,8 @@ pub(super) fn ids(number: u32, in_pairs: bool, host: HostId) -> Vec<KeyId> {
     (0..REPLICAS).filter(|&peer| peer != host.0).map(of_pair).collect()
 }
 
-fn shared(number: u32) -> Secret {
+/// Returns shared secret `number`.
+pub(super) fn shared(number: u32) -> Secret {
     Secret::new(secret_bytes(number).to_vec()).unwrap()
 }
 

@@ -18,6 +18,7 @@ mod hooks;
 mod intruder;
 mod keys;
 mod ledger;
+mod messages;
 mod migration;
 mod path;
 mod plan;
@@ -41,8 +42,9 @@ use replink_sim::internals::trace::Trace;
 use self::cluster::Cluster;
 pub use self::defects::Defect;
 use self::hooks::TestHooks;
+pub use self::messages::Testbed;
 pub use self::rules::Rule;
-use self::rules::broken;
+use self::rules::{Broken, broken};
 
 /// The result of a run that broke no rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -68,9 +70,21 @@ pub struct Failure {
     pub tail: Vec<String>,
 }
 
+/// What a run exercises.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Scenario {
+    /// Nodes with several shards, which send frames and are attacked.
+    #[default]
+    Links,
+    /// Nodes with a message layer, whose applications send messages, requests and streams.
+    Messages,
+}
+
 /// The options of a run, other than its seed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct RunOptions {
+    /// What the run exercises.
+    pub scenario: Scenario,
     /// Prints the log as it is written.
     pub verbose: bool,
     /// The deliberate defect to inject, if any.
@@ -84,13 +98,14 @@ pub struct RunOptions {
 /// Returns a [`Failure`] if a rule is broken or the run panics.
 pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
     let network = Network::new(seed, Trace::new(options.verbose));
-    network.lock().hooks = Box::new(TestHooks::new(options.defect));
-    let result = catch_unwind(AssertUnwindSafe(|| {
-        // Leak the cluster on failure: tearing it down could hide the cause or break another rule.
-        let mut cluster = ManuallyDrop::new(Cluster::new(&network, seed));
-        cluster.run()?;
-        drop(ManuallyDrop::into_inner(cluster));
-        Ok(())
+    let result = catch_unwind(AssertUnwindSafe(|| match options.scenario {
+        Scenario::Links => {
+            network.lock().hooks = Box::new(TestHooks::new(options.defect));
+            leak_on_failure(Cluster::new(&network, seed), Cluster::run)
+        }
+        Scenario::Messages => {
+            leak_on_failure(messages::Script::new(&network, seed, options.defect), messages::Script::run)
+        }
     }));
     let state = network.lock();
     let broken = match result {
@@ -108,4 +123,12 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Report, Box<Failure>> {
     };
     let rule = Rule::named_in(&broken);
     Err(Box::new(Failure { seed, rule, broken, tail: state.trace.tail() }))
+}
+
+/// Runs a cluster, and drops it only if it succeeds. Tearing it down could hide the cause or break another rule.
+fn leak_on_failure<T>(cluster: T, run: fn(&mut T) -> Result<(), Broken>) -> Result<(), Broken> {
+    let mut cluster = ManuallyDrop::new(cluster);
+    run(&mut cluster)?;
+    drop(ManuallyDrop::into_inner(cluster));
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A property that every run is checked for.
+/// A property that every run is checked for. Those from [`Rule::Order`] on concern the message layer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Rule {
     /// A link's peer is the replica and incarnation that it claims to be, and reports of duplicates are true.
@@ -45,6 +45,28 @@ pub enum Rule {
     Losses = 19,
     /// Counters never decrease.
     Counters = 20,
+    /// Messages, requests and parts arrive at most once, unchanged and in their order.
+    Order = 21,
+    /// The loss of a message is reported to its sender, and a gap to its receiver.
+    Silent = 22,
+    /// Without a fault there is no `PeerDown`, even across renewals and hand-offs.
+    Calm = 23,
+    /// A request ends once, by its deadline, with its own reply. An incomplete stream ends with an error.
+    Requests = 24,
+    /// An item whose sender was told that it has not arrived never does.
+    Arrival = 25,
+    /// A drain that has time loses nothing, and `undelivered()` is never wrongly zero.
+    Drains = 26,
+    /// The layer wakes every operation that waits.
+    Waiters = 27,
+    /// The layer's memory is bounded.
+    Memory = 28,
+    /// At rest, all credit has returned and all tables are empty.
+    Rest = 29,
+    /// The bulk of one node to all its peers stays within `bulk_rate`.
+    Rate = 30,
+    /// A responder is never told that it has less time than its caller will wait.
+    Remaining = 31,
 }
 
 /// A failure message that starts with the broken rule. Assertion messages use the same format.
@@ -64,7 +86,7 @@ pub(super) const NONCES: Rule = Rule::Nonces;
 
 impl Rule {
     /// Every rule, in numeric order.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 31] = [
         Self::Identity,
         Self::Frames,
         Self::Goodbyes,
@@ -85,6 +107,17 @@ impl Rule {
         Self::Drained,
         Self::Losses,
         Self::Counters,
+        Self::Order,
+        Self::Silent,
+        Self::Calm,
+        Self::Requests,
+        Self::Arrival,
+        Self::Drains,
+        Self::Waiters,
+        Self::Memory,
+        Self::Rest,
+        Self::Rate,
+        Self::Remaining,
     ];
 
     /// Returns the rule that a failure message starts with. Panics in the production code name none.

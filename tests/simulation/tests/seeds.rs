@@ -8,10 +8,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use replink_simulation::{Coverage, Defect, Failure, Rule, RunOptions, run};
+use replink_simulation::{Coverage, Defect, Failure, Rule, RunOptions, Scenario, run};
 
 /// Set to a seed to repeat its run and see all of its log.
 const SEED: &str = "REPLINK_SEED";
+
+/// Like [`SEED`], for the scenario of the message layer.
+const MESSAGES_SEED: &str = "REPLINK_MESSAGES_SEED";
 
 /// Set to the number of seeds to run, or to `from..to`.
 const SEEDS: &str = "REPLINK_SEEDS";
@@ -22,7 +25,7 @@ const HASHES: &str = "REPLINK_HASHES";
 /// The number of seeds when `REPLINK_SEEDS` is unset. A seed takes about a second without `optimized.toml`.
 const DEFAULT_SEEDS: u64 = 12;
 
-/// A run that starts at seed 0 and has at least this many seeds must produce every label in [`TO_MEET`].
+/// A run that starts at seed 0 and has at least this many seeds must produce every coverage label of its scenario.
 const COVERAGE_SEEDS: u64 = 2_000;
 
 /// Each deliberate defect must be detected within this many seeds.
@@ -157,25 +160,79 @@ const TO_MEET: &[&str] = &[
     "write would block",
 ];
 
+/// Like [`TO_MEET`], for the scenario of the message layer.
+const MESSAGES_TO_MEET: &[&str] = &[
+    "application stalls",
+    "body is complete",
+    "capacity reported",
+    "delays",
+    "drain leaves items undelivered",
+    "embedder is busy",
+    "error: dropped",
+    "error: peer down",
+    "error: queue full",
+    "error: refused",
+    "error: stopped",
+    "error: stream closed",
+    "error: timeout",
+    "error: too large",
+    "error: unknown peer",
+    "hand-off comes too early",
+    "hand-off finds no successor",
+    "hand-off: links transferred",
+    "inbox is closed",
+    "limits change",
+    "machine vanishes",
+    "operation cancelled",
+    "partition: one replica",
+    "pause drains",
+    "pause is resumed",
+    "pause runs out of time",
+    "process dies",
+    "rate changes",
+    "removal has time",
+    "renewed",
+    "reply arrives",
+    "request has certainly not arrived",
+    "reset",
+    "roster changes",
+    "rotation begins",
+    "sender waits",
+    "shut down",
+    "streamed reply is complete",
+    "writer waits",
+];
+
 #[test]
 fn every_seed_keeps_all_rules() {
+    check_seeds(Scenario::Links, TO_MEET);
+}
+
+#[test]
+fn every_seed_keeps_the_rules_of_the_message_layer() {
+    check_seeds(Scenario::Messages, MESSAGES_TO_MEET);
+}
+
+fn check_seeds(scenario: Scenario, to_meet: &[&str]) {
     let (from, to) = seeds();
-    let met = run_all(from, to);
+    let met = run_all(scenario, from, to);
     if from == 0 && to >= COVERAGE_SEEDS {
-        let missed: Vec<_> = TO_MEET.iter().filter(|what| !met.contains_key(*what)).collect();
+        let missed: Vec<_> = to_meet.iter().filter(|what| !met.contains_key(*what)).collect();
         assert!(missed.is_empty(), "no run met {missed:?}; met: {met:#?}");
     }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for seed in [3, 1_000, u64::MAX] {
-        let first =
-            run(seed, RunOptions::default()).unwrap_or_else(|failure| panic!("{}", describe(&failure)));
-        let second =
-            run(seed, RunOptions::default()).unwrap_or_else(|failure| panic!("{}", describe(&failure)));
-        assert_eq!(first, second, "seed {seed}");
-        assert!(first.nanos > 0 && first.hash != 0);
+    for scenario in [Scenario::Links, Scenario::Messages] {
+        for seed in [3, 1_000, u64::MAX] {
+            let options = RunOptions { scenario, ..RunOptions::default() };
+            let once =
+                || run(seed, options).unwrap_or_else(|failure| panic!("{}", describe(scenario, &failure)));
+            let first = once();
+            assert_eq!(first, once(), "{scenario:?}, seed {seed}");
+            assert!(first.nanos > 0 && first.hash != 0);
+        }
     }
 }
 
@@ -188,9 +245,8 @@ fn every_defect_is_found_by_its_rule() {
     let one = || {
         loop {
             let Some(defect) = defects.lock().unwrap().next() else { break };
-            let failure = (0..DEFECT_SEEDS).find_map(|seed| {
-                run(seed, RunOptions { defect: Some(defect), ..RunOptions::default() }).err()
-            });
+            let options = RunOptions { scenario: defect.scenario(), defect: Some(defect), verbose: false };
+            let failure = (0..DEFECT_SEEDS).find_map(|seed| run(seed, options).err());
             found.lock().unwrap().push((defect, failure));
         }
     };
@@ -207,19 +263,28 @@ fn every_defect_is_found_by_its_rule() {
     assert!(broken.into_iter().eq(Rule::ALL), "every rule needs a defect that breaks it");
 }
 
-/// Replays the seed in `REPLINK_SEED` with its full log. Does nothing if that is unset.
+/// Replays the seed in `REPLINK_SEED` or `REPLINK_MESSAGES_SEED` with its full log. Does nothing if both are unset.
 #[test]
 #[expect(clippy::print_stderr, reason = "a replay prints its report")]
 fn replay() {
-    let Ok(seed) = std::env::var(SEED) else { return };
-    match run(seed.parse().unwrap(), RunOptions { verbose: true, defect: None }) {
-        Ok(report) => eprintln!("{report:#?}"),
-        Err(failure) => panic!("{}", failure.broken),
+    for scenario in [Scenario::Links, Scenario::Messages] {
+        let Ok(seed) = std::env::var(seed_variable(scenario)) else { continue };
+        match run(seed.parse().unwrap(), RunOptions { scenario, verbose: true, defect: None }) {
+            Ok(report) => eprintln!("{report:#?}"),
+            Err(failure) => panic!("{}", failure.broken),
+        }
+    }
+}
+
+fn seed_variable(scenario: Scenario) -> &'static str {
+    match scenario {
+        Scenario::Links => SEED,
+        Scenario::Messages => MESSAGES_SEED,
     }
 }
 
 #[expect(clippy::print_stderr, reason = "hashes are printed on request")]
-fn run_all(from: u64, to: u64) -> Coverage {
+fn run_all(scenario: Scenario, from: u64, to: u64) -> Coverage {
     let (next, met, failures) =
         (AtomicU64::new(from), Mutex::new(Coverage::new()), Mutex::new(Vec::<Box<Failure>>::new()));
     let one = || {
@@ -228,10 +293,10 @@ fn run_all(from: u64, to: u64) -> Coverage {
             if seed >= to {
                 break;
             }
-            match run(seed, RunOptions::default()) {
+            match run(seed, RunOptions { scenario, ..RunOptions::default() }) {
                 Ok(report) => {
                     if std::env::var_os(HASHES).is_some() {
-                        eprintln!("seed {seed} hash {:016x}", report.hash);
+                        eprintln!("{scenario:?} seed {seed} hash {:016x}", report.hash);
                     }
                     let mut met = met.lock().unwrap();
                     report.coverage.iter().for_each(|(what, count)| *met.entry(what).or_default() += count);
@@ -244,7 +309,7 @@ fn run_all(from: u64, to: u64) -> Coverage {
     let failures = failures.into_inner().unwrap();
     if let Some(first) = failures.first() {
         let all: Vec<_> = failures.iter().map(|failure| (failure.seed, &failure.broken)).collect();
-        panic!("{}\nall that failed: {all:#?}", describe(first));
+        panic!("{}\nall that failed: {all:#?}", describe(scenario, first));
     }
     met.into_inner().unwrap()
 }
@@ -262,11 +327,11 @@ fn seeds() -> (u64, u64) {
     }
 }
 
-fn describe(failure: &Failure) -> String {
+fn describe(scenario: Scenario, failure: &Failure) -> String {
     let Failure { seed, broken, tail, .. } = failure;
-    let log = tail.join("\n");
+    let (log, variable) = (tail.join("\n"), seed_variable(scenario));
     format!(
-        "{log}\n\nseed {seed}: {broken}\nrepeat with: {SEED}={seed} cargo test -p replink-simulation -- \
+        "{log}\n\nseed {seed}: {broken}\nrepeat with: {variable}={seed} cargo test -p replink-simulation -- \
          replay --nocapture"
     )
 }

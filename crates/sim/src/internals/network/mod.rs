@@ -350,7 +350,7 @@ impl State {
     }
 
     /// Sets the buffer size of connections that are made from now on.
-    pub(crate) fn set_capacity(&mut self, bytes: usize) {
+    pub fn set_capacity(&mut self, bytes: usize) {
         self.capacity = bytes;
     }
 

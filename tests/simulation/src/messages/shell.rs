@@ -1,0 +1,189 @@
+//! [`Shell`]: one node with one shard, whose layer it drives in the way that `replink_tokio::Cluster` does.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use replink_frame::ReplicaId;
+use replink_requests::internals::{COMMAND, Layer, Options, Phase};
+use replink_sim::internals::driver::{SimDriver, SimListener, SimSocket};
+use replink_sim::internals::network::{DriverId, EndId, HostId, Identity, MILLISECOND, Network, ProcessId};
+use replink_transport::config::Config;
+use replink_transport::driver::Token;
+use replink_transport::node::{Event, Handle, NodeOptions, Resolver, Shard, with_drivers};
+
+use crate::defects::Defect;
+
+/// The time between two polls of a shard whose events are not taken.
+const TICK: u64 = 2 * MILLISECOND;
+
+#[derive(Debug)]
+pub(super) struct Shell {
+    pub(super) id: ProcessId,
+    pub(super) host: HostId,
+    pub(super) layer: Layer,
+    pub(super) handle: Handle<SimSocket>,
+    /// Until when the shard's thread is, or last was, busy with something else.
+    pub(super) busy_until: u64,
+    pub(super) defect: Option<Defect>,
+    shard: Shard<SimDriver>,
+    driver: DriverId,
+    network: Network,
+    /// The node's clock at virtual time 0.
+    epoch: Instant,
+    last_poll: u64,
+    /// When the shard or the layer has work, unless the driver wakes the shard earlier.
+    timeout: u64,
+}
+
+impl Shell {
+    /// Starts a node that has no predecessor.
+    pub(super) fn start(
+        network: &Network,
+        id: ProcessId,
+        host: HostId,
+        config: Config,
+        options: Options,
+    ) -> Self {
+        let identity = Identity::new(ReplicaId(host.0), id);
+        network.lock().identify(id, identity);
+        let (listener, node) = (SimListener::new(network, host, id), NodeOptions::new(identity.replica));
+        Self::new(network, id, host, options, |resolver, drivers| {
+            with_drivers(config, node, identity.incarnation, resolver, listener, drivers).unwrap()
+        })
+    }
+
+    /// Creates a driver, from which `start` builds the shard.
+    pub(super) fn new(
+        network: &Network,
+        id: ProcessId,
+        host: HostId,
+        options: Options,
+        start: impl FnOnce(Resolver, Vec<SimDriver>) -> Vec<Shard<SimDriver>>,
+    ) -> Self {
+        let driver = SimDriver::new(network, host, id);
+        let driver_id = driver.id();
+        let resolver: Resolver = Arc::new(|_, _| unreachable!("the roster has no names"));
+        let mut shard = start(resolver, vec![driver]).remove(0);
+        let (handle, now) = (shard.handle(), network.lock().now());
+        let node = handle.attach_layer(COMMAND, options.removal_grace);
+        let instant = node.now();
+        Self {
+            id,
+            host,
+            layer: Layer::new(node, options, 0, shard.random(), instant),
+            handle,
+            busy_until: 0,
+            defect: None,
+            shard,
+            driver: driver_id,
+            network: network.clone(),
+            epoch: instant.checked_sub(Duration::from_nanos(now)).unwrap(),
+            last_poll: now,
+            timeout: now,
+        }
+    }
+
+    /// Returns the node's clock at the virtual time `nanos`.
+    pub(super) fn instant(&self, nanos: u64) -> Instant {
+        self.epoch + Duration::from_nanos(nanos)
+    }
+
+    /// Returns when [`Shell::poll`] must be called next.
+    pub(super) fn due(&self, now: u64) -> u64 {
+        let is_woken = self.takes_events() && self.network.lock().is_due(self.driver);
+        if is_woken { now } else { self.timeout }.max(self.busy_until)
+    }
+
+    /// Runs one round of the shell's loop.
+    pub(super) fn poll(&mut self, now: u64) {
+        self.last_poll = now;
+        self.flush(now);
+        if self.layer.phase().is_paused() {
+            return self.shard.poll_writes().unwrap();
+        }
+        let (takes_events, instant) = (self.takes_events(), self.instant(now));
+        let mut events = self.shard.poll(Some(Duration::ZERO)).unwrap();
+        while takes_events && let Some(event) = events.next() {
+            match event {
+                Event::Renewed { link, peer, .. } if self.defect == Some(Defect::RenewalIsLoss) => {
+                    self.layer.handle_down(peer, link, None, instant);
+                }
+                event => {
+                    if let Some(event) = self.layer.handle_event(event, instant) {
+                        note(&self.network, self.id, &event);
+                    }
+                }
+            }
+        }
+        if self.layer.needs_flush() || !takes_events {
+            self.flush(now);
+        }
+    }
+
+    fn flush(&mut self, now: u64) {
+        self.layer.flush(self.instant(now));
+        self.layer.poll_unwritten().for_each(|link| link.write());
+    }
+
+    /// Does what must follow each call of the application.
+    pub(super) fn after_call(&mut self, now: u64) {
+        if self.layer.needs_immediate_flush() {
+            self.layer.flush_immediate(self.instant(now));
+            self.layer.poll_unwritten().for_each(|link| link.write());
+        }
+    }
+
+    /// Sets the time of the next poll. This must follow a poll, and any use of the layer or the handle.
+    pub(super) fn schedule(&mut self, now: u64) {
+        let shard = if self.takes_events() {
+            self.shard.timeout().map(|timeout| now + nanos(timeout))
+        } else {
+            Some(self.last_poll + TICK)
+        };
+        let lateness = if self.defect == Some(Defect::TimersLate) { 50 * MILLISECOND } else { 0 };
+        let timer = self.layer.timeout().map(|timeout| nanos(timeout - self.epoch) + lateness);
+        let flush = self.layer.needs_flush().then_some(now);
+        self.timeout = [shard, timer, flush].into_iter().flatten().min().unwrap_or(u64::MAX);
+    }
+
+    fn takes_events(&self) -> bool {
+        !self.layer.phase().is_paused() && self.layer.phase() != Phase::Exporting
+    }
+
+    /// Returns the peer, the lane and this node's end of each link.
+    pub(super) fn links(&self) -> Vec<(HostId, u16, EndId)> {
+        let (links, state) = (self.handle.stats().links, self.network.lock());
+        let ends =
+            links.iter().filter_map(|link| Some((link.peer, state.end_of(self.id, Token(link.link.0))?)));
+        ends.map(|(peer, end)| (HostId(peer.replica.0), peer.lane, end)).collect()
+    }
+
+    pub(super) fn check_invariants(&self) {
+        self.shard.check_invariants();
+        self.layer.check_invariants();
+    }
+}
+
+/// Converts a duration to virtual time.
+pub(super) fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap()
+}
+
+/// Logs the events that change a link.
+fn note(network: &Network, ProcessId(id): ProcessId, event: &Event<'_>) {
+    let mut state = network.lock();
+    match event {
+        Event::Up(up) => {
+            state.note(format_args!(
+                "process {id}: {} up: {} lane {}",
+                up.link, up.peer.replica, up.peer.lane
+            ));
+        }
+        Event::Down(down) => state.note(format_args!("process {id}: {} down -- {}", down.link, down.reason)),
+        Event::Renewed { link, by, .. } => {
+            state.trace.count("renewed");
+            state.note(format_args!("process {id}: {link} renewed by {by}"));
+        }
+        _ => {}
+    }
+}

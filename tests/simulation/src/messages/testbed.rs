@@ -1,0 +1,82 @@
+//! [`Testbed`]: nodes with a message layer on a network without faults, for tests that script the applications.
+
+use std::time::{Duration, Instant};
+
+use replink_frame::ReplicaId;
+use replink_requests::internals::{Layer, Options};
+use replink_sim::internals::network::{HostId, Network, ProcessId};
+use replink_sim::internals::trace::Trace;
+use replink_transport::config::{Config, Policy};
+
+use super::plan::builder;
+use super::shell::{Shell, nanos};
+
+/// A connected cluster in virtual time. Replica IDs start at 0, and links are not sealed.
+#[derive(Debug)]
+pub struct Testbed {
+    network: Network,
+    shells: Vec<Shell>,
+    config: Config,
+}
+
+impl Testbed {
+    /// Connects `replicas` nodes. Each direction of a link has the `delay`, and holds `capacity` bytes.
+    pub fn new(replicas: u8, delay: Duration, capacity: usize, options: Options) -> Self {
+        let network = Network::new(0, Trace::new(false));
+        let mut state = network.lock();
+        state.set_capacity(capacity);
+        (state.conditions.delay, state.conditions.lateness) = ((nanos(delay), nanos(delay)), (0, 0));
+        drop(state);
+        let config = builder((0..replicas).map(HostId), 0).sealed(Policy::Off).build().unwrap();
+        let start =
+            |host| Shell::start(&network, ProcessId(u32::from(host)), HostId(host), config.clone(), options);
+        let mut testbed = Self { shells: (0..replicas).map(start).collect(), network, config };
+        testbed.run(Duration::from_secs(2), |_| false);
+        for shell in &mut testbed.shells {
+            assert!((0..replicas).all(|peer| peer == shell.host.0 || shell.layer.is_up(ReplicaId(peer))));
+            while shell.layer.poll_delivery().is_some() {}
+        }
+        testbed
+    }
+
+    /// Returns the layer of a replica.
+    pub fn layer(&mut self, replica: u8) -> &mut Layer {
+        &mut self.shells[usize::from(replica)].layer
+    }
+
+    /// Returns the time on the nodes' clock.
+    pub fn now(&self) -> Instant {
+        self.shells[0].instant(self.network.lock().now())
+    }
+
+    /// Reloads the `bulk_rate` of a replica.
+    pub fn set_bulk_rate(&mut self, replica: u8, rate: Option<u64>) {
+        let mut config = self.config.clone();
+        config.link.bulk_rate = rate;
+        self.shells[usize::from(replica)].handle.reload(config).unwrap();
+    }
+
+    /// Runs for at most `time`. Calls `step` whenever a node may have changed, and stops if it returns `true`.
+    /// Returns whether it did.
+    pub fn run(&mut self, time: Duration, mut step: impl FnMut(&mut Self) -> bool) -> bool {
+        let deadline = self.network.lock().now() + nanos(time);
+        while !step(self) {
+            let now = self.network.lock().now();
+            for shell in &mut self.shells {
+                shell.layer.poll_ready().for_each(drop);
+                shell.schedule(now);
+            }
+            if let Some(shell) = self.shells.iter_mut().find(|shell| shell.due(now) <= now) {
+                shell.poll(now);
+            } else if now >= deadline {
+                return false;
+            } else {
+                let due = self.shells.iter().map(|shell| shell.due(now)).fold(deadline, u64::min);
+                let mut state = self.network.lock();
+                let next = state.next().map_or(due, |next| next.min(due));
+                state.advance(next.max(now));
+            }
+        }
+        true
+    }
+}

@@ -119,7 +119,7 @@
 //! one never sees that stream, and the responder keeps it until the link goes down.
 #![cfg_attr(
     not(feature = "node"),
-    doc = "\n[`Messenger`]: https://docs.rs/replink-requests/latest/replink_requests/struct.Messenger.html"
+    doc = "\n[`Messenger`]: <https://docs.rs/replink-requests/latest/replink_requests/struct.Messenger.html>"
 )]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]

@@ -31,7 +31,9 @@ impl Transmitter {
     pub(super) fn new(link: LinkId, cx: &Context) -> Self {
         let queue = cx.host.link(link);
         // A link that has moved here still shows the outbox of its previous shard.
-        queue.iter().for_each(|queue| queue.set_waiting(Waiting::default()));
+        if let Some(queue) = &queue {
+            queue.set_waiting(Waiting::default());
+        }
         let payload_max = queue.as_ref().map_or(cx.settings.payload_max, |queue| queue.payload_max());
         Self {
             link,

@@ -33,7 +33,7 @@ fn mirror(mut shard: Shard) {
                     messenger.request(peer, Class::Bulk, message, LONG).unwrap();
                 }
                 Item::Reply(_, reply) => {
-                    assert!(messenger.broadcast(Class::Ordered, &reply.unwrap()).is_empty())
+                    assert!(messenger.broadcast(Class::Ordered, &reply.unwrap()).is_empty());
                 }
                 _ => {}
             }

@@ -49,7 +49,8 @@ impl QueueId {
     #[inline]
     fn class(self, support: Support) -> Class {
         match self {
-            Self::Urgent if support == Support::Extended => Class::Urgent,
+            // The class must not wait for the peer's status, or later urgent items would overtake the first ones.
+            Self::Urgent if support != Support::Basic => Class::Urgent,
             Self::Control | Self::Urgent | Self::Replies | Self::Ordered => Class::Ordered,
             Self::Parts | Self::Bulk => Class::Bulk,
         }

@@ -131,7 +131,7 @@ impl ReceiveCredit {
     /// Counts a piece, which is consumed as it arrives.
     pub(super) fn count_piece(&mut self, cost: u64) {
         self.count_received(Account::Pieces, cost);
-        self.windows[Account::Pieces as usize].consume(cost);
+        self.windows[Account::Pieces as usize].consume(cost, 0);
     }
 
     #[inline]
@@ -143,7 +143,7 @@ impl ReceiveCredit {
     #[inline]
     pub(super) fn count_taken(&mut self, account: Account, cost: u64) -> bool {
         self.queued[account] -= cost;
-        self.windows[account as usize].consume(cost);
+        self.windows[account as usize].consume(cost, self.queued[account]);
         self.has_grown(account)
     }
 
@@ -171,7 +171,7 @@ impl ReceiveCredit {
         for account in Account::ALL {
             if let Some(round_trip) = round_trip.filter(|_| self.has_grown(account)) {
                 let index = account as usize;
-                self.windows[index].tune(self.bounds[index], self.queued[account], round_trip, now);
+                self.windows[index].tune(self.bounds[index], round_trip, now);
             }
             self.announced[account] = self.announced[account].max(self.limit(account));
         }

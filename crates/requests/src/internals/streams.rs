@@ -282,7 +282,7 @@ impl Streams {
         };
         let cost = reader.content.cost(part.len());
         reader.consumed += cost;
-        reader.window.consume(cost);
+        reader.window.consume(cost, reader.received - reader.consumed);
         // After its last part, the sender of a body takes grants as signs of progress.
         let needs_grants =
             reader.end.as_ref().is_none_or(|end| end.is_ok() && reader.content == Content::Body);
@@ -293,8 +293,7 @@ impl Streams {
                 let max = STREAM_WINDOW.saturating_add(cx.options.window_max.saturating_sub(self.growth));
                 reader.window.grow_to(max.min(2 * cost)); // The writer can then send one part while one is read.
                 if let Some(round_trip) = lanes.session(reader.address.lane).and_then(Session::round_trip) {
-                    let (size, backlog) = (reader.window.size(), reader.received - reader.consumed);
-                    reader.window.tune((size, max), backlog, round_trip, now);
+                    reader.window.tune((reader.window.size(), max), round_trip, now);
                 }
                 self.growth += reader.growth();
             }

@@ -12,12 +12,14 @@ pub(super) struct Window {
     size: u64,
     /// The bytes consumed since `sampled_at`.
     consumed: u64,
+    /// The fewest bytes that have waited for the consumer since then. A burst makes even a fast consumer lag briefly.
+    least_backlog: u64,
     sampled_at: Option<Instant>,
 }
 
 impl Window {
     pub(super) fn new(size: u64) -> Self {
-        Self { size, consumed: 0, sampled_at: None }
+        Self { size, consumed: 0, least_backlog: u64::MAX, sampled_at: None }
     }
 
     #[inline]
@@ -25,9 +27,11 @@ impl Window {
         self.size
     }
 
+    /// Counts bytes that the consumer has taken. `backlog` is the bytes that still wait for it.
     #[inline]
-    pub(super) fn consume(&mut self, bytes: u64) {
+    pub(super) fn consume(&mut self, bytes: u64, backlog: u64) {
         self.consumed = self.consumed.saturating_add(bytes);
+        self.least_backlog = self.least_backlog.min(backlog);
     }
 
     pub(super) fn grow_to(&mut self, size: u64) {
@@ -37,13 +41,14 @@ impl Window {
     /// Moves the size towards its target, within `min..=max`, at most once per round trip.
     ///
     /// `round_trip` must be the shortest one seen. A window that is too large lengthens the others, and would keep
-    /// growing. `backlog` is the bytes that wait for the consumer.
-    pub(super) fn tune(&mut self, (min, max): (u64, u64), backlog: u64, round_trip: Duration, now: Instant) {
+    /// growing.
+    pub(super) fn tune(&mut self, (min, max): (u64, u64), round_trip: Duration, now: Instant) {
         let elapsed = now.saturating_duration_since(*self.sampled_at.get_or_insert(now));
         if elapsed.is_zero() || elapsed < round_trip {
             return;
         }
         let consumed = std::mem::take(&mut self.consumed);
+        let backlog = std::mem::replace(&mut self.least_backlog, u64::MAX);
         let target = GAIN * u128::from(consumed) * round_trip.as_nanos() / elapsed.as_nanos();
         let target = u64::try_from(target).unwrap_or(u64::MAX);
         self.sampled_at = Some(now);
@@ -67,8 +72,8 @@ mod tests {
     fn settle(window: &mut Window, path: u64, backlog: u64) -> u64 {
         let start = window.sampled_at.unwrap_or_else(Instant::now);
         for round in 0..100 {
-            window.consume(window.size.min(path));
-            window.tune(BOUNDS, backlog, ROUND_TRIP, start + ROUND_TRIP * round);
+            window.consume(window.size.min(path), backlog);
+            window.tune(BOUNDS, ROUND_TRIP, start + ROUND_TRIP * round);
         }
         window.size
     }

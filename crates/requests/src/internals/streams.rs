@@ -96,6 +96,8 @@ struct Writer {
     limit: u64,
     /// The value of the last `PartsRead`.
     parts_read: u32,
+    /// The writer's last turn in the line of a queue. The end of the stream wakes it there too.
+    turn: Option<Token>,
     /// `Ok` once the last part is queued, or the reason why no more parts are taken.
     end: Option<Result<(), ErrorKind>>,
 }
@@ -162,7 +164,7 @@ impl Streams {
         }
         self.writers.insert(
             token,
-            Writer { address, content, next_index: 0, sent: 0, limit, parts_read: 0, end: None },
+            Writer { address, content, next_index: 0, sent: 0, limit, parts_read: 0, turn: None, end: None },
         );
     }
 
@@ -192,6 +194,7 @@ impl Streams {
         };
         writer.end = Some(Err(error));
         cx.ready.push(token);
+        cx.ready.extend(writer.turn.take());
         writer.limit > 0
     }
 
@@ -348,7 +351,9 @@ impl Streams {
         let (Address { lane, key }, value, len) =
             (writer.address, writer.next_index, payload.map_or(0, Bytes::len));
         let item = || Item { tag, key, value, payload: payload.cloned().unwrap_or_default() };
-        ready!(lanes.offer((lane, QueueId::Parts), len, item, Some(turn), cx))?;
+        let offered = lanes.offer((lane, QueueId::Parts), len, item, Some(&mut *turn), cx);
+        writer.turn = turn.token();
+        ready!(offered)?;
         writer.next_index = value.wrapping_add(1);
         writer.sent += writer.content.cost(len);
         writer.end = payload.is_none().then_some(Ok(()));

@@ -68,6 +68,7 @@ impl Script {
     fn run_traffic(&mut self, kinds: &[Fault], bursts: usize) -> Result<(), Broken> {
         self.cluster.processes.iter_mut().for_each(|process| process.application.may_hold_requests = true);
         let (pace, mut host) = (self.cluster.random.pick(&[3, 20, 100]), self.draw_host());
+        let fault_odds = self.cluster.random.pick(&[2, 5, 5]);
         for _ in 0..bursts {
             // Most of what happens in a short time happens to one replica.
             if self.cluster.random.once_in(2) {
@@ -75,7 +76,7 @@ impl Script {
             }
             self.start_burst(host)?;
             self.wait_up_to(pace)?;
-            while self.cluster.random.once_in(5) {
+            while self.cluster.random.once_in(fault_odds) {
                 let fault = self.cluster.random.pick(kinds);
                 self.faults.inject(fault, host, &mut self.cluster)?;
                 self.wait_up_to(pace / 3)?;

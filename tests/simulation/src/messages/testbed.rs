@@ -60,23 +60,38 @@ impl Testbed {
     /// Returns whether it did.
     pub fn run(&mut self, time: Duration, mut step: impl FnMut(&mut Self) -> bool) -> bool {
         let deadline = self.network.lock().now() + nanos(time);
-        while !step(self) {
-            let now = self.network.lock().now();
-            for shell in &mut self.shells {
-                shell.layer.poll_ready().for_each(drop);
-                shell.schedule(now);
+        loop {
+            self.poll_shells();
+            if step(self) {
+                return true;
             }
-            if let Some(shell) = self.shells.iter_mut().find(|shell| shell.due(now) <= now) {
-                shell.poll(now);
-            } else if now >= deadline {
+            for Shell { layer, .. } in &mut self.shells {
+                layer.poll_changed();
+                layer.poll_ready().for_each(drop);
+            }
+            let next = self.poll_shells();
+            if self.shells.iter().any(|shell| shell.layer.has_outputs()) {
+                continue;
+            }
+            let mut state = self.network.lock();
+            if state.now() >= deadline {
                 return false;
-            } else {
-                let due = self.shells.iter().map(|shell| shell.due(now)).fold(deadline, u64::min);
-                let mut state = self.network.lock();
-                let next = state.next().map_or(due, |next| next.min(due));
-                state.advance(next.max(now));
             }
+            let next = next.min(deadline).min(state.next().unwrap_or(u64::MAX));
+            state.advance(next);
         }
-        true
+    }
+
+    /// Polls the nodes until none has work now. Returns when the first will.
+    fn poll_shells(&mut self) -> u64 {
+        let now = self.network.lock().now();
+        loop {
+            self.shells.iter_mut().for_each(|shell| shell.schedule(now));
+            let shell = self.shells.iter_mut().min_by_key(|shell| shell.due(now)).unwrap();
+            if shell.due(now) > now {
+                return shell.due(now);
+            }
+            shell.poll(now);
+        }
     }
 }

@@ -34,6 +34,13 @@ pub(super) enum Entry {
     Down,
 }
 
+/// Where a peer's next entry is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    Item(Class),
+    Event,
+}
+
 /// Serves the peers in turn, one entry at a time. Urgent items have turns of their own, which come first.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
@@ -102,45 +109,46 @@ impl Inbox {
 
     #[inline]
     pub(super) fn pop(&mut self) -> Option<(ReplicaId, Entry)> {
-        let popped = if self.urgent_streak < OVERTAKES_MAX {
-            self.pop_urgent().or_else(|| self.pop_in_turn())
-        } else {
-            self.pop_in_turn()
+        // The entry is moved only once it is chosen. Passing it through the choice is measurably slower.
+        let (id, next) = match self.next_urgent_turn() {
+            Some(id) => (id, Next::Item(Class::Urgent)),
+            None => self.next_turn()?,
         };
-        self.len -= usize::from(popped.is_some());
-        popped
+        self.len -= 1;
+        Some((id, self.peers[usize::from(id.0)].take(next)))
     }
 
     #[inline]
-    fn pop_urgent(&mut self) -> Option<(ReplicaId, Entry)> {
-        while let Some(id) = self.urgent_turns.pop_front() {
+    fn next_urgent_turn(&mut self) -> Option<ReplicaId> {
+        while self.urgent_streak < OVERTAKES_MAX
+            && let Some(id) = self.urgent_turns.pop_front()
+        {
             let peer = &mut self.peers[usize::from(id.0)];
             peer.has_urgent_turn = false;
             if peer.has(Class::Urgent) {
-                let arrival = peer.take(Class::Urgent);
                 self.urgent_streak += 1;
                 self.add_urgent_turn(id);
-                return Some((id, arrival));
+                return Some(id);
             }
         }
         None
     }
 
     #[inline]
-    fn pop_in_turn(&mut self) -> Option<(ReplicaId, Entry)> {
+    fn next_turn(&mut self) -> Option<(ReplicaId, Next)> {
         self.urgent_streak = 0;
         loop {
             let id = self.turns.pop_front()?;
             let peer = &mut self.peers[usize::from(id.0)];
-            let Some(entry) = peer.pop() else {
+            let Some(next) = peer.choose() else {
                 peer.has_turn = false;
                 continue;
             };
             self.turns.push_back(id);
-            if !matches!(entry, Entry::Item(_)) {
+            if next == Next::Event {
                 self.add_urgent_turn(id); // Urgent items may have waited for this event.
             }
-            return Some((id, entry));
+            return Some((id, next));
         }
     }
 
@@ -215,28 +223,32 @@ impl PeerInbox {
         !items.is_empty() && self.events.front().is_none_or(|event| *taken < event.position[class as usize])
     }
 
+    /// Chooses the entry for this peer's ordinary turn.
     #[inline]
-    fn take(&mut self, class: Class) -> Entry {
-        let class = &mut self.classes[class as usize];
-        class.taken += 1;
-        Entry::Item(class.items.pop_front().expect("the caller has checked `has`"))
-    }
-
-    /// Takes the next entry in this peer's ordinary turn.
-    #[inline]
-    fn pop(&mut self) -> Option<Entry> {
+    fn choose(&mut self) -> Option<Next> {
         let has_bulk = self.has(Class::Bulk);
         if self.has(Class::Ordered) && !(has_bulk && self.ordered_streak >= OVERTAKES_MAX) {
             self.ordered_streak += u32::from(has_bulk);
-            Some(self.take(Class::Ordered))
+            Some(Next::Item(Class::Ordered))
         } else if has_bulk {
             self.ordered_streak = 0;
-            Some(self.take(Class::Bulk))
+            Some(Next::Item(Class::Bulk))
         } else if self.has(Class::Urgent) {
-            Some(self.take(Class::Urgent))
+            Some(Next::Item(Class::Urgent))
         } else {
-            self.events.pop_front().map(|event| if event.is_up { Entry::Up } else { Entry::Down })
+            (!self.events.is_empty()).then_some(Next::Event)
         }
+    }
+
+    #[inline]
+    fn take(&mut self, next: Next) -> Entry {
+        let Next::Item(class) = next else {
+            let event = self.events.pop_front().expect("only an existing entry is chosen");
+            return if event.is_up { Entry::Up } else { Entry::Down };
+        };
+        let class = &mut self.classes[class as usize];
+        class.taken += 1;
+        Entry::Item(class.items.pop_front().expect("only an existing entry is chosen"))
     }
 }
 

@@ -330,7 +330,8 @@ impl Outbox {
     }
 
     /// Removes the first item of a queue, counts it, and gives a request the form that the peer understands.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "otherwise every item of a pack is copied through the stack")]
+    #[inline(always)]
     fn take_first(&mut self, id: QueueId, framing: &Framing<'_>) -> Item {
         let Queued { mut item, deadline } = self[id].pop().expect("the caller has seen the item");
         self.items_sent += u64::from(item.tag.is_counted());

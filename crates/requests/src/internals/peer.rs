@@ -61,6 +61,8 @@ struct Intake {
     /// The number and the cost of the items that went to the inbox.
     queued: (usize, u64),
     has_discarded_message: bool,
+    /// The last kind of item that the command policy has permitted.
+    permitted: Option<Kind>,
 }
 
 impl Peer {
@@ -344,7 +346,8 @@ impl Peer {
         Intake { is_overrun, ..Intake::default() }
     }
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "otherwise every item of a pack is copied through the stack")]
+    #[inline(always)]
     fn handle_item(
         &mut self,
         (lane, class): (u16, Class),
@@ -357,9 +360,10 @@ impl Peer {
         let Some(Lane { session: Some(session), credit, .. }) = self.lanes.get(lane) else { return };
         session.count_received(class, item.tag, item.payload.len(), credit);
         // M-5: the node has checked only the commands of plain frames.
-        if !cx.host.permits(id, kind.command()) {
+        if intake.permitted != Some(kind) && !cx.host.permits(id, kind.command()) {
             return self.log_denial(kind, cx, now);
         }
+        intake.permitted = Some(kind);
         if !item.tag.costs_credit() {
             if intake.is_packed && item.tag != Tag::Reply {
                 item.payload = Bytes::copy_from_slice(&item.payload); // A stream's window does not cover the pack.

@@ -241,7 +241,7 @@ impl<C: Codec> Cluster<C> {
             }
             Err(error) => Err(error.for_peer(peer, ErrorKind::Encode)),
         };
-        yield_on_error(sent).await
+        if sent.is_ok() { Ok(()) } else { yield_on_error(sent).await }
     }
 
     /// Sends a message without waiting.

@@ -197,13 +197,12 @@ impl Messenger {
         self.layer.refuse(request.0, Reason::Dropped);
     }
 
-    /// Delivers what this messenger has accepted, for at most `grace`, and then shuts the whole node down.
+    /// Delivers what the messengers of all shards have accepted, for at most `grace`, and then shuts the node down.
     ///
-    /// Keep running the loop until the shard has stopped. The links of other shards close without such a drain, as
-    /// soon as this messenger has finished. Call this only on a shard that has links.
+    /// One call on any shard is enough. Keep running each loop until its shard has stopped.
     pub fn shutdown(&mut self, grace: Duration) {
         let now = self.layer.node_time();
-        self.layer.shutdown(deadline_after(now, grace), now);
+        self.layer.shutdown_all(deadline_after(now, grace), now);
     }
 }
 

@@ -51,7 +51,10 @@ pub trait Host: Send + Sync {
     /// Makes a hand-off pass on only `links`, and close all others.
     fn restrict_hand_off(&self, links: Vec<LinkId>);
 
-    /// Starts to close all links gracefully.
+    /// Asks the layers of all shards to shut down by `deadline`, through [`HostSettings::shutdown_by`].
+    fn announce_shutdown(&self, deadline: Instant);
+
+    /// Reports that this layer has drained. The node closes its links gracefully once every layer has.
     fn shutdown(&self);
 
     /// Returns whether a shutdown has begun, or a hand-off has found its successor.
@@ -68,6 +71,8 @@ pub struct HostSettings {
     pub payload_max: usize,
     /// The limit on bulk traffic, in bytes per second.
     pub bulk_rate: Option<u64>,
+    /// The earliest deadline that any layer has [announced](Host::announce_shutdown).
+    pub shutdown_by: Option<Instant>,
 }
 
 /// The send queue of one link.

@@ -123,6 +123,9 @@ impl Layer {
         let mut layer =
             Self { cx, settings_version, peers: Vec::new(), changed: Vec::new(), immediate: Vec::new() };
         layer.apply_roster(now);
+        if let Some(deadline) = layer.cx.settings.shutdown_by {
+            layer.shutdown(deadline, now);
+        }
         layer
     }
 
@@ -208,6 +211,9 @@ impl Layer {
         if std::mem::replace(&mut self.settings_version, version) != version {
             self.cx.settings = self.cx.host.settings();
             self.apply_roster(now);
+            if let Some(deadline) = self.cx.settings.shutdown_by {
+                self.shutdown(deadline, now);
+            }
         }
     }
 
@@ -543,6 +549,12 @@ impl Layer {
     /// Starts a graceful shutdown, or brings the deadline of one forward.
     pub fn shutdown(&mut self, deadline: Instant, now: Instant) {
         self.enter(self.cx.phase.after_shutdown(deadline), now);
+    }
+
+    /// Like [`Layer::shutdown`], for the layers of all shards.
+    pub fn shutdown_all(&mut self, deadline: Instant, now: Instant) {
+        self.cx.host.announce_shutdown(deadline);
+        self.refresh(now);
     }
 
     /// Starts a pause, unless the layer is pausing or stopping already.

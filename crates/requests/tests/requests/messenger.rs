@@ -450,6 +450,20 @@ fn shutdown_waits_for_a_stalled_peer_and_for_open_requests() {
 }
 
 #[test]
+fn shutdown_on_a_shard_without_links_waits_for_the_other_shards() {
+    let ([a0, a1], b) = pair(&ClusterFixture::new(2, ""));
+    b.set_stalled(true);
+    a1.send_urgent(B, 64);
+    a1.wait_for_credit_to_run_out();
+    a0.run(|local| local.messenger.shutdown(LONG));
+    a0.run(|_| ()); // Shard 0 has now flushed, and has nothing left to drain.
+    b.set_stalled(false);
+    b.expect_numbered(64);
+    b.expect_down(A);
+    [a0, a1].iter().for_each(Worker::wait_until_stopped);
+}
+
+#[test]
 fn shutdown_gives_up_on_a_stalled_peer_after_its_grace() {
     let ([a], b) = pair(&ClusterFixture::new(2, ""));
     b.set_stalled(true);

@@ -1,6 +1,6 @@
 //! The node's side of [`internals`](crate::internals): what it keeps and does for a message layer.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,15 @@ pub(super) struct LayerState {
     bulk_reserved_until: Mutex<Option<Instant>>,
     /// The only links that a hand-off may pass on, or `None` for all.
     exportable: Mutex<Option<Vec<LinkId>>>,
+    drain: Mutex<Drain>,
+}
+
+/// The progress of a shutdown across the layers.
+#[derive(Default)]
+struct Drain {
+    deadline: Option<Instant>,
+    /// The number of layers that have neither drained nor been dropped.
+    running: usize,
 }
 
 struct Attachment {
@@ -64,76 +73,112 @@ impl<S: Socket> Handle<S> {
     pub fn attach_layer(&self, command: Command, removal_grace: Duration) -> Box<dyn Host> {
         let removal_grace = removal_grace.min(DURATION_MAX);
         self.shared.layer.attachment.get_or_init(|| Attachment { command, removal_grace });
-        Box::new(NodeHost(self.clone()))
+        lock(&self.shared.layer.drain).running += 1;
+        Box::new(NodeHost { node: self.clone(), is_running: AtomicBool::new(true) })
     }
 }
 
-struct NodeHost<S>(Handle<S>);
+struct NodeHost<S: Socket> {
+    node: Handle<S>,
+    /// Whether this layer counts in [`Drain::running`].
+    is_running: AtomicBool,
+}
+
+impl<S: Socket> NodeHost<S> {
+    /// Stops counting this layer. Returns whether it was the last one, and whether a shutdown was announced.
+    fn leave(&self) -> (bool, bool) {
+        let mut drain = lock(&self.node.shared.layer.drain);
+        drain.running -= usize::from(self.is_running.swap(false, Ordering::Relaxed));
+        (drain.running == 0, drain.deadline.is_some())
+    }
+}
+
+/// A dropped layer must not hold up the shutdown of the others.
+impl<S: Socket> Drop for NodeHost<S> {
+    fn drop(&mut self) {
+        if self.leave() == (true, true) {
+            self.node.shutdown();
+        }
+    }
+}
 
 impl<S: Socket> Host for NodeHost<S> {
     fn replica(&self) -> ReplicaId {
-        self.0.replica()
+        self.node.replica()
     }
 
     fn cluster(&self) -> ClusterId {
-        self.0.cluster()
+        self.node.cluster()
     }
 
     fn now(&self) -> Instant {
-        self.0.shared.now()
+        self.node.shared.now()
     }
 
     fn permits(&self, replica: ReplicaId, command: Command) -> bool {
-        self.0.permits(replica, command)
+        self.node.permits(replica, command)
     }
 
     fn link(&self, link: LinkId) -> Option<Arc<dyn LinkQueue>> {
-        let link = self.0.shared.routes.find_by_id(link)?;
-        Some(Arc::new(NodeLink { shared: Arc::clone(&self.0.shared), link }))
+        let link = self.node.shared.routes.find_by_id(link)?;
+        Some(Arc::new(NodeLink { shared: Arc::clone(&self.node.shared), link }))
     }
 
     fn has_links(&self) -> bool {
-        !self.0.shared.routes.all().is_empty()
+        !self.node.shared.routes.all().is_empty()
     }
 
     fn settings(&self) -> HostSettings {
-        let settings = self.0.shared.accepted_settings();
+        let settings = self.node.shared.accepted_settings();
         HostSettings {
             members: settings.mesh.members.iter().map(|(&id, &role)| (id, role)).collect(),
             payload_max: payload_max(settings.config.link.max_frame_size),
             bulk_rate: settings.config.link.bulk_rate,
+            shutdown_by: lock(&self.node.shared.layer.drain).deadline,
         }
     }
 
     fn settings_version(&self) -> u64 {
-        self.0.shared.layer.settings_version.load(Ordering::Acquire)
+        self.node.shared.layer.settings_version.load(Ordering::Acquire)
     }
 
     fn reserve_bulk_slot(&self, earliest: Instant, length: Duration) -> Instant {
-        let mut reserved_until = lock(&self.0.shared.layer.bulk_reserved_until);
+        let mut reserved_until = lock(&self.node.shared.layer.bulk_reserved_until);
         let start = reserved_until.map_or(earliest, |until| until.max(earliest));
         *reserved_until = Some(start + length);
         start
     }
 
     fn count_backpressure(&self) {
-        self.0.shared.counters.backpressure.fetch_add(1, Ordering::Relaxed);
+        self.node.shared.counters.backpressure.fetch_add(1, Ordering::Relaxed);
     }
 
     fn release(&self, peer: ReplicaId, lane: u16) {
-        self.0.shared.mailboxes.send_to_control(ControlCommand::Release(PeerLane { peer, lane }));
+        self.node.shared.mailboxes.send_to_control(ControlCommand::Release(PeerLane { peer, lane }));
     }
 
     fn restrict_hand_off(&self, links: Vec<LinkId>) {
-        *lock(&self.0.shared.layer.exportable) = Some(links);
+        *lock(&self.node.shared.layer.exportable) = Some(links);
+    }
+
+    fn announce_shutdown(&self, deadline: Instant) {
+        let Shared { layer, mailboxes, .. } = &*self.node.shared;
+        {
+            let earliest = &mut lock(&layer.drain).deadline;
+            *earliest = Some(earliest.map_or(deadline, |earlier| earlier.min(deadline)));
+        }
+        layer.settings_changed();
+        (0..mailboxes.shard_count()).for_each(|shard| mailboxes.wake(shard));
     }
 
     fn shutdown(&self) {
-        self.0.shutdown();
+        if let (true, _) = self.leave() {
+            self.node.shutdown();
+        }
     }
 
     fn is_stopping(&self) -> bool {
-        self.0.shared.is_stopping()
+        self.node.shared.is_stopping()
     }
 }
 

@@ -101,6 +101,7 @@ fn settings(choice: u8) -> HostSettings {
         members: [LOCAL].into_iter().chain(peers).map(|id| (id, Role::Voter)).collect(),
         payload_max: PAYLOAD_MAX,
         bulk_rate: (choice & 4 != 0).then_some(1 << 20),
+        shutdown_by: None,
     }
 }
 
@@ -158,6 +159,12 @@ impl Host for Node {
 
     fn restrict_hand_off(&self, links: Vec<LinkId>) {
         self.state().exported += links.len();
+    }
+
+    fn announce_shutdown(&self, deadline: Instant) {
+        let mut state = self.state();
+        state.settings.shutdown_by = Some(deadline);
+        state.settings_version += 1;
     }
 
     fn shutdown(&self) {

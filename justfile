@@ -143,7 +143,7 @@ docs-rs:
 release-check: features msrv packages docs-rs
     ! grep -n '^repository = "https://example' Cargo.toml
 
-# Compare replink with raw TCP, tokio-rustls and quinn, in 8 minutes. See --help, or try: just workloads quorum --rounds 5
+# Compare replink with raw TCP, tokio-rustls, tonic and quinn, in 12 minutes. See --help, or try: just workloads quorum --rounds 5
 workloads *options:
     cargo run --profile default-release -p replink-workloads -- {{options}}
 

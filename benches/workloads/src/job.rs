@@ -23,10 +23,22 @@ pub(crate) enum Workload {
     Stream { size: usize },
     /// A leader replicates entries to two followers, with at most `in_flight` of them uncommitted.
     Quorum { size: usize, in_flight: usize },
+    /// One end keeps `in_flight` requests of [`REQUEST_SIZE`] unanswered, and the other end echoes them.
+    Request { in_flight: usize },
     /// One end makes a small request every millisecond, while its bulk transfers saturate a shaped link.
     Bulk { lanes: u16 },
+    /// An endless reply in parts of `size` crosses the delay line. tokio-rustls sends a stream of such messages.
+    DistantReply { size: usize },
+    /// [`Bulk`](Self::Bulk) across the delay line. replink has one lane, and tokio-rustls has two connections.
+    DistantBulk,
     /// Two replicas keep [`IDLE_LINKS`] links up, and send only heartbeats.
     Idle,
+}
+
+impl Workload {
+    pub(crate) fn is_distant(self) -> bool {
+        matches!(self, Self::DistantReply { .. } | Self::DistantBulk)
+    }
 }
 
 pub(crate) const REQUEST_SIZE: usize = 128;
@@ -43,10 +55,16 @@ pub(crate) enum Contender {
     Shard,
     /// The shard API, with a leader that proposes once per poll instead of after each acknowledgement
     ShardBatched,
-    /// tokio-rustls, the base of all ratios
+    /// replink's message layer on a shard
+    Messenger,
+    /// tokio-rustls with its default cipher and buffers
     Rustls,
-    /// tokio-rustls with AES-128-GCM and 128 KiB buffers
+    /// tokio-rustls with AES-128-GCM and large buffers, the base of all ratios
     RustlsTuned,
+    /// tonic over TLS, with a unary call for each request
+    Tonic,
+    /// tonic over TLS, with one bidirectional stream
+    TonicStream,
     /// quinn
     Quinn,
     /// Unencrypted TCP
@@ -59,18 +77,27 @@ impl Contender {
             Self::Async => "replink, async API",
             Self::Shard => "replink, shard API",
             Self::ShardBatched => "replink, shard API, batched",
+            Self::Messenger => "replink, message layer on a shard",
             Self::Rustls => "tokio-rustls",
             Self::RustlsTuned => "tokio-rustls, tuned",
+            Self::Tonic => "tonic, unary",
+            Self::TonicStream => "tonic, one stream",
             Self::Quinn => "quinn",
             Self::Tcp => "raw TCP",
         }
     }
 
     pub(crate) fn supports(self, workload: Workload) -> bool {
-        match workload {
-            Workload::Quorum { .. } => true,
-            Workload::Stream { .. } | Workload::Bulk { .. } => self != Self::ShardBatched,
-            Workload::Idle => self == Self::Shard,
+        use Workload::{Bulk, Idle, Quorum, Request, Stream};
+        match self {
+            Self::Async | Self::Rustls | Self::RustlsTuned => workload != Idle,
+            Self::Shard => matches!(workload, Stream { .. } | Quorum { .. } | Bulk { .. } | Idle),
+            Self::ShardBatched => matches!(workload, Quorum { .. }),
+            Self::Messenger | Self::TonicStream => {
+                matches!(workload, Stream { .. } | Quorum { .. } | Request { .. })
+            }
+            Self::Tonic => matches!(workload, Request { .. }),
+            Self::Quinn | Self::Tcp => matches!(workload, Stream { .. } | Quorum { .. } | Bulk { .. }),
         }
     }
 }
@@ -101,7 +128,7 @@ impl Driver {
 /// The result of a window.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    /// Messages (stream), commits (quorum) or bytes on the wire (bulk) per second.
+    /// Messages, commits, replies or parts per second. For the bulk workloads, bytes on the wire per second.
     pub(crate) rate: f64,
     /// The median latency of a commit or request, in seconds. Zero for other workloads.
     pub(crate) p50: f64,

@@ -1,4 +1,4 @@
-//! Compares replink with raw TCP, tokio-rustls and quinn on consensus traffic. Runs on Linux only.
+//! Compares replink with raw TCP, tokio-rustls, tonic and quinn on consensus traffic. Runs on Linux only.
 //!
 //! A *window* is one measurement of one contender on one workload. Each window runs in a child process of its
 //! own, so that no contender inherits another's heap, threads or sockets. A *round* runs every window once.
@@ -11,6 +11,7 @@
 #![allow(clippy::cast_precision_loss, reason = "measurements are approximate")]
 
 mod contenders;
+mod delay_line;
 mod job;
 mod meter;
 mod network;
@@ -24,6 +25,7 @@ mod window;
 use anyhow::{Context, Result};
 use clap::Parser;
 
+use crate::network::ShapedLink;
 use crate::options::Options;
 
 fn main() -> Result<()> {
@@ -32,6 +34,8 @@ fn main() -> Result<()> {
         rounds::exit_with_parent()?;
         let job = serde_json::from_str(job).context("invalid job")?;
         println!("{}", serde_json::to_string(&window::run(job)?)?);
+    } else if options.probe_delay_line {
+        ShapedLink::with_delay()?;
     } else {
         let series = rounds::run(&options)?;
         print!("{}", report::render(&options, &series));

@@ -16,6 +16,16 @@ pub(crate) static METER: Meter = Meter {
     latencies: Mutex::new(Vec::new()),
 };
 
+/// With several commits or requests in flight, one in this many is timed, which keeps the cost of timing low. It is
+/// prime so that the samples do not follow a batch size.
+const SAMPLE_INTERVAL: u64 = 7;
+
+/// Returns whether to time the commit or request with the number `sequence`.
+#[inline]
+pub(crate) fn is_timed(in_flight: usize, sequence: u64) -> bool {
+    in_flight == 1 || sequence.is_multiple_of(SAMPLE_INTERVAL)
+}
+
 pub(crate) struct Meter {
     progress: Progress,
     recording: AtomicBool,
@@ -30,7 +40,7 @@ pub(crate) struct Meter {
 struct Progress(AtomicU64);
 
 impl Meter {
-    /// Returns the number of messages received, entries committed, bulk messages received or links opened.
+    /// Returns the number of messages received, entries committed, replies received or links opened.
     #[inline]
     pub(crate) fn progress(&self) -> u64 {
         self.progress.0.load(Relaxed)
@@ -58,15 +68,19 @@ impl Meter {
         self.recording.store(recording, Relaxed);
     }
 
-    /// Records the latency of a commit, unless the window is warming up or has ended.
-    pub(crate) fn record_commit(&self, proposed: Instant) {
-        if self.recording.load(Relaxed) {
-            let latency = proposed.elapsed();
+    /// Counts a commit or a reply. Records the time since `start`, unless the window is warming up or has ended.
+    #[inline]
+    pub(crate) fn complete(&self, start: Option<Instant>) {
+        self.advance();
+        if let Some(start) = start
+            && self.recording.load(Relaxed)
+        {
+            let latency = start.elapsed();
             self.latencies().push(latency);
         }
     }
 
-    /// Starts to time a request. Its latency includes any wait for queue capacity.
+    /// Starts to time a request beside bulk. Its latency includes any wait for queue capacity.
     pub(crate) fn start_request(&self) -> RequestTimer {
         let recorded = self.recording.load(Relaxed);
         self.requests.fetch_add(recorded.into(), Relaxed);

@@ -1,4 +1,4 @@
-//! A 1 Gbit/s link between two private network namespaces.
+//! A 1 Gbit/s link between two private network namespaces, with or without a delay.
 //!
 //! The namespaces have no names, so the kernel removes them and the link when the process ends.
 
@@ -12,33 +12,49 @@ use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::geteuid;
 
+use crate::delay_line;
 use crate::testbed::End;
 
 /// The token bucket on each end's device.
 const SHAPER: &str = "tbf rate 1000mbit burst 128kb latency 5ms";
 
+/// Both constructors leave the calling thread in the receiver's namespace. Without root, the process must have only
+/// one thread.
 pub(crate) struct ShapedLink {
     /// Indexed by [`End`].
     namespaces: [File; 2],
 }
 
 impl ShapedLink {
-    /// Creates the link, and leaves the calling thread in the receiver's namespace. Without root, the process
-    /// must have only one thread.
-    pub(crate) fn create() -> Result<Self> {
-        let namespaces = new_namespaces().context("cannot create network namespaces; run as root")?;
-        let link = Self { namespaces };
+    /// Creates a link with no delay, from a pair of veth devices.
+    pub(crate) fn without_delay() -> Result<Self> {
+        let link = Self::unconnected()?;
         let sender = format!("/proc/{}/fd/{}", process::id(), link.namespaces[0].as_raw_fd());
         // If both devices had the same index, the kernel could take a second to notice their carrier.
         run(&format!("ip link add end1 index 11 type veth peer name end0 index 10 netns {sender}"))?;
         for end in [End::Sender, End::Receiver] {
             link.enter(end)?;
-            let device = format!("end{}", end as usize);
-            run(&format!("ip address add {}/24 dev {device}", Self::address(end)))?;
-            run(&format!("tc qdisc add dev {device} root {SHAPER}"))?;
-            run(&format!("ip link set {device} up"))?;
+            run(&format!("tc qdisc add dev {} root {SHAPER}", device(end)))?;
+            bring_up(end)?;
         }
         Ok(link)
+    }
+
+    /// Creates a link through the [delay line](delay_line).
+    pub(crate) fn with_delay() -> Result<Self> {
+        let link = Self::unconnected()?;
+        let create_device = |end| -> Result<_> {
+            link.enter(end)?;
+            let tun = delay_line::create_device(&device(end))?;
+            bring_up(end)?;
+            Ok(tun)
+        };
+        delay_line::start(create_device(End::Sender)?, create_device(End::Receiver)?);
+        Ok(link)
+    }
+
+    fn unconnected() -> Result<Self> {
+        Ok(Self { namespaces: new_namespaces().context("cannot create network namespaces; run as root")? })
     }
 
     pub(crate) fn address(end: End) -> Ipv4Addr {
@@ -57,6 +73,16 @@ impl ShapedLink {
         let bytes = counters.and_then(|counters| counters.split_whitespace().next());
         Ok(bytes.context("the receiver's device has no counters")?.parse()?)
     }
+}
+
+fn device(end: End) -> String {
+    format!("end{}", end as usize)
+}
+
+/// Gives the device of `end` its address, and enables it. The calling thread must be in its namespace.
+fn bring_up(end: End) -> Result<()> {
+    run(&format!("ip address add {}/24 dev {}", ShapedLink::address(end), device(end)))?;
+    run(&format!("ip link set {} up", device(end)))
 }
 
 fn new_namespaces() -> Result<[File; 2]> {

@@ -10,20 +10,25 @@ use crate::job::{Contender, Driver, Tuning, Workload};
 /// Stays well below [`BULK_SIZE`](crate::job::BULK_SIZE), because followers recognize bulk messages by their size.
 const SIZE_MAX: usize = 1 << 20;
 
-/// Compares replink with raw TCP, tokio-rustls and quinn in interleaved rounds, and prints Markdown tables.
+/// Compares replink with raw TCP, tokio-rustls, tonic and quinn in interleaved rounds, and prints Markdown tables.
 #[derive(Debug, Parser)]
 #[command(name = "workloads")]
 pub(crate) struct Options {
     /// The workloads to run
-    #[arg(value_delimiter = ',', default_value = "stream,quorum,bulk,idle")]
+    #[arg(value_delimiter = ',', default_value = "stream,quorum,request,bulk,distance,idle")]
     kinds: Vec<Kind>,
     /// The transports to measure
-    #[arg(short, long, value_delimiter = ',', default_value = "async,shard,rustls,quinn,tcp")]
+    #[arg(
+        short,
+        long,
+        value_delimiter = ',',
+        default_value = "async,messenger,shard,rustls-tuned,tonic,tonic-stream,quinn,tcp"
+    )]
     pub(crate) contenders: Vec<Contender>,
-    /// Message sizes [default: 64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum]
+    /// Message sizes [default: 64,4KiB,64KiB,1MiB for stream, 128,16KiB for quorum, 4KiB,64KiB for distance]
     #[arg(short, long, value_delimiter = ',', value_parser = parse_size)]
     sizes: Vec<usize>,
-    /// Uncommitted entries in the quorum workload
+    /// Uncommitted entries in the quorum workload, and unanswered requests in the request workload
     #[arg(long, value_delimiter = ',', default_value = "1,64", value_parser = value_parser!(u8).range(1..=128))]
     in_flight: Vec<u8>,
     /// Lanes, connections or QUIC streams in the bulk workload
@@ -32,7 +37,10 @@ pub(crate) struct Options {
     /// The number of rounds. The idle workload runs only once
     #[arg(short, long, default_value_t = 15, value_parser = value_parser!(u16).range(1..))]
     pub(crate) rounds: u16,
-    /// The length of a window. Bulk windows are twice as long
+    /// The most rounds that include the distance workload
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
+    pub(crate) distance_rounds: u16,
+    /// The length of a window. Bulk windows are twice as long, and distance windows four times
     #[arg(short, long, default_value = "300ms", value_parser = parse_duration)]
     pub(crate) window: Duration,
     /// How long the links of the idle workload stay idle
@@ -53,6 +61,9 @@ pub(crate) struct Options {
     /// Runs one window. The parent process passes this to its children
     #[arg(long, hide = true)]
     pub(crate) job: Option<String>,
+    /// Creates the delay line and exits. The parent process passes this to a child
+    #[arg(long, hide = true)]
+    pub(crate) probe_delay_line: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -61,8 +72,12 @@ enum Kind {
     Stream,
     /// Quorum commits over loopback
     Quorum,
+    /// Requests and replies of 128 B over loopback
+    Request,
     /// Small requests under bulk transfers at 1 Gbit/s. Needs iproute2, and root or user namespaces
     Bulk,
+    /// Streamed replies and bulk transfers at 1 Gbit/s with a round trip of 50 ms. Also needs /dev/net/tun
+    Distance,
     /// The memory of 100 idle links
     Idle,
 }
@@ -82,8 +97,17 @@ impl Options {
                 workloads.extend(self.in_flight.iter().map(quorum));
             }
         }
+        if self.kinds.contains(&Kind::Request) {
+            workloads
+                .extend(self.in_flight.iter().map(|&count| Workload::Request { in_flight: count.into() }));
+        }
         if self.kinds.contains(&Kind::Bulk) {
             workloads.extend(self.lanes.iter().map(|&lanes| Workload::Bulk { lanes }));
+        }
+        if self.kinds.contains(&Kind::Distance) {
+            workloads
+                .extend(sizes(&[4 << 10, 64 << 10]).into_iter().map(|size| Workload::DistantReply { size }));
+            workloads.push(Workload::DistantBulk);
         }
         if self.kinds.contains(&Kind::Idle) {
             workloads.push(Workload::Idle);

@@ -5,16 +5,12 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::meter::METER;
+use crate::meter::{METER, is_timed};
 
 pub(crate) const FOLLOWERS: usize = 2;
 
 /// The slower follower may lag by this many entries. With the default sizes, they fit every send queue.
 const LAG_MAX: u64 = 250;
-
-/// With several entries in flight, one commit in this many is timed, which keeps the cost of timing low. It is
-/// prime so that the samples do not follow a batch size.
-const SAMPLE_INTERVAL: u64 = 7;
 
 /// Decides when the leader may propose. The leader votes too, so the first acknowledgement commits an entry.
 pub(crate) struct Quorum {
@@ -44,6 +40,12 @@ impl Quorum {
         Some(sequence)
     }
 
+    /// Returns the number of entries that `follower` has acknowledged, which is the next one's sequence number.
+    #[inline]
+    pub(crate) fn acknowledged(&self, follower: usize) -> u64 {
+        self.acknowledged[follower]
+    }
+
     #[inline]
     pub(crate) fn acknowledge(&mut self, follower: usize, sequence: u64) -> Result<()> {
         let expected = self.acknowledged[follower];
@@ -53,10 +55,7 @@ impl Quorum {
         if commits {
             let proposed =
                 self.uncommitted.pop_front().context("the acknowledged entry was never proposed")?;
-            METER.advance();
-            if self.in_flight_max == 1 || sequence.is_multiple_of(SAMPLE_INTERVAL) {
-                METER.record_commit(proposed);
-            }
+            METER.complete(is_timed(self.in_flight_max, sequence).then_some(proposed));
         }
         Ok(())
     }

@@ -2,7 +2,8 @@
 
 use std::{fs, iter, thread};
 
-use crate::job::{Contender, Driver, IDLE_LINKS, Outcome, Workload};
+use crate::delay_line::ROUND_TRIP;
+use crate::job::{Contender, Driver, IDLE_LINKS, Outcome, REQUEST_SIZE, Workload};
 use crate::options::Options;
 use crate::rounds::{Series, is_disturbed};
 
@@ -13,18 +14,9 @@ pub(crate) fn render(options: &Options, all: &[Series]) -> String {
     };
     let streams = select(|workload| matches!(workload, Workload::Stream { .. }));
     let quorums = select(|workload| matches!(workload, Workload::Quorum { .. }));
-    let rate = |series: &Series| {
-        let (scale, unit) = match series.job.workload {
-            Workload::Stream { size } if size >= 1024 => (size as f64 / 1e9, "GB/s"),
-            Workload::Stream { .. } => (1e-6, "M/s"),
-            _ => (1e-3, "k/s"),
-        };
-        let rate = format!("{} {unit}", number(median_of(series, |outcome| outcome.rate) * scale));
-        match ratio(series, all, |outcome| outcome.rate) {
-            Some(ratio) => format!("{rate}, {ratio}"),
-            None => rate,
-        }
-    };
+    let requests = select(|workload| matches!(workload, Workload::Request { .. }));
+    let replies = select(|workload| matches!(workload, Workload::DistantReply { .. }));
+    let rate = |series: &Series| rate(series, all);
     let cpu = |series: &Series| number(median_of(series, |outcome| outcome.cores / outcome.rate) * 1e6);
     let latency = |series: &Series| {
         let (p50, p99) = (median_of(series, |outcome| outcome.p50), median_of(series, |outcome| outcome.p99));
@@ -35,7 +27,11 @@ pub(crate) fn render(options: &Options, all: &[Series]) -> String {
         grid("CPU µs per message", &streams, cpu),
         grid("Commits", &quorums, rate),
         grid("Commit p50 / p99, µs", &quorums, latency),
+        grid("Requests", &requests, rate),
+        grid("Request p50 / p99, µs", &requests, latency),
         bulk(&select(|workload| matches!(workload, Workload::Bulk { .. })), all),
+        grid(&format!("Streamed reply, {} ms round trip", ROUND_TRIP.as_millis()), &replies, rate),
+        distant_bulk(&select(|workload| workload == Workload::DistantBulk), all),
         idle(&select(|workload| workload == Workload::Idle)),
     ];
     let parts: Vec<_> = iter::once(preamble(options, all)).chain(tables.into_iter().flatten()).collect();
@@ -56,14 +52,36 @@ fn preamble(options: &Options, all: &[Series]) -> String {
 
     let windows = || all.iter().flat_map(|series| series.outcomes.iter().map(|o| (series.job.workload, o)));
     let disturbed = windows().filter(|&(workload, outcome)| is_disturbed(workload, outcome)).count();
+    let distance = all.iter().find(|series| series.job.workload.is_distant()).map(|series| {
+        let length = humantime::format_duration(series.job.length);
+        format!("At a distance, medians of {} rounds with {length} windows.\n", series.outcomes.len())
+    });
+    let base = base(all).map(|base| format!("Ratios are to {}.\n", base.name()));
+    let notes: String = distance.into_iter().chain(base).collect();
     format!(
         "{model}, {cores} cores, Linux {}. Medians of {} rounds with {} windows{settings}.\n\
-         Other processes disturbed {disturbed} of {} windows.\n",
+         {notes}Other processes disturbed {disturbed} of {} windows.\n",
         kernel.trim(),
         options.rounds,
         humantime::format_duration(options.window),
         windows().count(),
     )
+}
+
+/// Formats the rate of `series`, and its ratio if it has one.
+fn rate(series: &Series, all: &[Series]) -> String {
+    let (scale, unit) = match series.job.workload {
+        Workload::Stream { size } if size >= 1024 => (size as f64 / 1e9, "GB/s"),
+        Workload::Stream { .. } => (1e-6, "M/s"),
+        Workload::DistantReply { size } => (size as f64 / 1e6, "MB/s"),
+        Workload::DistantBulk => (1e-6, "MB/s"),
+        _ => (1e-3, "k/s"),
+    };
+    let rate = format!("{} {unit}", number(median_of(series, |outcome| outcome.rate) * scale));
+    match ratio(series, all, |outcome| outcome.rate) {
+        Some(ratio) => format!("{rate}, {ratio}"),
+        None => rate,
+    }
 }
 
 /// Returns a table with a row per contender and a column per workload.
@@ -79,21 +97,36 @@ fn grid(title: &str, series: &[&Series], cell: impl Fn(&Series) -> String) -> Op
 
 fn bulk(series: &[&Series], all: &[Series]) -> Option<String> {
     let rows = series.iter().map(|series| {
-        let total = |count: fn(&Outcome) -> u64| series.outcomes.iter().map(count).sum::<u64>().to_string();
         let p50 = Spread::of(series.outcomes.iter().map(|outcome| outcome.p50 * 1e3));
         vec![
             format!("{}, {}", series.name, label(series.job.workload)),
             format!("{} ({}–{})", number(p50.median), number(p50.lowest), number(p50.highest)),
             ratio(series, all, |outcome| outcome.p50).unwrap_or_default(),
             number(median_of(series, |outcome| outcome.p99) * 1e3),
-            total(|outcome| outcome.refused),
-            total(|outcome| outcome.unanswered),
+            total_of(series, |outcome| outcome.refused),
+            total_of(series, |outcome| outcome.unanswered),
             number(median_of(series, |outcome| outcome.rate) * 8.0 / 1e6),
         ]
     });
     let header =
         ["Requests under bulk", "p50, ms", "p50 ratio", "p99, ms", "Refused", "Unanswered", "Wire, Mbit/s"];
     table(&header, rows)
+}
+
+fn distant_bulk(series: &[&Series], all: &[Series]) -> Option<String> {
+    let rows = series.iter().map(|series| {
+        let paths = if series.job.contender == Contender::Async { "1 lane" } else { "2 connections" };
+        vec![
+            format!("{}, {paths}", series.name),
+            rate(series, all),
+            number(median_of(series, |outcome| outcome.p50) * 1e3),
+            number(median_of(series, |outcome| outcome.p99) * 1e3),
+            total_of(series, |outcome| outcome.refused),
+            total_of(series, |outcome| outcome.unanswered),
+        ]
+    });
+    let title = format!("Bulk beside requests, {} ms round trip", ROUND_TRIP.as_millis());
+    table(&[&title, "Wire", "Request p50, ms", "p99, ms", "Refused", "Unanswered"], rows)
 }
 
 fn idle(series: &[&Series]) -> Option<String> {
@@ -130,22 +163,31 @@ fn label(workload: Workload) -> String {
     match workload {
         Workload::Stream { size } => bytes(size),
         Workload::Quorum { size, in_flight } => format!("{}, {in_flight} in flight", bytes(size)),
-        Workload::Bulk { lanes: 1 } => "1 lane".to_owned(),
+        Workload::Request { in_flight } => format!("{}, {in_flight} in flight", bytes(REQUEST_SIZE)),
+        Workload::DistantReply { size } => format!("{} parts", bytes(size)),
+        Workload::Bulk { lanes: 1 } | Workload::DistantBulk => "1 lane".to_owned(),
         Workload::Bulk { lanes } => format!("{lanes} lanes"),
         Workload::Idle => "idle".to_owned(),
     }
 }
 
-/// Formats the per-round ratios of `series` to tokio-rustls. Returns `None` for tokio-rustls itself, and if it
-/// was not measured.
+/// Returns the base of the ratios: the tuned tokio-rustls, or the untuned one if only that was measured.
+fn base(all: &[Series]) -> Option<Contender> {
+    let was_measured = |contender: &Contender| all.iter().any(|series| series.job.contender == *contender);
+    [Contender::RustlsTuned, Contender::Rustls].into_iter().find(was_measured)
+}
+
+/// Formats the per-round ratios of `series` to the [`base`]. Returns `None` for the base itself, and if there is none.
 fn ratio(series: &Series, all: &[Series], figure: fn(&Outcome) -> f64) -> Option<String> {
-    if series.job.contender == Contender::Rustls {
-        return None;
-    }
-    let is_base = |s: &&Series| s.job.contender == Contender::Rustls && s.job.workload == series.job.workload;
+    let base = base(all).filter(|&base| base != series.job.contender)?;
+    let is_base = |s: &&Series| s.job.contender == base && s.job.workload == series.job.workload;
     let rounds = iter::zip(&series.outcomes, &all.iter().find(is_base)?.outcomes);
     let Spread { lowest, median, highest } = Spread::of(rounds.map(|(own, base)| figure(own) / figure(base)));
     Some(format!("**{median:.2}×** ({lowest:.2}–{highest:.2})"))
+}
+
+fn total_of(series: &Series, count: fn(&Outcome) -> u64) -> String {
+    series.outcomes.iter().map(count).sum::<u64>().to_string()
 }
 
 fn median_of(series: &Series, figure: fn(&Outcome) -> f64) -> f64 {

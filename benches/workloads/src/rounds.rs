@@ -71,7 +71,7 @@ impl Series {
 
 /// Only loopback windows can be judged: the kernel's work for a shaped link is not charged to this process.
 pub(crate) fn is_disturbed(workload: Workload, outcome: &Outcome) -> bool {
-    matches!(workload, Workload::Stream { .. } | Workload::Quorum { .. })
+    matches!(workload, Workload::Stream { .. } | Workload::Quorum { .. } | Workload::Request { .. })
         && outcome.interference > INTERFERENCE_MAX
 }
 
@@ -86,12 +86,20 @@ pub(crate) fn run(options: &Options) -> Result<Vec<Series>> {
         }
     }
     ensure!(!timed.is_empty() || !idle.is_empty(), "no selected contender supports a selected workload");
+    let is_distant = |group: &Vec<Series>| group[0].job.workload.is_distant();
+    if timed.iter().any(is_distant)
+        && let Err(error) = probe_delay_line()
+    {
+        eprintln!("skipped the distance workload: {error}");
+        timed.retain(|group| !is_distant(group));
+    }
 
     let start = Instant::now();
     let rounds = if timed.is_empty() { 0 } else { usize::from(options.rounds) };
     for round in 0..rounds {
+        let includes_distance = round < usize::from(options.distance_rounds);
         eprintln!("round {} of {rounds}, after {} s", round + 1, start.elapsed().as_secs());
-        for group in &mut timed {
+        for group in timed.iter_mut().filter(|group| includes_distance || !is_distant(group)) {
             // Each round starts with a different contender.
             let first = round % group.len();
             let (back, front) = group.split_at_mut(first);
@@ -110,12 +118,25 @@ pub(crate) fn run(options: &Options) -> Result<Vec<Series>> {
     Ok(timed.into_iter().flatten().chain(idle).collect())
 }
 
+/// Checks that a window can create the delay line. A child process tries it, because that changes its namespaces.
+fn probe_delay_line() -> Result<()> {
+    let mut command = Command::new(env::current_exe()?);
+    let output = command.arg("--probe-delay-line").env("RUST_LIB_BACKTRACE", "0").output()?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}", error.trim_start_matches("Error: ").trim_end());
+    Ok(())
+}
+
 /// Returns an empty series for each contender on `workload`.
 fn plan(options: &Options, workload: Workload) -> Result<Vec<Series>> {
     let (warm_up, length) = match workload {
-        Workload::Stream { .. } | Workload::Quorum { .. } => (options.window / 3, options.window),
+        Workload::Stream { .. } | Workload::Quorum { .. } | Workload::Request { .. } => {
+            (options.window / 3, options.window)
+        }
         // Congestion control needs longer to settle on a shaped link.
         Workload::Bulk { .. } => (options.window, options.window * 2),
+        // By default, the warm-up lasts 30 round trips, in which the congestion and flow-control windows grow.
+        Workload::DistantReply { .. } | Workload::DistantBulk => (options.window * 5, options.window * 4),
         Workload::Idle => (Duration::ZERO, options.idle),
     };
     let tuning = options.tuning();

@@ -78,7 +78,7 @@ pub(crate) fn spawn_task(task: impl Future<Output = Result<()>> + Send + 'static
     tokio::spawn(async { exit_on_error(task.await) });
 }
 
-fn exit_on_error(result: Result<()>) {
+pub(crate) fn exit_on_error(result: Result<()>) {
     if let Err(error) = result {
         eprintln!("Error: {error:#}");
         process::exit(1);

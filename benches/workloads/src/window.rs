@@ -24,18 +24,22 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 pub(crate) fn run(job: Job) -> Result<Outcome> {
     exit_on_panic();
-    let shaped = matches!(job.workload, Workload::Bulk { .. });
-    contenders::start(&Testbed::new(shaped.then(ShapedLink::create).transpose()?)?, job)?;
+    let link = match job.workload {
+        Workload::Bulk { .. } => Some(ShapedLink::without_delay()?),
+        Workload::DistantReply { .. } | Workload::DistantBulk => Some(ShapedLink::with_delay()?),
+        Workload::Stream { .. } | Workload::Quorum { .. } | Workload::Request { .. } | Workload::Idle => None,
+    };
+    contenders::start(&Testbed::new(link)?, job)?;
 
     let ready = if job.workload == Workload::Idle { IDLE_LINKS.into() } else { 1 };
     ensure!(wait_until(START_TIMEOUT, || METER.progress() >= ready), "the contender made no progress");
     thread::sleep(job.warm_up);
 
-    let start = Counters::read(shaped)?;
+    let start = Counters::read(job.workload)?;
     METER.set_recording(true);
     thread::sleep(job.length);
     METER.set_recording(false);
-    let end = Counters::read(shaped)?;
+    let end = Counters::read(job.workload)?;
 
     wait_until(REPLY_TIMEOUT, || METER.unanswered() == 0);
     let unanswered = METER.unanswered();
@@ -70,7 +74,8 @@ struct Counters {
 }
 
 impl Counters {
-    fn read(shaped: bool) -> Result<Self> {
+    fn read(workload: Workload) -> Result<Self> {
+        let bulk = matches!(workload, Workload::Bulk { .. } | Workload::DistantBulk);
         let stat = fs::read_to_string("/proc/stat")?;
         let ticks =
             stat.split_whitespace().skip(1).take(8).map(str::parse).collect::<Result<Vec<f64>, _>>()?;
@@ -79,7 +84,7 @@ impl Counters {
         let usage = getrusage(UsageWho::RUSAGE_SELF)?;
         Ok(Self {
             // A window has too few bulk messages to count them, so count the bytes on the wire.
-            progress: if shaped { ShapedLink::received_bytes()? } else { METER.progress() },
+            progress: if bulk { ShapedLink::received_bytes()? } else { METER.progress() },
             time: Instant::now(),
             process_cpu: (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6,
             machine_cpu: (user + nice + system + irq + softirq + steal) / TICKS_PER_SECOND,

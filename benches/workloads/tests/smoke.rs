@@ -10,7 +10,7 @@ use replink_tests::shard_threads::wait_until;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_workloads");
 
-const ALL: &str = "async,shard,shard-batched,rustls,rustls-tuned,quinn,tcp";
+const ALL: &str = "async,shard,shard-batched,messenger,rustls,rustls-tuned,tonic,tonic-stream,quinn,tcp";
 
 fn run(arguments: &[&str]) -> Output {
     Command::new(PROGRAM).args(arguments).output_guarded().unwrap()
@@ -30,29 +30,86 @@ fn rows<'a>(report: &'a str, title: &str) -> Vec<Vec<&'a str>> {
     lines.map(|line| line.trim_matches('|').split('|').map(str::trim).collect()).collect()
 }
 
+/// Returns whether `script` succeeds in a new network namespace.
+fn can_run_in_namespace(script: &str) -> bool {
+    let output = Command::new("unshare").args(["--map-root-user", "--net", "sh", "-c", script]).output();
+    output.is_ok_and(|output| output.status.success())
+}
+
 #[test]
 fn every_contender_streams() {
     let report = report(&["stream", "--contenders", ALL, "--sizes=64,4KiB", "--baseline", PROGRAM]);
     let rows = rows(&report, "Stream | 64 B | 4 KiB |");
-    assert_eq!(rows.len(), 7, "{report}");
-    assert_eq!(rows[6][0], "replink, shard API, baseline");
+    assert_eq!(rows.len(), 9, "{report}");
+    assert_eq!(rows[8][0], "replink, shard API, baseline");
     for row in rows {
         assert!(row[1].contains("M/s") && row[2].contains("GB/s"), "{report}");
-        assert_eq!(row[1].contains('×'), row[0] != "tokio-rustls", "{report}");
+        assert_eq!(row[1].contains('×'), row[0] != "tokio-rustls, tuned", "{report}");
     }
 }
 
 #[test]
 fn every_contender_commits() {
     let report = report(&["quorum", "--contenders", ALL, "--sizes=128"]);
-    assert_eq!(rows(&report, "Commits | 128 B, 1 in flight | 128 B, 64 in flight |").len(), 7, "{report}");
+    assert_eq!(rows(&report, "Commits | 128 B, 1 in flight | 128 B, 64 in flight |").len(), 9, "{report}");
+}
+
+#[test]
+fn requests_are_echoed() {
+    let report = report(&["request", "--contenders", ALL]);
+    let expected = [
+        "replink, async API",
+        "replink, message layer on a shard",
+        "tokio-rustls",
+        "tokio-rustls, tuned",
+        "tonic, unary",
+        "tonic, one stream",
+    ];
+    for (title, unit) in [("Requests", "k/s"), ("Request p50 / p99, µs", " / ")] {
+        let rows = rows(&report, &format!("{title} | 128 B, 1 in flight | 128 B, 64 in flight |"));
+        assert_eq!(rows.iter().map(|row| row[0]).collect::<Vec<_>>(), expected, "{report}");
+        assert!(rows.iter().all(|row| row[1].contains(unit) && row[2].contains(unit)), "{report}");
+    }
+}
+
+#[test]
+fn replies_and_bulk_cross_the_delay_line() {
+    if !can_run_in_namespace("ip tuntap add mode tun") {
+        writeln!(stderr(), "skipped: the distance workload: it needs user namespaces, iproute2 and TUN")
+            .unwrap();
+        return;
+    }
+    let report = report(&["distance"]);
+    let replies = rows(&report, "Streamed reply, 50 ms round trip | 4 KiB parts | 64 KiB parts |");
+    assert_eq!([replies[0][0], replies[1][0]], ["replink, async API", "tokio-rustls, tuned"], "{report}");
+    assert!(replies[0][1..].iter().all(|cell| cell.contains("MB/s") && cell.contains('×')), "{report}");
+
+    let bulk = rows(&report, "Bulk beside requests, 50 ms round trip | Wire | Request p50, ms |");
+    assert_eq!(
+        [bulk[0][0], bulk[1][0]],
+        ["replink, async API, 1 lane", "tokio-rustls, tuned, 2 connections"]
+    );
+    for row in bulk {
+        // No request beats the round trip. On a busy machine, a window may end before its first request.
+        let p50: f64 = row[2].parse().unwrap();
+        assert!(p50 >= 50.0 || row[2] == "0.00", "{report}");
+    }
+}
+
+#[test]
+fn the_distance_workload_is_skipped_without_a_delay_line() {
+    let arguments = ["request,distance", "--contenders=async", "--rounds=1", "--window=20ms", "--retries=0"];
+    // Without a search path, the program cannot find `ip`.
+    let output = Command::new(PROGRAM).args(arguments).env("PATH", "/nonexistent").output_guarded().unwrap();
+    let (report, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && error.contains("skipped the distance workload: "), "{error}");
+    assert!(report.contains("| Requests |") && !report.contains("round trip"), "{report}");
 }
 
 #[test]
 fn every_contender_crosses_the_shaped_link() {
     let probe = "ip link add type veth && tc qdisc add dev veth0 root tbf rate 1mbit burst 8kb latency 5ms";
-    let probe = Command::new("unshare").args(["--map-root-user", "--net", "sh", "-c", probe]).output();
-    if !probe.is_ok_and(|output| output.status.success()) {
+    if !can_run_in_namespace(probe) {
         // Unlike `eprintln!`, this bypasses the test harness's capture, so that CI can list the skip.
         writeln!(stderr(), "skipped: the bulk workload: it needs user namespaces and iproute2").unwrap();
         return;

@@ -3,11 +3,12 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use replink_tokio::{Cluster, ErrorKind, Incoming, Received};
+use replink_tokio::{Cluster, ErrorKind, Incoming, Received, Responder};
 use replink_transport::frame::ReplicaId;
 
-use super::payload;
-use super::replicas::{self, FOLLOWERS, RECEIVER, follower_index};
+use super::messages::{Messages, check};
+use super::replicas::{self, RECEIVER, follower_index};
+use super::{callers, payload, unsupported};
 use crate::job::{BULK_SIZE, REQUEST_INTERVAL, REQUEST_SIZE, Tuning, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
@@ -21,7 +22,10 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
             match workload {
                 Workload::Stream { size } => receive_stream(incoming, size).await,
                 Workload::Quorum { .. } => follow(&cluster, incoming).await,
-                Workload::Bulk { .. } | Workload::Idle => answer_requests(incoming).await,
+                Workload::Request { .. } => echo(incoming).await,
+                Workload::Bulk { .. } | Workload::DistantBulk => answer_requests(incoming).await,
+                Workload::DistantReply { size } => send_parts(incoming, size).await,
+                Workload::Idle => unsupported(workload),
             }
         });
     }
@@ -33,38 +37,13 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
         match workload {
             Workload::Stream { size } => send_stream(&cluster, size).await,
             Workload::Quorum { size, in_flight } => lead(&cluster, incoming, size, in_flight).await,
-            Workload::Bulk { .. } => request_under_bulk(cluster).await,
-            Workload::Idle => bail!("only the shard API has an idle workload"),
+            Workload::Request { in_flight } => request(cluster, in_flight).await,
+            Workload::Bulk { .. } | Workload::DistantBulk => request_under_bulk(cluster).await,
+            Workload::DistantReply { size } => receive_parts(&cluster, size).await,
+            Workload::Idle => unsupported(workload),
         }
     });
     Ok(())
-}
-
-/// Numbered messages of one size, which are as cheap to produce as those of the other contenders.
-///
-/// This API has no header field for the sequence number, and writing it into a new payload would add an allocation
-/// and a copy. So the messages are overlapping slices of one buffer, whose first byte is the number modulo 256.
-struct Messages([Bytes; 256]);
-
-impl Messages {
-    fn new(size: usize) -> Self {
-        let len = size_of::<u64>() + size;
-        let buffer = payload(256 + len);
-        Self(std::array::from_fn(|start| buffer.slice(start..start + len)))
-    }
-
-    #[inline]
-    fn get(&self, sequence: u64) -> &Bytes {
-        &self.0[usize::from(sequence.to_le_bytes()[0])]
-    }
-}
-
-/// Checks that `message` has the number `sequence`, and returns the length of the rest.
-#[inline]
-fn check(message: &[u8], sequence: u64) -> Result<usize> {
-    let (number, body) = message.split_first_chunk::<8>().context("a message is too short")?;
-    ensure!(number[0] == sequence.to_le_bytes()[0], "message {sequence} is missing");
-    Ok(body.len())
 }
 
 /// Returns the next one-way message. Fails if a link goes down.
@@ -75,6 +54,18 @@ async fn next_message(incoming: &mut Incoming) -> Result<(ReplicaId, Bytes)> {
             Some(Received::Message(peer, message)) => return Ok((peer, message)),
             Some(Received::PeerUp(_)) => {}
             other => bail!("expected a message, but received {other:?}"),
+        }
+    }
+}
+
+/// Returns the next request. Fails if a link goes down.
+#[inline]
+async fn next_request(incoming: &mut Incoming) -> Result<(Bytes, Responder)> {
+    loop {
+        match incoming.recv().await {
+            Some(Received::Request(request, responder)) => return Ok((request, responder)),
+            Some(Received::PeerUp(_)) => {}
+            other => bail!("expected a request, but received {other:?}"),
         }
     }
 }
@@ -97,7 +88,6 @@ async fn receive_stream(mut incoming: Incoming, size: usize) -> Result<()> {
 
 async fn lead(cluster: &Cluster, mut incoming: Incoming, size: usize, in_flight: usize) -> Result<()> {
     let (entries, mut quorum) = (Messages::new(size), Quorum::new(in_flight));
-    let mut acknowledged = [0; FOLLOWERS.len()];
     loop {
         while let Some(sequence) = quorum.propose() {
             // Only entries above the default sizes can fill a queue.
@@ -108,9 +98,9 @@ async fn lead(cluster: &Cluster, mut incoming: Incoming, size: usize, in_flight:
         }
         let (peer, message) = next_message(&mut incoming).await?;
         let follower = follower_index(peer);
-        check(&message, acknowledged[follower])?;
-        quorum.acknowledge(follower, acknowledged[follower])?;
-        acknowledged[follower] += 1;
+        let sequence = quorum.acknowledged(follower);
+        check(&message, sequence)?;
+        quorum.acknowledge(follower, sequence)?;
     }
 }
 
@@ -120,6 +110,41 @@ async fn follow(cluster: &Cluster, mut incoming: Incoming) -> Result<()> {
         let (leader, entry) = next_message(&mut incoming).await?;
         check(&entry, sequence)?;
         cluster.send(leader, acknowledgements.get(sequence)).await?;
+    }
+    Ok(())
+}
+
+async fn request(cluster: Cluster, in_flight: usize) -> Result<()> {
+    callers::spawn(in_flight, move |request| {
+        let call = cluster.request(RECEIVER, &request).timeout(callers::REQUEST_TIMEOUT);
+        async { Ok(call.await?) }
+    });
+    std::future::pending().await
+}
+
+async fn echo(mut incoming: Incoming) -> Result<()> {
+    loop {
+        let (request, responder) = next_request(&mut incoming).await?;
+        responder.reply(&request).await?;
+    }
+}
+
+/// Answers the first request with an endless stream.
+async fn send_parts(mut incoming: Incoming, size: usize) -> Result<()> {
+    let (_, responder) = next_request(&mut incoming).await?;
+    let (mut reply, parts) = (responder.stream()?, Messages::new(size));
+    for sequence in 0.. {
+        reply.send(parts.get(sequence)).await?;
+    }
+    Ok(())
+}
+
+async fn receive_parts(cluster: &Cluster, size: usize) -> Result<()> {
+    let mut reply =
+        cluster.request(RECEIVER, &Bytes::new()).timeout(callers::REQUEST_TIMEOUT).stream().await?;
+    for sequence in 0.. {
+        let part = reply.next().await.context("the reply ended")??;
+        METER.receive(sequence, check(&part, sequence)?, size)?;
     }
     Ok(())
 }

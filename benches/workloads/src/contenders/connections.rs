@@ -7,31 +7,35 @@ use anyhow::{Context, Result};
 use quinn::{Endpoint, EndpointConfig, TokioRuntime};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio::io::{AsyncRead, AsyncWrite};
+use rustls::{ClientConfig, ConnectionCommon, RootCertStore, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::testbed::{End, Testbed, spawn_task};
 
-const SERVER_NAME: &str = "replica";
+pub(super) const SERVER_NAME: &str = "replica";
+
+/// The size of every buffer of [`Protocol::TunedTls`]. By default the codec buffers 8 KiB, and rustls buffers 64 KiB
+/// for writing and reads 4 KiB at a time.
+pub(super) const TUNED_BUFFER_SIZE: usize = 256 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Tcp,
     Tls,
-    /// AES-128-GCM in place of the default AES-256-GCM, and larger codec buffers.
+    /// AES-128-GCM in place of the default AES-256-GCM, and large buffers in the codec, in rustls and below it.
     TunedTls,
     Quic,
 }
 
 impl Protocol {
-    fn provider(self) -> Arc<CryptoProvider> {
+    pub(super) fn provider(self) -> CryptoProvider {
         let mut provider = ring::default_provider();
         if self == Self::TunedTls {
             provider.cipher_suites = vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256];
         }
-        Arc::new(provider)
+        provider
     }
 }
 
@@ -76,14 +80,14 @@ impl Server {
             address = socket.local_addr()?;
             testbed.spawn_async(End::Receiver, accept_quic(socket, config, serve));
         } else {
-            let config = ServerConfig::builder_with_provider(protocol.provider())
+            let config = ServerConfig::builder_with_provider(protocol.provider().into())
                 .with_safe_default_protocol_versions()?
                 .with_no_client_auth()
                 .with_single_cert(chain, key)?;
-            let tls = (protocol != Protocol::Tcp).then(|| TlsAcceptor::from(Arc::new(config)));
+            let tls = TlsAcceptor::from(Arc::new(config));
             let listener = testbed.bind(End::Receiver, net::TcpListener::bind)?;
             address = listener.local_addr()?;
-            testbed.spawn_async(End::Receiver, accept_tcp(listener, tls, serve));
+            testbed.spawn_async(End::Receiver, accept_tcp(listener, protocol, tls, serve));
         }
         Ok(Self { testbed: testbed.clone(), protocol, address, certificate })
     }
@@ -106,7 +110,7 @@ impl Server {
             return Ok(connections);
         }
 
-        let config = ClientConfig::builder_with_provider(self.protocol.provider())
+        let config = ClientConfig::builder_with_provider(self.protocol.provider().into())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();
@@ -114,19 +118,29 @@ impl Server {
         for _ in 0..count {
             let stream = TcpStream::connect(self.address).await?;
             stream.set_nodelay(true)?;
-            connections.push(if self.protocol == Protocol::Tcp {
-                Connection::split(stream)
-            } else {
-                Connection::split(tls.connect(SERVER_NAME.try_into()?, stream).await?)
+            let name = SERVER_NAME.try_into()?;
+            connections.push(match self.protocol {
+                Protocol::Tcp => Connection::split(stream),
+                Protocol::TunedTls => {
+                    let stream = BufReader::with_capacity(TUNED_BUFFER_SIZE, stream);
+                    Connection::split(tls.connect_with(name, stream, |tls| raise_write_limit(tls)).await?)
+                }
+                _ => Connection::split(tls.connect(name, stream).await?),
             });
         }
         Ok(connections)
     }
 }
 
+/// Lets rustls encrypt a full codec buffer, and the message that overfilled it, before it writes to the socket.
+fn raise_write_limit<Side>(tls: &mut ConnectionCommon<Side>) {
+    tls.set_buffer_limit(Some(2 * TUNED_BUFFER_SIZE));
+}
+
 async fn accept_tcp(
     listener: net::TcpListener,
-    tls: Option<TlsAcceptor>,
+    protocol: Protocol,
+    tls: TlsAcceptor,
     serve: impl Fn(Connection),
 ) -> Result<()> {
     listener.set_nonblocking(true)?;
@@ -134,9 +148,13 @@ async fn accept_tcp(
     loop {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
-        serve(match &tls {
-            Some(tls) => Connection::split(tls.accept(stream).await?),
-            None => Connection::split(stream),
+        serve(match protocol {
+            Protocol::Tcp => Connection::split(stream),
+            Protocol::TunedTls => {
+                let stream = BufReader::with_capacity(TUNED_BUFFER_SIZE, stream);
+                Connection::split(tls.accept_with(stream, |tls| raise_write_limit(tls)).await?)
+            }
+            _ => Connection::split(tls.accept(stream).await?),
         });
     }
 }

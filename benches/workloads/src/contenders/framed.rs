@@ -5,7 +5,7 @@
 
 use std::io;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use bytes::{Buf, BufMut, BytesMut};
 use futures_util::future::{Either, select};
 use futures_util::{FutureExt, SinkExt, StreamExt};
@@ -13,17 +13,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_util::codec::{Encoder, FramedRead, FramedWrite, LengthDelimitedCodec};
 
-use super::connections::{Connection, Protocol, Server};
-use super::payload;
+use super::connections::{Connection, Protocol, Server, TUNED_BUFFER_SIZE};
+use super::{callers, payload, unsupported};
 use crate::job::{BULK_SIZE, REQUEST_INTERVAL, REQUEST_SIZE, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
 use crate::testbed::{End, Testbed, spawn_task};
 
 const SEQUENCE_SIZE: usize = size_of::<u64>();
-
-/// Replaces tokio-util's 8 KiB buffers for [`Protocol::TunedTls`].
-const TUNED_BUFFER_SIZE: usize = 128 << 10;
 
 type Reader = FramedRead<Box<dyn AsyncRead + Send + Unpin>, LengthDelimitedCodec>;
 type Writer = FramedWrite<Box<dyn AsyncWrite + Send + Unpin>, MessageEncoder>;
@@ -50,8 +47,13 @@ impl Encoder<Message<'_>> for MessageEncoder {
 /// Returns the sequence number and the payload length of a received message.
 #[inline]
 fn decode(frame: Option<io::Result<BytesMut>>) -> Result<(u64, usize)> {
-    let mut frame = frame.context("the peer closed the connection")??;
-    Ok((frame.try_get_u64()?, frame.len()))
+    let frame = frame.context("the peer closed the connection")??;
+    split(&frame).map(|(sequence, body)| (sequence, body.len()))
+}
+
+#[inline]
+fn split(mut message: &[u8]) -> Result<Message<'_>> {
+    Ok((message.try_get_u64()?, message))
 }
 
 async fn flush(writer: &mut Writer) -> io::Result<()> {
@@ -74,13 +76,25 @@ impl Channel {
         }
         Self { reader, writer }
     }
+
+    /// Returns the next message. Flushes the writer before it waits.
+    #[inline]
+    async fn next(&mut self) -> Option<io::Result<BytesMut>> {
+        if let Some(frame) = self.reader.next().now_or_never() {
+            return frame;
+        }
+        match flush(&mut self.writer).await {
+            Ok(()) => self.reader.next().await,
+            Err(error) => Some(Err(error)),
+        }
+    }
 }
 
 pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -> Result<()> {
     let channel = move |connection| Channel::new(connection, protocol);
     let follower = || Server::start(testbed, protocol, move |connection| follow(channel(connection)));
     match workload {
-        Workload::Stream { size } => {
+        Workload::Stream { size } | Workload::DistantReply { size } => {
             let serve = move |connection| receive_stream(channel(connection), size);
             let server = Server::start(testbed, protocol, serve)?;
             testbed.spawn_async(End::Sender, async move {
@@ -95,6 +109,12 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -
                 lead([first, second].map(channel), size, in_flight).await
             });
         }
+        Workload::Request { in_flight } => {
+            let server = Server::start(testbed, protocol, move |connection| echo(channel(connection)))?;
+            testbed.spawn_async(End::Sender, async move {
+                request(channel(server.connect(1).await?.remove(0)), in_flight).await
+            });
+        }
         Workload::Bulk { lanes } => {
             let server = follower()?;
             testbed.spawn_async(End::Sender, async move {
@@ -102,7 +122,8 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -
                 request_under_bulk(channels.next().context("no lanes")?, channels.next()).await
             });
         }
-        Workload::Idle => bail!("only replink has an idle workload"),
+        Workload::DistantBulk => return start(testbed, Workload::Bulk { lanes: 2 }, protocol),
+        Workload::Idle => return unsupported(workload),
     }
     Ok(())
 }
@@ -150,16 +171,36 @@ async fn lead(mut followers: [Channel; 2], size: usize, in_flight: usize) -> Res
 /// Acknowledges entries and requests, and counts bulk messages.
 async fn follow(mut channel: Channel) -> Result<()> {
     loop {
-        let frame = if let Some(frame) = channel.reader.next().now_or_never() {
-            frame
-        } else {
-            flush(&mut channel.writer).await?;
-            channel.reader.next().await
-        };
-        match decode(frame)? {
+        match decode(channel.next().await)? {
             (_, BULK_SIZE) => METER.advance(),
             (sequence, _) => channel.writer.feed((sequence, &[][..])).await?,
         }
+    }
+}
+
+async fn request(channel: Channel, in_flight: usize) -> Result<()> {
+    let Channel { mut reader, mut writer } = channel;
+    let (mut requests, mut waiting) = callers::spawn_multiplexed(in_flight);
+    spawn_task(async move {
+        loop {
+            waiting.answer(reader.next().await.context("the peer closed the connection")??.freeze())?;
+        }
+    });
+    while let Some(first) = requests.next().await {
+        let mut next = Some(first);
+        while let Some(request) = next {
+            writer.feed(split(&request)?).await?;
+            next = requests.next().now_or_never().flatten();
+        }
+        flush(&mut writer).await?;
+    }
+    Ok(())
+}
+
+async fn echo(mut channel: Channel) -> Result<()> {
+    loop {
+        let request = channel.next().await.context("the peer closed the connection")??;
+        channel.writer.feed(split(&request)?).await?;
     }
 }
 

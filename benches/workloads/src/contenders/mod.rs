@@ -1,8 +1,13 @@
 //! The transports under measurement. Each starts its threads, and reports to the [meter](crate::meter).
 
+mod callers;
 mod cluster;
 mod connections;
 mod framed;
+mod grpc;
+mod grpc_service;
+mod messages;
+mod messenger;
 mod raw;
 mod replicas;
 mod shard;
@@ -22,17 +27,25 @@ pub(crate) fn start(testbed: &Testbed, job: Job) -> Result<()> {
         Contender::Async => cluster::start(testbed, workload, tuning),
         Contender::Shard => shard::start(testbed, workload, tuning, Proposals::AfterEachEvent),
         Contender::ShardBatched => shard::start(testbed, workload, tuning, Proposals::AfterEachPoll),
+        Contender::Messenger => messenger::start(testbed, workload, tuning),
         Contender::Rustls => framed::start(testbed, workload, Protocol::Tls),
         Contender::RustlsTuned => framed::start(testbed, workload, Protocol::TunedTls),
+        Contender::Tonic => grpc::start_unary(testbed, workload),
+        Contender::TonicStream => grpc::start_streaming(testbed, workload),
         Contender::Quinn => framed::start(testbed, workload, Protocol::Quic),
         Contender::Tcp => match workload {
             Workload::Stream { size } => raw::stream(testbed, size),
             Workload::Quorum { size, in_flight } => raw::quorum(testbed, size, in_flight),
             // The link is the bottleneck, so tokio's overhead does not matter.
             Workload::Bulk { .. } => framed::start(testbed, workload, Protocol::Tcp),
-            Workload::Idle => bail!("only replink has an idle workload"),
+            _ => unsupported(workload),
         },
     }
+}
+
+/// Fails for a job that [`Contender::supports`] excludes.
+fn unsupported(workload: Workload) -> Result<()> {
+    bail!("the contender does not support {workload:?}")
 }
 
 /// Returns `size` bytes, each of which is its index modulo 256.

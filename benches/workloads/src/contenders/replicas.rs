@@ -1,4 +1,4 @@
-//! Configures the replink clusters of both APIs.
+//! Configures the replink clusters of all APIs.
 
 use std::net::TcpListener;
 
@@ -40,7 +40,10 @@ pub(super) fn configure(
     tuning: Tuning,
 ) -> Result<(Replica, Vec<Replica>)> {
     let (receivers, lanes) = match workload {
-        Workload::Stream { .. } => (&[RECEIVER][..], 1),
+        Workload::Stream { .. }
+        | Workload::Request { .. }
+        | Workload::DistantReply { .. }
+        | Workload::DistantBulk => (&[RECEIVER][..], 1),
         Workload::Quorum { .. } => (&FOLLOWERS[..], 1),
         Workload::Bulk { lanes } => (&[RECEIVER][..], lanes),
         Workload::Idle => (&[RECEIVER][..], IDLE_LINKS),

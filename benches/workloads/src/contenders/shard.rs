@@ -8,8 +8,8 @@ use bytes::Bytes;
 use replink_transport::frame::{ClusterId, Command, GenericHeader};
 use replink_transport::node::{Event, Handle, Shard};
 
-use super::payload;
 use super::replicas::{self, FOLLOWERS, RECEIVER, Replica, follower_index};
+use super::{payload, unsupported};
 use crate::job::{BULK_SIZE, REQUEST_INTERVAL, REQUEST_SIZE, Tuning, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
@@ -38,6 +38,7 @@ pub(super) fn start(
             match workload {
                 Workload::Stream { size } => receive_stream(shard, size),
                 Workload::Quorum { .. } | Workload::Bulk { .. } | Workload::Idle => follow(shard, &outbox),
+                _ => unsupported(workload),
             }
         });
     }
@@ -48,6 +49,7 @@ pub(super) fn start(
             Workload::Quorum { size, in_flight } => lead(shard, &outbox, size, in_flight, proposals),
             Workload::Bulk { lanes } => request_under_bulk(shard, &outbox, lanes),
             Workload::Idle => count_links(shard),
+            _ => unsupported(workload),
         }
     });
     Ok(())

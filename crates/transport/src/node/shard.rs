@@ -74,7 +74,6 @@ const COMPLETIONS_PER_POLL: u32 = 256;
 /// # Ok(())
 /// # }
 /// ```
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Shard<D: Driver = SystemDriver> {
     index: usize,
     driver: D,

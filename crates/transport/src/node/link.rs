@@ -215,11 +215,13 @@ impl<S: Socket> SharedLink<S> {
 
     /// Returns `HandedOver` if the export succeeded, and otherwise why it did not.
     fn hand_off_reason(&self) -> DownReason {
-        match self.failure.get() {
-            Some(&failure) => failure,
-            // The hand-off gave up waiting for the owner and closed the link.
-            None if self.outbound.ended() == Some(SendCause::Closed) => DownReason::Lost(Loss::Unserved),
-            None => DownReason::HandedOver,
+        match (self.failure.get(), self.outbound.ended()) {
+            (Some(&failure), _) => failure,
+            (None, None | Some(SendCause::HandedOff)) => DownReason::HandedOver,
+            // A write has failed, and no receive has seen that yet.
+            (None, Some(SendCause::Failed(kind))) => DownReason::Lost(Loss::of(kind)),
+            // The link was withheld, or the hand-off gave up waiting for the owner and closed it.
+            (None, Some(_)) => DownReason::Lost(Loss::Unserved),
         }
     }
 }

@@ -879,18 +879,12 @@ impl<D: Driver> Shard<D> {
         }
         shared.capacity_waiters.wake(); // They would wait forever.
         let link = self.remove(id);
-        match outbound {
-            Ok(outbound) => {
-                let inbound = link.expect("an exportable link was just inserted").inbound;
-                pending.deliver(ExportedLink { shared, inbound, outbound });
-            }
-            Err(error) => {
-                if let TakeOutboundError::Ended(SendCause::Failed(kind)) = error {
-                    shared.record_failure(DownReason::Lost(Loss::of(kind))); // No receive has seen it yet.
-                }
-                drop(link);
-                shared.socket().shutdown();
-            }
+        if let Ok(outbound) = outbound {
+            let inbound = link.expect("an exportable link was just inserted").inbound;
+            pending.deliver(ExportedLink { shared, inbound, outbound });
+        } else {
+            drop(link);
+            shared.socket().shutdown();
         }
     }
 

@@ -63,8 +63,10 @@ pub enum Defect {
     EndedUncounted,
     /// A message is delivered to the application twice.
     MessageDeliveredTwice,
-    /// `PeerDown` is not delivered.
+    /// A running sender gets no `PeerDown`.
     PeerDownUnreported,
+    /// A receiver gets no `PeerDown`.
+    GapUnreported,
     /// A renewal ends the session.
     RenewalIsLoss,
     /// A request gets the reply to another.
@@ -93,7 +95,7 @@ pub enum Defect {
 
 impl Defect {
     /// Every defect. Each rule has at least one.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::KeyLeaks,
         Self::FrameDeliveredTwice,
         Self::FrameAfterGoodbye,
@@ -123,6 +125,7 @@ impl Defect {
         Self::EndedUncounted,
         Self::MessageDeliveredTwice,
         Self::PeerDownUnreported,
+        Self::GapUnreported,
         Self::RenewalIsLoss,
         Self::RepliesMixedUp,
         Self::TimersLate,
@@ -166,7 +169,7 @@ impl Defect {
             Self::LossUnreported | Self::UnsentUnreported => Rule::Losses,
             Self::EndedUncounted => Rule::Counters,
             Self::MessageDeliveredTwice => Rule::Order,
-            Self::PeerDownUnreported => Rule::Silent,
+            Self::PeerDownUnreported | Self::GapUnreported => Rule::Silent,
             Self::RenewalIsLoss => Rule::Calm,
             Self::RepliesMixedUp | Self::TimersLate | Self::BrokenStreamEnds => Rule::Requests,
             Self::ArrivalDenied => Rule::Arrival,

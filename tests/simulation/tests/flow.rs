@@ -185,7 +185,9 @@ fn writer_that_waits_for_the_queue_is_woken_when_its_request_times_out() {
     // The others fill the queue for far longer than the time limit.
     testbed.set_bulk_rate(0, Some(KIB as u64));
     testbed.run(SECOND, |testbed| {
-        others.iter_mut().for_each(|other| other.write(testbed));
+        for other in &mut others {
+            other.write(testbed);
+        }
         false
     });
     push.write(&mut testbed);

@@ -271,15 +271,14 @@ impl Ledger {
         peer: HostId,
     ) -> Result<(), Broken> {
         self.note(format_args!("process {}: PeerDown({})", process.0, peer.0));
-        if self.has(Defect::PeerDownUnreported) {
-            return Ok(());
-        }
         let (tick, life) = (self.tick(), self.life(process));
         if life.is_exporting {
             return Ok(());
         }
         life.downs[usize::from(peer.0)] = tick;
-        self.add_break(host, peer);
+        if !self.has(Defect::GapUnreported) {
+            self.add_break(host, peer);
+        }
         self.check_disruption(format_args!("{host:?} got PeerDown({})", peer.0))
     }
 
@@ -318,7 +317,7 @@ impl Ledger {
         let (life, to) = (&self.lives[&item.sender], usize::from(item.route.to.0));
         let is_later = |tick: Tick| item.accepted.is_some_and(|accepted| tick > accepted);
         let is_told = match life.undelivered {
-            None => is_later(life.downs[to]),
+            None => is_later(life.downs[to]) && !self.has(Defect::PeerDownUnreported),
             Some(undelivered) => {
                 undelivered[to] > 0
                     || is_later(life.downs_before_drain[to])

@@ -148,7 +148,7 @@ impl Replica {
             "broadcast" => cluster.broadcast(&payload).pop().map_or(Ok(()), Err)?,
             "request" => assert_eq!(label(&cluster.request(peer, &payload).await?), label(&payload)),
             "bulk-request" => {
-                assert_eq!(label(&cluster.request(peer, &payload).bulk().await?), label(&payload))
+                assert_eq!(label(&cluster.request(peer, &payload).bulk().await?), label(&payload));
             }
             _ => panic!("unknown kind {kind}"),
         }

@@ -80,8 +80,8 @@ fn breaks(released: &str, current: &str) -> Vec<String> {
 fn signature(line: &str) -> String {
     let current_name = |name| RENAMED.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| *new);
     // Callers cannot tell a tuple struct whose fields are private from any other struct with private fields.
-    let named = line.strip_suffix("(_)").or(line.strip_suffix("(_, _)"));
-    let line = named.filter(|line| line.contains("pub struct ")).unwrap_or(line);
+    let bare = line.strip_suffix("(_)").or(line.strip_suffix("(_, _)"));
+    let line = bare.filter(|line| line.contains("pub struct ")).unwrap_or(line);
     let pieces = line.split_inclusive(|c| !is_in_path(c)).map(|piece| {
         let path = piece.trim_end_matches(|c| !is_in_path(c));
         let names: Vec<&str> = without_modules(path).split("::").map(current_name).collect();

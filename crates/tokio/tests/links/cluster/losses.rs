@@ -99,7 +99,7 @@ fn removed_member_gets_its_backlog_and_its_reply() {
             let (_, responder) = request(&mut a_incoming).await;
             let accepted = fill(&a, B, 100_000).await;
             let rest = [member(&fixture, A)];
-            match a.handle().filter(|_| removes_through_handle).map(Handle::clone) {
+            match a.handle().filter(|_| removes_through_handle).cloned() {
                 Some(handle) => handle.set_nodes(rest).unwrap(),
                 None => a.set_members(rest).unwrap(),
             }

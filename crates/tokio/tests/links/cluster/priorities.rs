@@ -78,8 +78,11 @@ fn majority_counts_only_voters_that_agree() {
         for id in (0..5).map(ReplicaId) {
             replicas.push(Cluster::<Raw>::start(config.clone(), options(&fixture, id)).await.unwrap());
         }
-        let [(a, _a), (_b, b), (c, mut silent), (standby, d), (_e, e)] = replicas.try_into().unwrap();
-        [b, d, e].into_iter().for_each(|incoming| drop(tokio::spawn(echo(incoming))));
+        let [(a, _a), (_b, second), (c, mut silent), (standby, fourth), (_e, fifth)] =
+            replicas.try_into().unwrap();
+        for incoming in [second, fourth, fifth] {
+            tokio::spawn(echo(incoming));
+        }
         until(|| [&a, &standby].iter().all(|cluster| cluster.peers().iter().all(|peer| peer.is_up))).await;
         let roles: Vec<_> = a.peers().iter().map(|peer| peer.role).collect();
         assert_eq!(roles, [Role::Voter, Role::Voter, Role::Standby, Role::Standby]);

@@ -1,7 +1,5 @@
 //! Tests of two things at once: every item is delivered or its loss reported, and no waiter starves.
 
-use replink_tokio::transport::node::Handle;
-
 use super::*;
 
 const OLD_KEY: &str = "shared_secret = \"the key before the rotation, 32 bytes or more\"";

@@ -424,7 +424,8 @@ impl Layer {
     }
 
     /// Takes the next entry of the inbox, and returns its credit.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "otherwise every item is copied through the stack")]
+    #[inline(always)]
     pub fn poll_delivery(&mut self) -> Option<Delivery> {
         let (id, arrival) = match self.cx.inbox.pop()? {
             (id, Entry::Item(arrival)) => (id, arrival),

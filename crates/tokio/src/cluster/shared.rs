@@ -89,9 +89,18 @@ impl State {
         self.layer.leave(turn);
     }
 
+    /// Returns whether the cluster's task is waiting, and must flush before its timer fires.
+    #[inline]
+    fn is_task_due(&self) -> bool {
+        let Some((_, armed)) = &self.task else { return false };
+        self.layer.needs_flush()
+            || self.layer.timeout().is_some_and(|due| armed.is_none_or(|armed| due < armed))
+    }
+
     /// Returns the wakers of everything that can continue after a change of the layer.
     #[inline]
     fn take_wakers(&mut self, has_changed: bool) -> SmallVec<[Waker; 4]> {
+        let is_task_due = self.is_task_due();
         let Self { layer, waiters, receiver, task } = self;
         let mut wakers = SmallVec::new();
         for token in layer.poll_ready() {
@@ -100,9 +109,7 @@ impl State {
         if let Some(receiver) = receiver.take_if(|_| layer.has_deliveries() || has_changed) {
             wakers.push(receiver);
         }
-        let is_earlier =
-            |armed: Option<Instant>| layer.timeout().is_some_and(|due| armed.is_none_or(|armed| due < armed));
-        if let Some((task, _)) = task.take_if(|(_, armed)| layer.needs_flush() || is_earlier(*armed)) {
+        if let Some((task, _)) = task.take_if(|_| is_task_due) {
             wakers.push(task);
         }
         wakers
@@ -141,7 +148,7 @@ impl Shared {
         let mut state = lock(&self.state);
         let result = change(&mut state);
         if state.layer.has_outputs()
-            || state.task.is_some()
+            || state.is_task_due()
             || state.receiver.is_some() && state.layer.has_deliveries()
         {
             self.unlock(state);

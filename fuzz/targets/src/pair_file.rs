@@ -137,13 +137,18 @@ impl PairFile {
         if text.starts_with('\u{feff}') {
             return Err(vec![Some(1)]);
         }
-        let lines = text.split('\n').map(|line| line.strip_suffix('\r').unwrap_or(line));
+        let body = text.strip_suffix('\n').unwrap_or(text);
+        let line_end = if body.contains('\n') { '\n' } else { '\r' };
+        let lines = body.split(line_end).map(|line| line.strip_suffix('\r').unwrap_or(line));
         let mut lines = (1..)
             .zip(lines)
             .filter(|(_, line)| !matches!(line.trim_start().chars().next(), None | Some('#')));
         let first = lines.next();
         let owner = first.and_then(|(_, line)| {
-            number(line.trim().strip_prefix("pair secrets of replica ")?.strip_suffix(", app replink")?)
+            let (id, rest) =
+                line.trim().strip_prefix("pair secrets of replica ")?.split_once(", app replink")?;
+            let is_comment = rest.starts_with([' ', '\t']) && rest.trim_start().starts_with('#');
+            number(id).filter(|_| rest.is_empty() || is_comment)
         });
         let Some(owner) = owner else {
             reached.header += 1;

@@ -192,8 +192,9 @@ impl PairFile {
             let problem = "begins with a byte order mark (BOM)";
             return Err(vec![line_error(Some(1), problem, "save it as UTF-8 without a BOM")]);
         }
-        // A line ends with LF, CR LF or CR.
-        let lines = text.lines().flat_map(|line| line.split('\r'));
+        // A CR alone ends lines only if no LF does. Otherwise it is a blank, or part of a comment.
+        let line_end = if text.lines().count() > 1 { '\n' } else { '\r' };
+        let lines = text.lines().flat_map(|line| line.split(line_end));
         let mut lines = (1..).zip(lines).filter(|(_, line)| {
             let line = line.trim_start();
             !line.is_empty() && !line.starts_with('#')

@@ -120,6 +120,7 @@ fn a_pair_file_may_have_any_line_ends() {
         let errors = load(end, "\u{200B}", "1").unwrap_err().to_string();
         assert!(errors.starts_with("/k:1: contains an invisible character"), "{errors}");
     }
+    load("\n", "\n# a comment with a \r in it", "1\r").unwrap();
 }
 
 #[test]

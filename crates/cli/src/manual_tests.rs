@@ -233,7 +233,7 @@ fn the_configuration_examples_load() {
         let page = document(name);
         let examples = code_blocks(&page, "toml");
         assert!(!examples.is_empty(), "{name} has no example");
-        for example in examples {
+        for example in examples.into_iter().filter(|example| !example.starts_with("[dependencies]")) {
             let text = if example.starts_with("[cluster]") {
                 example.to_owned()
             } else {

@@ -5,18 +5,17 @@
 //! answers the requests. Every replica exits after the commit.
 
 use std::collections::HashMap;
-use std::future::poll_fn;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::task::Poll;
+use std::thread;
 use std::time::Duration;
-use std::{mem, thread};
 
 use bytes::Bytes;
 use compio::runtime::Runtime;
 use compio::runtime::fd::PollFd;
 use compio::time::timeout;
 use embedders::{Arguments, Failure, say_answers};
+use futures_lite::future::yield_now;
 use replink_requests::{Class, Messenger, Received, RequestId};
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Node, NodeOptions, Placement, Shard};
@@ -62,15 +61,6 @@ async fn drive(
         }
     }
     Ok(())
-}
-
-/// Lets the runtime's other tasks run.
-fn yield_now() -> impl Future<Output = ()> {
-    let mut has_yielded = false;
-    poll_fn(move |context| {
-        context.waker().wake_by_ref();
-        if mem::replace(&mut has_yielded, true) { Poll::Ready(()) } else { Poll::Pending }
-    })
 }
 
 /// The application. It gives up if a request fails.

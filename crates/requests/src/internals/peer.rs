@@ -556,8 +556,14 @@ impl Peer {
             self.lose(cx.main_lane, Loss::HandOff, cx, now);
             self.flush(cx, now);
         }
-        let lanes = self.lanes.all().iter().filter(|lane| self.is_member() && !is_withheld(lane));
-        lanes.filter_map(|lane| Some(lane.session.as_ref()?.transmitter.link())).collect()
+        let is_member = self.is_member();
+        let lanes = self.lanes.all().iter().filter(|lane| is_member && !is_withheld(lane));
+        let sessions = lanes.clone().filter_map(|lane| lane.session.as_deref());
+        // Without the main lane the peer is down for the successor, which therefore could not report a loss.
+        if !lanes.clone().any(|lane| lane.index == cx.main_lane && lane.session.is_some()) {
+            self.lost_in_drain += sessions.clone().map(Session::unconfirmed).sum::<u64>();
+        }
+        sessions.map(|session| session.transmitter.link()).collect()
     }
 
     // Inspection.

@@ -136,7 +136,8 @@ impl Script {
             let busy_until = self.cluster.processes.iter().map(|process| process.shell.busy_until).max();
             self.wait(busy_until.unwrap_or(0).saturating_sub(self.cluster.now()) + SETTLING)?;
         }
-        self.settle()
+        self.settle()?;
+        self.wait(SETTLING) // The status that reports the last loss may still be under way.
     }
 
     /// Waits until all work has ended, every loss has been reported, and the layers hold nothing.

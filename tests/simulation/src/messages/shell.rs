@@ -25,6 +25,8 @@ pub(super) struct Shell {
     /// Until when the shard's thread is, or last was, busy with something else.
     pub(super) busy_until: u64,
     pub(super) defect: Option<Defect>,
+    /// Whether a link came up when the node was already closing.
+    pub(super) has_late_link: bool,
     shard: Shard<SimDriver>,
     driver: DriverId,
     network: Network,
@@ -74,6 +76,7 @@ impl Shell {
             handle,
             busy_until: 0,
             defect: None,
+            has_late_link: false,
             shard,
             driver: driver_id,
             network: network.clone(),
@@ -104,6 +107,7 @@ impl Shell {
         let (takes_events, instant) = (self.takes_events(), self.instant(now));
         let mut events = self.shard.poll(Some(Duration::ZERO)).unwrap();
         while takes_events && let Some(event) = events.next() {
+            self.has_late_link |= matches!(event, Event::Up(_)) && self.layer.phase() == Phase::Closing;
             match event {
                 Event::Renewed { link, peer, .. } if self.defect == Some(Defect::RenewalIsLoss) => {
                     self.layer.handle_down(peer, link, None, instant);

@@ -190,7 +190,10 @@ impl Session {
 
     /// Counts what the socket has taken as received, if the peer confirms nothing itself.
     pub(super) fn confirm_written(&mut self) {
-        let confirms_nothing = self.remote.extension().is_none() && !self.remote.support().awaits_status();
+        // A silent peer may only be slow.
+        let support = self.remote.support();
+        let confirms_nothing =
+            self.remote.extension().is_none() && !support.awaits_status() && support != Support::Silent;
         if confirms_nothing && self.transmitter.is_written() {
             self.receipts.confirmed = self.outbox.items_sent;
         }
@@ -377,6 +380,12 @@ impl Session {
             |status: &Status| (status.session, status.handing_off, status.extension.map(|e| e.ping));
         if previous.as_ref().map(asks_for) != Some(asks_for(&status)) {
             self.announced = None;
+        }
+        // M-6: a peer that has just learned of this session starts its item again, or has discarded it.
+        let is_first_echo =
+            status.echo == self.id && previous.is_none_or(|previous| previous.echo != self.id);
+        if is_first_echo && status.extension.is_some() {
+            self.reassembly = Reassembly::default();
         }
         if status.echo == self.id && !has_gap {
             self.handle_echo(&status, now);

@@ -53,7 +53,7 @@ pub enum Rule {
     Calm = 23,
     /// A request ends once, by its deadline, with its own reply. An incomplete stream ends with an error.
     Requests = 24,
-    /// An item whose sender was told that it has not arrived never does.
+    /// An item never arrives after an error whose `may_have_arrived` is false.
     Arrival = 25,
     /// A drain that has time loses nothing, and `undelivered()` is never wrongly zero.
     Drains = 26,
@@ -65,7 +65,7 @@ pub enum Rule {
     Rest = 29,
     /// The bulk of one node to all its peers stays within `bulk_rate`.
     Rate = 30,
-    /// A responder is never told that it has less time than its caller will wait.
+    /// A request's remaining time at the responder is never shorter than at the caller.
     Remaining = 31,
 }
 

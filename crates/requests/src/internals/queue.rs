@@ -42,7 +42,7 @@ impl From<Item> for Queued {
 enum Place {
     /// A sender that still has its item, which has this cost. The item is sent only if the sender returns.
     Waiting(u64),
-    /// Like `Waiting`, but the sender has been told to return by the given time.
+    /// A sender that was woken for its turn. It loses its place at the given time.
     Called(u64, Instant),
     /// A request that is accepted when its turn comes, without its caller.
     Request(Queued),

@@ -399,7 +399,7 @@ impl<C: Codec> Cluster<C> {
     }
 
     /// Returns the peers that may lack something after the last drain: a shutdown, a pause, a hand-off, or their
-    /// removal. It is empty if everything was delivered. During a drain, it shows what is still to be done.
+    /// removal. It is empty if everything was delivered. During a drain, it lists the peers that are behind.
     ///
     /// A peer with an earlier release confirms nothing. An item for it counts as delivered once the socket has taken it.
     pub fn undelivered(&self) -> Vec<Undelivered> {

@@ -56,7 +56,7 @@ struct Item {
     is_withdrawn: bool,
     /// Whether a later item has arrived in its place, after a report.
     is_passed: bool,
-    /// Whether the receiver had closed its inbox while the item was under way.
+    /// Whether the receiver closed its inbox while the item was in flight.
     is_discardable: bool,
 }
 
@@ -90,7 +90,7 @@ pub(super) struct Life {
     backlog_at: Option<Tick>,
     /// The result of `undelivered()`, once the process has stopped.
     pub(super) undelivered: Option<PerReplica<u64>>,
-    /// Whether nobody is left to tell: the process or its successor has died, or it has closed its inbox.
+    /// Whether no loss can be reported: the process or its successor has died, or its inbox is closed.
     pub(super) is_deaf: bool,
     /// Whether the process has begun to export its links, which makes every peer go down for it.
     pub(super) is_exporting: bool,
@@ -302,7 +302,7 @@ impl Ledger {
 
     // ---- Audits ----
 
-    /// Checks that the sender of each message that has not arrived has been told.
+    /// Checks that every missing message was reported to its sender.
     pub(super) fn check_losses(&self) -> Result<(), Broken> {
         match self.items.iter().find(|item| item.is_missing() && !self.is_reported(item)) {
             Some(item) if self.lives[&item.sender].undelivered.is_some() => {

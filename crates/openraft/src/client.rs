@@ -1,0 +1,229 @@
+//! [`Client`]: sends one group's RPCs to one node.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt, stream};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::{RPCOption, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::{RPCTypes, RaftTypeConfig};
+use replink_tokio::{Bytes, Call, ErrorKind, PeerError, ReplicaId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::CallError;
+use crate::pipeline::{BATCH_SIZE_MAX, Pipeline};
+use crate::wire::{Header, Kind};
+use crate::{Directory, Encoding, Group, Network, SnapshotBytes};
+
+/// The least time for which an append or a snapshot may make no progress.
+///
+/// openraft suggests 37 ms and 150 ms by default. A slow disk or a rate limit exceeds that, and sending the data again
+/// would then slow them further. A dead link does not wait for this limit, because it fails its requests itself.
+const TRANSFER_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+
+/// The initial capacity of a request, which suffices for one without entries.
+pub(crate) const SMALL_REQUEST_SIZE: usize = 256;
+
+/// openraft's client for one node of a [`Group`]. It holds no connection of its own, so any call can be dropped.
+pub struct Client<C: RaftTypeConfig, S> {
+    target: Target<C>,
+    snapshots: Arc<S>,
+    /// `Append` or `Heartbeat`.
+    append_kind: Kind,
+    /// The size of the largest batch. It shrinks until batches fit in the link's frames.
+    batch_size_max: usize,
+}
+
+impl<C: RaftTypeConfig, S> Client<C, S> {
+    pub(crate) fn new<D: Directory<C>>(
+        group: &Group<D, S>,
+        id: C::NodeId,
+        node: &C::Node,
+        append_kind: Kind,
+    ) -> Self {
+        let slot = group.directory.locate(&id, node).map(|replica| replica.slot);
+        Self {
+            target: Target { network: group.network.clone(), group: group.id, id, slot },
+            snapshots: Arc::clone(&group.snapshots),
+            append_kind,
+            batch_size_max: BATCH_SIZE_MAX,
+        }
+    }
+}
+
+/// The node that a client's requests are meant for.
+pub(crate) struct Target<C: RaftTypeConfig> {
+    network: Network,
+    group: u64,
+    pub(crate) id: C::NodeId,
+    slot: Option<ReplicaId>,
+}
+
+impl<C: RaftTypeConfig> Target<C> {
+    pub(crate) fn encoding(&self) -> Encoding {
+        self.network.encoding
+    }
+
+    /// Encodes a request in a buffer with capacity for `size` bytes.
+    pub(crate) fn encode(
+        &self,
+        kind: Kind,
+        stream: u64,
+        rpc: &impl Serialize,
+        size: usize,
+    ) -> Result<Vec<u8>, CallError> {
+        let encoding = self.encoding();
+        let mut request = Header { encoding, kind, group: self.group, stream }.write(size);
+        encoding.write(&mut request, &self.id).map_err(CallError::Encode)?;
+        encoding.write(&mut request, rpc).map_err(CallError::Encode)?;
+        Ok(request)
+    }
+
+    pub(crate) fn call(&self, request: Vec<u8>, timeout: Duration) -> Result<Call, CallError> {
+        Ok(self
+            .network
+            .cluster
+            .request(self.slot.ok_or(CallError::NoSlot)?, &request.into())
+            .timeout(timeout))
+    }
+
+    pub(crate) fn decode<T: DeserializeOwned>(
+        &self,
+        reply: Result<Bytes, PeerError>,
+    ) -> Result<T, CallError> {
+        let reply = reply.map_err(CallError::Peer)?;
+        self.encoding().read_reply(&reply).map_err(CallError::Decode)?.map_err(CallError::Refused)
+    }
+
+    /// Sends an urgent RPC on behalf of the owner of `vote`.
+    async fn call_urgent<T: DeserializeOwned>(
+        &self,
+        (kind, action): (Kind, RPCTypes),
+        rpc: &(impl Serialize + Sync),
+        vote: &VoteOf<C>,
+        option: &RPCOption,
+    ) -> Result<T, RPCError<C>> {
+        let timeout = option.soft_ttl();
+        let call = async {
+            let request = self.encode(kind, 0, rpc, SMALL_REQUEST_SIZE)?;
+            self.decode(self.call(request, timeout)?.urgent().await)
+        };
+        call.await.map_err(|error| error.into_rpc_error(action, vote, &self.id, timeout))
+    }
+}
+
+impl<C: RaftTypeConfig, S: SnapshotBytes> RaftNetworkV2<C> for Client<C, S> {
+    type SnapshotData = S::Data;
+
+    /// openraft itself calls only `stream_append`.
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<C>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+        let mut responses = self.stream_append(stream::iter([rpc]), option).await?;
+        while let Some(response) = responses.next().await {
+            match response? {
+                Ok(_) => {}
+                Err(StreamAppendError::Conflict(_)) => return Ok(AppendEntriesResponse::Conflict),
+                Err(StreamAppendError::HigherVote(vote)) => {
+                    return Ok(AppendEntriesResponse::HigherVote(vote));
+                }
+            }
+        }
+        Ok(AppendEntriesResponse::Success)
+    }
+
+    fn stream_append<'s, I>(
+        &'s mut self,
+        input: I,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    where
+        I: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
+    {
+        let (stream, timeout) = match self.append_kind {
+            Kind::Heartbeat => (0, option.soft_ttl()),
+            _ => (self.target.network.next_stream(), option.soft_ttl().max(TRANSFER_TIMEOUT_MIN)),
+        };
+        let mut pipeline =
+            Pipeline::new(&self.target, self.append_kind, stream, timeout, &mut self.batch_size_max, input);
+        let responses = stream::poll_fn(move |context| pipeline.poll_response(context));
+        Box::pin(std::future::ready(Ok(Box::pin(responses) as BoxStream<'s, _>)))
+    }
+
+    async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.target.call_urgent((Kind::Vote, RPCTypes::Vote), &rpc, &rpc.vote, &option).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<C>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.target.call_urgent((Kind::PreVote, RPCTypes::Vote), &rpc, &rpc.vote, &option).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<C>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
+        let kind = (Kind::TransferLeader, RPCTypes::TransferLeader);
+        self.target.call_urgent(kind, &rpc, rpc.from_leader(), &option).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<C>,
+        snapshot: SnapshotOf<C, S::Data>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
+        let (target, timeout) = (&self.target, option.soft_ttl().max(TRANSFER_TIMEOUT_MIN));
+        let transfer = async {
+            let request = target.encode(Kind::Snapshot, 0, &(&vote, snapshot.meta), SMALL_REQUEST_SIZE)?;
+            let mut body = target.call(request, timeout)?.push().await.map_err(CallError::Peer)?;
+            match self
+                .snapshots
+                .send(snapshot.snapshot, &mut body)
+                .await
+                .map_err(std::io::Error::downcast::<PeerError>)
+            {
+                Ok(()) => {}
+                // The peer has stopped reading, and its reply says why.
+                Err(Ok(error))
+                    if error.kind() == ErrorKind::StreamClosed && Some(error.peer()) == target.slot => {}
+                // `body` is dropped unfinished, so the peer cannot take a part of the snapshot for the whole.
+                Err(Ok(error)) => return Err(CallError::Peer(error)),
+                Err(Err(error)) => return Err(CallError::Snapshot(error)),
+            }
+            target.decode(body.finish().await)
+        };
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            result = transfer => result
+                .map_err(|error| error.into_rpc_error(RPCTypes::InstallSnapshot, &vote, &target.id, timeout).into()),
+        }
+    }
+}
+
+impl<C: RaftTypeConfig, S> fmt::Debug for Client<C, S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Target { group, id, slot, .. } = &self.target;
+        f.debug_struct("Client")
+            .field("group", group)
+            .field("target", id)
+            .field("slot", slot)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,94 @@
+//! [`Group`]: the network of one Raft group.
+
+use std::fmt;
+use std::sync::Arc;
+
+use openraft::storage::RaftStateMachine;
+use openraft::type_config::TypeConfigExt;
+use openraft::{Raft, RaftNetworkFactory, RaftTypeConfig};
+
+use crate::server::{Queue, Server};
+use crate::wire::Kind;
+use crate::{Client, Directory, InMemory, InRecord, Network, SnapshotBytes};
+
+/// The network of one Raft group, from [`Network::group`]. Pass a clone to `Raft::new`, and then call
+/// [`serve`](Self::serve).
+pub struct Group<D = InRecord, S = InMemory> {
+    pub(crate) network: Network,
+    pub(crate) id: u64,
+    pub(crate) directory: Arc<D>,
+    pub(crate) snapshots: Arc<S>,
+}
+
+impl Group {
+    pub(crate) fn new(network: Network, id: u64) -> Self {
+        Self { network, id, directory: Arc::default(), snapshots: Arc::default() }
+    }
+}
+
+impl<D, S> Group<D, S> {
+    /// Sets the [`Directory`], which finds a node's slot and address. The default is [`InRecord`].
+    pub fn directory<T>(self, directory: T) -> Group<T, S> {
+        Group {
+            network: self.network,
+            id: self.id,
+            directory: Arc::new(directory),
+            snapshots: self.snapshots,
+        }
+    }
+
+    /// Sets the [`SnapshotBytes`], which sends and receives snapshots. The default is [`InMemory`].
+    pub fn snapshots<T>(self, snapshots: T) -> Group<D, T> {
+        Group {
+            network: self.network,
+            id: self.id,
+            directory: self.directory,
+            snapshots: Arc::new(snapshots),
+        }
+    }
+
+    /// Spawns the task that passes the peers' RPCs for this group to `raft`. Until then they are refused.
+    ///
+    /// The task keeps a clone of `raft` until `raft` shuts down, the cluster stops, or another `Raft` is served under
+    /// this group's ID.
+    pub fn serve<C, SM>(&self, raft: &Raft<C, SM>)
+    where
+        C: RaftTypeConfig,
+        SM: RaftStateMachine<C, SnapshotData = S::Data>,
+        S: SnapshotBytes,
+    {
+        let (queue, requests) = Queue::new();
+        let (network, id) = (self.network.clone(), self.id);
+        let server = Server::new(raft.clone(), Arc::clone(&self.snapshots), id);
+        network.add_group(id, queue);
+        drop(C::spawn(async move {
+            server.run(requests, network.cluster.clone()).await;
+            network.remove_stopped_group(id);
+        }));
+    }
+}
+
+impl<C: RaftTypeConfig, D: Directory<C>, S: SnapshotBytes> RaftNetworkFactory<C> for Group<D, S> {
+    type Network = Client<C, S>;
+
+    async fn new_client(&mut self, target: C::NodeId, node: &C::Node) -> Client<C, S> {
+        Client::new(self, target, node, Kind::Append)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: C::NodeId, node: &C::Node) -> Client<C, S> {
+        Client::new(self, target, node, Kind::Heartbeat)
+    }
+}
+
+impl<D, S> Clone for Group<D, S> {
+    fn clone(&self) -> Self {
+        let (directory, snapshots) = (Arc::clone(&self.directory), Arc::clone(&self.snapshots));
+        Self { network: self.network.clone(), id: self.id, directory, snapshots }
+    }
+}
+
+impl<D, S> fmt::Debug for Group<D, S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Group").field("id", &self.id).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,26 @@
+#![doc = include_str!("../README.md")]
+//!
+//! # Structure
+//!
+//! ```text
+//! Raft ──► Client ──► Cluster ══ link ══ Incoming ──► Network::handle ──► the group's task ──► Raft
+//! ```
+//!
+//! [`Network::handle`] only puts a request into its group's bounded queue, so a stalled group delays no other.
+
+mod client;
+mod directory;
+mod error;
+mod group;
+mod network;
+mod pipeline;
+mod server;
+mod snapshot;
+mod wire;
+
+pub use client::Client;
+pub use directory::{Directory, IdAsSlot, InRecord, Replica};
+pub use group::Group;
+pub use network::Network;
+pub use snapshot::{InFile, InMemory, SnapshotBytes};
+pub use wire::Encoding;

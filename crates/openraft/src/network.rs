@@ -1,0 +1,137 @@
+//! [`Network`]: passes each request that arrives to its group.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::FutureExt;
+use replink_tokio::{Bytes, Cluster, ErrorKind, Incoming, PeerError, Received, ReplicaId, Responder};
+
+use crate::server::Queue;
+use crate::wire::{Header, Kind, Refusal};
+use crate::{Encoding, Group};
+
+/// Carries the RPCs of any number of Raft groups over one [`Cluster`]. Clones share their groups.
+#[derive(Clone)]
+pub struct Network {
+    pub(crate) cluster: Cluster,
+    pub(crate) encoding: Encoding,
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    groups: Mutex<BTreeMap<u64, Queue>>,
+    streams: AtomicU64,
+}
+
+impl Network {
+    /// Creates a network without groups. Give the cluster's [`Incoming`] to [`serve`](Self::serve), or each of its
+    /// items to [`handle`](Self::handle).
+    pub fn new(cluster: Cluster) -> Self {
+        Self { cluster, encoding: Encoding::default(), shared: Arc::default() }
+    }
+
+    /// Sets the encoding for the groups that are created from the returned network.
+    pub fn encoding(self, encoding: Encoding) -> Self {
+        Self { encoding, ..self }
+    }
+
+    /// Returns the network of one Raft group, for `Raft::new`. The group must have the same `id` on all replicas.
+    pub fn group(&self, id: u64) -> Group {
+        Group::new(self.clone(), id)
+    }
+
+    /// Takes an item if it is meant for the adapter, and otherwise returns it. This never waits.
+    ///
+    /// The adapter takes the requests that start with the bytes `FF 52 66 74`, so the application's own must not.
+    pub fn handle(&self, received: Received) -> Option<Received> {
+        match received {
+            Received::Request(request, responder) => match Header::read(&request) {
+                None => return Some(Received::Request(request, responder)),
+                Some(Ok(header)) => self.route(header, request, responder),
+                Some(Err(refusal)) => try_reply(responder, &refusal.reply()),
+            },
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// [Handles](Self::handle) every item until the cluster stops, and calls `other` with those that are not for the
+    /// adapter. `other` must not block. Pass `drop` if the application has no traffic of its own.
+    pub async fn serve(self, mut incoming: Incoming, mut other: impl FnMut(Received)) {
+        while let Some(received) = incoming.recv().await {
+            if let Some(received) = self.handle(received) {
+                other(received);
+            }
+        }
+    }
+
+    /// Asks whether `peer` runs the adapter, for an application that migrates from a network of its own. The answer
+    /// is `false` if the peer's codec rejects the request.
+    ///
+    /// # Errors
+    ///
+    /// Fails like any request.
+    pub async fn probe(&self, peer: ReplicaId) -> Result<bool, PeerError> {
+        let header = Header { encoding: self.encoding, kind: Kind::Probe, group: 0, stream: 0 };
+        match self.cluster.request(peer, &header.write(Header::SIZE).into()).urgent().await {
+            Ok(reply) => Ok(reply == PROBE_REPLY),
+            Err(error) if error.kind() == ErrorKind::BadRequest => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn route(&self, header: Header, request: Bytes, responder: Responder) {
+        if header.kind == Kind::Probe {
+            return try_reply(responder, &PROBE_REPLY);
+        }
+        let queued = match lock(&self.shared.groups).get(&header.group) {
+            Some(queue) => queue.push(header, request, responder),
+            None => Err((responder, Refusal::NoGroup)),
+        };
+        if let Err((responder, refusal)) = queued {
+            try_reply(responder, &refusal.reply());
+        }
+    }
+
+    /// Sends the group's requests to `queue` from now on. The task of an earlier queue ends.
+    pub(crate) fn add_group(&self, id: u64, queue: Queue) {
+        lock(&self.shared.groups).insert(id, queue);
+    }
+
+    /// Forgets a group whose task has ended, unless another task has replaced it.
+    pub(crate) fn remove_stopped_group(&self, id: u64) {
+        let mut groups = lock(&self.shared.groups);
+        if groups.get(&id).is_some_and(Queue::is_closed) {
+            groups.remove(&id);
+        }
+    }
+
+    /// Returns a number for a new stream of appends.
+    pub(crate) fn next_stream(&self) -> u64 {
+        self.shared.streams.fetch_add(1, Ordering::Relaxed)
+    }
+}
+
+const PROBE_REPLY: Bytes = Bytes::from_static(b"\0replink-openraft");
+
+/// Replies unless the link is congested. In that case the requester learns only that its request was dropped.
+fn try_reply(responder: Responder, reply: &Bytes) {
+    let _ = tokio::task::unconstrained(responder.reply(reply)).now_or_never();
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl fmt::Debug for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Network")
+            .field("replica", &self.cluster.replica())
+            .field("encoding", &self.encoding)
+            .field("groups", &lock(&self.shared.groups).keys())
+            .finish_non_exhaustive()
+    }
+}

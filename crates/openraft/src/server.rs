@@ -1,0 +1,325 @@
+//! [`Server`]: the task that passes one group's requests to its `Raft`, and the [`Queue`] in front of it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt, StreamExt};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::storage::RaftStateMachine;
+use openraft::type_config::alias::{SnapshotMetaOf, VoteOf};
+use openraft::{Raft, RaftTypeConfig, ServerState, Snapshot};
+use replink_tokio::{Body, Bytes, Cluster, CodecError, ReplicaId, Responder};
+use serde::Serialize;
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::pipeline::IN_FLIGHT_BYTES_MAX;
+use crate::wire::{Header, Kind, Refusal};
+use crate::{Encoding, SnapshotBytes};
+
+/// The bytes of appends that one group may leave unanswered. It holds several streams, because a leader may abandon
+/// one. A single append takes at most half, so that any size is accepted behind a full pipeline.
+const APPEND_BYTES_MAX: usize = 4 * IN_FLIGHT_BYTES_MAX;
+
+/// The same limit for all other requests. They have their own, so that a backlog of appends refuses no heartbeat.
+const OTHER_BYTES_MAX: usize = 256 * REQUEST_COST_MIN;
+
+/// The least that a request counts towards a limit, which bounds their number.
+const REQUEST_COST_MIN: usize = 16 * 1024;
+
+/// The entrance to a group's task.
+pub(crate) struct Queue {
+    requests: UnboundedSender<Request>,
+    append_bytes: Arc<Semaphore>,
+    other_bytes: Arc<Semaphore>,
+}
+
+pub(crate) struct Request {
+    header: Header,
+    /// The whole request, including its header.
+    bytes: Bytes,
+    reply: Reply,
+}
+
+/// The duty to answer a request. The request counts towards its queue's limit until this is dropped.
+struct Reply {
+    responder: Responder,
+    encoding: Encoding,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Queue {
+    pub(crate) fn new() -> (Self, UnboundedReceiver<Request>) {
+        let (requests, receiver) = unbounded_channel();
+        let [append_bytes, other_bytes] =
+            [APPEND_BYTES_MAX, OTHER_BYTES_MAX].map(Semaphore::new).map(Arc::new);
+        (Self { requests, append_bytes, other_bytes }, receiver)
+    }
+
+    pub(crate) fn push(
+        &self,
+        header: Header,
+        bytes: Bytes,
+        responder: Responder,
+    ) -> Result<(), (Responder, Refusal)> {
+        let (available, max) = match header.kind {
+            Kind::Append => (&self.append_bytes, APPEND_BYTES_MAX),
+            _ => (&self.other_bytes, OTHER_BYTES_MAX),
+        };
+        let cost = u32::try_from(bytes.len().clamp(REQUEST_COST_MIN, max / 2)).unwrap_or(u32::MAX);
+        let Ok(permit) = Arc::clone(available).try_acquire_many_owned(cost) else {
+            return Err((responder, Refusal::Busy));
+        };
+        let reply = Reply { responder, encoding: header.encoding, _permit: permit };
+        self.requests
+            .send(Request { header, bytes, reply })
+            .map_err(|error| (error.0.reply.responder, Refusal::NoGroup))
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.requests.is_closed()
+    }
+}
+
+impl Reply {
+    fn send<T: Serialize>(self, response: Result<T, Refusal>) -> impl Future<Output = ()> + Send + use<T> {
+        let reply = response.map_or_else(
+            |refusal| refusal.reply(),
+            |response| self.encoding.reply(&response).unwrap_or_else(|_| Refusal::Malformed.reply()),
+        );
+        async move {
+            let Self { responder, _permit, .. } = self;
+            let _ = responder.reply(&reply).await; // If the link is down, the requester has its own error.
+        }
+    }
+
+    /// Sends the result of a call to `Raft`, which fails only if it has stopped.
+    fn send_result<T: Serialize, E>(
+        self,
+        result: Result<T, E>,
+    ) -> impl Future<Output = ()> + Send + use<T, E> {
+        self.send(result.map_err(|_| Refusal::NoGroup))
+    }
+}
+
+/// A decoded request.
+enum Rpc<C: RaftTypeConfig> {
+    Append(AppendEntriesRequest<C>),
+    Heartbeat(AppendEntriesRequest<C>),
+    Vote(VoteRequest<C>),
+    PreVote(VoteRequest<C>),
+    TransferLeader(TransferLeaderRequest<C>),
+    Snapshot((VoteOf<C>, SnapshotMetaOf<C>)),
+}
+
+impl<C: RaftTypeConfig> Rpc<C> {
+    /// Returns the target and the RPC.
+    fn decode(
+        Header { encoding, kind, .. }: Header,
+        request: &[u8],
+    ) -> Result<(C::NodeId, Self), CodecError> {
+        let bytes = &mut &request[Header::SIZE..];
+        let target = encoding.read(bytes)?;
+        let rpc = match kind {
+            Kind::Append => Self::Append(Self::decode_append(encoding, bytes)?),
+            Kind::Heartbeat => Self::Heartbeat(Self::decode_append(encoding, bytes)?),
+            Kind::Vote => Self::Vote(encoding.read(bytes)?),
+            Kind::PreVote => Self::PreVote(encoding.read(bytes)?),
+            Kind::TransferLeader => Self::TransferLeader(encoding.read(bytes)?),
+            Kind::Snapshot => Self::Snapshot(encoding.read(bytes)?),
+            Kind::Probe => return Err(CodecError::new("a probe has no group")),
+        };
+        Ok((target, rpc))
+    }
+
+    fn decode_append(encoding: Encoding, bytes: &mut &[u8]) -> Result<AppendEntriesRequest<C>, CodecError> {
+        let (vote, prev_log_id, leader_commit) = encoding.read(bytes)?;
+        let mut entries = Vec::new();
+        while !bytes.is_empty() {
+            entries.push(encoding.read(bytes)?);
+        }
+        Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
+    }
+}
+
+/// The receiving side of one `stream_append` call. Dropping it ends the stream after the appends that it has.
+struct AppendStream<C: RaftTypeConfig> {
+    number: u64,
+    appends: UnboundedSender<AppendEntriesRequest<C>>,
+    replies: UnboundedSender<Reply>,
+}
+
+pub(crate) struct Server<C: RaftTypeConfig, SM: RaftStateMachine<C>, S> {
+    raft: Raft<C, SM>,
+    snapshots: Arc<S>,
+    group: u64,
+    /// Each job answers one request, or one stream of appends.
+    jobs: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// The latest stream from each peer.
+    streams: BTreeMap<ReplicaId, AppendStream<C>>,
+    /// Ends the job of the latest snapshot. A group receives one at a time.
+    snapshot_job: Option<AbortHandle>,
+    /// Whether the last request was undecodable. Only the first of a series is logged.
+    is_undecodable: bool,
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData = S::Data>, S: SnapshotBytes> Server<C, SM, S> {
+    pub(crate) fn new(raft: Raft<C, SM>, snapshots: Arc<S>, group: u64) -> Self {
+        let (jobs, streams) = Default::default();
+        Self { raft, snapshots, group, jobs, streams, snapshot_job: None, is_undecodable: false }
+    }
+
+    pub(crate) async fn run(mut self, mut requests: UnboundedReceiver<Request>, cluster: Cluster) {
+        // In a `FuturesUnordered`, the future is polled only when it is woken, instead of for every request.
+        let mut stopped: FuturesUnordered<_> = [stopped(self.raft.clone(), cluster)].into_iter().collect();
+        loop {
+            tokio::select! {
+                biased;
+                _ = stopped.next() => return,
+                Some(()) = self.jobs.next() => {}
+                request = requests.recv() => match request {
+                    Some(request) => self.dispatch(request),
+                    None => return,
+                },
+            }
+        }
+    }
+
+    fn dispatch(&mut self, Request { header, bytes, reply }: Request) {
+        let rpc = match self.decode(header, &bytes, reply.responder.peer()) {
+            Ok(rpc) => rpc,
+            Err(refusal) => return self.jobs.push(reply.send::<()>(Err(refusal)).boxed()),
+        };
+        let raft = || self.raft.clone();
+        let job = match rpc {
+            Rpc::Append(rpc) => return self.append(header.stream, rpc, reply),
+            Rpc::Heartbeat(rpc) => answer_heartbeat(raft(), rpc, reply).boxed(),
+            Rpc::Vote(rpc) => answer(raft(), reply, async |raft| raft.vote(rpc).await),
+            Rpc::PreVote(rpc) => answer(raft(), reply, async |raft| raft.pre_vote(rpc).await),
+            Rpc::TransferLeader(rpc) => {
+                answer(raft(), reply, async |raft| raft.handle_transfer_leader(rpc).await)
+            }
+            Rpc::Snapshot((vote, meta)) => self.receive_snapshot(vote, meta, reply),
+        };
+        self.jobs.push(job);
+    }
+
+    fn decode(&mut self, header: Header, request: &[u8], peer: ReplicaId) -> Result<Rpc<C>, Refusal> {
+        let decoded = Rpc::decode(header, request);
+        let was_undecodable = std::mem::replace(&mut self.is_undecodable, decoded.is_err());
+        match decoded {
+            Ok((target, rpc)) if target == *self.raft.node_id() => Ok(rpc),
+            Ok(_) => Err(Refusal::WrongNode),
+            Err(error) => {
+                if !was_undecodable {
+                    let (group, error) = (self.group, error.to_string());
+                    tracing::warn!("group {group} cannot decode a request from replica {peer}: {error:?}");
+                }
+                Err(Refusal::Malformed)
+            }
+        }
+    }
+
+    fn append(&mut self, number: u64, rpc: AppendEntriesRequest<C>, reply: Reply) {
+        let peer = reply.responder.peer();
+        let stream = match self.streams.remove(&peer) {
+            Some(stream) if stream.number == number => stream,
+            _ => self.open_stream(number),
+        };
+        // After a rejection the stream is closed, and the leader has abandoned the appends that follow.
+        if stream.replies.send(reply).is_ok() {
+            let _ = stream.appends.send(rpc);
+        }
+        self.streams.insert(peer, stream);
+    }
+
+    fn open_stream(&self, number: u64) -> AppendStream<C> {
+        let ((appends, mut input), (replies, mut waiting)) =
+            (unbounded_channel(), unbounded_channel::<Reply>());
+        let results = self.raft.stream_append(stream::poll_fn(move |context| input.poll_recv(context)));
+        self.jobs.push(Box::pin(async move {
+            let mut results = pin!(results.fuse());
+            while let Some(reply) = waiting.recv().await {
+                let result = results.next().await.and_then(Result::ok);
+                let is_accepted = matches!(result, Some(Ok(_)));
+                reply.send(result.ok_or(Refusal::NoGroup)).await;
+                if !is_accepted {
+                    break;
+                }
+            }
+        }));
+        AppendStream { number, appends, replies }
+    }
+
+    fn receive_snapshot(
+        &mut self,
+        vote: VoteOf<C>,
+        meta: SnapshotMetaOf<C>,
+        mut reply: Reply,
+    ) -> BoxFuture<'static, ()> {
+        let Some(body) = reply.responder.body() else {
+            return reply.send::<()>(Err(Refusal::Malformed)).boxed();
+        };
+        let (raft, snapshots, group) = (self.raft.clone(), Arc::clone(&self.snapshots), self.group);
+        let (job, handle) = abortable(async move {
+            match read_snapshot(&*snapshots, body).await {
+                Ok(snapshot) => {
+                    let result = raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
+                    reply.send_result(result).await;
+                }
+                Err(error) => {
+                    let peer = reply.responder.peer();
+                    tracing::warn!("group {group} cannot receive the snapshot from replica {peer}: {error}");
+                    reply.send::<()>(Err(Refusal::SnapshotFailed)).await;
+                }
+            }
+        });
+        if let Some(earlier) = self.snapshot_job.replace(handle) {
+            earlier.abort();
+        }
+        job.map(drop).boxed()
+    }
+}
+
+fn answer<R, T, E, F>(raft: R, reply: Reply, call: impl FnOnce(R) -> F) -> BoxFuture<'static, ()>
+where
+    T: Serialize + 'static,
+    E: 'static,
+    F: Future<Output = Result<T, E>> + Send + 'static,
+{
+    call(raft).then(|result| reply.send_result(result)).boxed()
+}
+
+async fn answer_heartbeat<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: Raft<C, SM>,
+    rpc: AppendEntriesRequest<C>,
+    reply: Reply,
+) {
+    let result = pin!(raft.stream_append(stream::iter([rpc]))).next().await;
+    reply.send(result.and_then(Result::ok).ok_or(Refusal::NoGroup)).await;
+}
+
+/// Reads the snapshot, and checks that the transfer was complete even if `snapshots` has not noticed an error.
+async fn read_snapshot<S: SnapshotBytes>(snapshots: &S, mut body: Body) -> io::Result<S::Data> {
+    let snapshot = snapshots.receive(&mut body).await?;
+    match body.read(&mut [0]).await? {
+        0 => Ok(snapshot),
+        _ => Err(io::Error::other("SnapshotBytes::receive has left bytes unread")),
+    }
+}
+
+/// Waits until `raft` or `cluster` has stopped.
+pub(crate) async fn stopped<C: RaftTypeConfig, SM: RaftStateMachine<C>>(raft: Raft<C, SM>, cluster: Cluster) {
+    let mut metrics = raft.server_metrics();
+    tokio::select! {
+        biased;
+        () = cluster.stopped() => {}
+        _ = metrics.wait_until(|metrics| metrics.state == ServerState::Shutdown) => {}
+    }
+}

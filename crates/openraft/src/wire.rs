@@ -1,0 +1,208 @@
+//! The format of requests and replies.
+//!
+//! ```text
+//! request:  FF 'R' 'f' 't' | encoding: u8 | kind: u8 | group: u64 | stream: u64 | the target's node ID | the RPC
+//! reply:    0 | the response          or          the code of a Refusal: u8
+//! ```
+//!
+//! The header's integers are little-endian. The values after it, and the response, have the request's encoding. An
+//! append is its vote, `prev_log_id` and `leader_commit`, and then entries up to the end of the request. Replicas of
+//! different releases must agree on all of this, so codes may be added but never changed.
+
+use replink_tokio::{Bytes, CodecError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use thiserror::Error;
+
+/// Sets the adapter's requests apart from the application's. No text, CBOR value or small postcard enum starts so.
+const MAGIC: &[u8; 4] = b"\xffRft";
+
+/// The first byte of a reply that has a response.
+const ACCEPTED: u8 = 0;
+
+/// How a [`Network`](crate::Network) serializes the RPCs that it sends. Every replica reads both encodings.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Encoding {
+    /// CBOR works with every serde type, and with types that gain fields between releases.
+    #[default]
+    Cbor = 0,
+    /// postcard is smaller and faster. It identifies fields by position, so all replicas need identical types. It
+    /// cannot handle `flatten`, `untagged` or `skip_serializing_if`, and does not limit the depth of recursive types.
+    Postcard = 1,
+}
+
+impl Encoding {
+    fn from_code(code: u8) -> Option<Self> {
+        [Self::Cbor, Self::Postcard].into_iter().find(|&encoding| encoding as u8 == code)
+    }
+
+    /// Appends `value` to `buffer`.
+    pub(crate) fn write(self, buffer: &mut Vec<u8>, value: &impl Serialize) -> Result<(), CodecError> {
+        match self {
+            Self::Cbor => ciborium::into_writer(value, buffer).map_err(CodecError::new),
+            Self::Postcard => postcard::to_io(value, buffer).map(drop).map_err(CodecError::new),
+        }
+    }
+
+    /// Takes a value from the front of `bytes`.
+    pub(crate) fn read<T: DeserializeOwned>(self, bytes: &mut &[u8]) -> Result<T, CodecError> {
+        match self {
+            Self::Cbor => ciborium::from_reader(bytes).map_err(CodecError::new),
+            Self::Postcard => {
+                let (value, rest) = postcard::take_from_bytes(bytes).map_err(CodecError::new)?;
+                *bytes = rest;
+                Ok(value)
+            }
+        }
+    }
+
+    /// Returns the reply that carries `response`.
+    pub(crate) fn reply(self, response: &impl Serialize) -> Result<Bytes, CodecError> {
+        let mut reply = Vec::with_capacity(32);
+        reply.push(ACCEPTED);
+        self.write(&mut reply, response)?;
+        Ok(reply.into())
+    }
+
+    pub(crate) fn read_reply<T: DeserializeOwned>(
+        self,
+        reply: &[u8],
+    ) -> Result<Result<T, Refusal>, CodecError> {
+        match reply {
+            [ACCEPTED, response @ ..] => self.read(&mut &*response).map(Ok),
+            &[code] => {
+                Refusal::from_code(code).map(Err).ok_or_else(|| CodecError::new("unknown refusal code"))
+            }
+            _ => Err(CodecError::new("it is not a reply of replink-openraft")),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    /// Asks whether the peer runs the adapter. It has no target and no RPC.
+    Probe = 0,
+    Append = 1,
+    /// An append that belongs to no stream.
+    Heartbeat = 2,
+    Vote = 3,
+    PreVote = 4,
+    TransferLeader = 5,
+    /// The RPC is the leader's vote and the snapshot's metadata. The snapshot is the request's pushed body.
+    Snapshot = 6,
+}
+
+impl Kind {
+    fn from_code(code: u8) -> Option<Self> {
+        use Kind::{Append, Heartbeat, PreVote, Probe, Snapshot, TransferLeader, Vote};
+        [Probe, Append, Heartbeat, Vote, PreVote, TransferLeader, Snapshot]
+            .into_iter()
+            .find(|&kind| kind as u8 == code)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Header {
+    pub(crate) encoding: Encoding,
+    pub(crate) kind: Kind,
+    pub(crate) group: u64,
+    /// Identifies the `stream_append` call of an append. It is 0 in other requests.
+    pub(crate) stream: u64,
+}
+
+impl Header {
+    pub(crate) const SIZE: usize = MAGIC.len() + 2 + 2 * size_of::<u64>();
+
+    /// Starts a request, with capacity for `size` bytes.
+    pub(crate) fn write(self, size: usize) -> Vec<u8> {
+        let mut request = Vec::with_capacity(size);
+        request.extend(MAGIC);
+        request.extend([self.encoding as u8, self.kind as u8]);
+        request.extend(self.group.to_le_bytes());
+        request.extend(self.stream.to_le_bytes());
+        request
+    }
+
+    /// Returns `None` if the request belongs to the application.
+    pub(crate) fn read(request: &[u8]) -> Option<Result<Self, Refusal>> {
+        request.strip_prefix(MAGIC).map(|fields| Self::read_fields(fields).ok_or(Refusal::Malformed))
+    }
+
+    fn read_fields(fields: &[u8]) -> Option<Self> {
+        let (&[encoding, kind], fields) = fields.split_first_chunk()?;
+        let (&group, fields) = fields.split_first_chunk()?;
+        Some(Self {
+            encoding: Encoding::from_code(encoding)?,
+            kind: Kind::from_code(kind)?,
+            group: u64::from_le_bytes(group),
+            stream: u64::from_le_bytes(*fields.first_chunk()?),
+        })
+    }
+}
+
+/// Why the peer has no response. The values are the codes on the wire.
+#[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Refusal {
+    #[error("it cannot decode the request; check that both replicas use the same types")]
+    Malformed = 1,
+    #[error("it does not run this group, or the group has stopped")]
+    NoGroup = 2,
+    #[error("another node has its slot")]
+    WrongNode = 3,
+    #[error("the group's queue there is full")]
+    Busy = 4,
+    #[error("it could not receive the snapshot; its log has the reason")]
+    SnapshotFailed = 5,
+}
+
+impl Refusal {
+    fn from_code(code: u8) -> Option<Self> {
+        [Self::Malformed, Self::NoGroup, Self::WrongNode, Self::Busy, Self::SnapshotFailed]
+            .into_iter()
+            .find(|&refusal| refusal as u8 == code)
+    }
+
+    pub(crate) fn reply(self) -> Bytes {
+        vec![self as u8].into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEADER: Header =
+        Header { encoding: Encoding::Postcard, kind: Kind::Append, group: 0x0102, stream: 7 };
+
+    #[test]
+    fn the_header_keeps_its_layout() {
+        let bytes = b"\xffRft\x01\x01\x02\x01\0\0\0\0\0\0\x07\0\0\0\0\0\0\0";
+        assert_eq!((HEADER.write(0), Header::SIZE), (bytes.to_vec(), bytes.len()));
+        assert_eq!(Header::read(bytes), Some(Ok(HEADER)));
+    }
+
+    #[test]
+    fn a_short_header_or_an_unknown_code_is_malformed() {
+        let bytes = HEADER.write(0);
+        for length in 0..bytes.len() {
+            let expected = (length >= MAGIC.len()).then_some(Err(Refusal::Malformed));
+            assert_eq!(Header::read(&bytes[..length]), expected);
+        }
+        for code in [MAGIC.len(), MAGIC.len() + 1] {
+            let mut bytes = bytes.clone();
+            bytes[code] = 99;
+            assert_eq!(Header::read(&bytes), Some(Err(Refusal::Malformed)));
+        }
+    }
+
+    #[test]
+    fn a_reply_is_a_response_a_refusal_or_an_error() {
+        for encoding in [Encoding::Cbor, Encoding::Postcard] {
+            let read = |reply: &[u8]| encoding.read_reply::<String>(reply).ok();
+            assert_eq!(read(&encoding.reply(&"yes").unwrap()), Some(Ok("yes".to_owned())));
+            assert_eq!(read(&Refusal::WrongNode.reply()), Some(Err(Refusal::WrongNode)));
+            assert_eq!([read(b""), read(b"\0"), read(b"\x63"), read(b"\x03more")], [None, None, None, None]);
+        }
+    }
+}

@@ -229,7 +229,7 @@ async fn task(
             loop {
                 if burst(&sender, &header, &body) {
                     tokio::task::yield_now().await;
-                } else if sender.when_room().await.is_err() {
+                } else if sender.when_drained().await.is_err() {
                     return;
                 }
             }

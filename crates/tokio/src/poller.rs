@@ -48,7 +48,7 @@ struct Socket {
     reading: Direction,
     writing: Direction,
     /// Whether the driver is waiting for writability, to send or to finish a connect.
-    wants_room: bool,
+    wants_writable: bool,
 }
 
 /// The readiness state of one direction of a socket.
@@ -101,7 +101,7 @@ impl RuntimePoller {
         // Schedule a first check, which registers the waker with the runtime.
         notifier.notify();
         self.sockets
-            .insert(token, Socket { registered, notifier, waker, reading, writing, wants_room: true });
+            .insert(token, Socket { registered, notifier, waker, reading, writing, wants_writable: true });
         Ok(())
     }
 }
@@ -115,11 +115,15 @@ impl Poller for RuntimePoller {
         Ok(())
     }
 
-    fn want_room(&mut self, token: Token) {
+    fn request_writable(&mut self, token: Token) {
         if let Some(socket) = self.sockets.get_mut(&token) {
-            socket.wants_room = true;
+            socket.wants_writable = true;
             socket.notifier.notify();
         }
+    }
+
+    fn want_room(&mut self, token: Token) {
+        self.request_writable(token);
     }
 
     fn deregister(&mut self, token: Token, _: BorrowedFd<'_>) {
@@ -171,7 +175,7 @@ impl Socket {
                 last
             })
         })?;
-        let writable = self.wants_room
+        let writable = self.wants_writable
             && self.writing.take_readiness(|| {
                 self.registered.poll_write_ready(&mut context).map_ok(|mut guard| {
                     let last = guard.ready().is_write_closed();
@@ -179,7 +183,7 @@ impl Socket {
                     last
                 })
             })?;
-        self.wants_room &= !writable;
+        self.wants_writable &= !writable;
         let readiness =
             Readiness { token: self.notifier.token, readable, writable, ended: self.reading.ended };
         Ok((readable || writable).then_some(readiness))

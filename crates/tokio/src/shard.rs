@@ -146,7 +146,7 @@ impl<D: Driver> AsyncShard<D> {
             return self.continue_or_yield(context);
         }
         self.consecutive_polls = 0;
-        self.shard.wake_when_told(context.waker());
+        self.shard.register_waker(context.waker());
         // The health checks can tell an idle shard from a blocked one only if it is polled now and then.
         let now = Instant::now();
         let idle_until = *self.idle_since.get_or_insert(now) + self.shard.idle_poll_interval();

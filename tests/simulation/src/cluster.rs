@@ -14,7 +14,7 @@ use replink_sim::internals::network::{
 };
 use replink_transport::hand_off::HandOffError;
 use replink_transport::mesh::{DownReason, LEAVE_MAX};
-use replink_transport::node::Relay;
+use replink_transport::node::SimulatedImport;
 
 use super::attacker::{Attacker, Capabilities};
 use super::defects::Defect;
@@ -995,7 +995,7 @@ impl Cluster {
     /// links.
     fn begin_hand_off(&mut self, host: HostId, fault_free: bool) {
         let now = self.now();
-        // Busy shards may not have surrendered all their links by then.
+        // Busy shards may not have exported all their links by then.
         let timeout_ms = if fault_free { 4_000 } else { self.random.pick(&[5, 100, 4_000]) };
         let dies_after = (!fault_free && self.random.once_in(3)).then(|| self.random.below(5));
         let mixed_up = (!fault_free && self.random.once_in(4)).then(|| self.random.below(2));
@@ -1007,10 +1007,10 @@ impl Cluster {
         let process = self.replica(host).process.as_mut();
         let Some(process) = process.filter(|process| process.stopping.is_none()) else { return };
         let Some(listener) = SimListener::share(&network, host) else { return };
-        let Some(surrender) = process.handle.surrender() else { return };
+        let Some(export) = process.handle.simulate_hand_off() else { return };
         let at = now + timeout_ms * MILLISECOND;
         process.hand_off =
-            Some(PendingHandOff { surrender, listener, at, is_complete: false, dies_after, mixed_up });
+            Some(PendingHandOff { export, listener, at, is_complete: false, dies_after, mixed_up });
         process.stopping = Some(now);
         let id = process.id;
         self.ledger.causes.handed_over.insert(id);
@@ -1025,7 +1025,7 @@ impl Cluster {
         else {
             return;
         };
-        if !hand_off.is_complete && hand_off.surrender.is_complete() {
+        if !hand_off.is_complete && hand_off.export.is_complete() {
             hand_off.is_complete = true;
             hand_off.at = hand_off.at.min(now + wait);
         }
@@ -1035,7 +1035,7 @@ impl Cluster {
     /// stops.
     fn finish_hand_off(&mut self, host: HostId) {
         let Some(mut old) = self.replica(host).process.take() else { return };
-        let Some(PendingHandOff { surrender, listener, is_complete, dies_after, mixed_up, .. }) =
+        let Some(PendingHandOff { export, listener, is_complete, dies_after, mixed_up, .. }) =
             old.hand_off.take()
         else {
             self.replica(host).process = Some(old);
@@ -1048,9 +1048,10 @@ impl Cluster {
         let identity = network.lock().identity(old.id);
         network.lock().identify(id, identity);
         let config = config_of(network, plan, HostId(old.replica.0), settings);
-        let mut relay = Relay::new(config, options(plan, old.replica), identity.incarnation, nonce).unwrap();
+        let mut relay =
+            SimulatedImport::new(config, options(plan, old.replica), identity.incarnation, nonce).unwrap();
         let (nonce, mut left, mut count) = (*relay.nonce(), dies_after, 0);
-        let (given, lost) = surrender.give(&nonce, SimSocket::name, |socket, parcel| {
+        let (given, lost) = export.give(&nonce, SimSocket::name, |socket, parcel| {
             if left == Some(0) {
                 return Err(HandOffError::Closed);
             }

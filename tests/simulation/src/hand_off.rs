@@ -2,12 +2,12 @@
 //! upgrade.
 
 use replink_sim::internals::driver::{SimListener, SimSocket};
-use replink_transport::node::Surrender;
+use replink_transport::node::SimulatedExport;
 
 /// A hand-off in progress, held by the old process.
 #[derive(Debug)]
 pub(super) struct PendingHandOff {
-    pub(super) surrender: Surrender<SimSocket>,
+    pub(super) export: SimulatedExport<SimSocket>,
     pub(super) listener: SimListener,
     /// When the successor receives the links collected so far.
     pub(super) at: u64,

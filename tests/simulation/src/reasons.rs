@@ -44,7 +44,7 @@ impl Causes {
             DownReason::Lost(Loss::TimedOut) => {
                 facts.failed == Some(ErrorKind::TimedOut) || facts.unresponsive_for >= UNRESPONSIVE_MIN
             }
-            // A shard may be too late to surrender the link to the successor.
+            // A shard may be too late to export the link to the successor.
             DownReason::Lost(Loss::Unserved) => {
                 facts.registration_failed || self.handed_over.contains(&this.0)
             }

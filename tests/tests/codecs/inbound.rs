@@ -720,8 +720,8 @@ fn only_a_nonempty_read_counts_for_liveness() {
     inbound.push(&[]);
     let memory = inbound.lend();
     inbound.take_back(memory, 0);
-    assert!(!inbound.take_life());
+    assert!(!inbound.take_liveness());
     inbound.room()[1][0] = 1;
     inbound.received(1);
-    assert!(inbound.take_life() && !inbound.take_life());
+    assert!(inbound.take_liveness() && !inbound.take_liveness());
 }

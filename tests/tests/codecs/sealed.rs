@@ -550,22 +550,22 @@ fn only_a_verified_record_counts_for_liveness() {
     outbound.push(&header, body).unwrap();
     let mut wire = written(&mut outbound);
     inbound.push(&wire[..wire.len() - 1]);
-    assert!(inbound.find().unwrap().is_none() && !inbound.take_life());
+    assert!(inbound.find().unwrap().is_none() && !inbound.take_liveness());
     inbound.push(&wire[wire.len() - 1..]);
-    assert!(!inbound.take_life(), "the record has not been opened yet");
-    assert!(inbound.find().unwrap().is_some() && inbound.take_life() && !inbound.take_life());
+    assert!(!inbound.take_liveness(), "the record has not been opened yet");
+    assert!(inbound.find().unwrap().is_some() && inbound.take_liveness() && !inbound.take_liveness());
 
     let (_, mut inbound) = pair(true);
     wire[10] ^= 1;
     inbound.push(&wire);
-    assert!(inbound.find().is_err() && !inbound.take_life());
+    assert!(inbound.find().is_err() && !inbound.take_liveness());
 
     // On an unsealed link, any byte counts.
     let (_, receiving) = Ends::new(LinkKind::V2).direction(true);
     let mut inbound = Inbound::new(receiving, LIMIT);
-    assert!(!inbound.take_life());
+    assert!(!inbound.take_liveness());
     inbound.push(&[0]);
-    assert!(inbound.take_life() && !inbound.take_life());
+    assert!(inbound.take_liveness() && !inbound.take_liveness());
 }
 
 #[test]

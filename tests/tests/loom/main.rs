@@ -7,5 +7,5 @@
     reason = "tests fail by panicking, and print how many interleavings they explored"
 )]
 
+mod interleavings;
 mod model;
-mod orders;

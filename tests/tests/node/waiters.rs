@@ -87,7 +87,7 @@ fn threads_waiting_for_queue_space_lose_no_wake_up() {
                             while let Err(error) = sender.queue(&frame.0, frame.1) {
                                 assert!(error.is_backpressure(), "{error}");
                                 frame = error.into_frame();
-                                sender.wait_for_room(WAIT_TIMEOUT).unwrap();
+                                sender.wait_for_drain(WAIT_TIMEOUT).unwrap();
                             }
                         }
                     });
@@ -109,7 +109,7 @@ fn withdrawal_wakes_a_task_waiting_for_queue_space() {
         assert!(queue().unwrap_err().is_backpressure());
         let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
-        let mut room = Box::pin(sender.when_room());
+        let mut room = Box::pin(sender.when_drained());
         assert_eq!(room.as_mut().poll(&mut Context::from_waker(&waker)), Poll::Pending);
         assert!(frames.into_iter().all(|frame| sender.withdraw(frame)));
         poll_until(&mut nodes, "the task is woken", |_| woken.0.load(Ordering::SeqCst) > 0);
@@ -127,7 +127,7 @@ fn waiting_for_queue_space_ends_when_the_link_is_lost() {
         while sender.send(&prepare(1, 1 << 20), body.clone()).is_ok() {}
         let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
-        let mut room = Box::pin(sender.when_room());
+        let mut room = Box::pin(sender.when_drained());
         assert_eq!(room.as_mut().poll(&mut Context::from_waker(&waker)), Poll::Pending);
         drop(nodes.remove(1));
         poll_until(&mut nodes, "the task is woken", |_| woken.0.load(Ordering::SeqCst) > 0);

@@ -743,7 +743,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedLink<S> {
     /// deadline.
     fn poll_idle(&mut self, context: &mut Context<'_>) -> Poll<LinkEnd> {
         self.wakers.set_receiver(context.waker());
-        let (saw_activity, mid_frame) = (self.inbound.take_life(), !self.inbound.is_at_frame_boundary());
+        let (saw_activity, mid_frame) = (self.inbound.take_liveness(), !self.inbound.is_at_frame_boundary());
         loop {
             // A write error is recorded in `send_state`. Keep reading, as the peer may have sent a reason.
             let _ = self.poll_outgoing(Caller::Receiver);

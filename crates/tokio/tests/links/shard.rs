@@ -238,7 +238,7 @@ fn sending_resumes_when_the_socket_becomes_writable() {
             for view in 0..64 {
                 let sender = handle.when_up(ReplicaId(1), 0).await.unwrap();
                 while sender.queue(&prepare(view, body.len()), body.clone()).is_err() {
-                    sender.when_room().await.unwrap();
+                    sender.when_drained().await.unwrap();
                 }
             }
         });
@@ -304,7 +304,8 @@ fn flooding_peer_does_not_starve_other_links() {
                     while !over.load(Ordering::Relaxed) {
                         if replica == 1 {
                             while sender.queue(&prepare(0, body.len()), body.clone()).is_ok() {}
-                            let _ = tokio::time::timeout(Duration::from_millis(5), sender.when_room()).await;
+                            let _ =
+                                tokio::time::timeout(Duration::from_millis(5), sender.when_drained()).await;
                         } else {
                             queue(&handle, 0, flooded.load(Ordering::Relaxed));
                             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -101,11 +101,17 @@ impl Receiver {
     /// Returns whether the peer has shown liveness since the last call ([C-1](crate::protocol#c-1)). On a
     /// sealed link that takes an authenticated record. On other links any byte counts, even in the middle of
     /// a frame.
-    pub fn take_life(&mut self) -> bool {
-        self.inbound.take_life()
+    pub fn take_liveness(&mut self) -> bool {
+        self.inbound.take_liveness()
     }
 
-    /// Returns the number of bytes received since the handshake. For liveness use [`Receiver::take_life`],
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `take_liveness`")]
+    pub fn take_life(&mut self) -> bool {
+        self.take_liveness()
+    }
+
+    /// Returns the number of bytes received since the handshake. For liveness use [`Receiver::take_liveness`],
     /// because on a sealed link unverified bytes do not count.
     pub fn received_bytes(&self) -> u64 {
         self.received_bytes

@@ -169,8 +169,12 @@ impl Driver for SystemDriver {
         either!(self, driver => driver.next_received())
     }
 
+    fn next_spurious(&mut self) -> Option<Token> {
+        either!(self, driver => driver.next_spurious())
+    }
+
     fn next_in_vain(&mut self) -> Option<Token> {
-        either!(self, driver => driver.next_in_vain())
+        self.next_spurious()
     }
 
     fn release(&mut self, registration: Registration) -> Released {

@@ -126,7 +126,7 @@ pub struct Inbound {
     /// The frame that `take` returned last, which the caller may still borrow. The next call releases it.
     taken: Taken,
     failed: Option<InboundError>,
-    /// Whether the peer has shown liveness since the last `take_life`.
+    /// Whether the peer has shown liveness since the last `take_liveness`.
     alive: bool,
     /// Set between [`Inbound::lend`] and [`Inbound::take_back`].
     lent: Option<Lent>,
@@ -297,8 +297,14 @@ impl Inbound {
 
     /// Returns whether the peer has shown liveness since the last call ([C-1](crate::protocol#c-1)). On a
     /// sealed link that takes an authenticated record. On other links any byte counts.
-    pub fn take_life(&mut self) -> bool {
+    pub fn take_liveness(&mut self) -> bool {
         mem::take(&mut self.alive)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `take_liveness`")]
+    pub fn take_life(&mut self) -> bool {
+        self.take_liveness()
     }
 
     /// Releases the storage of the frame that was returned last.

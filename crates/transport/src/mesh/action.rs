@@ -105,9 +105,9 @@ pub enum Action {
 #[must_use = "send a refused peer its reject, and report an admitted peer with `established`"]
 #[expect(clippy::exhaustive_enums, reason = "drivers must handle every verdict, including future ones")]
 pub enum Verdict {
-    /// Admit the peer and report the link with [`Mesh::established`](super::Mesh::established).
+    /// Admit the peer and report the link with [`Mesh::handle_established`](super::Mesh::handle_established).
     Admit,
-    /// Admit the peer and report the link with [`Mesh::established`](super::Mesh::established). The new link
+    /// Admit the peer and report the link with [`Mesh::handle_established`](super::Mesh::handle_established). The new link
     /// replaces `old`, and possibly links on other lanes.
     Supersede {
         /// The first link that is replaced.

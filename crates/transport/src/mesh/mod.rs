@@ -96,7 +96,11 @@ pub const PROBE_LANE: u16 = u16::MAX;
 pub const WARN_AGAIN: Duration = Duration::from_secs(60);
 
 /// The number of unanswered pings remembered per link. Older ones are forgotten.
-pub const PINGS_UNDER_WAY_MAX: usize = 16;
+pub const PINGS_IN_FLIGHT_MAX: usize = 16;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `PINGS_IN_FLIGHT_MAX`")]
+pub const PINGS_UNDER_WAY_MAX: usize = PINGS_IN_FLIGHT_MAX;
 
 /// The former name of [`MeshWarning`].
 #[deprecated(note = "renamed to `MeshWarning`")]
@@ -118,7 +122,7 @@ pub type Warning = MeshWarning;
 /// assert_eq!(mesh.next_action(), Some(Action::Dial { peer: ReplicaId(2), lane: 0 }));
 /// assert_eq!(mesh.next_action(), None);
 /// // The dial fails, and is retried after a backoff.
-/// mesh.dial_failed(ReplicaId(2), 0, None, now, u64::MAX / 2); // the last argument is a random number
+/// mesh.handle_dial_failure(ReplicaId(2), 0, None, now, u64::MAX / 2); // the last argument is a random number
 /// assert!(mesh.next_timeout().is_some_and(|next| next > now));
 /// ```
 pub struct Mesh {
@@ -271,7 +275,7 @@ impl Mesh {
     }
 
     /// Decides whether to admit a peer that has completed the handshake ([D-11](crate::protocol#d-11)). Call
-    /// it between `Verified` and `admit`, and call [`Mesh::established`] directly afterwards. `began` is when
+    /// it between `Verified` and `admit`, and call [`Mesh::handle_established`] directly afterwards. `began` is when
     /// the handshake started.
     ///
     /// Each peer and lane has at most one link up, and the newest wins, because a peer that reconnects has
@@ -286,7 +290,13 @@ impl Mesh {
     ///
     /// **An unauthenticated peer** is refused while that replica has an authenticated link, even one that is
     /// closing ([H-12](crate::protocol#h-12)). It therefore never replaces or succeeds such a link.
-    pub fn judge(&mut self, peer: &Peer, address: SocketAddr, began: Instant, now: Instant) -> Verdict {
+    pub fn handle_candidate(
+        &mut self,
+        peer: &Peer,
+        address: SocketAddr,
+        began: Instant,
+        now: Instant,
+    ) -> Verdict {
         let refuse = |status| Verdict::Refuse { status, retry_after_ms: 0 };
         if self.stopping {
             return Verdict::Refuse { status: Status::DRAINING, retry_after_ms: DRAINING_RETRY_MS };
@@ -361,7 +371,7 @@ impl Mesh {
     ///
     /// An authenticated refusal delays the next attempt by at least `reconnect_max`. Any other failure could
     /// be forged and gets the normal backoff. The mesh never stops retrying.
-    pub fn dial_failed(
+    pub fn handle_dial_failure(
         &mut self,
         peer: ReplicaId,
         lane: u16,
@@ -380,7 +390,7 @@ impl Mesh {
         }
     }
 
-    /// Reports a completed handshake: either a dialed link, or an accepted one that [`Mesh::judge`] has just
+    /// Reports a completed handshake: either a dialed link, or an accepted one that [`Mesh::handle_candidate`] has just
     /// admitted, with no other report in between. `link` must be a new id.
     ///
     /// Emits [`Action::Up`] and closes the links that the new one replaces. Links of another process go down
@@ -390,7 +400,14 @@ impl Mesh {
     /// The new link is closed instead if a reload or a shutdown has ruled it out, if it was dialed and
     /// reached a different process than the one that is provably alive on the other lanes, or if it is
     /// unauthenticated and its replica has an authenticated link ([H-12](crate::protocol#h-12)).
-    pub fn established(&mut self, link: LinkId, peer: &Peer, address: SocketAddr, now: Instant, random: u64) {
+    pub fn handle_established(
+        &mut self,
+        link: LinkId,
+        peer: &Peer,
+        address: SocketAddr,
+        now: Instant,
+        random: u64,
+    ) {
         debug_assert!(!self.links.contains_key(&link), "{link} was already established");
         let mut jitter = Jitter::new(random);
         let (replica, lane) = (peer.replica, peer.lane);
@@ -461,7 +478,7 @@ impl Mesh {
                 renewal.retire(now);
             }
             (Some(reason), _) => self.close_gracefully(link, reason, now, &mut jitter),
-            (None, _) => self.peer_is_back(replica, now),
+            (None, _) => self.handle_peer_reachable(replica, now),
         }
         self.check_invariants();
     }
@@ -471,7 +488,7 @@ impl Mesh {
     /// Links that this end dialed to other addresses are renewed, spread over [`RETIRE_SPREAD`]. Each stays
     /// up until its successor does. If a different process answers while the old one is alive, the mesh emits
     /// [`MeshWarning::Duplicate`].
-    pub fn is_now_at(&mut self, peer: ReplicaId, places: &[SocketAddr], now: Instant, random: u64) {
+    pub fn handle_addresses(&mut self, peer: ReplicaId, places: &[SocketAddr], now: Instant, random: u64) {
         let mut jitter = Jitter::new(random);
         for link in self.links.values_mut().filter(|link| link.peer().replica == peer) {
             let (peer, is_stale) = (*link.peer(), !places.contains(&link.address()));
@@ -486,7 +503,7 @@ impl Mesh {
     ///
     /// Lanes that are backing off are dialed immediately. To prevent a dial storm, this works only once until
     /// a link stays up. A wait after an authenticated reject is not shortened.
-    pub fn peer_is_back(&mut self, peer: ReplicaId, now: Instant) {
+    pub fn handle_peer_reachable(&mut self, peer: ReplicaId, now: Instant) {
         for (_, redial) in self.redials.range_mut((peer, 0)..=(peer, u16::MAX)) {
             redial.expedite(now);
         }
@@ -495,7 +512,7 @@ impl Mesh {
     /// Reports activity on a link ([C-1](crate::protocol#c-1)): a verified record on a sealed link, or any
     /// bytes on other links. This restarts the heartbeat timeout, but does not defend the link against
     /// another process.
-    pub fn heard(&mut self, link: LinkId, now: Instant) {
+    pub fn handle_activity(&mut self, link: LinkId, now: Instant) {
         if let Some(state) = self.links.get_mut(&link) {
             state.handle_heard(now);
             self.extend_close_deadline(link, now);
@@ -504,30 +521,30 @@ impl Mesh {
 
     /// Reports that a link's send queue is still draining: the peer's machine acknowledges data or advertises
     /// a full window. Call it for [closing](Mesh::is_leaving) links before [`Mesh::handle_timeout`].
-    pub fn sending(&mut self, link: LinkId, now: Instant) {
+    pub fn handle_send_progress(&mut self, link: LinkId, now: Instant) {
         self.extend_close_deadline(link, now);
     }
 
     /// Reports whether a frame is partly received on a link. While it is, the peer is pinged even with
     /// heartbeats off ([C-2](crate::protocol#c-2)). Call it when such a frame starts, and before
     /// [`Mesh::handle_timeout`].
-    pub fn arriving(&mut self, link: LinkId, arriving: bool, now: Instant) {
+    pub fn handle_partial_frame(&mut self, link: LinkId, arriving: bool, now: Instant) {
         if let Some(link) = self.links.get_mut(&link) {
             link.set_arriving(arriving, &self.settings, now);
         }
     }
 
     /// Reports that a ping with this counter was sent.
-    pub fn pinged(&mut self, link: LinkId, counter: u64, now: Instant) {
+    pub fn handle_ping_sent(&mut self, link: LinkId, counter: u64, now: Instant) {
         if let Some(link) = self.links.get_mut(&link) {
             link.handle_ping_sent(counter, now);
         }
     }
 
-    /// Reports a pong for the ping with counter `echo`. It counts as [`Self::heard`], and proves that the
+    /// Reports a pong for the ping with counter `echo`. It counts as [`Self::handle_activity`], and proves that the
     /// peer was alive when that ping was sent ([C-1](crate::protocol#c-1)). A pong that matches no unanswered
     /// ping is ignored.
-    pub fn pong(&mut self, link: LinkId, echo: u64, now: Instant) {
+    pub fn handle_pong(&mut self, link: LinkId, echo: u64, now: Instant) {
         let Some(state) = self.links.get_mut(&link) else { return };
         let OtherProcesses { rival, replacement } = state.handle_pong(echo, now);
         let ((peer, lane), address) = (state.lane_key(), state.address());
@@ -543,8 +560,8 @@ impl Mesh {
     /// link.
     ///
     /// The mesh answers with a goodbye unless this end has already sent one ([C-3](crate::protocol#c-3)).
-    /// Report [`Mesh::closed`] once that goodbye is written.
-    pub fn goodbye(&mut self, link: LinkId, reason: GoodbyeReason, now: Instant, random: u64) {
+    /// Report [`Mesh::handle_closed`] once that goodbye is written.
+    pub fn handle_goodbye(&mut self, link: LinkId, reason: GoodbyeReason, now: Instant, random: u64) {
         let Some(state) = self.links.get_mut(&link) else { return };
         state.handle_heard(now);
         let mut jitter = Jitter::new(random);
@@ -573,7 +590,7 @@ impl Mesh {
     /// Reports that the peer is at fault. The link goes down with `reason` and delivers nothing more. The
     /// peer gets a goodbye if one is [owed](DownReason::owed) ([C-3](crate::protocol#c-3)); the driver
     /// discards its further bytes until the stream ends.
-    pub fn at_fault(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
+    pub fn handle_fault(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
         let Some(state) = self.links.get(&link) else { return };
         let mut jitter = Jitter::new(random);
         let (peer, address) = (*state.peer(), state.address());
@@ -587,7 +604,7 @@ impl Mesh {
 
     /// Reports that a link's connection has ended: without a goodbye from the peer, for `reason`, or at the
     /// end of a graceful close. Not needed after [`Action::Close`].
-    pub fn closed(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
+    pub fn handle_closed(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
         let Some(state) = self.links.get_mut(&link) else { return };
         let (peer, address, was_up) = (*state.peer(), state.address(), state.is_up());
         let Some(reason) = state.handle_disconnect(reason) else { return };
@@ -773,7 +790,7 @@ impl Mesh {
         }
         // The new process reads no frames until this one has finished, so the exported links are silent in
         // the meantime. Closing links must therefore end before the peers time out the exported ones.
-        if let Some(silence) = self.settings.hand_over_silence() {
+        if let Some(silence) = self.settings.hand_off_silence() {
             for close in self.links.values_mut().filter_map(MeshLink::close_mut) {
                 close.shorten(now + silence);
             }
@@ -785,7 +802,7 @@ impl Mesh {
     /// Reports that `link` was imported from another process. The link is renewed if it lacks flags that this
     /// process offers, as after a reload. If `link_max_age` is set it is renewed soon, because its age is
     /// unknown.
-    pub fn taken_over(&mut self, link: LinkId, now: Instant, random: u64) {
+    pub fn handle_imported(&mut self, link: LinkId, now: Instant, random: u64) {
         let Some(state) = self.links.get_mut(&link) else { return };
         let peer = *state.peer();
         if let Some(renewal) = state.renewal_mut() {
@@ -1088,6 +1105,100 @@ impl Mesh {
         if let Some(redial) = self.redials.get_mut(&link.lane_key()) {
             redial.expedite(now);
         }
+    }
+}
+
+// The names that the inputs had in earlier releases.
+impl Mesh {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_candidate`")]
+    pub fn judge(&mut self, peer: &Peer, address: SocketAddr, began: Instant, now: Instant) -> Verdict {
+        self.handle_candidate(peer, address, began, now)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_dial_failure`")]
+    pub fn dial_failed(
+        &mut self,
+        peer: ReplicaId,
+        lane: u16,
+        error: Option<&DialError>,
+        now: Instant,
+        random: u64,
+    ) {
+        self.handle_dial_failure(peer, lane, error, now, random);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_established`")]
+    pub fn established(&mut self, link: LinkId, peer: &Peer, address: SocketAddr, now: Instant, random: u64) {
+        self.handle_established(link, peer, address, now, random);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_addresses`")]
+    pub fn is_now_at(&mut self, peer: ReplicaId, places: &[SocketAddr], now: Instant, random: u64) {
+        self.handle_addresses(peer, places, now, random);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_peer_reachable`")]
+    pub fn peer_is_back(&mut self, peer: ReplicaId, now: Instant) {
+        self.handle_peer_reachable(peer, now);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_activity`")]
+    pub fn heard(&mut self, link: LinkId, now: Instant) {
+        self.handle_activity(link, now);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_send_progress`")]
+    pub fn sending(&mut self, link: LinkId, now: Instant) {
+        self.handle_send_progress(link, now);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_partial_frame`")]
+    pub fn arriving(&mut self, link: LinkId, arriving: bool, now: Instant) {
+        self.handle_partial_frame(link, arriving, now);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_ping_sent`")]
+    pub fn pinged(&mut self, link: LinkId, counter: u64, now: Instant) {
+        self.handle_ping_sent(link, counter, now);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_pong`")]
+    pub fn pong(&mut self, link: LinkId, echo: u64, now: Instant) {
+        self.handle_pong(link, echo, now);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_goodbye`")]
+    pub fn goodbye(&mut self, link: LinkId, reason: GoodbyeReason, now: Instant, random: u64) {
+        self.handle_goodbye(link, reason, now, random);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_fault`")]
+    pub fn at_fault(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
+        self.handle_fault(link, reason, now, random);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_closed`")]
+    pub fn closed(&mut self, link: LinkId, reason: DownReason, now: Instant, random: u64) {
+        self.handle_closed(link, reason, now, random);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `handle_imported`")]
+    pub fn taken_over(&mut self, link: LinkId, now: Instant, random: u64) {
+        self.handle_imported(link, now, random);
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use replink_frame::Version;
 use replink_handshake::Peer;
 
-use super::{ARRIVING_INTERVAL, MeshSettings, PINGS_UNDER_WAY_MAX};
+use super::{ARRIVING_INTERVAL, MeshSettings, PINGS_IN_FLIGHT_MAX};
 
 /// Round-trip times measured by a link's pings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,7 +93,7 @@ impl Pings {
     }
 
     pub(super) fn handle_sent(&mut self, counter: u64, now: Instant) {
-        if self.in_flight.len() == PINGS_UNDER_WAY_MAX {
+        if self.in_flight.len() == PINGS_IN_FLIGHT_MAX {
             self.in_flight.pop_front();
         }
         self.in_flight.push_back((counter, now));

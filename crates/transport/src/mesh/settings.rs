@@ -90,7 +90,7 @@ impl MeshSettings {
 
     /// Returns how long a hand-off may leave links unserved before peers time them out, or `None` with
     /// heartbeats off. It allows for a peer that has already heard nothing for one interval.
-    pub(crate) fn hand_over_silence(&self) -> Option<Duration> {
+    pub(crate) fn hand_off_silence(&self) -> Option<Duration> {
         let silence = self.heartbeat_timeout.saturating_sub(self.heartbeat_interval) * 3 / 4;
         (!self.heartbeat_interval.is_zero()).then_some(silence)
     }

@@ -302,7 +302,7 @@ pub enum Warning {
         /// The number of frames that were not written, including pings and pongs.
         frames: u64,
     },
-    /// Too many connections failed to report each one.
+    /// Reports of refused connections were suppressed, because there were too many.
     RefusalsUntold {
         /// The number of failures that were not reported individually.
         count: u64,

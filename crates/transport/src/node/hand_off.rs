@@ -1,35 +1,26 @@
 //! Passing a node's listener and links to another process, for upgrades without reconnecting. Linux only.
 //!
-//! [`Handle::hand_over`] and [`Node::take_over`] do this over a Unix socket. [`Surrender`] and [`Relay`]
-//! expose the same steps to simulations, which have no such socket, and use the same serialized state and
-//! tickets.
+//! [`Handle::hand_over`] and [`Node::take_over`] do this over a Unix socket.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use replink_handshake::{Nonce, TicketIssuer, TicketRedeemer};
 use thiserror::Error;
-use zeroize::Zeroizing;
 
 use super::collector::{Collector, ExportedLink, InheritedLinks};
-use super::control::Startup;
-use super::control::resolver::Resolver;
 use super::handle::Handle;
 use super::link::{OpenLink, SharedLink};
 use super::mailbox::ControlCommand;
 use super::settings::Settings;
-use super::shard::Shard;
-use super::{BindError, Node, NodeOptions, assemble};
+use super::{BindError, Node, NodeOptions};
 use crate::SendCause;
 use crate::config::{Config, DriverChoice, UnusableConfig};
 use crate::debug::debug_as_display;
-use crate::driver::{Driver, Socket, SystemDriver};
-use crate::hand_off::link_state::{self, Body, Failure};
+use crate::driver::{Socket, SystemDriver};
 use crate::hand_off::{HandOffError, Predecessor, RefusedLink, Successor, Taken};
 use crate::mesh::MeshSettings;
 
@@ -63,7 +54,7 @@ pub enum HandOverError {
     ///
     /// A successor that is a [`Node`] takes all links or none. It closes those that it received, unless only
     /// its final acknowledgement was lost.
-    #[error("the hand-over failed after {} links, and a successor node keeps none of them: {source}", .done.links)]
+    #[error("the hand-off failed after {} links, and a successor node keeps none of them: {source}", .done.links)]
     BrokenOff {
         /// The links sent before the failure.
         done: HandedOver,
@@ -105,20 +96,10 @@ impl<S: Socket> Handle<S> {
     pub(super) fn export_links(&self, deadline: Option<Instant>) -> Option<Arc<Collector<S>>> {
         let mailboxes = Arc::clone(&self.shared.mailboxes);
         let stop = Arc::new(move || mailboxes.wake(0)); // Control may be waiting to stop.
-        let collector = self.shared.begin_stopping().then(|| Arc::new(Collector::new(stop, deadline)))?;
+        let collector =
+            self.shared.lifecycle.begin_stopping().then(|| Arc::new(Collector::new(stop, deadline)))?;
         self.shared.mailboxes.send_to_control(ControlCommand::HandOff(Arc::clone(&collector)));
         Some(collector)
-    }
-
-    /// Starts a simulated hand-off. The shards, which must still be polled, export all links.
-    ///
-    /// Returns `None` if the node is already stopping.
-    pub fn surrender(&self) -> Option<Surrender<S>> {
-        if self.is_stopped() {
-            return None;
-        }
-        let settings = self.shared.settings();
-        Some(Surrender { collector: self.export_links(None)?, settings })
     }
 }
 
@@ -148,25 +129,25 @@ impl Handle {
     ///
     /// Each [`HandOverError`] says whether this node keeps running.
     pub fn hand_over(&self, stream: &UnixStream, deadline: Instant) -> Result<HandedOver, HandOverError> {
-        if self.is_stopped() || self.shared.is_stopping() {
+        if self.is_stopped() || self.shared.lifecycle.is_stopping() {
             return Err(HandOverError::Stopping); // The successor would get the listener but no links.
         }
-        let (initial, settings) = (self.shared.settings(), OnceCell::new());
+        let (initial, settings) = (self.shared.settings.current(), OnceCell::new());
         let mut predecessor =
             Predecessor::begin(stream, &initial.endpoint, deadline).map_err(HandOverError::NotBegun)?;
         // Duplicate it only now. A copy held while waiting would keep the port open through a shutdown.
-        let listener = self.shared.clone_listener().map_err(HandOverError::Listener)?;
+        let listener = self.shared.listener.try_clone().map_err(HandOverError::Listener)?;
         if let Some(listener) = &listener {
             predecessor.listener(listener).map_err(HandOverError::NotBegun)?;
         }
         let up = self.shared.routes.all();
         // Read the settings again, because a reload may have happened while waiting for the successor.
-        let until = export_deadline(&self.shared.settings().mesh, deadline);
+        let until = export_deadline(&self.shared.settings.current().mesh, deadline);
         let collector = self.export_links(Some(until)).ok_or(HandOverError::Stopping)?;
         let mut done = HandedOver::default();
         let (links, requested) = collector.wait(until);
         // A reload may also have changed the links' keys.
-        predecessor.set_endpoint(&settings.get_or_init(|| self.shared.settings()).endpoint);
+        predecessor.set_endpoint(&settings.get_or_init(|| self.shared.settings.current()).endpoint);
         let was_exported = |id| links.iter().any(|link| link.shared.id() == id);
         let is_late = |link: &SharedLink<_>| {
             !was_exported(link.id()) && matches!(link.outbound.ended(), None | Some(SendCause::HandedOff))
@@ -264,134 +245,9 @@ impl Node {
 fn export_deadline(mesh: &MeshSettings, deadline: Instant) -> Instant {
     let now = Instant::now();
     let left = deadline.saturating_duration_since(now) * 3 / 4;
-    now + mesh.hand_over_silence().map_or(left, |silence| left.min(silence))
+    now + mesh.hand_off_silence().map_or(left, |silence| left.min(silence))
 }
 
 fn warn_refused(refused: &RefusedLink) {
     tracing::warn!("a link of the predecessor was not taken over and will reconnect: {refused}");
-}
-
-/// The sending side of a simulated hand-off. Links that are not [given](Self::give) away close when it is
-/// dropped.
-pub struct Surrender<S: Socket> {
-    collector: Arc<Collector<S>>,
-    settings: Arc<Settings>,
-}
-
-impl<S: Socket> Surrender<S> {
-    /// Returns whether every link has been exported.
-    pub fn is_complete(&self) -> bool {
-        self.collector.is_complete()
-    }
-
-    /// Serializes each exported link for the process that chose `nonce`, and passes it to `give`.
-    ///
-    /// `name` must identify a socket uniquely and identically in both processes. If `give` fails, that link
-    /// is closed. Returns the number of links taken, and the errors of the others.
-    pub fn give(
-        self,
-        nonce: &[u8; 32],
-        name: impl Fn(&S) -> Vec<u8>,
-        mut give: impl FnMut(&S, &[u8]) -> Result<(), HandOffError>,
-    ) -> (usize, Vec<HandOffError>) {
-        let (mut issuer, mut given, mut lost) = (TicketIssuer::new(*nonce), 0, Vec::new());
-        for ExportedLink { shared, inbound, outbound } in self.collector.take() {
-            let (socket, codecs) = (shared.socket(), (inbound, outbound));
-            let endpoint = &self.settings.endpoint;
-            let taken = link_state::pack(&mut issuer, endpoint, &name(socket), codecs, |parts| {
-                give(socket, &Zeroizing::new(parts.concat()))
-            });
-            match taken {
-                Ok(()) => given += 1,
-                Err(error) => {
-                    socket.shutdown();
-                    lost.push(error);
-                }
-            }
-        }
-        (given, lost)
-    }
-}
-
-/// The receiving side of a simulated hand-off.
-pub struct Relay<S> {
-    settings: Settings,
-    options: NodeOptions,
-    redeemer: TicketRedeemer,
-    inherited: Vec<OpenLink<S>>,
-}
-
-impl<S: Socket> Relay<S> {
-    /// Creates a node without links. `incarnation` is the predecessor's.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the configuration is invalid.
-    pub fn new(
-        config: Config,
-        options: NodeOptions,
-        incarnation: u64,
-        nonce: Nonce,
-    ) -> Result<Self, BindError> {
-        let settings = Settings::new(config, &options, incarnation)?;
-        Ok(Self { settings, options, redeemer: TicketRedeemer::new(nonce), inherited: Vec::new() })
-    }
-
-    /// Returns the nonce that binds the links' tickets to this transfer.
-    pub fn nonce(&self) -> &[u8; 32] {
-        self.redeemer.nonce()
-    }
-
-    /// Takes the next link. `parcel` is the serialized state from [`Surrender::give`].
-    ///
-    /// # Errors
-    ///
-    /// Returns the [`HandOffError::Refused`] that the predecessor would receive.
-    pub fn take(&mut self, socket: S, name: &[u8], parcel: &[u8]) -> Result<(), HandOffError> {
-        let redemption = self.redeemer.advance();
-        let mut body = Body::new(parcel, parcel.len() as u64);
-        match link_state::unpack(&mut body, name, redemption, &self.settings.endpoint) {
-            Ok((inbound, outbound)) => {
-                self.inherited.push(OpenLink { socket, inbound, outbound });
-                Ok(())
-            }
-            Err(Failure::Transfer(error)) => Err(error),
-            Err(Failure::Link(refused)) => Err(HandOffError::Refused(refused.refusal())),
-        }
-    }
-
-    /// Starts the node like [`with_drivers`](super::with_drivers). The links come up when the shards are
-    /// polled.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the driver refuses the listener.
-    pub fn into_shards<D: Driver<Socket = S>>(
-        self,
-        resolver: Resolver,
-        listener: D::Listener,
-        drivers: Vec<D>,
-    ) -> Result<Vec<Shard<D>>, BindError> {
-        let Self { settings, options, inherited, .. } = self;
-        assemble(settings, options, Startup::new(resolver, listener, inherited), drivers)
-            .map_err(|source| BindError::Listen { address: "the driver's listener".to_owned(), source })
-    }
-}
-
-impl<S: Socket> Drop for Surrender<S> {
-    fn drop(&mut self) {
-        self.collector.take().iter().for_each(|link| link.shared.socket().shutdown());
-    }
-}
-
-impl<S: Socket> fmt::Debug for Surrender<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Surrender").finish_non_exhaustive()
-    }
-}
-
-impl<S> fmt::Debug for Relay<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Relay").field("links", &self.inherited.len()).finish_non_exhaustive()
-    }
 }

@@ -75,14 +75,14 @@ impl<S: Socket> Handle<S> {
 
     /// Returns the software release that this node announces in handshakes.
     pub fn release(&self) -> u32 {
-        self.shared.settings().endpoint.local().release
+        self.shared.settings.current().endpoint.local().release
     }
 
     /// Returns whether the node's [`CommandPolicy`](crate::mesh::CommandPolicy) lets `replica`, which may be this
     /// one, send `command`.
     #[inline]
     pub fn permits(&self, replica: ReplicaId, command: Command) -> bool {
-        !self.shared.forbids(replica, command)
+        !self.shared.permissions.forbids(replica, command)
     }
 
     /// Returns the number of shards.
@@ -106,7 +106,7 @@ impl<S: Socket> Handle<S> {
     /// [`SendError`] gives the frame back. Its cause is one of three kinds:
     ///
     /// - [Backpressure](SendError::is_backpressure): the link's queue is full.
-    ///   [`Event::Drained`](super::Event::Drained) and [`LinkSender::when_room`] report when it is empty.
+    ///   [`Event::Drained`](super::Event::Drained) and [`LinkSender::when_drained`] report when it is empty.
     /// - [Gone](SendError::is_gone): no such link is up.
     /// - [Misuse](SendError::is_misuse): no link would accept this frame.
     #[inline]
@@ -301,7 +301,8 @@ impl<S: Socket> Handle<S> {
 
     /// Returns the security warnings for the running node.
     pub fn security_status(&self) -> SecurityStatus {
-        let mut status = SecurityStatus::of(&self.shared.settings().config, Some(self.shared.replica));
+        let mut status =
+            SecurityStatus::of(&self.shared.settings.current().config, Some(self.shared.replica));
         status.add_keys(&self.stats().keys);
         status
     }
@@ -310,7 +311,7 @@ impl<S: Socket> Handle<S> {
     ///
     /// [`Event::Reloaded`]: super::Event::Reloaded
     pub fn config(&self) -> Config {
-        self.shared.settings().config.clone()
+        self.shared.settings.current().config.clone()
     }
 
     /// Replaces the configuration: secrets, accepted keys, allow list, roster and limits.
@@ -367,7 +368,7 @@ impl<S: Socket> Handle<S> {
     /// arrives ([C-3](crate::protocol#c-3)). New connections are refused. Every shard emits
     /// [`Event::Stopped`](super::Event::Stopped) within [`Handle::leave_max`].
     pub fn shutdown(&self) {
-        self.shared.begin_shutdown();
+        self.shared.lifecycle.begin_shutdown();
         self.shared.mailboxes.send_to_control(ControlCommand::Shutdown);
     }
 
@@ -375,12 +376,12 @@ impl<S: Socket> Handle<S> {
     ///
     /// This is `heartbeat_timeout`, or [`LEAVE_MAX`](crate::mesh::LEAVE_MAX) if there is none.
     pub fn leave_max(&self) -> Duration {
-        self.shared.settings().mesh.leave_max()
+        self.shared.settings.current().mesh.leave_max()
     }
 
     /// Returns whether a shutdown or hand-off has finished, or shard 0 has been dropped.
     pub fn is_stopped(&self) -> bool {
-        self.shared.is_stopped()
+        self.shared.lifecycle.is_stopped()
     }
 
     /// Returns the first [`Shard`](super::Shard) that was dropped before it had stopped, for example by a
@@ -389,7 +390,7 @@ impl<S: Socket> Handle<S> {
     /// A node that loses a shard shuts down. It admits no more links, and the other shards emit
     /// [`Event::Stopped`](super::Event::Stopped).
     pub fn lost_shard(&self) -> Option<usize> {
-        self.shared.lost()
+        self.shared.lifecycle.lost_shard()
     }
 
     /// Returns the link that `to` currently refers to.
@@ -407,7 +408,7 @@ impl<S: Socket> Handle<S> {
     #[inline]
     fn try_queue(&self, to: To, header: &GenericHeader, body: &mut Bytes) -> bool {
         let shared = &*self.shared;
-        if shared.forbids(shared.replica, header.command) {
+        if shared.permissions.forbids(shared.replica, header.command) {
             return false;
         }
         let routes = shared.routes.read();
@@ -419,7 +420,7 @@ impl<S: Socket> Handle<S> {
             Ok(follow_up) => {
                 let link = Arc::clone(link);
                 drop(routes); // What follows may run a waker.
-                shared.after_append(&link, follow_up);
+                shared.flusher.after_append(&link, follow_up);
             }
         }
         true
@@ -460,7 +461,7 @@ impl<S: Socket> Handle<S> {
     /// Returns the error for a frame that has no link. A mistake of the caller takes precedence.
     #[cold]
     fn no_route_cause(&self, to: To, header: &GenericHeader) -> SendCause {
-        if self.shared.forbids(self.shared.replica, header.command) {
+        if self.shared.permissions.forbids(self.shared.replica, header.command) {
             SendCause::Denied(header.command)
         } else if self.shared.is_impossible_link(to.target(self.lane)) {
             SendCause::NoSuchLink
@@ -470,7 +471,7 @@ impl<S: Socket> Handle<S> {
     }
 
     fn peer_stats(&self) -> Vec<PeerStats> {
-        let (settings, now) = (self.shared.settings(), self.shared.nanos(self.shared.now()));
+        let (settings, now) = (self.shared.settings.current(), self.shared.nanos(self.shared.now()));
         let stats = |peer, role, lane| {
             let target = PeerLane { peer, lane };
             let link = self.shared.routes.find(target);
@@ -492,7 +493,7 @@ impl<S: Socket> Handle<S> {
     }
 
     fn key_stats(&self, links: &[LinkStats]) -> Vec<KeyStats> {
-        let settings = self.shared.settings();
+        let settings = self.shared.settings.current();
         let stats = |ring: &KeyRing, key| KeyStats {
             key,
             offered: ring.is_offered(key),
@@ -529,7 +530,7 @@ fn submit<S: Socket, T>(
     body: Bytes,
     enqueue: impl FnOnce(&SharedLink<S>, &GenericHeader, Bytes) -> Result<T, SendError>,
 ) -> Result<T, SendError> {
-    if shared.forbids(shared.replica, header.command) {
+    if shared.permissions.forbids(shared.replica, header.command) {
         return Err(SendError::new(*header, body, SendCause::Denied(header.command)));
     }
     enqueue(link, header, body).inspect_err(|error| note_backpressure(shared, link, error.cause()))
@@ -544,7 +545,7 @@ fn queue_frame<S: Socket>(
 ) -> Result<(), SendError> {
     let follow_up =
         link.outbound.append(header, &mut body).map_err(|cause| SendError::new(*header, body, cause))?;
-    shared.after_append(link, follow_up);
+    shared.flusher.after_append(link, follow_up);
     Ok(())
 }
 
@@ -556,14 +557,14 @@ fn write_now<S: Socket>(
     body: Bytes,
 ) -> Result<Sent, SendError> {
     // Even a partial write needs `after_write`, because the owner may have tried to flush during it.
-    link.outbound.send(header, body).inspect(|_| shared.after_write(link))
+    link.outbound.send(header, body).inspect(|_| shared.flusher.after_write(link))
 }
 
 /// If `cause` is backpressure, counts it and arranges for `Event::Drained`.
 fn note_backpressure<S: Socket>(shared: &Shared<S>, link: &SharedLink<S>, cause: SendCause) {
     if cause.is_backpressure() {
         shared.counters.backpressure.fetch_add(1, Ordering::Relaxed);
-        shared.request_drained(link);
+        shared.flusher.request_drained(link);
     }
 }
 
@@ -637,7 +638,7 @@ impl From<(ReplicaId, u16)> for To {
 ///     if !error.is_backpressure() {
 ///         return Err(error.into()); // The link has ended, or the frame is invalid.
 ///     }
-///     sender.when_room().await?;
+///     sender.when_drained().await?;
 /// }
 /// # Ok(())
 /// # }
@@ -677,7 +678,7 @@ impl<S: Socket> LinkSender<S> {
     /// The same causes as [`LinkSender::queue`]. The fragments are only borrowed, so nothing is given back.
     pub fn queue_fragments(&self, header: &GenericHeader, body: &[Bytes]) -> Result<(), SendCause> {
         let Self { shared, link } = self;
-        if shared.forbids(shared.replica, header.command) {
+        if shared.permissions.forbids(shared.replica, header.command) {
             return Err(SendCause::Denied(header.command));
         }
         link.outbound
@@ -709,7 +710,7 @@ impl<S: Socket> LinkSender<S> {
     pub fn withdraw(&self, frame: QueuedFrame) -> bool {
         let withdrawn = self.link.outbound.withdraw(frame);
         if withdrawn {
-            self.shared.after_write(&self.link); // The queue may be empty now.
+            self.shared.flusher.after_write(&self.link); // The queue may be empty now.
         }
         withdrawn
     }
@@ -729,7 +730,7 @@ impl<S: Socket> LinkSender<S> {
         frames: impl IntoIterator<Item = (H, B)>,
     ) -> Result<(), SendError> {
         let Self { shared, link } = self;
-        if shared.restricts_commands() {
+        if shared.permissions.restricts_commands() {
             return frames.into_iter().try_for_each(|(header, body)| {
                 submit(shared, link, header.borrow(), body.into(), |link, header, body| {
                     link.outbound.queue(header, body)
@@ -759,19 +760,31 @@ impl<S: Socket> LinkSender<S> {
     /// # Errors
     ///
     /// [`WaitError::Gone`] if the link has ended.
-    pub fn when_room(&self) -> WhenRoom<S> {
-        WhenRoom { sender: self.clone(), waiter: None }
+    pub fn when_drained(&self) -> WhenDrained<S> {
+        WhenDrained { sender: self.clone(), waiter: None }
     }
 
-    /// Blocks until the link's queue is empty, for at most `timeout`. See [`LinkSender::when_room`].
+    /// Blocks until the link's queue is empty, for at most `timeout`. See [`LinkSender::when_drained`].
     ///
     /// Do not call this on a thread that polls a shard, because that shard would write nothing.
     ///
     /// # Errors
     ///
     /// [`WaitError::TimedOut`] or [`WaitError::Gone`].
+    pub fn wait_for_drain(&self, timeout: Duration) -> Result<(), WaitError> {
+        wait::block_on(self.when_drained(), timeout)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `when_drained`")]
+    pub fn when_room(&self) -> WhenDrained<S> {
+        self.when_drained()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `wait_for_drain`")]
     pub fn wait_for_room(&self, timeout: Duration) -> Result<(), WaitError> {
-        wait::block_on(self.when_room(), timeout)
+        self.wait_for_drain(timeout)
     }
 }
 
@@ -804,13 +817,13 @@ impl<S: Socket> Future for WhenUp<S> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { shared, target, waiter } = &mut *self;
         shared.routes.link_waiters.register(waiter, context.waker());
-        if shared.is_stopped() {
+        if shared.lifecycle.is_stopped() {
             return Poll::Ready(Err(WaitError::Stopped));
         }
         if shared.is_impossible_link(*target) {
             return Poll::Ready(Err(WaitError::NoSuchLink));
         }
-        if shared.was_removed(target.peer) {
+        if shared.settings.was_removed(target.peer) {
             return Poll::Ready(Err(WaitError::Removed));
         }
         // A link that has ended stays routed until its shard notices.
@@ -833,14 +846,14 @@ impl<S> fmt::Debug for WhenUp<S> {
     }
 }
 
-/// The future returned by [`LinkSender::when_room`]. It works with any runtime and is cancel-safe.
+/// The future returned by [`LinkSender::when_drained`]. It works with any runtime and is cancel-safe.
 #[must_use = "a future does nothing unless it is awaited"]
-pub struct WhenRoom<S: Socket = Link> {
+pub struct WhenDrained<S: Socket = Link> {
     sender: LinkSender<S>,
     waiter: Option<WaiterId>,
 }
 
-impl<S: Socket> Future for WhenRoom<S> {
+impl<S: Socket> Future for WhenDrained<S> {
     type Output = Result<(), WaitError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -852,19 +865,19 @@ impl<S: Socket> Future for WhenRoom<S> {
         if link.outbound.stats().queued_frames == 0 {
             return Poll::Ready(Ok(()));
         }
-        shared.request_drained(link);
+        shared.flusher.request_drained(link);
         Poll::Pending
     }
 }
 
-impl<S: Socket> Drop for WhenRoom<S> {
+impl<S: Socket> Drop for WhenDrained<S> {
     fn drop(&mut self) {
         self.sender.link.capacity_waiters.deregister(self.waiter);
     }
 }
 
-impl<S: Socket> fmt::Debug for WhenRoom<S> {
+impl<S: Socket> fmt::Debug for WhenDrained<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WhenRoom").field("link", &self.sender.link()).finish_non_exhaustive()
+        f.debug_struct("WhenDrained").field("link", &self.sender.link()).finish_non_exhaustive()
     }
 }

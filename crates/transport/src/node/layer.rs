@@ -129,7 +129,7 @@ impl<S: Socket> Host for NodeHost<S> {
     }
 
     fn settings(&self) -> HostSettings {
-        let settings = self.node.shared.accepted_settings();
+        let settings = self.node.shared.settings.accepted();
         HostSettings {
             members: settings.mesh.members.iter().map(|(&id, &role)| (id, role)).collect(),
             payload_max: payload_max(settings.config.link.max_frame_size),
@@ -178,7 +178,7 @@ impl<S: Socket> Host for NodeHost<S> {
     }
 
     fn is_stopping(&self) -> bool {
-        self.node.shared.is_stopping()
+        self.node.shared.lifecycle.is_stopping()
     }
 }
 
@@ -207,7 +207,7 @@ impl<S: Socket> LinkQueue for NodeLink<S> {
         }
         link.outbound.append(header, &mut body).map(drop).map_err(|cause| {
             if cause.is_backpressure() {
-                shared.request_drained(link);
+                shared.flusher.request_drained(link);
             }
             SendError::new(*header, body, cause)
         })
@@ -216,18 +216,18 @@ impl<S: Socket> LinkQueue for NodeLink<S> {
     fn backlog(&self) -> u64 {
         let bytes = self.link.outbound.stats().queued_bytes;
         if bytes > 0 {
-            self.shared.request_drained(&self.link);
+            self.shared.flusher.request_drained(&self.link);
         }
         bytes
     }
 
     fn write(&self) {
         self.link.outbound.write_queued();
-        self.shared.after_write(&self.link);
+        self.shared.flusher.after_write(&self.link);
     }
 
     fn request_write(&self) {
-        self.shared.request_flush(&self.link);
+        self.shared.flusher.request_flush(&self.link);
     }
 
     fn set_waiting(&self, waiting: Waiting) {

@@ -43,7 +43,7 @@ use super::wait::Waiters;
 use crate::codec::OwnerRequest;
 use crate::driver::{Registration, Socket};
 use crate::internals::Waiting;
-use crate::mesh::{DownReason, LinkId, Loss, PINGS_UNDER_WAY_MAX, RoundTrip};
+use crate::mesh::{DownReason, LinkId, Loss, PINGS_IN_FLIGHT_MAX, RoundTrip};
 use crate::{Inbound, Outbound, OutboundLimits, SendCause, SharedOutbound, sync};
 
 /// How many predecessors a link remembers for [`To::back`](super::To::back). Older ones are long gone.
@@ -163,7 +163,7 @@ impl<S: Socket> SharedLink<S> {
         // ping.
         let mut pings = self.pings.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(counter) = self.outbound.ping() else { return false };
-        if pings.len() == PINGS_UNDER_WAY_MAX {
+        if pings.len() == PINGS_IN_FLIGHT_MAX {
             pings.remove(0);
         }
         pings.push((counter, now));

@@ -44,30 +44,37 @@ mod bind;
 mod collector;
 mod control;
 mod event;
+mod flusher;
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
 mod hand_off;
 mod handle;
 mod lane;
 mod layer;
+mod lifecycle;
 mod limits;
 mod link;
+mod live_settings;
 mod liveness;
+#[cfg(all(test, loom))]
+mod loom_tests;
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),
     allow(dead_code, reason = "some commands are only sent by a hand-off")
 )]
 mod mailbox;
-#[cfg(all(test, loom))]
-mod orders;
 mod own_address;
+mod permissions;
 mod routes;
 mod settings;
 mod shard;
+mod shared;
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+mod simulated_hand_off;
 #[cfg_attr(
     not(all(feature = "hand-off", target_os = "linux")),
     allow(dead_code, reason = "some methods are only called by a hand-off")
 )]
-mod shared;
+mod spare_listener;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -103,13 +110,30 @@ use shared::Shared;
 pub use control::resolver::{Resolver, ResolverAnswer};
 pub use event::{Event, LinkDown, LinkUp, Refusal, RejectedBy, Reloaded, Unreachable, Warning};
 #[cfg(all(feature = "hand-off", target_os = "linux"))]
-pub use hand_off::{HandOverError, HandedOver, Relay, Surrender, TakeOverError};
-pub use handle::{Handle, LinkSender, To, WhenRoom, WhenUp};
+pub use hand_off::{HandOverError, HandedOver, TakeOverError};
+pub use handle::{Handle, LinkSender, To, WhenDrained, WhenUp};
 pub use own_address::{AddressMismatch, check_own_address};
 pub use settings::ReloadError;
 pub use shard::{Events, Shard};
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+#[doc(hidden)]
+pub use simulated_hand_off::{SimulatedExport, SimulatedImport};
 pub use stats::{EndedStats, Histogram, InboundStats, LinkStats, NodeStats, PeerStats, ShardStats};
 pub use wait::WaitError;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `WhenDrained`")]
+pub type WhenRoom<S = Link> = WhenDrained<S>;
+
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+#[doc(hidden)]
+#[deprecated(note = "renamed to `SimulatedExport`")]
+pub type Surrender<S> = SimulatedExport<S>;
+
+#[cfg(all(feature = "hand-off", target_os = "linux"))]
+#[doc(hidden)]
+#[deprecated(note = "renamed to `SimulatedImport`")]
+pub type Relay<S> = SimulatedImport<S>;
 
 /// The settings of a node that come from the embedder's code rather than from the configuration.
 ///
@@ -392,11 +416,11 @@ impl Node {
         let shards = assemble(settings, options, startup, drivers)?;
         if let Some(shard) = shards.first() {
             let shared = &shard.handle().shared;
-            shared.set_listener(duplicate);
+            shared.listener.set(duplicate);
             if !busy_max.is_zero() {
                 liveness::spawn_keepalive(Arc::downgrade(shared), busy_max)?;
             }
-            if shared.settings().config.can_seal() {
+            if shared.settings.current().config.can_seal() {
                 measure_cipher(shared.replica);
             }
         }

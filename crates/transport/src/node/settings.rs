@@ -1,4 +1,4 @@
-//! A node's validated settings, and the rules for setting a reload may change.
+//! A node's validated settings, and the rules for what a reload may change.
 
 #[cfg(all(target_os = "linux", feature = "hand-off"))]
 use std::net::SocketAddr;

@@ -137,7 +137,7 @@ impl<D: Driver> Shard<D> {
         shared: Arc<Shared<D::Socket>>,
         control: Option<Control<D>>,
     ) -> Self {
-        let lane = u16::try_from(index % usize::from(shared.settings().mesh.lanes)).unwrap_or(0);
+        let lane = u16::try_from(index % usize::from(shared.settings.current().mesh.lanes)).unwrap_or(0);
         Self {
             index,
             driver,
@@ -232,7 +232,7 @@ impl<D: Driver> Shard<D> {
     /// Returns how often an outer event loop must poll an idle shard, so that it does not count as stalled.
     #[doc(hidden)]
     pub fn idle_poll_interval(&self) -> Duration {
-        self.shared.idle_poll_interval()
+        self.shared.settings.idle_poll_interval()
     }
 
     /// Returns a number from the driver's generator, which a simulation seeds.
@@ -302,8 +302,14 @@ impl<D: Driver> Shard<D> {
     ///
     /// This is for async runtimes: other tasks of the same thread can then queue frames without a system
     /// call. An event loop that only waits on the file descriptor does not need it.
-    pub fn wake_when_told(&self, task: &task::Waker) {
+    pub fn register_waker(&self, task: &task::Waker) {
         self.shared.mailboxes.wake_on_message(self.index, task);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `register_waker`")]
+    pub fn wake_when_told(&self, task: &task::Waker) {
+        self.register_waker(task);
     }
 
     /// Returns whether [`Event::Stopped`] has been yielded. The shard then has nothing more to do.
@@ -399,7 +405,7 @@ impl<D: Driver> Shard<D> {
 
     /// Restarts the silence timer of links that the driver reported as readable but that had no data.
     fn clear_spurious_readiness(&mut self) {
-        while let Some(token) = self.driver.next_in_vain() {
+        while let Some(token) = self.driver.next_spurious() {
             let index = self.links.index_of(LinkId(token.0));
             // A link that still has input to decode is handled when that is done.
             if let Some(index) = index.filter(|index| !self.readable.contains(index)) {
@@ -597,7 +603,8 @@ impl<D: Driver> Shard<D> {
         }
         match link.inbound.find() {
             Ok(Some(Found::Frame(command))) if link.state.is_delivering() => {
-                if self.shared.restricts_commands() && self.shared.denies(link.shared.peer().replica, command)
+                if self.shared.permissions.restricts_commands()
+                    && self.shared.denies(link.shared.peer().replica, command)
                 {
                     return self.fault(index, DownReason::Denied(command));
                 }
@@ -607,7 +614,7 @@ impl<D: Driver> Shard<D> {
             Ok(Some(Found::Frame(_))) if link.state.is_held() => {
                 link.state.stall();
                 let (id, now) = (link.shared.id(), self.shared.nanos(self.driver.now()));
-                if link.shared.activity.frame_held(link.inbound.take_life(), now) {
+                if link.shared.activity.frame_held(link.inbound.take_liveness(), now) {
                     self.report(id, LinkReport::PartialFrame);
                 }
                 Decoded::Stalled
@@ -637,7 +644,7 @@ impl<D: Driver> Shard<D> {
             ControlMessage::Ping { counter } => {
                 link.shared.outbound.pong(counter);
                 link.shrink_if_idle(self.now); // After the pong, which has been written by now.
-                self.shared.after_write(&link.shared);
+                self.shared.flusher.after_write(&link.shared);
                 Decoded::Continue
             }
             ControlMessage::Pong { echo } => {
@@ -685,7 +692,7 @@ impl<D: Driver> Shard<D> {
         // `self.now` is too old: the embedder may have spent longer on a frame than a peer may be silent.
         let now = self.shared.nanos(self.driver.now());
         let OwnedLink { inbound, shared, .. } = &mut self.links[index];
-        if shared.activity.input_decoded(inbound.take_life(), !inbound.is_at_frame_boundary(), now) {
+        if shared.activity.input_decoded(inbound.take_liveness(), !inbound.is_at_frame_boundary(), now) {
             let id = shared.id();
             self.report(id, LinkReport::PartialFrame);
         }

@@ -1,32 +1,29 @@
 //! The state that all shards and handles of a node share.
 
-use std::collections::BTreeSet;
-use std::io;
-use std::mem;
-use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use replink_frame::{ClusterId, Command, ReplicaId};
 
+use super::flusher::Flusher;
 use super::lane::PeerLane;
 use super::layer::LayerState;
+use super::lifecycle::Lifecycle;
 use super::link::{LinkOwner, OpenLink, OwnedLink, SharedLink};
+use super::live_settings::LiveSettings;
 use super::liveness::{self, Activity, Heartbeats, ShardClock};
 use super::mailbox::{ControlCommand, LinkReport, Mailboxes, ShardCommand};
+use super::permissions::Permissions;
 use super::routes::Routes;
 use super::settings::{ReloadError, Settings};
+use super::spare_listener::SpareListener;
 use super::stats::{Counters, Tally};
 use crate::config::Config;
 use crate::driver::{Clock, Socket};
 use crate::memory::FrameMemory;
-use crate::mesh::{CommandPolicy, DownReason, Loss, MeshSettings, Role};
-use crate::outbound::FollowUp;
-
-/// The value of `Shared::lost_shard` while no shard has been lost.
-const NO_SHARD: usize = usize::MAX;
+use crate::mesh::{DownReason, Loss};
 
 /// The state behind every `Shard` and `Handle` of one node.
 pub(super) struct Shared<S> {
@@ -37,13 +34,11 @@ pub(super) struct Shared<S> {
     pub(super) replica: ReplicaId,
     /// The ID that every frame carries. A reload does not change it.
     pub(super) cluster: ClusterId,
-    /// Which commands each role may send. A reload does not change it.
-    commands: CommandPolicy,
-    /// Whether `commands` forbids anything. It is checked for every frame.
-    restricts_commands: bool,
-    roles: Roles,
-    /// See [`Shared::idle_poll_interval`]. In nanoseconds.
-    idle_poll_interval: AtomicU64,
+    pub(super) settings: LiveSettings,
+    pub(super) permissions: Permissions,
+    pub(super) lifecycle: Lifecycle,
+    pub(super) listener: SpareListener,
+    pub(super) flusher: Flusher<S>,
     /// The embedder's allocator for received frames.
     memory: Option<Arc<dyn FrameMemory>>,
     pub(super) mailboxes: Arc<Mailboxes<S>>,
@@ -51,22 +46,6 @@ pub(super) struct Shared<S> {
     /// One clock per shard.
     pub(super) clocks: Vec<ShardClock>,
     pub(super) counters: Arc<Counters>,
-    /// Whether a shutdown, a hand-off or a lost shard has begun to end the node.
-    stopping: AtomicBool,
-    /// Whether the embedder asked for a shutdown. It may then drop shards early without an error being
-    /// logged.
-    shutdown_requested: AtomicBool,
-    stopped: AtomicBool,
-    /// The first shard that was dropped before it had stopped.
-    lost_shard: AtomicUsize,
-    /// A duplicate of the listening socket, for a hand-off.
-    listener: Mutex<Option<TcpListener>>,
-    /// The settings in force. Control replaces them on a reload.
-    settings: Mutex<Arc<Settings>>,
-    /// The settings of the last reload that was accepted. Control may not have applied them yet.
-    accepted_settings: Mutex<Arc<Settings>>,
-    /// The replicas that a reload has removed from the roster.
-    removed: Mutex<BTreeSet<ReplicaId>>,
     pub(super) layer: LayerState,
 }
 
@@ -78,28 +57,20 @@ impl<S: Socket> Shared<S> {
         epoch: Instant,
         clock: Clock,
     ) -> Self {
-        let settings = Arc::new(settings);
         Self {
             epoch,
             clock,
             replica: settings.endpoint.local().replica,
             cluster: settings.endpoint.local().cluster,
-            commands: settings.commands,
-            restricts_commands: settings.commands.is_restricted(),
-            roles: Roles::new(&settings.mesh),
-            idle_poll_interval: idle_poll_nanos(&settings.mesh).into(),
+            permissions: Permissions::new(settings.commands, &settings.mesh),
+            settings: LiveSettings::new(settings),
+            lifecycle: Lifecycle::new(),
+            listener: SpareListener::default(),
+            flusher: Flusher::new(Arc::clone(&mailboxes)),
             memory,
             routes: Routes::new(),
             clocks: (0..mailboxes.shard_count()).map(|_| ShardClock::default()).collect(),
             counters: Arc::default(),
-            stopping: AtomicBool::new(false),
-            shutdown_requested: AtomicBool::new(false),
-            stopped: AtomicBool::new(false),
-            lost_shard: AtomicUsize::new(NO_SHARD),
-            listener: Mutex::new(None),
-            settings: Mutex::new(Arc::clone(&settings)),
-            accepted_settings: Mutex::new(settings),
-            removed: Mutex::default(),
             layer: LayerState::default(),
             mailboxes,
         }
@@ -120,139 +91,62 @@ impl<S: Socket> Shared<S> {
         self.epoch + Duration::from_nanos(nanos)
     }
 
-    // Settings.
-
-    pub(super) fn settings(&self) -> Arc<Settings> {
-        Arc::clone(&lock(&self.settings))
-    }
-
-    /// Returns the settings of the last reload that was accepted.
-    pub(super) fn accepted_settings(&self) -> Arc<Settings> {
-        Arc::clone(&lock(&self.accepted_settings))
-    }
-
     /// Derives new settings from the ones last accepted, and passes them to control. Reloads from several threads
     /// take effect in the order in which they were accepted.
     pub(super) fn reload(
         &self,
         config: impl FnOnce(&Config) -> Result<Config, ReloadError>,
     ) -> Result<Arc<Settings>, ReloadError> {
-        if self.is_stopped() || self.is_stopping() {
+        if self.lifecycle.is_stopped() || self.lifecycle.is_stopping() {
             return Err(ReloadError::Stopping);
         }
-        let mut accepted = lock(&self.accepted_settings);
-        *accepted = Arc::new(accepted.reloaded(config(&accepted.config)?)?);
-        self.layer.settings_changed();
-        self.mailboxes.send_to_control(ControlCommand::Reload(Arc::clone(&accepted)));
-        Ok(Arc::clone(&accepted))
+        self.settings.accept(config, |accepted| {
+            self.layer.settings_changed();
+            self.mailboxes.send_to_control(ControlCommand::Reload(accepted));
+        })
     }
 
     /// Publishes reloaded settings to all threads.
     pub(super) fn set_settings(&self, settings: &Arc<Settings>) {
-        let previous = mem::replace(&mut *lock(&self.settings), Arc::clone(settings));
-        self.roles.update(&settings.mesh);
-        self.idle_poll_interval.store(idle_poll_nanos(&settings.mesh), Ordering::Relaxed);
-        let mut removed = lock(&self.removed);
-        removed.extend(previous.mesh.members.keys());
-        removed.retain(|replica| !settings.mesh.members.contains_key(replica));
-        drop(removed);
+        self.settings.apply(settings);
+        self.permissions.update_roles(&settings.mesh);
         self.routes.link_waiters.wake(); // Some may wait for a removed replica.
-    }
-
-    /// Returns a quarter of the time after which a shard that is not polled counts as stalled.
-    #[inline]
-    pub(super) fn idle_poll_interval(&self) -> Duration {
-        Duration::from_nanos(self.idle_poll_interval.load(Ordering::Relaxed))
-    }
-
-    /// Returns whether a reload has removed `replica` from the roster.
-    pub(super) fn was_removed(&self, replica: ReplicaId) -> bool {
-        lock(&self.removed).contains(&replica)
     }
 
     /// Returns whether `target` can never have a link, whatever is reloaded.
     pub(super) fn is_impossible_link(&self, target: PeerLane) -> bool {
-        target.peer == self.replica || target.lane >= self.settings().mesh.lanes
+        target.peer == self.replica || target.lane >= self.settings.current().mesh.lanes
     }
 
-    /// Returns whether the command policy forbids anything at all.
-    #[inline]
-    pub(super) fn restricts_commands(&self) -> bool {
-        self.restricts_commands
-    }
-
-    /// Returns whether the role of `replica`, which may be this one, forbids it to send `command`.
-    #[inline]
-    pub(super) fn forbids(&self, replica: ReplicaId, command: Command) -> bool {
-        self.restricts_commands()
-            && !self.roles.get(replica).is_some_and(|role| self.commands.permits(role, command))
-    }
-
-    /// Like [`Shared::forbids`], but leaves the message layer's command to that layer.
+    /// Like [`Permissions::forbids`], but leaves the message layer's command to that layer.
     #[inline]
     pub(super) fn denies(&self, replica: ReplicaId, command: Command) -> bool {
-        self.forbids(replica, command) && !self.layer.checks(command)
+        self.permissions.forbids(replica, command) && !self.layer.checks(command)
     }
 
-    // The duplicate listener.
-
-    pub(super) fn set_listener(&self, listener: TcpListener) {
-        *lock(&self.listener) = Some(listener);
-    }
-
-    pub(super) fn clone_listener(&self) -> io::Result<Option<TcpListener>> {
-        lock(&self.listener).as_ref().map(TcpListener::try_clone).transpose()
-    }
-
-    /// Closes the duplicate. The kernel keeps completing connections while any copy is open.
-    pub(super) fn close_listener(&self) {
-        *lock(&self.listener) = None;
-    }
-
-    // Stopping.
-
-    /// Marks the node as stopping. Returns `false` if it already was.
-    pub(super) fn begin_stopping(&self) -> bool {
-        !self.stopping.swap(true, Ordering::AcqRel)
-    }
-
-    /// Marks the node as stopping at the embedder's request.
-    pub(super) fn begin_shutdown(&self) {
-        self.shutdown_requested.store(true, Ordering::Release);
-        self.begin_stopping();
-    }
-
-    pub(super) fn is_stopping(&self) -> bool {
-        self.stopping.load(Ordering::Acquire)
-    }
-
+    /// Closes the port and marks the node as stopped.
     pub(super) fn set_stopped(&self) {
-        self.close_listener();
-        self.stopped.store(true, Ordering::SeqCst);
+        self.listener.close();
+        self.lifecycle.set_stopped();
         self.routes.link_waiters.wake();
-    }
-
-    pub(super) fn is_stopped(&self) -> bool {
-        self.stopped.load(Ordering::SeqCst)
     }
 
     /// Ends the node because `shard` was dropped before it had stopped.
     ///
     /// The node shuts down gracefully if control is still there, and at once if shard 0 was lost.
     pub(super) fn shard_lost(&self, shard: usize) {
-        let is_first =
-            self.lost_shard.compare_exchange(NO_SHARD, shard, Ordering::AcqRel, Ordering::Acquire).is_ok();
+        let is_first = self.lifecycle.record_lost_shard(shard);
         let replica = self.replica;
         if thread::panicking() {
             tracing::error!(%replica, shard, "a shard was dropped by a panic; this replica is closing its links");
-        } else if is_first && !self.shutdown_requested.load(Ordering::Acquire) {
+        } else if is_first && !self.lifecycle.is_shutdown_requested() {
             tracing::error!(
                 %replica,
                 shard,
                 "a shard was dropped before the node was shut down; this replica is closing its links"
             );
         }
-        self.begin_stopping();
+        self.lifecycle.begin_stopping();
         if shard > 0 {
             return self.mailboxes.send_to_control(ControlCommand::Shutdown);
         }
@@ -261,13 +155,6 @@ impl<S: Socket> Shared<S> {
             self.mailboxes.send(other, ShardCommand::Abort);
         }
     }
-
-    /// Returns the first shard that was dropped before it had stopped.
-    pub(super) fn lost(&self) -> Option<usize> {
-        Some(self.lost_shard.load(Ordering::Acquire)).filter(|&shard| shard != NO_SHARD)
-    }
-
-    // Links.
 
     /// Creates a link of this node.
     pub(super) fn new_link(
@@ -286,48 +173,8 @@ impl<S: Socket> Shared<S> {
     /// Sends a ping on `link`, from any thread.
     pub(super) fn ping(&self, link: &SharedLink<S>, now: Instant) {
         if link.ping(now) {
-            self.after_write(link);
+            self.flusher.after_write(link);
         }
-    }
-
-    /// Asks the owner of `link` to notify senders once its queue is empty, which it may already be.
-    pub(super) fn request_drained(&self, link: &SharedLink<S>) {
-        link.drain_requested.store(true, Ordering::Release);
-        if link.owner.force_flush_request() {
-            self.send_flush(link);
-        }
-    }
-
-    /// Gets a frame written that this thread has appended to the queue of `link`.
-    #[inline]
-    pub(super) fn after_append(&self, link: &SharedLink<S>, follow_up: FollowUp) {
-        if follow_up == FollowUp::Flush && link.owner.request_flush() {
-            self.send_flush(link);
-        }
-    }
-
-    /// Must be called after this thread may have written on `link`.
-    ///
-    /// The owner may have tried to flush during that write and found the queue busy, so it must check again.
-    pub(super) fn after_write(&self, link: &SharedLink<S>) {
-        // Wake waiters from here, because the owner's embedder may be busy for a long time.
-        if link.capacity_waiters.has_waiters() && link.outbound.is_empty() {
-            link.capacity_waiters.wake();
-        }
-        if link.drain_requested.load(Ordering::Acquire) && link.owner.request_flush() {
-            self.send_flush(link);
-        }
-    }
-
-    /// Asks the owner of `link` to write its queue.
-    pub(super) fn request_flush(&self, link: &SharedLink<S>) {
-        if link.owner.request_flush() {
-            self.send_flush(link);
-        }
-    }
-
-    fn send_flush(&self, link: &SharedLink<S>) {
-        self.mailboxes.send(link.shard(), ShardCommand::Flush(Arc::clone(&link.owner)));
     }
 
     /// Moves a link's traffic into the totals of ended links, and takes it out of the routes with `unroute`.
@@ -352,7 +199,7 @@ impl<S: Socket> Shared<S> {
 
 impl<S: Socket> Heartbeats for Shared<S> {
     fn interval(&self) -> Option<Duration> {
-        (!self.is_stopped()).then(|| self.settings().mesh.heartbeat_interval)
+        (!self.lifecycle.is_stopped()).then(|| self.settings.current().mesh.heartbeat_interval)
     }
 
     fn control_busy_for(&self, now: Instant) -> Option<Duration> {
@@ -364,47 +211,6 @@ impl<S: Socket> Heartbeats for Shared<S> {
             self.ping(&link, now);
         }
     }
-}
-
-/// The role of each replica, by ID. It is read for every frame, so it has no lock.
-///
-/// A removed replica keeps its role, so that the frames that it has already sent are still delivered. Whether
-/// it may have a link is the mesh's decision.
-struct Roles([AtomicU8; 256]);
-
-impl Roles {
-    const UNKNOWN: u8 = 0;
-    const VOTER: u8 = 1;
-    const STANDBY: u8 = 2;
-
-    fn new(settings: &MeshSettings) -> Self {
-        let roles = Self([const { AtomicU8::new(Self::UNKNOWN) }; 256]);
-        roles.update(settings);
-        roles
-    }
-
-    fn update(&self, settings: &MeshSettings) {
-        for (&ReplicaId(replica), role) in &settings.members {
-            let code = match role {
-                Role::Voter => Self::VOTER,
-                Role::Standby => Self::STANDBY,
-            };
-            self.0[usize::from(replica)].store(code, Ordering::Relaxed);
-        }
-    }
-
-    fn get(&self, replica: ReplicaId) -> Option<Role> {
-        match self.0[usize::from(replica.0)].load(Ordering::Relaxed) {
-            Self::VOTER => Some(Role::Voter),
-            Self::STANDBY => Some(Role::Standby),
-            _ => None,
-        }
-    }
-}
-
-/// The stall limit of the health checks equals the time limit of a graceful close.
-fn idle_poll_nanos(settings: &MeshSettings) -> u64 {
-    liveness::as_nanos(settings.leave_max() / 4)
 }
 
 /// Locks `mutex` even if it is poisoned. No update under these locks can be left half done.

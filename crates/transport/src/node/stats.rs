@@ -102,8 +102,8 @@ pub struct ShardStats {
 
 impl ShardStats {
     /// Creates a snapshot. Useful for testing code that reads statistics.
-    pub fn new(last_turn: Duration) -> Self {
-        Self { last_turn }
+    pub fn new(since_last_poll: Duration) -> Self {
+        Self { last_turn: since_last_poll }
     }
 }
 

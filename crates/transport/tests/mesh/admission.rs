@@ -49,7 +49,8 @@ fn a_peer_with_too_many_closing_links_is_refused_as_busy() {
         (0..9).for_each(|_| drop(harness.establish(&other, 9))); // other peers and lanes do not count
     }
     let peer = peer(0, Side::Acceptor);
-    let judge = |harness: &mut Harness| harness.mesh.judge(&peer, address(9), harness.now, harness.now);
+    let judge =
+        |harness: &mut Harness| harness.mesh.handle_candidate(&peer, address(9), harness.now, harness.now);
     let mut admitted = 0;
     while !matches!(judge(&mut harness), Verdict::Refuse { status: Status::BUSY, .. }) {
         harness.establish(&peer, 9);

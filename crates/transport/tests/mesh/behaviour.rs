@@ -53,7 +53,7 @@ fn backs_off_until_a_link_stays_up() {
     // A short-lived link does not reset the backoff.
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     harness.wait_ms(900);
-    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
     assert_eq!(harness.actions(), [down(link, 1, DownReason::Lost(Loss::Ended))]);
     assert!(close_to(harness.until_next(), 400), "{:?}", harness.until_next());
     harness.wait_ms(400);
@@ -61,9 +61,9 @@ fn backs_off_until_a_link_stays_up() {
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     for _ in 0..4 {
         harness.wait_ms(500);
-        harness.mesh.heard(link, harness.now);
+        harness.mesh.handle_activity(link, harness.now);
     }
-    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
     assert_eq!(harness.actions().len(), 1);
     assert!(close_to(harness.until_next(), 50), "{:?}", harness.until_next());
 }
@@ -80,8 +80,8 @@ fn flapping_links_cause_no_dial_storm() {
         if harness.actions().contains(&dial(1, 0)) {
             dials += 1;
             let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
-            harness.mesh.peer_is_back(ReplicaId(1), harness.now);
-            harness.mesh.goodbye(link, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+            harness.mesh.handle_peer_reachable(ReplicaId(1), harness.now);
+            harness.mesh.handle_goodbye(link, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
         }
         harness.now += Duration::from_millis(1);
     }
@@ -103,7 +103,7 @@ fn peer_is_back_skips_the_backoff_only_once() {
     assert_eq!(actions[1], dial(1, 0));
     harness.fail(1, None);
     for _ in 0..100 {
-        harness.mesh.peer_is_back(ReplicaId(1), harness.now);
+        harness.mesh.handle_peer_reachable(ReplicaId(1), harness.now);
         assert_eq!(harness.actions(), []);
     }
 }
@@ -121,7 +121,7 @@ fn an_authenticated_reject_slows_dialing_but_does_not_stop_it() {
     ] {
         let error = DialError::Rejected(reject(1, Status::BUSY, true, retry_after_ms));
         assert_eq!(harness.fail(1, Some(&error)), []);
-        harness.mesh.peer_is_back(ReplicaId(1), harness.now);
+        harness.mesh.handle_peer_reachable(ReplicaId(1), harness.now);
         assert!(max_ms(expected_ms).contains(&harness.until_next()), "{:?}", harness.until_next());
         let again = harness.wait_ms(expected_ms + 50);
         assert_eq!(again.last().map(|(_, action)| action), Some(&dial(1, 0)));
@@ -136,7 +136,7 @@ fn an_authenticated_reject_slows_dialing_but_does_not_stop_it() {
     // H-9: the same for a late reject.
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     let late = reject(1, Status::DUPLICATE_REPLICA, true, 0);
-    harness.mesh.closed(link, DownReason::Rejected(late), harness.now, harness.random);
+    harness.mesh.handle_closed(link, DownReason::Rejected(late), harness.now, harness.random);
     assert_eq!(harness.actions(), [down(link, 1, DownReason::Rejected(late))]);
     assert!(max_ms(2000).contains(&harness.until_next()));
 }
@@ -157,24 +157,27 @@ fn a_forgeable_failure_gets_the_normal_backoff() {
 fn the_same_process_supersedes_its_old_link() {
     let mut harness = Harness::new(1, settings(2));
     let zero = peer(0, Side::Acceptor);
-    assert_eq!(harness.mesh.judge(&zero, address(9), harness.now, harness.now), Verdict::Admit);
+    assert_eq!(harness.mesh.handle_candidate(&zero, address(9), harness.now, harness.now), Verdict::Admit);
     let (old, _) = harness.establish(&zero, 9);
-    assert_eq!(harness.mesh.judge(&zero, address(9), harness.now, harness.now), Verdict::Supersede { old });
+    assert_eq!(
+        harness.mesh.handle_candidate(&zero, address(9), harness.now, harness.now),
+        Verdict::Supersede { old }
+    );
     let (new, actions) = harness.establish(&zero, 9);
     let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::SUPERSEDED };
     assert_eq!(actions, [up(new, zero, 9), goodbye]);
     assert_eq!(harness.mesh.link(ReplicaId(0), 0), Some(new));
     // The old link delivers until the peer's goodbye (C-3). If that takes too long, the link is closed.
     for _ in 0..harness.mesh.settings().heartbeat_timeout.as_secs() {
-        harness.mesh.heard(new, harness.now);
+        harness.mesh.handle_activity(new, harness.now);
         let actions = harness.wait_ms(999);
         assert!(actions.iter().all(|(_, action)| *action == Action::Ping { link: new }), "{actions:?}");
     }
-    harness.mesh.heard(new, harness.now);
+    harness.mesh.handle_activity(new, harness.now);
     let actions = harness.wait_ms(10).into_iter().map(|(_, action)| action);
     let actions: Vec<_> = actions.filter(|action| *action != Action::Ping { link: new }).collect();
     assert_eq!(actions, [Action::Close { link: old }, down(old, 0, DownReason::Superseded)]);
-    harness.mesh.closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
     assert_eq!(harness.actions(), [], "Down is emitted only once");
 }
 
@@ -198,15 +201,15 @@ fn another_process_is_refused_while_the_first_one_is_alive() {
     let second = changed(first, |peer| peer.incarnation = 8);
     let (old, _) = harness.establish(&first, 8);
     harness.wait_ms(1000);
-    harness.mesh.pinged(old, 1, harness.now);
+    harness.mesh.handle_ping_sent(old, 1, harness.now);
     harness.wait_ms(80);
-    harness.mesh.pong(old, 1, harness.now);
+    harness.mesh.handle_pong(old, 1, harness.now);
     harness.wait_ms(2000);
     let refuse = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
     // The other process is refused on every lane.
     for lane in [0, 1] {
         assert_eq!(
-            harness.mesh.judge(
+            harness.mesh.handle_candidate(
                 &changed(second, |peer| peer.lane = lane),
                 address(9),
                 harness.now,
@@ -220,7 +223,10 @@ fn another_process_is_refused_while_the_first_one_is_alive() {
     // Two intervals and a round trip after the ping, the first process is no longer provably alive and is
     // replaced.
     harness.wait_ms(1);
-    assert_eq!(harness.mesh.judge(&second, address(9), harness.now, harness.now), Verdict::Supersede { old });
+    assert_eq!(
+        harness.mesh.handle_candidate(&second, address(9), harness.now, harness.now),
+        Verdict::Supersede { old }
+    );
     let (new, actions) = harness.establish(&second, 9);
     assert_eq!(actions[1..], [down(old, 0, DownReason::Superseded), up(new, second, 9)]);
 }
@@ -237,9 +243,9 @@ fn a_late_handshake_of_a_dead_process_is_not_a_duplicate() {
     let refuse = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
     for (began, warnings) in [(began, 0), (harness.now, 1)] {
         harness.wait_ms(10);
-        assert_eq!(harness.mesh.judge(&first, address(8), began, harness.now), refuse);
-        harness.mesh.pinged(kept, 1, harness.now);
-        harness.mesh.pong(kept, 1, harness.now);
+        assert_eq!(harness.mesh.handle_candidate(&first, address(8), began, harness.now), refuse);
+        harness.mesh.handle_ping_sent(kept, 1, harness.now);
+        harness.mesh.handle_pong(kept, 1, harness.now);
         let warned = harness.actions().into_iter().filter(|action| matches!(action, Action::Warn(_))).count();
         assert_eq!(warned, warnings);
     }
@@ -253,16 +259,16 @@ fn a_duplicate_is_reported_once_both_processes_are_confirmed() {
     let first = peer(0, Side::Acceptor);
     let second = changed(first, |peer| peer.incarnation = 8);
     let (old, _) = harness.establish(&first, 8);
-    harness.mesh.pinged(old, 1, harness.now);
+    harness.mesh.handle_ping_sent(old, 1, harness.now);
     harness.wait_ms(10);
     let refuse = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
-    assert_eq!(harness.mesh.judge(&second, address(9), harness.now, harness.now), refuse);
+    assert_eq!(harness.mesh.handle_candidate(&second, address(9), harness.now, harness.now), refuse);
     assert_eq!(harness.actions(), [Action::Ping { link: old }]);
-    harness.mesh.pong(old, 1, harness.now);
+    harness.mesh.handle_pong(old, 1, harness.now);
     assert_eq!(harness.actions(), [], "this ping predates the second process");
-    harness.mesh.pinged(old, 2, harness.now);
+    harness.mesh.handle_ping_sent(old, 2, harness.now);
     harness.wait_ms(10);
-    harness.mesh.pong(old, 2, harness.now);
+    harness.mesh.handle_pong(old, 2, harness.now);
     let warning = MeshWarning::Duplicate { peer: ReplicaId(0), kept: address(8), refused: address(9) };
     assert_eq!(harness.actions(), [Action::Warn(warning)]);
     let text = warning.to_string();
@@ -271,13 +277,13 @@ fn a_duplicate_is_reported_once_both_processes_are_confirmed() {
     for (counter, emitted) in [(3, 0), (4, 0), (5, 1)] {
         let soon = harness.now + if emitted == 1 { WARN_AGAIN } else { Duration::ZERO };
         harness.now = soon;
-        harness.mesh.heard(old, harness.now);
-        harness.mesh.pinged(old, counter, harness.now);
-        harness.mesh.pong(old, counter, harness.now);
+        harness.mesh.handle_activity(old, harness.now);
+        harness.mesh.handle_ping_sent(old, counter, harness.now);
+        harness.mesh.handle_pong(old, counter, harness.now);
         harness.actions();
-        assert_eq!(harness.mesh.judge(&second, address(9), harness.now, harness.now), refuse);
-        harness.mesh.pinged(old, counter + 10, harness.now);
-        harness.mesh.pong(old, counter + 10, harness.now);
+        assert_eq!(harness.mesh.handle_candidate(&second, address(9), harness.now, harness.now), refuse);
+        harness.mesh.handle_ping_sent(old, counter + 10, harness.now);
+        harness.mesh.handle_pong(old, counter + 10, harness.now);
         let warned = harness.actions().iter().filter(|action| **action == Action::Warn(warning)).count();
         assert_eq!(warned, emitted);
     }
@@ -306,7 +312,7 @@ fn clones_are_detected_by_alternating_addresses() {
     assert!(text.contains("10.0.0.8:7400") && text.contains("10.0.0.9:7400"), "{text}");
     assert_eq!(warnings(&mut harness, 9), [], "the warning is rate-limited");
     harness.now += WARN_AGAIN;
-    harness.mesh.heard(harness.mesh.link(ReplicaId(0), 0).unwrap(), harness.now);
+    harness.mesh.handle_activity(harness.mesh.link(ReplicaId(0), 0).unwrap(), harness.now);
     assert_eq!(warnings(&mut harness, 8).len(), 1, "the warning repeats later");
 }
 
@@ -341,7 +347,7 @@ fn a_peer_with_too_few_lanes_is_reported_once() {
     let keep_alive = |harness: &mut Harness| {
         let up: Vec<_> = harness.mesh.links().map(|(link, _)| link).collect();
         for link in up {
-            harness.mesh.heard(link, harness.now);
+            harness.mesh.handle_activity(link, harness.now);
         }
     };
     assert_eq!(warnings(&mut harness), []);
@@ -369,19 +375,19 @@ fn a_probe_is_admitted_and_changes_nothing() {
         peer.incarnation = 8;
         peer.lane = PROBE_LANE;
     });
-    assert_eq!(harness.mesh.judge(&probe, address(0), harness.now, harness.now), Verdict::Probe);
+    assert_eq!(harness.mesh.handle_candidate(&probe, address(0), harness.now, harness.now), Verdict::Probe);
     assert_eq!((harness.actions(), harness.mesh.link(ReplicaId(0), 0)), (vec![], Some(link)));
 
     // A probe needs a valid key and replica id like any other peer.
     let dropped = changed(probe, |peer| peer.authentication = Authentication::PreSharedKey(OTHER_KEY));
     let refused = |status| Verdict::Refuse { status, retry_after_ms: 0 };
     assert_eq!(
-        harness.mesh.judge(&dropped, address(0), harness.now, harness.now),
+        harness.mesh.handle_candidate(&dropped, address(0), harness.now, harness.now),
         refused(Status::UNKNOWN_KEY)
     );
     let unknown = changed(probe, |peer| peer.replica = ReplicaId(9));
     assert_eq!(
-        harness.mesh.judge(&unknown, address(0), harness.now, harness.now),
+        harness.mesh.handle_candidate(&unknown, address(0), harness.now, harness.now),
         refused(Status::NOT_ALLOWED)
     );
 }
@@ -417,7 +423,7 @@ fn without_an_incarnation_the_newest_link_wins() {
         let mut harness = Harness::new(1, changed(settings(2), |settings| settings.keys = keys));
         let (old, _) = harness.establish(&peer, 8);
         assert_eq!(
-            harness.mesh.judge(&peer, address(9), harness.now, harness.now),
+            harness.mesh.handle_candidate(&peer, address(9), harness.now, harness.now),
             Verdict::Supersede { old }
         );
         let (new, actions) = harness.establish(&peer, 9);
@@ -436,11 +442,11 @@ fn pings_measure_the_round_trip_and_silent_links_time_out() {
         let until = harness.until_next();
         let pings: Vec<_> = harness.wait(until).into_iter().map(|(_, action)| action).collect();
         assert_eq!(pings, [Action::Ping { link }]);
-        harness.mesh.pinged(link, counter, harness.now);
+        harness.mesh.handle_ping_sent(link, counter, harness.now);
         harness.wait_ms(millis);
-        harness.mesh.pong(link, counter, harness.now);
-        harness.mesh.pong(link, counter, harness.now); // duplicate and unknown pongs are ignored
-        harness.mesh.pong(link, 77, harness.now);
+        harness.mesh.handle_pong(link, counter, harness.now);
+        harness.mesh.handle_pong(link, counter, harness.now); // duplicate and unknown pongs are ignored
+        harness.mesh.handle_pong(link, 77, harness.now);
     }
     let round_trip = harness.mesh.round_trip(link).unwrap();
     assert_eq!((round_trip.last.as_millis(), round_trip.smoothed.as_millis()), (160, 90));
@@ -474,10 +480,10 @@ fn a_peer_that_says_goodbye_is_reported_as_left_and_redialed() {
     harness.actions();
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
     let reason = GoodbyeReason::SHUTDOWN;
-    harness.mesh.goodbye(link, reason, harness.now, harness.random);
+    harness.mesh.handle_goodbye(link, reason, harness.now, harness.random);
     let answer = Action::Goodbye { link, reason };
     assert_eq!(harness.actions(), [answer, down(link, 1, DownReason::Left(reason))]);
-    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
     assert_eq!(harness.wait_ms(50).last().unwrap().1, dial(1, 0));
 }
 
@@ -493,10 +499,13 @@ fn links_to_a_removed_replica_are_closed() {
     let goodbye = Action::Goodbye { link, reason: GoodbyeReason::OPERATOR };
     let reason = DownReason::Ended(GoodbyeReason::OPERATOR);
     assert_eq!(harness.actions(), [goodbye, dial(3, 0)]);
-    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
     assert_eq!(harness.actions(), [down(link, 1, reason)]);
     let refuse = Verdict::Refuse { status: Status::NOT_ALLOWED, retry_after_ms: 0 };
-    assert_eq!(harness.mesh.judge(&peer(1, Side::Acceptor), address(1), harness.now, harness.now), refuse);
+    assert_eq!(
+        harness.mesh.handle_candidate(&peer(1, Side::Acceptor), address(1), harness.now, harness.now),
+        refuse
+    );
     // A handshake that was in flight during the reload.
     let (_, actions) = harness.establish(&peer(1, Side::Dialer), 1);
     assert!(matches!(actions[1], Action::Goodbye { reason: GoodbyeReason::OPERATOR, .. }), "{actions:?}");
@@ -532,7 +541,7 @@ fn renewals_for_a_retired_key_are_spread_out() {
     let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::SUPERSEDED };
     assert_eq!(actions, [up(new, renewed, 1), goodbye]);
     assert_eq!((harness.mesh.key_in_use(KEY), harness.mesh.key_in_use(OTHER_KEY)), (7, 1));
-    harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, harness.random);
+    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, harness.random);
     let (peer, lane) = (ReplicaId(1), 0);
     assert_eq!(harness.actions(), [Action::Renewed { link: old, peer, lane, by: new }]);
     // Links whose renewal gets no answer are closed anyway, because their key is retired.
@@ -551,8 +560,8 @@ fn a_link_whose_peer_retires_its_key_is_renewed() {
     harness.actions();
     let (old, _) = harness.establish(&peer(1, Side::Dialer), 1);
     harness.wait_ms(2500);
-    harness.mesh.heard(old, harness.now);
-    harness.mesh.goodbye(old, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+    harness.mesh.handle_activity(old, harness.now);
+    harness.mesh.handle_goodbye(old, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
     assert_eq!(harness.actions(), [dial(1, 0)]);
     assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(old), "the old link is still up");
     let renewed = peer(1, Side::Dialer);
@@ -560,11 +569,11 @@ fn a_link_whose_peer_retires_its_key_is_renewed() {
     let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::SUPERSEDED };
     let renewal = Action::Renewed { link: old, peer: ReplicaId(1), lane: 0, by: new };
     assert_eq!(actions, [up(new, renewed, 1), goodbye, renewal]);
-    harness.mesh.closed(old, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+    harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, harness.random);
     // If no successor comes up, the link is closed after a while.
     harness.wait_ms(2500);
-    harness.mesh.heard(new, harness.now);
-    harness.mesh.goodbye(new, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+    harness.mesh.handle_activity(new, harness.now);
+    harness.mesh.handle_goodbye(new, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
     let actions = harness.wait(harness.mesh.settings().leave_max() + Duration::from_millis(1));
     let actions: Vec<_> =
         actions.iter().map(|(_, action)| action).filter(|action| **action != dial(1, 0)).collect();
@@ -591,10 +600,10 @@ fn a_link_is_renewed_at_its_maximum_age() {
         let (new, actions) = harness.establish(&peer(1, Side::Dialer), 1);
         let goodbye = Action::Goodbye { link, reason: GoodbyeReason::SUPERSEDED };
         assert_eq!(actions, [up(new, peer(1, Side::Dialer), 1), goodbye]);
-        harness.mesh.goodbye(link, GoodbyeReason::SUPERSEDED, harness.now, harness.random);
+        harness.mesh.handle_goodbye(link, GoodbyeReason::SUPERSEDED, harness.now, harness.random);
         let renewed = Action::Renewed { link, peer: ReplicaId(1), lane: 0, by: new };
         assert_eq!(harness.actions(), [renewed]);
-        harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
+        harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, harness.random);
         link = new;
     }
     // The old link stays up while the renewal fails.
@@ -629,7 +638,7 @@ fn a_peer_that_retires_the_key_is_dialed_at_once() {
     let mut harness = Harness::new(0, settings(2));
     harness.actions();
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
-    harness.mesh.goodbye(link, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
+    harness.mesh.handle_goodbye(link, GoodbyeReason::KEY_RETIRED, harness.now, harness.random);
     assert_eq!(harness.actions().last(), Some(&dial(1, 0)));
 }
 
@@ -649,7 +658,7 @@ fn a_denied_frame_ends_the_link() {
     assert!(!permits(77, Command::PING), "a replica outside the roster may send nothing");
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
     let denied = Command::PREPARE_OK;
-    harness.mesh.at_fault(link, DownReason::Denied(denied), harness.now, 0);
+    harness.mesh.handle_fault(link, DownReason::Denied(denied), harness.now, 0);
     let warning = MeshWarning::Denied { peer: ReplicaId(0), address: address(9), command: denied };
     let goodbye = Action::Goodbye { link, reason: GoodbyeReason::NOT_PERMITTED };
     assert_eq!(
@@ -665,9 +674,15 @@ fn a_peer_without_an_incarnation_is_not_another_process() {
     let v1 = changed(v2, |peer| (peer.version, peer.incarnation) = (Version::V1, 0));
     let mut harness = Harness::new(1, changed(settings(2), |settings| settings.lanes = 2));
     let (old, _) = harness.establish(&v2, 8);
-    assert_eq!(harness.mesh.judge(&v1, address(9), harness.now, harness.now), Verdict::Supersede { old });
+    assert_eq!(
+        harness.mesh.handle_candidate(&v1, address(9), harness.now, harness.now),
+        Verdict::Supersede { old }
+    );
     let other_lane = changed(v1, |peer| peer.lane = 1);
-    assert_eq!(harness.mesh.judge(&other_lane, address(9), harness.now, harness.now), Verdict::Admit);
+    assert_eq!(
+        harness.mesh.handle_candidate(&other_lane, address(9), harness.now, harness.now),
+        Verdict::Admit
+    );
 }
 
 /// C-3: the goodbye names the fault.
@@ -685,7 +700,7 @@ fn a_peer_at_fault_gets_a_goodbye_with_the_reason() {
     for (reason, owed) in cases {
         let mut harness = Harness::new(1, settings(2));
         let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-        harness.mesh.at_fault(link, reason, harness.now, 0);
+        harness.mesh.handle_fault(link, reason, harness.now, 0);
         assert_eq!(harness.actions(), [Action::Goodbye { link, reason: owed }, down(link, 0, reason)]);
         assert_eq!(harness.wait_ms(4999), []);
         assert_eq!(harness.wait_ms(1).len(), 1, "the link is closed if the peer does not close it");
@@ -693,7 +708,7 @@ fn a_peer_at_fault_gets_a_goodbye_with_the_reason() {
         let mut harness = Harness::new(1, settings(2));
         let v1 = changed(peer(0, Side::Acceptor), |peer| peer.version = Version::V1);
         let (link, _) = harness.establish(&v1, 9);
-        harness.mesh.at_fault(link, reason, harness.now, 0);
+        harness.mesh.handle_fault(link, reason, harness.now, 0);
         assert_eq!(harness.actions(), [Action::Close { link }, down(link, 0, reason)]);
     }
     // H-9: a peer that has sent a reject processes nothing more.
@@ -820,13 +835,14 @@ fn a_shutdown_says_goodbye_and_finishes_when_all_links_have_closed() {
     harness.mesh.shutdown(harness.now);
     let reason = GoodbyeReason::SHUTDOWN;
     assert_eq!(harness.actions(), [Action::Goodbye { link, reason }]);
-    let verdict = harness.mesh.judge(&peer(0, Side::Acceptor), address(9), harness.now, harness.now);
+    let verdict =
+        harness.mesh.handle_candidate(&peer(0, Side::Acceptor), address(9), harness.now, harness.now);
     assert!(matches!(verdict, Verdict::Refuse { status: Status::DRAINING, retry_after_ms: 1.. }));
     // The peer's goodbye takes the link down. The mesh is finished only when the connection has closed too.
-    harness.mesh.goodbye(link, GoodbyeReason::OPERATOR, harness.now, 0);
+    harness.mesh.handle_goodbye(link, GoodbyeReason::OPERATOR, harness.now, 0);
     assert_eq!(harness.actions(), [down(link, 0, DownReason::Ended(reason))]);
     assert!(!harness.mesh.is_finished());
-    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
     assert_eq!(harness.actions(), []);
     assert!(harness.mesh.is_finished());
     assert_eq!(harness.mesh.next_timeout(), None);
@@ -846,16 +862,16 @@ fn a_migrating_mesh_prefers_authenticated_links() {
         let mut harness = Harness::new(1, migrating.clone());
         harness.actions();
         assert_eq!(
-            harness.mesh.judge(&unauthenticated, address(1), harness.now, harness.now),
+            harness.mesh.handle_candidate(&unauthenticated, address(1), harness.now, harness.now),
             Verdict::Admit
         );
         let (open, _) = harness.establish(&unauthenticated, 1);
         assert_eq!(
-            harness.mesh.judge(&unauthenticated, address(1), harness.now, harness.now),
+            harness.mesh.handle_candidate(&unauthenticated, address(1), harness.now, harness.now),
             Verdict::Supersede { old: open }
         );
         assert_eq!(
-            harness.mesh.judge(&authenticated(lane), address(1), harness.now, harness.now),
+            harness.mesh.handle_candidate(&authenticated(lane), address(1), harness.now, harness.now),
             Verdict::Supersede { old: open }
         );
         let (link, actions) = harness.establish(&authenticated(lane), 1);
@@ -864,7 +880,10 @@ fn a_migrating_mesh_prefers_authenticated_links() {
         for _ in 0..4 {
             harness.wait_ms(1000);
             let refused = Verdict::Refuse { status: Status::DUPLICATE_REPLICA, retry_after_ms: 0 };
-            assert_eq!(harness.mesh.judge(&unauthenticated, address(1), harness.now, harness.now), refused);
+            assert_eq!(
+                harness.mesh.handle_candidate(&unauthenticated, address(1), harness.now, harness.now),
+                refused
+            );
         }
         assert_eq!(harness.mesh.links().map(|(link, _)| link).collect::<Vec<_>>(), [link]);
     }
@@ -876,7 +895,10 @@ fn a_migrating_mesh_prefers_authenticated_links() {
     let closed = harness.wait_ms(3000).into_iter().any(|(_, action)| action == Action::Close { link: open });
     assert!(closed);
     let refused = Verdict::Refuse { status: Status::UNKNOWN_KEY, retry_after_ms: 0 };
-    assert_eq!(harness.mesh.judge(&unauthenticated, address(1), harness.now, harness.now), refused);
+    assert_eq!(
+        harness.mesh.handle_candidate(&unauthenticated, address(1), harness.now, harness.now),
+        refused
+    );
 }
 
 /// To avoid flooding the peer, a further lane is dialed only when an earlier dial has finished.

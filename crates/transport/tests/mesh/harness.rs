@@ -87,7 +87,7 @@ impl Harness {
     pub(crate) fn establish(&mut self, peer: &Peer, from: u8) -> (LinkId, Vec<Action>) {
         self.links += 1;
         let link = LinkId(self.links);
-        self.mesh.established(link, peer, address(from), self.now, self.random);
+        self.mesh.handle_established(link, peer, address(from), self.now, self.random);
         (link, self.actions())
     }
 
@@ -97,8 +97,8 @@ impl Harness {
         let (_, mut actions) = self.establish(peer, from);
         for action in &actions {
             if let Action::Ping { link } = *action {
-                self.mesh.pinged(link, 1, self.now);
-                self.mesh.pong(link, 1, self.now);
+                self.mesh.handle_ping_sent(link, 1, self.now);
+                self.mesh.handle_pong(link, 1, self.now);
             }
         }
         actions.extend(self.actions());
@@ -106,7 +106,7 @@ impl Harness {
     }
 
     pub(crate) fn fail(&mut self, peer: u8, error: Option<&DialError>) -> Vec<Action> {
-        self.mesh.dial_failed(ReplicaId(peer), 0, error, self.now, self.random);
+        self.mesh.handle_dial_failure(ReplicaId(peer), 0, error, self.now, self.random);
         self.actions()
     }
 

@@ -20,7 +20,7 @@ fn acceptor() -> (Harness, Peer, Peer) {
 fn ping(harness: &mut Harness, link: LinkId, counter: u64) {
     let until = harness.until_next();
     assert!(harness.wait(until).iter().any(|(_, action)| *action == Action::Ping { link }));
-    harness.mesh.pinged(link, counter, harness.now);
+    harness.mesh.handle_ping_sent(link, counter, harness.now);
 }
 
 /// An attacker who holds back a dead replica's records and releases them one by one keeps the link from
@@ -32,18 +32,18 @@ fn delayed_traffic_does_not_defend_an_old_link() {
     for counter in 1..=3 {
         ping(&mut harness, old, counter);
         harness.wait_ms(10);
-        harness.mesh.pong(old, counter, harness.now);
+        harness.mesh.handle_pong(old, counter, harness.now);
     }
     // The peer is now dead. Its held-back frames are released one per second.
     let died = harness.now;
     for counter in 4..=9 {
         ping(&mut harness, old, counter);
-        harness.mesh.heard(old, harness.now);
+        harness.mesh.handle_activity(old, harness.now);
     }
-    harness.mesh.pong(old, 4, harness.now); // answers a ping sent five seconds ago
+    harness.mesh.handle_pong(old, 4, harness.now); // answers a ping sent five seconds ago
     assert!(harness.now - died > Duration::from_secs(5), "the link has outlived the heartbeat timeout");
     assert_eq!(
-        harness.mesh.judge(&restarted, address(9), harness.now, harness.now),
+        harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
         Verdict::Supersede { old }
     );
 }
@@ -55,18 +55,18 @@ fn an_inflated_round_trip_does_not_defend_an_old_link() {
     let (old, _) = harness.establish(&first, 8);
     ping(&mut harness, old, 1);
     harness.wait_ms(10);
-    harness.mesh.pong(old, 1, harness.now);
+    harness.mesh.handle_pong(old, 1, harness.now);
     for counter in 2..=8 {
         ping(&mut harness, old, counter); // the peer answers all of these and then dies
-        harness.mesh.heard(old, harness.now);
+        harness.mesh.handle_activity(old, harness.now);
     }
     for counter in 2..=8 {
         harness.wait_ms(900);
-        harness.mesh.pong(old, counter, harness.now);
+        harness.mesh.handle_pong(old, counter, harness.now);
     }
     assert!(harness.mesh.round_trip(old).unwrap().smoothed > Duration::from_secs(3));
     assert_eq!(
-        harness.mesh.judge(&restarted, address(9), harness.now, harness.now),
+        harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
         Verdict::Supersede { old }
     );
 }
@@ -78,19 +78,19 @@ fn a_pong_proves_liveness_at_the_time_of_its_ping() {
     ping(&mut harness, old, 1);
     let sent = harness.now;
     harness.wait_ms(300);
-    harness.mesh.pong(old, 1, harness.now);
+    harness.mesh.handle_pong(old, 1, harness.now);
     let window = Duration::from_millis(2300);
     harness.now = sent + window;
-    assert_eq!(harness.mesh.judge(&restarted, address(9), harness.now, harness.now), REFUSED);
+    assert_eq!(harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now), REFUSED);
     harness.now += Duration::from_nanos(1);
     assert_eq!(
-        harness.mesh.judge(&restarted, address(9), harness.now, harness.now),
+        harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
         Verdict::Supersede { old }
     );
     // A pong for a ping that was never sent proves nothing.
-    harness.mesh.pong(old, 77, harness.now);
+    harness.mesh.handle_pong(old, 77, harness.now);
     assert_eq!(
-        harness.mesh.judge(&restarted, address(9), harness.now, harness.now),
+        harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
         Verdict::Supersede { old }
     );
 }
@@ -102,14 +102,14 @@ fn a_pong_that_matches_no_ping_is_ignored() {
     let (link, _) = harness.establish(&first, 8);
     ping(&mut harness, link, 1);
     harness.wait_ms(10);
-    harness.mesh.pong(link, 1, harness.now);
+    harness.mesh.handle_pong(link, 1, harness.now);
     ping(&mut harness, link, 2);
     harness.wait_ms(300);
     for echo in [0, 1, 3, u64::MAX] {
-        harness.mesh.pong(link, echo, harness.now);
+        harness.mesh.handle_pong(link, echo, harness.now);
         assert_eq!(harness.mesh.round_trip(link).unwrap().last, Duration::from_millis(10), "echo {echo}");
     }
-    harness.mesh.pong(link, 2, harness.now);
+    harness.mesh.handle_pong(link, 2, harness.now);
     assert_eq!(
         harness.mesh.round_trip(link).unwrap().last,
         Duration::from_millis(300),
@@ -123,11 +123,11 @@ fn a_handshake_proves_liveness_for_two_intervals() {
     let (mut harness, first, restarted) = acceptor();
     let (old, _) = harness.establish(&first, 8);
     harness.now += Duration::from_secs(2);
-    assert_eq!(harness.mesh.judge(&restarted, address(9), harness.now, harness.now), REFUSED);
-    harness.mesh.heard(old, harness.now);
+    assert_eq!(harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now), REFUSED);
+    harness.mesh.handle_activity(old, harness.now);
     harness.now += Duration::from_millis(1);
     assert_eq!(
-        harness.mesh.judge(&restarted, address(9), harness.now, harness.now),
+        harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
         Verdict::Supersede { old }
     );
 }
@@ -138,9 +138,9 @@ fn without_pings_the_newcomer_wins() {
     let mut harness =
         Harness::new(1, changed(settings(2), |settings| settings.heartbeat_interval = Duration::ZERO));
     let (old, _) = harness.establish(&first, 8);
-    harness.mesh.heard(old, harness.now);
+    harness.mesh.handle_activity(old, harness.now);
     assert_eq!(
-        harness.mesh.judge(&restarted, address(9), harness.now, harness.now),
+        harness.mesh.handle_candidate(&restarted, address(9), harness.now, harness.now),
         Verdict::Supersede { old }
     );
 }
@@ -153,7 +153,7 @@ fn a_dialer_judges_the_first_process_by_its_pongs() {
     let first = peer(1, Side::Dialer);
     let (old, _) = harness.establish(&first, 1);
     harness.wait_ms(2001);
-    harness.mesh.heard(old, harness.now);
+    harness.mesh.handle_activity(old, harness.now);
     let second = changed(first, |peer| (peer.lane, peer.incarnation) = (1, 8));
     harness.establish(&second, 2);
     assert_eq!((harness.mesh.link(ReplicaId(1), 0), harness.mesh.links().count()), (None, 1));
@@ -166,7 +166,7 @@ fn unanswered_pings_do_not_end_an_active_link() {
     let (link, _) = harness.establish(&first, 8);
     for counter in 1..=60 {
         ping(&mut harness, link, counter);
-        harness.mesh.heard(link, harness.now);
+        harness.mesh.handle_activity(link, harness.now);
     }
     assert_eq!(harness.mesh.links().count(), 1);
     // The peer falls silent.
@@ -185,11 +185,11 @@ fn without_heartbeats_pings_are_sent_while_a_frame_is_arriving() {
     let mut harness = Harness::new(1, off);
     let (link, _) = harness.establish(&first, 8);
     assert_eq!(harness.wait_ms(10_000), []);
-    harness.mesh.arriving(link, true, harness.now);
+    harness.mesh.handle_partial_frame(link, true, harness.now);
     let emitted = harness.wait_ms(10_000);
     assert_eq!(emitted.len(), 10, "{emitted:?}");
     assert!(emitted.iter().all(|(_, action)| *action == Action::Ping { link }));
-    harness.mesh.arriving(link, false, harness.now);
+    harness.mesh.handle_partial_frame(link, false, harness.now);
     assert_eq!(harness.wait(Duration::from_secs(3600)), [], "silence does not end the link");
     assert_eq!(harness.mesh.next_timeout(), None);
     // Heartbeats can be turned on and off again.

@@ -23,7 +23,7 @@ fn unauthenticated(replica: u8, side: Side) -> Peer {
 }
 
 fn judge(harness: &mut Harness, peer: &Peer) -> Verdict {
-    harness.mesh.judge(peer, address(66), harness.now, harness.now)
+    harness.mesh.handle_candidate(peer, address(66), harness.now, harness.now)
 }
 
 /// Returns an acceptor that has dropped the key of its link on `lane` and has sent its goodbye.
@@ -43,9 +43,9 @@ fn an_unauthenticated_peer_is_refused_at_every_stage_of_a_graceful_close() {
     for lane in [0, 1] {
         let (mut harness, old) = acceptor_with_closing_link(lane);
         assert_eq!(judge(&mut harness, &intruder), REFUSED, "after this end's goodbye");
-        harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+        harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
         assert_eq!(judge(&mut harness, &intruder), REFUSED, "after the peer's goodbye");
-        harness.mesh.closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
+        harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
         assert_eq!(judge(&mut harness, &intruder), REFUSED, "while the successor is awaited");
 
         let successor = changed(peer(0, Side::Acceptor), |peer| {
@@ -71,7 +71,7 @@ fn an_unauthenticated_peer_is_admitted_once_the_authenticated_link_is_gone() {
 #[test]
 fn an_unauthenticated_link_that_was_not_judged_is_closed() {
     let (mut harness, old) = acceptor_with_closing_link(0);
-    harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
     let (link, actions) = harness.establish(&unauthenticated(0, Side::Acceptor), 66);
     assert_eq!(actions, [Action::Close { link }]);
 }
@@ -82,7 +82,7 @@ fn a_dial_without_a_key_neither_succeeds_a_closing_link_nor_delays_the_next_dial
     let mut harness = Harness::new(0, changed(migrating(), |settings| settings.lanes = 1));
     harness.actions();
     let (old, _) = harness.establish(&peer(1, Side::Dialer), 1);
-    harness.mesh.goodbye(old, GoodbyeReason::KEY_RETIRED, harness.now, 0);
+    harness.mesh.handle_goodbye(old, GoodbyeReason::KEY_RETIRED, harness.now, 0);
     assert_eq!(harness.actions().last(), Some(&Action::Dial { peer: ReplicaId(1), lane: 0 }));
     assert!(harness.mesh.is_leaving(old));
     let (link, actions) = harness.establish(&unauthenticated(1, Side::Dialer), 1);

@@ -170,7 +170,7 @@ impl Network {
             Action::Ping { link } => {
                 process.counter += 1;
                 let counter = process.counter;
-                process.mesh.pinged(link, counter, self.now);
+                process.mesh.handle_ping_sent(link, counter, self.now);
                 self.send_on(index, link, |link| Message::Ping { link, counter });
             }
             Action::Goodbye { link, reason } => {
@@ -249,25 +249,25 @@ impl Network {
             Message::DialFailed { peer, lane, reject } => {
                 let error = reject.map(DialError::Rejected);
                 let mesh = &mut self.processes[to].mesh;
-                mesh.dial_failed(ReplicaId(peer), lane, error.as_ref(), now, random);
+                mesh.handle_dial_failure(ReplicaId(peer), lane, error.as_ref(), now, random);
             }
             Message::Established { link, peer, end } => {
                 self.processes[to].open.insert(link, end);
-                self.processes[to].mesh.established(link, &peer, address(peer.replica.0), now, random);
+                self.processes[to].mesh.handle_established(link, &peer, address(peer.replica.0), now, random);
             }
             Message::Ping { link, counter } => {
-                self.processes[to].mesh.heard(link, now);
+                self.processes[to].mesh.handle_activity(link, now);
                 self.send_on(to, link, |link| Message::Pong { link, echo: counter });
             }
-            Message::Pong { link, echo } => self.processes[to].mesh.pong(link, echo, now),
+            Message::Pong { link, echo } => self.processes[to].mesh.handle_pong(link, echo, now),
             Message::Goodbye { link, reason } => {
                 self.processes[to].goodbye_received.insert(link);
-                self.processes[to].mesh.goodbye(link, reason, now, random);
+                self.processes[to].mesh.handle_goodbye(link, reason, now, random);
                 self.close_after_both_goodbyes(to, link);
             }
             Message::Ended { link, ending } => {
                 self.processes[to].open.remove(&link);
-                self.processes[to].mesh.closed(link, ending, now, random);
+                self.processes[to].mesh.handle_closed(link, ending, now, random);
             }
         }
     }
@@ -302,10 +302,10 @@ impl Network {
         let end = End { process: acceptor, link: far };
         self.send_to(from, Message::Established { link: near, peer: at_acceptor, end });
         let process = &mut self.processes[acceptor];
-        match process.mesh.judge(&dialer, address(dialer.replica.0), now, now) {
+        match process.mesh.handle_candidate(&dialer, address(dialer.replica.0), now, now) {
             Verdict::Admit | Verdict::Supersede { .. } => {
                 process.open.insert(far, End { process: from, link: near });
-                process.mesh.established(far, &dialer, address(dialer.replica.0), now, random);
+                process.mesh.handle_established(far, &dialer, address(dialer.replica.0), now, random);
                 if self.faults && self.random.one_in(4) {
                     // The connection breaks right after it comes up.
                     self.close(acceptor, far, DownReason::Lost(Loss::Ended));

@@ -78,7 +78,7 @@ fn an_imported_link_counts_as_old() {
         let mut harness = Harness::new(0, before);
         harness.actions();
         let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
-        harness.mesh.taken_over(link, harness.now, harness.random);
+        harness.mesh.handle_imported(link, harness.now, harness.random);
         harness.mesh.reconfigure(settings, harness.now, harness.random);
         assert_eq!(dials(&harness.wait_ms(1990)), 0, "not before reconnect_max");
         assert_eq!(dials(&harness.wait(age / 10 + Duration::from_secs(1))), expected);
@@ -94,7 +94,7 @@ fn an_imported_link_is_kept_for_reconnect_max() {
     );
     harness.actions();
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
-    harness.mesh.taken_over(link, harness.now, 0);
+    harness.mesh.handle_imported(link, harness.now, 0);
     assert_eq!([1990, 20].map(|millis| dials(&harness.wait_ms(millis))), [0, 1]);
 }
 
@@ -331,7 +331,7 @@ fn an_imported_link_is_renewed_if_more_flags_are_offered() {
         let mut harness = Harness::new(0, changed(no_heartbeats(), |settings| settings.flags = flags));
         harness.actions();
         let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
-        harness.mesh.taken_over(link, harness.now, harness.random);
+        harness.mesh.handle_imported(link, harness.now, harness.random);
         assert_eq!(dials(&harness.wait(RETIRE_SPREAD * 9 / 10)), 0, "not all at once");
         assert_eq!(dials(&harness.wait(RETIRE_SPREAD / 10)), expected);
     }
@@ -421,15 +421,15 @@ fn links_are_renewed_when_a_peers_address_changes() {
     let mut harness = Harness::new(0, no_heartbeats());
     harness.actions();
     let (link, _) = harness.establish(&peer(1, Side::Dialer), 1);
-    harness.mesh.is_now_at(ReplicaId(1), &[address(2), address(1)], harness.now, harness.random);
+    harness.mesh.handle_addresses(ReplicaId(1), &[address(2), address(1)], harness.now, harness.random);
     assert_eq!(harness.wait(RETIRE_SPREAD), [], "the link's address is still valid");
-    harness.mesh.is_now_at(ReplicaId(1), &[address(2)], harness.now, harness.random);
+    harness.mesh.handle_addresses(ReplicaId(1), &[address(2)], harness.now, harness.random);
     assert_eq!(dials(&harness.wait(RETIRE_SPREAD / 2)), 0, "not all at once");
     assert_eq!(dials(&harness.wait(RETIRE_SPREAD / 2)), 1);
     assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(link), "the link stays until its successor is up");
     let (next, _) = harness.establish(&peer(1, Side::Dialer), 2);
     assert_eq!(harness.mesh.link(ReplicaId(1), 0), Some(next));
-    harness.mesh.is_now_at(ReplicaId(1), &[address(2)], harness.now, harness.random);
+    harness.mesh.handle_addresses(ReplicaId(1), &[address(2)], harness.now, harness.random);
     assert_eq!(dials(&harness.wait(RETIRE_SPREAD)), 0);
 }
 
@@ -440,7 +440,7 @@ fn a_peer_that_is_moved_and_moved_back_is_not_a_clone() {
     harness.actions();
     harness.establish(&peer(1, Side::Dialer), 1);
     for host in [2, 1, 2] {
-        harness.mesh.is_now_at(ReplicaId(1), &[address(host)], harness.now, harness.random);
+        harness.mesh.handle_addresses(ReplicaId(1), &[address(host)], harness.now, harness.random);
         assert_eq!(dials(&harness.wait(RETIRE_SPREAD)), 1);
         let (_, actions) = harness.establish(&peer(1, Side::Dialer), host);
         assert!(!actions.iter().any(|action| matches!(action, Action::Warn(_))), "{actions:?}");

@@ -13,7 +13,7 @@ use crate::harness::{Harness, KEY, OTHER_KEY, changed, peer, settings};
 fn an_acceptor_keeps_a_superseded_link_until_its_successor_arrives() {
     let mut harness = Harness::new(1, settings(2));
     let (old, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-    harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
     assert_eq!(harness.actions(), []);
     assert_eq!(harness.mesh.link(ReplicaId(0), 0), Some(old), "the old link is still up");
     // The link is not pinged after the peer's goodbye, even after a reload.
@@ -40,7 +40,7 @@ fn a_dialer_keeps_a_superseded_link_only_while_renewing_it() {
         if renewing {
             assert_eq!(harness.wait(age).len(), 1, "the renewal is dialed");
         }
-        harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+        harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
         let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::SUPERSEDED };
         assert_eq!(harness.actions().contains(&goodbye), !renewing);
         assert_eq!(harness.mesh.link(ReplicaId(1), 0), renewing.then_some(old));
@@ -63,11 +63,11 @@ fn awaiting_successor() -> (Harness, LinkId) {
     );
     let goodbye = Action::Goodbye { link: old, reason: GoodbyeReason::KEY_RETIRED };
     while !harness.actions().contains(&goodbye) {
-        harness.mesh.heard(old, harness.now);
+        harness.mesh.handle_activity(old, harness.now);
         harness.now += Duration::from_millis(100);
     }
-    harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
-    harness.mesh.closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.mesh.handle_closed(old, DownReason::Lost(Loss::Ended), harness.now, 0);
     assert_eq!(harness.actions(), [], "no Down: the dialer considers the link renewed");
     (harness, old)
 }
@@ -138,7 +138,7 @@ fn both_ends_agree_on_renewed_or_down() {
         }
         let (new, actions) = harness.establish(&peer(other, side), 9);
         assert!(!actions.iter().any(|action| matches!(action, Action::Down { .. } | Action::Renewed { .. })));
-        harness.mesh.goodbye(old, GoodbyeReason::OPERATOR, harness.now, 0);
+        harness.mesh.handle_goodbye(old, GoodbyeReason::OPERATOR, harness.now, 0);
         assert_eq!(harness.actions(), [down(old, other)]);
         assert_eq!(harness.mesh.link(ReplicaId(other), 0), Some(new));
     }
@@ -150,7 +150,7 @@ fn replaced(settings: MeshSettings) -> (Harness, LinkId) {
     harness.actions();
     let (old, _) = harness.establish(&peer(1, Side::Dialer), 1);
     harness.establish(&peer(1, Side::Dialer), 1);
-    harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
     harness.actions();
     (harness, old)
 }
@@ -164,7 +164,7 @@ fn sends_for(harness: &mut Harness, link: LinkId, duration: Duration) -> bool {
     let end = harness.now + duration;
     while harness.now < end {
         harness.now += Duration::from_secs(1);
-        harness.mesh.sending(link, harness.now);
+        harness.mesh.handle_send_progress(link, harness.now);
         if harness.actions().contains(&Action::Close { link }) {
             return true;
         }
@@ -193,7 +193,7 @@ fn a_closing_link_that_makes_progress_gets_more_time() {
 
     // Without a successor, nothing shows that the peer is alive.
     let (mut harness, old) = replaced(no_heartbeats());
-    harness.mesh.closed(LinkId(old.0 + 1), DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.mesh.handle_closed(LinkId(old.0 + 1), DownReason::Lost(Loss::Ended), harness.now, 0);
     assert!(sends_for(&mut harness, old, leave_max));
 }
 
@@ -248,9 +248,9 @@ fn a_link_whose_successor_is_gone_is_down() {
                 && !harness.mesh.is_leaving(new)
                 && !harness.mesh.is_leaving(LinkId(99))
         );
-        harness.mesh.closed(new, DownReason::Lost(Loss::Ended), harness.now, 0);
+        harness.mesh.handle_closed(new, DownReason::Lost(Loss::Ended), harness.now, 0);
         harness.actions();
-        harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+        harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
         let down = Action::Down { link: old, peer: other, lane: 0, reason: DownReason::Superseded };
         assert_eq!(harness.actions(), [down]);
     }
@@ -258,7 +258,7 @@ fn a_link_whose_successor_is_gone_is_down() {
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
     harness.mesh.shutdown(harness.now);
     harness.actions();
-    harness.mesh.goodbye(link, GoodbyeReason::SUPERSEDED, harness.now, 0);
+    harness.mesh.handle_goodbye(link, GoodbyeReason::SUPERSEDED, harness.now, 0);
     let reason = DownReason::Ended(GoodbyeReason::SHUTDOWN);
     assert_eq!(harness.actions(), [Action::Down { link, peer: ReplicaId(0), lane: 0, reason }]);
 }

@@ -23,7 +23,7 @@ fn denied_commands_are_reported_per_peer_and_command() {
         for command in [Command::PREPARE, Command::PREPARE_OK] {
             for first in [true, false] {
                 let (link, _) = harness.establish(&peer(replica, Side::Acceptor), 9);
-                harness.mesh.at_fault(link, DownReason::Denied(command), harness.now, 0);
+                harness.mesh.handle_fault(link, DownReason::Denied(command), harness.now, 0);
                 let denied = MeshWarning::Denied { peer: ReplicaId(replica), address: address(9), command };
                 assert_eq!(denied.peer(), ReplicaId(replica));
                 let expected = if first { vec![denied] } else { vec![] };
@@ -80,7 +80,7 @@ fn a_denied_command_on_a_closing_link_is_reported() {
     let (old, _) = harness.establish(&peer(0, Side::Acceptor), 9);
     harness.establish(&peer(0, Side::Acceptor), 9);
     let reason = DownReason::Denied(Command::PREPARE);
-    harness.mesh.at_fault(old, reason, harness.now, 0);
+    harness.mesh.handle_fault(old, reason, harness.now, 0);
     let emitted = harness.actions();
     assert!(
         emitted.contains(&Action::Down { link: old, peer: ReplicaId(0), lane: 0, reason }),
@@ -111,7 +111,7 @@ fn an_absent_peer_is_reported_every_minute() {
     );
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
     assert_eq!(emitted(&mut harness, 100), []);
-    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
     assert_eq!(emitted(&mut harness, 31), [(230, absent)]);
 }
 
@@ -146,7 +146,7 @@ fn the_wait_for_lanes_starts_with_the_first_link() {
     assert_eq!(harness.wait_ms(2000).len(), 1);
     for _ in 0..3 {
         let up = harness.mesh.link(ReplicaId(0), 1).unwrap();
-        harness.mesh.closed(up, DownReason::Lost(Loss::Ended), harness.now, 0);
+        harness.mesh.handle_closed(up, DownReason::Lost(Loss::Ended), harness.now, 0);
         harness.establish(&lane(1), 9);
         let emitted = harness.wait_ms(5000);
         assert!(!emitted.iter().any(|(_, action)| matches!(action, Action::Warn(_))), "{emitted:?}");
@@ -159,9 +159,9 @@ fn absence_is_counted_from_the_goodbye() {
     let mut harness =
         Harness::new(1, changed(settings(2), |settings| settings.heartbeat_interval = Duration::ZERO));
     let (link, _) = harness.establish(&peer(0, Side::Acceptor), 9);
-    harness.mesh.goodbye(link, GoodbyeReason::SHUTDOWN, harness.now, 0);
+    harness.mesh.handle_goodbye(link, GoodbyeReason::SHUTDOWN, harness.now, 0);
     harness.wait_ms(4000);
-    harness.mesh.closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
+    harness.mesh.handle_closed(link, DownReason::Lost(Loss::Ended), harness.now, 0);
     assert_eq!(harness.wait_ms(25_900), []);
     assert_eq!(warnings(harness.wait_ms(100).into_iter().map(|(_, action)| action)).len(), 1);
 }
@@ -181,17 +181,17 @@ fn renewals_through_a_nat_with_two_addresses_are_not_clones() {
         let (mut old, _) = harness.establish(&zero, 8);
         for (counter, from) in (1..).zip([9, 8, 9, 8]) {
             harness.wait_ms(500);
-            harness.mesh.pinged(old, counter, harness.now);
+            harness.mesh.handle_ping_sent(old, counter, harness.now);
             harness.wait_ms(1);
             if let Goodbye::Early = goodbye {
-                harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+                harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
             }
             let (new, mut actions) = harness.establish(&zero, from);
             if !matches!(goodbye, Goodbye::Early) {
-                harness.mesh.pong(old, counter, harness.now); // a heartbeat from before the renewal
+                harness.mesh.handle_pong(old, counter, harness.now); // a heartbeat from before the renewal
             }
             if let Goodbye::Late = goodbye {
-                harness.mesh.goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
+                harness.mesh.handle_goodbye(old, GoodbyeReason::SUPERSEDED, harness.now, 0);
             }
             actions.extend(harness.actions());
             assert_eq!(warnings(actions), []);

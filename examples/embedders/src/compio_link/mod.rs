@@ -111,7 +111,7 @@ impl Link {
 
     /// Reads once into the buffers that the codec lends.
     async fn read(&mut self) -> Result<usize, Failure> {
-        if self.inbound.take_life() {
+        if self.inbound.take_liveness() {
             self.last_heard = Instant::now();
         }
         self.sending.set_arriving(!self.inbound.is_at_frame_boundary());

@@ -148,20 +148,20 @@ impl<'a> Arrival<'a> {
         }
         // C-1: only a verified record shows that the peer is alive.
         let opened = self.expected.records_in(self.taken);
-        assert_eq!(self.inbound.take_life(), opened > self.alive);
+        assert_eq!(self.inbound.take_liveness(), opened > self.alive);
         self.alive = opened;
         Ok(())
     }
 
     /// Checks that the codec opens no more records after an error, whatever it receives (S-3).
     fn stays_failed(&mut self, error: InboundError) {
-        self.inbound.take_life();
+        self.inbound.take_liveness();
         for index in 0..4 {
             assert_eq!(self.inbound.find(), Err(error));
             assert!(self.inbound.take().is_none());
             let chunk = &self.stream[..self.stream.len().min(BLOCK_SIZE / 2)];
             self.chunks[index % 3].1.feed(&mut self.inbound, chunk, index);
-            assert!(!self.inbound.take_life(), "garbage must not count as liveness");
+            assert!(!self.inbound.take_liveness(), "garbage must not count as liveness");
             self.check_memory();
         }
     }

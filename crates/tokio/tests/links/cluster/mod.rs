@@ -679,7 +679,7 @@ fn arbitrary_frames_from_a_peer_do_not_stop_the_cluster() {
             let mut header = GenericHeader::new(handle.cluster(), command, body.len());
             header.reserved_command.fill_with(&mut byte);
             while sender.queue(&header, body.clone()).is_err() {
-                sender.when_room().await.unwrap();
+                sender.when_drained().await.unwrap();
             }
         }
         until(|| b.stats().links.iter().any(|link| link.received.frames >= 20_000)).await;

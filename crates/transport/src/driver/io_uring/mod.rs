@@ -625,8 +625,12 @@ impl Driver for IoUringDriver {
         remainder.or_else(|| self.completed.next_received()).or_else(|| self.next_remainder())
     }
 
-    fn next_in_vain(&mut self) -> Option<Token> {
+    fn next_spurious(&mut self) -> Option<Token> {
         self.spurious.pop()
+    }
+
+    fn next_in_vain(&mut self) -> Option<Token> {
+        self.next_spurious()
     }
 
     fn release(&mut self, registration: Registration) -> Released {

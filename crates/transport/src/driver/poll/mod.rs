@@ -171,7 +171,7 @@ impl<P: Poller> PollDriver<P> {
                         Some((batch, result)) => {
                             self.completed.push(Completion::Sent { token, batch, result });
                         }
-                        None => self.poller.want_room(token),
+                        None => self.poller.request_writable(token),
                     }
                 }
             }
@@ -182,7 +182,9 @@ impl<P: Poller> PollDriver<P> {
     fn finish_connecting(&mut self, token: Token) {
         let Some(Registered::Connecting(link)) = self.registered.get(&token) else { return };
         let result = match system_calls::connected(link.stream()) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return self.poller.want_room(token),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                return self.poller.request_writable(token);
+            }
             Err(error) => {
                 self.remove(token);
                 Err(error)
@@ -443,7 +445,7 @@ impl<P: Poller> Driver for PollDriver<P> {
         } else {
             // Only the poller can report that the socket is writable again.
             self.watch_again(token);
-            self.poller.want_room(token);
+            self.poller.request_writable(token);
         }
     }
 
@@ -500,8 +502,12 @@ impl<P: Poller> Driver for PollDriver<P> {
         }
     }
 
-    fn next_in_vain(&mut self) -> Option<Token> {
+    fn next_spurious(&mut self) -> Option<Token> {
         self.spurious.pop()
+    }
+
+    fn next_in_vain(&mut self) -> Option<Token> {
+        self.next_spurious()
     }
 
     fn release(&mut self, registration: Registration) -> Released {

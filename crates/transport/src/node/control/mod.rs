@@ -143,7 +143,7 @@ impl<D: Driver> Control<D> {
         driver: &mut D,
     ) -> io::Result<Self> {
         let Startup { resolver, listener, inherited, own_address, warnings } = startup;
-        let settings = shared.settings();
+        let settings = shared.settings.current();
         let mailboxes = Arc::clone(&shared.mailboxes);
         let mut addresses = AddressBook::new(shared.replica, resolver, move |resolution| {
             mailboxes.send_to_control(ControlCommand::Resolved(Box::new(resolution)));
@@ -332,7 +332,7 @@ impl<D: Driver> Control<D> {
         for open in inherited {
             let (id, address) = (LinkId(self.handshakes.next_token().0), open.socket.peer_address());
             self.offer_link(id, open, address, driver);
-            self.mesh.taken_over(id, driver.now(), driver.random());
+            self.mesh.handle_imported(id, driver.now(), driver.random());
         }
         // This process may have a different roster than its predecessor.
         self.renew_links_to_stale_addresses(driver);
@@ -380,7 +380,13 @@ impl<D: Driver> Control<D> {
             return;
         }
         if self.departures.contains(target.peer) {
-            return self.mesh.dial_failed(target.peer, target.lane, None, driver.now(), driver.random());
+            return self.mesh.handle_dial_failure(
+                target.peer,
+                target.lane,
+                None,
+                driver.now(),
+                driver.random(),
+            );
         }
         let addresses = self.addresses.addresses(target.peer).to_vec();
         let timeout = self.settings.config.auth.handshake_timeout;
@@ -438,7 +444,7 @@ impl<D: Driver> Control<D> {
 
     /// Returns the mesh's verdict on an incoming peer, or "busy" if the link table has no capacity for it.
     fn judge(&mut self, peer: &Peer, connection: &Connection, now: Instant) -> Verdict {
-        let verdict = self.mesh.judge(peer, connection.address, connection.began, now);
+        let verdict = self.mesh.handle_candidate(peer, connection.address, connection.began, now);
         let fits = match verdict {
             Verdict::Probe => self.links.has_capacity_for_probe(peer.replica),
             Verdict::Admit | Verdict::Supersede { .. } => self.links.has_capacity_for(peer),
@@ -468,7 +474,7 @@ impl<D: Driver> Control<D> {
         }
         self.addresses.look_up(target.peer, now);
         let error = if let DialFailure::Handshake(error) = failure { Some(error) } else { None };
-        self.mesh.dial_failed(target.peer, target.lane, error, now, driver.random());
+        self.mesh.handle_dial_failure(target.peer, target.lane, error, now, driver.random());
     }
 
     /// Classifies an unauthenticated client by its address.
@@ -516,7 +522,7 @@ impl<D: Driver> Control<D> {
 
     /// Lets the mesh decide whether a link comes up, and carries out that decision.
     fn offer_link(&mut self, id: LinkId, open: OpenLink<D::Socket>, address: SocketAddr, driver: &mut D) {
-        self.mesh.established(id, open.peer(), address, driver.now(), driver.random());
+        self.mesh.handle_established(id, open.peer(), address, driver.now(), driver.random());
         self.run_mesh_actions(Some((id, open)), driver);
     }
 
@@ -621,19 +627,19 @@ impl<D: Driver> Control<D> {
         let (now, random) = (driver.now(), driver.random());
         match report {
             LinkReport::Pong => self.handle_pong(id, now),
-            LinkReport::PartialFrame => self.mesh.arriving(id, true, now),
+            LinkReport::PartialFrame => self.mesh.handle_partial_frame(id, true, now),
             LinkReport::Goodbye(reason) => {
                 if let Some(probe) = self.links.probe(id) {
                     probe.outbound.goodbye(reason); // C-3
                 }
-                self.mesh.goodbye(id, reason, now, random);
+                self.mesh.handle_goodbye(id, reason, now, random);
             }
             LinkReport::PeerFault(reason) => {
                 self.sync_all_activity(now);
                 if let Some((probe, goodbye)) = self.links.probe(id).zip(reason.owed()) {
                     probe.outbound.goodbye(goodbye); // C-3
                 }
-                self.mesh.at_fault(id, reason, now, random);
+                self.mesh.handle_fault(id, reason, now, random);
             }
             LinkReport::Disconnected(reason) => {
                 if let Some(link) = self.links.get(id) {
@@ -643,7 +649,7 @@ impl<D: Driver> Control<D> {
                     }
                     sync_activity(&mut self.mesh, link, &self.shared, &self.settings.mesh, now);
                 }
-                self.mesh.closed(id, reason, now, random);
+                self.mesh.handle_closed(id, reason, now, random);
                 self.links.handle_disconnect(id);
             }
             LinkReport::DownSeen => self.links.handle_down_seen(id),
@@ -656,9 +662,9 @@ impl<D: Driver> Control<D> {
         // Take the pong first: the ping that it answers is then certain to be in the list.
         let echo = link.activity.take_pong();
         for (counter, sent) in link.take_pings() {
-            self.mesh.pinged(id, counter, sent);
+            self.mesh.handle_ping_sent(id, counter, sent);
         }
-        self.mesh.pong(id, echo, now);
+        self.mesh.handle_pong(id, echo, now);
         if let Some(round_trip) = self.mesh.round_trip(id) {
             link.set_round_trip(round_trip);
             self.shared.counters.round_trips.count(round_trip.last);
@@ -681,7 +687,7 @@ impl<D: Driver> Control<D> {
             if silence.wake_owner {
                 self.shared.mailboxes.wake(owner);
             }
-            self.mesh.heard(link.id(), self.shared.instant(silence.since));
+            self.mesh.handle_activity(link.id(), self.shared.instant(silence.since));
         }
     }
 
@@ -692,7 +698,12 @@ impl<D: Driver> Control<D> {
         let watched = watched.map(|entry| (entry.link.id(), entry.link.socket(), &mut entry.acks));
         for id in self.acks.poll_vanished(watched, now) {
             self.close_link(id);
-            self.mesh.closed(id, DownReason::Lost(Loss::of(io::ErrorKind::TimedOut)), now, driver.random());
+            self.mesh.handle_closed(
+                id,
+                DownReason::Lost(Loss::of(io::ErrorKind::TimedOut)),
+                now,
+                driver.random(),
+            );
         }
     }
 
@@ -820,7 +831,7 @@ impl<D: Driver> Control<D> {
         let is_configured = |target: PeerLane| settings.mesh.has_place(target.peer, target.lane);
         for PeerLane { peer, lane } in self.handshakes.cancel_dials(|target, _| !is_configured(target)) {
             if self.departures.contains(peer) {
-                self.mesh.dial_failed(peer, lane, None, now, driver.random());
+                self.mesh.handle_dial_failure(peer, lane, None, now, driver.random());
             }
         }
         self.shared.set_settings(&settings);
@@ -839,7 +850,7 @@ impl<D: Driver> Control<D> {
         } else if changed {
             self.apply_address_change(driver);
             self.renew_links_to_stale_addresses(driver);
-            self.mesh.peer_is_back(peer, now);
+            self.mesh.handle_peer_reachable(peer, now);
         }
     }
 
@@ -872,7 +883,7 @@ impl<D: Driver> Control<D> {
             address.is_some_and(|address| !self.addresses.addresses(target.peer).contains(&address))
         };
         for PeerLane { peer, lane } in self.handshakes.cancel_dials(is_stale) {
-            self.mesh.dial_failed(peer, lane, None, driver.now(), driver.random());
+            self.mesh.handle_dial_failure(peer, lane, None, driver.now(), driver.random());
         }
     }
 
@@ -881,7 +892,7 @@ impl<D: Driver> Control<D> {
     /// If the old process still answers there, the mesh reports two processes for that replica.
     fn renew_links_to_stale_addresses(&mut self, driver: &mut D) {
         for (peer, addresses) in self.addresses.iter() {
-            self.mesh.is_now_at(peer, addresses, driver.now(), driver.random());
+            self.mesh.handle_addresses(peer, addresses, driver.now(), driver.random());
         }
     }
 
@@ -925,7 +936,7 @@ impl<D: Driver> Control<D> {
         self.publish_pending();
         let now = driver.now();
         let time_left = collector.deadline.map(|deadline| deadline.saturating_duration_since(now));
-        let limits = [self.settings.mesh.hand_over_silence(), time_left].into_iter().flatten();
+        let limits = [self.settings.mesh.hand_off_silence(), time_left].into_iter().flatten();
         let grace = limits.map(|limit| limit / 4).fold(HAND_OFF_GRACE_MAX, Duration::min);
         self.state = RunState::AwaitingHandshakes { collector, deadline: now + grace };
         self.continue_hand_off(driver);
@@ -956,7 +967,7 @@ impl<D: Driver> Control<D> {
         // A deferred final event waits for `DownSeen`, which a dropped shard may never send.
         self.mesh.is_finished()
             && hand_off.as_ref().is_none_or(|collector| collector.is_over())
-            && (!self.links.has_deferred_downs() || self.shared.lost().is_some())
+            && (!self.links.has_deferred_downs() || self.shared.lifecycle.lost_shard().is_some())
     }
 
     fn stop(&mut self, driver: &mut D) {
@@ -980,7 +991,7 @@ impl<D: Driver> Control<D> {
 
     fn close_listener(&mut self, driver: &mut D) {
         self.listener.close(driver);
-        self.shared.close_listener();
+        self.shared.listener.close();
     }
 
     /// Updates the statistics' count of connections that have not authenticated.
@@ -998,12 +1009,12 @@ fn sync_activity<S: Socket>(
     now: Instant,
 ) {
     let id = link.id();
-    mesh.heard(id, shared.instant(link.activity.last_heard(shared.nanos(now))));
+    mesh.handle_activity(id, shared.instant(link.activity.last_heard(shared.nanos(now))));
     if mesh.is_leaving(id) && link.is_sending(settings.leave_max()) {
-        mesh.sending(id, now);
+        mesh.handle_send_progress(id, now);
     }
     if settings.heartbeat_interval.is_zero() {
-        mesh.arriving(id, link.activity.poll_partial_frame(), now);
+        mesh.handle_partial_frame(id, link.activity.poll_partial_frame(), now);
     }
 }
 

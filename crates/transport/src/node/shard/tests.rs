@@ -204,12 +204,12 @@ fn the_writer_that_empties_the_queue_wakes_capacity_waiters() {
     link.outbound.queue(&prepare(), "").unwrap();
     let woken = Arc::new(WakeCounter(AtomicU32::new(0)));
     link.capacity_waiters.register(&mut None, &task::Waker::from(Arc::clone(&woken)));
-    shard.shared.after_write(&link);
+    shard.shared.flusher.after_write(&link);
     assert_eq!(woken.0.load(Ordering::Relaxed), 0, "the queue is not empty yet");
     let Ok(NextWrite::Batch(batch)) = link.outbound.lend() else { panic!("a frame is queued") };
     let len = batch.iter().map(<[u8]>::len).sum();
     link.outbound.take_back(batch, Ok(len));
-    shard.shared.after_write(&link);
+    shard.shared.flusher.after_write(&link);
     assert_eq!(woken.0.load(Ordering::Relaxed), 1);
 }
 

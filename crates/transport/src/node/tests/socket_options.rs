@@ -99,7 +99,7 @@ fn a_reload_changes_the_options_of_live_links_but_cannot_unset_them() {
             shard.handle().reload(config.clone()).unwrap();
         }
         poll_until(&mut shards, |shard| link_sizes(shard) == Some(SECOND));
-        let listener = shards[1].handle().shared.clone_listener().unwrap().unwrap();
+        let listener = shards[1].handle().shared.listener.try_clone().unwrap().unwrap();
         assert_eq!(read_back(&listener), SECOND);
         config.link.send_buffer_size = None;
         assert!(matches!(shards[0].handle().reload(config), Err(ReloadError::Fixed(_))));

@@ -1,0 +1,60 @@
+//! Requests from a sending thread to the shard that owns a link.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::link::SharedLink;
+use super::mailbox::{Mailboxes, ShardCommand};
+use crate::driver::Socket;
+use crate::outbound::FollowUp;
+
+/// Asks the owner of a link to write its send queue. Any thread may use it.
+pub(super) struct Flusher<S> {
+    mailboxes: Arc<Mailboxes<S>>,
+}
+
+impl<S: Socket> Flusher<S> {
+    pub(super) fn new(mailboxes: Arc<Mailboxes<S>>) -> Self {
+        Self { mailboxes }
+    }
+
+    /// Asks the owner of `link` to notify senders once its queue is empty, which it may already be.
+    pub(super) fn request_drained(&self, link: &SharedLink<S>) {
+        link.drain_requested.store(true, Ordering::Release);
+        if link.owner.force_flush_request() {
+            self.send_flush(link);
+        }
+    }
+
+    /// Gets a frame written that this thread has appended to the queue of `link`.
+    #[inline]
+    pub(super) fn after_append(&self, link: &SharedLink<S>, follow_up: FollowUp) {
+        if follow_up == FollowUp::Flush && link.owner.request_flush() {
+            self.send_flush(link);
+        }
+    }
+
+    /// Must be called after this thread may have written on `link`.
+    ///
+    /// The owner may have tried to flush during that write and found the queue busy, so it must check again.
+    pub(super) fn after_write(&self, link: &SharedLink<S>) {
+        // Wake waiters from here, because the owner's embedder may be busy for a long time.
+        if link.capacity_waiters.has_waiters() && link.outbound.is_empty() {
+            link.capacity_waiters.wake();
+        }
+        if link.drain_requested.load(Ordering::Acquire) && link.owner.request_flush() {
+            self.send_flush(link);
+        }
+    }
+
+    /// Asks the owner of `link` to write its queue.
+    pub(super) fn request_flush(&self, link: &SharedLink<S>) {
+        if link.owner.request_flush() {
+            self.send_flush(link);
+        }
+    }
+
+    fn send_flush(&self, link: &SharedLink<S>) {
+        self.mailboxes.send(link.shard(), ShardCommand::Flush(Arc::clone(&link.owner)));
+    }
+}

@@ -1,0 +1,168 @@
+//! The steps of a hand-off for simulations, which have no Unix socket. They use the same serialized state and
+//! tickets as [`Handle::hand_over`] and [`Node::take_over`](super::Node::take_over).
+
+use std::fmt;
+use std::sync::Arc;
+
+use replink_handshake::{Nonce, TicketIssuer, TicketRedeemer};
+use zeroize::Zeroizing;
+
+use super::collector::{Collector, ExportedLink};
+use super::control::Startup;
+use super::control::resolver::Resolver;
+use super::handle::Handle;
+use super::link::OpenLink;
+use super::settings::Settings;
+use super::shard::Shard;
+use super::{BindError, NodeOptions, assemble};
+use crate::config::Config;
+use crate::driver::{Driver, Socket};
+use crate::hand_off::HandOffError;
+use crate::hand_off::link_state::{self, Body, Failure};
+
+impl<S: Socket> Handle<S> {
+    /// Starts a simulated hand-off. The shards, which must still be polled, export all links.
+    ///
+    /// Returns `None` if the node is already stopping.
+    #[doc(hidden)]
+    pub fn simulate_hand_off(&self) -> Option<SimulatedExport<S>> {
+        if self.is_stopped() {
+            return None;
+        }
+        let settings = self.shared.settings.current();
+        Some(SimulatedExport { collector: self.export_links(None)?, settings })
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `simulate_hand_off`")]
+    pub fn surrender(&self) -> Option<SimulatedExport<S>> {
+        self.simulate_hand_off()
+    }
+}
+
+/// The sending side of a simulated hand-off. Links that are not [given](Self::give) away close when it is
+/// dropped.
+#[doc(hidden)]
+pub struct SimulatedExport<S: Socket> {
+    collector: Arc<Collector<S>>,
+    settings: Arc<Settings>,
+}
+
+impl<S: Socket> SimulatedExport<S> {
+    /// Returns whether every link has been exported.
+    pub fn is_complete(&self) -> bool {
+        self.collector.is_complete()
+    }
+
+    /// Serializes each exported link for the process that chose `nonce`, and passes it to `give`.
+    ///
+    /// `name` must identify a socket uniquely and identically in both processes. If `give` fails, that link
+    /// is closed. Returns the number of links taken, and the errors of the others.
+    pub fn give(
+        self,
+        nonce: &[u8; 32],
+        name: impl Fn(&S) -> Vec<u8>,
+        mut give: impl FnMut(&S, &[u8]) -> Result<(), HandOffError>,
+    ) -> (usize, Vec<HandOffError>) {
+        let (mut issuer, mut given, mut lost) = (TicketIssuer::new(*nonce), 0, Vec::new());
+        for ExportedLink { shared, inbound, outbound } in self.collector.take() {
+            let (socket, codecs) = (shared.socket(), (inbound, outbound));
+            let endpoint = &self.settings.endpoint;
+            let taken = link_state::pack(&mut issuer, endpoint, &name(socket), codecs, |parts| {
+                give(socket, &Zeroizing::new(parts.concat()))
+            });
+            match taken {
+                Ok(()) => given += 1,
+                Err(error) => {
+                    socket.shutdown();
+                    lost.push(error);
+                }
+            }
+        }
+        (given, lost)
+    }
+}
+
+/// The receiving side of a simulated hand-off.
+#[doc(hidden)]
+pub struct SimulatedImport<S> {
+    settings: Settings,
+    options: NodeOptions,
+    redeemer: TicketRedeemer,
+    inherited: Vec<OpenLink<S>>,
+}
+
+impl<S: Socket> SimulatedImport<S> {
+    /// Creates a node without links. `incarnation` is the predecessor's.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid.
+    pub fn new(
+        config: Config,
+        options: NodeOptions,
+        incarnation: u64,
+        nonce: Nonce,
+    ) -> Result<Self, BindError> {
+        let settings = Settings::new(config, &options, incarnation)?;
+        Ok(Self { settings, options, redeemer: TicketRedeemer::new(nonce), inherited: Vec::new() })
+    }
+
+    /// Returns the nonce that binds the links' tickets to this transfer.
+    pub fn nonce(&self) -> &[u8; 32] {
+        self.redeemer.nonce()
+    }
+
+    /// Takes the next link. `parcel` is the serialized state from [`SimulatedExport::give`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`HandOffError::Refused`] that the predecessor would receive.
+    pub fn take(&mut self, socket: S, name: &[u8], parcel: &[u8]) -> Result<(), HandOffError> {
+        let redemption = self.redeemer.advance();
+        let mut body = Body::new(parcel, parcel.len() as u64);
+        match link_state::unpack(&mut body, name, redemption, &self.settings.endpoint) {
+            Ok((inbound, outbound)) => {
+                self.inherited.push(OpenLink { socket, inbound, outbound });
+                Ok(())
+            }
+            Err(Failure::Transfer(error)) => Err(error),
+            Err(Failure::Link(refused)) => Err(HandOffError::Refused(refused.refusal())),
+        }
+    }
+
+    /// Starts the node like [`with_drivers`](super::with_drivers). The links come up when the shards are
+    /// polled.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the driver refuses the listener.
+    pub fn into_shards<D: Driver<Socket = S>>(
+        self,
+        resolver: Resolver,
+        listener: D::Listener,
+        drivers: Vec<D>,
+    ) -> Result<Vec<Shard<D>>, BindError> {
+        let Self { settings, options, inherited, .. } = self;
+        assemble(settings, options, Startup::new(resolver, listener, inherited), drivers)
+            .map_err(|source| BindError::Listen { address: "the driver's listener".to_owned(), source })
+    }
+}
+
+impl<S: Socket> Drop for SimulatedExport<S> {
+    fn drop(&mut self) {
+        self.collector.take().iter().for_each(|link| link.shared.socket().shutdown());
+    }
+}
+
+impl<S: Socket> fmt::Debug for SimulatedExport<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SimulatedExport").finish_non_exhaustive()
+    }
+}
+
+impl<S> fmt::Debug for SimulatedImport<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SimulatedImport").field("links", &self.inherited.len()).finish_non_exhaustive()
+    }
+}

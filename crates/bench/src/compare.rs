@@ -106,7 +106,7 @@ pub fn compare(
     let window = plan.window;
     on_start("calibrating raw TCP");
     let trial = Window::new(window.length / TRIAL_DIVISOR, window.placement);
-    let raw = Raw::at_its_best(&SIZES, Connections::Threads(link.shards), trial)?;
+    let raw = Raw::calibrated(&SIZES, Connections::Threads(link.shards), trial)?;
     let mut found = Vec::new();
     for (name, size) in SIZES.iter().enumerate() {
         on_start(MEASURES[name]);
@@ -117,7 +117,7 @@ pub fn compare(
             (name, Comparison { cpu_seconds_per_gigabyte: Some(cpu_time.ratio), ..rate })
         }));
     }
-    let raw = Raw::untried(!link.busy_poll.is_zero());
+    let raw = Raw::uncalibrated(!link.busy_poll.is_zero());
     on_start("round trips");
     let trips = rounds(&raw, link, |contender| contender.round_trip(256, window))?;
     for (name, share) in (SIZES.len()..).zip([0.5, 0.99]) {

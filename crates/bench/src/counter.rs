@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use crate::course::{Course, Phase};
+use crate::run::{Phase, Run};
 use crate::thread_cpu_time;
 
 /// Counts one thread's frames, bytes and CPU time. Whatever is counted during the warm-up is discarded.
 #[derive(Debug)]
 pub struct Counter<'a> {
-    course: &'a Course,
+    run: &'a Run,
     phase: Phase,
     bytes: u64,
     frames: u64,
@@ -16,7 +16,7 @@ pub struct Counter<'a> {
     cpu_began: Duration,
     /// `false` if this counter measures only CPU time.
     counts_frames: bool,
-    /// Whether the [`Course`] has been notified that it need not extend the window for this counter.
+    /// Whether the [`Run`] has been notified that it need not extend the window for this counter.
     reported: bool,
     /// The wall time and CPU time of the counting phase, once it is over.
     ended: Option<(Duration, Duration)>,
@@ -60,19 +60,19 @@ fn per_second(sum: f64, took: Duration) -> f64 {
 
 impl<'a> Counter<'a> {
     /// Creates a counter. Call this on the thread to be measured, because CPU time is read per thread.
-    pub fn new(course: &'a Course) -> Self {
-        Self::with_mode(course, true)
+    pub fn new(run: &'a Run) -> Self {
+        Self::with_mode(run, true)
     }
 
     /// Creates a counter that measures only CPU time, for an end whose frames the other end counts.
-    pub fn of_time(course: &'a Course) -> Self {
-        Self::with_mode(course, false)
+    pub fn of_time(run: &'a Run) -> Self {
+        Self::with_mode(run, false)
     }
 
-    fn with_mode(course: &'a Course, counts_frames: bool) -> Self {
-        course.register_counter(counts_frames);
+    fn with_mode(run: &'a Run, counts_frames: bool) -> Self {
+        run.register_counter(counts_frames);
         Self {
-            course,
+            run,
             phase: Phase::WarmUp,
             bytes: 0,
             frames: 0,
@@ -93,8 +93,8 @@ impl<'a> Counter<'a> {
 
     /// Returns `false` once the window is over. Call this often: the counter notices phase changes only here.
     #[inline]
-    pub fn goes_on(&mut self) -> bool {
-        let phase = self.course.phase();
+    pub fn is_running(&mut self) -> bool {
+        let phase = self.run.phase();
         if !self.reported && self.phase == Phase::Counting && (self.frames > 0 || !self.counts_frames) {
             self.report_progress();
         }
@@ -104,7 +104,13 @@ impl<'a> Counter<'a> {
         phase != Phase::Over
     }
 
-    /// Returns whether the window was in its counting phase at the last call to [`Self::goes_on`].
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `is_running`")]
+    pub fn goes_on(&mut self) -> bool {
+        self.is_running()
+    }
+
+    /// Returns whether the window was in its counting phase at the last call to [`Self::is_running`].
     pub fn is_counting(&self) -> bool {
         self.phase == Phase::Counting
     }
@@ -112,7 +118,7 @@ impl<'a> Counter<'a> {
     #[cold]
     fn report_progress(&mut self) {
         if !std::mem::replace(&mut self.reported, true) {
-            self.course.report_progress();
+            self.run.report_progress();
         }
     }
 
@@ -153,22 +159,22 @@ mod tests {
 
     #[test]
     fn warm_up_is_not_counted() {
-        let course = Course::default();
-        let mut counter = Counter::new(&course);
-        assert!(counter.goes_on());
+        let run = Run::default();
+        let mut counter = Counter::new(&run);
+        assert!(counter.is_running());
         counter.add(1000);
         assert!(!counter.is_counting());
         thread::scope(|scope| {
             scope.spawn(|| {
-                while counter.goes_on() {
+                while counter.is_running() {
                     if counter.is_counting() {
                         counter.add(10);
                     }
                 }
             });
-            course.run_phases(Window::new(Duration::ZERO, Placement::Floating));
+            run.run_phases(Window::new(Duration::ZERO, Placement::Floating));
         });
-        assert!(!counter.goes_on() && course.is_over());
+        assert!(!counter.is_running() && run.is_over());
         let sum = counter.finish();
         assert!(sum.frames > 0 && sum.bytes == 10 * sum.frames, "{sum:?}");
     }

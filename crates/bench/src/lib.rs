@@ -14,7 +14,6 @@
 mod compare;
 mod contender;
 mod counter;
-mod course;
 mod cpu_time;
 mod frames;
 pub mod link;
@@ -22,20 +21,41 @@ mod loopback;
 mod placement;
 mod ratio;
 mod raw;
+mod run;
 mod threads;
 
 pub use compare::{Comparison, MEASURES, Plan, ROUNDS, compare};
 pub use contender::{Calls, Contender, Failure, Flow, Handshakes, RoundTrips};
-pub use counter::{Counted, Counter};
-pub use course::{Course, Window};
-pub use cpu_time::thread_cpu_time;
-pub use frames::{Frames, Order};
 pub use link::{Driver, ReplicaLink};
-pub use loopback::{Knock, STALL_MAX, connected_pair, listener, set_up};
-pub use placement::{End, Placement};
+pub use placement::Placement;
 pub use ratio::Ratio;
-pub use raw::{Connections, Pieces, Raw, Trial, calibrate};
-pub use threads::{Task, on_threads};
+pub use raw::{Connections, IoSizes, Raw};
+pub use run::Window;
+
+// The parts that the contenders are built from. Earlier releases exported them.
+#[doc(hidden)]
+pub use {
+    counter::{Counted, Counter},
+    cpu_time::thread_cpu_time,
+    frames::{Frames, Order},
+    loopback::{STALL_MAX, WakeAcceptor, connected_pair, listener, set_up},
+    placement::End,
+    raw::{Trial, calibrate},
+    run::Run,
+    threads::{Task, on_threads},
+};
+
+// A type alias could not be used as a tuple struct's constructor.
+#[doc(hidden)]
+pub use loopback::WakeAcceptor as Knock;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `Run`")]
+pub type Course = Run;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `IoSizes`")]
+pub type Pieces = IoSizes;
 
 /// Runs the README's example as a doctest.
 #[cfg(doctest)]

@@ -46,9 +46,9 @@ pub fn connected_pair() -> io::Result<(TcpStream, TcpStream)> {
 ///
 /// The dialer holds it, so the acceptor wakes even if the dialer fails.
 #[derive(Debug)]
-pub struct Knock(pub SocketAddr);
+pub struct WakeAcceptor(pub SocketAddr);
 
-impl Drop for Knock {
+impl Drop for WakeAcceptor {
     fn drop(&mut self) {
         drop(TcpStream::connect(self.0));
     }

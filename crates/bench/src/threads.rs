@@ -4,27 +4,27 @@ use std::fmt;
 use std::panic::resume_unwind;
 use std::thread;
 
-use crate::course::{Course, Window};
 use crate::placement::{Cores, End, Placement, pin_current_thread};
+use crate::run::{Run, Window};
 use crate::{Counted, Failure};
 
-type Run<'a, T> = Box<dyn FnOnce(&Course) -> Result<T, Failure> + Send + 'a>;
+type Work<'a, T> = Box<dyn FnOnce(&Run) -> Result<T, Failure> + Send + 'a>;
 
-/// One thread's work during a window. The closure should run until the [`Course`] is over.
+/// One thread's work during a window. The closure should run until the [`Run`] is over.
 pub struct Task<'a, T = Counted> {
     end: End,
-    run: Run<'a, T>,
+    work: Work<'a, T>,
 }
 
 impl<'a, T> Task<'a, T> {
     /// Creates the task for an end that sends, dials, or starts a round trip.
-    pub fn sending(run: impl FnOnce(&Course) -> Result<T, Failure> + Send + 'a) -> Self {
-        Self { end: End::Sender, run: Box::new(run) }
+    pub fn sending(work: impl FnOnce(&Run) -> Result<T, Failure> + Send + 'a) -> Self {
+        Self { end: End::Sender, work: Box::new(work) }
     }
 
     /// Creates the task for an end that receives, accepts, or replies.
-    pub fn receiving(run: impl FnOnce(&Course) -> Result<T, Failure> + Send + 'a) -> Self {
-        Self { end: End::Receiver, run: Box::new(run) }
+    pub fn receiving(work: impl FnOnce(&Run) -> Result<T, Failure> + Send + 'a) -> Self {
+        Self { end: End::Receiver, work: Box::new(work) }
     }
 }
 
@@ -42,7 +42,7 @@ impl<T> fmt::Debug for Task<'_, T> {
 /// Returns the error of the first task that failed, in task order. Also fails if a thread cannot be spawned
 /// or pinned.
 pub fn on_threads<T: Send>(window: Window, tasks: Vec<Task<'_, T>>) -> Result<Vec<T>, Failure> {
-    let course = Course::default();
+    let run = Run::default();
     let cores = match window.placement {
         Placement::Pinned => Some(Cores::allowed()?),
         Placement::Floating => None,
@@ -51,26 +51,26 @@ pub fn on_threads<T: Send>(window: Window, tasks: Vec<Task<'_, T>>) -> Result<Ve
     let (mut senders, mut receivers) = (0, 0);
     thread::scope(|scope| {
         let mut spawned = Vec::new();
-        for (index, Task { end, run }) in tasks.into_iter().enumerate() {
-            let (course, cores) = (&course, cores.as_ref());
+        for (index, Task { end, work }) in tasks.into_iter().enumerate() {
+            let (run, cores) = (&run, cores.as_ref());
             let count = if end == End::Sender { &mut senders } else { &mut receivers };
             let connection = *count;
             *count += 1;
             // Name the threads so that a profiler can distinguish them.
             let named = thread::Builder::new().name(format!("end {index}"));
             spawned.push(named.spawn_scoped(scope, move || {
-                course.thread_started();
+                run.thread_started();
                 if let Some(cores) = cores {
                     pin_current_thread(cores, end, connection)?;
                 }
-                run(course)
+                work(run)
             }));
         }
         if spawned.iter().all(Result::is_ok) {
-            course.await_threads(spawned.len());
-            course.run_phases(window);
+            run.await_threads(spawned.len());
+            run.run_phases(window);
         } else {
-            course.end();
+            run.end();
         }
         let join = |thread: thread::ScopedJoinHandle<'_, _>| {
             thread.join().unwrap_or_else(|panic| resume_unwind(panic))

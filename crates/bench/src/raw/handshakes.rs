@@ -3,35 +3,35 @@
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
-use crate::loopback::{Knock, listener, set_up};
-use crate::{Counted, Counter, Course, Failure, Handshakes, Task, Window, on_threads};
+use crate::loopback::{WakeAcceptor, listener, set_up};
+use crate::{Counted, Counter, Failure, Handshakes, Run, Task, Window, on_threads};
 
 /// The size of a handshake frame.
-const MESSAGE: usize = 256;
+const MESSAGE_SIZE: usize = 256;
 
 pub(super) fn measure(window: Window) -> Result<Handshakes, Failure> {
     let listener = listener()?;
     let address = listener.local_addr()?;
     let tasks: Vec<Task<'_>> = vec![
-        Task::sending(move |course| dial(address, course)),
-        Task::receiving(move |course| accept(&listener, course)),
+        Task::sending(move |run| dial(address, run)),
+        Task::receiving(move |run| accept(&listener, run)),
     ];
     let counted = on_threads(window, tasks)?;
     Ok(Handshakes::of(&counted[0], &counted[1]))
 }
 
-fn dial(address: SocketAddr, course: &Course) -> Result<Counted, Failure> {
-    let _knock = Knock(address);
-    let mut message = [7; MESSAGE];
-    let mut counter = Counter::new(course);
-    while counter.goes_on() {
+fn dial(address: SocketAddr, run: &Run) -> Result<Counted, Failure> {
+    let _wake_acceptor = WakeAcceptor(address);
+    let mut message = [7; MESSAGE_SIZE];
+    let mut counter = Counter::new(run);
+    while counter.is_running() {
         exchange(address, &mut message)?;
         counter.add(0);
     }
     Ok(counter.finish())
 }
 
-fn exchange(address: SocketAddr, message: &mut [u8; MESSAGE]) -> io::Result<()> {
+fn exchange(address: SocketAddr, message: &mut [u8; MESSAGE_SIZE]) -> io::Result<()> {
     let mut stream = TcpStream::connect(address)?;
     set_up(&stream)?;
     stream.write_all(message)?;
@@ -39,24 +39,23 @@ fn exchange(address: SocketAddr, message: &mut [u8; MESSAGE]) -> io::Result<()> 
     stream.write_all(message)
 }
 
-/// Answers connections until one fails after the window has ended. The dialer's [`Knock`] causes that
+/// Answers connections until one fails after the window has ended. The dialer's [`WakeAcceptor`] causes that
 /// failure.
-fn accept(listener: &TcpListener, course: &Course) -> Result<Counted, Failure> {
-    let mut message = [0; MESSAGE];
-    let mut counter = Counter::of_time(course);
+fn accept(listener: &TcpListener, run: &Run) -> Result<Counted, Failure> {
+    let mut message = [0; MESSAGE_SIZE];
+    let mut counter = Counter::of_time(run);
     loop {
-        counter.goes_on();
+        counter.is_running(); // Starts or stops the CPU timer when the phase has changed.
         let (stream, _) = listener.accept()?;
         match answer(stream, &mut message) {
-            Err(error) if counter.goes_on() => return Err(error.into()),
+            Err(error) if counter.is_running() => return Err(error.into()),
             Err(_) => return Ok(counter.finish()),
             Ok(()) => {}
         }
     }
 }
 
-fn answer(stream: TcpStream, message: &mut [u8; MESSAGE]) -> io::Result<()> {
-    let mut stream = stream;
+fn answer(mut stream: TcpStream, message: &mut [u8; MESSAGE_SIZE]) -> io::Result<()> {
     set_up(&stream)?;
     stream.read_exact(message)?;
     stream.write_all(message)?;

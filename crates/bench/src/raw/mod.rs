@@ -2,7 +2,7 @@
 
 mod calibration;
 mod handshakes;
-mod pieces;
+mod io_sizes;
 mod round_trip;
 mod throughput;
 
@@ -10,13 +10,13 @@ use crate::{Contender, Failure, Flow, Handshakes, RoundTrips, Window};
 
 pub(crate) use calibration::WINDOWS as CALIBRATION_WINDOWS;
 pub use calibration::{Trial, calibrate};
-pub use pieces::Pieces;
+pub use io_sizes::IoSizes;
 
 /// Plain TCP without framing. The receiver does not inspect the bytes, and writes need not align with frames.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Raw {
     /// The fastest write and read sizes for each calibrated frame size.
-    best: Vec<(usize, Pieces)>,
+    fastest: Vec<(usize, IoSizes)>,
     connections: Connections,
     /// Whether round trips spin on a nonblocking socket instead of blocking.
     spins: bool,
@@ -46,8 +46,14 @@ impl Connections {
 impl Raw {
     /// Creates a single uncalibrated connection, for measuring round trips or handshakes. With `spins`, round
     /// trips spin instead of blocking.
+    pub const fn uncalibrated(spins: bool) -> Self {
+        Self { fastest: Vec::new(), connections: Connections::ONE, spins }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `uncalibrated`")]
     pub const fn untried(spins: bool) -> Self {
-        Self { best: Vec::new(), connections: Connections::ONE, spins }
+        Self::uncalibrated(spins)
     }
 
     /// Runs [`calibrate`] for each frame size in `sizes`, with `trial` as the window, and keeps the fastest
@@ -56,24 +62,42 @@ impl Raw {
     /// # Errors
     ///
     /// Fails if a loopback connection fails.
-    pub fn at_its_best(sizes: &[usize], connections: Connections, trial: Window) -> Result<Self, Failure> {
-        let mut best = Vec::new();
+    pub fn calibrated(sizes: &[usize], connections: Connections, trial: Window) -> Result<Self, Failure> {
+        let mut fastest = Vec::new();
         for &size in sizes {
-            best.push((size, calibrate(size, connections, trial)?.swap_remove(0).pieces));
+            fastest.push((size, calibrate(size, connections, trial)?.swap_remove(0).pieces));
         }
-        Ok(Self { best, connections, spins: false })
+        Ok(Self { fastest, connections, spins: false })
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `calibrated`")]
+    pub fn at_its_best(sizes: &[usize], connections: Connections, trial: Window) -> Result<Self, Failure> {
+        Self::calibrated(sizes, connections, trial)
     }
 
     /// Uses the given write and read sizes for every frame size.
-    pub fn with_pieces(pieces: Pieces, connections: Connections) -> Self {
-        Self { best: vec![(0, pieces)], connections, spins: false }
+    pub fn with_io_sizes(io_sizes: IoSizes, connections: Connections) -> Self {
+        Self { fastest: vec![(0, io_sizes)], connections, spins: false }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `with_io_sizes`")]
+    pub fn with_pieces(io_sizes: IoSizes, connections: Connections) -> Self {
+        Self::with_io_sizes(io_sizes, connections)
     }
 
     /// Returns the write and read sizes for frames of `size` bytes. Falls back to those of the first
-    /// calibrated size, and then to [`Pieces::DEFAULT`].
-    pub fn pieces(&self, size: usize) -> Pieces {
-        let tried = self.best.iter().find(|(tried, _)| *tried == size).or(self.best.first());
-        tried.map_or(Pieces::DEFAULT, |(_, pieces)| *pieces)
+    /// calibrated size, and then to [`IoSizes::DEFAULT`].
+    pub fn io_sizes(&self, size: usize) -> IoSizes {
+        let entry = self.fastest.iter().find(|(calibrated, _)| *calibrated == size).or(self.fastest.first());
+        entry.map_or(IoSizes::DEFAULT, |(_, io_sizes)| *io_sizes)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `io_sizes`")]
+    pub fn pieces(&self, size: usize) -> IoSizes {
+        self.io_sizes(size)
     }
 
     /// Measures one thread writing `size` bytes to each of `peers` receivers in turn.
@@ -99,7 +123,7 @@ impl Contender for Raw {
     }
 
     fn throughput(&self, size: usize, window: Window) -> Result<Flow, Failure> {
-        throughput::measure(self.pieces(size).of_frames(size), self.connections, window)
+        throughput::measure(self.io_sizes(size).in_whole_frames(size), self.connections, window)
     }
 
     fn round_trip(&self, size: usize, window: Window) -> Result<RoundTrips, Failure> {

@@ -3,51 +3,51 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use super::{Connections, Pieces};
+use super::{Connections, IoSizes};
 use crate::loopback::connected_pair;
-use crate::{Counted, Counter, Course, Failure, Flow, Task, Window, on_threads};
+use crate::{Counted, Counter, Failure, Flow, Run, Task, Window, on_threads};
 
-pub(super) fn measure(pieces: Pieces, connections: Connections, window: Window) -> Result<Flow, Failure> {
+pub(super) fn measure(io_sizes: IoSizes, connections: Connections, window: Window) -> Result<Flow, Failure> {
     let (threads, per_thread) = match connections {
         Connections::Threads(count) => (count, 1),
         Connections::InTurn(count) => (1, count),
     };
     let mut tasks: Vec<Task<'_>> = Vec::new();
     for _ in 0..threads {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let (mut client, mut server) = (Vec::new(), Vec::new());
         for _ in 0..per_thread {
             let (sender, receiver) = connected_pair()?;
-            ours.push(sender);
-            theirs.push(receiver);
+            client.push(sender);
+            server.push(receiver);
         }
-        tasks.push(Task::sending(move |course| send(&ours, pieces.write_bytes, course)));
-        tasks.push(Task::receiving(move |course| receive(&theirs, pieces, course)));
+        tasks.push(Task::sending(move |run| send(&client, io_sizes.write_bytes, run)));
+        tasks.push(Task::receiving(move |run| receive(&server, io_sizes, run)));
     }
     // Senders count no bytes, so all threads can be summed as receivers.
     Ok(Flow::of(&[], &on_threads(window, tasks)?))
 }
 
 pub(super) fn broadcast(peers: u8, size: usize, window: Window) -> Result<Flow, Failure> {
-    let mut ours = Vec::new();
+    let mut client = Vec::new();
     let mut tasks: Vec<Task<'_>> = Vec::new();
     for _ in 0..peers {
         let (sender, receiver) = connected_pair()?;
-        ours.push(sender);
-        let pieces = Pieces { write_bytes: size, read_bytes: size };
-        tasks.push(Task::receiving(move |course| receive(&[receiver], pieces, course)));
+        client.push(sender);
+        let io_sizes = IoSizes { write_bytes: size, read_bytes: size };
+        tasks.push(Task::receiving(move |run| receive(&[receiver], io_sizes, run)));
     }
-    tasks.push(Task::sending(move |course| send(&ours, size, course)));
+    tasks.push(Task::sending(move |run| send(&client, size, run)));
     Ok(Flow::of(&[], &on_threads(window, tasks)?))
 }
 
 /// Writes `bytes` bytes to each stream in turn.
-fn send(streams: &[TcpStream], bytes: usize, course: &Course) -> Result<Counted, Failure> {
+fn send(streams: &[TcpStream], bytes: usize, run: &Run) -> Result<Counted, Failure> {
     let bytes = vec![7; bytes];
-    let mut counter = Counter::of_time(course);
-    while counter.goes_on() {
+    let mut counter = Counter::of_time(run);
+    while counter.is_running() {
         for mut stream in streams {
             if let Err(error) = stream.write_all(&bytes)
-                && !course.is_over()
+                && !run.is_over()
             {
                 return Err(error.into());
             }
@@ -57,26 +57,26 @@ fn send(streams: &[TcpStream], bytes: usize, course: &Course) -> Result<Counted,
 }
 
 /// Reads one write's worth of bytes from each stream in turn. A single stream is read without that quota.
-fn receive(streams: &[TcpStream], pieces: Pieces, course: &Course) -> Result<Counted, Failure> {
-    let quota = if streams.len() > 1 { pieces.write_bytes } else { usize::MAX };
-    let mut buffer = vec![0; pieces.read_bytes];
-    let mut counter = Counter::new(course);
-    let mut turns = streams.iter().cycle();
-    let mut stream: &TcpStream = turns.next().ok_or("no connection")?;
-    let mut left = quota;
-    while counter.goes_on() {
-        if left == 0 {
-            stream = turns.next().unwrap_or(stream);
-            left = quota;
+fn receive(streams: &[TcpStream], io_sizes: IoSizes, run: &Run) -> Result<Counted, Failure> {
+    let quota = if streams.len() > 1 { io_sizes.write_bytes } else { usize::MAX };
+    let mut buffer = vec![0; io_sizes.read_bytes];
+    let mut counter = Counter::new(run);
+    let mut rotation = streams.iter().cycle();
+    let mut stream: &TcpStream = rotation.next().ok_or("no connection")?;
+    let mut remaining = quota;
+    while counter.is_running() {
+        if remaining == 0 {
+            stream = rotation.next().unwrap_or(stream);
+            remaining = quota;
         }
-        let capacity = pieces.read_bytes.min(left);
+        let capacity = io_sizes.read_bytes.min(remaining);
         match stream.read(&mut buffer[..capacity]) {
-            Ok(0) | Err(_) if course.is_over() => {}
+            Ok(0) | Err(_) if run.is_over() => {}
             Ok(0) => return Err("the raw sender closed the connection early".into()),
             Ok(count) => {
                 counter.add(count as u64);
                 if quota < usize::MAX {
-                    left -= count;
+                    remaining -= count;
                 }
             }
             Err(error) => return Err(error.into()),

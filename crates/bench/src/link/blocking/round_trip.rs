@@ -8,25 +8,25 @@ use replink_transport::frame::ClusterId;
 
 use super::{Halves, link};
 use crate::link::Cluster;
-use crate::{Counter, Course, Failure, Frames, Order, RoundTrips, Task, Window, on_threads};
+use crate::{Counter, Failure, Frames, Order, RoundTrips, Run, Task, Window, on_threads};
 
 pub(crate) fn measure(cluster: &Cluster, size: usize, window: Window) -> Result<RoundTrips, Failure> {
     let id = cluster.config().cluster;
     let (ours, theirs) = link(cluster)?;
     let tasks: Vec<Task<'_, _>> = vec![
-        Task::sending(move |course| ping(ours, id, size, course)),
-        Task::receiving(move |course| echo(theirs, id, size, course)),
+        Task::sending(move |run| ping(ours, id, size, run)),
+        Task::receiving(move |run| echo(theirs, id, size, run)),
     ];
     Ok(RoundTrips::new(on_threads(window, tasks)?.swap_remove(0)))
 }
 
-fn ping(halves: Halves, cluster: ClusterId, size: usize, course: &Course) -> Result<Vec<Duration>, Failure> {
+fn ping(halves: Halves, cluster: ClusterId, size: usize, run: &Run) -> Result<Vec<Duration>, Failure> {
     let (mut sender, mut receiver) = halves;
     let mut frames = Frames::new(cluster, size);
     let mut order = Order::default();
     let mut times = Vec::new();
-    let mut counter = Counter::new(course);
-    while counter.goes_on() {
+    let mut counter = Counter::new(run);
+    while counter.is_running() {
         let sent = Instant::now();
         sender.send(&frames.header(), frames.body())?;
         frames.advance();
@@ -39,7 +39,7 @@ fn ping(halves: Halves, cluster: ClusterId, size: usize, course: &Course) -> Res
     Ok(times)
 }
 
-fn echo(halves: Halves, cluster: ClusterId, size: usize, course: &Course) -> Result<Vec<Duration>, Failure> {
+fn echo(halves: Halves, cluster: ClusterId, size: usize, run: &Run) -> Result<Vec<Duration>, Failure> {
     let (mut sender, mut receiver) = halves;
     let mut frames = Frames::new(cluster, size);
     let mut order = Order::default();
@@ -48,7 +48,7 @@ fn echo(halves: Halves, cluster: ClusterId, size: usize, course: &Course) -> Res
             .and_then(|()| Ok(sender.send(&frames.header(), frames.body())?));
         match exchanged {
             Ok(()) => frames.advance(),
-            Err(_) if course.is_over() => return Ok(Vec::new()),
+            Err(_) if run.is_over() => return Ok(Vec::new()),
             Err(failure) => return Err(failure),
         }
     }

@@ -5,26 +5,26 @@ use replink_transport::{Received, SendCause};
 
 use super::{Halves, link};
 use crate::link::{Cluster, node::BURST_BYTES};
-use crate::{Counted, Counter, Course, Failure, Flow, Frames, Order, Task, Window, on_threads};
+use crate::{Counted, Counter, Failure, Flow, Frames, Order, Run, Task, Window, on_threads};
 
 pub(crate) fn measure(cluster: &Cluster, links: u16, size: usize, window: Window) -> Result<Flow, Failure> {
     let id = cluster.config().cluster;
     let mut tasks: Vec<Task<'_>> = Vec::new();
     for _ in 0..links {
         let (ours, theirs) = link(cluster)?;
-        tasks.push(Task::sending(move |course| send(ours, id, size, course)));
-        tasks.push(Task::receiving(move |course| receive(theirs, course)));
+        tasks.push(Task::sending(move |run| send(ours, id, size, run)));
+        tasks.push(Task::receiving(move |run| receive(theirs, run)));
     }
     Ok(Flow::of(&[], &on_threads(window, tasks)?))
 }
 
 /// Sends until the window ends. Returning drops both halves, which closes the socket and unblocks the
 /// receiver.
-fn send(halves: Halves, cluster: ClusterId, size: usize, course: &Course) -> Result<Counted, Failure> {
+fn send(halves: Halves, cluster: ClusterId, size: usize, run: &Run) -> Result<Counted, Failure> {
     let (mut sender, _receiver) = halves;
     let mut frames = Frames::new(cluster, size);
-    let mut counter = Counter::of_time(course);
-    while counter.goes_on() {
+    let mut counter = Counter::of_time(run);
+    while counter.is_running() {
         let mut bytes = 0;
         let mut is_full = false;
         while bytes < BURST_BYTES && !is_full {
@@ -43,22 +43,22 @@ fn send(halves: Halves, cluster: ClusterId, size: usize, course: &Course) -> Res
             bytes += queued as usize * size;
         }
         match sender.flush() {
-            Err(error) if !course.is_over() => return Err(error.into()),
+            Err(error) if !run.is_over() => return Err(error.into()),
             _ => {}
         }
     }
     Ok(counter.finish())
 }
 
-fn receive(halves: Halves, course: &Course) -> Result<Counted, Failure> {
+fn receive(halves: Halves, run: &Run) -> Result<Counted, Failure> {
     let (_sender, mut receiver) = halves;
     let mut order = Order::default();
-    let mut counter = Counter::new(course);
-    while counter.goes_on() {
+    let mut counter = Counter::new(run);
+    while counter.is_running() {
         match receiver.receive() {
             Ok(Some(Received::Frame(frame))) => counter.add(order.check(frame.header())?),
             Ok(_) => {}
-            Err(_) if course.is_over() => {}
+            Err(_) if run.is_over() => {}
             Err(end) => return Err(end.into()),
         }
     }

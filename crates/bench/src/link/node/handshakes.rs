@@ -6,7 +6,7 @@ use replink_transport::node::Shard;
 
 use super::POLL_TIMEOUT;
 use crate::link::{Cluster, Replicas, blocking};
-use crate::{Counted, Counter, Course, Failure, Handshakes, Task, Window, on_threads};
+use crate::{Counted, Counter, Failure, Handshakes, Run, Task, Window, on_threads};
 
 /// Measures a node as the acceptor. The dialer is a blocking one, because it redials without delay. Each
 /// connection becomes a link, which goes down when the dialer closes it.
@@ -18,13 +18,13 @@ pub(crate) fn measure(cluster: &Cluster, shards: u16, window: Window) -> Result<
     let mut acceptor = Replicas { shards: replicas.shards.split_off(1) };
     drop(replicas);
     let finished = &AtomicBool::new(false);
-    let mut tasks: Vec<Task<'_>> = vec![Task::sending(move |course| {
-        let counted = blocking::dial(&dialer, address, course);
+    let mut tasks: Vec<Task<'_>> = vec![Task::sending(move |run| {
+        let counted = blocking::dial(&dialer, address, run);
         finished.store(true, Ordering::Relaxed);
         counted
     })];
     for shard in acceptor.shards.iter_mut().flatten() {
-        tasks.push(Task::receiving(move |course| accept(shard, finished, course)));
+        tasks.push(Task::receiving(move |run| accept(shard, finished, run)));
     }
     let counted = on_threads(window, tasks)?;
     let mut all = counted[1];
@@ -35,9 +35,9 @@ pub(crate) fn measure(cluster: &Cluster, shards: u16, window: Window) -> Result<
 }
 
 /// Polls until the window has ended and the dialer has finished its last handshake.
-fn accept(shard: &mut Shard, finished: &AtomicBool, course: &Course) -> Result<Counted, Failure> {
-    let mut counter = Counter::of_time(course);
-    while counter.goes_on() || !finished.load(Ordering::Relaxed) {
+fn accept(shard: &mut Shard, finished: &AtomicBool, run: &Run) -> Result<Counted, Failure> {
+    let mut counter = Counter::of_time(run);
+    while counter.is_running() || !finished.load(Ordering::Relaxed) {
         let mut events = shard.poll(Some(POLL_TIMEOUT))?;
         while events.next().is_some() {}
     }

@@ -8,7 +8,7 @@ use replink_transport::node::Shard;
 use super::sender::queue;
 use super::{POLL_TIMEOUT, next_frame};
 use crate::link::{Cluster, ReplicaLink, Replicas};
-use crate::{Counted, Counter, Course, Failure, Flow, Frames, Order, Task, Window, on_threads};
+use crate::{Counted, Counter, Failure, Flow, Frames, Order, Run, Task, Window, on_threads};
 
 /// Bytes queued on each lane before a poll writes them. Raw TCP writes about as much to one connection before
 /// it moves to the next.
@@ -32,8 +32,8 @@ pub fn throughput_on_lanes(
     let [ours, theirs] = &mut replicas.shards[..] else { return Err("expected exactly two replicas".into()) };
     let (ours, theirs) = (ours.first_mut().ok_or("no shard")?, theirs.first_mut().ok_or("no shard")?);
     let tasks: Vec<Task<'_>> = vec![
-        Task::sending(move |course| send(ours, id, size, lanes, course)),
-        Task::receiving(move |course| receive(theirs, lanes, course)),
+        Task::sending(move |run| send(ours, id, size, lanes, run)),
+        Task::receiving(move |run| receive(theirs, lanes, run)),
     ];
     Ok(Flow::of(&[], &on_threads(window, tasks)?))
 }
@@ -43,20 +43,20 @@ fn send(
     cluster: ClusterId,
     size: usize,
     lanes: u16,
-    course: &Course,
+    run: &Run,
 ) -> Result<Counted, Failure> {
-    let mut counter = Counter::of_time(course);
+    let mut counter = Counter::of_time(run);
     let handle = shard.handle();
     // Each lane has its own sequence numbers.
     let mut frames: Vec<_> = (0..lanes).map(|_| Frames::new(cluster, size)).collect();
-    while (0..lanes).any(|lane| handle.link(ReplicaId(1), lane).is_none()) && !course.is_over() {
-        next_frame(shard, course, |_, _, _| Ok(()))?;
+    while (0..lanes).any(|lane| handle.link(ReplicaId(1), lane).is_none()) && !run.is_over() {
+        next_frame(shard, run, |_, _, _| Ok(()))?;
     }
     let senders: Vec<_> = (0..lanes).filter_map(|lane| handle.sender(ReplicaId(1), lane)).collect();
-    while counter.goes_on() {
+    while counter.is_running() {
         let mut is_full = false;
         for (sender, frames) in senders.iter().zip(&mut frames) {
-            is_full |= queue(sender, frames, BURST_EACH_BYTES, course)?.is_full;
+            is_full |= queue(sender, frames, BURST_EACH_BYTES, run)?.is_full;
         }
         let mut events = shard.poll(Some(if is_full { POLL_TIMEOUT } else { Duration::ZERO }))?;
         while events.next().is_some() {}
@@ -64,11 +64,11 @@ fn send(
     Ok(counter.finish())
 }
 
-fn receive(shard: &mut Shard, lanes: u16, course: &Course) -> Result<Counted, Failure> {
-    let mut counter = Counter::new(course);
+fn receive(shard: &mut Shard, lanes: u16, run: &Run) -> Result<Counted, Failure> {
+    let mut counter = Counter::new(run);
     let mut orders = vec![Order::default(); lanes.into()];
-    while counter.goes_on() {
-        next_frame(shard, course, |header, _, lane| {
+    while counter.is_running() {
+        next_frame(shard, run, |header, _, lane| {
             let order = orders.get_mut(usize::from(lane)).ok_or("received a frame on an unexpected lane")?;
             counter.add(order.check(header)?);
             Ok(())

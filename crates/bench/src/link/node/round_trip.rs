@@ -7,7 +7,7 @@ use replink_transport::node::Shard;
 
 use super::{connect, next_frame};
 use crate::link::{Cluster, Replicas};
-use crate::{Counter, Course, Failure, Frames, Order, RoundTrips, Task, Window, on_threads};
+use crate::{Counter, Failure, Frames, Order, RoundTrips, Run, Task, Window, on_threads};
 
 pub(crate) fn measure(
     cluster: &Cluster,
@@ -34,12 +34,12 @@ pub fn between(
     for (index, shard) in ours.iter_mut().enumerate() {
         // Only the first shard sends. The others are polled to keep their links alive.
         tasks.push(match index {
-            0 => Task::sending(move |course| ping(shard, id, size, course)),
-            _ => Task::sending(move |course| idle(shard, course)),
+            0 => Task::sending(move |run| ping(shard, id, size, run)),
+            _ => Task::sending(move |run| idle(shard, run)),
         });
     }
     for shard in theirs {
-        tasks.push(Task::receiving(move |course| echo(shard, id, size, course)));
+        tasks.push(Task::receiving(move |run| echo(shard, id, size, run)));
     }
     Ok(RoundTrips::new(on_threads(window, tasks)?.swap_remove(0)))
 }
@@ -48,20 +48,20 @@ pub(crate) fn ping(
     shard: &mut Shard,
     cluster: ClusterId,
     size: usize,
-    course: &Course,
+    run: &Run,
 ) -> Result<Vec<Duration>, Failure> {
     let mut frames = Frames::new(cluster, size);
     let mut order = Order::default();
     let mut times = Vec::new();
-    let mut counter = Counter::new(course);
+    let mut counter = Counter::new(run);
     connect(shard, ReplicaId(1))?;
-    while counter.goes_on() {
+    while counter.is_running() {
         let sent = Instant::now();
         shard.send(ReplicaId(1), &frames.header(), frames.body())?;
         frames.advance();
         let mut returned = false;
-        while !returned && !course.is_over() {
-            next_frame(shard, course, |header, _, _| {
+        while !returned && !run.is_over() {
+            next_frame(shard, run, |header, _, _| {
                 returned = true;
                 order.check(header).map(drop)
             })?;
@@ -78,16 +78,16 @@ pub(crate) fn echo(
     shard: &mut Shard,
     cluster: ClusterId,
     size: usize,
-    course: &Course,
+    run: &Run,
 ) -> Result<Vec<Duration>, Failure> {
     let handle = shard.handle();
     let mut frames = Frames::new(cluster, size);
     let mut order = Order::default();
-    while !course.is_over() {
-        next_frame(shard, course, |header, peer, lane| {
+    while !run.is_over() {
+        next_frame(shard, run, |header, peer, lane| {
             order.check(header)?;
             match handle.send((peer, lane), &frames.header(), frames.body()) {
-                Err(refused) if !course.is_over() => return Err(refused.into()),
+                Err(refused) if !run.is_over() => return Err(refused.into()),
                 _ => frames.advance(),
             }
             Ok(())
@@ -96,9 +96,9 @@ pub(crate) fn echo(
     Ok(Vec::new())
 }
 
-fn idle(shard: &mut Shard, course: &Course) -> Result<Vec<Duration>, Failure> {
-    while !course.is_over() {
-        next_frame(shard, course, |_, _, _| Ok(()))?;
+fn idle(shard: &mut Shard, run: &Run) -> Result<Vec<Duration>, Failure> {
+    while !run.is_over() {
+        next_frame(shard, run, |_, _, _| Ok(()))?;
     }
     Ok(Vec::new())
 }

@@ -8,7 +8,7 @@ use replink_transport::node::{Event, LinkSender, Shard};
 
 use super::POLL_TIMEOUT;
 use crate::loopback::STALL_MAX;
-use crate::{Course, Failure, Frames};
+use crate::{Failure, Frames, Run};
 
 /// The most bytes queued between writes. With large frames the queue's own limit comes too late: a backlog
 /// larger than the CPU cache would make the benchmark memory-bound.
@@ -37,14 +37,14 @@ pub fn connect(shard: &mut Shard, peer: ReplicaId) -> Result<(), Failure> {
 /// # Errors
 ///
 /// Fails if polling fails, or the link goes down before the window ends.
-pub fn fill(shard: &mut Shard, peer: ReplicaId, frames: &mut Frames, course: &Course) -> Result<(), Failure> {
+pub fn fill(shard: &mut Shard, peer: ReplicaId, frames: &mut Frames, run: &Run) -> Result<(), Failure> {
     let Some(sender) = shard.handle().sender(peer, shard.lane()) else {
-        return if course.is_over() { Ok(()) } else { Err("the link is down".into()) };
+        return if run.is_over() { Ok(()) } else { Err("the link is down".into()) };
     };
     let mut bytes = 0;
     let mut wait = Duration::ZERO;
-    while bytes < BURST_BYTES && !course.is_over() {
-        let queued = queue(&sender, frames, BURST_BYTES, course)?;
+    while bytes < BURST_BYTES && !run.is_over() {
+        let queued = queue(&sender, frames, BURST_BYTES, run)?;
         bytes += queued.bytes;
         if queued.is_full {
             wait = POLL_TIMEOUT;
@@ -54,7 +54,7 @@ pub fn fill(shard: &mut Shard, peer: ReplicaId, frames: &mut Frames, course: &Co
     let mut events = shard.poll(Some(wait))?;
     while let Some(event) = events.next() {
         match event {
-            Event::Down(down) if !course.is_over() => {
+            Event::Down(down) if !run.is_over() => {
                 return Err(format!("the link is down: {:?}", down.reason).into());
             }
             _ => {}
@@ -75,7 +75,7 @@ pub(super) fn queue(
     sender: &LinkSender,
     frames: &mut Frames,
     bytes: usize,
-    course: &Course,
+    run: &Run,
 ) -> Result<Queued, Failure> {
     let mut queued = 0;
     let result = sender.queue_all(frames.upcoming(bytes).inspect(|_| queued += 1));
@@ -85,7 +85,7 @@ pub(super) fn queue(
     frames.advance_by(queued);
     let is_full = match result {
         Err(refused) if matches!(refused.cause(), SendCause::Backpressure { .. }) => true,
-        Err(refused) if !course.is_over() => return Err(refused.into()),
+        Err(refused) if !run.is_over() => return Err(refused.into()),
         _ => false,
     };
     Ok(Queued { bytes: queued as usize * frames.size(), is_full })
@@ -99,14 +99,14 @@ pub(super) fn queue(
 /// Fails if polling or `on_frame` fails, or a link goes down before the window ends.
 pub fn next_frame(
     shard: &mut Shard,
-    course: &Course,
+    run: &Run,
     mut on_frame: impl FnMut(&GenericHeader, ReplicaId, u16) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut events = shard.poll(Some(POLL_TIMEOUT))?;
     while let Some(event) = events.next() {
         match event {
             Event::Frame { peer, lane, frame, .. } => on_frame(frame.header(), peer, lane)?,
-            Event::Down(down) if !course.is_over() => {
+            Event::Down(down) if !run.is_over() => {
                 return Err(format!("the link is down: {:?}", down.reason).into());
             }
             _ => {}

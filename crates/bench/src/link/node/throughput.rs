@@ -5,7 +5,7 @@ use replink_transport::node::{NodeStats, Shard};
 
 use super::{connect, fill, next_frame};
 use crate::link::{Cluster, Replicas};
-use crate::{Calls, Counted, Counter, Course, Failure, Flow, Frames, Order, Task, Window, on_threads};
+use crate::{Calls, Counted, Counter, Failure, Flow, Frames, Order, Run, Task, Window, on_threads};
 
 /// A thread's totals, and the node's statistics at the start and end of the counting phase.
 type Observed = (Counted, NodeStats, NodeStats);
@@ -24,10 +24,10 @@ pub fn between(replicas: &mut Replicas, id: ClusterId, size: usize, window: Wind
     let shards = ours.len();
     let mut tasks: Vec<Task<'_, Observed>> = Vec::new();
     for shard in ours {
-        tasks.push(Task::sending(move |course| send(shard, id, size, course)));
+        tasks.push(Task::sending(move |run| send(shard, id, size, run)));
     }
     for shard in theirs {
-        tasks.push(Task::receiving(move |course| receive(shard, course)));
+        tasks.push(Task::receiving(move |run| receive(shard, run)));
     }
     let observed = on_threads(window, tasks)?;
     let counted: Vec<_> = observed.iter().map(|observed| observed.0).collect();
@@ -46,31 +46,31 @@ fn calls((_, before, after): &Observed, (_, before_receiving, after_receiving): 
     }
 }
 
-fn send(shard: &mut Shard, cluster: ClusterId, size: usize, course: &Course) -> Result<Observed, Failure> {
+fn send(shard: &mut Shard, cluster: ClusterId, size: usize, run: &Run) -> Result<Observed, Failure> {
     let handle = shard.handle();
     let mut frames = Frames::new(cluster, size);
-    let mut counter = Counter::of_time(course);
+    let mut counter = Counter::of_time(run);
     let mut before = None;
     connect(shard, ReplicaId(1))?;
-    while counter.goes_on() {
+    while counter.is_running() {
         if counter.is_counting() && before.is_none() {
             before = Some(handle.stats());
         }
-        fill(shard, ReplicaId(1), &mut frames, course)?;
+        fill(shard, ReplicaId(1), &mut frames, run)?;
     }
     Ok((counter.finish(), before.unwrap_or_default(), handle.stats()))
 }
 
-fn receive(shard: &mut Shard, course: &Course) -> Result<Observed, Failure> {
+fn receive(shard: &mut Shard, run: &Run) -> Result<Observed, Failure> {
     let handle = shard.handle();
     let mut order = Order::default();
-    let mut counter = Counter::new(course);
+    let mut counter = Counter::new(run);
     let mut before = None;
-    while counter.goes_on() {
+    while counter.is_running() {
         if counter.is_counting() && before.is_none() {
             before = Some(handle.stats());
         }
-        next_frame(shard, course, |header, _, _| {
+        next_frame(shard, run, |header, _, _| {
             counter.add(order.check(header)?);
             Ok(())
         })?;

@@ -42,7 +42,7 @@ const EXTENSION_MAX: Duration = Duration::from_secs(5);
 
 /// The shared state of a running window. Threads read it to learn when to count and when to stop.
 #[derive(Default, Debug)]
-pub struct Course {
+pub struct Run {
     phase: AtomicU8,
     /// The number of counters that have not reported progress yet.
     waiting: AtomicUsize,
@@ -52,7 +52,7 @@ pub struct Course {
     counting: AtomicUsize,
 }
 
-impl Course {
+impl Run {
     /// Returns whether the window has ended.
     pub fn is_over(&self) -> bool {
         self.phase() == Phase::Over
